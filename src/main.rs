@@ -86,7 +86,7 @@ enum Command {
 
 /// `--json` is `--output json` in every command that has that option. Only clap knows whether a word is an option or a
 /// value.
-fn parse(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
+fn parse_command_line(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
     let attempt = |words: &[OsString]| {
         let matches = tools::manual::fitted_in_groups(Cli::command(), &GROUPS, &ctl::GROUPS)
             .try_get_matches_from(words)?;
@@ -108,20 +108,20 @@ fn parse(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
 
 fn main() -> ExitCode {
     let words = ctl::member_as_argument(std::env::args_os().collect());
-    let command = parse(words).unwrap_or_else(|error| error.exit());
+    let command = parse_command_line(words).unwrap_or_else(|error| error.exit());
     // As root, a node would leave files that its own user cannot read.
     let may_run_as_root = !matches!(command, Command::Node(_) | Command::Cluster(_));
-    let code = run(command);
+    let code = run_subcommand(command);
     if code != ExitCode::SUCCESS
         && may_run_as_root
-        && let Some(advice) = sudo::advice()
+        && let Some(advice) = sudo::sudo_hint()
     {
         errln!("{advice}");
     }
     code
 }
 
-fn run(command: Command) -> ExitCode {
+fn run_subcommand(command: Command) -> ExitCode {
     match command {
         Command::Serve(args) => setup::serve::run(args),
         Command::Invite(args) => ctl::run(args.into()),

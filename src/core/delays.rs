@@ -27,12 +27,17 @@ impl RetryTimer {
     }
 
     /// Like `is_due`, but also records a due action as done now. The caller must then do it.
-    pub fn take(&mut self, after_ms: u64, now: Now) -> bool {
+    pub fn take_if_due(&mut self, after_ms: u64, now: Now) -> bool {
         let due = self.is_due(after_ms, now);
         if due {
             self.last = Some(now);
         }
         due
+    }
+
+    #[doc(hidden)]
+    pub fn take(&mut self, after_ms: u64, now: Now) -> bool {
+        self.take_if_due(after_ms, now)
     }
 
     /// Makes the action due at once.
@@ -58,7 +63,7 @@ pub const CAMPAIGN_STEP_MS: u64 = 30;
 /// A Raft leader whose disk is stuck asks another node to lead; it asks again after this long.
 pub const YIELD_AGAIN_MS: u64 = 500;
 /// Pause between attempts to hand over Raft leadership because a 0.2.0 member does not know the leader's disk yet.
-pub const LEAD_FOR_STALE_MS: u64 = 2000;
+pub const LEADER_HANDOVER_AGAIN_MS: u64 = 2000;
 /// During an election, Raft's commit index waits this long for the next entry before it gets a record of its own.
 pub const COMMIT_INDEX_WAIT_MS: u64 = 2000;
 /// The controller runs after every event that concerns it, and at least this often.
@@ -96,15 +101,15 @@ pub const PULSE_EVERY_MS: u64 = 50;
 pub const BUSY_PULSE_EVERY_MS: u64 = 20;
 /// Heartbeats that carry news are sent without waiting for the interval, but at least this far apart: on a lossy link,
 /// every loss would cause another heartbeat.
-pub const BEAT_SOON_US: u64 = 1000;
+pub const HEARTBEAT_GAP_US_MIN: u64 = 1000;
 /// A disk task that has not ended after this long, beyond the time its bytes need, means that the disk is stuck.
 pub const DISK_STUCK_MS: u64 = 2000;
 /// How often the free space of the disk is read.
 pub const FREE_SPACE_EVERY_MS: u64 = 1000;
 /// How often a node measures how far its data file can grow.
-pub(crate) const SPACE_LIMIT_EVERY_MS: u64 = 100;
+pub(crate) const FILE_GROWTH_LIMIT_EVERY_MS: u64 = 100;
 /// A commit for which there is no disk space is refused after this time.
-pub(crate) const NO_SPACE_DELAY_MS: u64 = 200;
+pub(crate) const NO_SPACE_REFUSAL_DELAY_MS: u64 = 200;
 /// Replaces `NO_SPACE_REFUSAL_DELAY_MS` if an election can give the commit a master and voters with enough space.
 pub(crate) const SPACE_ELECTION_WAIT_MS: u64 = 5000;
 /// For how long the master reports a refused commit, unless there is space for it sooner.
@@ -113,12 +118,12 @@ pub(crate) const NO_SPACE_REPORTED_MS: u64 = 300_000;
 pub const REPORT_EVERY_MS: u64 = 250;
 /// Paths and the command line of a process never change and are long: a report carries them this often, and at the
 /// beginning of each connection.
-pub const PROCESS_EVERY_MS: u64 = 2000;
+pub const PROCESS_REPORT_EVERY_MS: u64 = 2000;
 /// A peer that connects with a disk that the cluster does not know is logged this often.
 pub const COMPLAIN_EVERY_MS: u64 = 10_000;
 /// A node with a new disk forms no cluster before it has listened for this long. Members of an existing one connect
 /// within this time, if they can: `peers::links` checks that its pauses are shorter.
-pub const FOUND_AFTER_MS: u64 = 400;
+pub const CREATE_CLUSTER_AFTER_MS: u64 = 400;
 /// A node that wants to join repeats its request at least this often.
 pub const NEWCOMER_MS: u64 = 10_000;
 /// An administrator's request waits this long for a Raft leader: longer than an election takes, shorter than ctl waits.
@@ -150,7 +155,7 @@ pub const RESERVATION_MS: u64 = 30;
 /// The longest commit turn. In a cluster of one node, other commits wait this long for a client's data.
 pub(crate) const COMMIT_TURN_MS_MAX: u64 = 500;
 /// A session waits at least this long for a commit turn. A delayed sync waits at most this long.
-pub const RESERVATION_WAIT_MS: u64 = 100;
+pub const COMMIT_TURN_WAIT_MS: u64 = 100;
 /// A client whose attempts have failed for this long starves, even if they were few.
 pub const STARVING_MS: u64 = 500;
 /// The time that a turn allows a client between the answer to `C` and its data, beside the round trip to the master.
@@ -179,7 +184,7 @@ pub const NODE_UNFIT_MS: u64 = 40;
 /// A proxy leaves a working node once another node has been the better choice for this long.
 pub const NODE_BETTER_MS: u64 = 1000;
 /// A proxy prefers the master for this long after a commit of one of its clients.
-pub const WRITING_MS: u64 = 60_000;
+pub const PROXY_PREFERS_MASTER_MS: u64 = 60_000;
 /// A proxy that finds only the master of an older epoch for this long asks whether the cluster was rolled back.
 pub const OLDER_EPOCH_MS: u64 = 300;
 /// A proxy that reaches only another cluster for this long disconnects its clients.
@@ -200,7 +205,7 @@ pub const LOAD_AGAIN_MS: u64 = 20;
 
 /// The master announces a new committed position with its next append, if that follows within this time and no client
 /// of the slave waits for the position. Waking the slave for it would delay the next commit.
-pub const ANNOUNCE_US: u64 = 5000;
+pub const COMMIT_NOTICE_DELAY_US: u64 = 5000;
 /// A probe for the common point of two files is repeated after this long, then after twice as long each time.
 pub const PROBE_RETRY_MS: u64 = 100;
 /// A new connection repeats the probe for the common point if the last probe is older than this.
@@ -225,17 +230,17 @@ pub const HOLD_COMMITS_MS: u64 = 300;
 pub const HOLD_COMMITS_AGAIN_MS: u64 = 2000;
 /// Transactions are copied into the next generation's file in steps that are this far apart: 64 KiB take about 0.6 ms
 /// of the core's thread.
-pub const FOLLOW_EVERY_US: u64 = 2000;
+pub const RECHAIN_STEP_EVERY_US: u64 = 2000;
 /// While a node waits for the others to build, it writes and syncs its next file this often, and not with every commit.
-pub const FOLLOW_BATCH_US: u64 = 20_000;
+pub const RECHAIN_SYNC_EVERY_US: u64 = 20_000;
 /// How often the directory is searched for files of older generations.
 pub const OLD_FILES_EVERY_MS: u64 = 5000;
 /// How often a node checks whether its disk space is low.
-pub(crate) const SPACE_EVERY_MS: u64 = 100;
+pub(crate) const LOW_SPACE_CHECK_EVERY_MS: u64 = 100;
 /// After a pack, the free space may be lower than it will be for this long, while files are being removed.
-pub(crate) const SPACE_SETTLES_MS: u64 = 1000;
+pub(crate) const SPACE_FREED_AFTER_PACK_MS: u64 = 1000;
 /// While disk space is low, a file that has changed is marked again after this time at the earliest.
-pub(crate) const MARK_AGAIN_MS: u64 = 3000;
+pub(crate) const GARBAGE_MARK_AGAIN_MS: u64 = 3000;
 
 // ---- a node that is behind ----
 
@@ -271,9 +276,9 @@ pub const SOURCE_REFUSED_MS_MAX: u64 = 320_000;
 // ---- damaged files ----
 
 /// Pause between two checks that all files still exist under their names.
-pub const NAMES_EVERY_MS: u64 = 500;
+pub const FILE_CHECK_EVERY_MS: u64 = 500;
 /// A file that is gone and cannot be reconstructed is logged this often.
-pub const SAY_AGAIN_MS: u64 = 60_000;
+pub const LOG_MISSING_FILE_EVERY_MS: u64 = 60_000;
 /// A failed scrub is repeated after this long at the earliest, unless somebody asks for a scrub.
 pub const SCRUB_AGAIN_MS: u64 = 60_000;
 /// The index of a growing data file is saved at most this often.
@@ -297,11 +302,11 @@ pub const REPAIR_SOON_MS: u64 = 20;
 /// after a failed repair: the reader may be at fault.
 pub const DAMAGE_RETURNS_MS: u64 = 10_000;
 /// A peer that does not answer a request for a block within this time is replaced by another peer.
-pub const LENDER_PATIENCE_MS: u64 = 2000;
+pub const REPAIR_PEER_TIMEOUT_MS: u64 = 2000;
 /// A damaged file is reconstructed from other damaged copies if no intact copy has helped for this long.
-pub const RESTORE_AFTER_MS: u64 = 2000;
+pub const RECONSTRUCT_AFTER_MS: u64 = 2000;
 /// After a failed reconstruction, the pause doubles up to this time. It is longer for a large file.
-pub const RESTORE_AGAIN_MS_MAX: u64 = 8000;
+pub const RECONSTRUCT_AGAIN_MS_MAX: u64 = 8000;
 /// A peer that is too busy to serve a block is asked again after this long.
 pub const LENDER_BUSY_MS: u64 = 50;
 /// A master whose uncommitted transactions are damaged hands over after this long.
@@ -330,8 +335,8 @@ mod tests {
     fn a_retry_is_due_at_first_and_after_its_delay() {
         let mut retry = RetryTimer::default();
         assert!(!retry.was_done() && retry.is_due(100, at(0)));
-        assert!(retry.take(100, at(1)) && !retry.take(100, at(100)));
-        assert!(retry.was_done() && retry.take(100, at(101)) && !retry.is_due(100, at(200)));
+        assert!(retry.take_if_due(100, at(1)) && !retry.take_if_due(100, at(100)));
+        assert!(retry.was_done() && retry.take_if_due(100, at(101)) && !retry.is_due(100, at(200)));
         retry.reset();
         assert!(retry.is_due(100, at(200)));
     }

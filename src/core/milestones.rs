@@ -110,7 +110,7 @@ pub fn listen() {
 }
 
 /// Calls `each` with the milestones since the last call, in order.
-pub fn take(each: impl FnMut(Milestone)) {
+pub fn drain_milestones(each: impl FnMut(Milestone)) {
     REACHED.with_borrow_mut(|reached| {
         if let Some(reached) = reached {
             reached.drain(..).for_each(each);
@@ -123,13 +123,13 @@ pub fn watch_passes(watcher: Option<fn(WholeFilePassKind, u64, u64)>) {
     WATCHER.set(watcher);
 }
 
-pub(crate) fn passed(pass: WholeFilePassKind, done: u64, total: u64) {
+pub(crate) fn report_pass_progress(pass: WholeFilePassKind, done: u64, total: u64) {
     if let Some(watcher) = WATCHER.get() {
         watcher(pass, done, total);
     }
 }
 
-pub(crate) fn reach(milestone: Milestone) {
+pub(crate) fn record_milestone(milestone: Milestone) {
     REACHED.with_borrow_mut(|reached| {
         if let Some(reached) = reached {
             reached.push(milestone);
@@ -137,6 +137,6 @@ pub(crate) fn reach(milestone: Milestone) {
     });
 }
 
-pub(crate) fn conflict(id: CommitId, why: ConflictCause) {
-    reach(Milestone::Conflict(id, why));
+pub(crate) fn record_conflict(id: CommitId, why: ConflictCause) {
+    record_milestone(Milestone::Conflict(id, why));
 }

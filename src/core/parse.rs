@@ -40,7 +40,7 @@ pub enum ParseError {
 }
 
 /// Reads "17", "500MB" (powers of 1000), or "1.5 GiB" and "20G" (powers of 1024), in either case.
-pub fn bytes(text: &str) -> Result<u64, ParseError> {
+pub fn byte_size(text: &str) -> Result<u64, ParseError> {
     let text = text.trim();
     // No valid size has more than 20 digits, and more would overflow in the parsing library.
     if text.bytes().filter(u8::is_ascii_digit).count() > 20 {
@@ -91,7 +91,7 @@ pub enum TimeDirection {
 
 /// Reads a date with an optional time and zone (UTC without one), the stamp in the name of a backup, or a duration from
 /// `now_us`. Times are microseconds since 1970, and earlier ones count as 0.
-pub fn moment_us(text: &str, now_us: u64, side: TimeDirection) -> Result<u64, ParseError> {
+pub fn point_in_time_us(text: &str, now_us: u64, side: TimeDirection) -> Result<u64, ParseError> {
     let text = text.trim();
     let lower = text.to_ascii_lowercase();
     let (span, side) = match text {
@@ -102,8 +102,8 @@ pub fn moment_us(text: &str, now_us: u64, side: TimeDirection) -> Result<u64, Pa
     };
     let span_us = match duration(span) {
         Ok(span) => span.as_micros() as u64,
-        Err(ParseError::Duration) => return date_us(&text.to_ascii_uppercase()),
-        Err(ParseError::NoUnit(_)) if let Ok(time_us) = date_us(text) => return Ok(time_us),
+        Err(ParseError::Duration) => return parse_date_us(&text.to_ascii_uppercase()),
+        Err(ParseError::NoUnit(_)) if let Ok(time_us) = parse_date_us(text) => return Ok(time_us),
         Err(other) => return Err(other),
     };
     Ok(if side == TimeDirection::Past {
@@ -113,7 +113,7 @@ pub fn moment_us(text: &str, now_us: u64, side: TimeDirection) -> Result<u64, Pa
     })
 }
 
-fn date_us(text: &str) -> Result<u64, ParseError> {
+fn parse_date_us(text: &str) -> Result<u64, ParseError> {
     const DAY: StaticFormatDescription =
         format_description!(version = 2, "[year][optional [-]][month][optional [-]][day]");
     const CLOCK: StaticFormatDescription = format_description!(
@@ -163,14 +163,14 @@ mod tests {
     #[test]
     fn sizes() {
         for text in ["1G", "1g", "1 GiB", "1gib", " 1024M ", "1073741824", "1_073_741_824 B"] {
-            assert_eq!(bytes(text), Ok(1 << 30), "{text}");
+            assert_eq!(byte_size(text), Ok(1 << 30), "{text}");
         }
-        assert_eq!(bytes("500MB"), Ok(500_000_000));
-        assert_eq!(bytes("1.5K"), Ok(1536));
-        assert_eq!(bytes("18446744073709551615"), Ok(u64::MAX));
-        assert_eq!(bytes("99999999T"), Err(ParseError::TooLarge));
+        assert_eq!(byte_size("500MB"), Ok(500_000_000));
+        assert_eq!(byte_size("1.5K"), Ok(1536));
+        assert_eq!(byte_size("18446744073709551615"), Ok(u64::MAX));
+        assert_eq!(byte_size("99999999T"), Err(ParseError::TooLarge));
         for text in ["", "G", "-1", "1,5G", "1 apple"] {
-            assert_eq!(bytes(text), Err(ParseError::Size), "{text}");
+            assert_eq!(byte_size(text), Err(ParseError::Size), "{text}");
         }
     }
 
@@ -208,21 +208,21 @@ mod tests {
             "2H ago",
         ] {
             assert_eq!(
-                moment_us(text, NOON_US + 2 * HOUR_US, TimeDirection::Past),
+                point_in_time_us(text, NOON_US + 2 * HOUR_US, TimeDirection::Past),
                 Ok(NOON_US),
                 "{text}"
             );
         }
         for text in ["2026-12-19", "20261219"] {
-            assert_eq!(moment_us(text, 0, TimeDirection::Past), Ok(NOON_US - 12 * HOUR_US));
+            assert_eq!(point_in_time_us(text, 0, TimeDirection::Past), Ok(NOON_US - 12 * HOUR_US));
         }
         assert_eq!(
-            moment_us("2026-12-19 12:00:00,25", 0, TimeDirection::Past),
+            point_in_time_us("2026-12-19 12:00:00,25", 0, TimeDirection::Past),
             Ok(NOON_US + 250_000)
         );
-        assert_eq!(moment_us("1h", NOON_US, TimeDirection::Future), Ok(NOON_US + HOUR_US));
-        assert_eq!(moment_us("in 1h", NOON_US, TimeDirection::Past), Ok(NOON_US + HOUR_US));
-        assert_eq!(moment_us("90y", NOON_US, TimeDirection::Past), Ok(0));
+        assert_eq!(point_in_time_us("1h", NOON_US, TimeDirection::Future), Ok(NOON_US + HOUR_US));
+        assert_eq!(point_in_time_us("in 1h", NOON_US, TimeDirection::Past), Ok(NOON_US + HOUR_US));
+        assert_eq!(point_in_time_us("90y", NOON_US, TimeDirection::Past), Ok(0));
     }
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
             ("2026-02-30", ParseError::Moment),
             ("yesterday", ParseError::Moment),
         ] {
-            assert_eq!(moment_us(text, NOON_US, TimeDirection::Past), Err(error), "{text}");
+            assert_eq!(point_in_time_us(text, NOON_US, TimeDirection::Past), Err(error), "{text}");
         }
     }
 
@@ -265,7 +265,7 @@ mod tests {
             let text: String =
                 (0..4).map(|nth| pieces[number / pieces.len().pow(nth) % pieces.len()]).collect();
             assert!(duration(&text).ok() <= Some(DURATION_MAX), "{text}");
-            let _ = (bytes(&text), moment_us(&text, u64::MAX, TimeDirection::Future));
+            let _ = (byte_size(&text), point_in_time_us(&text, u64::MAX, TimeDirection::Future));
         }
     }
 }

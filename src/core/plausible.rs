@@ -71,40 +71,40 @@ pub const SEQ_AHEAD_MAX: u64 = 1 << 20;
 /// Greatest distance above the oid limit, which is many blocks.
 pub const OID_AHEAD_MAX: u64 = 1 << 20;
 /// No process accepts this many connections.
-pub const SESSION_MAX: u64 = 1 << 48;
+pub const SESSION_NUMBER_MAX: u64 = 1 << 48;
 /// A claim is accepted after it was made this often...
-pub const CLAIM_REPEATS: u32 = 3;
+pub const CLAIM_REPEATS_MIN: u32 = 3;
 /// ...over at least this many milliseconds.
-pub const CLAIM_MS: u64 = 200;
+pub const CLAIM_DURATION_MS_MIN: u64 = 200;
 /// A claim that is not repeated for this many milliseconds is forgotten.
 pub const CLAIM_STALE_MS: u64 = 1000;
-const TEXT_MAX: usize = 300;
+const ODDITY_TEXT_BYTES_MAX: usize = 300;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ImplausibleNumber {
     /// Its name, such as "term".
-    pub what: &'static str,
-    pub theirs: u64,
-    pub ours: u64,
+    pub field: &'static str,
+    pub peer_value: u64,
+    pub own_value: u64,
 }
 
 impl fmt::Display for ImplausibleNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} (ours {})", self.what, self.theirs, self.ours)
+        write!(f, "{} {} (ours {})", self.field, self.peer_value, self.own_value)
     }
 }
 
 /// Checks that `theirs` is at most `ahead` above `ours`.
-pub fn within(
-    what: &'static str,
-    theirs: u64,
-    ours: u64,
+pub fn not_far_ahead(
+    field: &'static str,
+    peer_value: u64,
+    own_value: u64,
     ahead: u64,
 ) -> Result<(), ImplausibleNumber> {
-    if theirs <= ours.saturating_add(ahead) {
+    if peer_value <= own_value.saturating_add(ahead) {
         Ok(())
     } else {
-        Err(ImplausibleNumber { what, theirs, ours })
+        Err(ImplausibleNumber { field, peer_value, own_value })
     }
 }
 
@@ -126,53 +126,56 @@ pub enum PeerClaimKind {
 /// Counts the claims that each peer currently makes, to decide when a claim is accepted.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct PeerClaimCounter {
-    made: BTreeMap<(NodeId, PeerClaimKind), ClaimCount>,
+    counts: BTreeMap<(NodeId, PeerClaimKind), ClaimCount>,
 }
 
 /// How often a peer has repeated one claim, and when it made the claim first and last.
 #[derive(Debug, Serialize, Deserialize)]
 struct ClaimCount {
-    first: Now,
-    last: Now,
-    times: u32,
+    first_made_at: Now,
+    last_made_at: Now,
+    repetitions: u32,
 }
 
 impl ClaimCount {
     fn is_fresh(&self, now: Now) -> bool {
-        now.since_ms(self.last) <= CLAIM_STALE_MS
+        now.since_ms(self.last_made_at) <= CLAIM_STALE_MS
     }
 
-    fn stands(&self) -> bool {
-        self.times >= CLAIM_REPEATS && self.last.since_ms(self.first) >= CLAIM_MS
+    fn is_accepted(&self) -> bool {
+        self.repetitions >= CLAIM_REPEATS_MIN
+            && self.last_made_at.since_ms(self.first_made_at) >= CLAIM_DURATION_MS_MIN
     }
 }
 
 impl PeerClaimCounter {
     /// Records that the peer has made the claim once more. Returns true if the claim is accepted.
-    pub fn make(&mut self, from: NodeId, claim: PeerClaimKind, now: Now) -> bool {
-        let fresh = || ClaimCount { first: now, last: now, times: 0 };
-        let made = self.made.entry((from, claim)).or_insert_with(fresh);
+    pub fn record_claim(&mut self, from: NodeId, claim: PeerClaimKind, now: Now) -> bool {
+        let fresh = || ClaimCount { first_made_at: now, last_made_at: now, repetitions: 0 };
+        let made = self.counts.entry((from, claim)).or_insert_with(fresh);
         if !made.is_fresh(now) {
             *made = fresh();
         }
-        made.last = now;
-        made.times += 1;
-        made.stands()
+        made.last_made_at = now;
+        made.repetitions += 1;
+        made.is_accepted()
     }
 
     /// Drops a claim because the peer has said otherwise.
-    pub fn withdraw(&mut self, from: NodeId, claim: PeerClaimKind) {
-        self.made.remove(&(from, claim));
+    pub fn withdraw_claim(&mut self, from: NodeId, claim: PeerClaimKind) {
+        self.counts.remove(&(from, claim));
     }
 
     /// Whether some peer makes this claim at present, and it is accepted.
-    pub fn stands(&self, claim: PeerClaimKind, now: Now) -> bool {
-        self.made.iter().any(|((_, of), made)| *of == claim && made.is_fresh(now) && made.stands())
+    pub fn is_claim_accepted(&self, claim: PeerClaimKind, now: Now) -> bool {
+        self.counts
+            .iter()
+            .any(|((_, of), made)| *of == claim && made.is_fresh(now) && made.is_accepted())
     }
 
     /// Whether some peer makes this claim at present.
-    pub fn is_made(&self, claim: PeerClaimKind, now: Now) -> bool {
-        self.made.iter().any(|((_, of), made)| *of == claim && made.is_fresh(now))
+    pub fn is_claimed_by_any_peer(&self, claim: PeerClaimKind, now: Now) -> bool {
+        self.counts.iter().any(|((_, of), made)| *of == claim && made.is_fresh(now))
     }
 }
 
@@ -180,42 +183,45 @@ impl PeerClaimCounter {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PeerOddity {
     /// For `TurnsAway`: the `OddityKind` that names the cause.
-    pub cause: Option<i32>,
+    pub rejection_cause: Option<i32>,
     pub text: String,
     pub last: Now,
     /// How often it happened since this process started.
-    pub times: u64,
+    pub occurrences: u64,
 }
 
 /// The latest oddities, by peer and kind.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct PeerOddityLog {
-    peers: BTreeMap<(NodeId, i32), PeerOddity>,
+    by_peer_and_kind: BTreeMap<(NodeId, i32), PeerOddity>,
 }
 
 impl PeerOddityLog {
     /// Records an oddity. Returns true if it should be logged: its text is new, or it has not occurred for `AGAIN_MS`.
-    pub fn note(&mut self, from: NodeId, kind: OddityKind, text: &str, now: Now) -> bool {
+    pub fn record_oddity(&mut self, from: NodeId, kind: OddityKind, text: &str, now: Now) -> bool {
         /// The same text is logged again after this many milliseconds.
         const AGAIN_MS: u64 = 10_000;
-        let text = &text[..text.floor_char_boundary(TEXT_MAX)];
-        let cause = (kind.category() == OddityKind::TurnsAway).then_some(kind.into());
+        let text = &text[..text.floor_char_boundary(ODDITY_TEXT_BYTES_MAX)];
+        let rejection_cause = (kind.category() == OddityKind::TurnsAway).then_some(kind.into());
         let key = (from, kind.category().into());
-        let known = self.peers.get(&key);
-        let times = known.map_or(0, |oddity| oddity.times) + 1;
+        let known = self.by_peer_and_kind.get(&key);
+        let occurrences = known.map_or(0, |oddity| oddity.occurrences) + 1;
         let should_log =
             known.is_none_or(|oddity| oddity.text != text || now.since_ms(oddity.last) >= AGAIN_MS);
-        self.peers.insert(key, PeerOddity { cause, text: text.to_string(), last: now, times });
+        self.by_peer_and_kind.insert(
+            key,
+            PeerOddity { rejection_cause, text: text.to_string(), last: now, occurrences },
+        );
         should_log
     }
 
-    pub fn forget(&mut self, from: NodeId, kind: OddityKind) {
-        self.peers.remove(&(from, kind.into()));
+    pub fn remove_oddity(&mut self, from: NodeId, kind: OddityKind) {
+        self.by_peer_and_kind.remove(&(from, kind.into()));
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, OddityKind, &PeerOddity)> {
         let kind = |kind: i32| OddityKind::try_from(kind).expect("noted as one");
-        self.peers.iter().map(move |((id, of), remembered)| (*id, kind(*of), remembered))
+        self.by_peer_and_kind.iter().map(move |((id, of), remembered)| (*id, kind(*of), remembered))
     }
 }
 
@@ -229,45 +235,56 @@ mod tests {
 
     #[test]
     fn numbers_may_be_only_a_limited_distance_ahead() {
-        assert!(within("epoch", 7 + EPOCH_AHEAD_MAX, 7, EPOCH_AHEAD_MAX).is_ok());
-        let error = within("epoch", 8 + EPOCH_AHEAD_MAX, 7, EPOCH_AHEAD_MAX).unwrap_err();
+        assert!(not_far_ahead("epoch", 7 + EPOCH_AHEAD_MAX, 7, EPOCH_AHEAD_MAX).is_ok());
+        let error = not_far_ahead("epoch", 8 + EPOCH_AHEAD_MAX, 7, EPOCH_AHEAD_MAX).unwrap_err();
         assert_eq!(error.to_string(), "epoch 1048584 (ours 7)");
-        assert!(within("epoch", u64::MAX, u64::MAX - 1, EPOCH_AHEAD_MAX).is_ok(), "no overflow");
-        assert!(within("term", 3, 7, TERM_AHEAD_MAX).is_ok(), "what is behind is judged elsewhere");
+        assert!(
+            not_far_ahead("epoch", u64::MAX, u64::MAX - 1, EPOCH_AHEAD_MAX).is_ok(),
+            "no overflow"
+        );
+        assert!(
+            not_far_ahead("term", 3, 7, TERM_AHEAD_MAX).is_ok(),
+            "what is behind is judged elsewhere"
+        );
     }
 
     #[test]
     fn a_claim_is_accepted_when_one_peer_repeats_it_for_a_while() {
         let (mut claims, claim) = (PeerClaimCounter::default(), PeerClaimKind::DiskForgotten);
-        let made =
-            |claims: &mut PeerClaimCounter, node, ms| claims.make(NodeId(node), claim, at(ms));
+        let made = |claims: &mut PeerClaimCounter, node, ms| {
+            claims.record_claim(NodeId(node), claim, at(ms))
+        };
         assert!(!made(&mut claims, 2, 0));
         assert!(
             !made(&mut claims, 3, 150) && !made(&mut claims, 2, 160),
             "two peers, once or twice"
         );
-        assert!(claims.is_made(claim, at(160)));
-        claims.withdraw(NodeId(2), claim);
+        assert!(claims.is_claimed_by_any_peer(claim, at(160)));
+        claims.withdraw_claim(NodeId(2), claim);
         assert!(
             !made(&mut claims, 2, 300) && !made(&mut claims, 2, 301),
             "it said otherwise before"
         );
         assert!(!made(&mut claims, 2, 302), "three times, but in one moment");
         assert!(made(&mut claims, 2, 501));
-        assert!(!claims.is_made(claim, at(1502)) && !made(&mut claims, 2, 1600), "forgotten");
-        assert!(!claims.is_made(PeerClaimKind::FarAhead, at(1600)));
+        assert!(
+            !claims.is_claimed_by_any_peer(claim, at(1502)) && !made(&mut claims, 2, 1600),
+            "forgotten"
+        );
+        assert!(!claims.is_claimed_by_any_peer(PeerClaimKind::FarAhead, at(1600)));
     }
 
     #[test]
     fn implausible_numbers_are_logged_once_and_counted() {
         let mut memory = PeerOddityLog::default();
         let (number, other) = (OddityKind::Number, OddityKind::Configuration);
-        assert!(memory.note(NodeId(2), number, "term 9 (ours 1)", at(0)));
-        assert!(!memory.note(NodeId(2), number, "term 9 (ours 1)", at(5)));
-        assert!(memory.note(NodeId(2), number, "term 8 (ours 1)", at(6)));
-        assert!(memory.note(NodeId(2), other, "a is 1 there and 2 here", at(6)));
-        memory.forget(NodeId(2), other);
-        let all: Vec<_> = memory.iter().map(|(id, _, it)| (id.0, it.times, &it.text[..])).collect();
+        assert!(memory.record_oddity(NodeId(2), number, "term 9 (ours 1)", at(0)));
+        assert!(!memory.record_oddity(NodeId(2), number, "term 9 (ours 1)", at(5)));
+        assert!(memory.record_oddity(NodeId(2), number, "term 8 (ours 1)", at(6)));
+        assert!(memory.record_oddity(NodeId(2), other, "a is 1 there and 2 here", at(6)));
+        memory.remove_oddity(NodeId(2), other);
+        let all: Vec<_> =
+            memory.iter().map(|(id, _, it)| (id.0, it.occurrences, &it.text[..])).collect();
         assert_eq!(all, [(2, 3, "term 8 (ours 1)")]);
     }
 }

@@ -33,7 +33,7 @@ pub struct ReplayLog {
     pub bytes: Vec<u8>,
     bytes_max: usize,
     /// A value did not fit, or could not be encoded. The end of `bytes` is useless.
-    pub is_spoilt: bool,
+    pub is_incomplete: bool,
 }
 
 /// The panic payload that ends a replayed step whose reads differ from the recorded ones.
@@ -41,12 +41,12 @@ pub struct DivergencePanic;
 
 impl ReplayLog {
     pub const fn new(bytes: Vec<u8>, bytes_max: usize) -> ReplayLog {
-        ReplayLog { bytes, bytes_max, is_spoilt: false }
+        ReplayLog { bytes, bytes_max, is_incomplete: false }
     }
 
-    pub fn put<T: Serialize + ?Sized>(&mut self, value: &T) {
-        self.is_spoilt =
-            self.is_spoilt || postcard::serialize_with_flavor(value, &mut *self).is_err();
+    pub fn append_value<T: Serialize + ?Sized>(&mut self, value: &T) {
+        self.is_incomplete =
+            self.is_incomplete || postcard::serialize_with_flavor(value, &mut *self).is_err();
     }
 }
 
@@ -77,14 +77,14 @@ impl Flavor for &mut ReplayLog {
 }
 
 /// Decodes the first value, and removes it from `bytes`.
-pub fn take<T: DeserializeOwned>(bytes: &mut Bytes) -> postcard::Result<T> {
+pub fn decode_next<T: DeserializeOwned>(bytes: &mut Bytes) -> postcard::Result<T> {
     let (value, rest) = postcard::take_from_bytes(bytes)?;
     bytes.advance(bytes.len() - rest.len());
     Ok(value)
 }
 
 /// Records this thread's reads into `tape`, until `end_recording`.
-pub fn record(tape: ReplayLog) {
+pub fn start_recording(tape: ReplayLog) {
     WRITTEN.set(tape);
     MODE.set(ReplayLogMode::Recording);
 }
@@ -95,7 +95,7 @@ pub fn end_recording() -> ReplayLog {
 }
 
 /// This thread's reads are answered from `reads`, until `end_replay`.
-pub fn replay(reads: Bytes) {
+pub fn start_replay(reads: Bytes) {
     UNREAD.set(reads);
     MODE.set(ReplayLogMode::Replaying);
 }
@@ -109,25 +109,25 @@ pub fn end_replay() -> bool {
 /// Calls `access` and records its result. A replay returns that result instead, so `access` must change nothing that a
 /// recording has.
 #[inline]
-pub fn read<T: Serialize + DeserializeOwned>(access: impl FnOnce() -> T) -> T {
+pub fn record_or_replay<T: Serialize + DeserializeOwned>(access: impl FnOnce() -> T) -> T {
     // Reads inside of `access` do not happen in a replay.
     let mode = MODE.replace(ReplayLogMode::Off);
-    let value = if mode == ReplayLogMode::Replaying { next() } else { access() };
+    let value = if mode == ReplayLogMode::Replaying { next_replayed_value() } else { access() };
     if mode == ReplayLogMode::Recording {
-        WRITTEN.with_borrow_mut(|tape| tape.put(&value));
+        WRITTEN.with_borrow_mut(|tape| tape.append_value(&value));
     }
     MODE.set(mode);
     value
 }
 
 /// Records the bytes that a [`record_or_replay`] has put into `buf`. A replay puts them there.
-pub fn filled(buf: &mut [u8]) {
+pub fn record_or_replay_buffer(buf: &mut [u8]) {
     match MODE.get() {
         ReplayLogMode::Off => {}
         ReplayLogMode::Recording => {
-            WRITTEN.with_borrow_mut(|tape| tape.put(&SerializeAsBytes(buf)))
+            WRITTEN.with_borrow_mut(|tape| tape.append_value(&SerializeAsBytes(buf)))
         }
-        ReplayLogMode::Replaying => match next::<Bytes>() {
+        ReplayLogMode::Replaying => match next_replayed_value::<Bytes>() {
             bytes if bytes.len() == buf.len() => buf.copy_from_slice(&bytes),
             _ => resume_unwind(Box::new(DivergencePanic)),
         },
@@ -140,17 +140,17 @@ pub fn borrowed(found: Option<&[u8]>) -> Option<Cow<'_, [u8]>> {
     match MODE.get() {
         ReplayLogMode::Off => {}
         ReplayLogMode::Recording => {
-            WRITTEN.with_borrow_mut(|tape| tape.put(&found.map(SerializeAsBytes)))
+            WRITTEN.with_borrow_mut(|tape| tape.append_value(&found.map(SerializeAsBytes)))
         }
         ReplayLogMode::Replaying => {
-            return next::<Option<Bytes>>().map(|bytes| Cow::Owned(bytes.into()));
+            return next_replayed_value::<Option<Bytes>>().map(|bytes| Cow::Owned(bytes.into()));
         }
     }
     found.map(Cow::Borrowed)
 }
 
-fn next<T: DeserializeOwned>() -> T {
-    UNREAD.with_borrow_mut(take).unwrap_or_else(|_| resume_unwind(Box::new(DivergencePanic)))
+fn next_replayed_value<T: DeserializeOwned>() -> T {
+    UNREAD.with_borrow_mut(decode_next).unwrap_or_else(|_| resume_unwind(Box::new(DivergencePanic)))
 }
 
 /// Serializes a slice as one byte string; serde would encode it byte by byte.

@@ -210,9 +210,9 @@ impl From<NodeId> for u64 {
     }
 }
 
-/// Like [`crate::parse::bytes`], but returns None instead of an error.
+/// Like [`crate::parse::byte_size`], but returns None instead of an error.
 pub fn parse_bytes(text: &str) -> Option<u64> {
-    crate::parse::bytes(text).ok()
+    crate::parse::byte_size(text).ok()
 }
 
 /// Formats a number of bytes for people, such as "17 B" or "1.5 MiB".

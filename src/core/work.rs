@@ -38,7 +38,7 @@ thread_local! {
     }) };
 }
 
-fn add(what: impl FnOnce(&mut StepCostCounters)) {
+fn update_counters(what: impl FnOnce(&mut StepCostCounters)) {
     let mut done = DONE.get();
     what(&mut done);
     DONE.set(done);
@@ -49,24 +49,24 @@ pub fn take() -> StepCostCounters {
     DONE.take()
 }
 
-pub(crate) fn hashed(bytes: usize) {
-    add(|work| work.hashed_bytes += bytes as u64);
+pub(crate) fn count_hashed_bytes(bytes: usize) {
+    update_counters(|work| work.hashed_bytes += bytes as u64);
 }
 
-pub(crate) fn copied(bytes: usize) {
-    add(|work| work.copied_bytes += bytes as u64);
+pub(crate) fn count_copied_bytes(bytes: usize) {
+    update_counters(|work| work.copied_bytes += bytes as u64);
 }
 
-pub(crate) fn records(count: usize) {
-    add(|work| work.records += count as u64);
+pub(crate) fn count_records(count: usize) {
+    update_counters(|work| work.records += count as u64);
 }
 
-pub(crate) fn told(oids: u64) {
-    add(|work| work.told_oids += oids);
+pub(crate) fn count_oids_sent(oids: u64) {
+    update_counters(|work| work.told_oids += oids);
 }
 
-pub(crate) fn read(bytes: usize) {
-    add(|work| {
+pub(crate) fn count_file_read(bytes: usize) {
+    update_counters(|work| {
         work.reads += 1;
         work.read_bytes += bytes as u64;
     });

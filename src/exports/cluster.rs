@@ -6,12 +6,14 @@ pub mod admin {
     };
     pub mod advice {
         pub use packmaster_core::admin::advice::{
-            Advice, NodeLocation as At, NodeLocation, advice, begin_anew,
+            Advice, NodeLocation as At, NodeLocation, advice,
+            recreate_cluster_command as begin_anew,
         };
     }
     pub mod authority {
         pub use packmaster_core::admin::authority::{
-            AuthorityStatus, CONFIGURATION, DIRECTORY, lacks_ledger, running_holders,
+            AuthorityStatus, CA_DIRECTORY_NAME as DIRECTORY, CONFIG_FILE_NAME as CONFIGURATION,
+            predates_ca_key_sharing as lacks_ledger, running_holders,
         };
     }
     pub mod backups {
@@ -22,7 +24,7 @@ pub mod admin {
     }
     pub mod config {
         pub use packmaster_core::admin::config::{
-            ConfigListing, ConfigListing as Shown, Setting, readable, show,
+            ConfigListing, ConfigListing as Shown, Setting, display_value as readable, show,
         };
     }
     pub mod dispatch {
@@ -40,7 +42,7 @@ pub mod admin {
         pub use packmaster_core::admin::generations::{
             GenerationFile, GenerationFile as Kept, GenerationListing,
             GenerationListing as Generations, NodeGenerations, RetainedFiles as HeldBack,
-            RetainedFiles, generations, held_back,
+            RetainedFiles, files_kept_for_lagging_members as held_back, generations,
         };
     }
     pub mod glance {
@@ -55,7 +57,8 @@ pub mod admin {
     pub mod maintenance {
         pub use packmaster_core::admin::maintenance::{
             DueTime as Due, DueTime, MaintenanceStatus, PausedNode,
-            ScheduledPromoteStatus as Scheduled, ScheduledPromoteStatus, clock_time,
+            ScheduledPromoteStatus as Scheduled, ScheduledPromoteStatus,
+            rfc3339_whole_seconds as clock_time,
         };
     }
     pub mod model {
@@ -63,13 +66,14 @@ pub mod admin {
             Addresses, CertificateStatus, CorruptionStatus, CorruptionStatus as RotStatus,
             DamageExaminationStatus as Content, DamageExaminationStatus, DiskStatus,
             ElectionPhaseStatus, ElectionPhaseStatus as Phase, GenerationStatus, IfMasterDied, Lag,
-            LastRebase, MissingFilesStatus as FilesStatus, MissingFilesStatus, NEW_DISK,
-            NodeAnomalyStatus as Disbelieved, NodeAnomalyStatus, NodePackProgress,
-            NodePackProgress as PackNode, NodeStatus, PackStatus, PassedOverCandidate as Loser,
-            PassedOverCandidate, PromoteStatus, RebaseMethodStatus, RebaseStatus,
-            RunningRebaseStatus as RebaseNow, RunningRebaseStatus, STARTING, ScrubStatus, Status,
-            SupportedVersions as Formats, SupportedVersions, UnrepairedBlocks as Unrepaired,
-            UnrepairedBlocks, Verdict, VerifiedPosition as Verified, VerifiedPosition,
+            LastRebase, MissingFilesStatus as FilesStatus, MissingFilesStatus,
+            NEW_DISK_STATE as NEW_DISK, NodeAnomalyStatus as Disbelieved, NodeAnomalyStatus,
+            NodePackProgress, NodePackProgress as PackNode, NodeStatus, PackStatus,
+            PassedOverCandidate as Loser, PassedOverCandidate, PromoteStatus, RebaseMethodStatus,
+            RebaseStatus, RunningRebaseStatus as RebaseNow, RunningRebaseStatus,
+            STARTING_REFUSAL as STARTING, ScrubStatus, Status, SupportedVersions as Formats,
+            SupportedVersions, UnrepairedBlocks as Unrepaired, UnrepairedBlocks, Verdict,
+            VerifiedPosition as Verified, VerifiedPosition,
         };
     }
     pub mod proxies {
@@ -86,13 +90,16 @@ pub mod admin {
     }
     pub mod render {
         pub use packmaster_core::admin::render::{
-            bytes, check_code, details, explain, generations, history, line, members, milliseconds,
-            pack_line, pack_nodes, pack_nodes_line, plain_table, seconds, short_status, shorten,
-            status,
+            bytes, check_code, details, explain_decision as explain, generations, history, line,
+            members, milliseconds, pack_line, pack_nodes, pack_nodes_line, plain_table, seconds,
+            short_status, shorten, status,
         };
     }
     pub mod secrets {
-        pub use packmaster_core::admin::secrets::{HOOKS, LEFT_OUT, PUBLIC, public_override};
+        pub use packmaster_core::admin::secrets::{
+            HOOK_TABLE_NAME as HOOKS, LEFT_OUT, NON_SECRET_KEYS as PUBLIC,
+            redact_set_argument as public_override,
+        };
     }
     pub mod shell {
         pub use packmaster_core::admin::shell::{printable, quoted};
@@ -135,29 +142,35 @@ pub mod control {
 
 pub mod delays {
     pub use packmaster_core::delays::{
-        ANNOUNCE_US, ARCHIVE_FAILED_MS, ARCHIVER_PATIENCE_MS, ASK_AGAIN_MS, ASK_HOLDER_AGAIN_MS,
-        ASK_OPENING_AGAIN_MS, BEAT_SOON_US, BUILDER_PATIENCE_MS, BUSY_PULSE_EVERY_MS,
-        CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, COMPLAIN_EVERY_MS, CONFIRM_COPY_MS,
-        CONFLICT_SHOWN_MS, CONTENTION_MS, CONTROLLER_EVERY_US, CUT_OFF_MS, DAMAGE_RETURNS_MS,
+        ARCHIVE_FAILED_MS, ARCHIVER_PATIENCE_MS, ASK_AGAIN_MS, ASK_HOLDER_AGAIN_MS,
+        ASK_OPENING_AGAIN_MS, BUILDER_PATIENCE_MS, BUSY_PULSE_EVERY_MS, CAMPAIGN_STEP_MS,
+        COMMIT_INDEX_WAIT_MS, COMMIT_NOTICE_DELAY_US as ANNOUNCE_US,
+        COMMIT_TURN_WAIT_MS as RESERVATION_WAIT_MS, COMPLAIN_EVERY_MS, CONFIRM_COPY_MS,
+        CONFLICT_SHOWN_MS, CONTENTION_MS, CONTROLLER_EVERY_US,
+        CREATE_CLUSTER_AFTER_MS as FOUND_AFTER_MS, CUT_OFF_MS, DAMAGE_RETURNS_MS,
         DAMAGED_MASTER_PATIENCE_MS, DAMAGED_TAIL_PATIENCE_MS, DISK_STUCK_MS, DRAIN_AGAIN_MS,
-        EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, FENCE_AGAIN_MS, FIRST_ROOT_WAIT_MS,
-        FOLLOW_BATCH_US, FOLLOW_EVERY_US, FORWARD_AGAIN_MS, FOUND_AFTER_MS, FREE_SPACE_EVERY_MS,
-        HANDOVER_PATIENCE_MS, HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS, IDLE_MS, INDEX_EVERY_MS,
-        INDEX_WITHDRAW_AGAIN_MS, INDEX_WITHDRAWN_AFTER_MS, LEAD_FOR_STALE_MS, LEADER_WAIT_MS,
-        LENDER_BUSY_MS, LENDER_PATIENCE_MS, LINK_SILENT_MS, LIST_AGAIN_MS, LIST_PATIENCE_MS,
-        LOAD_AGAIN_MS, LOSS_AGAIN_MS, NAMES_EVERY_MS, NEWCOMER_MS, NODE_AVOIDED_MS, NODE_BETTER_MS,
-        NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS, NOTE_SYNCED_MS, OID_BLOCK_AFTER_MS,
-        OLD_FILES_EVERY_MS, OLDER_EPOCH_MS, OPENING_PATIENCE_MS, PACK_TURN_AGAIN_MS, PING_EVERY_MS,
-        PROBE_PAUSE_MS, PROBE_RETRY_MS, PROCESS_EVERY_MS, PROMPT_MS, PROPOSE_AGAIN_MS,
-        PULSE_EVERY_MS, REBASE_AGAIN_MS, RECOVER_ELECTION_EVERY_MS, REGISTER_MS, REGISTER_MS_MAX,
-        REMEMBERED_CLUSTER_MS, REPAIR_AGAIN_MS, REPAIR_AGAIN_MS_MAX, REPAIR_BEFORE_REPORT_MS,
-        REPAIR_SOON_MS, REPORT_EVERY_MS, REQUEST_FORGOTTEN_MS, RESERVATION_MS, RESERVATION_WAIT_MS,
-        RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX, ROOT_HOLDER_SILENT_MS, RetryTimer as Retry,
-        RetryTimer, SAY_AGAIN_MS, SCHEDULE_MISSED_MS, SCRUB_AGAIN_MS, SLAVE_STALLED_MS,
-        SOURCE_PATIENCE_MS, SOURCE_PATIENCE_MS_MAX, SOURCE_PROBE_AGAIN_MS, SOURCE_REFUSED_MS,
-        SOURCE_REFUSED_MS_MAX, STALL_MS, STALL_MS_MAX, STARVING_MS, STOP_PATIENCE_MS, STRAY_MS,
-        SWITCH_MS, SWITCH_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS, VIEW_VALID_MS, VOTER_AGAIN_MS,
-        WRITING_MS, YIELD_AGAIN_MS,
+        EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, FENCE_AGAIN_MS,
+        FILE_CHECK_EVERY_MS as NAMES_EVERY_MS, FIRST_ROOT_WAIT_MS, FORWARD_AGAIN_MS,
+        FREE_SPACE_EVERY_MS, HANDOVER_PATIENCE_MS, HEARTBEAT_GAP_US_MIN as BEAT_SOON_US,
+        HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS, IDLE_MS, INDEX_EVERY_MS, INDEX_WITHDRAW_AGAIN_MS,
+        INDEX_WITHDRAWN_AFTER_MS, LEADER_HANDOVER_AGAIN_MS as LEAD_FOR_STALE_MS, LEADER_WAIT_MS,
+        LENDER_BUSY_MS, LINK_SILENT_MS, LIST_AGAIN_MS, LIST_PATIENCE_MS, LOAD_AGAIN_MS,
+        LOG_MISSING_FILE_EVERY_MS as SAY_AGAIN_MS, LOSS_AGAIN_MS, NEWCOMER_MS, NODE_AVOIDED_MS,
+        NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS, NOTE_SYNCED_MS,
+        OID_BLOCK_AFTER_MS, OLD_FILES_EVERY_MS, OLDER_EPOCH_MS, OPENING_PATIENCE_MS,
+        PACK_TURN_AGAIN_MS, PING_EVERY_MS, PROBE_PAUSE_MS, PROBE_RETRY_MS,
+        PROCESS_REPORT_EVERY_MS as PROCESS_EVERY_MS, PROMPT_MS, PROPOSE_AGAIN_MS,
+        PROXY_PREFERS_MASTER_MS as WRITING_MS, PULSE_EVERY_MS, REBASE_AGAIN_MS,
+        RECHAIN_STEP_EVERY_US as FOLLOW_EVERY_US, RECHAIN_SYNC_EVERY_US as FOLLOW_BATCH_US,
+        RECONSTRUCT_AFTER_MS as RESTORE_AFTER_MS, RECONSTRUCT_AGAIN_MS_MAX as RESTORE_AGAIN_MS_MAX,
+        RECOVER_ELECTION_EVERY_MS, REGISTER_MS, REGISTER_MS_MAX, REMEMBERED_CLUSTER_MS,
+        REPAIR_AGAIN_MS, REPAIR_AGAIN_MS_MAX, REPAIR_BEFORE_REPORT_MS,
+        REPAIR_PEER_TIMEOUT_MS as LENDER_PATIENCE_MS, REPAIR_SOON_MS, REPORT_EVERY_MS,
+        REQUEST_FORGOTTEN_MS, RESERVATION_MS, ROOT_HOLDER_SILENT_MS, RetryTimer as Retry,
+        RetryTimer, SCHEDULE_MISSED_MS, SCRUB_AGAIN_MS, SLAVE_STALLED_MS, SOURCE_PATIENCE_MS,
+        SOURCE_PATIENCE_MS_MAX, SOURCE_PROBE_AGAIN_MS, SOURCE_REFUSED_MS, SOURCE_REFUSED_MS_MAX,
+        STALL_MS, STALL_MS_MAX, STARVING_MS, STOP_PATIENCE_MS, STRAY_MS, SWITCH_MS,
+        SWITCH_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS, VIEW_VALID_MS, VOTER_AGAIN_MS, YIELD_AGAIN_MS,
     };
 }
 
@@ -179,7 +192,7 @@ pub mod milestones {
     pub use packmaster_core::milestones::{
         ConflictCause as Conflict, ConflictCause, DecisionMilestone as Decided, DecisionMilestone,
         DurusCommandKind as Command, DurusCommandKind, Milestone, WholeFilePassKind as Pass,
-        WholeFilePassKind, listen, take, watch_passes,
+        WholeFilePassKind, drain_milestones as take, listen, watch_passes,
     };
 }
 

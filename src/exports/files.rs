@@ -85,12 +85,16 @@ pub mod storage {
         pub use packmaster_core::storage::checked::{CheckedDisk, IMPORTED, is_data};
     }
     pub mod disk_space {
-        pub use packmaster_core::storage::disk_space::{START_BYTES, begin, missed, needed};
+        pub use packmaster_core::storage::disk_space::{
+            START_BYTES, create_or_clear_record as begin, free_bytes_needed_to_start as needed,
+            note_if_full as missed,
+        };
     }
     pub mod file_check {
         pub use packmaster_core::storage::file_check::{
             AGAIN, ConstantFile, ConstantFile as Kept, ExpectedFiles as Expected, ExpectedFiles,
-            FileCheckFindings, FileCheckFindings as Looked, PIECE, clear, copy, look,
+            FileCheckFindings, FileCheckFindings as Looked, PIECE, copy,
+            remove_unfinished_copies as clear, restore_missing_files as look,
         };
     }
     pub mod set_aside {
@@ -110,12 +114,14 @@ pub mod storage {
         pub use packmaster_core::storage::mem::MemDisk;
     }
     pub mod promise {
-        pub use packmaster_core::storage::promise::{NAME, PromiseError, keep, look, read, write};
+        pub use packmaster_core::storage::promise::{
+            NAME, PromiseError, read, read_without_syncing as look, rewrite_if_lost as keep, write,
+        };
     }
     pub mod synced {
         pub use packmaster_core::storage::synced::{
-            SYNCED, SyncedPosition as Note, SyncedPosition, begin, end, forget, lower, not_clean,
-            noted, read, write,
+            SYNCED, SyncedPosition as Note, SyncedPosition, begin, clear_clean_exit as not_clean,
+            forget, lower, read, record_clean_exit as end, recorded_offset as noted, write,
         };
     }
     pub mod table_file {
@@ -138,6 +144,8 @@ pub mod storage {
         };
     }
     pub mod whole {
-        pub use packmaster_core::storage::whole::{while_removed, write, write_unnamed};
+        pub use packmaster_core::storage::whole::{
+            retry_if_removed as while_removed, write, write_without_dir_sync as write_unnamed,
+        };
     }
 }

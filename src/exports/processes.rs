@@ -13,13 +13,14 @@ pub mod node {
     pub mod bind {
         pub use packmaster_server::net::bind::{
             AcceptedStream as Accepted, AcceptedStream, BindError, BoundDurusListener as Bound,
-            BoundDurusListener, ClientSocket, ClientSocket as Stream, check_local, durus,
-            inherited, passed, tcp,
+            BoundDurusListener, ClientSocket, ClientSocket as Stream,
+            adopt_inherited_listener as inherited, adopt_systemd_listener as passed,
+            bind_durus as durus, check_local, tcp,
         };
     }
     pub mod book {
         pub use packmaster_server::node::peers::address_book::{
-            AddressBook, AddressBook as Book, has_moved, message,
+            AddressBook, AddressBook as Book, has_moved, member_to_protobuf as message,
         };
     }
     pub mod client_names {
@@ -50,7 +51,8 @@ pub mod node {
     pub mod frame {
         pub use packmaster_server::net::frame::{
             ADMIN_BYTES_MAX, FrameError, FrameParseOutcome, FrameParseOutcome as Taken,
-            FrameReader, HELLO_BYTES_MAX, bytes_max, decode, encode, ended, take,
+            FrameReader, HELLO_BYTES_MAX, bytes_max, check_no_partial_frame as ended, decode,
+            encode, take,
         };
     }
     pub mod hello {
@@ -60,8 +62,9 @@ pub mod node {
     }
     pub mod identity {
         pub use packmaster_server::node::datadir::identity::{
-            DiskIdentity, DiskIdentity as Known, IdentityError, NAME, is_born, kept, look,
-            mark_born, new_boot, new_uuid, read_or_make,
+            DiskIdentity, DiskIdentity as Known, IdentityError, NAME,
+            is_first_start_complete as is_born, kept, mark_first_start_complete as mark_born,
+            new_boot, new_uuid, read_cluster_and_node as look, read_or_make,
         };
     }
     pub mod init {
@@ -105,7 +108,8 @@ pub mod node {
     pub mod rescue {
         pub use packmaster_core::datadir::rescue::{
             RescueError, RescueNodeConfig, RescueNodeConfig as Rescued, carry_out, check_identity,
-            decide, decided, known_state, last_state, prefix, put_memory_aside,
+            known_state, last_state, move_metadata_files_aside as put_memory_aside, prefix,
+            read_decision as decided, write_decision as decide,
         };
     }
     pub mod run_loop {
@@ -116,8 +120,8 @@ pub mod node {
     pub mod server {
         pub use packmaster_server::node::server::{
             CoreInputChannel, CoreInputChannel as Inlet, NodeExitOutcome as Exit, NodeExitOutcome,
-            NodeResources, NodeResources as Parts, Pages, RaftStore, ServeError, mind_signals,
-            runtime, serve, stop_on_signals, stop_with_stdin,
+            NodeResources, NodeResources as Parts, Pages, RaftStore, ServeError,
+            handle_signals as mind_signals, runtime, serve, stop_on_signals, stop_with_stdin,
         };
     }
     pub mod sockets {
@@ -133,7 +137,8 @@ pub mod node {
     }
     pub mod threads {
         pub use packmaster_server::runtime::threads::{
-            JobThreads, JobThreads as Jobs, RaftStore, RaftWork, Worker, disk, raft, tables,
+            JobThreads, JobThreads as Jobs, RaftStore, RaftWork, Worker, disk,
+            start_checksum_saver as tables, start_raft_log as raft,
         };
     }
     pub mod versions {

@@ -18,7 +18,8 @@ pub mod config {
     }
     pub mod single {
         pub use packmaster_server::config::single::{
-            HELP, SingleNodeArgs as Single, SingleNodeArgs, raw, socket, write,
+            HELP, SingleNodeArgs as Single, SingleNodeArgs, build_raw_config as raw,
+            generate_config_text as write, socket_address as socket,
         };
     }
 }
@@ -48,12 +49,15 @@ pub mod enrolment {
     pub use packmaster_server::enrolment::{ENVIRONMENT_FILE, EnrolmentError};
     pub mod address {
         pub use packmaster_server::enrolment::address::{
-            HTTP_PLUS, LOOPBACK, NODE_PORTS, PEER_PLUS, PROXY_PORTS, advertised_host, free_port,
-            joined, listening,
+            HTTP_PLUS, LOOPBACK, NODE_PORTS, PEER_PORT_OFFSET as PEER_PLUS, PROXY_PORTS,
+            advertised_host, format_host_port as joined, free_port,
+            listen_address_for as listening,
         };
     }
     pub mod findable {
-        pub use packmaster_server::enrolment::findable::{LocalNode as Found, LocalNode, all};
+        pub use packmaster_server::enrolment::findable::{
+            LocalNode as Found, LocalNode, list_nodes as all,
+        };
     }
     pub mod home {
         pub use packmaster_server::enrolment::home::{
@@ -63,7 +67,8 @@ pub mod enrolment {
     }
     pub mod issuer {
         pub use packmaster_server::enrolment::issuer::{
-            Issuer, NewInvitation as Invited, NewInvitation, VALID_S_MAX, found,
+            Issuer, NewInvitation as Invited, NewInvitation, VALID_S_MAX,
+            create_ca_and_first_cert as found,
         };
     }
     pub mod renewal {
@@ -97,11 +102,12 @@ pub mod security {
         Principal, Principal as Shown, ReloadableTlsCredentials as KeysInUse,
         ReloadableTlsCredentials, Role, SecurityError, Stream, TlsOption,
         TlsRecordCodec as Records, TlsRecordCodec, TransportSecurity as Guard, TransportSecurity,
-        certificate_of, explain, published, revoke_removed, run,
+        certificate_of, explain, playground_cert_directory as published, revoke_removed, run,
     };
     pub mod entry {
         pub use packmaster_server::security::entry::{
-            PROTOCOL, any_name, certified, invited, sha256,
+            PROTOCOL, any_name, certified_client_config as certified,
+            invited_client_config as invited, sha256,
         };
     }
 }
@@ -137,7 +143,9 @@ pub mod telemetry {
             OptionalMetricValue as Reading,
         };
         pub mod process {
-            pub use packmaster_server::telemetry::metrics::process::{denied, limits};
+            pub use packmaster_server::telemetry::metrics::process::{
+                add_denied_connections as denied, add_limit_metrics as limits,
+            };
         }
     }
     pub mod monitor {

@@ -6,14 +6,14 @@
 //!
 //! * a transaction is dated in the future;
 //! * a transaction was *held back*: it has the time of the one before, since the clock was behind that. Since 0.4.0 the
-//!   master marks this (`clock::is_marked_false`). In older files, two transactions with the same time store the same
+//!   master marks this (`clock::is_time_marked_wrong`). In older files, two transactions with the same time store the same
 //!   object, which commits that arrive together cannot do.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use packmaster_core::admin::rfc3339;
-use packmaster_core::clock::{TOLERANCE_US, is_marked_false};
+use packmaster_core::clock::{CLOCK_SKEW_US_MAX, is_time_marked_wrong};
 use packmaster_core::shelf::{Moment, Scan, ScanItem, ScanStepResult};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Oid;
@@ -24,23 +24,23 @@ use crate::system::wall_us;
 /// A time is in the future if it is later than this host's clock by more than this.
 pub const FUTURE_US: u64 = 30_000_000;
 /// A transaction that was held back is blamed on a jump of the clock at most this long before it.
-const LOOK_AHEAD_US: u64 = 3_600_000_000;
-const STEP_BYTES: u64 = 1 << 20;
+const CLOCK_JUMP_WINDOW_US: u64 = 3_600_000_000;
+const SCAN_STEP_BYTES: u64 = 1 << 20;
 
-/// The state at the wanted time is unknown: it is the state after one of the transactions from `first_candidate_seq` to
-/// `last_candidate_seq`.
+/// The state at the wanted time is unknown: it is the state after one of the transactions from `first_seq` to
+/// `last`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the state at that time is unknown: either the commits from then on have timestamps from a wrong clock ({time}), \
-     or this host's clock is wrong. Choose the state with --at-seq {first} (the last commit with a trusted time) up to \
+     or this host's clock is wrong. Choose the state with --at-seq {first_seq} (the last commit with a trusted time) up to \
      --at-seq {last}, or a later seq if a pack or a restore has followed. `packmaster ctl history --commits` and \
      `packmaster shelf log` list the commits",
-    time = rfc3339(*false_us).unwrap_or_default()
+    time = rfc3339(*wrong_time_us).unwrap_or_default()
 )]
 pub struct UntrustedTimesError {
-    first: u64,
+    first_seq: u64,
     last: u64,
-    false_us: u64,
+    wrong_time_us: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -52,108 +52,124 @@ struct TransactionTime {
 /// Looks for false times in the transactions of a file, which it is given in order.
 #[derive(Default)]
 struct TimeChecker {
-    wanted_us: u64,
+    requested_time_us: u64,
     /// By how much the end of the file is in the future, if it is.
-    ahead_us: Option<u64>,
-    previous: TransactionTime,
+    end_in_future_by_us: Option<u64>,
+    previous_transaction: TransactionTime,
     /// The objects that were stored at the time of `previous_transaction`.
-    stored: BTreeSet<Oid>,
+    oids_with_same_time: BTreeSet<Oid>,
     /// The seq of the transaction whose time `previous_transaction` has inherited; None unless `previous_transaction`
     /// was held back.
-    held_since: Option<u64>,
+    time_frozen_since_seq: Option<u64>,
     /// The last transaction before the most recent pause that is as long as `end_in_future_by_us`.
-    before_jump: Option<TransactionTime>,
-    neighbours: Option<(TransactionTime, TransactionTime)>,
-    found: Option<UntrustedTimesError>,
+    last_before_clock_jump: Option<TransactionTime>,
+    around_requested_time: Option<(TransactionTime, TransactionTime)>,
+    found_error: Option<UntrustedTimesError>,
     is_done: bool,
 }
 
 impl TimeChecker {
-    fn take(&mut self, this: TransactionTime, oids: impl Iterator<Item = Oid>) {
-        let previous = std::mem::replace(&mut self.previous, this);
+    fn add_transaction(&mut self, this: TransactionTime, oids: impl Iterator<Item = Oid>) {
+        let previous = std::mem::replace(&mut self.previous_transaction, this);
         let pause_us = this.time_us.saturating_sub(previous.time_us);
         if pause_us > 0 {
-            self.stored.clear();
+            self.oids_with_same_time.clear();
         }
         let mut is_repeated = false;
         for oid in oids {
-            is_repeated |= !self.stored.insert(oid);
+            is_repeated |= !self.oids_with_same_time.insert(oid);
         }
-        let is_held = is_repeated || is_marked_false(previous.time_us, this.time_us);
-        if self.ahead_us.is_some_and(|ahead_us| pause_us >= ahead_us) {
-            self.before_jump = Some(previous);
+        let is_held = is_repeated || is_time_marked_wrong(previous.time_us, this.time_us);
+        if self.end_in_future_by_us.is_some_and(|ahead_us| pause_us >= ahead_us) {
+            self.last_before_clock_jump = Some(previous);
         }
-        if self.neighbours.is_none() && this.time_us > self.wanted_us {
-            self.neighbours = Some((previous, this));
-            self.found = self.held_before(previous, this.time_us);
+        if self.around_requested_time.is_none() && this.time_us > self.requested_time_us {
+            self.around_requested_time = Some((previous, this));
+            self.found_error = self.frozen_time_error(previous, this.time_us);
         }
-        let still_held = if pause_us <= 1 { self.held_since } else { None };
-        self.held_since = still_held.or(is_held.then_some(previous.seq));
-        let Some((before, after)) = self.neighbours else { return };
+        let still_held = if pause_us <= 1 { self.time_frozen_since_seq } else { None };
+        self.time_frozen_since_seq = still_held.or(is_held.then_some(previous.seq));
+        let Some((before, after)) = self.around_requested_time else { return };
         let gap_us = after.time_us - before.time_us;
-        let is_near =
-            gap_us > TOLERANCE_US && this.time_us - after.time_us < gap_us.min(LOOK_AHEAD_US);
-        if is_near && self.held_since.is_some() {
-            let first = self.found.as_ref().map_or(before.seq, |found| found.first);
-            self.found =
-                Some(UntrustedTimesError { first, last: this.seq, false_us: after.time_us });
+        let is_near = gap_us > CLOCK_SKEW_US_MAX
+            && this.time_us - after.time_us < gap_us.min(CLOCK_JUMP_WINDOW_US);
+        if is_near && self.time_frozen_since_seq.is_some() {
+            let first_seq = self.found_error.as_ref().map_or(before.seq, |found| found.first_seq);
+            self.found_error = Some(UntrustedTimesError {
+                first_seq,
+                last: this.seq,
+                wrong_time_us: after.time_us,
+            });
         }
-        self.is_done = !is_near && self.ahead_us.is_none();
+        self.is_done = !is_near && self.end_in_future_by_us.is_none();
     }
 
     /// Commits that were held back may have been made at any time until the next one, which is at `next_us`.
-    fn held_before(&self, last: TransactionTime, next_us: u64) -> Option<UntrustedTimesError> {
-        let error =
-            UntrustedTimesError { first: self.held_since?, last: last.seq, false_us: last.time_us };
-        (next_us.saturating_sub(last.time_us) > TOLERANCE_US).then_some(error)
+    fn frozen_time_error(
+        &self,
+        last: TransactionTime,
+        next_us: u64,
+    ) -> Option<UntrustedTimesError> {
+        let error = UntrustedTimesError {
+            first_seq: self.time_frozen_since_seq?,
+            last: last.seq,
+            wrong_time_us: last.time_us,
+        };
+        (next_us.saturating_sub(last.time_us) > CLOCK_SKEW_US_MAX).then_some(error)
     }
 
-    fn verdict(self, now_us: u64) -> Option<UntrustedTimesError> {
-        let last = self.previous;
-        if self.ahead_us.is_some() {
+    fn into_error(self, now_us: u64) -> Option<UntrustedTimesError> {
+        let last = self.previous_transaction;
+        if self.end_in_future_by_us.is_some() {
             // If no clock jump was found in this file, all its timestamps count as too far ahead.
-            let trusted = self.before_jump.unwrap_or_default();
-            if trusted.time_us <= self.wanted_us {
-                let first = trusted.seq;
-                return Some(UntrustedTimesError { first, last: last.seq, false_us: last.time_us });
+            let trusted = self.last_before_clock_jump.unwrap_or_default();
+            if trusted.time_us <= self.requested_time_us {
+                let first_seq = trusted.seq;
+                return Some(UntrustedTimesError {
+                    first_seq,
+                    last: last.seq,
+                    wrong_time_us: last.time_us,
+                });
             }
         }
-        match self.neighbours {
-            Some(_) => self.found,
-            None => self.held_before(last, now_us),
+        match self.around_requested_time {
+            Some(_) => self.found_error,
+            None => self.frozen_time_error(last, now_us),
         }
     }
 }
 
 /// Checks the first `len` bytes of a file, if `moment` is a time. Damage is left to the reader that follows.
-pub fn check(
+pub fn check_times_trusted(
     file: &Arc<dyn DiskFile>,
     len: u64,
     moment: Option<Moment>,
 ) -> Result<(), UntrustedTimesError> {
     let Some(Moment::Time(wanted_us)) = moment else { return Ok(()) };
-    check_at(file, len, wanted_us, wall_us()).map_or(Ok(()), Err)
+    find_untrusted_times(file, len, wanted_us, wall_us()).map_or(Ok(()), Err)
 }
 
-fn check_at(
+fn find_untrusted_times(
     file: &Arc<dyn DiskFile>,
     len: u64,
-    wanted_us: u64,
+    requested_time_us: u64,
     now_us: u64,
 ) -> Option<UntrustedTimesError> {
     let last = LastTransaction::read(len, |offset, buf| file.read_at(offset, buf)).ok().flatten();
     let ahead_us = last.map(|last| last.time_us.saturating_sub(now_us));
     let ahead_us = ahead_us.filter(|ahead_us| *ahead_us > FUTURE_US);
-    let mut judge = TimeChecker { wanted_us, ahead_us, ..TimeChecker::default() };
+    let mut judge =
+        TimeChecker { requested_time_us, end_in_future_by_us: ahead_us, ..TimeChecker::default() };
     let mut scan = Scan::up_to(file.clone(), len).skipping_base().believing();
     while !judge.is_done {
-        let step = scan.step(STEP_BYTES, &mut |found| match found {
+        let step = scan.step(SCAN_STEP_BYTES, &mut |found| match found {
             ScanItem::Seal { meta, .. } => {
-                judge.previous = TransactionTime { seq: meta.seq.0, time_us: meta.time_us }
+                judge.previous_transaction =
+                    TransactionTime { seq: meta.seq.0, time_us: meta.time_us }
             }
             ScanItem::Chained { meta, records, .. } if !judge.is_done => {
                 let this = TransactionTime { seq: meta.seq.0, time_us: meta.time_us };
-                judge.take(this, records.iter().map(|record| record.oid));
+                judge.add_transaction(this, records.iter().map(|record| record.oid));
             }
             _ => {}
         });
@@ -161,7 +177,7 @@ fn check_at(
             break;
         }
     }
-    judge.verdict(now_us)
+    judge.into_error(now_us)
 }
 
 #[cfg(test)]
@@ -195,8 +211,13 @@ mod tests {
             chain = built.chain;
         }
         put(&disk, "file", &bytes);
-        let found = check_at(&disk.open("file").unwrap(), bytes.len() as u64, wanted_us, now_us);
-        found.map(|found| (found.first, found.last))
+        let found = find_untrusted_times(
+            &disk.open("file").unwrap(),
+            bytes.len() as u64,
+            wanted_us,
+            now_us,
+        );
+        found.map(|found| (found.first_seq, found.last))
     }
 
     #[test]

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// Values nested deeper than this are shown as dots.
-const DEPTH_MAX: usize = 50;
+const NESTING_DEPTH_MAX: usize = 50;
 /// Longer texts are cut. (A few bytes that refer to each other can stand for an endless text.)
-const TEXT_MAX: usize = 4 << 20;
+const TEXT_BYTES_MAX: usize = 4 << 20;
 
 /// The index of a value in the reader. References to one value have the same index, so later additions appear in all of
 /// them.
@@ -48,33 +48,33 @@ pub struct Reader {
     memo: BTreeMap<u64, Id>,
     /// None stands for a mark.
     stack: Vec<Option<Id>>,
-    has_bad_text: bool,
+    has_invalid_utf8: bool,
 }
 
 /// The remaining bytes, which are read from the front.
 struct ByteCursor<'a>(&'a [u8]);
 
 impl<'a> ByteCursor<'a> {
-    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
+    fn read_bytes(&mut self, len: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
         Some(taken)
     }
 
     fn little(&mut self, len: usize) -> Option<u64> {
-        Some(self.take(len)?.iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte)))
+        Some(self.read_bytes(len)?.iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte)))
     }
 
     /// Reads bytes that are preceded by their length, which has `width` bytes.
-    fn sized(&mut self, width: usize) -> Option<&'a [u8]> {
+    fn read_length_prefixed(&mut self, width: usize) -> Option<&'a [u8]> {
         let len = self.little(width)?;
-        self.take(usize::try_from(len).ok()?)
+        self.read_bytes(usize::try_from(len).ok()?)
     }
 
     fn line(&mut self) -> Option<String> {
         let end = self.0.iter().position(|byte| *byte == b'\n')?;
-        let line = String::from_utf8_lossy(self.take(end)?).into_owned();
-        self.take(1)?;
+        let line = String::from_utf8_lossy(self.read_bytes(end)?).into_owned();
+        self.read_bytes(1)?;
         Some(line)
     }
 }
@@ -86,18 +86,18 @@ impl Reader {
         let mut input = ByteCursor(bytes);
         self.stack.clear();
         loop {
-            match input.take(1)?[0] {
+            match input.read_bytes(1)?[0] {
                 b'.' => return Some((self.pop()?, input.0)),
-                opcode => self.step(opcode, &mut input)?,
+                opcode => self.execute_opcode(opcode, &mut input)?,
             }
         }
     }
 
-    fn step(&mut self, opcode: u8, input: &mut ByteCursor<'_>) -> Option<()> {
+    fn execute_opcode(&mut self, opcode: u8, input: &mut ByteCursor<'_>) -> Option<()> {
         let value = match opcode {
             // protocol, frame
-            0x80 => return input.take(1).map(drop),
-            0x95 => return input.take(8).map(drop),
+            0x80 => return input.read_bytes(1).map(drop),
+            0x95 => return input.read_bytes(8).map(drop),
             b'(' => {
                 self.stack.push(None);
                 return Some(());
@@ -107,28 +107,28 @@ impl Reader {
             b'2' => return self.push(self.top()?),
             b'a' => {
                 let value = self.pop()?;
-                return self.extend(vec![value]);
+                return self.append_to_top(vec![value]);
             }
             b'e' | 0x90 => {
                 let values = self.pop_to_mark()?;
-                return self.extend(values);
+                return self.append_to_top(values);
             }
             b's' => {
                 let value = self.pop()?;
                 let key = self.pop()?;
-                return self.put(vec![(key, value)]);
+                return self.set_items_on_top(vec![(key, value)]);
             }
             b'u' => {
                 let values = self.pop_to_mark()?;
-                return self.put(pairs(values));
+                return self.set_items_on_top(into_key_value_pairs(values));
             }
             b'b' => {
                 let state = self.pop()?;
-                return self.build(state);
+                return self.add_state_to_top(state);
             }
             b'Q' => {
                 let id = self.pop()?;
-                match self.reference(id) {
+                match self.parse_durus_reference(id) {
                     Some(reference) => reference,
                     None => return self.push(id),
                 }
@@ -156,7 +156,7 @@ impl Reader {
             b'R' | b'o' | b'i' | 0x81 | 0x92 => self.read_object(opcode, input)?,
             _ => self.read_value(opcode, input)?,
         };
-        let id = self.keep(value);
+        let id = self.store_value(value);
         self.push(id)
     }
 
@@ -175,24 +175,24 @@ impl Reader {
             b'K' => Value::Plain(input.little(1)?.to_string()),
             b'M' => Value::Plain(input.little(2)?.to_string()),
             b'J' => Value::Plain((input.little(4)? as u32 as i32).to_string()),
-            0x8a => Value::Plain(long(input.sized(1)?)),
-            0x8b => Value::Plain(long(input.sized(4)?)),
+            0x8a => Value::Plain(format_long_integer(input.read_length_prefixed(1)?)),
+            0x8b => Value::Plain(format_long_integer(input.read_length_prefixed(4)?)),
             b'G' => Value::Plain(format!("{:?}", f64::from_bits(input.little(8)?.swap_bytes()))),
-            b'T' => Value::Text(input.sized(4)?.to_vec()),
-            b'U' => Value::Text(input.sized(1)?.to_vec()),
-            b'X' => self.unicode(input.sized(4)?),
-            0x8c => self.unicode(input.sized(1)?),
-            0x8d => self.unicode(input.sized(8)?),
+            b'T' => Value::Text(input.read_length_prefixed(4)?.to_vec()),
+            b'U' => Value::Text(input.read_length_prefixed(1)?.to_vec()),
+            b'X' => self.checked_text_value(input.read_length_prefixed(4)?),
+            0x8c => self.checked_text_value(input.read_length_prefixed(1)?),
+            0x8d => self.checked_text_value(input.read_length_prefixed(8)?),
             b'V' => Value::Text(input.line()?.into_bytes()),
             b'S' => Value::Plain(input.line()?),
-            b'C' => Value::Bytes(input.sized(1)?.to_vec()),
-            b'B' => Value::Bytes(input.sized(4)?.to_vec()),
-            0x8e | 0x96 => Value::Bytes(input.sized(8)?.to_vec()),
+            b'C' => Value::Bytes(input.read_length_prefixed(1)?.to_vec()),
+            b'B' => Value::Bytes(input.read_length_prefixed(4)?.to_vec()),
+            0x8e | 0x96 => Value::Bytes(input.read_length_prefixed(8)?.to_vec()),
             b'c' => Value::Plain(format!("{}.{}", input.line()?, input.line()?)),
             0x93 => {
                 let name = self.pop()?;
                 let module = self.pop()?;
-                let word = |id| self.text(id).trim_matches('\'').to_owned();
+                let word = |id| self.format_value(id).trim_matches('\'').to_owned();
                 Value::Plain(format!("{}.{}", word(module), word(name)))
             }
             b']' => Value::List(Vec::new()),
@@ -202,7 +202,7 @@ impl Reader {
             b'l' => Value::List(self.pop_to_mark()?),
             b't' => Value::Tuple(self.pop_to_mark()?),
             0x91 => Value::Set(self.pop_to_mark()?),
-            b'd' => Value::Dict(pairs(self.pop_to_mark()?)),
+            b'd' => Value::Dict(into_key_value_pairs(self.pop_to_mark()?)),
             0x85..=0x87 => {
                 let mut values = Vec::new();
                 for _ in 0x84..opcode {
@@ -219,7 +219,7 @@ impl Reader {
             b'R' | 0x81 => {
                 let with = self.pop()?;
                 let made_by = self.pop()?;
-                self.object(made_by, with)
+                self.call_result(made_by, with)
             }
             0x92 => {
                 let named = self.pop()?;
@@ -235,22 +235,22 @@ impl Reader {
             b'i' => {
                 let made_by = Value::Plain(format!("{}.{}", input.line()?, input.line()?));
                 let with = self.pop_to_mark()?;
-                Value::Object { made_by: self.keep(made_by), with, states: Vec::new() }
+                Value::Object { made_by: self.store_value(made_by), with, states: Vec::new() }
             }
             _ => return None,
         })
     }
 
-    fn unicode(&mut self, text: &[u8]) -> Value {
+    fn checked_text_value(&mut self, text: &[u8]) -> Value {
         // Python also writes surrogates, which begin with this byte.
         let error = std::str::from_utf8(text).err();
-        self.has_bad_text |= error.is_some_and(|error| text[error.valid_up_to()] != 0xed);
+        self.has_invalid_utf8 |= error.is_some_and(|error| text[error.valid_up_to()] != 0xed);
         Value::Text(text.to_vec())
     }
 
     /// Whether a text was read that Python would refuse.
-    pub fn has_bad_text(&self) -> bool {
-        self.has_bad_text
+    pub fn has_invalid_utf8(&self) -> bool {
+        self.has_invalid_utf8
     }
 
     /// The oids and classes of all references that were read.
@@ -261,7 +261,7 @@ impl Reader {
         })
     }
 
-    fn keep(&mut self, value: Value) -> Id {
+    fn store_value(&mut self, value: Value) -> Id {
         self.values.push(value);
         self.values.len() - 1
     }
@@ -287,7 +287,7 @@ impl Reader {
         Some(values)
     }
 
-    fn extend(&mut self, values: Vec<Id>) -> Option<()> {
+    fn append_to_top(&mut self, values: Vec<Id>) -> Option<()> {
         let top = self.top()?;
         match &mut self.values[top] {
             Value::List(items) | Value::Set(items) => items.extend(values),
@@ -297,36 +297,36 @@ impl Reader {
         Some(())
     }
 
-    fn put(&mut self, values: Vec<(Id, Id)>) -> Option<()> {
+    fn set_items_on_top(&mut self, values: Vec<(Id, Id)>) -> Option<()> {
         let top = self.top()?;
         if let Value::Dict(items) = &mut self.values[top] {
             items.extend(values);
             return Some(());
         }
-        let state = self.keep(Value::Dict(values));
-        self.build(state)
+        let state = self.store_value(Value::Dict(values));
+        self.add_state_to_top(state)
     }
 
-    fn build(&mut self, state: Id) -> Option<()> {
+    fn add_state_to_top(&mut self, state: Id) -> Option<()> {
         let top = self.top()?;
         let Value::Object { states, .. } = &mut self.values[top] else { return None };
         states.push(state);
         Some(())
     }
 
-    fn object(&self, made_by: Id, with: Id) -> Value {
+    fn call_result(&self, made_by: Id, with: Id) -> Value {
         let with = match &self.values[with] {
             Value::Tuple(values) => values.clone(),
             _ => vec![with],
         };
-        match self.encoded(made_by, &with) {
+        match self.bytes_from_codecs_call(made_by, &with) {
             Some(bytes) => Value::Bytes(bytes),
             None => Value::Object { made_by, with, states: Vec::new() },
         }
     }
 
     /// Protocol 2 has no bytes: Python 3 writes a text and a call that converts it to bytes.
-    fn encoded(&self, made_by: Id, with: &[Id]) -> Option<Vec<u8>> {
+    fn bytes_from_codecs_call(&self, made_by: Id, with: &[Id]) -> Option<Vec<u8>> {
         let Value::Plain(name) = &self.values[made_by] else { return None };
         let Value::Text(text) = &self.values[*with.first()?] else { return None };
         if name != "_codecs.encode" {
@@ -337,7 +337,7 @@ impl Reader {
     }
 
     /// Durus refers to an object by its oid (8 bytes) and its class.
-    fn reference(&self, id: Id) -> Option<Value> {
+    fn parse_durus_reference(&self, id: Id) -> Option<Value> {
         let Value::Tuple(parts) = &self.values[id] else { return None };
         let [oid, class] = parts[..] else { return None };
         let (Value::Text(oid) | Value::Bytes(oid)) = &self.values[oid] else { return None };
@@ -348,28 +348,32 @@ impl Reader {
     // ---- as text ----
 
     /// The value on one line.
-    pub fn text(&self, id: Id) -> String {
+    pub fn format_value(&self, id: Id) -> String {
         let mut text = String::new();
-        self.write(id, &mut text, 0);
+        self.write_value(id, &mut text, 0);
         text
     }
 
     /// One line for each entry of a container; otherwise a single line.
-    pub fn lines(&self, id: Id) -> Vec<String> {
+    pub fn format_entries(&self, id: Id) -> Vec<String> {
         if let Value::Dict(items) = &self.values[id] {
             // A PersistentDict or PersistentList has all its content in one attribute.
             if let [(name, held)] = &items[..] {
-                let name = self.text(*name).trim_matches('\'').to_owned();
+                let name = self.format_value(*name).trim_matches('\'').to_owned();
                 match &self.values[*held] {
                     Value::Dict(held) if !held.is_empty() => {
                         let line = |(key, value): &(Id, Id)| {
-                            format!("{name}[{}]: {}", self.text(*key), self.text(*value))
+                            format!(
+                                "{name}[{}]: {}",
+                                self.format_value(*key),
+                                self.format_value(*value)
+                            )
                         };
                         return held.iter().map(line).collect();
                     }
                     Value::List(held) if !held.is_empty() => {
                         let line = |(at, value): (usize, &Id)| {
-                            format!("{name}[{at}]: {}", self.text(*value))
+                            format!("{name}[{at}]: {}", self.format_value(*value))
                         };
                         return held.iter().enumerate().map(line).collect();
                     }
@@ -378,24 +382,28 @@ impl Reader {
             }
             if !items.is_empty() {
                 let line = |(key, value): &(Id, Id)| {
-                    format!("{}: {}", self.text(*key).trim_matches('\''), self.text(*value))
+                    format!(
+                        "{}: {}",
+                        self.format_value(*key).trim_matches('\''),
+                        self.format_value(*value)
+                    )
                 };
                 return items.iter().map(line).collect();
             }
         }
-        vec![self.text(id)]
+        vec![self.format_value(id)]
     }
 
-    fn write(&self, id: Id, out: &mut String, depth: usize) {
-        if depth > DEPTH_MAX || out.len() > TEXT_MAX {
+    fn write_value(&self, id: Id, out: &mut String, depth: usize) {
+        if depth > NESTING_DEPTH_MAX || out.len() > TEXT_BYTES_MAX {
             return out.push_str("...");
         }
         let list = |out: &mut String, values: &[Id], open: &str, close: &str| {
             out.push_str(open);
             for (nth, value) in values.iter().enumerate() {
                 out.push_str(if nth == 0 { "" } else { ", " });
-                self.write(*value, out, depth + 1);
-                if out.len() > TEXT_MAX {
+                self.write_value(*value, out, depth + 1);
+                if out.len() > TEXT_BYTES_MAX {
                     break;
                 }
             }
@@ -403,8 +411,8 @@ impl Reader {
         };
         match &self.values[id] {
             Value::Plain(text) => out.push_str(text),
-            Value::Text(raw) => out.push_str(&text(raw)),
-            Value::Bytes(raw) => out.push_str(&bytes(raw)),
+            Value::Text(raw) => out.push_str(&format_python_str(raw)),
+            Value::Bytes(raw) => out.push_str(&format_python_bytes(raw)),
             Value::List(values) => list(out, values, "[", "]"),
             Value::Tuple(values) => {
                 list(out, values, "(", if values.len() == 1 { ",)" } else { ")" })
@@ -414,38 +422,38 @@ impl Reader {
                 out.push('{');
                 for (nth, (key, value)) in items.iter().enumerate() {
                     out.push_str(if nth == 0 { "" } else { ", " });
-                    self.write(*key, out, depth + 1);
+                    self.write_value(*key, out, depth + 1);
                     out.push_str(": ");
-                    self.write(*value, out, depth + 1);
-                    if out.len() > TEXT_MAX {
+                    self.write_value(*value, out, depth + 1);
+                    if out.len() > TEXT_BYTES_MAX {
                         break;
                     }
                 }
                 out.push('}');
             }
             Value::Object { made_by, with, states } => {
-                self.write(*made_by, out, depth + 1);
+                self.write_value(*made_by, out, depth + 1);
                 list(out, with, "(", ")");
                 for state in states {
                     out.push_str(" with ");
-                    self.write(*state, out, depth + 1);
+                    self.write_value(*state, out, depth + 1);
                 }
             }
             Value::Reference { oid, class } => {
                 _ = write!(out, "<oid {oid} ");
-                self.write(*class, out, depth + 1);
+                self.write_value(*class, out, depth + 1);
                 out.push('>');
             }
         }
     }
 }
 
-fn pairs(values: Vec<Id>) -> Vec<(Id, Id)> {
+fn into_key_value_pairs(values: Vec<Id>) -> Vec<(Id, Id)> {
     values.as_chunks().0.iter().map(|&[key, value]| (key, value)).collect()
 }
 
 /// An integer of any length: two's complement, little-endian.
-fn long(bytes: &[u8]) -> String {
+fn format_long_integer(bytes: &[u8]) -> String {
     let negative = bytes.last().is_some_and(|byte| byte & 0x80 != 0);
     match bytes.len() {
         0..=16 => {
@@ -458,7 +466,7 @@ fn long(bytes: &[u8]) -> String {
 }
 
 /// A text as Python writes it. Invalid UTF-8 counts as bytes of Python 2.
-fn text(raw: &[u8]) -> String {
+fn format_python_str(raw: &[u8]) -> String {
     match std::str::from_utf8(raw) {
         Ok(text) if !text.chars().any(|c| c == '\0') => {
             let mut written = String::from("'");
@@ -474,11 +482,11 @@ fn text(raw: &[u8]) -> String {
             written.push('\'');
             written
         }
-        _ => bytes(raw),
+        _ => format_python_bytes(raw),
     }
 }
 
-fn bytes(raw: &[u8]) -> String {
+fn format_python_bytes(raw: &[u8]) -> String {
     let mut written = String::from("b'");
     for byte in raw {
         match byte {
@@ -499,7 +507,7 @@ mod tests {
         let mut reader = Reader::default();
         let (value, rest) = reader.read(pickle).expect("a pickle");
         assert_eq!(rest, b"");
-        reader.text(value)
+        reader.format_value(value)
     }
 
     /// Written by Python 3.11: `pickle.dumps(value, protocol)`.
@@ -546,7 +554,7 @@ mod tests {
             laughs.extend_from_slice(b"q\x000](h\x00h\x00e");
         }
         laughs.push(b'.');
-        assert!(shown(&laughs).len() < TEXT_MAX + 1000);
+        assert!(shown(&laughs).len() < TEXT_BYTES_MAX + 1000);
     }
 
     #[test]

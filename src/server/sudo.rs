@@ -13,14 +13,14 @@ use rustix::process::geteuid;
 
 use crate::system::{Account, lock};
 
-const ROOT: u32 = 0;
+const ROOT_UID: u32 = 0;
 
 /// The id of a user who has the first permission that this process has lacked.
-static PERMITTED_USER: Mutex<Option<u32>> = Mutex::new(None);
+static NEEDED_UID: Mutex<Option<u32>> = Mutex::new(None);
 
 /// Notes that the command needs a permission that root has.
 pub fn note_needs_root() {
-    lock(&PERMITTED_USER).get_or_insert(ROOT);
+    lock(&NEEDED_UID).get_or_insert(ROOT_UID);
 }
 
 /// Notes that the command needs root, if `error` is a lack of permission.
@@ -33,18 +33,18 @@ pub fn note_if_denied(error: &io::Error) {
 /// Notes that the command needs the rights of the owner of `path`. Root would leave files there that the owner cannot
 /// use.
 pub fn note_needs_owner_of(path: &Path) {
-    lock(&PERMITTED_USER).get_or_insert(path.metadata().map_or(ROOT, |file| file.uid()));
+    lock(&NEEDED_UID).get_or_insert(path.metadata().map_or(ROOT_UID, |file| file.uid()));
 }
 
 /// Advises root in place of an owner, for a command that changes system services.
 pub fn prefer_root() {
-    if let Some(user) = lock(&PERMITTED_USER).as_mut() {
-        *user = ROOT;
+    if let Some(user) = lock(&NEEDED_UID).as_mut() {
+        *user = ROOT_UID;
     }
 }
 
 /// The program's name for a line that begins with `sudo`, which searches only a few directories.
-pub fn program() -> String {
+pub fn program_path_for_sudo() -> String {
     match std::env::current_exe() {
         Ok(path) if path != Path::new("/usr/bin/packmaster") => quoted(&path.to_string_lossy()),
         _ => "packmaster".to_owned(),
@@ -52,20 +52,20 @@ pub fn program() -> String {
 }
 
 /// The advice for a command that has failed. None if no permission was lacking, or if `sudo` would not help.
-pub fn advice() -> Option<String> {
-    let permitted = (*lock(&PERMITTED_USER))?;
+pub fn sudo_hint() -> Option<String> {
+    let permitted = (*lock(&NEEDED_UID))?;
     if geteuid().is_root() || geteuid().as_raw() == permitted {
         return None;
     }
     let as_user = match Account::with_uid(permitted) {
-        Some(account) if permitted != ROOT => format!("-u {} ", quoted(&account.name)),
+        Some(account) if permitted != ROOT_UID => format!("-u {} ", quoted(&account.name)),
         _ => String::new(),
     };
     let arguments =
         std::env::args_os().skip(1).map(|word| format!(" {}", quoted(&word.to_string_lossy())));
     Some(format!(
         "hint: this user lacks a permission. Run:\n  sudo {as_user}{}{}",
-        program(),
+        program_path_for_sudo(),
         String::from_iter(arguments)
     ))
 }

@@ -34,7 +34,7 @@ pub fn boot_time_us() -> u64 {
 }
 
 /// Reports why a command has failed, and returns its exit status.
-pub fn fail(command: &str, error: impl Display) -> ExitCode {
+pub fn print_error_and_fail(command: &str, error: impl Display) -> ExitCode {
     errln!("{command}: {error}");
     ExitCode::FAILURE
 }
@@ -47,7 +47,7 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// The absolute path without `.` and `..`. A link is followed only where `..` comes after it.
-pub fn normalised(path: &Path) -> io::Result<PathBuf> {
+pub fn normalise_path(path: &Path) -> io::Result<PathBuf> {
     let mut result = PathBuf::new();
     for component in std::path::absolute(path)?.components() {
         if component != std::path::Component::ParentDir {
@@ -78,14 +78,14 @@ pub struct Account {
 
 impl Account {
     pub fn with_uid(uid: u32) -> Option<Account> {
-        User::from_uid(uid.into()).ok().flatten().map(Account::of)
+        User::from_uid(uid.into()).ok().flatten().map(Account::from_user)
     }
 
-    pub fn named(name: &str) -> Option<Account> {
-        User::from_name(name).ok().flatten().map(Account::of)
+    pub fn with_name(name: &str) -> Option<Account> {
+        User::from_name(name).ok().flatten().map(Account::from_user)
     }
 
-    fn of(user: User) -> Account {
+    fn from_user(user: User) -> Account {
         Account { name: user.name, uid: user.uid.as_raw(), gid: user.gid.as_raw(), home: user.dir }
     }
 }

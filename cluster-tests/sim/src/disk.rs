@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use damage::{DamageTarget, Image, LostFile};
 pub use memory::MemoryCorruptionDisk;
-use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_FILE};
+use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_FILE_VERB};
 use trouble::DiskFaults;
 pub use trouble::{Error, FreeSpace};
 
@@ -385,13 +385,13 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        let mut disk_state = self.lock(SYNC_FILE, ".")?;
-        disk_state.change(SYNC_FILE, ".")?;
+        let mut disk_state = self.lock(SYNC_FILE_VERB, ".")?;
+        disk_state.change(SYNC_FILE_VERB, ".")?;
         disk_state.syncs += 1;
         disk_state.names_changed = true;
         if disk_state.strikes(Error::Sync) {
             disk_state.fail_sync_dir();
-            return Err(trouble::failed(SYNC_FILE, "."));
+            return Err(trouble::failed(SYNC_FILE_VERB, "."));
         }
         if !(disk_state.names_cached && disk_state.dir_ops.is_empty()) {
             disk_state.durable_names = disk_state.names.clone();
@@ -551,7 +551,7 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        let mut disk_state = self.enter(SYNC_FILE, true)?;
+        let mut disk_state = self.enter(SYNC_FILE_VERB, true)?;
         disk_state.syncs += 1;
         let number = disk_state.led_to(self.number);
         let fails = disk_state.strikes(Error::Sync);
@@ -576,6 +576,6 @@ impl DiskFile for SimFile {
         // Everything may have been written again since the failed sync.
         inode.cached &= inode.durable != inode.written;
         debug_assert!(inode.cached || inode.durable == inode.written);
-        if fails { Err(trouble::failed(SYNC_FILE, &self.name)) } else { Ok(()) }
+        if fails { Err(trouble::failed(SYNC_FILE_VERB, &self.name)) } else { Ok(()) }
     }
 }

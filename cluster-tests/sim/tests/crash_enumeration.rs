@@ -45,7 +45,7 @@ fn a_start_rewrites_data_that_is_not_noted_as_synced() {
     // When the next process has started, the previous stop no longer counts as clean.
     for (stop, wanted) in [(end, 0), (end - 1, 1)] {
         synced::begin(&*disk, generation, 0).expect("write a note");
-        synced::end(&*disk, generation, stop).expect("write a note");
+        synced::record_clean_exit(&*disk, generation, stop).expect("write a note");
         assert_eq!(written().len(), wanted, "a clean stop at {stop} of {end}");
         let note = synced::read(&*disk).expect("read the note");
         assert_eq!(note, Some(SyncedPosition { generation, offset: end, clean: false }));

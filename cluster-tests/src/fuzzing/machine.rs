@@ -259,7 +259,7 @@ impl Machine {
 
     fn work_raft(&mut self) {
         for _ in 0..std::mem::take(&mut self.raft_looks) {
-            let result = self.raft_log.keep_names();
+            let result = self.raft_log.repair_files_if_needed();
             let put_back = result.expect("check the names of the Raft log");
             self.step(Input::RaftLooked { result: Ok(put_back) });
         }

@@ -244,7 +244,7 @@ fn start(recovered: OpenedLogContent) {
     let Ok(mut driver) = Driver::new(NodeId(1), &voters, recovered, 4, &log) else { return };
     for _ in 0..12 {
         driver.tick();
-        while let Some((number, _)) = driver.poll().persist {
+        while let Some((number, _)) = driver.poll().record_to_persist {
             driver.persisted(number);
         }
     }

@@ -70,7 +70,7 @@ fn check_contents(disk: &MemDisk, shelf: &Shelf, whole: &ValidFile) {
             (tip.offset, tip.chain.0, tip.epoch.0),
             (link.end as u64, link.chain, link.epoch)
         );
-        assert!(shelf.find(&tip).expect("read the file"));
+        assert!(shelf.has_tip(&tip).expect("read the file"));
         let meta = shelf.meta_at(Seq(link.seq)).expect("read the file").expect("the seq exists");
         assert_eq!((meta.time_us, meta.commit_id.0), (link.time_us, link.commit_id));
         if link.end as u64 != found.offset {

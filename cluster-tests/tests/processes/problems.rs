@@ -5,7 +5,7 @@ use std::fs;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
 use cluster_tests::stock;
-use packmaster_core::admin::problems::KINDS;
+use packmaster_core::admin::problems::PROBLEM_KINDS;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -149,7 +149,10 @@ fn each_alert_about_the_present_state_has_its_problem() {
         }
     }
     for code in &with_own_alert {
-        assert!(KINDS.iter().any(|kind| kind.code == *code), "no problem has the code {code}");
+        assert!(
+            PROBLEM_KINDS.iter().any(|kind| kind.code == *code),
+            "no problem has the code {code}"
+        );
     }
     assert!(!left_to_other_alerts.is_empty());
     for code in left_to_other_alerts {
@@ -162,9 +165,9 @@ fn the_guide_lists_each_code_once_with_its_severity() {
     let guide = deployed("guides/trouble.md");
     let (_, table) = guide.split_once("| code | severity |").unwrap();
     let rows = Vec::from_iter(table.lines().skip(2).take_while(|line| !line.is_empty()));
-    for kind in KINDS {
+    for kind in PROBLEM_KINDS {
         let start = format!("| `{}` | {} | ", kind.code, kind.severity.as_str());
         assert!(rows.iter().any(|row| row.starts_with(&start)), "trouble.md needs the row {start}");
     }
-    assert_eq!(rows.len(), KINDS.len());
+    assert_eq!(rows.len(), PROBLEM_KINDS.len());
 }

@@ -23,7 +23,7 @@ impl Failure {
         }
     }
 
-    pub(crate) fn outcome(&self) -> &'static str {
+    pub(crate) fn outcome_name(&self) -> &'static str {
         match self {
             Failure::Refused(_) => "refused",
             Failure::Unreachable(_) => "unreachable",
@@ -33,11 +33,11 @@ impl Failure {
 }
 
 /// Checks the outcome of a reply. An outcome that only a later version knows does not count as success.
-pub(crate) fn accepted(reply: AdminReply) -> Result<AdminReply, Failure> {
+pub(crate) fn require_success(reply: AdminReply) -> Result<AdminReply, Failure> {
     match Outcome::try_from(reply.outcome) {
         Ok(Outcome::Done) => Ok(reply),
         Ok(Outcome::Refused | Outcome::Elsewhere) => Err(Failure::Refused(reply.message)),
-        Ok(Outcome::Unknown) | Err(_) => Err(unknown(&reply.message)),
+        Ok(Outcome::Unknown) | Err(_) => Err(unknown_outcome(&reply.message)),
     }
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn refused(error: impl std::fmt::Display) -> Failure {
 }
 
 /// The failure of a request that may or may not have been carried out, or may still be.
-pub(crate) fn unknown(why: &str) -> Failure {
+pub(crate) fn unknown_outcome(why: &str) -> Failure {
     Failure::Unknown(format!(
         "{why}\nIt is unknown whether the request was carried out, and it may still take effect later. Before you \
          repeat it, see `packmaster ctl history` and `packmaster ctl status`."

@@ -7,7 +7,7 @@ use packmaster_server::security::explain;
 use prost::Message;
 
 /// Greatest length of a message in bytes. Replies are never longer.
-const FRAME_LEN_MAX: usize = 64 << 20;
+const FRAME_BYTES_MAX: usize = 64 << 20;
 
 /// Why a message could not be exchanged. The text is written to follow the node's address.
 #[derive(Debug, thiserror::Error)]
@@ -54,11 +54,11 @@ pub(crate) fn send(stream: &mut impl Write, message: &impl Message) -> Result<()
 }
 
 pub(crate) fn receive<M: Message + Default>(stream: &mut impl Read) -> Result<M, ConnectionError> {
-    receive_next(stream)?.ok_or(ConnectionError::Closed)
+    receive_frame_or_eof(stream)?.ok_or(ConnectionError::Closed)
 }
 
 /// The next message; None if the other side has closed the connection.
-pub(crate) fn receive_next<M: Message + Default>(
+pub(crate) fn receive_frame_or_eof<M: Message + Default>(
     stream: &mut impl Read,
 ) -> Result<Option<M>, ConnectionError> {
     let mut len = [0; 4];
@@ -73,7 +73,7 @@ pub(crate) fn receive_next<M: Message + Default>(
     }
     stream.read_exact(&mut len[1..])?;
     let len = u32::from_be_bytes(len) as usize;
-    if len > FRAME_LEN_MAX {
+    if len > FRAME_BYTES_MAX {
         return Err(ConnectionError::TooLong(len));
     }
     let mut body = vec![0; len];

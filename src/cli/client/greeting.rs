@@ -19,12 +19,12 @@ use packmaster_server::sudo;
 use packmaster_server::system::lock;
 
 use super::frame::{ConnectionError, receive, send};
-use super::{Client, is_unix_socket, left, other_port};
+use super::{Client, is_unix_socket, other_port, time_until};
 
 /// A node that does not accept and greet within this time is skipped: it may be suspended or cut off.
-const GREETING_MAX: Duration = Duration::from_secs(2);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time before the next node is greeted as well.
-const HEAD_START: Duration = Duration::from_millis(250);
+const NEXT_GREETING_DELAY: Duration = Duration::from_millis(250);
 
 /// Why a node cannot be asked.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub(crate) enum GreetingError {
 }
 
 impl GreetingError {
-    fn of(refusal: &Hello) -> GreetingError {
+    fn from_refusal(refusal: &Hello) -> GreetingError {
         let why = shell::printable(&refusal.refused);
         if refusal.is_starting {
             GreetingError::Starting(why)
@@ -58,38 +58,41 @@ type GreetingResult = (String, Result<Stream, GreetingError>);
 /// The nodes, in the order in which they answer the greeting.
 pub(super) struct GreetingRace<'a> {
     client: &'a Client,
-    pub(super) waiting: VecDeque<String>,
+    pub(super) ungreeted_nodes: VecDeque<String>,
     under_way: Vec<String>,
     result_sender: mpsc::Sender<GreetingResult>,
     result_receiver: mpsc::Receiver<GreetingResult>,
     deadline: Instant,
     /// The first node that has turned this client away, and why.
-    pub(super) turned_away: Option<(String, String)>,
+    pub(super) first_refusal: Option<(String, String)>,
     pub(super) has_met_starting_node: bool,
 }
 
 impl<'a> GreetingRace<'a> {
     pub(super) fn new(client: &'a Client, deadline: Instant) -> Self {
-        let slow = lock(&client.slow).clone();
+        let slow = lock(&client.slow_nodes).clone();
         let (later, first): (Vec<_>, Vec<_>) =
-            client.nodes.iter().cloned().partition(|node| slow.contains(node));
+            client.node_addresses.iter().cloned().partition(|node| slow.contains(node));
         let (result_sender, result_receiver) = mpsc::channel();
         GreetingRace {
             client,
-            waiting: first.into_iter().chain(later).collect(),
+            ungreeted_nodes: first.into_iter().chain(later).collect(),
             under_way: Vec::new(),
             result_sender,
             result_receiver,
             deadline,
-            turned_away: None,
+            first_refusal: None,
             has_met_starting_node: false,
         }
     }
 
     /// The next node that answers; None after the last. Failures are added to `troubles`.
-    pub(super) fn next(&mut self, troubles: &mut Vec<String>) -> Option<(String, Stream)> {
+    pub(super) fn next_answering_node(
+        &mut self,
+        troubles: &mut Vec<String>,
+    ) -> Option<(String, Stream)> {
         loop {
-            if let Some(node) = self.waiting.pop_front() {
+            if let Some(node) = self.ungreeted_nodes.pop_front() {
                 let sender = self.result_sender.clone();
                 let deadline = self.deadline;
                 let address = node.clone();
@@ -104,9 +107,13 @@ impl<'a> GreetingRace<'a> {
             if self.under_way.is_empty() {
                 return None;
             }
-            let patience = if self.waiting.is_empty() { GREETING_MAX * 2 } else { HEAD_START };
+            let patience = if self.ungreeted_nodes.is_empty() {
+                GREETING_TIMEOUT * 2
+            } else {
+                NEXT_GREETING_DELAY
+            };
             let Ok((node, greeted)) = self.result_receiver.recv_timeout(patience) else {
-                if self.waiting.is_empty() {
+                if self.ungreeted_nodes.is_empty() {
                     return None;
                 }
                 continue;
@@ -116,11 +123,11 @@ impl<'a> GreetingRace<'a> {
             match greeted {
                 Ok(stream) => {
                     let overtaken = self.under_way.iter().take(place).cloned();
-                    lock(&self.client.slow).extend(overtaken);
+                    lock(&self.client.slow_nodes).extend(overtaken);
                     return Some((node, stream));
                 }
                 Err(GreetingError::TurnedAway(why)) => {
-                    self.turned_away.get_or_insert((node, why));
+                    self.first_refusal.get_or_insert((node, why));
                 }
                 Err(error) => {
                     self.has_met_starting_node |= matches!(error, GreetingError::Starting(_));
@@ -138,11 +145,11 @@ pub(crate) fn greet(
     credentials: &Credentials,
 ) -> Result<(Stream, Hello), GreetingError> {
     if is_unix_socket(node) {
-        let stream = connect_here(node, left(deadline).min(GREETING_MAX));
+        let stream = connect_local_socket(node, time_until(deadline).min(GREETING_TIMEOUT));
         let mut stream = stream.map_err(|error| GreetingError::Unreachable(error.to_string()))?;
-        return match hello(&mut stream) {
+        return match exchange_hellos(&mut stream) {
             Ok(accepted) if accepted.refused.is_empty() => Ok((stream, accepted)),
-            Ok(refused) => Err(GreetingError::of(&refused)),
+            Ok(refused) => Err(GreetingError::from_refusal(&refused)),
             Err(error) => Err(GreetingError::Failed(error.to_string())),
         };
     }
@@ -152,10 +159,10 @@ pub(crate) fn greet(
     let mut why = "the name has no address".to_owned();
     let mut has_timed_out = false;
     // An address that does not answer leaves time for the others.
-    let share = GREETING_MAX / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
+    let share = GREETING_TIMEOUT / u32::try_from(addresses.len().max(1)).unwrap_or(u32::MAX);
     for address in addresses {
-        let patience = left(deadline).min(share);
-        let stream = match connect(&address, patience) {
+        let patience = time_until(deadline).min(share);
+        let stream = match connect_tcp(&address, patience) {
             Ok(stream) => stream,
             Err(error) => {
                 why = error.to_string();
@@ -163,16 +170,18 @@ pub(crate) fn greet(
             }
         };
         let greeted = credentials.connect(node, stream).map_err(ConnectionError::from);
-        match greeted.and_then(|mut stream| hello(&mut stream).map(|theirs| (stream, theirs))) {
+        match greeted
+            .and_then(|mut stream| exchange_hellos(&mut stream).map(|theirs| (stream, theirs)))
+        {
             Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
-            Ok((_, refused)) => return Err(GreetingError::of(&refused)),
+            Ok((_, refused)) => return Err(GreetingError::from_refusal(&refused)),
             // The node may have another address.
             Err(ConnectionError::TimedOut) => has_timed_out = true,
             Err(ConnectionError::Version(why)) => {
                 return Err(GreetingError::Failed(why.to_string()));
             }
             Err(why) => {
-                let why = other_port::recognise(node, &address, other_port::PATIENCE)
+                let why = other_port::explain_wrong_port(node, &address, other_port::PROBE_TIMEOUT)
                     .unwrap_or_else(|| why.to_string());
                 return Err(GreetingError::Failed(why));
             }
@@ -185,18 +194,19 @@ pub(crate) fn greet(
 }
 
 /// A connection to the member at `node`, relayed by the local node at `socket`. `None` if that node does not relay.
-pub(super) fn greet_through(socket: &str, node: &str, deadline: Instant) -> Option<Stream> {
-    let mut stream = connect_here(socket, left(deadline).min(GREETING_MAX)).ok()?;
-    let answer = exchange(&mut stream, node).ok()?;
+pub(super) fn connect_through_relay(socket: &str, node: &str, deadline: Instant) -> Option<Stream> {
+    let mut stream =
+        connect_local_socket(socket, time_until(deadline).min(GREETING_TIMEOUT)).ok()?;
+    let answer = exchange_hellos_with_relay(&mut stream, node).ok()?;
     (answer.relay_to == node).then_some(stream)
 }
 
 /// The hello of the local node at this socket, even if the node refuses this user.
-pub(super) fn hello_here(socket: &str, deadline: Instant) -> Option<Hello> {
-    hello(&mut connect_here(socket, left(deadline)).ok()?).ok()
+pub(super) fn fetch_local_hello(socket: &str, deadline: Instant) -> Option<Hello> {
+    exchange_hellos(&mut connect_local_socket(socket, time_until(deadline)).ok()?).ok()
 }
 
-fn connect(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStream> {
+fn connect_tcp(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(address, patience)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(patience))?;
@@ -204,7 +214,7 @@ fn connect(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStrea
     Ok(stream)
 }
 
-fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionError> {
+fn connect_local_socket(path: &str, patience: Duration) -> Result<Stream, ConnectionError> {
     let stream = super::here::connect(path).map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => {
             sudo::note_needs_root();
@@ -219,11 +229,14 @@ fn connect_here(path: &str, patience: Duration) -> Result<Stream, ConnectionErro
 }
 
 /// Exchanges hellos, and returns that of the other side.
-pub(crate) fn hello(stream: &mut (impl Read + Write)) -> Result<Hello, ConnectionError> {
-    exchange(stream, "")
+pub(crate) fn exchange_hellos(stream: &mut (impl Read + Write)) -> Result<Hello, ConnectionError> {
+    exchange_hellos_with_relay(stream, "")
 }
 
-fn exchange(stream: &mut (impl Read + Write), relay_to: &str) -> Result<Hello, ConnectionError> {
+fn exchange_hellos_with_relay(
+    stream: &mut (impl Read + Write),
+    relay_to: &str,
+) -> Result<Hello, ConnectionError> {
     let ours = Hello {
         node: 0,
         lane: Lane::Control.into(),

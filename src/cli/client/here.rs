@@ -13,14 +13,14 @@ use packmaster_server::enrolment::home::EnrolmentDirectory;
 
 use super::{Client, units};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const PACKAGED_DIRECTORIES: [&str; 2] = ["/var/lib/packmaster", "/var/lib/packmaster-proxy"];
 
 /// A node that runs, and answers this user.
 pub(crate) struct RunningNode {
     pub client: Client,
     pub status: Status,
-    pub home: EnrolmentDirectory,
+    pub directory: EnrolmentDirectory,
 }
 
 /// Connects to a Unix socket: a path, or an abstract name after an `@`.
@@ -33,27 +33,28 @@ pub(super) fn connect(address: &str) -> std::io::Result<UnixStream> {
 
 pub(crate) fn running() -> Vec<RunningNode> {
     let ask = |address: String| {
-        let client = Client::new(vec![address], TIMEOUT);
+        let client = Client::new(vec![address], STATUS_TIMEOUT);
         let status = client.status().ok()?;
-        let home = EnrolmentDirectory::new(Path::new(status.own()?.data_dir.as_ref()?)).ok()?;
-        Some(RunningNode { client, status, home })
+        let directory =
+            EnrolmentDirectory::new(Path::new(status.own_node()?.data_dir.as_ref()?)).ok()?;
+        Some(RunningNode { client, status, directory })
     };
-    findable::all().into_iter().filter_map(|node| ask(node.address)).collect()
+    findable::list_nodes().into_iter().filter_map(|node| ask(node.address)).collect()
 }
 
 pub(crate) fn running_in(home: &EnrolmentDirectory) -> Option<RunningNode> {
-    running().into_iter().find(|node| node.home.is_same(home))
+    running().into_iter().find(|node| node.directory.is_same(home))
 }
 
 /// The node and proxy directories that `fits` accepts. They are looked for in the working directory, or else among the
 /// running processes and systemd units, or else where the packages have them.
-pub(crate) fn homes(fits: impl Fn(&EnrolmentDirectory) -> bool) -> Vec<EnrolmentDirectory> {
+pub(crate) fn node_dirs(fits: impl Fn(&EnrolmentDirectory) -> bool) -> Vec<EnrolmentDirectory> {
     let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
     let near = entries.chain([".".into()]).filter_map(|path| EnrolmentDirectory::new(&path).ok());
     let mut found = Vec::from_iter(near.filter(&fits));
     if found.is_empty() {
-        let units = units::installed().into_iter().map(|unit| unit.home);
-        for home in running().into_iter().map(|node| node.home).chain(units).filter(&fits) {
+        let units = units::installed().into_iter().map(|unit| unit.node_dir);
+        for home in running().into_iter().map(|node| node.directory).chain(units).filter(&fits) {
             if !found.iter().any(|known| known.is_same(&home)) {
                 found.push(home);
             }
@@ -61,19 +62,22 @@ pub(crate) fn homes(fits: impl Fn(&EnrolmentDirectory) -> bool) -> Vec<Enrolment
     }
     if found.is_empty() {
         let packaged = PACKAGED_DIRECTORIES.map(|path| EnrolmentDirectory::new(Path::new(path)));
-        found.extend(packaged.into_iter().flatten().filter(|home| home.has_note() && fits(home)));
+        found.extend(
+            packaged.into_iter().flatten().filter(|home| home.has_metadata() && fits(home)),
+        );
     }
     found
 }
 
 /// The directory that was `given`, or else the only result of `homes`. Error messages suggest `option` to name one.
-pub(crate) fn home(
+pub(crate) fn choose_node_dir(
     given: Option<&Path>,
     fits: impl Fn(&EnrolmentDirectory) -> bool,
     option: &str,
 ) -> Result<EnrolmentDirectory> {
-    let is_home =
-        |home: &EnrolmentDirectory| home.has_note() && home.configuration().exists() && fits(home);
+    let is_home = |home: &EnrolmentDirectory| {
+        home.has_metadata() && home.configuration().exists() && fits(home)
+    };
     if let Some(directory) = given {
         let home = EnrolmentDirectory::new(directory)?;
         if !is_home(&home) {
@@ -85,19 +89,22 @@ pub(crate) fn home(
         }
         return Ok(home);
     }
-    only(&homes(is_home), option)
+    require_single_directory(&node_dirs(is_home), option)
 }
 
 /// Fails if this host has a service whose directory this user may not read, and which `homes` therefore leaves out.
-pub(crate) fn check_access_to_services() -> Result<()> {
-    Ok(units::installed().iter().try_for_each(|unit| unit.home.check_access())?)
+pub(crate) fn check_service_dirs_readable() -> Result<()> {
+    Ok(units::installed().iter().try_for_each(|unit| unit.node_dir.check_access())?)
 }
 
-pub(crate) fn only(found: &[EnrolmentDirectory], option: &str) -> Result<EnrolmentDirectory> {
+pub(crate) fn require_single_directory(
+    found: &[EnrolmentDirectory],
+    option: &str,
+) -> Result<EnrolmentDirectory> {
     match found {
         [home] => Ok(home.clone()),
         [] => {
-            check_access_to_services()?;
+            check_service_dirs_readable()?;
             bail!(
                 "found no directory from `packmaster serve` or `join` here: name one, as in {option}site.packmaster"
             )

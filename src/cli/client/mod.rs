@@ -20,13 +20,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub use failure::Failure;
-pub(crate) use failure::{accepted, refused, unknown};
-pub(crate) use frame::{receive, receive_next, send};
+pub(crate) use failure::{refused, require_success, unknown_outcome};
+pub(crate) use frame::{receive, receive_frame_or_eof, send};
 use greeting::GreetingRace;
-pub(crate) use greeting::{GreetingError, greet, hello};
+pub(crate) use greeting::{GreetingError, exchange_hellos, greet};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{Status, Verdict};
-use packmaster_core::admin::problems::DISK_SLOW;
+use packmaster_core::admin::problems::DISK_SLOW_CODE;
 use packmaster_core::admin::sentences::refusal_code;
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::delays::SYNC_MS_MAX;
@@ -39,30 +39,30 @@ use packmaster_server::telemetry::parse_status;
 use serde::de::DeserializeOwned;
 
 /// When one node has sent its status, the others have this much more time to send theirs.
-const OTHERS_MAX: Duration = Duration::from_millis(500);
+const OTHER_STATUSES_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node that greets but does not send its status within this time is skipped.
-const READING_MAX: Duration = Duration::from_secs(3);
+const READ_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A request that is refused because of an election is repeated for this long, at this interval.
-const ELECTION_MAX: Duration = Duration::from_secs(3);
-const ELECTION_POLL: Duration = Duration::from_millis(100);
+const ELECTION_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The time for a change of master on the slowest disks that a cluster supports.
-const SLOW_CHANGE_MAX: Duration = Duration::from_millis(24 * SYNC_MS_MAX);
+const SLOW_DISK_EXTRA_TIMEOUT: Duration = Duration::from_millis(24 * SYNC_MS_MAX);
 
 /// Sends each request to one of several nodes. Every request has its own connection, so nodes may stop and start in
 /// between.
 #[derive(Clone)]
 pub struct Client {
-    nodes: Vec<String>,
+    node_addresses: Vec<String>,
     timeout: Duration,
-    /// `OTHERS_MAX`, except in tests, which must not depend on speed.
-    others_max: Duration,
+    /// `OTHER_STATUSES_TIMEOUT`, except in tests, which must not depend on speed.
+    other_statuses_timeout: Duration,
     /// Who sends the requests, for nodes without TLS. Other nodes take the name from the certificate.
     asked_by: String,
     credentials: Credentials,
     /// The socket of a node on this host, which may relay requests to `nodes`.
-    relay: Option<String>,
+    relay_socket: Option<String>,
     /// Nodes that answered the greeting later than a node that was greeted after them.
-    slow: Arc<Mutex<BTreeSet<String>>>,
+    slow_nodes: Arc<Mutex<BTreeSet<String>>>,
     /// The newest request has failed, and a node has answered that it is starting.
     has_met_starting_node: Arc<AtomicBool>,
 }
@@ -86,15 +86,15 @@ enum RequestFailure {
 
 impl Client {
     /// `nodes` are peer addresses, HOST:PORT. `timeout` is for one request with all its attempts.
-    pub fn new(nodes: Vec<String>, timeout: Duration) -> Client {
+    pub fn new(node_addresses: Vec<String>, timeout: Duration) -> Client {
         Client {
-            nodes,
+            node_addresses,
             timeout,
-            others_max: OTHERS_MAX,
-            asked_by: whoami(),
+            other_statuses_timeout: OTHER_STATUSES_TIMEOUT,
+            asked_by: user_at_host(),
             credentials: Credentials::default(),
-            relay: None,
-            slow: Arc::default(),
+            relay_socket: None,
+            slow_nodes: Arc::default(),
             has_met_starting_node: Arc::default(),
         }
     }
@@ -109,32 +109,35 @@ impl Client {
 
     /// A client that only asks this node.
     pub fn only(&self, node: &str) -> Client {
-        let socket = self.relay.as_ref().or(self.nodes.iter().find(|given| is_unix_socket(given)));
-        let relay = if is_unix_socket(node) { None } else { socket.cloned() };
-        Client { nodes: vec![node.to_owned()], relay, ..self.clone() }
+        let socket = self
+            .relay_socket
+            .as_ref()
+            .or(self.node_addresses.iter().find(|given| is_unix_socket(given)));
+        let relay_socket = if is_unix_socket(node) { None } else { socket.cloned() };
+        Client { node_addresses: vec![node.to_owned()], relay_socket, ..self.clone() }
     }
 
     /// Connects to `node`. A client with a certificate bypasses the relay, since the certificate may grant more rights
     /// than the user has on the local socket.
     fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {
         if self.credentials.is_empty()
-            && let Some(socket) = &self.relay
-            && let Some(stream) = greeting::greet_through(socket, node, deadline)
+            && let Some(socket) = &self.relay_socket
+            && let Some(stream) = greeting::connect_through_relay(socket, node, deadline)
         {
             return Ok(stream);
         }
         greet(node, deadline, &self.credentials).map(|(stream, _)| stream)
     }
 
-    pub(super) fn waiting(self, timeout: Duration) -> Client {
+    pub(super) fn with_timeout(self, timeout: Duration) -> Client {
         Client { timeout, ..self }
     }
 
     /// A client for a change that takes many syncs, such as a promote. It waits longer if the status names a slow disk.
-    pub(super) fn allowing_for_disks(&self, status: &Status) -> Client {
-        let is_slow = status.problems.iter().any(|problem| problem.code == DISK_SLOW);
-        let extra = if is_slow { SLOW_CHANGE_MAX } else { Duration::ZERO };
-        self.clone().waiting(self.timeout + extra)
+    pub(super) fn with_slow_disk_timeout(&self, status: &Status) -> Client {
+        let is_slow = status.problems.iter().any(|problem| problem.code == DISK_SLOW_CODE);
+        let extra = if is_slow { SLOW_DISK_EXTRA_TIMEOUT } else { Duration::ZERO };
+        self.clone().with_timeout(self.timeout + extra)
     }
 
     pub(super) fn within(&self, limit: Duration) -> Client {
@@ -146,7 +149,7 @@ impl Client {
     }
 
     pub(super) fn has_one_node(&self) -> bool {
-        self.nodes.len() == 1
+        self.node_addresses.len() == 1
     }
 
     /// The user who runs the commands.
@@ -160,38 +163,38 @@ impl Client {
 
     /// Sends a request that changes something, to one node only. A missing answer is an unknown outcome.
     pub fn change(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        accepted(self.ask_patiently(verb, true)?)
+        require_success(self.send_with_election_retry(verb, true)?)
     }
 
     /// Like `change`, but a node's refusal is returned as its reply.
-    pub(super) fn try_change(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.reply_to(verb, true)
+    pub(super) fn request_change_unchecked(&self, verb: Verb) -> Result<AdminReply, Failure> {
+        self.send_to_any_node(verb, true)
     }
 
     /// Sends a request that changes nothing.
     pub fn look(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        accepted(self.try_look(verb)?)
+        require_success(self.query_unchecked(verb)?)
     }
 
     /// Like `look`, but a node's refusal is returned as its reply.
-    pub(super) fn try_look(&self, verb: Verb) -> Result<AdminReply, Failure> {
-        self.ask_patiently(verb, false)
+    pub(super) fn query_unchecked(&self, verb: Verb) -> Result<AdminReply, Failure> {
+        self.send_with_election_retry(verb, false)
     }
 
     /// Sends a request, and repeats it while an election may be in progress. A refused request has changed nothing.
-    fn ask_patiently(&self, verb: Verb, is_change: bool) -> Result<AdminReply, Failure> {
-        let deadline = Instant::now() + self.timeout.min(ELECTION_MAX);
+    fn send_with_election_retry(&self, verb: Verb, is_change: bool) -> Result<AdminReply, Failure> {
+        let deadline = Instant::now() + self.timeout.min(ELECTION_RETRY_TIMEOUT);
         loop {
-            let reply = self.reply_to(verb.clone(), is_change)?;
+            let reply = self.send_to_any_node(verb.clone(), is_change)?;
             if refusal_code(&reply) != RefusalCode::Election || Instant::now() >= deadline {
                 return Ok(reply);
             }
-            thread::sleep(ELECTION_POLL);
+            thread::sleep(ELECTION_RETRY_INTERVAL);
         }
     }
 
     pub fn status(&self) -> Result<Status, Failure> {
-        understood(&self.status_raw()?)
+        decode_status(&self.status_raw()?)
     }
 
     /// The cluster's wall clock time in microseconds. `None` if no node answers, or the node has version 0.3.0.
@@ -201,7 +204,7 @@ impl Client {
         Some(time.wall_us).filter(|wall_us| *wall_us > 0)
     }
 
-    pub(super) fn status_of(&self, node: &str) -> Result<Status, StatusRequestError> {
+    pub(super) fn status_of_node(&self, node: &str) -> Result<Status, StatusRequestError> {
         let deadline = Instant::now() + self.timeout;
         let stream = self.greet(node, deadline).map_err(|error| match error {
             GreetingError::Unreachable(why) => StatusRequestError::Absent(why),
@@ -212,8 +215,8 @@ impl Client {
             reply.map_err(|(RequestFailure::Before(why) | RequestFailure::After(why))| {
                 StatusRequestError::Running(why)
             })?;
-        let status =
-            accepted(reply).and_then(|reply| parse_status(&reply.json).map_err(not_understood));
+        let status = require_success(reply)
+            .and_then(|reply| parse_status(&reply.json).map_err(not_understood));
         status.map_err(|failure| StatusRequestError::Running(failure.to_string()))
     }
 
@@ -244,7 +247,7 @@ impl Client {
         if is_available(&best) || self.has_one_node() {
             return Ok(best);
         }
-        for other in self.ask_all(&status()) {
+        for other in self.query_all_nodes(&status()) {
             if rank(&other) > rank(&best) {
                 best = other;
             }
@@ -254,14 +257,14 @@ impl Client {
 
     /// The statuses of all nodes that answer soon.
     pub fn statuses(&self) -> Vec<Status> {
-        let replies = self.ask_all(&Verb::Status(admin::Status {}));
-        replies.iter().filter_map(|status| understood(status).ok()).collect()
+        let replies = self.query_all_nodes(&Verb::Status(admin::Status {}));
+        replies.iter().filter_map(|status| decode_status(status).ok()).collect()
     }
 
     /// The answers of all nodes that answer soon.
-    fn ask_all(&self, verb: &Verb) -> Vec<serde_json::Value> {
+    fn query_all_nodes(&self, verb: &Verb) -> Vec<serde_json::Value> {
         let (answers, answered) = mpsc::channel();
-        for node in &self.nodes {
+        for node in &self.node_addresses {
             let client = self.only(node);
             let verb = verb.clone();
             let answers = answers.clone();
@@ -270,38 +273,38 @@ impl Client {
         }
         drop(answers);
         let mut replies = Vec::new();
-        let mut until = Instant::now() + self.timeout.min(READING_MAX);
-        while let Ok(answer) = answered.recv_timeout(left(until)) {
+        let mut until = Instant::now() + self.timeout.min(READ_REQUEST_TIMEOUT);
+        while let Ok(answer) = answered.recv_timeout(time_until(until)) {
             if let Ok(answer) = answer {
                 replies.push(answer);
-                until = until.min(Instant::now() + self.others_max);
+                until = until.min(Instant::now() + self.other_statuses_timeout);
             }
         }
         replies
     }
 
-    fn reply_to(&self, verb: Verb, is_change: bool) -> Result<AdminReply, Failure> {
+    fn send_to_any_node(&self, verb: Verb, is_change: bool) -> Result<AdminReply, Failure> {
         let deadline = Instant::now() + self.timeout;
         let mut troubles = Vec::new();
         let mut has_met_silent_node = false;
         let mut redirection = None;
         let mut race = GreetingRace::new(self, deadline);
-        while let Some((node, stream)) = race.next(&mut troubles) {
+        while let Some((node, stream)) = race.next_answering_node(&mut troubles) {
             match self.ask_one(stream, verb.clone(), is_change, deadline) {
                 Ok(reply) if reply.outcome() == Outcome::Elsewhere => {
                     redirection.get_or_insert(reply);
                 }
                 Ok(reply) => {
                     if refusal_code(&reply) == admin::RefusalCode::RoleTooLow {
-                        note_if_local(&node);
+                        suggest_sudo_if_local(&node);
                     }
                     return Ok(reply);
                 }
                 Err(RequestFailure::After(why)) if is_change => {
-                    return Err(unknown(&format!("{node}: {why}")));
+                    return Err(unknown_outcome(&format!("{node}: {why}")));
                 }
                 Err(RequestFailure::After(why)) => {
-                    lock(&self.slow).insert(node.clone());
+                    lock(&self.slow_nodes).insert(node.clone());
                     has_met_silent_node = true;
                     troubles.push(format!("{node}: {why}"));
                 }
@@ -311,8 +314,8 @@ impl Client {
         if let Some(reply) = redirection {
             return Ok(reply);
         }
-        if let Some((node, why)) = race.turned_away {
-            note_if_local(&node);
+        if let Some((node, why)) = race.first_refusal {
+            suggest_sudo_if_local(&node);
             return Err(Failure::Refused(format!("{node}: {why}")));
         }
         let causes = troubles.join("; ");
@@ -334,13 +337,13 @@ impl Client {
     }
 
     /// A connection to the first node that serves clients, on which the protocol of Durus follows.
-    pub(crate) fn open_session(&self) -> Result<Stream, Failure> {
+    pub(crate) fn open_durus_session(&self) -> Result<Stream, Failure> {
         let serves = |node: &&String| {
-            self.status_of(node).is_ok_and(|status| {
-                status.own().is_some_and(|own| own.in_step && !own.is(NodeRole::Witness))
+            self.status_of_node(node).is_ok_and(|status| {
+                status.own_node().is_some_and(|own| own.in_step && !own.is(NodeRole::Witness))
             })
         };
-        let Some(node) = self.nodes.iter().find(serves) else {
+        let Some(node) = self.node_addresses.iter().find(serves) else {
             self.status()?;
             return Err(refused(
                 "none of these nodes has data and is in sync: see `packmaster ctl status`",
@@ -356,13 +359,13 @@ impl Client {
         };
         stream.set_read_timeout(self.timeout).map_err(|error| lost(&error))?;
         send(&mut stream, &request).map_err(|error| lost(&error))?;
-        accepted(receive(&mut stream).map_err(|error| lost(&error))?)?;
+        require_success(receive(&mut stream).map_err(|error| lost(&error))?)?;
         Ok(stream)
     }
 
     /// The addresses of the nodes, in the order in which they were given.
     pub fn nodes(&self) -> &[String] {
-        &self.nodes
+        &self.node_addresses
     }
 
     fn ask_one(
@@ -373,7 +376,11 @@ impl Client {
         deadline: Instant,
     ) -> Result<AdminReply, RequestFailure> {
         let request = AdminRequest { id: 1, asked_by: self.asked_by.clone(), verb: Some(verb) };
-        let patience = if is_change { left(deadline) } else { left(deadline).min(READING_MAX) };
+        let patience = if is_change {
+            time_until(deadline)
+        } else {
+            time_until(deadline).min(READ_REQUEST_TIMEOUT)
+        };
         let limits = stream.set_read_timeout(patience);
         limits.map_err(|error| RequestFailure::Before(error.to_string()))?;
         // From here on the node may have received the request.
@@ -388,7 +395,7 @@ impl Client {
     }
 }
 
-pub(crate) fn understood(status: &serde_json::Value) -> Result<Status, Failure> {
+pub(crate) fn decode_status(status: &serde_json::Value) -> Result<Status, Failure> {
     parse_status(status.to_string().as_bytes()).map_err(not_understood)
 }
 
@@ -402,19 +409,19 @@ pub(crate) fn is_unix_socket(address: &str) -> bool {
 }
 
 /// A node on this host has refused this user. On its Unix socket, root has every role.
-fn note_if_local(node: &str) {
+fn suggest_sudo_if_local(node: &str) {
     if is_unix_socket(node) {
         packmaster_server::sudo::note_needs_root();
     }
 }
 
 /// The time until `deadline`. Never zero, which would mean "no timeout" for sockets.
-fn left(deadline: Instant) -> Duration {
+fn time_until(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
 }
 
 /// user@host, for the history.
-fn whoami() -> String {
+fn user_at_host() -> String {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
     let host = packmaster_server::config::HostSystemFiles::name();
     format!("{}@{host}", user.as_deref().unwrap_or("unknown"))

@@ -18,88 +18,99 @@ use packmaster_server::runtime::systemd::StatusKind;
 use super::units::{self, SystemdUnit};
 use super::{greeting, here, process};
 
-const HELLO_WITHIN: Duration = Duration::from_secs(1);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node that runs on this host, or is starting.
 struct LocalNodeCandidate {
-    address: String,
+    socket_address: String,
     /// The node's directory. `None` if this user cannot see the process.
-    home: Option<EnrolmentDirectory>,
+    directory: Option<EnrolmentDirectory>,
 }
 
 impl LocalNodeCandidate {
-    fn at(address: String) -> LocalNodeCandidate {
-        LocalNodeCandidate { home: home_of_process(&address), address }
+    fn from_socket(socket_address: String) -> LocalNodeCandidate {
+        LocalNodeCandidate { directory: directory_of_listener(&socket_address), socket_address }
     }
 
     /// The origin of the node's cluster. `None` if the node does not know it yet, or does not answer.
-    fn origin(&self) -> Option<Bytes> {
-        let hello = greeting::hello_here(&self.address, Instant::now() + HELLO_WITHIN)?;
+    fn fetch_cluster_origin(&self) -> Option<Bytes> {
+        let hello =
+            greeting::fetch_local_hello(&self.socket_address, Instant::now() + HELLO_TIMEOUT)?;
         Some(hello.origin).filter(|origin| !origin.is_empty())
     }
 
-    fn shares_authority(&self, home: &EnrolmentDirectory) -> bool {
-        self.home.as_ref().is_some_and(|own| own.shares_authority(home))
+    fn has_same_ca_as(&self, home: &EnrolmentDirectory) -> bool {
+        self.directory.as_ref().is_some_and(|own| own.shares_authority(home))
     }
 
     fn is_in_cluster_of(&self, other: &LocalNodeCandidate) -> bool {
-        self.address == other.address
-            || other.home.as_ref().is_some_and(|home| self.shares_authority(home))
-            || self.origin().is_some_and(|origin| Some(origin) == other.origin())
+        self.socket_address == other.socket_address
+            || other.directory.as_ref().is_some_and(|home| self.has_same_ca_as(home))
+            || self
+                .fetch_cluster_origin()
+                .is_some_and(|origin| Some(origin) == other.fetch_cluster_origin())
     }
 }
 
 /// The directory of the process that listens at this socket, taken from its `--config` argument.
-fn home_of_process(address: &str) -> Option<EnrolmentDirectory> {
+fn directory_of_listener(address: &str) -> Option<EnrolmentDirectory> {
     let pid = rustix::net::sockopt::socket_peercred(here::connect(address).ok()?).ok()?.pid;
     let process = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
     let line = std::fs::read(process.join("cmdline")).ok()?;
     let mut words = line.split(|byte| *byte == 0).skip_while(|word| !word.starts_with(b"--config"));
     let config = words.next()?.strip_prefix(b"--config=").or_else(|| words.next())?;
     let config = process.join("cwd").join(std::ffi::OsStr::from_bytes(config));
-    EnrolmentDirectory::new(&real(config.parent()?)).ok()
+    EnrolmentDirectory::new(&canonical_path(config.parent()?)).ok()
 }
 
-fn real(path: &Path) -> PathBuf {
+fn canonical_path(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-fn running() -> Vec<LocalNodeCandidate> {
-    Vec::from_iter(findable::all().into_iter().map(|node| LocalNodeCandidate::at(node.address)))
+fn running_candidates() -> Vec<LocalNodeCandidate> {
+    Vec::from_iter(
+        findable::list_nodes()
+            .into_iter()
+            .map(|node| LocalNodeCandidate::from_socket(node.address)),
+    )
 }
 
 /// The candidates for node directories: those in the working directory, those into which one of its files was imported,
 /// and the working directory itself with its parents.
-fn directories_here() -> Vec<PathBuf> {
+fn nearby_directories() -> Vec<PathBuf> {
     let Ok(here) = std::env::current_dir() else { return Vec::new() };
     let entries = std::fs::read_dir(&here).into_iter().flatten().flatten();
     let inside = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
     let all = inside.map(|entry| entry.path()).chain(directories_marked_in(&here));
-    Vec::from_iter(all.map(|path| real(&path)).chain(here.ancestors().map(Path::to_owned)))
+    Vec::from_iter(
+        all.map(|path| canonical_path(&path)).chain(here.ancestors().map(Path::to_owned)),
+    )
 }
 
 /// The sockets of the nodes of the working directory; empty if it has none. It is an error if they belong to several
 /// clusters.
-pub(crate) fn of_working_directory() -> Result<Vec<String>> {
-    let directories = directories_here();
+pub(crate) fn sockets_of_working_directory() -> Result<Vec<String>> {
+    let directories = nearby_directories();
     let is_here = |node: &LocalNodeCandidate| {
-        node.home.as_ref().is_some_and(|home| directories.iter().any(|path| path == home.path()))
+        node.directory
+            .as_ref()
+            .is_some_and(|home| directories.iter().any(|path| path == home.path()))
     };
-    let (near, far): (Vec<_>, Vec<_>) = running().into_iter().partition(is_here);
+    let (near, far): (Vec<_>, Vec<_>) = running_candidates().into_iter().partition(is_here);
     if !near.is_empty() {
-        return of_one_cluster(near);
+        return sockets_if_one_cluster(near);
     }
     let homes = directories.iter().filter_map(|path| EnrolmentDirectory::new(path).ok());
     let mut stopped = Vec::from_iter(
-        homes.filter(|home| home.configuration().exists() && home.has_note() && home.is_node()),
+        homes.filter(|home| home.configuration().exists() && home.has_metadata() && home.is_node()),
     );
     stopped.sort_by(|one, other| one.path().cmp(other.path()));
     stopped.dedup_by(|one, other| one.path() == other.path());
     let is_fellow =
-        |node: &LocalNodeCandidate| stopped.iter().any(|home| node.shares_authority(home));
+        |node: &LocalNodeCandidate| stopped.iter().any(|home| node.has_same_ca_as(home));
     let fellows = Vec::from_iter(far.into_iter().filter(is_fellow));
     if !fellows.is_empty() {
-        return of_one_cluster(fellows);
+        return sockets_if_one_cluster(fellows);
     }
     // A node in another network namespace is only found by the socket in its directory.
     let socket =
@@ -108,10 +119,10 @@ pub(crate) fn of_working_directory() -> Result<Vec<String>> {
         stopped.into_iter().partition(|home| here::connect(&socket(home)).is_ok());
     if !hidden.is_empty() {
         let candidate = |home: EnrolmentDirectory| LocalNodeCandidate {
-            address: socket(&home),
-            home: Some(home),
+            socket_address: socket(&home),
+            directory: Some(home),
         };
-        return of_one_cluster(hidden.into_iter().map(candidate).collect());
+        return sockets_if_one_cluster(hidden.into_iter().map(candidate).collect());
     }
     stopped.iter().for_each(|home| errln!("{}", why_silent(home)));
     Ok(stopped.iter().map(socket).collect())
@@ -123,10 +134,10 @@ fn why_silent(home: &EnrolmentDirectory) -> String {
         return notice;
     }
     let title = printable(&home.title());
-    let unit = SystemdUnit::of(home);
+    let unit = SystemdUnit::find_for_directory(home);
     let state = unit.as_ref().and_then(|unit| unit.state().ok());
-    let reason = state.as_ref().map_or(String::new(), |state| printable(&state.text));
-    if process::find(home).is_some() {
+    let reason = state.as_ref().map_or(String::new(), |state| printable(&state.status_text));
+    if process::find_pid_using(home).is_some() {
         let reason = if StatusKind::of(&reason) == StatusKind::Running { "" } else { &reason };
         return format!("{title} is running, but does not answer. {reason}");
     }
@@ -134,7 +145,9 @@ fn why_silent(home: &EnrolmentDirectory) -> String {
         Some(_) if StatusKind::of(&reason) == StatusKind::CannotStart => {
             format!("{title} does not run. Its service {reason}")
         }
-        Some(unit) => format!("{title} does not run. To start it: {}", unit.command("start")),
+        Some(unit) => {
+            format!("{title} does not run. To start it: {}", unit.systemctl_command_line("start"))
+        }
         None => format!(
             "{title} does not run. To start it: packmaster join --data {}",
             quoted(&home.path().to_string_lossy())
@@ -144,50 +157,52 @@ fn why_silent(home: &EnrolmentDirectory) -> String {
 
 /// Sentences about this host's stopped services, and about a stopped proxy in the working directory. They are shown
 /// when a command has reached no node.
-pub(crate) fn stopped_here() -> Vec<String> {
-    let nearby = directories_here();
+pub(crate) fn describe_stopped_services() -> Vec<String> {
+    let nearby = nearby_directories();
     let is_already_reported = |home: &EnrolmentDirectory| {
-        home.is_node() && nearby.iter().any(|path| *path == real(home.path()))
+        home.is_node() && nearby.iter().any(|path| *path == canonical_path(home.path()))
     };
-    let homes = here::homes(|home| home.has_note() && home.configuration().exists());
+    let homes = here::node_dirs(|home| home.has_metadata() && home.configuration().exists());
     let is_silent = |home: &&EnrolmentDirectory| {
         if home.is_node() {
             here::running_in(home).is_none()
         } else {
-            process::find(home).is_none()
+            process::find_pid_using(home).is_none()
         }
     };
     let mut sentences = Vec::from_iter(
         homes.iter().filter(|home| !is_already_reported(home)).filter(is_silent).map(why_silent),
     );
-    for unit in units::installed().iter().filter(|unit| !unit.home.has_note()) {
+    for unit in units::installed().iter().filter(|unit| !unit.node_dir.has_metadata()) {
         // This user may not read the unit's directory, or the directory is missing.
         let is_stopped = unit.state().is_ok_and(|state| !state.is_running);
         sentences.extend(
-            unit.missing_directory().or_else(|| is_stopped.then(|| why_silent(&unit.home))),
+            unit.missing_directory_message()
+                .or_else(|| is_stopped.then(|| why_silent(&unit.node_dir))),
         );
     }
     sentences
 }
 
 /// Whether a command here is meant for a node: one runs or starts on this host, or has its directory here.
-pub(crate) fn is_node_near() -> bool {
+pub(crate) fn has_local_node() -> bool {
     let mut homes =
-        directories_here().into_iter().filter_map(|path| EnrolmentDirectory::new(&path).ok());
-    !findable::all().is_empty() || homes.any(|home| home.has_note() && home.is_node())
+        nearby_directories().into_iter().filter_map(|path| EnrolmentDirectory::new(&path).ok());
+    !findable::list_nodes().is_empty() || homes.any(|home| home.has_metadata() && home.is_node())
 }
 
 /// The sockets of all nodes that `serve` or `join` has started on this host.
-pub(crate) fn of_host() -> Result<Vec<String>> {
-    of_one_cluster(running())
+pub(crate) fn sockets_of_host() -> Result<Vec<String>> {
+    sockets_if_one_cluster(running_candidates())
 }
 
-fn of_one_cluster(nodes: Vec<LocalNodeCandidate>) -> Result<Vec<String>> {
+fn sockets_if_one_cluster(nodes: Vec<LocalNodeCandidate>) -> Result<Vec<String>> {
     if nodes.iter().any(|node| !node.is_in_cluster_of(&nodes[0])) {
         let choice = |node: &LocalNodeCandidate| {
-            let place = node.home.as_ref().map(|home| format!("  # {}", home.path().display()));
+            let place =
+                node.directory.as_ref().map(|home| format!("  # {}", home.path().display()));
             let place = printable(&place.unwrap_or_default());
-            format!("\n  --node {}{place}", quoted(&printable(&node.address)))
+            format!("\n  --node {}{place}", quoted(&printable(&node.socket_address)))
         };
         bail!(
             "nodes of several clusters run on this host. Run the command in the directory of one node, or choose a \
@@ -195,5 +210,5 @@ fn of_one_cluster(nodes: Vec<LocalNodeCandidate>) -> Result<Vec<String>> {
             String::from_iter(nodes.iter().map(choice))
         );
     }
-    Ok(nodes.into_iter().map(|node| node.address).collect())
+    Ok(nodes.into_iter().map(|node| node.socket_address).collect())
 }

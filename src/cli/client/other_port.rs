@@ -7,19 +7,21 @@ use std::time::Duration;
 use packmaster_server::config::host_and_port;
 
 /// How long a command waits for each answer. It has already failed, and only looks for better advice.
-pub const PATIENCE: Duration = Duration::from_millis(300);
+pub const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The usual distance from the Durus port, and from the HTTP port, to the peer port (as in the playground).
-const FROM_DURUS: i32 = 1000;
-const FROM_HTTP: i32 = -1000;
+const DURUS_TO_PEER_PORT_OFFSET: i32 = 1000;
+const HTTP_TO_PEER_PORT_OFFSET: i32 = -1000;
 
 /// What listens at `address`, if it is another port of a node. `node` is the address as the user wrote it. Called when
 /// the answer was not that of a peer port.
-pub fn recognise(node: &str, address: &SocketAddr, patience: Duration) -> Option<String> {
+pub fn explain_wrong_port(node: &str, address: &SocketAddr, patience: Duration) -> Option<String> {
     // A Durus server answers with its protocol version.
-    let (what, distance) = if says(address, b"V\0\0\0\x01", patience)?.starts_with(&[0, 0, 0]) {
-        ("Durus clients", FROM_DURUS)
-    } else if says(address, b"GET /health HTTP/1.0\r\n\r\n", patience)?.starts_with(b"HTTP/") {
-        ("status pages (HTTP)", FROM_HTTP)
+    let (what, distance) = if probe_port(address, b"V\0\0\0\x01", patience)?.starts_with(&[0, 0, 0])
+    {
+        ("Durus clients", DURUS_TO_PEER_PORT_OFFSET)
+    } else if probe_port(address, b"GET /health HTTP/1.0\r\n\r\n", patience)?.starts_with(b"HTTP/")
+    {
+        ("status pages (HTTP)", HTTP_TO_PEER_PORT_OFFSET)
     } else {
         return None;
     };
@@ -32,7 +34,7 @@ pub fn recognise(node: &str, address: &SocketAddr, patience: Duration) -> Option
 }
 
 /// Sends `question` and returns the beginning of the answer.
-fn says(address: &SocketAddr, question: &[u8], patience: Duration) -> Option<Vec<u8>> {
+fn probe_port(address: &SocketAddr, question: &[u8], patience: Duration) -> Option<Vec<u8>> {
     let mut stream = TcpStream::connect_timeout(address, patience).ok()?;
     stream.set_read_timeout(Some(patience)).ok()?;
     stream.write_all(question).ok()?;
@@ -68,7 +70,8 @@ mod tests {
     #[test]
     fn other_ports_are_recognised() {
         // A limit against hangs: these ports answer or close at once.
-        let recognise = |node, address: &_| recognise(node, address, Duration::from_secs(30));
+        let recognise =
+            |node, address: &_| explain_wrong_port(node, address, Duration::from_secs(30));
         let durus = recognise("db1:2972", &port(b"V\0\0\0\x01", &[0, 0, 0, 1])).unwrap();
         assert!(durus.contains("for Durus clients") && durus.ends_with("db1:3972"), "{durus}");
         let http = recognise("db1:4972", &port(b"GET /", b"HTTP/1.1 200 OK")).unwrap();

@@ -12,8 +12,8 @@ use packmaster_server::errln;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Time that a process gets to exit, as in the systemd units.
-const STOP_WITHIN: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn is_same_file(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
@@ -22,7 +22,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
 
 /// Whether `pid` is a node that has locked the directory, or a node or proxy that uses its configuration. A node that
 /// waits for its cluster has no lock yet.
-fn uses(pid: Pid, home: &EnrolmentDirectory) -> bool {
+fn is_using_directory(pid: Pid, home: &EnrolmentDirectory) -> bool {
     let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
     let line = std::fs::read(process.join("cmdline")).unwrap_or_default();
     let words = Vec::from_iter(line.split(|byte| *byte == 0));
@@ -44,17 +44,17 @@ fn uses(pid: Pid, home: &EnrolmentDirectory) -> bool {
 }
 
 /// The process that uses `home`. `None` if there is none, or this user may not inspect it.
-pub(crate) fn find(home: &EnrolmentDirectory) -> Option<Pid> {
+pub(crate) fn find_pid_using(home: &EnrolmentDirectory) -> Option<Pid> {
     let entries = std::fs::read_dir("/proc").ok()?.flatten();
     let mut all =
         entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
-    all.find(|pid| uses(*pid, home))
+    all.find(|pid| is_using_directory(*pid, home))
 }
 
 /// Stops the process that uses `home`, kills it if it hangs, and waits for its exit.
 /// Returns false if there is no such process, or this user may not inspect it.
-pub(crate) fn stop(home: &EnrolmentDirectory) -> Result<bool> {
-    let Some(pid) = find(home) else { return Ok(false) };
+pub(crate) fn stop_process_using(home: &EnrolmentDirectory) -> Result<bool> {
+    let Some(pid) = find_pid_using(home) else { return Ok(false) };
     // A process's arguments vanish before its files are closed.
     let status = Path::new("/proc").join(pid.as_raw_nonzero().to_string()).join("status");
     let has_ended = || match std::fs::read_to_string(&status) {
@@ -66,13 +66,13 @@ pub(crate) fn stop(home: &EnrolmentDirectory) -> Result<bool> {
         // The process may be suspended, or have exited already.
         let _ = kill_process(pid, Signal::CONT);
         let began = Instant::now();
-        while began.elapsed() < STOP_WITHIN {
+        while began.elapsed() < STOP_TIMEOUT {
             if has_ended() {
                 return Ok(true);
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(EXIT_POLL_INTERVAL);
         }
-        let limit_s = STOP_WITHIN.as_secs();
+        let limit_s = STOP_TIMEOUT.as_secs();
         errln!("process {} has not exited within {limit_s} s", pid.as_raw_nonzero());
     }
     bail!("it cannot be killed, so it probably waits for a disk: see `dmesg`")

@@ -9,7 +9,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 fn client(nodes: &[&str]) -> Client {
     let nodes = nodes.iter().map(|&node| node.to_owned()).collect();
-    Client { others_max: PATIENCE, ..Client::new(nodes, PATIENCE) }
+    Client { other_statuses_timeout: PATIENCE, ..Client::new(nodes, PATIENCE) }
 }
 
 fn pause() -> Verb {
@@ -33,7 +33,7 @@ fn a_node_that_accepts_but_does_not_answer_is_skipped() {
     let nodes = vec![stuck.1, also.1, node.address.clone()];
     let client = Client::new(nodes, PATIENCE);
     assert_eq!(client.change(pause()).unwrap().message, "here");
-    let next_time = GreetingRace::new(&client, Instant::now()).waiting;
+    let next_time = GreetingRace::new(&client, Instant::now()).ungreeted_nodes;
     assert_eq!(next_time[0], node.address, "the others are tried last");
 }
 

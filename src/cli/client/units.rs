@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use packmaster_core::admin::authority::CONFIGURATION;
+use packmaster_core::admin::authority::CONFIG_FILE_NAME;
 use packmaster_core::admin::shell::quoted;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::sudo;
@@ -29,11 +29,11 @@ pub(crate) struct SystemdUnit {
     pub file: PathBuf,
     /// The user whose systemd instance has the unit. `None` for a system unit.
     pub user: Option<String>,
-    pub home: EnrolmentDirectory,
+    pub node_dir: EnrolmentDirectory,
 }
 
 /// Where the units of the user who runs this command are.
-pub(crate) fn own_user_units() -> Option<PathBuf> {
+pub(crate) fn user_unit_directory() -> Option<PathBuf> {
     let config_home = match std::env::var_os("XDG_CONFIG_HOME") {
         Some(given) if !given.is_empty() => PathBuf::from(given),
         _ => std::env::home_dir()?.join(".config"),
@@ -41,7 +41,7 @@ pub(crate) fn own_user_units() -> Option<PathBuf> {
     Some(config_home.join("systemd/user"))
 }
 
-fn units_in(directory: &Path, user: Option<String>) -> Vec<SystemdUnit> {
+fn read_units_in(directory: &Path, user: Option<String>) -> Vec<SystemdUnit> {
     let unit = |entry: std::fs::DirEntry| {
         let name =
             entry.file_name().into_string().ok().filter(|name| name.starts_with("packmaster"))?;
@@ -55,42 +55,45 @@ fn units_in(directory: &Path, user: Option<String>) -> Vec<SystemdUnit> {
         }
         let text = std::fs::read_to_string(&file).ok()?;
         let config = text.lines().find_map(|line| line.strip_prefix(CONDITION))?.replace("%%", "%");
-        let home = EnrolmentDirectory::new(Path::new(config.strip_suffix(CONFIGURATION)?)).ok()?;
-        Some(SystemdUnit { name, file, user: user.clone(), home })
+        let node_dir =
+            EnrolmentDirectory::new(Path::new(config.strip_suffix(CONFIG_FILE_NAME)?)).ok()?;
+        Some(SystemdUnit { name, file, user: user.clone(), node_dir })
     };
     std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(unit).collect()
 }
 
 /// The system's units, and those of the user who runs this command.
 pub(crate) fn installed() -> Vec<SystemdUnit> {
-    let mut all = units_in(Path::new(SYSTEM_UNITS), None);
+    let mut all = read_units_in(Path::new(SYSTEM_UNITS), None);
     all.extend(
-        own_user_units().iter().flat_map(|own| units_in(own, Some(user_name(geteuid().as_raw())))),
+        user_unit_directory()
+            .iter()
+            .flat_map(|own| read_units_in(own, Some(user_name(geteuid().as_raw())))),
     );
     all
 }
 
 impl SystemdUnit {
     /// The unit for `home`. The units of the user who owns that directory are searched too.
-    pub fn of(home: &EnrolmentDirectory) -> Option<SystemdUnit> {
+    pub fn find_for_directory(home: &EnrolmentDirectory) -> Option<SystemdUnit> {
         let owner =
             home.path().metadata().ok().and_then(|directory| Account::with_uid(directory.uid()));
-        let theirs =
-            owner.map(|owner| units_in(&owner.home.join(".config/systemd/user"), Some(owner.name)));
+        let theirs = owner
+            .map(|owner| read_units_in(&owner.home.join(".config/systemd/user"), Some(owner.name)));
         let mut units = installed().into_iter().chain(theirs.into_iter().flatten());
-        units.find(|unit| unit.home.is_same(home))
+        units.find(|unit| unit.node_dir.is_same(home))
     }
 
     /// Returns an error message with the remedy if the unit's directory has no configuration, not even one that
     /// `packmaster leave` has renamed. Returns `None` if either file exists, or cannot be checked.
-    pub fn missing_directory(&self) -> Option<String> {
+    pub fn missing_directory_message(&self) -> Option<String> {
         let is_missing = |file: PathBuf| matches!(file.try_exists(), Ok(false));
-        (is_missing(self.home.configuration()) && is_missing(self.home.left())).then(|| {
+        (is_missing(self.node_dir.configuration()) && is_missing(self.node_dir.left())).then(|| {
             format!(
                 "the service {} has its files in {}, but that directory is missing or empty. Mount its disk, or put \
                  it back. If it is gone for good: {}",
                 self.name,
-                self.home.path().display(),
+                self.node_dir.path().display(),
                 self.removal_command()
             )
         })
@@ -98,9 +101,12 @@ impl SystemdUnit {
 
     pub fn removal_command(&self) -> String {
         let needs_root = self.user.is_none() && !geteuid().is_root();
-        let program =
-            if needs_root { format!("sudo {}", sudo::program()) } else { "packmaster".to_owned() };
-        format!("{program} service --remove {}", quoted(&self.home.path().to_string_lossy()))
+        let program = if needs_root {
+            format!("sudo {}", sudo::program_path_for_sudo())
+        } else {
+            "packmaster".to_owned()
+        };
+        format!("{program} service --remove {}", quoted(&self.node_dir.path().to_string_lossy()))
     }
 
     pub fn is_packaged(&self) -> bool {
@@ -108,18 +114,18 @@ impl SystemdUnit {
     }
 
     /// Whether the unit belongs to another user's instance of systemd.
-    pub fn is_foreign(&self) -> bool {
+    pub fn belongs_to_other_user(&self) -> bool {
         self.user.as_ref().is_some_and(|user| *user != user_name(geteuid().as_raw()))
     }
 
     /// The user whose instance of systemd has this unit, unless that is the one who runs this command.
-    fn other_user(&self) -> Option<Account> {
-        if self.is_foreign() { Account::named(self.user.as_ref()?) } else { None }
+    fn other_owner_account(&self) -> Option<Account> {
+        if self.belongs_to_other_user() { Account::with_name(self.user.as_ref()?) } else { None }
     }
 
     /// The `systemctl` command line for `verb`, as the user would have to run it.
-    pub fn command(&self, verb: &str) -> String {
-        let prefix = match (&self.user, self.other_user()) {
+    pub fn systemctl_command_line(&self, verb: &str) -> String {
+        let prefix = match (&self.user, self.other_owner_account()) {
             (_, Some(user)) => {
                 format!(
                     "runuser -u {} -- env XDG_RUNTIME_DIR=/run/user/{} systemctl --user",
@@ -134,10 +140,10 @@ impl SystemdUnit {
     }
 
     /// Runs systemctl for the manager of this unit, and returns its output.
-    pub fn systemctl(&self, arguments: &[&str]) -> Result<String> {
+    pub fn run_systemctl(&self, arguments: &[&str]) -> Result<String> {
         let mut command = Command::new("systemctl");
         command.arg("--no-ask-password").args(self.user.as_ref().map(|_| "--user"));
-        if let Some(user) = self.other_user() {
+        if let Some(user) = self.other_owner_account() {
             command.uid(user.uid).gid(user.gid).env_remove("DBUS_SESSION_BUS_ADDRESS");
             command.env("XDG_RUNTIME_DIR", format!("/run/user/{}", user.uid));
         }
@@ -150,15 +156,15 @@ impl SystemdUnit {
 
     pub fn state(&self) -> Result<UnitState> {
         let properties = "--property=SubState,MainPID,StatusText,NRestarts";
-        let printed = self.systemctl(&["show", properties, &self.name])?;
+        let printed = self.run_systemctl(&["show", properties, &self.name])?;
         let values = BTreeMap::from_iter(printed.lines().filter_map(|line| line.split_once('=')));
         let value = |name| values.get(name).copied().unwrap_or_default();
         Ok(UnitState {
             is_running: matches!(value("SubState"), "start" | "running" | "reload"),
-            has_started: value("SubState") == "running",
+            has_reported_ready: value("SubState") == "running",
             pid: value("MainPID").parse().unwrap_or(0),
-            restarts: value("NRestarts").parse().unwrap_or(0),
-            text: value("StatusText").to_owned(),
+            restart_count: value("NRestarts").parse().unwrap_or(0),
+            status_text: value("StatusText").to_owned(),
         })
     }
 }
@@ -167,9 +173,9 @@ impl SystemdUnit {
 pub(crate) struct UnitState {
     pub is_running: bool,
     /// The process has told systemd that it is ready.
-    pub has_started: bool,
+    pub has_reported_ready: bool,
     pub pid: u32,
-    pub restarts: u32,
+    pub restart_count: u32,
     /// The status text that the process has sent to systemd.
-    pub text: String,
+    pub status_text: String,
 }

@@ -14,25 +14,25 @@ use packmaster_server::system::user_name;
 
 use crate::client::{Client, here};
 
-const POLL: Duration = Duration::from_millis(100);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that the nodes get to check the directory, and to see the first upload there.
-const CHECKED_WITHIN: Duration = Duration::from_secs(10);
+const DIRECTORY_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// After one node has reported an obstacle, the others get this long. The advice depends on what all nodes find.
-const OTHERS_WITHIN: Duration = Duration::from_secs(2);
+const OTHER_NODES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// As root, creates a missing directory for the user of this host's node, who often may not write to the mount above
 /// it. If that fails, `report` says what to do.
-pub(super) fn create_for_node(client: &Client, directory: &Path) {
+pub(super) fn create_owned_by_node_user(client: &Client, directory: &Path) {
     if !rustix::process::geteuid().is_root() || directory.symlink_metadata().is_ok() {
         return;
     }
     let Ok(status) = client.status() else { return };
     let is_member = |node: &here::RunningNode| {
-        let disk = node.status.own().and_then(|own| own.disk_id.as_ref());
+        let disk = node.status.own_node().and_then(|own| own.disk_id.as_ref());
         disk.is_some() && status.nodes.iter().any(|member| member.disk_id.as_ref() == disk)
     };
     let Some(node) = here::running().into_iter().find(is_member) else { return };
-    let Ok(uid) = node.home.path().metadata().map(|data| data.uid()) else { return };
+    let Ok(uid) = node.directory.path().metadata().map(|data| data.uid()) else { return };
     if uid == 0 || create_dir(directory).is_err() {
         return;
     }
@@ -45,8 +45,8 @@ pub(super) fn create_for_node(client: &Client, directory: &Path) {
 }
 
 /// Waits until the nodes have checked the directory at `url`, and says what keeps them from using it.
-pub(super) fn report(client: &Client, url: &str) {
-    let mut deadline = Instant::now() + CHECKED_WITHIN;
+pub(super) fn warn_if_nodes_cannot_use(client: &Client, url: &str) {
+    let mut deadline = Instant::now() + DIRECTORY_CHECK_TIMEOUT;
     let status = loop {
         let Ok(status) = client.status() else { return };
         let has_setting = status.backups.archive.as_ref().is_some_and(|archive| archive.url == url);
@@ -55,12 +55,12 @@ pub(super) fn report(client: &Client, url: &str) {
             break status;
         }
         if has_setting && archive_problem(&status).is_some() {
-            deadline = deadline.min(Instant::now() + OTHERS_WITHIN);
+            deadline = deadline.min(Instant::now() + OTHER_NODES_TIMEOUT);
         }
         if Instant::now() >= deadline {
             break status;
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(STATUS_POLL_INTERVAL);
     };
     if let Some(problem) = archive_problem(&status) {
         errln!("warning: {}\n  {}", printable(&problem.text), printable(&problem.advice));

@@ -9,12 +9,12 @@ use packmaster_proto::entry::{List, Order, Replace};
 use packmaster_server::enrolment::ledger::InvitationRow;
 use packmaster_server::errln;
 
-use super::invite::{order, send};
-use super::{CtlOutput, POLL};
-use crate::client::{Client, Failure, not_understood, refused, unknown};
+use super::invite::{send, send_order_of_kind};
+use super::{CtlOutput, POLL_INTERVAL};
+use crate::client::{Client, Failure, not_understood, refused, unknown_outcome};
 
 /// Time limit for each step of replacing the CA. A step takes about 15 s while all members run.
-const STEP_MAX: Duration = Duration::from_secs(60);
+const REPLACEMENT_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -44,15 +44,15 @@ pub struct Args {
 struct Replacement {
     authority: AuthorityStatus,
     /// The members that need a new invitation.
-    left_behind: Vec<String>,
+    members_to_reinvite: Vec<String>,
     /// The names in the open invitations, whose tokens name the old CA.
-    withdrawn: Vec<String>,
+    withdrawn_invitations: Vec<String>,
 }
 
 /// Replaces the CA. Waits for completion, unless members need a new invitation.
-fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
-    let mut authority = read(client)?;
-    let open = open_invitations(client)?;
+fn replace_ca(client: &Client, force: bool) -> Result<Replacement, Failure> {
+    let mut authority = fetch_authority_status(client)?;
+    let open = fetch_open_invitations(client)?;
     let answer =
         send(client, Order { kind: Some(Kind::Replace(Replace {})), force, ..Order::default() })?;
     let left_behind: Vec<String> = serde_json::from_value(answer).map_err(not_understood)?;
@@ -73,13 +73,13 @@ fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
             && if left_behind.is_empty() { !authority.changing } else { is_certified }
     };
     while !is_done(&authority) {
-        if step_began.elapsed() > STEP_MAX {
+        if step_began.elapsed() > REPLACEMENT_STEP_TIMEOUT {
             return Err(Failure::Unknown(format!(
                 "the change continues when all members are running: {printed_step}. See `packmaster ctl authority`"
             )));
         }
-        std::thread::sleep(POLL);
-        match read(client) {
+        std::thread::sleep(POLL_INTERVAL);
+        match fetch_authority_status(client) {
             Ok(now) => authority = now,
             // This administrator's certificate becomes invalid with the old CA.
             Err(_) if authority.changing && authority.not_certified.is_empty() => {
@@ -93,30 +93,31 @@ fn replace(client: &Client, force: bool) -> Result<Replacement, Failure> {
             errln!("{printed_step}");
         }
     }
-    let withdrawn = open.into_iter().map(|invitation| invitation.name).collect();
-    Ok(Replacement { authority, left_behind, withdrawn })
+    let withdrawn_invitations = open.into_iter().map(|invitation| invitation.name).collect();
+    Ok(Replacement { authority, members_to_reinvite: left_behind, withdrawn_invitations })
 }
 
-fn open_invitations(client: &Client) -> Result<Vec<InvitationRow>, Failure> {
+fn fetch_open_invitations(client: &Client) -> Result<Vec<InvitationRow>, Failure> {
     let mut all: Vec<InvitationRow> =
-        serde_json::from_value(order(client, Kind::List(List {}))?).map_err(not_understood)?;
+        serde_json::from_value(send_order_of_kind(client, Kind::List(List {}))?)
+            .map_err(not_understood)?;
     all.retain(|invitation| invitation.state == "open");
     Ok(all)
 }
 
-pub(super) fn copy(client: &Client, name: &String) -> Result<(), Failure> {
+pub(super) fn copy_ca_key_to(client: &Client, name: &String) -> Result<(), Failure> {
     send(client, Order { copy_key_to: name.clone(), ..Order::default() })?;
     let began = Instant::now();
-    while !read(client)?.holders.contains(name) {
+    while !fetch_authority_status(client)?.holders.contains(name) {
         if began.elapsed() > client.timeout() {
-            return Err(unknown(&format!("{name} has not reported the key yet")));
+            return Err(unknown_outcome(&format!("{name} has not reported the key yet")));
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
 
-fn revoke(client: &Client, name: &str, force: bool) -> Result<CtlOutput, Failure> {
+fn revoke_certificates(client: &Client, name: &str, force: bool) -> Result<CtlOutput, Failure> {
     let has_key = running_holders(&client.status()?).next().is_some();
     send(client, Order { revoke: name.to_owned(), force, ..Order::default() })?;
     let when =
@@ -127,21 +128,21 @@ fn revoke(client: &Client, name: &str, force: bool) -> Result<CtlOutput, Failure
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
-    let mut authority = read(client)?;
+    let mut authority = fetch_authority_status(client)?;
     if let Some(name) = &args.revoke {
-        return revoke(client, name, args.force);
+        return revoke_certificates(client, name, args.force);
     }
     if let Some(name) = &args.copy_to {
-        copy(client, name)?;
-        authority = read(client)?;
+        copy_ca_key_to(client, name)?;
+        authority = fetch_authority_status(client)?;
     }
     let mut next = String::new();
     let mut withdrawn = None;
     if args.replace {
-        let replacement = replace(client, args.force)?;
+        let replacement = replace_ca(client, args.force)?;
         authority = replacement.authority;
-        withdrawn = Some(replacement.withdrawn);
-        for name in replacement.left_behind {
+        withdrawn = Some(replacement.withdrawn_invitations);
+        for name in replacement.members_to_reinvite {
             let name = quoted(&name);
             next += &format!(
                 "\n{name} needs a new invitation: packmaster invite --name {name}\n  If that node is gone for good, \
@@ -164,10 +165,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if let Some(names) = withdrawn {
         json["withdrawn_invitations"] = names.into();
     }
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
-fn read(client: &Client) -> Result<AuthorityStatus, Failure> {
+fn fetch_authority_status(client: &Client) -> Result<AuthorityStatus, Failure> {
     client.status()?.authority.ok_or_else(|| {
         refused(
             "this cluster was configured by hand, and has no certificate authority (CA) of its own: see `packmaster \

@@ -48,7 +48,7 @@ use crate::client::{Client, Failure, refused};
 use crate::tools::destination::{check_local, check_new_file, names_directory};
 use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::serve;
-use crate::tools::{place, progress};
+use crate::tools::{progress_callback, split_dir_and_name};
 
 mod damage;
 mod lineage;
@@ -60,7 +60,7 @@ mod transfer;
 mod unnamed;
 
 /// The destination that stands for standard output.
-const OUT: &str = "-";
+const STDOUT_DESTINATION: &str = "-";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -107,8 +107,8 @@ pub(super) fn run(
     args: &Args,
     output: OutputFormat,
 ) -> Result<CtlOutput, Failure> {
-    args.state.at.check_clock(client)?;
-    let answer = write(client, args, output)?;
+    args.state.at.refuse_if_clocks_disagree(client)?;
+    let answer = write_backup(client, args, output)?;
     if args.state.at.moment().is_none() && !args.state.allow_stale {
         // The notice only updates the time of the last backup in the status, so a failure is ignored. Nodes of 0.2.0
         // refuse it.
@@ -117,39 +117,43 @@ pub(super) fn run(
     Ok(answer)
 }
 
-fn write(client: &Client, args: &Args, output: OutputFormat) -> Result<CtlOutput, Failure> {
+fn write_backup(client: &Client, args: &Args, output: OutputFormat) -> Result<CtlOutput, Failure> {
     let dest = &args.dest;
     let transfer = BackupTransfer::new(client, args.state);
-    if dest == Path::new(OUT) {
-        if args.retention.is_given() {
+    if dest == Path::new(STDOUT_DESTINATION) {
+        if args.retention.has_any_keep_option() {
             return Err(refused("--keep needs a directory, and - is standard output"));
         }
-        let answer = to_standard_output(&transfer)?;
+        let answer = back_up_to_stdout(&transfer)?;
         match output {
             OutputFormat::Table => errln!("{}", answer.text),
             OutputFormat::Json => errln!("{:#}", answer.json),
         }
-        return Ok(CtlOutput::silent());
+        return Ok(CtlOutput::empty());
     }
     check_local(dest).map_err(refused)?;
     if dest.is_dir() {
-        return to_directory(client, &transfer, dest, args.retention);
+        return back_up_to_directory(client, &transfer, dest, args.retention);
     }
-    if args.retention.is_given() || names_directory(dest) {
+    if args.retention.has_any_keep_option() || names_directory(dest) {
         let dir = dest.to_string_lossy();
-        let needs = if args.retention.is_given() { "--keep needs a directory, and " } else { "" };
+        let needs = if args.retention.has_any_keep_option() {
+            "--keep needs a directory, and "
+        } else {
+            ""
+        };
         return Err(refused(format!(
             "{needs}{dir} is not a directory: mount it, or create it first with mkdir -m 700 {}",
             quoted(&dir)
         )));
     }
     check_new_file(dest).map_err(refused)?;
-    let (part, copied) = transfer.run(|_| PartialBackupFile::claim(dest))?;
-    part.finish()?;
-    Ok(answer(&dest.to_string_lossy(), &copied))
+    let (part, copied) = transfer.copy_to_new_writer(|_| PartialBackupFile::create_locked(dest))?;
+    part.sync_and_rename()?;
+    Ok(backup_output(&dest.to_string_lossy(), &copied))
 }
 
-fn to_standard_output(transfer: &BackupTransfer<'_>) -> Result<CtlOutput, Failure> {
+fn back_up_to_stdout(transfer: &BackupTransfer<'_>) -> Result<CtlOutput, Failure> {
     if io::stdout().is_terminal() {
         return Err(refused(
             "a backup is binary data, and standard output is a terminal: add >FILE or a pipe, or name a file",
@@ -158,14 +162,14 @@ fn to_standard_output(transfer: &BackupTransfer<'_>) -> Result<CtlOutput, Failur
     let failed = |error| refused(format!("cannot write to standard output: {error}"));
     // `Stdout` would search all bytes for the ends of lines.
     let mut out = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
-    let copied = transfer.stream(&mut out)?;
+    let copied = transfer.copy_to_stream(&mut out)?;
     if out.metadata().map_err(failed)?.is_file() {
         out.sync_data().map_err(failed)?;
     }
-    Ok(answer("standard output", &copied))
+    Ok(backup_output("standard output", &copied))
 }
 
-fn to_directory(
+fn back_up_to_directory(
     client: &Client,
     transfer: &BackupTransfer<'_>,
     dir: &Path,
@@ -173,21 +177,25 @@ fn to_directory(
 ) -> Result<CtlOutput, Failure> {
     // Only files that were complete before this backup began are its predecessors. So two backups that run at the same
     // time never remove each other.
-    let before = rotation::files_in(dir)?;
+    let before = rotation::list_file_names(dir)?;
     let mut cleared = Vec::new();
-    let (part, copied) = transfer.run(|plan: &TransferPlan| {
+    let (part, copied) = transfer.copy_to_new_writer(|plan: &TransferPlan| {
         if plan.provenance.confirmed {
             cleared.extend(rotation::clear_unfinished(dir, &before, plan.provenance.origin));
         }
-        PartialBackupFile::claim_in(dir, plan.provenance.origin, BackupFreshness::of(plan))
+        PartialBackupFile::create_with_dated_name(
+            dir,
+            plan.provenance.origin,
+            BackupFreshness::from_plan(plan),
+        )
     })?;
-    let file = part.finish()?;
-    let mut answer = answer(&file.to_string_lossy(), &copied);
-    answer.add("cleared", "removed unfinished files", &cleared);
-    if !keep.is_given() {
+    let file = part.sync_and_rename()?;
+    let mut answer = backup_output(&file.to_string_lossy(), &copied);
+    answer.add_file_list("cleared", "removed unfinished files", &cleared);
+    if !keep.has_any_keep_option() {
         return Ok(answer);
     }
-    if BackupFreshness::of(&copied.plan) != BackupFreshness::Current {
+    if BackupFreshness::from_plan(&copied.plan) != BackupFreshness::Current {
         answer.text += "\nnothing was removed: --keep applies only to backups of the present state";
         return Ok(answer);
     }
@@ -199,40 +207,41 @@ fn to_directory(
     let noted = noted.map_err(|why| {
         refused(format!("{} is complete, but no older backup was removed: {why}", file.display()))
     })?;
-    if let Some(why) = rotation::why_not_now(&noted, &copied.plan, keep) {
+    if let Some(why) = rotation::reason_to_skip_rotation(&noted, &copied.plan, keep) {
         answer.text += &format!("\nnothing was removed, since {why}");
         return Ok(answer);
     }
-    let lineage = LineageChecker::new(transfer.source(), &copied.plan, &noted.restores);
-    let rotated = rotation::rotate(dir, &before, &file, keep, &lineage);
+    let lineage = LineageChecker::new(transfer.shared_source(), &copied.plan, &noted.restores);
+    let rotated = rotation::remove_obsolete_backups(dir, &before, &file, keep, &lineage);
     if rotated.is_err()
-        && let Some(later) = rotation::successor(dir, &file, &copied)
+        && let Some(later) = rotation::find_replacing_backup(dir, &file, &copied)
     {
         answer.text += &format!("\na later backup has already replaced it: {later}");
         return Ok(answer);
     }
     let rotated =
         rotated.map_err(|why| refused(format!("{} is complete, but {why}", file.display())))?;
-    answer.add_rotation(&rotated);
+    answer.add_rotation_result(&rotated);
     Ok(answer)
 }
 
 /// Serves the database as of the requested point in time, until the process is stopped.
-pub(super) fn at(client: &Client, args: &AtArgs) -> Result<CtlOutput, Failure> {
-    args.state.at.check_clock(client)?;
+pub(super) fn serve_past_state(client: &Client, args: &AtArgs) -> Result<CtlOutput, Failure> {
+    args.state.at.refuse_if_clocks_disagree(client)?;
     // Binds first, so that nothing is copied if the address is in use.
     let listener = TcpListener::bind(&args.listen)
         .map_err(|error| Failure::Refused(format!("cannot listen on {}: {error}", args.listen)))?;
-    let (file, copied) = BackupTransfer::new(client, args.state).run(|_| UnnamedFile::create())?;
+    let (file, copied) =
+        BackupTransfer::new(client, args.state).copy_to_new_writer(|_| UnnamedFile::create())?;
     if let Some(warning) = stale_warning(&copied) {
         errln!("{warning}");
     }
-    let objects = past::objects(Arc::new(ReadOnlyFileAdapter(file)), None).map_err(refused)?;
-    serve::run(&listener, objects, "the cluster").map_err(refused)?;
-    Ok(CtlOutput::silent())
+    let objects = past::scan_objects(Arc::new(ReadOnlyFileAdapter(file)), None).map_err(refused)?;
+    serve::announce_and_serve(&listener, objects, "the cluster").map_err(refused)?;
+    Ok(CtlOutput::empty())
 }
 
-fn answer(file: &str, copied: &VerifiedCopy) -> CtlOutput {
+fn backup_output(file: &str, copied: &VerifiedCopy) -> CtlOutput {
     let VerifiedCopy { plan, len, seq, time_us } = copied;
     let time = rfc3339(*time_us).map_or_else(
         || ", the beginning of the file; earlier transactions are not in it".to_owned(),
@@ -245,22 +254,22 @@ fn answer(file: &str, copied: &VerifiedCopy) -> CtlOutput {
     let json = json!({
         "outcome": "done", "file": file, "bytes": len, "seq": seq.0, "time": rfc3339(*time_us),
         "node": plan.provenance.node, "stale": !plan.provenance.confirmed,
-        "stale_seconds": stale_for(copied).map(|age| age.as_secs()),
+        "stale_seconds": max_staleness(copied).map(|age| age.as_secs()),
         "removed": [], "cleared": [], "unproved": [], "incomplete": [], "discarded": [], "misdated": [],
     });
-    CtlOutput { text, json, code: 0 }
+    CtlOutput { text, json, exit_code: 0 }
 }
 
 /// For how long the cluster may have made commits that the copy is missing. `None` if it is current, or if unknown.
-fn stale_for(copied: &VerifiedCopy) -> Option<Duration> {
-    let since_us = copied.plan.newest.time_us;
+fn max_staleness(copied: &VerifiedCopy) -> Option<Duration> {
+    let since_us = copied.plan.newest_transaction.time_us;
     let is_known = !copied.plan.provenance.confirmed && since_us > 0;
     is_known.then(|| Duration::from_secs(wall_us().saturating_sub(since_us).div_ceil(1_000_000)))
 }
 
 fn stale_warning(copied: &VerifiedCopy) -> Option<String> {
     let provenance = &copied.plan.provenance;
-    let age = stale_for(copied).map_or_else(
+    let age = max_staleness(copied).map_or_else(
         || "of any age".to_owned(),
         |age| format!("up to {} old", humantime::format_duration(age)),
     );
@@ -274,28 +283,32 @@ fn stale_warning(copied: &VerifiedCopy) -> Option<String> {
 }
 
 impl CtlOutput {
-    fn add_rotation(&mut self, rotated: &rotation::RotationResult) {
-        self.add("removed", "removed", &rotated.removed);
-        self.add(
+    fn add_rotation_result(&mut self, rotated: &rotation::RotationResult) {
+        self.add_file_list("removed", "removed", &rotated.removed_backups);
+        self.add_file_list(
             "unproved",
             "left alone, since nothing proves them to be earlier states of this database",
-            &rotated.unproved,
+            &rotated.kept_as_unverified,
         );
-        self.add(
+        self.add_file_list(
             "discarded",
             "left alone, since they have commits that a restore has discarded",
-            &rotated.discarded,
+            &rotated.kept_for_discarded_commits,
         );
-        self.add("misdated", "left alone, since a wrong clock has dated them", &rotated.misdated);
-        self.add(
+        self.add_file_list(
+            "misdated",
+            "left alone, since a wrong clock has dated them",
+            &rotated.kept_as_misdated,
+        );
+        self.add_file_list(
             "incomplete",
             "left alone, since they are unreadable or incomplete",
-            &rotated.incomplete,
+            &rotated.kept_as_incomplete,
         );
     }
 
     /// Adds names of files as a field of the JSON, and as a line of the text if there are any.
-    fn add(&mut self, field: &str, label: &str, names: &[String]) {
+    fn add_file_list(&mut self, field: &str, label: &str, names: &[String]) {
         self.json[field] = json!(names);
         if !names.is_empty() {
             self.text += &format!("\n{label}: {}", names.join(" "));
@@ -304,16 +317,16 @@ impl CtlOutput {
 }
 
 /// Makes a single copy of any source. A failed copy leaves no files.
-pub(super) fn take(
+pub(super) fn copy_source_to_file(
     source: &SharedSource,
     options: Options,
     dest: &Path,
 ) -> Result<Report, ReplicaError> {
     let refused = |error: anyhow::Error| ReplicaError::Refused(format!("{error:#}"));
-    let (dir, name) = place(dest).map_err(refused)?;
+    let (dir, name) = split_dir_and_name(dest).map_err(refused)?;
     let disk = Arc::new(PosixDisk::new(dir).for_copies().writing_behind());
     let mut replica =
-        Replica::new(disk.clone(), name, options, progress()).hashed_by(HashBehind::start);
+        Replica::new(disk.clone(), name, options, progress_callback()).hashed_by(HashBehind::start);
     let round = replica.round(source);
     let part = part_name(name);
     let left = match round {

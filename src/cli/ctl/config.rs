@@ -2,14 +2,14 @@
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
-use packmaster_core::admin::config::{ConfigListing, readable};
+use packmaster_core::admin::config::{ConfigListing, display_value};
 use packmaster_core::control::{ARCHIVE_RECIPIENT, ARCHIVE_URL, check_setting};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb as Ask;
 use packmaster_server::archive::local_path;
 use packmaster_server::errln;
 
-use super::{CtlOutput, archive_directory, done};
+use super::{CtlOutput, archive_directory, success_output};
 use crate::client::{Client, Failure, refused};
 use crate::tools::archive::ArchiveEncryptionKeys;
 
@@ -40,38 +40,42 @@ Examples: packmaster ctl config set pack.garbage_share 50
 
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
     match verb {
-        Verb::Show => show(client),
+        Verb::Show => show_settings(client),
         Verb::Set { name, value } => {
             if name == ARCHIVE_RECIPIENT {
                 // The nodes check only the format of a key.
                 let keys = check_setting(name, value).map_err(refused)?.unwrap_or_default();
                 ArchiveEncryptionKeys::for_recipients(&keys).map_err(refused)?;
             }
-            if name == ARCHIVE_URL { set_archive(client, value) } else { set(client, name, value) }
+            if name == ARCHIVE_URL {
+                set_archive_url(client, value)
+            } else {
+                set(client, name, value)
+            }
         }
     }
 }
 
-fn set_archive(client: &Client, given: &str) -> Result<CtlOutput, Failure> {
+fn set_archive_url(client: &Client, given: &str) -> Result<CtlOutput, Failure> {
     let url = check_setting(ARCHIVE_URL, given).ok().flatten().unwrap_or_default();
     let directory = local_path(&url).filter(|path| path.is_absolute());
     if let Some(directory) = &directory {
-        archive_directory::create_for_node(client, directory);
+        archive_directory::create_owned_by_node_user(client, directory);
     }
     let answer = if is_faulty_archive(client, &url) {
-        begin_archive_again(client, given)?
+        turn_archive_off_and_on(client, given)?
     } else {
         set(client, ARCHIVE_URL, given)?
     };
     if directory.is_some() {
-        archive_directory::report(client, &url);
+        archive_directory::warn_if_nodes_cannot_use(client, &url);
     }
     Ok(answer)
 }
 
 fn set(client: &Client, name: &str, value: &str) -> Result<CtlOutput, Failure> {
     let set = admin::ConfigSet { name: name.to_owned(), value: value.to_owned() };
-    client.change(Ask::ConfigSet(set)).map(done)
+    client.change(Ask::ConfigSet(set)).map(success_output)
 }
 
 fn is_faulty_archive(client: &Client, url: &str) -> bool {
@@ -80,7 +84,7 @@ fn is_faulty_archive(client: &Client, url: &str) -> bool {
 }
 
 /// Turns the archive off and on again. The nodes forget what they know of an archive when the setting changes.
-fn begin_archive_again(client: &Client, url: &str) -> Result<CtlOutput, Failure> {
+fn turn_archive_off_and_on(client: &Client, url: &str) -> Result<CtlOutput, Failure> {
     errln!("turning the archive off and on again; if this is interrupted, repeat the command");
     set(client, ARCHIVE_URL, "default")?;
     let mut answer = set(client, ARCHIVE_URL, url)?;
@@ -88,19 +92,19 @@ fn begin_archive_again(client: &Client, url: &str) -> Result<CtlOutput, Failure>
     Ok(answer)
 }
 
-fn show(client: &Client) -> Result<CtlOutput, Failure> {
+fn show_settings(client: &Client) -> Result<CtlOutput, Failure> {
     let listing: ConfigListing = client.read(Ask::ConfigShow(admin::ConfigShow {}))?;
-    let text = table(&listing, Table::new().width().unwrap_or(WIDTH)).to_string();
+    let text = settings_table(&listing, Table::new().width().unwrap_or(WIDTH)).to_string();
     let json = serde_json::to_value(&listing).expect("settings are always representable");
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
-fn table(listing: &ConfigListing, width: u16) -> Table {
+fn settings_table(listing: &ConfigListing, width: u16) -> Table {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(width).set_header(["setting", "value", "unit", "meaning"]);
     for setting in &listing.settings {
-        table.add_row([&setting.name, &readable(setting), &setting.unit, &setting.help]);
+        table.add_row([&setting.name, &display_value(setting), &setting.unit, &setting.help]);
     }
     table
 }
@@ -118,7 +122,7 @@ mod tests {
 
     #[test]
     fn help_texts_are_wrapped() {
-        let text = table(&told("c", &ControlState::default(), 1), WIDTH).to_string();
+        let text = settings_table(&told("c", &ControlState::default(), 1), WIDTH).to_string();
         let longest = text.lines().map(|line| line.chars().count()).max();
         assert!(longest <= Some(WIDTH.into()), "{longest:?}: {text}");
         assert!(text.contains("1h (default)"), "{text}");

@@ -7,7 +7,7 @@ use packmaster_core::admin::model::Status;
 use packmaster_proto::admin::Drain;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::{CtlOutput, POLL, done};
+use super::{CtlOutput, POLL_INTERVAL, success_output};
 use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
@@ -37,21 +37,21 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         reason: args.reason.clone(),
     }))?;
     if args.undo {
-        return Ok(done(reply));
+        return Ok(success_output(reply));
     }
     let started = Instant::now();
     let mut answer = None;
     let mut patience = client.timeout();
     while started.elapsed() < patience {
         if let Ok(status) = client.status() {
-            patience = client.allowing_for_disks(&status).timeout();
-            answer = drained(&status, name);
+            patience = client.with_slow_disk_timeout(&status).timeout();
+            answer = output_if_drained(&status, name);
             // After the election, the slaves need a moment to follow the new master.
             if answer.is_some() && status.nodes.iter().all(|node| node.in_step || !node.answering) {
                 break;
             }
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
     answer.ok_or_else(|| {
         Failure::Unknown(format!(
@@ -62,7 +62,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
 }
 
 /// The command's answer once the node is drained. `None` while it has clients, or no other node is master.
-fn drained(status: &Status, name: &String) -> Option<CtlOutput> {
+fn output_if_drained(status: &Status, name: &String) -> Option<CtlOutput> {
     let master = status.master.as_ref().filter(|master| *master != name)?;
     let node = status
         .node(name)
@@ -78,5 +78,5 @@ fn drained(status: &Status, name: &String) -> Option<CtlOutput> {
          {name} --undo"
     );
     let json = serde_json::json!({"outcome": "done", "message": text, "master": master, "can_stop": can_stop});
-    Some(CtlOutput { text, json, code: 0 })
+    Some(CtlOutput { text, json, exit_code: 0 })
 }

@@ -17,5 +17,5 @@ pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
     let listing: GenerationListing = client.read(Verb::Generations(admin::Generations {}))?;
     let text = render::generations(&listing).trim_end().to_owned();
     let json = serde_json::to_value(&listing).expect("generations are always representable");
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }

@@ -14,12 +14,12 @@ use packmaster_server::node::admin::restore::plan::ListedCommit;
 use serde_json::json;
 
 use super::CtlOutput;
-use super::restore::plan::ask_any;
+use super::restore::plan::first_preview;
 use crate::client::{Client, Failure};
-use crate::tools::moments::{PastTime, start_time};
-use crate::tools::try_print;
+use crate::tools::moments::{PastTime, parse_date_or_time_ago};
+use crate::tools::try_print_line;
 
-const FOLLOW_EVERY: Duration = Duration::from_millis(500);
+const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -33,7 +33,7 @@ pub struct Args {
         conflicts_with_all = ["since", "follow"])]
     explain: Option<u64>,
     /// Start at this time: 2h ago, or "2026-12-19 14:00" (UTC)
-    #[arg(long, value_name = "T", value_parser = start_time)]
+    #[arg(long, value_name = "T", value_parser = parse_date_or_time_ago)]
     since: Option<PastTime>,
     /// Print a line for each decision, also new ones, until interrupted; as JSON, one object in each line
     #[arg(long)]
@@ -48,9 +48,9 @@ pub(super) fn run(
     args: &Args,
     output: OutputFormat,
 ) -> Result<CtlOutput, Failure> {
-    let since_us = args.since.map(|since| since.by_cluster_clock(client));
+    let since_us = args.since.map(|since| since.to_cluster_time_us(client));
     if args.commits {
-        return commits(client, since_us.unwrap_or(0));
+        return list_commits(client, since_us.unwrap_or(0));
     }
     let mut history = client.history(args.explain.unwrap_or(0))?;
     let newest = history.decisions.last().map_or(0, |decision| decision.number);
@@ -65,23 +65,23 @@ pub(super) fn run(
     }
     if args.follow {
         // An error means that standard output is closed.
-        let _ = follow(client, history.decisions, newest, output);
-        return Ok(CtlOutput::silent());
+        let _ = print_new_decisions(client, history.decisions, newest, output);
+        return Ok(CtlOutput::empty());
     }
     let text = match args.explain {
-        Some(number) => render::explain(&history, number),
+        Some(number) => render::explain_decision(&history, number),
         None if history.decisions.is_empty() && newest > 0 => {
             "nothing was decided since then".to_owned()
         }
         None => render::history(&history, io::stdout().is_terminal()),
     };
     let json = serde_json::to_value(&history).expect("a history is always representable");
-    Ok(CtlOutput { text: text.trim_end().to_owned(), json, code: 0 })
+    Ok(CtlOutput { text: text.trim_end().to_owned(), json, exit_code: 0 })
 }
 
-fn commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
+fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
     let commits =
-        ask_any(client, State::CommitsSinceWallUs(since_us))?.given_up.unwrap_or_default();
+        first_preview(client, State::CommitsSinceWallUs(since_us))?.given_up.unwrap_or_default();
     let left_out = commits.count - commits.listed.len() as u64;
     let mut text = format!("{:>10}  {:24}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
     let mut rows = Vec::new();
@@ -103,11 +103,11 @@ fn commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
             "{left_out} older commits are not shown; `packmaster shelf log` lists all commits of a file"
         );
     }
-    Ok(CtlOutput { text, json: json!({"commits": rows, "left_out": left_out}), code: 0 })
+    Ok(CtlOutput { text, json: json!({"commits": rows, "left_out": left_out}), exit_code: 0 })
 }
 
 /// Prints `new`, and then all decisions after the number `known`.
-fn follow(
+fn print_new_decisions(
     client: &Client,
     mut new: Vec<Decision>,
     mut last_number: u64,
@@ -119,17 +119,17 @@ fn follow(
     loop {
         for decision in new.drain(..) {
             last_number = last_number.max(decision.number);
-            try_print(&match output {
+            try_print_line(&match output {
                 OutputFormat::Json => serde_json::to_string(&decision)?,
                 OutputFormat::Table => format!(
                     "{:>5}  {:24}  {}",
                     decision.number,
                     decision.time.as_deref().unwrap_or("?"),
-                    summary(&decision)
+                    decision_summary(&decision)
                 ),
             })?;
         }
-        std::thread::sleep(FOLLOW_EVERY);
+        std::thread::sleep(FOLLOW_POLL_INTERVAL);
         nodes.rotate_left(1);
         let answer = Client::new(nodes.clone(), client.timeout())
             .with(client.credentials().clone())
@@ -161,7 +161,7 @@ pub(super) fn time_of(decision: &Decision) -> Option<SystemTime> {
 }
 
 /// A decision in one line, without its number and time.
-pub(super) fn summary(decision: &Decision) -> String {
+pub(super) fn decision_summary(decision: &Decision) -> String {
     let Decision { what, why, asked_by, node, clients_waited_ms, .. } = decision;
     let mut line = what.clone();
     line.extend(node.as_ref().map(|node| format!(" {node}")));

@@ -17,7 +17,7 @@ use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
 /// The status only shows whether disks are slow, so an order does not wait long for it.
-const STATUS_WITHIN: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -74,7 +74,7 @@ enum Role {
 }
 
 impl Args {
-    fn role(&self) -> entry::Role {
+    fn invited_role(&self) -> entry::Role {
         match self.role {
             _ if self.proxy => entry::Role::Proxy,
             _ if self.learner => entry::Role::Learner,
@@ -91,38 +91,38 @@ impl Args {
     }
 }
 
-pub(super) fn order(client: &Client, kind: Kind) -> Result<Value, Failure> {
+pub(super) fn send_order_of_kind(client: &Client, kind: Kind) -> Result<Value, Failure> {
     send(client, Order { kind: Some(kind), ..Order::default() })
 }
 
 pub(super) fn send(client: &Client, order: Order) -> Result<Value, Failure> {
-    let status = client.within(STATUS_WITHIN).status();
+    let status = client.within(STATUS_TIMEOUT).status();
     let client =
-        status.map_or_else(|_| client.clone(), |status| client.allowing_for_disks(&status));
+        status.map_or_else(|_| client.clone(), |status| client.with_slow_disk_timeout(&status));
     let reply = client.change(Verb::Enrol(order))?;
     serde_json::from_slice(&reply.json).map_err(refused)
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if args.list {
-        return list(client);
+        return list_invitations(client);
     }
     if let Some(name) = &args.withdraw {
-        order(client, Kind::Withdraw(name.clone()))?;
+        send_order_of_kind(client, Kind::Withdraw(name.clone()))?;
         let text = format!("the invitation for {} is withdrawn", quoted(name));
         return Ok(CtlOutput::from_message(text));
     }
     let invite = Invite {
-        role: args.role().into(),
+        role: args.invited_role().into(),
         name: args.name.clone().unwrap_or_default(),
         valid_s: args.expires_in.as_secs(),
         advertise: args.advertise.clone().unwrap_or_default(),
     };
-    let mut json = order(client, Kind::Invite(invite))?;
+    let mut json = send_order_of_kind(client, Kind::Invite(invite))?;
     let NewInvitation { token, name, role, address, .. } =
         serde_json::from_value(json.clone()).map_err(refused)?;
     let within = humantime::format_duration(args.expires_in);
-    let is_administrator = certified_role(args.role()).is_administrator();
+    let is_administrator = certified_role(args.invited_role()).is_administrator();
     let hint = if is_administrator { "" } else { " Add --service to run it under systemd." };
     errln!(
         "This invites {name} ({role}). Run the command below within {within}, on one host\nthat can reach {address}.\
@@ -130,11 +130,11 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     );
     let text = format!("packmaster join {token}");
     json["command"] = text.clone().into();
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
-fn list(client: &Client) -> Result<CtlOutput, Failure> {
-    let json = order(client, Kind::List(List {}))?;
+fn list_invitations(client: &Client) -> Result<CtlOutput, Failure> {
+    let json = send_order_of_kind(client, Kind::List(List {}))?;
     let all: Vec<InvitationRow> = serde_json::from_value(json.clone()).map_err(refused)?;
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
@@ -144,5 +144,5 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
     }
     let text =
         if table.is_empty() { "there are no invitations".to_owned() } else { table.trim_fmt() };
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }

@@ -13,8 +13,8 @@ use packmaster_server::errln;
 use packmaster_server::telemetry::log::{Excerpt, Line, rooms};
 use packmaster_server::terminal::EscapingWriter;
 
-use super::record::client_of;
-use super::{CtlOutput, POLL};
+use super::record::client_for_member;
+use super::{CtlOutput, POLL_INTERVAL};
 use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
@@ -65,11 +65,11 @@ impl Client {
 
 /// Reads one node's log, and sets its log level.
 struct NodeLogReader {
-    name: String,
+    node_name: String,
     client: Client,
-    wanted: ReadLog,
+    next_request: ReadLog,
     /// The log level to set. `None` once the node has accepted it.
-    level: Option<SetLogLevel>,
+    level_to_set: Option<SetLogLevel>,
 }
 
 pub(super) fn run(
@@ -77,7 +77,7 @@ pub(super) fn run(
     args: &Args,
     output: OutputFormat,
 ) -> Result<CtlOutput, Failure> {
-    let mut sources = sources(client, args)?;
+    let mut sources = create_log_readers(client, args)?;
     let results: Vec<_> = std::thread::scope(|scope| {
         let threads =
             Vec::from_iter(sources.iter_mut().map(|source| scope.spawn(|| source.read())));
@@ -89,46 +89,46 @@ pub(super) fn run(
     for (source, result) in sources.iter().zip(results) {
         match result {
             Ok(excerpt) => {
-                notes.extend(raised(&source.name, &excerpt.raised));
+                notes.extend(describe_raised_levels(&source.node_name, &excerpt.raised));
                 lines.extend(excerpt.lines);
             }
             Err(failure) if !answered.contains(&true) => return Err(failure),
-            Err(failure) => notes.push(source.missing(&failure)),
+            Err(failure) => notes.push(source.missing_lines_message(&failure)),
         }
     }
     lines.sort_by(|a, b| a.ts.cmp(&b.ts));
     let is_read = print(&lines[lines.len().saturating_sub(args.lines as usize)..], output);
     notes.iter().for_each(|note| errln!("{note}"));
-    let code = u8::from(answered.contains(&false));
+    let exit_code = u8::from(answered.contains(&false));
     if args.follow && is_read {
         // A thread for each, so that a node that hangs does not delay the lines of the others.
         let (ends, ended) = std::sync::mpsc::channel();
         for (source, answers) in sources.into_iter().zip(answered) {
             let ends = ends.clone();
             std::thread::spawn(move || {
-                source.follow(answers, output);
+                source.print_new_lines_forever(answers, output);
                 ends.send(())
             });
         }
         let _ = ended.recv();
     }
-    Ok(CtlOutput { code, ..CtlOutput::silent() })
+    Ok(CtlOutput { exit_code, ..CtlOutput::empty() })
 }
 
-fn sources(client: &Client, args: &Args) -> Result<Vec<NodeLogReader>, Failure> {
+fn create_log_readers(client: &Client, args: &Args) -> Result<Vec<NodeLogReader>, Failure> {
     let source = |name: &str, client: Client| {
         let [room, level, trace] =
             [&args.room, &args.level, &args.trace].map(|option| option.clone().unwrap_or_default());
         let for_seconds = args.lasts.as_secs().try_into().unwrap_or(u32::MAX);
         NodeLogReader {
-            name: name.to_owned(),
+            node_name: name.to_owned(),
             client,
-            level: args.level.clone().map(|level| SetLogLevel {
+            level_to_set: args.level.clone().map(|level| SetLogLevel {
                 room: room.clone(),
                 level,
                 for_seconds,
             }),
-            wanted: ReadLog { lines: args.lines, room, level, trace, ..ReadLog::default() },
+            next_request: ReadLog { lines: args.lines, room, level, trace, ..ReadLog::default() },
         }
     };
     let status = match client.status() {
@@ -142,51 +142,54 @@ fn sources(client: &Client, args: &Args) -> Result<Vec<NodeLogReader>, Failure> 
     };
     let rows = match &args.target {
         None => status.nodes.iter().collect(),
-        Some(name) => super::verify::wanted(&status, Some(name))?,
+        Some(name) => super::verify::select_target_nodes(&status, Some(name))?,
     };
     // The given address may be the socket on this host, which needs no certificate.
-    Ok(rows.into_iter().map(|row| source(&row.name, client_of(client, &status, row))).collect())
+    Ok(rows
+        .into_iter()
+        .map(|row| source(&row.name, client_for_member(client, &status, row)))
+        .collect())
 }
 
 impl NodeLogReader {
     fn read(&mut self) -> Result<Excerpt, Failure> {
-        if let Some(level) = &self.level {
+        if let Some(level) = &self.level_to_set {
             self.client.change(Verb::SetLogLevel(level.clone()))?;
-            self.level = None;
+            self.level_to_set = None;
         }
-        let excerpt: Excerpt = self.client.read(Verb::ReadLog(self.wanted.clone()))?;
-        self.wanted.process = excerpt.process;
-        self.wanted.next = excerpt.next;
-        self.wanted.lines = u32::MAX;
+        let excerpt: Excerpt = self.client.read(Verb::ReadLog(self.next_request.clone()))?;
+        self.next_request.process = excerpt.process;
+        self.next_request.next = excerpt.next;
+        self.next_request.lines = u32::MAX;
         Ok(excerpt)
     }
 
     /// Prints the node's new lines until standard output is closed.
-    fn follow(mut self, mut answered: bool, output: OutputFormat) {
+    fn print_new_lines_forever(mut self, mut answered: bool, output: OutputFormat) {
         loop {
-            std::thread::sleep(2 * POLL);
+            std::thread::sleep(2 * POLL_INTERVAL);
             let result = self.read();
             match &result {
                 Ok(excerpt) if !print(&excerpt.lines, output) => return,
                 Ok(Excerpt { missed: missed @ 1.., .. }) => {
                     errln!(
                         "{}: up to {missed} lines came too fast to be shown; they are in the log on its host",
-                        self.name
+                        self.node_name
                     );
                 }
-                Err(failure) if answered => errln!("{}", self.missing(failure)),
+                Err(failure) if answered => errln!("{}", self.missing_lines_message(failure)),
                 _ => {}
             }
             answered = result.is_ok();
         }
     }
 
-    fn missing(&self, failure: &Failure) -> String {
-        format!("the lines of {} are missing; read the log on its host: {failure}", self.name)
+    fn missing_lines_message(&self, failure: &Failure) -> String {
+        format!("the lines of {} are missing; read the log on its host: {failure}", self.node_name)
     }
 }
 
-fn raised(node: &str, rooms: &[rooms::RaisedLevel]) -> Vec<String> {
+fn describe_raised_levels(node: &str, rooms: &[rooms::RaisedLevel]) -> Vec<String> {
     let alike = rooms.chunk_by(|a, b| (&a.level, a.seconds_left) == (&b.level, b.seconds_left));
     let notes = alike.map(|rooms| {
         let left = humantime::format_duration(Duration::from_secs(rooms[0].seconds_left));

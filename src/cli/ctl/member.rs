@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 mod request;
 mod revocation;
 
-use packmaster_core::admin::authority::{KeyHandover, key_handover, lacks_ledger};
+use packmaster_core::admin::authority::{
+    KeyHandover, plan_ca_key_handover, predates_ca_key_sharing,
+};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::shell::quoted;
@@ -19,10 +21,10 @@ use packmaster_server::config::DurusAddress;
 use packmaster_server::errln;
 
 use self::request::request;
-use super::options::{http_address, peer_address};
-use super::{CtlOutput, POLL, done};
-use crate::client::{Client, Failure, unknown};
-use crate::tools::word_of;
+use super::options::{parse_http_address, parse_peer_address};
+use super::{CtlOutput, POLL_INTERVAL, success_output};
+use crate::client::{Client, Failure, unknown_outcome};
+use crate::tools::cli_value_name;
 
 const SHOW_EVERY: Duration = Duration::from_secs(1);
 
@@ -99,7 +101,7 @@ struct MemberChangeArgs {
 
 impl MemberChangeArgs {
     /// The node, whether this is a dry run, and the reason, as a request has them.
-    fn fields(&self) -> (String, bool, String) {
+    fn node_dry_run_and_reason(&self) -> (String, bool, String) {
         (self.node.clone(), self.dry_run, self.reason.clone().unwrap_or_default())
     }
 }
@@ -110,7 +112,7 @@ pub struct AddArgs {
     #[command(flatten)]
     common: MemberChangeArgs,
     /// Refuse unless the node reports this peer address
-    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_peer_address)]
     peer: Option<String>,
     /// The new member's role [default: the role in the node's configuration, or voter]
     #[arg(long, value_enum)]
@@ -149,13 +151,13 @@ struct MemberAttributeArgs {
     #[arg(long, value_enum, value_name = "yes|no")]
     may_be_master: Option<YesOrNo>,
     /// Address for the other nodes and for `packmaster ctl`
-    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_peer_address)]
     peer: Option<String>,
     /// Address for Durus clients, as the status shows it. This does not change where the node listens
     #[arg(long, value_name = "ADDRESS")]
     durus: Option<DurusAddress>,
     /// Address of the status pages, as the status shows it. This does not change where the node listens
-    #[arg(long, value_name = "HOST:PORT", value_parser = http_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_http_address)]
     http: Option<String>,
 }
 
@@ -185,7 +187,7 @@ pub struct ReplaceArgs {
     #[command(flatten)]
     common: MemberChangeArgs,
     /// The new disk is in another host, with this peer address
-    #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_peer_address)]
     peer: Option<String>,
     /// Replace the disk even if another node still lacks data that the old disk may have
     #[arg(long, requires = "reason")]
@@ -199,18 +201,18 @@ pub(super) fn run(
     certificate: Option<&Path>,
 ) -> Result<CtlOutput, Failure> {
     match verb {
-        Verb::List => list(client),
+        Verb::List => list_members(client),
         Verb::Add(AddArgs { common, peer, role }) => {
-            let (node, dry_run, reason) = common.fields();
+            let (node, dry_run, reason) = common.node_dry_run_and_reason();
             let peer = peer.clone().unwrap_or_default();
-            let role = role.map(word_of).unwrap_or_default();
+            let role = role.map(cli_value_name).unwrap_or_default();
             let add = admin::AddMember { node, peer, dry_run, role, reason };
             let reply = request(client, Request::AddMember(add), common.wait)?;
-            follow(client, common, reply, "is a member and in sync", has_settled)
+            wait_if_wanted(client, common, reply, "is a member and in sync", has_settled)
         }
-        Verb::Set(args) => set(client, args),
-        Verb::Remove(args) => remove(client, args, certificate),
-        Verb::Replace(args) => replace(client, args, certificate),
+        Verb::Set(args) => change_member(client, args),
+        Verb::Remove(args) => remove_member(client, args, certificate),
+        Verb::Replace(args) => replace_member_disk(client, args, certificate),
     }
 }
 
@@ -218,18 +220,19 @@ fn has_settled(row: Option<&NodeStatus>) -> bool {
     row.is_some_and(NodeStatus::has_its_role)
 }
 
-fn remove(
+fn remove_member(
     client: &Client,
     args: &RemoveMemberArgs,
     certificate: Option<&Path>,
 ) -> Result<CtlOutput, Failure> {
     let RemoveMemberArgs { common, force, keep_certificate } = args;
-    let (node, dry_run, reason) = common.fields();
+    let (node, dry_run, reason) = common.node_dry_run_and_reason();
     let before = client.status()?;
     let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
-    hand_over_for_older_node(client, &before, &remove)?;
+    copy_ca_key_for_old_release(client, &before, &remove)?;
     let reply = request(client, Request::RemoveMember(remove), false)?;
-    let mut answer = follow(client, common, reply, "is no longer a member", |row| row.is_none())?;
+    let mut answer =
+        wait_if_wanted(client, common, reply, "is no longer a member", |row| row.is_none())?;
     if !dry_run
         && let Some(text) =
             revocation::revoke(client, &common.node, &before, certificate, !keep_certificate)
@@ -241,20 +244,23 @@ fn remove(
 }
 
 /// A node passes the CA key on before it removes the last holder. Nodes up to 0.4.0 do not, so it is done here.
-fn hand_over_for_older_node(
+fn copy_ca_key_for_old_release(
     client: &Client,
     status: &Status,
     remove: &admin::RemoveMember,
 ) -> Result<(), Failure> {
-    if !status.own().is_some_and(|own| lacks_ledger(own) || own.version.starts_with("0.4.")) {
+    if !status
+        .own_node()
+        .is_some_and(|own| predates_ca_key_sharing(own) || own.version.starts_with("0.4."))
+    {
         return Ok(());
     }
-    match key_handover(status, &remove.node, remove.force) {
+    match plan_ca_key_handover(status, &remove.node, remove.force) {
         KeyHandover::Refused(why) => Err(Failure::Refused(why)),
         KeyHandover::Copy { from, to } if !remove.dry_run => {
             let dry_run = admin::RemoveMember { dry_run: true, ..remove.clone() };
             request(client, Request::RemoveMember(dry_run), false)?;
-            super::authority::copy(client, &to.name)?;
+            super::authority::copy_ca_key_to(client, &to.name)?;
             errln!("{} has passed the CA key on to {}", from.name, to.name);
             Ok(())
         }
@@ -262,28 +268,29 @@ fn hand_over_for_older_node(
     }
 }
 
-fn replace(
+fn replace_member_disk(
     client: &Client,
     ReplaceArgs { common, peer, force }: &ReplaceArgs,
     certificate: Option<&Path>,
 ) -> Result<CtlOutput, Failure> {
     let before = client.status()?;
-    let (node, dry_run, reason) = common.fields();
+    let (node, dry_run, reason) = common.node_dry_run_and_reason();
     let replace = admin::ReplaceDisk { node, dry_run, force: *force, reason };
     if let Some(peer) = peer {
-        let (node, dry_run, reason) = common.fields();
+        let (node, dry_run, reason) = common.node_dry_run_and_reason();
         let change = Some(MemberChange { peer: Some(peer.clone()), ..MemberChange::default() });
         let set = admin::SetMember { node, dry_run, force: false, reason, change };
         let mut moved = request(client, Request::SetMember(set), false)?;
         if dry_run {
             moved.message +=
                 ". Its disk can be checked only when the nodes connect to that address";
-            return Ok(done(moved));
+            return Ok(success_output(moved));
         }
         errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
-    let mut answer = follow(client, common, reply, "is in sync on its new disk", has_settled)?;
+    let mut answer =
+        wait_if_wanted(client, common, reply, "is in sync on its new disk", has_settled)?;
     if !dry_run
         && let Some(text) = revocation::revoke_old_disk(client, &common.node, &before, certificate)
     {
@@ -293,23 +300,23 @@ fn replace(
     Ok(answer)
 }
 
-fn set(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> {
+fn change_member(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> {
     let SetArgs { common, change: wanted, force } = args;
     let new = MemberChange {
         name: wanted.name.clone(),
-        role: wanted.role.map(word_of),
+        role: wanted.role.map(cli_value_name),
         priority: wanted.priority,
         may_be_master: wanted.may_be_master.map(|choice| choice == YesOrNo::Yes),
         peer: wanted.peer.clone(),
         durus: wanted.durus.as_ref().map(DurusAddress::to_string),
         http: wanted.http.clone(),
     };
-    let (node, dry_run, reason) = common.fields();
+    let (node, dry_run, reason) = common.node_dry_run_and_reason();
     let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
     let node = wanted.name.as_ref().unwrap_or(&common.node).clone();
     let common = &MemberChangeArgs { node, ..common.clone() };
     let reply = request(client, Request::SetMember(set), false)?;
-    follow(client, common, reply, "is changed, and in sync", |row| {
+    wait_if_wanted(client, common, reply, "is changed, and in sync", |row| {
         row.is_some_and(|row| {
             let has_role =
                 wanted.role.is_none_or(|role| (role == Role::Learner) == row.is(NodeRole::Learner));
@@ -320,14 +327,14 @@ fn set(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> {
 }
 
 /// Answers with the reply. With `--wait`, polls the node's status row until `is_complete`, and answers with `complete`.
-fn follow(
+fn wait_if_wanted(
     client: &Client,
     MemberChangeArgs { node, wait, .. }: &MemberChangeArgs,
     reply: AdminReply,
     complete: &str,
     is_complete: impl Fn(Option<&NodeStatus>) -> bool,
 ) -> Result<CtlOutput, Failure> {
-    let answer = done(reply);
+    let answer = success_output(reply);
     if !wait {
         return Ok(answer);
     }
@@ -344,11 +351,11 @@ fn follow(
             }
             let is_silent = row.is_some_and(|row| !row.answering && !row.is(NodeRole::Leaving));
             if is_silent && disk_checked.elapsed() >= SHOW_EVERY {
-                refuse_new_disk(client, node)?;
+                fail_if_disk_is_unknown(client, node)?;
                 disk_checked = Instant::now();
             }
             last_reply_time = Instant::now();
-            let line = row.map(|row| progress(row, &status));
+            let line = row.map(|row| progress_line(row, &status));
             if let Some(line) =
                 line.filter(|line| *line != last_line && last_print_time.elapsed() >= SHOW_EVERY)
             {
@@ -358,14 +365,14 @@ fn follow(
             }
         }
         if last_reply_time.elapsed() > client.timeout().max(Duration::from_secs(1)) {
-            return Err(unknown("No node has answered for too long."));
+            return Err(unknown_outcome("No node has answered for too long."));
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Fails if the node runs on another disk than the cluster knows, since it then never gets in sync by itself.
-fn refuse_new_disk(client: &Client, node: &str) -> Result<(), Failure> {
+fn fail_if_disk_is_unknown(client: &Client, node: &str) -> Result<(), Failure> {
     let dry_run =
         admin::ReplaceDisk { node: node.into(), dry_run: true, force: true, reason: String::new() };
     if client.change(Request::ReplaceDisk(dry_run)).is_err() {
@@ -378,7 +385,7 @@ fn refuse_new_disk(client: &Client, node: &str) -> Result<(), Failure> {
     )))
 }
 
-fn progress(row: &NodeStatus, status: &Status) -> String {
+fn progress_line(row: &NodeStatus, status: &Status) -> String {
     let waits = match (status.paused, &status.pack) {
         (true, _) => "; changes of the voters wait for `packmaster ctl resume`",
         (_, Some(_)) => "; changes of the voters wait for the end of the pack",
@@ -393,7 +400,7 @@ fn progress(row: &NodeStatus, status: &Status) -> String {
     )
 }
 
-fn list(client: &Client) -> Result<CtlOutput, Failure> {
+fn list_members(client: &Client) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
     let json = status.nodes.iter().map(|node| {
         serde_json::json!({
@@ -401,5 +408,5 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
             "id": node.id, "disk_id": node.disk_id, "priority": node.priority, "may_be_master": node.may_be_master
         })
     });
-    Ok(CtlOutput { text: render::members(&status).to_string(), json: json.collect(), code: 0 })
+    Ok(CtlOutput { text: render::members(&status).to_string(), json: json.collect(), exit_code: 0 })
 }

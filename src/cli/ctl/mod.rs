@@ -41,7 +41,7 @@ use std::time::Duration;
 use packmaster_proto::admin::AdminReply;
 pub use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
-use packmaster_server::system::fail;
+use packmaster_server::system::print_error_and_fail;
 pub use pause::member_as_argument;
 use serde_json::json;
 
@@ -50,7 +50,7 @@ pub use crate::client::{self, Failure};
 use crate::tools::print;
 
 /// Interval between requests when following something in progress.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -179,18 +179,18 @@ struct CtlOutput {
     /// The output for scripts.
     json: serde_json::Value,
     /// The exit status. Other than 0 only for commands that report something by it.
-    code: u8,
+    exit_code: u8,
 }
 
 impl CtlOutput {
     /// The answer of a command that has already printed everything.
-    fn silent() -> CtlOutput {
+    fn empty() -> CtlOutput {
         CtlOutput::default()
     }
 
     /// The answer of a command that has succeeded, and has only a message.
     fn from_message(text: String) -> CtlOutput {
-        CtlOutput { json: json!({"outcome": "done", "message": text}), text, code: 0 }
+        CtlOutput { json: json!({"outcome": "done", "message": text}), text, exit_code: 0 }
     }
 }
 
@@ -198,12 +198,12 @@ impl CtlOutput {
 pub fn run(args: Args) -> ExitCode {
     let Args { options, verb } = args;
     let output = options.output;
-    let client = match options.client() {
+    let client = match options.build_client() {
         Ok(client) => client,
-        Err(error) => return fail("packmaster ctl", error),
+        Err(error) => return print_error_and_fail("packmaster ctl", error),
     };
-    let is_for_people =
-        matches!(&verb, Verb::Status(args) if args.is_plain()) && output == OutputFormat::Table;
+    let is_for_people = matches!(&verb, Verb::Status(args) if args.is_without_watch_or_check())
+        && output == OutputFormat::Table;
     let result = match verb {
         Verb::Status(args) => status::run(&client, &args, output),
         Verb::Probe(args) => probe::run(&client, &args),
@@ -219,7 +219,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Record(args) => record::run(&client, &args),
         Verb::Support(args) => support::run(&client, &args),
         Verb::Backup(args) => backup::run(&client, &args, output),
-        Verb::At(args) => backup::at(&client, &args),
+        Verb::At(args) => backup::serve_past_state(&client, &args),
         Verb::Undo(args) => undo::run(&client, &args),
         Verb::Restore(args) => restore::run(&client, &args),
         Verb::Orphans(verb) => orphans::run(&client, &verb),
@@ -230,12 +230,12 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Salvage(args) => salvage::run(&client, &args),
         Verb::Upgrade(verb) => upgrade::run(&client, &verb),
         Verb::Drain(args) => drain::run(&client, &args),
-        Verb::Pause(args) => pause::pause(&client, args),
-        Verb::Resume(args) => pause::resume(&client, args),
+        Verb::Pause(args) => pause::pause_elections(&client, args),
+        Verb::Resume(args) => pause::resume_elections(&client, args),
     };
     let result = match result {
-        Err(Failure::Unreachable(why)) if options.names_no_node() => {
-            status::of_host(why, is_for_people)
+        Err(Failure::Unreachable(why)) if options.has_no_node_address() => {
+            status::report_local_services(why, is_for_people)
         }
         other => other,
     };
@@ -246,13 +246,13 @@ pub fn run(args: Args) -> ExitCode {
                 OutputFormat::Table => print(&answer.text),
                 OutputFormat::Json => print(&format!("{:#}", answer.json)),
             }
-            ExitCode::from(answer.code)
+            ExitCode::from(answer.exit_code)
         }
         Err(failure) => {
             errln!("packmaster ctl: {failure}");
             if output == OutputFormat::Json {
                 let message = failure.to_string();
-                print(&json!({"outcome": failure.outcome(), "message": message}).to_string());
+                print(&json!({"outcome": failure.outcome_name(), "message": message}).to_string());
             }
             ExitCode::from(failure.code())
         }
@@ -260,10 +260,10 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// The answer of a command that only reports success.
-fn done(reply: AdminReply) -> CtlOutput {
+fn success_output(reply: AdminReply) -> CtlOutput {
     let data = serde_json::from_slice(&reply.json).unwrap_or(serde_json::Value::Null);
     let json = json!({"outcome": "done", "message": reply.message, "data": data});
-    CtlOutput { text: reply.message, json, code: 0 }
+    CtlOutput { text: reply.message, json, exit_code: 0 }
 }
 
 #[cfg(test)]
@@ -271,7 +271,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::client::accepted;
+    use crate::client::require_success;
 
     #[derive(Debug, Parser)]
     struct Cli {
@@ -286,12 +286,12 @@ mod tests {
 
     #[test]
     fn common_flags_stand_before_or_after_the_verb() {
-        let nodes = |line| parse(line).unwrap().options.nodes().unwrap();
+        let nodes = |line| parse(line).unwrap().options.resolve_node_addresses().unwrap();
         let line = "--timeout 3s status --check --output json --nodes a:1,b,";
         assert_eq!(nodes(line), ["a:1", "b:3972"]);
         let options = parse(line).unwrap().options;
         assert_eq!(
-            (options.client().unwrap().timeout(), options.output),
+            (options.build_client().unwrap().timeout(), options.output),
             (Duration::from_secs(3), OutputFormat::Json)
         );
         assert_eq!(
@@ -325,13 +325,17 @@ mod tests {
     #[test]
     fn replies_and_exit_codes() {
         let reply = |outcome| AdminReply { outcome, message: "so".into(), ..Default::default() };
-        assert_eq!(accepted(reply(0)).unwrap().message, "so");
-        assert_eq!(accepted(reply(1)).unwrap_err().code(), 1);
-        let unknown = accepted(reply(2)).unwrap_err();
+        assert_eq!(require_success(reply(0)).unwrap().message, "so");
+        assert_eq!(require_success(reply(1)).unwrap_err().code(), 1);
+        let unknown = require_success(reply(2)).unwrap_err();
         assert_eq!(unknown.code(), 4);
         assert!(unknown.to_string().contains("ctl history"), "the remedy is told");
         assert!(unknown.to_string().contains("may still take effect"), "{unknown}");
-        assert_eq!(accepted(reply(99)).unwrap_err().code(), 4, "an outcome of a later version");
+        assert_eq!(
+            require_success(reply(99)).unwrap_err().code(),
+            4,
+            "an outcome of a later version"
+        );
         assert_eq!(Failure::Unreachable(String::new()).code(), 3);
     }
 }

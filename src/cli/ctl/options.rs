@@ -14,7 +14,7 @@ use crate::client::{Client, is_unix_socket, nearest};
 
 const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
 /// The socket of a node that systemd has started on this host (see `peers::host_socket`).
-const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
+const SYSTEM_NODE_SOCKET: &str = "/run/packmaster/ctl.sock";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
@@ -22,7 +22,7 @@ pub(super) struct Options {
     /// [default: the node of this directory or on this host, or else a playground]
     #[arg(long, visible_alias = "nodes", global = true, env = "PACKMASTER_NODES", value_name = "HOST:PORT",
         value_delimiter = ',',
-          value_parser = checked_list)]
+          value_parser = validate_address_list)]
     node: Vec<String>,
     /// Take the addresses from this configuration of a node, instead of --node
     #[arg(long, global = true, value_name = "FILE")]
@@ -39,20 +39,20 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub fn client(&self) -> anyhow::Result<Client> {
+    pub fn build_client(&self) -> anyhow::Result<Client> {
         if let Some(directory) = self.tls.directory() {
             // A failed renewal does no harm while the certificate is valid, and there is a warning in its last weeks.
             let _ = renew_if_due(&PemFilePaths::of_directory(directory));
         }
-        Ok(Client::new(self.nodes()?, self.timeout).with(self.tls.credentials()?))
+        Ok(Client::new(self.resolve_node_addresses()?, self.timeout).with(self.tls.credentials()?))
     }
 
     /// Whether the command looks for a node on this host.
-    pub(super) fn names_no_node(&self) -> bool {
+    pub(super) fn has_no_node_address(&self) -> bool {
         self.config.is_none() && peer_addresses(&self.node).is_empty()
     }
 
-    pub(super) fn nodes(&self) -> anyhow::Result<Vec<String>> {
+    pub(super) fn resolve_node_addresses(&self) -> anyhow::Result<Vec<String>> {
         let given = match &self.config {
             Some(file) => addresses_in(file)?,
             None => peer_addresses(&self.node),
@@ -60,27 +60,27 @@ impl Options {
         if !given.is_empty() {
             return Ok(given);
         }
-        let near = nearest::of_working_directory()?;
+        let near = nearest::sockets_of_working_directory()?;
         if !near.is_empty() {
             return Ok(near);
         }
-        if Path::new(HOST_SOCKET).exists() {
-            return Ok(vec![HOST_SOCKET.to_owned()]);
+        if Path::new(SYSTEM_NODE_SOCKET).exists() {
+            return Ok(vec![SYSTEM_NODE_SOCKET.to_owned()]);
         }
-        let on_host = nearest::of_host()?;
+        let on_host = nearest::sockets_of_host()?;
         Ok(if on_host.is_empty() { peer_addresses(&[PLAYGROUND.to_owned()]) } else { on_host })
     }
 }
 
 /// Validates a list of addresses. It may be empty, since PACKMASTER_NODES may be set but empty.
-fn checked_list(text: &str) -> anyhow::Result<String> {
+fn validate_address_list(text: &str) -> anyhow::Result<String> {
     for address in peer_addresses(&[text.to_owned()]).iter().filter(|one| !is_unix_socket(one)) {
-        peer_address(address)?;
+        parse_peer_address(address)?;
     }
     Ok(text.to_owned())
 }
 
-pub(super) fn peer_address(text: &str) -> anyhow::Result<String> {
+pub(super) fn parse_peer_address(text: &str) -> anyhow::Result<String> {
     let address = with_port(text, PEER_PORT);
     anyhow::ensure!(
         host_and_port(&address).is_some(),
@@ -89,7 +89,7 @@ pub(super) fn peer_address(text: &str) -> anyhow::Result<String> {
     Ok(address)
 }
 
-pub(super) fn http_address(text: &str) -> anyhow::Result<String> {
+pub(super) fn parse_http_address(text: &str) -> anyhow::Result<String> {
     let address = with_port(text, HTTP_PORT);
     anyhow::ensure!(host_and_port(&address).is_some(), "not HOST:PORT, such as db1:4972");
     Ok(address)

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::datadir::orphans::{FOLDER, HEAD_BYTES, OrphanFileHeader};
+use packmaster_core::datadir::orphans::{HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader};
 use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceError};
 use packmaster_core::shelf::{TransactionKind, parse, split_transactions};
 use packmaster_core::types::Chain;
@@ -19,16 +19,16 @@ use packmaster_proto::admin::{ListFiles, OfferedFile, ReadFile, STALE_FILE};
 use serde_json::json;
 
 use super::CtlOutput;
-use super::backup::take;
+use super::backup::copy_source_to_file;
 use crate::client::{Client, Failure, refused};
 use crate::tools::destination::check_new_file;
-use crate::tools::replicate::remote::{READ_BYTES, RemoteSource};
-use crate::tools::shelf::past::class_of;
+use crate::tools::replicate::remote::{READ_REQUEST_BYTES, RemoteSource};
+use crate::tools::shelf::past::class_name;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 /// Numbers in a file name from this value on are times, in microseconds since 1970.
-const TIMES_FROM: u64 = 1_000_000_000_000_000;
+const TIMESTAMP_US_MIN: u64 = 1_000_000_000_000_000;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -57,24 +57,24 @@ pub enum Verb {
 
 /// A file that was set aside, and the node that has it.
 struct OrphanFileOnNode {
-    node: String,
-    address: String,
-    name: String,
-    len: u64,
+    node_name: String,
+    node_address: String,
+    file_path: String,
+    length_bytes: u64,
     /// The file's header. Only files with transactions that were cut off have one.
-    cut: Option<OrphanFileHeader>,
+    header: Option<OrphanFileHeader>,
 }
 
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
     match verb {
-        Verb::List => list(client),
-        Verb::Show { name } => show(client, name),
-        Verb::Export { name, dest } => export(client, name, dest),
+        Verb::List => list_orphans(client),
+        Verb::Show { name } => show_orphan_transactions(client, name),
+        Verb::Export { name, dest } => export_state_before_cut(client, name, dest),
     }
 }
 
 /// The files that all answering nodes have set aside, and why the other nodes could not be asked.
-fn all(client: &Client) -> Result<(Vec<OrphanFileOnNode>, Vec<String>), Failure> {
+fn fetch_all_orphans(client: &Client) -> Result<(Vec<OrphanFileOnNode>, Vec<String>), Failure> {
     let mut orphans = Vec::new();
     let mut troubles = Vec::new();
     for row in &client.status()?.nodes {
@@ -83,9 +83,15 @@ fn all(client: &Client) -> Result<(Vec<OrphanFileOnNode>, Vec<String>), Failure>
         match own.look(Ask::ListFiles(ListFiles { orphans: true, ..ListFiles::default() })) {
             Ok(reply) => {
                 for OfferedFile { name, len, .. } in reply.files {
-                    let node = row.name.clone();
+                    let node_name = row.name.clone();
                     let address = address.clone();
-                    orphans.push(OrphanFileOnNode { node, address, name, len, cut: None });
+                    orphans.push(OrphanFileOnNode {
+                        node_name,
+                        node_address: address,
+                        file_path: name,
+                        length_bytes: len,
+                        header: None,
+                    });
                 }
             }
             Err(failure) => troubles.push(format!("{}: {failure}", row.name)),
@@ -95,47 +101,52 @@ fn all(client: &Client) -> Result<(Vec<OrphanFileOnNode>, Vec<String>), Failure>
 }
 
 impl OrphanFileOnNode {
-    fn short(&self) -> &str {
-        self.name.strip_prefix(FOLDER).unwrap_or(&self.name)
+    fn file_name(&self) -> &str {
+        self.file_path.strip_prefix(ORPHANS_DIRECTORY).unwrap_or(&self.file_path)
     }
 
-    fn read(&self, client: &Client, offset: u64, len: u32) -> Result<Vec<u8>, Failure> {
-        let read = Ask::ReadFile(ReadFile { file: 0, offset, len, orphan: self.name.clone() });
-        Ok(client.only(&self.address).look(read)?.data.into())
+    fn fetch_bytes(&self, client: &Client, offset: u64, len: u32) -> Result<Vec<u8>, Failure> {
+        let read = Ask::ReadFile(ReadFile { file: 0, offset, len, orphan: self.file_path.clone() });
+        Ok(client.only(&self.node_address).look(read)?.data.into())
     }
 
     fn with_header(mut self, client: &Client) -> Result<OrphanFileOnNode, Failure> {
-        if self.name.ends_with(".orphan") && self.len > 0 {
-            self.cut = OrphanFileHeader::parse(&self.read(client, 0, HEAD_BYTES)?);
+        if self.file_path.ends_with(".orphan") && self.length_bytes > 0 {
+            self.header =
+                OrphanFileHeader::parse(&self.fetch_bytes(client, 0, HEADER_BYTES_MAX)?);
         }
         Ok(self)
     }
 
     fn transactions(&self, client: &Client, cut: &OrphanFileHeader) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
-        while cut.header + (bytes.len() as u64) < self.len {
-            bytes.extend(self.read(client, cut.header + bytes.len() as u64, READ_BYTES)?);
+        while cut.header_bytes + (bytes.len() as u64) < self.length_bytes {
+            bytes.extend(self.fetch_bytes(
+                client,
+                cut.header_bytes + bytes.len() as u64,
+                READ_REQUEST_BYTES,
+            )?);
         }
         Ok(bytes)
     }
 
-    fn at_wall_us(&self) -> Option<u64> {
+    fn set_aside_wall_us(&self) -> Option<u64> {
         let in_name = || {
-            let last = self.name.rsplit('-').next()?.parse().ok()?;
-            Some(last).filter(|number| *number >= TIMES_FROM)
+            let last = self.file_path.rsplit('-').next()?.parse().ok()?;
+            Some(last).filter(|number| *number >= TIMESTAMP_US_MIN)
         };
-        self.cut.as_ref().map(|cut| cut.at_wall_us).or_else(in_name)
+        self.header.as_ref().map(|cut| cut.cut_time_us).or_else(in_name)
     }
 
-    fn why(&self) -> String {
-        let kept = self.short();
-        match &self.cut {
+    fn describe_content(&self) -> String {
+        let kept = self.file_name();
+        match &self.header {
             Some(cut) => format!(
                 "seq {} to {} of generation {}, cut off for {}",
                 cut.after.0 + 1,
-                cut.to,
+                cut.last_cut_seq,
                 cut.generation,
-                cut.whose
+                cut.cut_for_master
             ),
             None if kept.starts_with("rot-") => {
                 "damaged blocks as they were before the repair".to_owned()
@@ -152,18 +163,24 @@ impl OrphanFileOnNode {
     }
 }
 
-fn list(client: &Client) -> Result<CtlOutput, Failure> {
-    let (orphans, troubles) = all(client)?;
+fn list_orphans(client: &Client) -> Result<CtlOutput, Failure> {
+    let (orphans, troubles) = fetch_all_orphans(client)?;
     let orphans: Vec<OrphanFileOnNode> =
         orphans.into_iter().map(|orphan| orphan.with_header(client)).collect::<Result<_, _>>()?;
-    let time = |orphan: &OrphanFileOnNode| orphan.at_wall_us().and_then(rfc3339);
+    let time = |orphan: &OrphanFileOnNode| orphan.set_aside_wall_us().and_then(rfc3339);
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["NODE", "NAME", "BYTES", "KEPT", "WHAT"]);
     for orphan in &orphans {
-        let name = orphan.short().to_owned();
+        let name = orphan.file_name().to_owned();
         let kept = time(orphan).unwrap_or_default();
-        table.add_row([orphan.node.clone(), name, orphan.len.to_string(), kept, orphan.why()]);
+        table.add_row([
+            orphan.node_name.clone(),
+            name,
+            orphan.length_bytes.to_string(),
+            kept,
+            orphan.describe_content(),
+        ]);
     }
     let mut text = if orphans.is_empty() {
         "no orphans: no node has cut off or replaced any data".to_owned()
@@ -173,20 +190,20 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
     text.extend(troubles.iter().map(|trouble| format!("\n{trouble}")));
     let row = |orphan: &OrphanFileOnNode| {
         json!({
-            "node": orphan.node, "name": orphan.short(), "bytes": orphan.len, "kept_at": time(orphan),
-            "what": orphan.why(),
+            "node": orphan.node_name, "name": orphan.file_name(), "bytes": orphan.length_bytes, "kept_at": time(orphan),
+            "what": orphan.describe_content(),
         })
     };
     let json =
         json!({"orphans": orphans.iter().map(row).collect::<Vec<_>>(), "unreachable": troubles});
-    Ok(CtlOutput { text, json, code: u8::from(!troubles.is_empty()) })
+    Ok(CtlOutput { text, json, exit_code: u8::from(!troubles.is_empty()) })
 }
 
 /// The file with this name, with its header. If several nodes have it, their copies are equal.
 fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHeader), Failure> {
-    let wanted = name.strip_prefix(FOLDER).unwrap_or(name);
-    let (orphans, troubles) = all(client)?;
-    let Some(orphan) = orphans.into_iter().find(|orphan| orphan.short() == wanted) else {
+    let wanted = name.strip_prefix(ORPHANS_DIRECTORY).unwrap_or(name);
+    let (orphans, troubles) = fetch_all_orphans(client)?;
+    let Some(orphan) = orphans.into_iter().find(|orphan| orphan.file_name() == wanted) else {
         let unreachable =
             troubles.into_iter().map(|trouble| format!("\n{trouble}")).collect::<String>();
         return Err(Failure::Refused(format!(
@@ -194,18 +211,18 @@ fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHead
         )));
     };
     let mut orphan = orphan.with_header(client)?;
-    match orphan.cut.take() {
+    match orphan.header.take() {
         Some(cut) => Ok((orphan, cut)),
         None => Err(Failure::Refused(format!(
             "{wanted} contains no transactions ({}): it is a file on {}, in its data directory under {}",
-            orphan.why(),
-            orphan.node,
-            orphan.name
+            orphan.describe_content(),
+            orphan.node_name,
+            orphan.file_path
         ))),
     }
 }
 
-fn show(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
+fn show_orphan_transactions(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
     let (orphan, cut) = find(client, name)?;
     let bytes = orphan.transactions(client, &cut)?;
     let mut text = String::new();
@@ -225,7 +242,9 @@ fn show(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
             TransactionKind::Commit => "a commit of",
         };
         let objects = Vec::from_iter(
-            tx.records.iter().map(|at| (at.oid.0, class_of(at.record(bytes)).unwrap_or_default())),
+            tx.records
+                .iter()
+                .map(|at| (at.oid.0, class_name(at.record(bytes)).unwrap_or_default())),
         );
         let time = rfc3339(tx.meta.time_us).unwrap_or_default();
         let named: Vec<String> =
@@ -233,11 +252,11 @@ fn show(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
         let _ = writeln!(text, "seq {} of {time}: {what} {}", tx.meta.seq, named.join(", "));
         rows.push(json!({"seq": tx.meta.seq.0, "epoch": tx.meta.epoch.0, "time": time, "objects": objects}));
     }
-    let json = json!({"node": orphan.node, "name": orphan.short(), "transactions": rows});
-    Ok(CtlOutput { text: text.trim_end().to_owned(), json, code: 0 })
+    let json = json!({"node": orphan.node_name, "name": orphan.file_name(), "transactions": rows});
+    Ok(CtlOutput { text: text.trim_end().to_owned(), json, exit_code: 0 })
 }
 
-fn export(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure> {
+fn export_state_before_cut(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure> {
     // The nodes are tried one after the other, and a bad destination must not look like the fault of each.
     check_new_file(dest).map_err(refused)?;
     let (orphan, cut) = find(client, name)?;
@@ -247,21 +266,21 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure
     for row in &client.status()?.nodes {
         let source = OrphanedTailSource::new(client, &row.addresses.peer, &cut, &tail);
         let taken = source.map_err(ReplicaError::from).and_then(|source| {
-            take(&(Arc::new(Mutex::new(source)) as _), Options::default(), dest)
+            copy_source_to_file(&(Arc::new(Mutex::new(source)) as _), Options::default(), dest)
         });
         match taken {
             Ok(report) => {
                 let file = quoted(&dest.display().to_string());
-                let seq = cut.to;
+                let seq = cut.last_cut_seq;
                 let text = format!(
                     "{file}: the database as {} had it at seq {seq}, {} bytes. To compare it with the present one:\n\
                      next: packmaster ctl backup today.durus\n\
                      next: packmaster shelf diff {file} today.durus --objects",
-                    orphan.node, report.len
+                    orphan.node_name, report.len
                 );
                 let json = json!({"outcome": "done", "file": dest.display().to_string(), "seq": seq,
                     "bytes": report.len});
-                return Ok(CtlOutput { text, json, code: 0 });
+                return Ok(CtlOutput { text, json, exit_code: 0 });
             }
             Err(error) => troubles.push(format!("{}: {error}", row.name)),
         }
@@ -271,15 +290,15 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure
          transactions",
         cut.generation,
         troubles.join("; "),
-        orphan.short()
+        orphan.file_name()
     )))
 }
 
 /// A node's file up to the cut, followed by the data that was cut off.
 struct OrphanedTailSource {
-    node: RemoteSource,
+    remote_source: RemoteSource,
     file: FileOffer,
-    cut: u64,
+    cut_offset: u64,
     tail: Vec<u8>,
 }
 
@@ -290,34 +309,39 @@ impl OrphanedTailSource {
         cut: &OrphanFileHeader,
         tail: &[u8],
     ) -> Result<OrphanedTailSource> {
-        let mut node = RemoteSource::node(address, client.credentials())?;
+        let mut node = RemoteSource::connect_to_node(address, client.credentials())?;
         // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
-        node.allow_stale(true);
+        node.set_allow_stale(true);
         let files = node.files()?;
         let fits = |file: &FileOffer| {
             u64::from(file.id & !STALE_FILE) == cut.generation && file.len >= cut.after.1
         };
         let why = format!("does not have generation {} up to the cut", cut.generation);
         let file = files.into_iter().find(fits).ok_or(SourceError::Refused(why))?;
-        Ok(OrphanedTailSource { node, file, cut: cut.after.1, tail: tail.to_vec() })
+        Ok(OrphanedTailSource {
+            remote_source: node,
+            file,
+            cut_offset: cut.after.1,
+            tail: tail.to_vec(),
+        })
     }
 }
 
 impl Source for OrphanedTailSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
         let identity = format!("{} and {} bytes", self.file.identity, self.tail.len());
-        let len = self.cut + self.tail.len() as u64;
+        let len = self.cut_offset + self.tail.len() as u64;
         Ok(vec![FileOffer { identity, len, ..self.file.clone() }])
     }
 
     fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], upto: u64) -> Result<()> {
-        let before = self.cut.saturating_sub(offset).min(buf.len() as u64) as usize;
+        let before = self.cut_offset.saturating_sub(offset).min(buf.len() as u64) as usize;
         let (kept, cut_off) = buf.split_at_mut(before);
         if !kept.is_empty() {
-            self.node.read(file, offset, kept, upto.min(self.cut))?;
+            self.remote_source.read(file, offset, kept, upto.min(self.cut_offset))?;
         }
         if !cut_off.is_empty() {
-            let at = (offset + before as u64 - self.cut) as usize;
+            let at = (offset + before as u64 - self.cut_offset) as usize;
             cut_off.copy_from_slice(&self.tail[at..at + cut_off.len()]);
         }
         Ok(())
@@ -341,21 +365,21 @@ mod tests {
         let head = b"packmaster orphan 1\ngeneration 2\nbase_hash 00\nafter epoch 3 seq 12 offset 4567 chain ab\n\
             to epoch 4 seq 14 offset 5000 chain cd\ncut_for epoch 5 of node 2\ncut_at_wall_us 1700000000000000\n\n\0\0";
         let cut = OrphanFileHeader::parse(head).expect("a header");
-        assert_eq!((cut.generation, cut.after, cut.to), (2, (12, 4567), 14));
+        assert_eq!((cut.generation, cut.after, cut.last_cut_seq), (2, (12, 4567), 14));
         assert_eq!(
-            (cut.header as usize, cut.whose.as_str()),
+            (cut.header_bytes as usize, cut.cut_for_master.as_str()),
             (head.len() - 2, "epoch 5 of node 2")
         );
         assert!(OrphanFileHeader::parse(b"packmaster orphan 1\ngeneration 2\n\n").is_none());
         let orphan = |name: &str| OrphanFileOnNode {
-            node: String::new(),
-            address: String::new(),
-            name: name.to_owned(),
-            len: 0,
-            cut: None,
+            node_name: String::new(),
+            node_address: String::new(),
+            file_path: name.to_owned(),
+            length_bytes: 0,
+            header: None,
         };
         let torn = orphan("orphans/g00000001.durus-torn-at-99-1700000000000001");
-        assert_eq!(torn.at_wall_us(), Some(1_700_000_000_000_001));
-        assert_eq!(orphan("orphans/g00000001-seq1-2-11112222.orphan").at_wall_us(), None);
+        assert_eq!(torn.set_aside_wall_us(), Some(1_700_000_000_000_001));
+        assert_eq!(orphan("orphans/g00000001-seq1-2-11112222.orphan").set_aside_wall_us(), None);
     }
 }

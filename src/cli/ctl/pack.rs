@@ -6,17 +6,17 @@ use indicatif::ProgressBar;
 use packmaster_core::admin::model::{PackStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
-use packmaster_core::admin::sentences::{pack_step_durations, without_pack_id};
+use packmaster_core::admin::sentences::{parse_pack_step_durations, without_pack_id};
 use packmaster_core::control::{AUTOMATIC, DecisionKind};
 use packmaster_proto::admin;
 use packmaster_proto::admin::PackVerb;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
-use super::promote::clients_waited_ms;
-use super::{CtlOutput, POLL, done};
-use crate::client::{Client, Failure, unknown};
-use crate::tools::style;
+use super::promote::fetch_client_wait_ms;
+use super::{CtlOutput, POLL_INTERVAL, success_output};
+use crate::client::{Client, Failure, unknown_outcome};
+use crate::tools::bar_style;
 
 /// Outside a terminal a line is written at least this often.
 const LINE_EVERY: Duration = Duration::from_secs(5);
@@ -40,79 +40,83 @@ pub struct Args {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if args.cancel {
-        return ask(client, PackVerb::Cancel);
+        return send_pack_request(client, PackVerb::Cancel);
     }
     if !args.wait {
-        return ask(client, PackVerb::Start);
+        return send_pack_request(client, PackVerb::Start);
     }
     let before = client.status()?;
-    let client = &client.allowing_for_disks(&before);
+    let client = &client.with_slow_disk_timeout(&before);
     match &before.pack {
         Some(pack) => {
             errln!("a pack is already running (asked for by {}): following it", pack.asked_by)
         }
-        None => errln!("{}", ask(client, PackVerb::Start)?.text),
+        None => errln!("{}", send_pack_request(client, PackVerb::Start)?.text),
     }
     let mut follow = PackProgressWatcher::new(before);
-    let result = follow.until_settled(client);
-    follow.bar.finish_and_clear();
+    let result = follow.wait_for_pack_end(client);
+    follow.progress_bar.finish_and_clear();
     result
 }
 
-fn ask(client: &Client, verb: PackVerb) -> Result<CtlOutput, Failure> {
-    client.change(Verb::Pack(admin::Pack { verb: verb.into() })).map(done)
+fn send_pack_request(client: &Client, verb: PackVerb) -> Result<CtlOutput, Failure> {
+    client.change(Verb::Pack(admin::Pack { verb: verb.into() })).map(success_output)
 }
 
 /// Follows one pack by repeated status requests.
 struct PackProgressWatcher {
-    before: Status,
+    initial_status: Status,
     /// Number of the newest decision seen so far. A status with a lower number is out of date.
-    decisions: u64,
-    news: Instant,
-    last_text: String,
+    newest_decision_number: u64,
+    last_report_time: Instant,
+    last_printed_text: String,
     /// The time at which the last progress line was printed. Used only if there is no terminal.
     last_line_time: Instant,
-    bar: ProgressBar,
+    progress_bar: ProgressBar,
 }
 
 impl PackProgressWatcher {
-    fn new(before: Status) -> PackProgressWatcher {
-        let bar = ProgressBar::new_spinner().with_style(style("{msg}"));
-        let decisions = before.decisions;
+    fn new(initial_status: Status) -> PackProgressWatcher {
+        let progress_bar = ProgressBar::new_spinner().with_style(bar_style("{msg}"));
+        let newest_decision_number = initial_status.decisions;
         let now = Instant::now();
         PackProgressWatcher {
-            before,
-            decisions,
-            news: now,
-            last_text: String::new(),
+            initial_status,
+            newest_decision_number,
+            last_report_time: now,
+            last_printed_text: String::new(),
             last_line_time: now,
-            bar,
+            progress_bar,
         }
     }
 
-    fn until_settled(&mut self, client: &Client) -> Result<CtlOutput, Failure> {
+    fn wait_for_pack_end(&mut self, client: &Client) -> Result<CtlOutput, Failure> {
         loop {
             if let Ok(now) = client.status()
-                && now.decisions >= self.decisions
-                && let Some(answer) = self.settled(client, &now)?
+                && now.decisions >= self.newest_decision_number
+                && let Some(answer) = self.output_if_pack_ended(client, &now)?
             {
                 return Ok(answer);
             }
-            if self.news.elapsed() > client.timeout().max(Duration::from_secs(1)) {
-                return Err(unknown("No node has reported on the pack for too long."));
+            if self.last_report_time.elapsed() > client.timeout().max(Duration::from_secs(1)) {
+                return Err(unknown_outcome("No node has reported on the pack for too long."));
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// The command's answer once the pack has ended, and `None` until then. A cancelled pack is a refusal.
-    fn settled(&mut self, client: &Client, now: &Status) -> Result<Option<CtlOutput>, Failure> {
-        self.decisions = now.decisions;
-        if self.is_switched(now) {
-            return Ok(Some(self.success(client, now)));
+    fn output_if_pack_ended(
+        &mut self,
+        client: &Client,
+        now: &Status,
+    ) -> Result<Option<CtlOutput>, Failure> {
+        self.newest_decision_number = now.decisions;
+        if self.is_new_generation_in_use(now) {
+            return Ok(Some(self.finished_pack_output(client, now)));
         }
         if let Some(pack) = &now.pack {
-            self.show(pack);
+            self.print_progress(pack);
             return Ok(None);
         }
         if let Some(who) = &now.pack_again {
@@ -122,25 +126,27 @@ impl PackProgressWatcher {
             return Ok(None);
         }
         let generation = now.generation_number();
-        if generation > generation_of(&self.before) || now.decisions == self.before.decisions {
+        if generation > generation_before_pack(&self.initial_status)
+            || now.decisions == self.initial_status.decisions
+        {
             // The new master is about to open, or the start of the pack is about to be decided.
             return Ok(None);
         }
-        self.why_cancelled(client).map_or(Ok(None), |why| Err(Failure::Refused(why)))
+        self.fetch_cancel_reason(client).map_or(Ok(None), |why| Err(Failure::Refused(why)))
     }
 
     /// Whether the new generation is current, its master serving, and its file in use.
-    fn is_switched(&self, now: &Status) -> bool {
-        let wanted = generation_of(&self.before) + 1;
+    fn is_new_generation_in_use(&self, now: &Status) -> bool {
+        let wanted = generation_before_pack(&self.initial_status) + 1;
         now.generation_number() >= wanted
             && now.master_node().is_some_and(|row| row.generation >= wanted)
     }
 
-    fn success(&self, client: &Client, now: &Status) -> CtlOutput {
-        let old = file_bytes(&self.before);
-        let new = file_bytes(now);
+    fn finished_pack_output(&self, client: &Client, now: &Status) -> CtlOutput {
+        let old = master_file_bytes(&self.initial_status);
+        let new = master_file_bytes(now);
         let generation = now.generation_number();
-        let waited_ms = clients_waited_ms(client, now.epoch);
+        let waited_ms = fetch_client_wait_ms(client, now.epoch);
         let mut text = format!(
             "generation {generation} is current (epoch {}): the file was {} and is {}",
             now.epoch,
@@ -155,13 +161,13 @@ impl PackProgressWatcher {
             "outcome": "done", "message": text, "generation": generation, "epoch": now.epoch,
             "file_bytes_before": old, "file_bytes": new, "clients_waited_ms": waited_ms, "how": how
         });
-        CtlOutput { text, json, code: 0 }
+        CtlOutput { text, json, exit_code: 0 }
     }
 
     /// The reason, if the history has a cancellation since the pack was started.
-    fn why_cancelled(&self, client: &Client) -> Option<String> {
+    fn fetch_cancel_reason(&self, client: &Client) -> Option<String> {
         let history = client.history(0).ok()?;
-        let since = self.before.decisions;
+        let since = self.initial_status.decisions;
         let newest_first = history.decisions.into_iter().rev();
         let cancel = newest_first
             .filter(|decision| decision.number > since)
@@ -181,34 +187,34 @@ impl PackProgressWatcher {
 
     /// On a terminal redraws a table. Otherwise writes a line when a node reaches another phase, and at regular
     /// intervals.
-    fn show(&mut self, pack: &PackStatus) {
+    fn print_progress(&mut self, pack: &PackStatus) {
         // The pack is alive as long as a status shows it.
-        self.news = Instant::now();
-        if !self.bar.is_hidden() {
+        self.last_report_time = Instant::now();
+        if !self.progress_bar.is_hidden() {
             let line = render::pack_line(pack);
             let nodes = render::pack_nodes(pack);
-            self.bar.set_message(format!("{line}{nodes}"));
+            self.progress_bar.set_message(format!("{line}{nodes}"));
             return;
         }
         let phases: Vec<&str> = pack.nodes.iter().map(|node| node.phase.as_str()).collect();
         let last_text = format!("{} {}", pack.phase, phases.join(" "));
-        if self.last_text != last_text || self.last_line_time.elapsed() >= LINE_EVERY {
-            self.last_text = last_text;
+        if self.last_printed_text != last_text || self.last_line_time.elapsed() >= LINE_EVERY {
+            self.last_printed_text = last_text;
             self.last_line_time = Instant::now();
             errln!("{}: {}", pack.phase, render::pack_nodes_line(pack));
         }
     }
 
     fn print_message(&mut self, text: &str) {
-        self.news = Instant::now();
-        if self.last_text == text {
+        self.last_report_time = Instant::now();
+        if self.last_printed_text == text {
             return;
         }
-        self.last_text = text.to_owned();
-        if self.bar.is_hidden() {
+        self.last_printed_text = text.to_owned();
+        if self.progress_bar.is_hidden() {
             errln!("{text}");
         } else {
-            self.bar.set_message(self.last_text.clone());
+            self.progress_bar.set_message(self.last_printed_text.clone());
         }
     }
 }
@@ -218,15 +224,15 @@ fn newest_pack_durations(client: &Client) -> Option<String> {
     let history = client.history(0).ok()?;
     let newest =
         history.decisions.iter().rfind(|decision| decision.kind() == DecisionKind::Generation)?;
-    pack_step_durations(&newest.why).map(str::to_owned)
+    parse_pack_step_durations(&newest.why).map(str::to_owned)
 }
 
 /// The generation before the pack. If the pack was already running, its record says which one that was.
-fn generation_of(before: &Status) -> u64 {
+fn generation_before_pack(before: &Status) -> u64 {
     before.pack.as_ref().map_or_else(|| before.generation_number(), |pack| pack.generation - 1)
 }
 
-fn file_bytes(status: &Status) -> u64 {
+fn master_file_bytes(status: &Status) -> u64 {
     status.master_node().map_or(0, |row| row.disk.file_bytes)
 }
 

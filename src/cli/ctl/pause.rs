@@ -6,7 +6,7 @@ use std::time::Duration;
 use packmaster_proto::admin::SetPause;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::{CtlOutput, done};
+use super::{CtlOutput, success_output};
 use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
@@ -32,17 +32,17 @@ pub struct ResumeArgs {
     member: Option<String>,
 }
 
-pub(super) fn pause(client: &Client, args: PauseArgs) -> Result<CtlOutput, Failure> {
+pub(super) fn pause_elections(client: &Client, args: PauseArgs) -> Result<CtlOutput, Failure> {
     // 0 would mean for ever.
     let for_ms =
         args.span.map_or(0, |span| u64::try_from(span.as_millis()).unwrap_or(u64::MAX).max(1));
     let node = args.member.unwrap_or_default();
-    client.change(Verb::SetPause(SetPause { paused: true, for_ms, node })).map(done)
+    client.change(Verb::SetPause(SetPause { paused: true, for_ms, node })).map(success_output)
 }
 
-pub(super) fn resume(client: &Client, args: ResumeArgs) -> Result<CtlOutput, Failure> {
+pub(super) fn resume_elections(client: &Client, args: ResumeArgs) -> Result<CtlOutput, Failure> {
     let node = args.member.unwrap_or_default();
-    client.change(Verb::SetPause(SetPause { paused: false, for_ms: 0, node })).map(done)
+    client.change(Verb::SetPause(SetPause { paused: false, for_ms: 0, node })).map(success_output)
 }
 
 /// Turns `ctl pause --node n2` into `ctl pause n2`. Everywhere else `--node` has the addresses to ask. If clap parsed

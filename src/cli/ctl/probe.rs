@@ -44,25 +44,25 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
     let judge = |question: fn(&Status) -> Judgement| {
         let status = client.status()?;
-        Ok(answer(&status, question(&status)))
+        Ok(judgement_output(&status, question(&status)))
     };
     let answer = match args.question {
         ProbeKind::Health => judge(is_sound),
-        ProbeKind::Ready => for_balancers(client, is_ready),
-        ProbeKind::Master => for_balancers(client, is_master),
+        ProbeKind::Ready => probe_with_balancer_timeouts(client, is_ready),
+        ProbeKind::Master => probe_with_balancer_timeouts(client, is_master),
         ProbeKind::Slave => judge(|status| is_slave(status, None)),
     };
     match answer {
         // The HTTP pages of a starting node answer 503.
         Err(Failure::Unreachable(why)) if client.has_met_starting_node() => {
-            Ok(yes_or_no(None, false, why))
+            Ok(probe_output(None, false, why))
         }
         answer => answer,
     }
 }
 
 /// Answers `question` with the same time limits as `http::for_balancers`.
-fn for_balancers(
+fn probe_with_balancer_timeouts(
     client: &Client,
     question: fn(&Status) -> Judgement,
 ) -> Result<CtlOutput, Failure> {
@@ -73,26 +73,26 @@ fn for_balancers(
         let status = match client.within(limit.saturating_sub(began.elapsed())).status() {
             // The node has greeted, so its process runs.
             Err(Failure::Unknown(_)) if client.timeout() >= limit => {
-                return Ok(yes_or_no(None, false, NoStatus::NoAnswer.to_string()));
+                return Ok(probe_output(None, false, NoStatus::NoAnswer.to_string()));
             }
             status => status?,
         };
         match question(&status) {
             Err(why) if began.elapsed() < may_wait && why.is_passing(&status) => sleep(ASK_AGAIN),
-            judgement => return Ok(answer(&status, judgement)),
+            judgement => return Ok(judgement_output(&status, judgement)),
         }
     }
 }
 
-fn answer(status: &Status, judgement: Judgement) -> CtlOutput {
+fn judgement_output(status: &Status, judgement: Judgement) -> CtlOutput {
     let yes = judgement.is_ok();
     let text = judgement.map_or_else(|why| why.to_string(), str::to_owned);
-    yes_or_no(Some(&status.answered_by), yes, text)
+    probe_output(Some(&status.answered_by), yes, text)
 }
 
-fn yes_or_no(node: Option<&str>, yes: bool, text: String) -> CtlOutput {
+fn probe_output(node: Option<&str>, yes: bool, text: String) -> CtlOutput {
     let json = serde_json::json!({"node": node, "yes": yes, "message": text});
-    CtlOutput { text, json, code: u8::from(!yes) }
+    CtlOutput { text, json, exit_code: u8::from(!yes) }
 }
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
         let node = FakeNode::start(move |request| Some(status_reply(request.id, &view)));
         let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
         [ProbeKind::Health, ProbeKind::Ready, ProbeKind::Master, ProbeKind::Slave]
-            .map(|question| run(&client, &Args { question }).unwrap().code)
+            .map(|question| run(&client, &Args { question }).unwrap().exit_code)
     }
 
     #[test]
@@ -134,7 +134,7 @@ mod tests {
         let node = FakeNode::start(move |_| stuck.recv().ok().and(None));
         let client = Client::new(vec![node.address.clone()], Duration::from_secs(3600));
         let answer = run(&client, &Args { question: ProbeKind::Ready }).unwrap();
-        assert_eq!((answer.code, answer.text), (1, NoStatus::NoAnswer.to_string()));
+        assert_eq!((answer.exit_code, answer.text), (1, NoStatus::NoAnswer.to_string()));
     }
 
     #[test]

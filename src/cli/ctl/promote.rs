@@ -8,8 +8,8 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
-use super::{CtlOutput, POLL, done};
-use crate::client::{Client, Failure, unknown};
+use super::{CtlOutput, POLL_INTERVAL, success_output};
+use crate::client::{Client, Failure, unknown_outcome};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -40,11 +40,11 @@ pub struct Args {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if let Some(verb) = args.when.request(&args.node, args.dry_run, &args.reason) {
-        return client.change(verb).map(done);
+        return client.change(verb).map(success_output);
     }
     let started = Instant::now();
     let before = client.status()?;
-    let client = &client.allowing_for_disks(&before);
+    let client = &client.with_slow_disk_timeout(&before);
     let reply = client.change(Verb::Promote(admin::Promote {
         node: args.node.clone(),
         dry_run: args.dry_run,
@@ -53,7 +53,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         reason: args.reason.clone(),
     }));
     if args.dry_run || before.master.as_deref() == Some(&args.node) {
-        return reply.map(done);
+        return reply.map(success_output);
     }
     // The target restarts when commits are discarded, possibly before it has answered. The status shows the outcome.
     if !(args.accept_loss && matches!(reply, Err(Failure::Unknown(_)))) {
@@ -65,12 +65,12 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut has_printed_notice = false;
     while last_progress.elapsed() < client.timeout() {
         // An immediate status request would arrive in the middle of the election, and prolong it.
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
         if let Ok(now) = client.status() {
-            if let Some(answer) = settled(client, args, &before, &now)? {
+            if let Some(answer) = output_if_promote_ended(client, args, &before, &now)? {
                 return Ok(answer);
             }
-            if let Some(promote) = ours(args, &before, &now) {
+            if let Some(promote) = find_own_promote(args, &before, &now) {
                 last_progress = Instant::now();
                 if !has_printed_notice {
                     has_printed_notice = true;
@@ -86,17 +86,21 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
             }
         }
     }
-    Err(unknown(&format!("{} was asked to take over, but is not master yet.", args.node)))
+    Err(unknown_outcome(&format!("{} was asked to take over, but is not master yet.", args.node)))
 }
 
 /// This promote, as the Raft leader reports it.
-fn ours<'a>(args: &Args, before: &Status, now: &'a Status) -> Option<&'a PromoteStatus> {
+fn find_own_promote<'a>(
+    args: &Args,
+    before: &Status,
+    now: &'a Status,
+) -> Option<&'a PromoteStatus> {
     let known = before.promote.as_ref().map(|promote| promote.id);
     now.promote.as_ref().filter(|promote| promote.node == args.node && Some(promote.id) != known)
 }
 
 /// The command's answer once the promote has ended, and `None` until then.
-fn settled(
+fn output_if_promote_ended(
     client: &Client,
     args: &Args,
     before: &Status,
@@ -104,7 +108,8 @@ fn settled(
 ) -> Result<Option<CtlOutput>, Failure> {
     let new_master = if now.epoch > before.epoch { now.master.as_deref() } else { None };
     let Some(master) = new_master else {
-        let called_off = ours(args, before, now).and_then(|promote| promote.called_off.as_ref());
+        let called_off =
+            find_own_promote(args, before, now).and_then(|promote| promote.called_off.as_ref());
         return match called_off {
             None => Ok(None),
             Some(why) => Err(Failure::Refused(format!(
@@ -121,17 +126,17 @@ fn settled(
             now.epoch, args.node
         )));
     }
-    let waited_ms = clients_waited_ms(client, now.epoch);
+    let waited_ms = fetch_client_wait_ms(client, now.epoch);
     let mut text = format!("{master} is master (epoch {})", now.epoch);
     text.extend(waited_ms.map(|ms| format!("; clients waited {}", milliseconds(ms))));
     let json = serde_json::json!({
         "outcome": "done", "message": text, "master": master, "epoch": now.epoch, "clients_waited_ms": waited_ms
     });
-    Ok(Some(CtlOutput { text, json, code: 0 }))
+    Ok(Some(CtlOutput { text, json, exit_code: 0 }))
 }
 
 /// How long clients waited, according to the decision that opened `epoch`. `None` if unknown.
-pub(super) fn clients_waited_ms(client: &Client, epoch: u64) -> Option<f64> {
+pub(super) fn fetch_client_wait_ms(client: &Client, epoch: u64) -> Option<f64> {
     let history = client.history(0).ok()?;
     let newest_first = history.decisions.into_iter().rev();
     let opened = newest_first.filter(|decision| decision.is_opened() && decision.epoch == epoch);
@@ -256,7 +261,7 @@ mod tests {
     #[test]
     fn a_target_that_catches_up_is_waited_for_however_long_it_takes() {
         // The pauses between the requests alone take longer than this timeout.
-        let answer = catching_up(true, POLL * 4).unwrap();
+        let answer = catching_up(true, POLL_INTERVAL * 4).unwrap();
         assert!(answer.text.starts_with("n2 is master (epoch 8)"));
     }
 

@@ -32,11 +32,11 @@ pub struct Args {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
-    let node = member(&status, args.node.as_ref().unwrap_or(&status.answered_by))?;
-    let recording = fetch(&client_of(client, &status, node))?;
+    let node = require_member(&status, args.node.as_ref().unwrap_or(&status.answered_by))?;
+    let recording = fetch_recording(&client_for_member(client, &status, node))?;
     let path =
         args.to.clone().unwrap_or_else(|| format!("{}.rec", node.name.replace('/', "_")).into());
-    create(&path)?.write_all(&recording).map_err(refused)?;
+    create_private_file(&path)?.write_all(&recording).map_err(refused)?;
     let file = path.to_string_lossy();
     let bytes = recording.len();
     let text = format!(
@@ -45,24 +45,27 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         quoted(&file)
     );
     let json = serde_json::json!({"outcome": "done", "file": file, "bytes": bytes});
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
-pub(super) fn member<'a>(status: &'a Status, name: &str) -> Result<&'a NodeStatus, Failure> {
+pub(super) fn require_member<'a>(
+    status: &'a Status,
+    name: &str,
+) -> Result<&'a NodeStatus, Failure> {
     status.node(name).ok_or_else(|| {
         refused(format!("there is no member {name:?}: see `packmaster ctl member list`"))
     })
 }
 
 /// A client that asks only `node`. It prefers the given address, which may be a socket that needs no certificate.
-pub(super) fn client_of(client: &Client, status: &Status, node: &NodeStatus) -> Client {
+pub(super) fn client_for_member(client: &Client, status: &Status, node: &NodeStatus) -> Client {
     match client.nodes() {
         [given] if node.name == status.answered_by => client.only(given),
         _ => client.only(&node.addresses.peer),
     }
 }
 
-pub(super) fn fetch(node: &Client) -> Result<Vec<u8>, Failure> {
+pub(super) fn fetch_recording(node: &Client) -> Result<Vec<u8>, Failure> {
     let mut recording = String::new();
     let mut file = Vec::new();
     loop {
@@ -76,7 +79,7 @@ pub(super) fn fetch(node: &Client) -> Result<Vec<u8>, Failure> {
 }
 
 /// Creates a new file with the same restricted permissions as a copy of the database.
-pub(super) fn create(path: &Path) -> Result<File, Failure> {
+pub(super) fn create_private_file(path: &Path) -> Result<File, Failure> {
     check_file(path).map_err(refused)?;
     private::create_file(path).map_err(|error| {
         refused(format!("cannot create {}: {error}. Name another file with --to", path.display()))

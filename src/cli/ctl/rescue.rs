@@ -10,7 +10,7 @@ mod search;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue;
 use packmaster_core::datadir::survivor::{StoppedNodeFiles, Survivor, SurvivorRunState};
-use packmaster_core::datadir::survivors::{MissingData, OIDS_AHEAD, RescueConsent, Survivors};
+use packmaster_core::datadir::survivors::{MissingData, RescueConsent, SKIPPED_OIDS, Survivors};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::node::datadir::identity;
@@ -21,7 +21,7 @@ use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
 /// What to do instead of a rescue from a removed node.
-const INSTEAD_OF_REMOVED: &str = "Use the directory of a remaining member, the archive or a backup. If this is the \
+const REMOVED_NODE_ADVICE: &str = "Use the directory of a remaining member, the archive or a backup. If this is the \
     last copy, create a new cluster from a copy of its current.durus: see guides/trouble.md#begin-again-from-a-copy";
 
 #[derive(Debug, clap::Subcommand)]
@@ -57,38 +57,42 @@ Example: packmaster ctl rescue apply /var/lib/packmaster --accept-loss unknown")
 
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
     match verb {
-        Verb::Show { places } => show(&SearchResult::read(client, places)?),
+        Verb::Show { places } => show_survivors(&SearchResult::find_survivors(client, places)?),
         Verb::Apply { dir, others, accept_loss } => {
             let places: Vec<String> = [dir].into_iter().chain(others).cloned().collect();
-            apply(client, &SearchResult::read(client, &places)?.remains, accept_loss.as_deref())
+            write_rescue_decision(
+                client,
+                &SearchResult::find_survivors(client, &places)?.surviving_nodes,
+                accept_loss.as_deref(),
+            )
         }
     }
 }
 
-fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
-    let remains = &found.remains;
-    let mut text = table(remains);
-    if !found.missing.is_empty() {
-        text += &format!("\nno answer from {}", found.missing.join(", "));
+fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
+    let remains = &found.surviving_nodes;
+    let mut text = survivors_table(remains);
+    if !found.unreachable_members.is_empty() {
+        text += &format!("\nno answer from {}", found.unreachable_members.join(", "));
     }
-    for SilentNode { name, why, .. } in &found.unread {
+    for SilentNode { name, status_error: why, .. } in &found.unread {
         text += &format!("\n{name} is running, but cannot be asked: {why}");
     }
     let mut loss = serde_json::Value::Null;
     let mut next = None;
-    let best = remains.best_member();
+    let best = remains.member_with_newest_data();
     let tip = best.and_then(|best| best.tip).unwrap_or_default();
-    text += &orphans_after(remains, tip.seq);
+    text += &describe_orphans_after(remains, tip.seq);
     match best {
-        _ if remains.works().is_some() => {
+        _ if remains.running_node_with_master().is_some() => {
             text += "\nThe cluster has a master: no rescue is needed.";
         }
-        _ if remains.is_majority() => {
+        _ if remains.can_continue_old_cluster() => {
             text += "\nThese nodes are a majority: the cluster continues when they are running. No rescue is needed.";
         }
-        None if remains.best().is_some() => {
+        None if remains.with_newest_data().is_some() => {
             text += "\nOnly a node that was removed from the cluster has data. ";
-            text += INSTEAD_OF_REMOVED;
+            text += REMOVED_NODE_ADVICE;
         }
         None => {
             text += "\n\
@@ -96,36 +100,36 @@ fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
                  directory (cp --remove-destination), and repeat this command with that directory.";
         }
         Some(best) => {
-            let lost = remains.loss(best, tip)?;
+            let lost = remains.loss_if_chosen(best, tip)?;
             let name = &best.name;
             text += &format!("\n{name} has the most data. If a new cluster is created from it, ");
-            text += &lost.text();
-            if !found.missing.is_empty() {
+            text += &lost.describe();
+            if !found.unreachable_members.is_empty() {
                 text += "\nMake sure that the missing nodes are gone: a node of version 0.2.0 also refuses connections \
                     while it verifies its file at the start.";
             }
-            let command = command(remains, best, &lost);
-            if let SurvivorRunState::Running { .. } = best.is {
+            let command = apply_command_line(remains, best, &lost);
+            if let SurvivorRunState::Running { .. } = best.run_state {
                 text += &format!("\nStop {} first, and run this command on its host.", best.name);
             }
             text += &format!("\nnext: {command}");
-            loss = lost.json();
+            loss = lost.to_json();
             next = Some(command);
         }
     }
-    let survivors: Vec<_> = remains.survivors.iter().map(row).collect();
+    let survivors: Vec<_> = remains.survivors.iter().map(survivor_json).collect();
     let json = json!({
-        "survivors": survivors, "missing": found.missing, "best": best.map(|survivor| &survivor.name), "loss": loss,
+        "survivors": survivors, "missing": found.unreachable_members, "best": best.map(|survivor| &survivor.name), "loss": loss,
         "next": next
     });
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
 /// A line for each orphan file with transactions after `seq`.
-fn orphans_after(remains: &Survivors, seq: Seq) -> String {
+fn describe_orphans_after(remains: &Survivors, seq: Seq) -> String {
     let mut text = String::new();
     for survivor in &remains.survivors {
-        for (name, to) in survivor.orphans.iter().filter(|(_, to)| *to > seq) {
+        for (name, to) in survivor.orphan_files.iter().filter(|(_, to)| *to > seq) {
             text += &format!(
                 "\n{} has transactions up to seq {to} in {name}, which were cut off",
                 survivor.name
@@ -135,29 +139,34 @@ fn orphans_after(remains: &Survivors, seq: Seq) -> String {
     text
 }
 
-fn command(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String {
-    let dir = match &chosen.is {
-        SurvivorRunState::Stopped(_) => chosen.place.clone(),
+fn apply_command_line(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String {
+    let dir = match &chosen.run_state {
+        SurvivorRunState::Stopped(_) => chosen.location.clone(),
         SurvivorRunState::Running { data_dir, .. } => {
             data_dir.clone().unwrap_or_else(|| "/var/lib/packmaster".to_owned())
         }
     };
     // Running nodes are found automatically, so the command need not list them.
-    let stopped = remains.survivors.iter().filter(|survivor| survivor.directory().is_some());
-    let others = stopped.map(|survivor| &survivor.place).filter(|place| **place != chosen.place);
+    let stopped = remains.survivors.iter().filter(|survivor| survivor.stopped_files().is_some());
+    let others =
+        stopped.map(|survivor| &survivor.location).filter(|place| **place != chosen.location);
     let places: Vec<String> = [&dir].into_iter().chain(others).map(|place| quoted(place)).collect();
-    format!("packmaster ctl rescue apply {} --accept-loss {}", places.join(" "), loss.figure())
+    format!(
+        "packmaster ctl rescue apply {} --accept-loss {}",
+        places.join(" "),
+        loss.figure_to_accept()
+    )
 }
 
-fn table(remains: &Survivors) -> String {
+fn survivors_table(remains: &Survivors) -> String {
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["NODE", "GENERATION", "EPOCH", "SEQ", "TIME", "STATE"]);
     for survivor in &remains.survivors {
         let tip = survivor.tip.unwrap_or_default();
-        let state = match (&survivor.is, survivor.troubles.is_empty()) {
+        let state = match (&survivor.run_state, survivor.problems.is_empty()) {
             _ if survivor.is_removed() => "removed from the cluster".to_owned(),
-            (_, false) => survivor.troubles.join("; "),
+            (_, false) => survivor.problems.join("; "),
             _ if survivor.is_witness() && survivor.tip.is_none() => {
                 "witness, without data".to_owned()
             }
@@ -169,73 +178,76 @@ fn table(remains: &Survivors) -> String {
             survivor.generation.to_string(),
             tip.epoch.to_string(),
             tip.seq.to_string(),
-            survivor.time.clone().unwrap_or_default(),
+            survivor.tip_time.clone().unwrap_or_default(),
             state,
         ]);
     }
     table.trim_fmt()
 }
 
-fn row(survivor: &Survivor) -> serde_json::Value {
+fn survivor_json(survivor: &Survivor) -> serde_json::Value {
     let orphan = |(name, to): &(String, Seq)| json!({"name": name, "to_seq": to.0});
-    let orphans: Vec<_> = survivor.orphans.iter().map(orphan).collect();
+    let orphans: Vec<_> = survivor.orphan_files.iter().map(orphan).collect();
     json!({
-        "name": survivor.name, "place": survivor.place, "running": survivor.directory().is_none(),
+        "name": survivor.name, "place": survivor.location, "running": survivor.stopped_files().is_none(),
         "generation": survivor.generation.0,
-        "epoch": survivor.tip.map(|tip| tip.epoch.0), "seq": survivor.tip.map(|tip| tip.seq.0), "time": survivor.time,
-        "verified_bytes": survivor.tip.map(|tip| tip.offset), "troubles": survivor.troubles, "orphans": orphans
+        "epoch": survivor.tip.map(|tip| tip.epoch.0), "seq": survivor.tip.map(|tip| tip.seq.0), "time": survivor.tip_time,
+        "verified_bytes": survivor.tip.map(|tip| tip.offset), "troubles": survivor.problems, "orphans": orphans
     })
 }
 
-fn apply(
+fn write_rescue_decision(
     client: &Client,
     remains: &Survivors,
     accepted: Option<&str>,
 ) -> Result<CtlOutput, Failure> {
     let chosen = &remains.survivors[0];
-    let Some(StoppedNodeFiles { shelf, state, is_decided, .. }) = chosen.directory() else {
+    let Some(StoppedNodeFiles { shelf, last_cluster_state, has_pending_rescue, .. }) =
+        chosen.stopped_files()
+    else {
         return Err(Failure::Refused(format!(
             "{} is a running node: stop it, and give its data directory, on its own host",
-            chosen.place
+            chosen.location
         )));
     };
-    if *is_decided {
+    if *has_pending_rescue {
         return Err(Failure::Refused(format!(
             "{} was chosen before: start its node, which creates the new cluster",
-            chosen.place
+            chosen.location
         )));
     }
-    remains.check_given_up()?;
+    remains.check_old_cluster_is_down()?;
     if chosen.is_removed() {
         return Err(Failure::Refused(format!(
-            "the node in {} was removed from its cluster, so it lacks all later commits. {INSTEAD_OF_REMOVED}",
-            chosen.place
+            "the node in {} was removed from its cluster, so it lacks all later commits. {REMOVED_NODE_ADVICE}",
+            chosen.location
         )));
     }
     let Some(shelf) = shelf else {
         return Err(Failure::Refused(format!(
             "{} has no usable data file: {}",
-            chosen.place,
-            chosen.troubles.join("; ")
+            chosen.location,
+            chosen.problems.join("; ")
         )));
     };
-    let loss = remains.loss(chosen, shelf.tip())?;
-    let figure = loss.figure();
-    if accepted != Some(&figure) {
+    let loss = remains.loss_if_chosen(chosen, shelf.tip())?;
+    let accepted_loss = loss.figure_to_accept();
+    if accepted != Some(&accepted_loss) {
         return Err(Failure::Refused(format!(
             "if a new cluster is created from {}, {}\nTo accept that, run: {}",
             chosen.name,
-            loss.text(),
-            command(remains, chosen, &loss)
+            loss.describe(),
+            apply_command_line(remains, chosen, &loss)
         )));
     }
-    let id = identity::new_uuid().map_err(refused)?;
-    let consent = RescueConsent { id, figure, asked_by: client.asked_by().to_owned() };
-    let decision = remains.decision(chosen, consent, OIDS_AHEAD)?;
-    rescue::decide(&PosixDisk::new(&chosen.place), &decision).map_err(refused)?;
+    let new_cluster_id = identity::new_uuid().map_err(refused)?;
+    let consent =
+        RescueConsent { new_cluster_id, accepted_loss, asked_by: client.asked_by().to_owned() };
+    let decision = remains.build_rescue_decision(chosen, consent, SKIPPED_OIDS)?;
+    rescue::write_decision(&PosixDisk::new(&chosen.location), &decision).map_err(refused)?;
     // Without a Raft log, the new cluster may not know the old members, and cannot tell them that it has replaced
     // theirs.
-    let disks = match state {
+    let disks = match last_cluster_state {
         Some(_) => "with whatever disks they have",
         None => "with EMPTY data directories, since their old ones could continue the old cluster",
     };

@@ -21,14 +21,14 @@ use packmaster_server::errln;
 
 use self::interrupt::InterruptGuard;
 use self::plan::PreparedRestore;
-use super::{CtlOutput, POLL, done};
+use super::{CtlOutput, POLL_INTERVAL, success_output};
 use crate::client::{Client, Failure, refused};
 use crate::tools::archive::{FolderUpToPiece, RestorePoint, SecretKeyFileArg};
-use crate::tools::from_archive::take_state;
+use crate::tools::from_archive::restore_archive_to_file;
 use crate::tools::shelf::past::PointInTime;
-use crate::tools::{command_with, error_text};
+use crate::tools::{error_text, own_command_with_flag};
 
-const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -73,54 +73,61 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if args.release {
         // The request has no source, so an older node refuses it.
         let release = Restore { release: true, ..Restore::default() };
-        return client.change(Verb::Restore(release)).map(done);
+        return client.change(Verb::Restore(release)).map(success_output);
     }
-    let interrupt = InterruptGuard::watch(!args.yes && io::stdin().is_terminal())?;
+    let interrupt =
+        InterruptGuard::install_signal_handlers(!args.yes && io::stdin().is_terminal())?;
     // A dry run comes first, so that a refusal does not wait for the files to be read.
     let dry_run = Restore { source: Some(Default::default()), dry_run: true, release: false };
     client.look(Verb::Restore(dry_run))?;
-    args.at.check_clock(client)?;
+    args.at.refuse_if_clocks_disagree(client)?;
     let mut planned = match (&args.from, args.at.moment()) {
-        (Some(from), _) => plan_from(client, from, args, &interrupt)?,
-        (None, Some(Moment::Seq(seq))) => PreparedRestore::in_cluster(client, State::AtSeq(seq.0))?,
+        (Some(from), _) => plan_from_file_or_archive(client, from, args, &interrupt)?,
+        (None, Some(Moment::Seq(seq))) => {
+            PreparedRestore::from_cluster_state(client, State::AtSeq(seq.0))?
+        }
         (None, Some(Moment::Time(time_us))) => {
-            PreparedRestore::in_cluster(client, State::AtWallUs(time_us))?
+            PreparedRestore::from_cluster_state(client, State::AtWallUs(time_us))?
         }
         (None, None) => unreachable!("the parser requires a state"),
     };
     let status = client.status()?;
     planned.add_warnings(&status);
-    let mut json = planned.json();
+    let mut json = planned.preview_json();
     json["dry_run"] = args.dry_run.into();
-    if planned.changes_nothing() {
-        let text =
-            format!("nothing to restore: the present state is the same as {}", planned.what());
+    if planned.has_no_effect() {
+        let text = format!(
+            "nothing to restore: the present state is the same as {}",
+            planned.state_description()
+        );
         json["generation"] = status.generation.map(|current| current.number).into();
         json["message"] = text.clone().into();
-        return Ok(CtlOutput { text, json, code: 0 });
+        return Ok(CtlOutput { text, json, exit_code: 0 });
     }
     if args.dry_run {
-        return Ok(CtlOutput { text: planned.text(), json, code: 0 });
+        return Ok(CtlOutput { text: planned.preview_text(), json, exit_code: 0 });
     }
-    errln!("{}", planned.text());
+    errln!("{}", planned.preview_text());
     if !args.yes {
-        confirm()?;
+        prompt_for_confirmation()?;
     }
     let last_decision = client.status()?.decisions;
-    interrupt.leftovers().command_reports = true;
-    client
-        .change(Verb::Restore(Restore { source: Some(planned.source()), ..Restore::default() }))?;
-    let (text, generation) = follow(client, last_decision, &interrupt)
-        .map_err(|failure| planned.with_way_out(failure))?;
+    interrupt.lock_pending_cleanup().command_prints_outcome = true;
+    client.change(Verb::Restore(Restore {
+        source: Some(planned.to_restore_source()),
+        ..Restore::default()
+    }))?;
+    let (text, generation) = wait_for_restore_end(client, last_decision, &interrupt)
+        .map_err(|failure| planned.add_damage_advice(failure))?;
     json["generation"] = generation.into();
     json["message"] = text.clone().into();
     errln!(
         "The previous state is kept for a day. `packmaster ctl restore --release` frees its disk space earlier."
     );
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
-fn plan_from(
+fn plan_from_file_or_archive(
     client: &Client,
     from: &str,
     args: &Args,
@@ -129,24 +136,24 @@ fn plan_from(
     let place = from.strip_prefix("archive:").unwrap_or(from);
     let moment = args.at.moment();
     if place == from && !place.contains("://") && !Path::new(place).is_dir() {
-        return PreparedRestore::of_file(client, Path::new(from), moment, from, None, interrupt);
+        return PreparedRestore::from_file(client, Path::new(from), moment, from, None, interrupt);
     }
     let scratch =
         tempfile::tempdir().map_err(|error| refused(format!("cannot use TMPDIR: {error}")))?;
-    interrupt.leftovers().scratch = Some(scratch.path().to_owned());
+    interrupt.lock_pending_cleanup().temp_directory = Some(scratch.path().to_owned());
     let file: PathBuf = scratch.path().join("state.durus");
-    let restore_point = RestorePoint { moment, up_to: args.up_to.clone(), with_older: false };
-    let summary = take_state("ctl", place, restore_point, &args.identity, &file)
+    let restore_point = RestorePoint { moment, up_to: args.up_to.clone(), has_older: false };
+    let summary = restore_archive_to_file("ctl", place, restore_point, &args.identity, &file)
         .map_err(|error| refused(error_text(&error)))?;
-    PreparedRestore::of_file(client, &file, None, place, Some(&summary), interrupt)
+    PreparedRestore::from_file(client, &file, None, place, Some(&summary), interrupt)
 }
 
-fn confirm() -> Result<(), Failure> {
+fn prompt_for_confirmation() -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         return Err(refused(format!(
             "nothing was restored, since there is no terminal to confirm on. To restore without confirmation:\nnext: \
              {}",
-            command_with("--yes")
+            own_command_with_flag("--yes")
         )));
     }
     errln!("Restore this state? Type yes:");
@@ -157,7 +164,7 @@ fn confirm() -> Result<(), Failure> {
 }
 
 /// Waits for the end of the first restore after decision `known`. Returns what the history says, and the generation.
-fn follow(
+fn wait_for_restore_end(
     client: &Client,
     last_decision: u64,
     interrupt: &InterruptGuard,
@@ -201,7 +208,7 @@ fn follow(
                     _ => {}
                 }
                 if let Some(pack) = &status.pack
-                    && last_print_time.elapsed() >= PROGRESS_EVERY
+                    && last_print_time.elapsed() >= PROGRESS_PRINT_INTERVAL
                 {
                     errln!("{}", render::pack_nodes_line(pack));
                     last_print_time = Instant::now();
@@ -220,6 +227,6 @@ fn follow(
                     .into(),
             ));
         }
-        std::thread::sleep(POLL / 5);
+        std::thread::sleep(POLL_INTERVAL / 5);
     }
 }

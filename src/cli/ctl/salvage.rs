@@ -12,7 +12,9 @@ use std::path::Path;
 use members::{MembersByReachability, ReachableMember};
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::survivors::{IDS_AHEAD, OIDS_AHEAD, next_epoch};
+use packmaster_core::datadir::survivors::{
+    SKIPPED_MEMBER_IDS, SKIPPED_OIDS, first_epoch_after_rescue,
+};
 use packmaster_core::types::Epoch;
 use packmaster_proto::admin::SalvageDecision;
 use packmaster_proto::control::Rescue;
@@ -25,7 +27,7 @@ use serde_json::json;
 
 use super::CtlOutput;
 use crate::client::{Client, Failure, StatusRequestError, refused};
-use crate::tools::command_replacing;
+use crate::tools::own_command_replacing;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -55,67 +57,71 @@ struct SalvageLossPreview {
     /// The value that `--accept-loss` must have.
     figure: String,
     /// Nothing can be lost, so `--accept-loss` is not needed.
-    is_harmless: bool,
+    is_lossless: bool,
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     match &args.dir {
-        Some(dir) => stopped(client, dir, args),
-        None => running(client, args),
+        Some(dir) => salvage_stopped_node(client, dir, args),
+        None => salvage_running_cluster(client, args),
     }
 }
 
-fn running(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
-    let mut members = MembersByReachability::find(client)?;
-    members.examine()?;
-    let chosen = members.choose()?.clone();
-    let mut listing = SalvageLossPreview::of(&chosen.name, chosen.report());
-    listing.json["missing"] = json!(members.missing_names());
-    if chosen.report().damage.is_empty() && !chosen.report().is_aside {
-        return Ok(
-            listing.needless("No salvage is needed: the other nodes can get all data from it.")
-        );
+fn salvage_running_cluster(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
+    let mut members = MembersByReachability::discover_members(client)?;
+    members.examine_all_files()?;
+    let chosen = members.choose_salvage_source()?.clone();
+    let mut listing = SalvageLossPreview::from_report(&chosen.name, chosen.damage_report());
+    listing.json["missing"] = json!(members.unreachable_names());
+    if chosen.damage_report().damage.is_empty() && !chosen.damage_report().is_aside {
+        return Ok(listing
+            .not_needed_output("No salvage is needed: the other nodes can get all data from it."));
     }
-    if !chosen.report().damage.is_empty() && members.can_repair(&chosen) {
-        return Ok(listing.needless(
+    if !chosen.damage_report().damage.is_empty() && members.can_others_repair(&chosen) {
+        return Ok(listing.not_needed_output(
             "Other nodes have these bytes undamaged, so nothing has to be discarded: the nodes repair each other.",
         ));
     }
-    for (name, why) in &members.missing {
+    for (name, why) in &members.unreachable {
         listing.text += &format!(
             "\n{name} does not answer ({why}). If it may have these bytes undamaged, start it instead."
         );
-        listing.is_harmless = false;
+        listing.is_lossless = false;
     }
-    if let Some(why) = members.why_too_few() {
+    if let Some(why) = members.too_few_members_message() {
         return Err(Failure::Refused(format!("{}\n{why}", listing.text)));
     }
-    if let Some(answer) = listing.unless_accepted(args)? {
+    if let Some(answer) = listing.output_unless_loss_accepted(args)? {
         return Ok(answer);
     }
-    let findings = members.answering.iter().filter_map(|member| member.finding.as_ref());
-    let decision =
-        decision(client, (chosen.id, &chosen.name), &listing.figure, findings.collect())?;
+    let findings = members.reachable.iter().filter_map(|member| member.report.as_ref());
+    let decision = build_salvage_decision(
+        client,
+        (chosen.id, &chosen.name),
+        &listing.figure,
+        findings.collect(),
+    )?;
     errln!("{}\nThe nodes restart, and {} salvages its file.", listing.text, chosen.name);
-    members.carry_out(&chosen, &decision)?;
+    members.send_decision_and_wait(&chosen, &decision)?;
     let mut text = format!(
         "The cluster works again, with the salvaged file of {}; accepted loss: {}. The nodes keep their damaged files \
          in orphans/.",
         chosen.name, listing.figure
     );
-    for name in members.missing_names() {
+    for name in members.unreachable_names() {
         text += &format!(
             "\nnext: packmaster ctl member replace {}  # when it runs again",
             quoted(name)
         );
     }
-    Ok(listing.done(text))
+    Ok(listing.success_output(text))
 }
 
-fn stopped(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure> {
+fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure> {
     let disk = PosixDisk::read_only(dir);
     let is_dir = Path::new(dir).is_dir();
-    let known = if is_dir { identity::look(&disk).map_err(refused)? } else { None };
+    let known =
+        if is_dir { identity::read_cluster_and_node(&disk).map_err(refused)? } else { None };
     let Some((_, node)) = known else {
         return Err(Failure::Refused(format!(
             "{dir} is not the data directory of a node. For a file, run: packmaster shelf salvage {}",
@@ -134,7 +140,7 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure
         state.iter().flat_map(|state| state.members()).partition(|member| member.id == node);
     let name = own.first().map_or(dir, |own| own.name.as_str());
     for other in &others {
-        if !matches!(client.status_of(&other.peer), Err(StatusRequestError::Absent(_))) {
+        if !matches!(client.status_of_node(&other.peer), Err(StatusRequestError::Absent(_))) {
             return Err(Failure::Refused(format!(
                 "{} is running, and may have more data than {name}. Start {name}, and run: packmaster ctl salvage \
                  --node {}",
@@ -144,19 +150,19 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure
         }
     }
     let finding = salvage::examine(&disk, usize::MAX).map_err(refused)?;
-    let mut listing = SalvageLossPreview::of(name, &finding.report);
+    let mut listing = SalvageLossPreview::from_report(name, &finding.report);
     if finding.report.damage.is_empty() {
-        return Ok(listing.needless("No salvage is needed: start the node."));
+        return Ok(listing.not_needed_output("No salvage is needed: start the node."));
     }
     if !others.is_empty() {
         listing.text += "\nThe other members were not compared, and commits that only they have would be lost as well. \
             If they can be started, start all nodes, and run this command without the directory.";
-        listing.is_harmless = false;
+        listing.is_lossless = false;
     }
-    if let Some(answer) = listing.unless_accepted(args)? {
+    if let Some(answer) = listing.output_unless_loss_accepted(args)? {
         return Ok(answer);
     }
-    let decision = decision(client, (node.0, name), &listing.figure, vec![&finding])?;
+    let decision = build_salvage_decision(client, (node.0, name), &listing.figure, vec![&finding])?;
     salvage::decide(&PosixDisk::new(dir), &decision).map_err(refused)?;
     let mut text = format!(
         "{}\nStart {name}: it salvages its file, and keeps the damaged one in orphans/.",
@@ -168,10 +174,10 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure
             quoted(&other.name)
         );
     }
-    Ok(listing.done(text))
+    Ok(listing.success_output(text))
 }
 
-fn decision(
+fn build_salvage_decision(
     client: &Client,
     (chosen, name): (u64, &str),
     figure: &str,
@@ -181,9 +187,9 @@ fn decision(
         |of: fn(&SalvageReport) -> u64| findings.iter().copied().map(of).max().unwrap_or(0);
     let rescue = Rescue {
         id: identity::new_uuid().map_err(refused)?.to_vec().into(),
-        epoch: next_epoch(Epoch(greatest(|finding| finding.epoch))).0,
-        oid_limit: greatest(|finding| finding.oid_limit) + OIDS_AHEAD,
-        last_node: greatest(|finding| finding.last_node) + IDS_AHEAD,
+        epoch: first_epoch_after_rescue(Epoch(greatest(|finding| finding.epoch))).0,
+        oid_limit: greatest(|finding| finding.oid_limit) + SKIPPED_OIDS,
+        last_node: greatest(|finding| finding.last_node) + SKIPPED_MEMBER_IDS,
         why: format!("the damaged file of {name} is salvaged; accepted loss of objects: {figure}"),
         asked_by: client.asked_by().to_owned(),
         ..Rescue::default()
@@ -193,12 +199,13 @@ fn decision(
 
 impl MembersByReachability {
     /// Chooses the master, which has every acknowledged commit; or else the most advanced node that loses least.
-    fn choose(&self) -> Result<&ReachableMember, Failure> {
+    fn choose_salvage_source(&self) -> Result<&ReachableMember, Failure> {
         // After an interrupted salvage, a master that the others have left still reports itself as master.
-        let is_resumed =
-            self.with_data().any(|member| member.report().is_aside && !member.knows_cluster());
+        let is_resumed = self
+            .with_data()
+            .any(|member| member.damage_report().is_aside && !member.knows_cluster());
         let rank = |member: &&ReachableMember| {
-            let report = member.report();
+            let report = member.damage_report();
             let lost = (report.affected, report.may_be_affected, !report.damage.is_empty());
             let end = (report.epoch, report.seq);
             (member.is_master && !is_resumed, end, member.knows_cluster(), std::cmp::Reverse(lost))
@@ -211,8 +218,8 @@ impl MembersByReachability {
     }
 
     /// Whether each damaged place of `chosen` is undamaged in the file of another node.
-    fn can_repair(&self, chosen: &ReachableMember) -> bool {
-        let ours = chosen.report();
+    fn can_others_repair(&self, chosen: &ReachableMember) -> bool {
+        let ours = chosen.damage_report();
         let has = |theirs: &Report, place: &Damage| {
             let overlaps = |other: &Damage| other.from < place.to && place.from < other.to;
             !theirs.is_aside
@@ -220,56 +227,58 @@ impl MembersByReachability {
                 && theirs.bytes >= place.to
                 && !theirs.damage.iter().any(overlaps)
         };
-        ours.damage.iter().all(|place| self.with_data().any(|other| has(other.report(), place)))
+        ours.damage
+            .iter()
+            .all(|place| self.with_data().any(|other| has(other.damage_report(), place)))
     }
 }
 
 impl SalvageLossPreview {
-    fn of(name: &str, report: &Report) -> SalvageLossPreview {
+    fn from_report(name: &str, report: &Report) -> SalvageLossPreview {
         let mut json = serde_json::to_value(report).expect("plain data");
         json["node"] = json!(name);
         SalvageLossPreview {
-            text: report.text(&format!("The file of {name}")),
+            text: report.to_text(&format!("The file of {name}")),
             json,
             figure: report.accept_loss.clone(),
-            is_harmless: !report.has_loss(),
+            is_lossless: !report.has_loss(),
         }
     }
 
     /// The answer to give unless the loss is accepted. `None` if the salvage may continue.
-    fn unless_accepted(&self, args: &Args) -> Result<Option<CtlOutput>, Failure> {
+    fn output_unless_loss_accepted(&self, args: &Args) -> Result<Option<CtlOutput>, Failure> {
         let command =
-            command_replacing(&["--accept-loss"], &format!("--accept-loss {}", self.figure));
+            own_command_replacing(&["--accept-loss"], &format!("--accept-loss {}", self.figure));
         let command = command.replace(" --dry-run", "");
         match &args.accept_loss {
             Some(typed) if *typed == self.figure => Ok(None),
             Some(_) => {
                 Err(Failure::Refused(format!("{}\nTo accept that, run: {command}", self.text)))
             }
-            None if self.is_harmless && !args.dry_run => Ok(None),
+            None if self.is_lossless && !args.dry_run => Ok(None),
             None => {
                 let text = format!(
                     "{}\nNothing is changed yet. A salvage restarts all nodes.\nnext: {command}",
                     self.text
                 );
-                Ok(Some(self.answer("listed", text, Some(command))))
+                Ok(Some(self.output_with_outcome("listed", text, Some(command))))
             }
         }
     }
 
-    fn needless(&self, why: &str) -> CtlOutput {
-        self.answer("needless", format!("{}\n{why}", self.text), None)
+    fn not_needed_output(&self, why: &str) -> CtlOutput {
+        self.output_with_outcome("needless", format!("{}\n{why}", self.text), None)
     }
 
-    fn done(&self, text: String) -> CtlOutput {
-        self.answer("done", text, None)
+    fn success_output(&self, text: String) -> CtlOutput {
+        self.output_with_outcome("done", text, None)
     }
 
-    fn answer(&self, outcome: &str, text: String, next: Option<String>) -> CtlOutput {
+    fn output_with_outcome(&self, outcome: &str, text: String, next: Option<String>) -> CtlOutput {
         let mut json = self.json.clone();
         json["outcome"] = json!(outcome);
         json["message"] = json!(text);
         json["next"] = json!(next);
-        CtlOutput { text, json, code: 0 }
+        CtlOutput { text, json, exit_code: 0 }
     }
 }

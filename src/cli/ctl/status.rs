@@ -11,10 +11,10 @@ use packmaster_server::proxy::local_proxies;
 use packmaster_server::terminal::EscapingWriter;
 
 use super::CtlOutput;
-use crate::client::{Client, Failure, nearest, understood};
-use crate::tools::try_print;
+use crate::client::{Client, Failure, decode_status, nearest};
+use crate::tools::try_print_line;
 
-const WATCH_EVERY: Duration = Duration::from_secs(1);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -34,16 +34,19 @@ pub struct Args {
 }
 
 impl Args {
-    pub(super) fn is_plain(&self) -> bool {
+    pub(super) fn is_without_watch_or_check(&self) -> bool {
         !self.watch && !self.check
     }
 }
 
 /// Reports what runs or should run on this host, after a command has found no node here. `why` is the command's error.
-pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<CtlOutput, Failure> {
-    let stopped = nearest::stopped_here();
+pub(super) fn report_local_services(
+    why: String,
+    shows_proxies: bool,
+) -> Result<CtlOutput, Failure> {
+    let stopped = nearest::describe_stopped_services();
     // A ready proxy is no answer about a node, and may even belong to another cluster.
-    let proxies = if nearest::is_node_near() { Vec::new() } else { local_proxies() };
+    let proxies = if nearest::has_local_node() { Vec::new() } else { local_proxies() };
     if proxies.is_empty() {
         let why = if stopped.is_empty() { why } else { stopped.join("\n") };
         return Err(Failure::Unreachable(why));
@@ -56,8 +59,8 @@ pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<CtlOutput, Fai
     }
     let text = String::from_iter(proxies.iter().map(|proxy| format!("{}\n", proxy.text))) + note;
     let are_ready = proxies.iter().all(|proxy| proxy.is_ready);
-    let code = if are_ready { 0 } else { Failure::Unreachable(why).code() };
-    Ok(CtlOutput { text, code, ..CtlOutput::silent() })
+    let exit_code = if are_ready { 0 } else { Failure::Unreachable(why).code() };
+    Ok(CtlOutput { text, exit_code, ..CtlOutput::empty() })
 }
 
 pub(super) fn run(
@@ -66,52 +69,52 @@ pub(super) fn run(
     output: OutputFormat,
 ) -> Result<CtlOutput, Failure> {
     if args.watch {
-        return watch(client, args.all, output);
+        return watch_status(client, args.all, output);
     }
-    let (status, json) = ask(client)?;
+    let (status, json) = fetch_status(client)?;
     if args.check {
-        let (code, text) = render::check(&status);
-        return Ok(CtlOutput { text, json, code });
+        let (exit_code, text) = render::check(&status);
+        return Ok(CtlOutput { text, json, exit_code });
     }
     if output == OutputFormat::Json {
-        return Ok(CtlOutput { json, ..CtlOutput::silent() });
+        return Ok(CtlOutput { json, ..CtlOutput::empty() });
     }
     // The text is not escaped: it has colour codes, and no control characters from untrusted sources. Standard output
     // may be closed, so errors are ignored.
-    let _ = std::io::stdout().write_all(text(&status, args.all).as_bytes());
-    Ok(CtlOutput::silent())
+    let _ = std::io::stdout().write_all(status_text(&status, args.all).as_bytes());
+    Ok(CtlOutput::empty())
 }
 
-fn text(status: &Status, all: bool) -> String {
+fn status_text(status: &Status, all: bool) -> String {
     if all { render::status(status) } else { render::short_status(status) }
 }
 
-pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
+pub(super) fn fetch_status(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
     let json = client.status_raw()?;
-    let mut status: Status = understood(&json)?;
+    let mut status: Status = decode_status(&json)?;
     if json.get("problems").is_none() {
-        status.derive_problems();
+        status.derive_problems_for_old_node();
     }
     Ok((status, json))
 }
 
 /// Repeats the status forever. An unreachable cluster is shown and is no error, since that is when people watch.
-fn watch(client: &Client, all: bool, output: OutputFormat) -> Result<CtlOutput, Failure> {
+fn watch_status(client: &Client, all: bool, output: OutputFormat) -> Result<CtlOutput, Failure> {
     if output == OutputFormat::Table && std::io::stdout().is_terminal() {
         return super::watch::run(client);
     }
     loop {
-        let printed = match (ask(client), output) {
-            (Ok((_, json)), OutputFormat::Json) => try_print(&json.to_string()),
-            (Ok((status, _)), OutputFormat::Table) => try_print(&text(&status, all)),
+        let printed = match (fetch_status(client), output) {
+            (Ok((_, json)), OutputFormat::Json) => try_print_line(&json.to_string()),
+            (Ok((status, _)), OutputFormat::Table) => try_print_line(&status_text(&status, all)),
             (Err(failure), _) => {
                 writeln!(EscapingWriter(std::io::stderr()), "packmaster ctl: {failure}")
             }
         };
         if printed.is_err() {
-            return Ok(CtlOutput::silent());
+            return Ok(CtlOutput::empty());
         }
-        std::thread::sleep(WATCH_EVERY);
+        std::thread::sleep(WATCH_INTERVAL);
     }
 }
 
@@ -135,7 +138,7 @@ mod tests {
         let (_node, client) = client();
         let args = Args { watch: false, check: true, all: false };
         let answer = run(&client, &args, OutputFormat::Table).unwrap();
-        assert_eq!(answer.code, 2);
+        assert_eq!(answer.exit_code, 2);
         assert!(answer.text.starts_with("Unavailable"), "{}", answer.text);
     }
 
@@ -144,6 +147,6 @@ mod tests {
         let (_node, client) = client();
         let args = Args { watch: false, check: false, all: false };
         let answer = run(&client, &args, OutputFormat::Json).unwrap();
-        assert_eq!((answer.code, answer.json["verdict"].as_str()), (0, Some("unavailable")));
+        assert_eq!((answer.exit_code, answer.json["verdict"].as_str()), (0, Some("unavailable")));
     }
 }

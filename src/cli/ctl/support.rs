@@ -30,7 +30,7 @@ type Part = (&'static str, Result<Vec<u8>, Failure>);
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
-    let mut archive = tar::Builder::new(record::create(&args.to)?);
+    let mut archive = tar::Builder::new(record::create_private_file(&args.to)?);
     let mut add = |name: &str, content: &[u8]| {
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
@@ -42,9 +42,11 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     };
     // The nodes are asked in parallel, so that their recordings cover the same time.
     let parts: Vec<Vec<Part>> = std::thread::scope(|scope| {
-        let clients = status.nodes.iter().map(|node| record::client_of(client, &status, node));
-        let asking: Vec<_> =
-            clients.map(|node| scope.spawn(move || collect(&node, args.with_data))).collect();
+        let clients =
+            status.nodes.iter().map(|node| record::client_for_member(client, &status, node));
+        let asking: Vec<_> = clients
+            .map(|node| scope.spawn(move || collect_node_files(&node, args.with_data)))
+            .collect();
         asking.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
     let mut missing = Vec::new();
@@ -62,24 +64,24 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut text = format!("Saved {}. It contains {data} of objects.", args.to.display());
     text += format!("\n{}", missing.join("\n")).trim_end();
     let json = serde_json::json!({"outcome": "done", "file": args.to.to_string_lossy(), "missing": missing});
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
-fn collect(node: &Client, with_data: bool) -> Vec<Part> {
+fn collect_node_files(node: &Client, with_data: bool) -> Vec<Part> {
     let json = |verb| Ok(format!("{:#}\n", node.raw(verb)?).into_bytes());
     let data = |verb| Ok(node.look(verb)?.data.to_vec());
-    let status = status(node);
+    let status = redacted_status_json(node);
     if status.is_err() {
         return vec![("everything", status)];
     }
-    let recording = record::fetch(node);
+    let recording = record::fetch_recording(node);
     let mut parts = vec![
         ("status.json", status),
         ("history.json", json(Verb::History(admin::History::default()))),
         ("settings.json", json(Verb::ConfigShow(admin::ConfigShow {}))),
         ("configuration.toml", data(Verb::NodeConfig(admin::NodeConfig {}))),
         ("metrics.txt", node.metrics_text().map(String::into_bytes)),
-        ("log.txt", log(node)),
+        ("log.txt", redacted_log(node)),
     ];
     if let Ok(recording) = &recording {
         let mut trace = Vec::new();
@@ -93,24 +95,24 @@ fn collect(node: &Client, with_data: bool) -> Vec<Part> {
 }
 
 /// The node's status as JSON. Suggested commands may contain secret `--set` arguments, so they are cut at `--set`.
-fn status(node: &Client) -> Result<Vec<u8>, Failure> {
+fn redacted_status_json(node: &Client) -> Result<Vec<u8>, Failure> {
     let mut status = node.raw(Verb::Status(admin::Status {}))?;
     let next = status.get_mut("next").and_then(|next| next.as_array_mut());
-    next.into_iter().flatten().for_each(cut_at_set);
+    next.into_iter().flatten().for_each(redact_set_arguments);
     let problems = status.get_mut("problems").and_then(|problems| problems.as_array_mut());
     let advice = problems.into_iter().flatten().filter_map(|problem| problem.get_mut("advice"));
-    advice.for_each(cut_at_set);
+    advice.for_each(redact_set_arguments);
     Ok(format!("{status:#}\n").into_bytes())
 }
 
-fn cut_at_set(line: &mut serde_json::Value) {
+fn redact_set_arguments(line: &mut serde_json::Value) {
     if let Some((before, _)) = line.as_str().and_then(|text| text.split_once(" --set ")) {
         *line = format!("{before} --set (left out)").into();
     }
 }
 
 /// The node's log without the output of hooks, which may repeat their arguments.
-fn log(node: &Client) -> Result<Vec<u8>, Failure> {
+fn redacted_log(node: &Client) -> Result<Vec<u8>, Failure> {
     let mut lines = node.log_tail(u32::MAX)?;
     lines.iter_mut().for_each(|line| _ = line.fields.remove("output"));
     Ok(lines.iter().flat_map(|line| format!("{line}\n").into_bytes()).collect())

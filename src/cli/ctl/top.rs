@@ -17,7 +17,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
 use super::CtlOutput;
-use super::record::client_of;
+use super::record::client_for_member;
 use crate::client::{Client, Failure, refused};
 
 #[derive(Debug, clap::Args)]
@@ -49,7 +49,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         }
         // The request may join somebody else's longer count. Only `change` waits that long.
         let patience = client.timeout() + Duration::from_millis(COUNT_MS_MAX.into());
-        let client = client_of(client, &status, node).waiting(patience);
+        let client = client_for_member(client, &status, node).with_timeout(patience);
         serde_json::from_slice(&client.change(Verb::Top(Top { for_ms: args.for_ms }))?.json)
             .map_err(refused)
     };
@@ -74,14 +74,14 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
             "no node has reported counts: see `packmaster ctl status`".into(),
         ));
     }
-    let objects = added_up(&tops);
+    let objects = sum_object_counts(&tops);
     let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects,
         "missing": missing});
-    Ok(CtlOutput { text: text(&tops, &objects, args.rows.into()), json, code: 0 })
+    Ok(CtlOutput { text: text(&tops, &objects, args.rows.into()), json, exit_code: 0 })
 }
 
 /// The objects' counts summed over all nodes, with the most conflicts first.
-fn added_up(tops: &[NodeActivityReport]) -> Vec<TopObject> {
+fn sum_object_counts(tops: &[NodeActivityReport]) -> Vec<TopObject> {
     let mut all = BTreeMap::new();
     for object in tops.iter().flat_map(|top| &top.objects) {
         let sum =
@@ -110,7 +110,7 @@ fn text(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize) -> Stri
         let from = client.from.as_deref().unwrap_or("(has left)");
         (format!("{from} on {}", top.node), client.counts, bytes(client.written_bytes))
     });
-    out += &table("busiest clients", "written", clients);
+    out += &render_counts_table("busiest clients", "written", clients);
     let by = |count: fn(&ActivityCounts) -> u64| {
         let mut hot: Vec<&TopObject> =
             objects.iter().filter(|object| count(&object.counts) > 0).collect();
@@ -120,12 +120,12 @@ fn text(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize) -> Stri
             (format!("oid {}", object.oid), object.counts, class)
         })
     };
-    out + &table("by conflicts", "class", by(|counts| counts.conflicts))
-        + &table("by loads", "class", by(|counts| counts.loads))
+    out + &render_counts_table("by conflicts", "class", by(|counts| counts.conflicts))
+        + &render_counts_table("by loads", "class", by(|counts| counts.loads))
 }
 
 /// Renders one table. Returns an empty text if there are no rows.
-fn table(
+fn render_counts_table(
     first: &str,
     last: &str,
     rows: impl Iterator<Item = (String, ActivityCounts, String)>,

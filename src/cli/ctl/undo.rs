@@ -14,7 +14,7 @@ use search::{ObjectBeforeAndAfter, UndoAnalysis};
 use serde_json::json;
 
 use super::CtlOutput;
-use crate::client::durus::{CommitAnswer, DurusClient, LoadResponse, commit_data};
+use crate::client::durus::{CommitAnswer, DurusClient, LoadResponse, encode_commit_data};
 use crate::client::{Client, Failure, refused};
 use crate::tools::error_text;
 
@@ -40,79 +40,87 @@ pub struct Args {
 
 pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlOutput, Failure> {
     // A session is opened first, so that a missing permission is reported before the file is read.
-    drop(client.open_session()?);
-    let mut undo = search::search(client, Seq(seq)).map_err(|error| refused(error_text(&error)))?;
+    drop(client.open_durus_session()?);
+    let mut undo =
+        search::analyse_undo(client, Seq(seq)).map_err(|error| refused(error_text(&error)))?;
     let unanswered =
         |error| refused(format!("nothing was changed, since the node did not answer: {error}"));
-    let mut session = DurusClient::on_session(client.open_session()?).map_err(unanswered)?;
-    if undo.obstacles.is_empty() {
-        compare(&mut undo, &mut session).map_err(unanswered)?;
+    let mut session =
+        DurusClient::from_admin_session(client.open_durus_session()?).map_err(unanswered)?;
+    if undo.obstacle_by_oid.is_empty() {
+        detect_concurrent_changes(&mut undo, &mut session).map_err(unanswered)?;
     }
-    if !undo.obstacles.is_empty() {
-        let obstacles = listed(undo.obstacles.into_values());
+    if !undo.obstacle_by_oid.is_empty() {
+        let obstacles = format_truncated_list(undo.obstacle_by_oid.into_values());
         return Err(refused(format!("seq {seq} cannot be taken back:{obstacles}")));
     }
     // Objects that the session has loaded keep their oids. Before the loads, a pack may have freed an oid for reuse.
-    if client.status()?.generation.is_none_or(|now| now.number != undo.generation) {
+    if client.status()?.generation.is_none_or(|now| now.number != undo.newest_generation) {
         return Err(refused(
             "nothing was changed, since a pack has finished meanwhile: repeat the command",
         ));
     }
-    let later = undo.later.len();
+    let later = undo.later_transactions.len();
     if later > 0 {
         let (noun, verb) = if later == 1 { ("transaction", "is") } else { ("transactions", "are") };
         errln!("warning: {later} later {noun} may depend on seq {seq}, and {verb} not taken back");
     }
     if !dry_run {
-        commit(&undo, &mut session)?;
+        commit_earlier_versions(&undo, &mut session)?;
     }
-    let time = rfc3339(undo.time_us);
+    let time = rfc3339(undo.transaction_time_us);
     let done = if dry_run { "would be" } else { "is" };
     let line = |(oid, object): (&Oid, &ObjectBeforeAndAfter)| {
-        let effect = if object.before.is_some() { "as before" } else { "was new" };
+        let effect = if object.record_before.is_some() { "as before" } else { "was new" };
         format!("oid {oid}, {}: {effect}", object.class())
     };
     let text = format!(
         "seq {seq} of {} {done} taken back:{}",
         time.as_deref().unwrap_or("an unknown time"),
-        listed(undo.objects.iter().map(line))
+        format_truncated_list(undo.objects.iter().map(line))
     );
     let objects = undo.objects.iter().map(|(oid, object)| {
-        json!({"oid": oid.0, "class": object.class(), "was_new": object.before.is_none()})
+        json!({"oid": oid.0, "class": object.class(), "was_new": object.record_before.is_none()})
     });
     let json = json!({
         "outcome": "done", "dry_run": dry_run, "seq": seq, "time": time,
         "objects": Vec::from_iter(objects), "later_transactions": later
     });
-    Ok(CtlOutput { text, json, code: 0 })
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
 /// Loads the objects, and adds obstacles for changes that happened after the files were read.
-fn compare(undo: &mut UndoAnalysis, session: &mut DurusClient<Stream>) -> std::io::Result<()> {
+fn detect_concurrent_changes(
+    undo: &mut UndoAnalysis,
+    session: &mut DurusClient<Stream>,
+) -> std::io::Result<()> {
     for (oid, object) in &undo.objects {
         let why = match session.load(oid.0)? {
-            LoadResponse::Record(record) if record == object.after => continue,
+            LoadResponse::Record(record) if record == object.record_after => continue,
             LoadResponse::Missing => "was removed by a pack",
             LoadResponse::Record(_) | LoadResponse::Invalid => "has just been changed",
         };
-        undo.obstacles.insert(*oid, format!("oid {oid}, {}, {why}", object.class()));
+        undo.obstacle_by_oid.insert(*oid, format!("oid {oid}, {}, {why}", object.class()));
     }
     for (oid, record) in &undo.relied_on {
         if session.load(oid.0)? != LoadResponse::Record(record) {
             let why = "a node of the same BTree, has just been changed: repeat the command";
-            undo.obstacles.insert(*oid, format!("oid {oid}, {why}"));
+            undo.obstacle_by_oid.insert(*oid, format!("oid {oid}, {why}"));
         }
     }
     for (oid, from) in &undo.referred {
         if session.load(oid.0)? == LoadResponse::Missing {
-            undo.obstacles.insert(*oid, search::packed_away(*oid, *from));
+            undo.obstacle_by_oid.insert(*oid, search::removed_by_pack_message(*oid, *from));
         }
     }
     Ok(())
 }
 
 /// Stores the earlier versions, unless another client has changed an object that the undo depends on.
-fn commit(undo: &UndoAnalysis, session: &mut DurusClient<Stream>) -> Result<(), Failure> {
+fn commit_earlier_versions(
+    undo: &UndoAnalysis,
+    session: &mut DurusClient<Stream>,
+) -> Result<(), Failure> {
     let conflict = || {
         refused(
             "nothing was changed: a client or a pack has just changed one of the objects, or is about to remove \
@@ -126,9 +134,11 @@ fn commit(undo: &UndoAnalysis, session: &mut DurusClient<Stream>) -> Result<(), 
         return Err(conflict());
     }
     let records = Vec::from_iter(
-        undo.objects.iter().filter_map(|(oid, object)| Some((oid.0, object.before.as_deref()?))),
+        undo.objects
+            .iter()
+            .filter_map(|(oid, object)| Some((oid.0, object.record_before.as_deref()?))),
     );
-    let data = commit_data(&records)
+    let data = encode_commit_data(&records)
         .map_err(|_| refused("the earlier versions are too large for one transaction"))?;
     match session.finish_commit(&data) {
         Ok(CommitAnswer::Yes) => Ok(()),
@@ -140,7 +150,7 @@ fn commit(undo: &UndoAnalysis, session: &mut DurusClient<Stream>) -> Result<(), 
     }
 }
 
-fn listed(lines: impl ExactSizeIterator<Item = String>) -> String {
+fn format_truncated_list(lines: impl ExactSizeIterator<Item = String>) -> String {
     let more = lines.len().saturating_sub(SHOWN);
     let mut text = String::from_iter(lines.take(SHOWN).map(|line| format!("\n  {line}")));
     text.extend((more > 0).then(|| format!("\n  and {more} more")));

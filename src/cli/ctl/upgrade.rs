@@ -11,10 +11,10 @@ use packmaster_core::versions::{
 };
 use serde::Serialize;
 
-use super::{CtlOutput, POLL};
+use super::{CtlOutput, POLL_INTERVAL};
 use crate::client::{Client, Failure};
 
-const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack \
+const PACK_IN_PROGRESS_MESSAGE: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack \
     --wait";
 
 #[derive(Debug, clap::Subcommand)]
@@ -51,34 +51,34 @@ struct NodeVersionRow {
 }
 
 pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<CtlOutput, Failure> {
-    let status = settled_status(client)?;
-    let check = check(&status, PROGRAM_VERSION);
+    let status = wait_for_settled_status(client)?;
+    let check = check_upgrade(&status, PROGRAM_VERSION);
     let json = serde_json::to_value(&check).expect("texts are always representable");
-    Ok(CtlOutput { text: render(&check, &status), json, code: u8::from(!check.may_proceed) })
+    Ok(CtlOutput { text: render(&check, &status), json, exit_code: u8::from(!check.may_proceed) })
 }
 
 /// Waits for a settled status. The check often asks a just restarted node that has not heard the others or caught up.
-fn settled_status(client: &Client) -> Result<Status, Failure> {
+fn wait_for_settled_status(client: &Client) -> Result<Status, Failure> {
     let began = Instant::now();
     loop {
-        let (status, _) = super::status::ask(client)?;
+        let (status, _) = super::status::fetch_status(client)?;
         let is_settling = status.verdict == Verdict::Unavailable
             || status.nodes.iter().any(|node| node.answering && !node.in_step);
         if !is_settling || began.elapsed() >= client.timeout() {
             return Ok(status);
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn check(status: &Status, program: &str) -> UpgradeCheckReport {
+fn check_upgrade(status: &Status, program: &str) -> UpgradeCheckReport {
     let mut others: Vec<&NodeStatus> =
         status.nodes.iter().filter(|node| node.version != program).collect();
     // Nodes without a vote first, since a fault of the new version does least harm there. The master last, so that it
     // moves once.
     others.sort_by_key(|node| (node.is(NodeRole::Master), node.raft_voter));
     let mut obstacles: Vec<String> =
-        others.iter().filter_map(|node| incompatibility(node, program)).collect();
+        others.iter().filter_map(|node| incompatibility_reason(node, program)).collect();
     if status.command_level > COMMAND_LEVEL {
         obstacles.push(format!(
             "The cluster has used commands of level {}, and {program} knows only level {COMMAND_LEVEL}. To go back to \
@@ -87,9 +87,9 @@ fn check(status: &Status, program: &str) -> UpgradeCheckReport {
         ));
     }
     // This applies after the last node too: the upgrade is over only when that node works.
-    obstacles.extend(trouble(status));
+    obstacles.extend(health_obstacle(status));
     if !others.is_empty() && status.pack.is_some() {
-        obstacles.push(PACKS.to_owned());
+        obstacles.push(PACK_IN_PROGRESS_MESSAGE.to_owned());
     }
     let node = |node: &NodeStatus| NodeVersionRow {
         name: node.name.clone(),
@@ -106,7 +106,7 @@ fn check(status: &Status, program: &str) -> UpgradeCheckReport {
 }
 
 /// Why the program cannot run beside this node, or in its place.
-fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
+fn incompatibility_reason(node: &NodeStatus, program: &str) -> Option<String> {
     let name = &node.name;
     let version = printable(&node.version);
     if version.is_empty() {
@@ -153,7 +153,7 @@ fn skips_a_release(one: &str, other: &str) -> bool {
     }
 }
 
-fn trouble(status: &Status) -> Option<String> {
+fn health_obstacle(status: &Status) -> Option<String> {
     if status.verdict != Verdict::Healthy {
         return Some(format!("{} Wait, or see `packmaster ctl status`.", status.summary));
     }
@@ -225,19 +225,19 @@ mod tests {
 
     #[test]
     fn learners_come_first_and_the_master_last() {
-        let first = check(&running(["0.1.0"; 3]), "0.2.0");
+        let first = check_upgrade(&running(["0.1.0"; 3]), "0.2.0");
         assert!(
             !first.may_proceed && first.obstacles[0].contains("Stop all nodes first"),
             "{first:?}"
         );
-        let all = check(&running(["0.2.0"; 3]), "0.3.0");
+        let all = check_upgrade(&running(["0.2.0"; 3]), "0.3.0");
         assert!(all.may_proceed && all.order == ["n3", "n2", "n1"], "{all:?}");
-        let back = check(&running(["0.3.1", "0.2.0", "0.2.0"]), "0.2.0");
+        let back = check_upgrade(&running(["0.3.1", "0.2.0", "0.2.0"]), "0.2.0");
         assert!(back.may_proceed && back.order == ["n1"], "{back:?}");
-        let none = check(&running(["0.2.0"; 3]), "0.2.0");
+        let none = check_upgrade(&running(["0.2.0"; 3]), "0.2.0");
         assert!(none.may_proceed && none.order.is_empty(), "{none:?}");
         let crashed = Status { verdict: Verdict::Degraded, ..running(["0.2.0"; 3]) };
-        assert!(!check(&crashed, "0.2.0").may_proceed, "the last node has not come back");
+        assert!(!check_upgrade(&crashed, "0.2.0").may_proceed, "the last node has not come back");
     }
 
     #[test]
@@ -255,7 +255,7 @@ mod tests {
         });
         let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
         let answer = run(&client, &Verb::Check).unwrap();
-        assert_eq!(answer.code, 0, "{}", answer.text);
+        assert_eq!(answer.exit_code, 0, "{}", answer.text);
     }
 
     #[test]
@@ -282,7 +282,7 @@ mod tests {
         for (change, wanted) in cases {
             let mut status = running(["0.3.0"; 3]);
             change(&mut status);
-            let check = check(&status, "0.2.0");
+            let check = check_upgrade(&status, "0.2.0");
             assert!(!check.may_proceed && check.obstacles.len() == 1, "{check:?}");
             let text = render(&check, &status);
             assert!(text.starts_with("Do not install") && text.contains(wanted), "{text}");

@@ -12,11 +12,11 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
-use super::{CtlOutput, POLL};
+use super::{CtlOutput, POLL_INTERVAL};
 use crate::client::{Client, Failure};
 
 const LINE_EVERY: Duration = Duration::from_secs(5);
-const LINE_EVERY_TERMINAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL_ON_TERMINAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -36,14 +36,14 @@ pub struct Args {
 }
 
 struct NodeVerifyProgress {
-    name: String,
+    node_name: String,
     client: Client,
     /// The time of the last verification of the node's file before the request. `None` if there was none, or the node
     /// returned no status.
-    before: Option<String>,
-    heard: Instant,
+    previous_verification_time: Option<String>,
+    last_reply_time: Instant,
     /// Since when its current file has had blocks that wait for a repair.
-    damaged_since: Option<Instant>,
+    damage_first_seen: Option<Instant>,
     outcome: Option<Outcome>,
 }
 
@@ -52,15 +52,16 @@ type Outcome = Result<String, String>;
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
-    let rows = wanted(&status, args.target.as_deref())?;
-    let mut nodes: Vec<NodeVerifyProgress> = rows.into_iter().map(|row| ask(client, row)).collect();
+    let rows = select_target_nodes(&status, args.target.as_deref())?;
+    let mut nodes: Vec<NodeVerifyProgress> =
+        rows.into_iter().map(|row| start_verification(client, row)).collect();
     if args.wait {
-        follow(&mut nodes, client.timeout());
+        wait_for_verifications(&mut nodes, client.timeout());
     }
-    Ok(answer(&nodes, args.wait))
+    Ok(verification_output(&nodes, args.wait))
 }
 
-pub(super) fn wanted<'a>(
+pub(super) fn select_target_nodes<'a>(
     status: &'a Status,
     node: Option<&str>,
 ) -> Result<Vec<&'a NodeStatus>, Failure> {
@@ -74,9 +75,10 @@ pub(super) fn wanted<'a>(
     Ok(vec![row])
 }
 
-fn ask(client: &Client, row: &NodeStatus) -> NodeVerifyProgress {
+fn start_verification(client: &Client, row: &NodeStatus) -> NodeVerifyProgress {
     let own = client.only(&row.addresses.peer);
-    let before = own.status().ok().and_then(|status| proved_at(&status, &row.name));
+    let previous_verification_time =
+        own.status().ok().and_then(|status| last_verification_time(&status, &row.name));
     let outcome = match own.change(Verb::Verify(admin::Verify {})) {
         Ok(reply) => {
             errln!("{}: {}", row.name, reply.message);
@@ -85,35 +87,36 @@ fn ask(client: &Client, row: &NodeStatus) -> NodeVerifyProgress {
         Err(failure) => Some(Err(failure.to_string())),
     };
     NodeVerifyProgress {
-        name: row.name.clone(),
+        node_name: row.name.clone(),
         client: own,
-        before,
-        heard: Instant::now(),
-        damaged_since: None,
+        previous_verification_time,
+        last_reply_time: Instant::now(),
+        damage_first_seen: None,
         outcome,
     }
 }
 
-fn proved_at(status: &Status, name: &str) -> Option<String> {
+fn last_verification_time(status: &Status, name: &str) -> Option<String> {
     status.node(name)?.verified.as_ref()?.at.clone()
 }
 
 /// Waits until each node has an outcome. A node that restarts in the meantime verifies its file as it starts, which
 /// counts as well.
-fn follow(nodes: &mut [NodeVerifyProgress], patience: Duration) {
-    let every = if std::io::stderr().is_terminal() { LINE_EVERY_TERMINAL } else { LINE_EVERY };
+fn wait_for_verifications(nodes: &mut [NodeVerifyProgress], patience: Duration) {
+    let every =
+        if std::io::stderr().is_terminal() { PROGRESS_INTERVAL_ON_TERMINAL } else { LINE_EVERY };
     let mut last_print_time = Instant::now();
     while nodes.iter().any(|node| node.outcome.is_none()) {
         let mut under_way = Vec::new();
         for node in nodes.iter_mut().filter(|node| node.outcome.is_none()) {
             match node.client.status() {
                 Ok(status) => {
-                    node.heard = Instant::now();
-                    node.outcome =
-                        outcome(node, &status).or_else(|| lasting_damage(node, &status, patience));
-                    under_way.extend(progress(&status, &node.name));
+                    node.last_reply_time = Instant::now();
+                    node.outcome = outcome_if_finished(node, &status)
+                        .or_else(|| error_if_repair_overdue(node, &status, patience));
+                    under_way.extend(progress_text(&status, &node.node_name));
                 }
-                Err(failure) if node.heard.elapsed() > patience => {
+                Err(failure) if node.last_reply_time.elapsed() > patience => {
                     node.outcome = Some(Err(format!("no longer answers ({failure})")));
                 }
                 Err(_) => {}
@@ -123,19 +126,19 @@ fn follow(nodes: &mut [NodeVerifyProgress], patience: Duration) {
             last_print_time = Instant::now();
             errln!("{}", under_way.join(", "));
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// The result of the node's verification. `None` while it is running.
-fn outcome(node: &NodeVerifyProgress, status: &Status) -> Option<Outcome> {
-    let row = status.node(&node.name)?;
+fn outcome_if_finished(node: &NodeVerifyProgress, status: &Status) -> Option<Outcome> {
+    let row = status.node(&node.node_name)?;
     let scrub = row.scrub.as_ref()?;
     if let Some(found) = &scrub.found {
         return Some(Err(found.clone()));
     }
-    let at = proved_at(status, &node.name);
-    if scrub.running || at == node.before {
+    let at = last_verification_time(status, &node.node_name);
+    if scrub.running || at == node.previous_verification_time {
         return None;
     }
     let verified = row.verified.as_ref()?;
@@ -153,18 +156,18 @@ fn outcome(node: &NodeVerifyProgress, status: &Status) -> Option<Outcome> {
 }
 
 /// An error if a damaged block has not been repaired within `patience`. The verification waits for that repair.
-fn lasting_damage(
+fn error_if_repair_overdue(
     node: &mut NodeVerifyProgress,
     status: &Status,
     patience: Duration,
 ) -> Option<Outcome> {
-    let row = status.node(&node.name)?;
+    let row = status.node(&node.node_name)?;
     let Some(damage) = row.rot.unrepaired.iter().find(|damage| damage.generation == row.generation)
     else {
-        node.damaged_since = None;
+        node.damage_first_seen = None;
         return None;
     };
-    (node.damaged_since.get_or_insert_with(Instant::now).elapsed() > patience).then(|| {
+    (node.damage_first_seen.get_or_insert_with(Instant::now).elapsed() > patience).then(|| {
         Err(format!(
             "the file is damaged at offset {}, and is not repaired yet: {}. See `packmaster ctl status`",
             damage.offset, damage.why
@@ -172,28 +175,28 @@ fn lasting_damage(
     })
 }
 
-fn progress(status: &Status, name: &str) -> Option<String> {
+fn progress_text(status: &Status, name: &str) -> Option<String> {
     let scrub = status.node(name)?.scrub.as_ref().filter(|scrub| scrub.running)?;
     Some(format!("{name} {:.0} %", scrub.percent))
 }
 
-fn answer(nodes: &[NodeVerifyProgress], waited: bool) -> CtlOutput {
+fn verification_output(nodes: &[NodeVerifyProgress], waited: bool) -> CtlOutput {
     let line = |node: &NodeVerifyProgress| match &node.outcome {
-        Some(Ok(text) | Err(text)) => format!("{}: {text}", node.name),
-        None => format!("{}: started; `packmaster ctl status` shows the progress", node.name),
+        Some(Ok(text) | Err(text)) => format!("{}: {text}", node.node_name),
+        None => format!("{}: started; `packmaster ctl status` shows the progress", node.node_name),
     };
     let is_intact = |node: &NodeVerifyProgress| node.outcome.as_ref().is_none_or(Result::is_ok);
     let rows = Vec::from_iter(nodes.iter().map(|node| {
         let message = node.outcome.as_ref().map(|(Ok(text) | Err(text))| text);
         let proved = waited.then(|| is_intact(node));
-        serde_json::json!({"name": node.name, "proved": proved, "message": message})
+        serde_json::json!({"name": node.node_name, "proved": proved, "message": message})
     }));
-    let code = u8::from(!nodes.iter().all(is_intact));
-    let outcome = if code == 0 { "done" } else { "failed" };
+    let exit_code = u8::from(!nodes.iter().all(is_intact));
+    let outcome = if exit_code == 0 { "done" } else { "failed" };
     CtlOutput {
         text: nodes.iter().map(line).collect::<Vec<_>>().join("\n"),
         json: serde_json::json!({"outcome": outcome, "nodes": rows}),
-        code,
+        exit_code,
     }
 }
 
@@ -263,7 +266,7 @@ mod tests {
     #[test]
     fn waits_until_the_file_is_verified_again() {
         let answer = verify(&node(""), None).unwrap();
-        assert_eq!(answer.code, 0);
+        assert_eq!(answer.exit_code, 0);
         assert!(
             answer.text.starts_with("n1: verified up to seq 7 of generation 0"),
             "{}",
@@ -275,7 +278,7 @@ mod tests {
     #[test]
     fn a_damaged_file_is_a_failure_with_the_finding() {
         let answer = verify(&node("corrupt at offset 3"), Some("n1")).unwrap();
-        assert_eq!(answer.code, 1);
+        assert_eq!(answer.exit_code, 1);
         assert_eq!(answer.text, "n1: corrupt at offset 3");
     }
 
@@ -288,7 +291,7 @@ mod tests {
             Some(status_reply(request.id, &view(Beat::default(), down.clone())))
         });
         let answer = verify(&node, None).unwrap();
-        assert_eq!(answer.code, 1);
+        assert_eq!(answer.exit_code, 1);
         assert!(answer.text.starts_with("n1: no node could be reached"), "{}", answer.text);
     }
 }

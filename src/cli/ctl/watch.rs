@@ -18,10 +18,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
-const ASK_EVERY: Duration = Duration::from_millis(500);
-const DRAW_EVERY: Duration = Duration::from_millis(200);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// Seconds of latency that are kept: more than a terminal has columns.
-const SAMPLES_MAX: usize = 600;
+const LATENCY_SAMPLES_MAX: usize = 600;
 
 /// An event that the loop of the screen handles, other than a key press.
 enum WatchEvent {
@@ -42,25 +42,25 @@ enum WatchLowerPane {
 #[derive(Default)]
 struct ScreenState {
     status: Option<Status>,
-    age_ms: u64,
-    failure: Option<String>,
+    status_age_ms: u64,
+    last_request_error: Option<String>,
     decisions: Vec<Decision>,
     /// For each second, the newest first: the greatest latency of a node in microseconds; None without commits.
-    latencies: VecDeque<Option<u64>>,
-    page: WatchLowerPane,
+    latency_samples_us: VecDeque<Option<u64>>,
+    lower_pane: WatchLowerPane,
     scroll: u16,
 }
 
 pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
     let (sender, news) = mpsc::sync_channel(8);
-    let result = on_terminate(sender.clone()).and_then(|()| {
+    let result = forward_sigterm_as_event(sender.clone()).and_then(|()| {
         let client = client.clone();
-        thread::spawn(move || ask(&client, &sender));
-        let result = ratatui::try_init().and_then(|terminal| show(terminal, &news));
+        thread::spawn(move || poll_cluster(&client, &sender));
+        let result = ratatui::try_init().and_then(|terminal| run_screen_loop(terminal, &news));
         ratatui::restore();
         result
     });
-    result.map(|()| CtlOutput::silent()).map_err(|error| {
+    result.map(|()| CtlOutput::empty()).map_err(|error| {
         refused(format!(
             "cannot use this terminal ({error}): try `packmaster ctl status --watch | cat`"
         ))
@@ -68,7 +68,7 @@ pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
 }
 
 /// Turns SIGTERM into an event, so that the signal does not leave the terminal unusable.
-fn on_terminate(sender: SyncSender<WatchEvent>) -> io::Result<()> {
+fn forward_sigterm_as_event(sender: SyncSender<WatchEvent>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut terminate = runtime.block_on(async { signal(SignalKind::terminate()) })?;
     thread::spawn(move || {
@@ -78,10 +78,11 @@ fn on_terminate(sender: SyncSender<WatchEvent>) -> io::Result<()> {
 }
 
 /// Polls the cluster and sends the results to the screen, until the screen is gone.
-fn ask(client: &Client, sender: &SyncSender<WatchEvent>) -> Option<()> {
+fn poll_cluster(client: &Client, sender: &SyncSender<WatchEvent>) -> Option<()> {
     let mut known = 0;
     loop {
-        let (news, decisions) = match super::status::ask(client).map(|(status, _)| status) {
+        let (news, decisions) = match super::status::fetch_status(client).map(|(status, _)| status)
+        {
             Ok(status @ Status { decisions, .. }) => {
                 (WatchEvent::Status(Box::new(status), Instant::now()), decisions)
             }
@@ -94,19 +95,19 @@ fn ask(client: &Client, sender: &SyncSender<WatchEvent>) -> Option<()> {
             known = history.decisions.last().map_or(0, |newest| newest.number);
             sender.send(WatchEvent::Decisions(history.decisions)).ok()?;
         }
-        thread::sleep(ASK_EVERY);
+        thread::sleep(STATUS_POLL_INTERVAL);
     }
 }
 
-fn show(mut terminal: DefaultTerminal, news: &Receiver<WatchEvent>) -> io::Result<()> {
+fn run_screen_loop(mut terminal: DefaultTerminal, news: &Receiver<WatchEvent>) -> io::Result<()> {
     let mut state = ScreenState::default();
     let mut answered = Instant::now();
     let mut sampled = Instant::now();
     loop {
         while sampled.elapsed() >= Duration::from_secs(1) {
             sampled += Duration::from_secs(1);
-            state.latencies.push_front(None);
-            state.latencies.truncate(SAMPLES_MAX);
+            state.latency_samples_us.push_front(None);
+            state.latency_samples_us.truncate(LATENCY_SAMPLES_MAX);
         }
         for news in news.try_iter() {
             match news {
@@ -115,13 +116,13 @@ fn show(mut terminal: DefaultTerminal, news: &Receiver<WatchEvent>) -> io::Resul
                     answered = at;
                 }
                 WatchEvent::Decisions(decisions) => state.decisions = decisions,
-                WatchEvent::Failed(why) => state.failure = Some(why),
+                WatchEvent::Failed(why) => state.last_request_error = Some(why),
                 WatchEvent::Terminated => return Ok(()),
             }
         }
-        state.age_ms = answered.elapsed().as_millis() as u64;
-        terminal.draw(|frame| screen::draw(&mut state, frame))?;
-        if event::poll(DRAW_EVERY)?
+        state.status_age_ms = answered.elapsed().as_millis() as u64;
+        terminal.draw(|frame| screen::draw_screen(&mut state, frame))?;
+        if event::poll(REDRAW_INTERVAL)?
             && let Event::Key(key) = event::read()?
             && !state.on_key(key)
         {
@@ -134,15 +135,15 @@ impl ScreenState {
     fn on_status(&mut self, status: Status) {
         let slowest =
             status.nodes.iter().filter_map(recent_latency_ms).map(|ms| (ms * 1000.0) as u64).max();
-        if let Some(newest) = self.latencies.front_mut() {
+        if let Some(newest) = self.latency_samples_us.front_mut() {
             *newest = slowest.max(*newest);
         }
         self.status = Some(status);
-        self.failure = None;
+        self.last_request_error = None;
     }
 
     fn toggle_pane(&mut self, pane: WatchLowerPane) {
-        self.page = if self.page == pane { WatchLowerPane::Overview } else { pane };
+        self.lower_pane = if self.lower_pane == pane { WatchLowerPane::Overview } else { pane };
         self.scroll = 0;
     }
 

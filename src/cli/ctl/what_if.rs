@@ -23,11 +23,11 @@ use world::{SimulatedCluster, SimulatedDelays};
 
 use super::CtlOutput;
 use super::history::time_of;
-use super::record::member;
+use super::record::require_member;
 use crate::client::{Client, Failure, refused};
 
 const SECOND_US: u64 = 1_000_000;
-const AHEAD_US: u64 = 10 * SECOND_US;
+const FORECAST_DURATION_US: u64 = 10 * SECOND_US;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -84,29 +84,30 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         WhatIfScenario::Kill { names } | WhatIfScenario::Cut { names } => &names[..],
         WhatIfScenario::Pack => &[],
     };
-    names.iter().try_for_each(|name| member(&live, name).map(|_| ()))?;
+    names.iter().try_for_each(|name| require_member(&live, name).map(|_| ()))?;
     let settings = client.read(Verb::ConfigShow(admin::ConfigShow {}))?;
     let timing = client.read(Verb::NodeConfig(admin::NodeConfig {}))?;
-    let us = |time: Duration| time.as_micros().clamp(1, AHEAD_US.into()) as u64;
-    let delays = SimulatedDelays { sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) };
+    let us = |time: Duration| time.as_micros().clamp(1, FORECAST_DURATION_US.into()) as u64;
+    let delays =
+        SimulatedDelays { disk_sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) };
     let mut world = SimulatedCluster::new(&live, &timing, delays);
-    let absent = imitate(&mut world, &live, &settings).map_err(|why| {
+    let absent = mirror_live_cluster(&mut world, &live, &settings).map_err(|why| {
         refused(format!(
             "the present state cannot be simulated: {why:#}. See `packmaster ctl status`"
         ))
     })?;
-    let mut forecast = simulate(&mut world, &live, &args.event).map_err(refused)?;
+    let mut forecast = simulate_scenario(&mut world, &live, &args.event).map_err(refused)?;
     forecast
         .assumed
         .push(format!("a sync takes {:?}, and a round trip {:?}", args.sync, args.round_trip));
     forecast.assumed.push("a tiny database, and no time for computing".into());
     forecast.assumed.extend(absent);
     let json = serde_json::to_value(&forecast).expect("a forecast is always representable");
-    Ok(CtlOutput { text: render(&forecast, &live), json, code: 0 })
+    Ok(CtlOutput { text: render_forecast(&forecast, &live), json, exit_code: 0 })
 }
 
 /// Brings the simulated cluster to the state of the live one. Returns what it assumes for that.
-fn imitate(
+fn mirror_live_cluster(
     world: &mut SimulatedCluster,
     live: &Status,
     settings: &ConfigListing,
@@ -116,22 +117,22 @@ fn imitate(
         .clone()
         .zip(live.raft_leader.as_ref())
         .context("the cluster has no master or no Raft leader")?;
-    let at = world.index(&master);
-    world.form(world.index(leader))?;
-    if world.status(at)?.master != live.master {
-        world.ask(at, Verb::Promote(admin::Promote { node: master, ..Default::default() }))?;
-        world.run(SECOND_US);
+    let at = world.node_index(&master);
+    world.run_until_healthy(world.node_index(leader))?;
+    if world.node_status(at)?.master != live.master {
+        world.request(at, Verb::Promote(admin::Promote { node: master, ..Default::default() }))?;
+        world.run_for_us(SECOND_US);
     }
     // Automatic packs and scrubs depend on the real file.
     let is_copied = |name: &str| !name.starts_with("pack.") && !name.starts_with("scrub.");
     for Setting { name, value, is_default, .. } in settings.settings.iter().cloned() {
         if !is_default && is_copied(&name) {
-            world.ask(at, Verb::ConfigSet(admin::ConfigSet { name, value }))?;
+            world.request(at, Verb::ConfigSet(admin::ConfigSet { name, value }))?;
         }
     }
     world.start_clients(at)?;
     for node in live.maintenance.drained.iter().cloned() {
-        world.ask(at, Verb::Drain(admin::Drain { node, ..Default::default() }))?;
+        world.request(at, Verb::Drain(admin::Drain { node, ..Default::default() }))?;
     }
     let mut assumed = Vec::new();
     // A node that is out of sync only because of a broken link keeps running, and that link is cut below.
@@ -143,23 +144,23 @@ fn imitate(
     for node in
         live.nodes.iter().filter(|node| !node.answering || (!node.in_step && !is_cut(&node.name)))
     {
-        world.kill(world.index(&node.name));
+        world.kill_node(world.node_index(&node.name));
         assumed.push(format!("{} stays away ({})", node.name, node.state_in_words()));
     }
     for [one, other] in &live.broken_links {
-        world.cut(world.index(one), world.index(other));
+        world.cut_link(world.node_index(one), world.node_index(other));
     }
-    world.run(2 * SECOND_US);
+    world.run_for_us(2 * SECOND_US);
     let planned = &live.maintenance;
     let paused = planned.paused.iter().map(|pause| (pause.node.clone(), &pause.until));
     for (node, until) in paused.chain(live.paused.then(|| (String::new(), &planned.pause_until))) {
         let for_ms = until.as_ref().map_or(0, |end| end.seconds_left.saturating_mul(1000).max(1));
-        world.ask(at, Verb::SetPause(admin::SetPause { paused: true, node, for_ms }))?;
+        world.request(at, Verb::SetPause(admin::SetPause { paused: true, node, for_ms }))?;
     }
     if let Some(promote) = &planned.promote {
         assumed.push(format!("the scheduled promote of {} is not due yet", promote.node));
     }
-    let simulated = world.status(at)?;
+    let simulated = world.node_status(at)?;
     ensure!(
         simulated.master == live.master,
         "a simulated cluster in that state changes its master by itself"
@@ -167,21 +168,21 @@ fn imitate(
     Ok(assumed)
 }
 
-fn simulate(
+fn simulate_scenario(
     world: &mut SimulatedCluster,
     live: &Status,
     event: &WhatIfScenario,
 ) -> anyhow::Result<Forecast> {
     let (at, before) = world.newest_status()?;
-    let began_us = world.begin_to_watch();
+    let began_us = world.reset_client_wait_times();
     let mut at_risk = Vec::new();
     match event {
         WhatIfScenario::Kill { names } => {
-            names.iter().for_each(|name| world.kill(world.index(name)))
+            names.iter().for_each(|name| world.kill_node(world.node_index(name)))
         }
         WhatIfScenario::Cut { names } => names[1..]
             .iter()
-            .for_each(|other| world.cut(world.index(&names[0]), world.index(other))),
+            .for_each(|other| world.cut_link(world.node_index(&names[0]), world.node_index(other))),
         WhatIfScenario::Pack => {
             ensure!(
                 live.pack.is_none(),
@@ -193,18 +194,22 @@ fn simulate(
                 at_risk.push(format!("{} has too little free space for a real pack", node.name));
             }
             let reply =
-                world.ask(at, Verb::Pack(admin::Pack { verb: admin::PackVerb::Start.into() }));
+                world.request(at, Verb::Pack(admin::Pack { verb: admin::PackVerb::Start.into() }));
             at_risk.extend(reply.err().map(|why| format!("the pack is refused: {why}")));
         }
     }
-    world.run(AHEAD_US);
+    world.run_for_us(FORECAST_DURATION_US);
     let (at, after) = world.newest_status()?;
     let history: History =
-        serde_json::from_slice(&world.ask(at, Verb::History(admin::History::default()))?.json)?;
+        serde_json::from_slice(&world.request(at, Verb::History(admin::History::default()))?.json)?;
     let new = history.decisions.iter().filter(|decision| decision.number > before.decisions);
-    let master = after.master.clone().filter(|name| world.is_running(world.index(name)));
+    let master = after.master.clone().filter(|name| world.is_running(world.node_index(name)));
     at_risk.push(
-        match master.as_ref().map(|name| world.lost_commits(world.index(name))).transpose()? {
+        match master
+            .as_ref()
+            .map(|name| world.count_lost_commits(world.node_index(name)))
+            .transpose()?
+        {
             None => "without a master, no commit is discarded".into(),
             Some(0) if !live.has_durability(Durability::Local) => {
                 "no acknowledged commit is lost".into()
@@ -215,7 +220,7 @@ fn simulate(
             ),
         },
     );
-    let clients = world.seen_by_clients();
+    let clients = world.client_observations();
     if clients.iter().all(|client| client.still_waiting || client.disconnected) {
         at_risk
             .insert(0, "no commit is accepted until nodes return or an administrator acts".into());
@@ -244,7 +249,7 @@ fn decision_line(decision: &Decision, began_us: u64) -> String {
     line.trim_end_matches([':', ' ']).to_owned()
 }
 
-fn render(forecast: &Forecast, live: &Status) -> String {
+fn render_forecast(forecast: &Forecast, live: &Status) -> String {
     let master = match &forecast.master {
         None => "none".into(),
         Some(name) if forecast.master == live.master => format!("{name} stays"),

@@ -10,14 +10,14 @@ pub(crate) use packmaster_server::archive::{
     newest_settings, open, restore,
 };
 use packmaster_server::archive::{
-    FolderRecipients, RestorableInventory, RestorableRange, TransactionRef, gap, inspect_with,
+    FolderRecipients, RestorableInventory, RestorableRange, TransactionRef, gap, inspect_archive,
     words,
 };
 use packmaster_server::errln;
 use serde_json::json;
 
 use crate::tools::replicate::ReplicateOutputFormat;
-use crate::tools::{error_text, print, progress};
+use crate::tools::{error_text, print, progress_callback};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -58,15 +58,15 @@ pub fn run(verb: Verb) -> ExitCode {
         .map_err(|error| error_text(&error))
         .and_then(|keys| open(place, false, keys).map_err(|error| error.to_string()))
         .and_then(|store| {
-            inspect_with(&store, reads_all, &mut progress())
+            inspect_archive(&store, reads_all, &mut progress_callback())
                 .map_err(|error| format!("{place}: {error}"))
         });
     match (&inventory, args.output) {
         (Ok(inventory), ReplicateOutputFormat::Text) => {
-            print(&as_text(inventory, place, reads_all))
+            print(&inventory_as_text(inventory, place, reads_all))
         }
         (Ok(inventory), ReplicateOutputFormat::Json) => {
-            print(&as_json(inventory, reads_all).to_string())
+            print(&inventory_as_json(inventory, reads_all).to_string())
         }
         (Err(why), output) => {
             errln!("packmaster archive {name}: {why}");
@@ -78,7 +78,7 @@ pub fn run(verb: Verb) -> ExitCode {
     ExitCode::from(u8::from(!inventory.is_ok_and(|inventory| inventory.is_sound())))
 }
 
-fn as_text(inventory: &RestorableInventory, place: &str, reads_all: bool) -> String {
+fn inventory_as_text(inventory: &RestorableInventory, place: &str, reads_all: bool) -> String {
     let mut lines = Vec::new();
     let newest = inventory.ranges.last().map(|range| range.timeline);
     for (nth, range) in inventory.ranges.iter().enumerate() {
@@ -98,26 +98,30 @@ fn as_text(inventory: &RestorableInventory, place: &str, reads_all: bool) -> Str
             ));
         }
         lines.push(format!("  {}", range.folder));
-        match (&range.whole, range.first) {
-            (Some(VerifiedState { last: Some(last), bytes, .. }), Some(first)) => {
+        match (&range.newest_state, range.first_tx) {
+            (Some(VerifiedState { last_tx: Some(last), file_bytes, .. }), Some(first)) => {
                 lines.push(format!("    from {}", words::point(first)));
-                lines.push(format!("    to   {}, {}", words::point(*last), HumanBytes(*bytes)));
+                lines.push(format!(
+                    "    to   {}, {}",
+                    words::point(*last),
+                    HumanBytes(*file_bytes)
+                ));
             }
             (Some(whole), _) => {
-                let size = HumanBytes(whole.bytes);
+                let size = HumanBytes(whole.file_bytes);
                 lines.push(format!("    a plain Durus file of {size}, without seqs and times"));
             }
             (None, _) => lines.push("    nothing can be restored".to_owned()),
         }
         if nth + 1 == inventory.ranges.len()
-            && let Some(time) = range.current_us.map(words::time)
+            && let Some(time) = range.up_to_date_at_us.map(words::format_time)
         {
             lines.push(format!("    the database had no newer commit as of {time}"));
         }
-        lines.push(format!("    {}", printable(&encryption_text(&range.encryption))));
-        match &range.fault {
+        lines.push(format!("    {}", printable(&describe_encryption(&range.recipients))));
+        match &range.why_incomplete {
             Some(fault) => lines.push(format!("    NOT WHOLE: {fault}")),
-            None if reads_all && range.needs_identity => lines.push(
+            None if reads_all && range.needs_secret_key => lines.push(
                 "    its checksums are correct. Add --identity to test decryption too".to_owned(),
             ),
             None if reads_all => lines.push("    verified: can be restored".to_owned()),
@@ -126,7 +130,7 @@ fn as_text(inventory: &RestorableInventory, place: &str, reads_all: bool) -> Str
     }
     lines.extend(inventory.faults.iter().map(|fault| format!("NOT WHOLE: {fault}")));
     lines.extend(inventory.remarks.iter().map(|remark| format!("note: {remark}")));
-    if inventory.ranges.last().is_some_and(|newest| newest.fault.is_some()) {
+    if inventory.ranges.last().is_some_and(|newest| newest.why_incomplete.is_some()) {
         lines.push(format!(
             "Each range above ends before its first fault. To write the newest folder again, run `replicate --archive \
              {}` on its replica with --verify-all.",
@@ -136,7 +140,7 @@ fn as_text(inventory: &RestorableInventory, place: &str, reads_all: bool) -> Str
     lines.join("\n")
 }
 
-fn encryption_text(encryption: &FolderRecipients) -> String {
+fn describe_encryption(encryption: &FolderRecipients) -> String {
     match encryption {
         FolderRecipients::To(keys) if keys.is_empty() => "not encrypted".to_owned(),
         FolderRecipients::To(keys) => {
@@ -152,23 +156,23 @@ fn encryption_text(encryption: &FolderRecipients) -> String {
     }
 }
 
-fn as_json(inventory: &RestorableInventory, reads_all: bool) -> serde_json::Value {
+fn inventory_as_json(inventory: &RestorableInventory, reads_all: bool) -> serde_json::Value {
     let time = |point: Option<TransactionRef>| {
-        point.filter(|point| point.time_us > 0).map(|point| words::time(point.time_us))
+        point.filter(|point| point.time_us > 0).map(|point| words::format_time(point.time_us))
     };
     let range = |range: &RestorableRange| {
-        let last = range.whole.as_ref().and_then(|whole| whole.last);
-        let first = last.and(range.first);
+        let last = range.newest_state.as_ref().and_then(|whole| whole.last_tx);
+        let first = last.and(range.first_tx);
         let (FolderRecipients::To(recipients) | FolderRecipients::Unknown(recipients)) =
-            &range.encryption;
+            &range.recipients;
         json!({
-            "encrypted": range.encryption != FolderRecipients::To(Vec::new()), "recipients": recipients,
-            "folder": range.folder, "timeline": range.timeline, "cluster": range.cluster, "origin": range.origin,
+            "encrypted": range.recipients != FolderRecipients::To(Vec::new()), "recipients": recipients,
+            "folder": range.folder, "timeline": range.timeline, "cluster": range.cluster, "origin": range.cluster_origin,
             "first_seq": first.map(|first| first.seq), "first_time": time(first),
             "last_seq": last.map(|last| last.seq), "last_time": time(last),
-            "current_at": range.current_us.map(words::time),
-            "bytes": range.whole.as_ref().map_or(0, |whole| whole.bytes),
-            "whole": range.fault.is_none(), "fault": range.fault, "needs_identity": range.needs_identity,
+            "current_at": range.up_to_date_at_us.map(words::format_time),
+            "bytes": range.newest_state.as_ref().map_or(0, |whole| whole.file_bytes),
+            "whole": range.why_incomplete.is_none(), "fault": range.why_incomplete, "needs_identity": range.needs_secret_key,
         })
     };
     let gaps = inventory.ranges.windows(2).filter_map(|pair| gap(&pair[0], &pair[1]));

@@ -22,12 +22,14 @@ mod drive;
 use drive::{BenchRequestResult, Request};
 use packmaster_server::config::OutputFormat;
 
-use super::{error_text, style, word_of};
-use crate::client::durus::{CommitAnswer, DurusClient, Socket, record, root};
+use super::{bar_style, cli_value_name, error_text};
+use crate::client::durus::{
+    CommitAnswer, DurusClient, Socket, empty_root_record, text_object_record,
+};
 
-const MAKE_BATCH: usize = 500;
+const OBJECTS_PER_SETUP_COMMIT: usize = 500;
 const OIDS_MAX: usize = 255;
-const LATENCY_US_MAX: u64 = 600_000_000;
+const RECORDED_LATENCY_US_MAX: u64 = 600_000_000;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -82,22 +84,22 @@ enum Workload {
 /// The results of one client, or of all together.
 struct BenchMeasurements {
     latency_us: Histogram<u64>,
-    objects: u64,
-    bytes: u64,
-    conflicts: u64,
+    object_count: u64,
+    record_bytes: u64,
+    conflict_count: u64,
 }
 
 impl BenchMeasurements {
     fn new() -> Result<BenchMeasurements> {
-        let latency_us = Histogram::new_with_max(LATENCY_US_MAX, 3)?;
-        Ok(BenchMeasurements { latency_us, objects: 0, bytes: 0, conflicts: 0 })
+        let latency_us = Histogram::new_with_max(RECORDED_LATENCY_US_MAX, 3)?;
+        Ok(BenchMeasurements { latency_us, object_count: 0, record_bytes: 0, conflict_count: 0 })
     }
 
-    fn add(&mut self, other: &BenchMeasurements) -> Result<()> {
+    fn merge(&mut self, other: &BenchMeasurements) -> Result<()> {
         self.latency_us.add(&other.latency_us)?;
-        self.objects += other.objects;
-        self.bytes += other.bytes;
-        self.conflicts += other.conflicts;
+        self.object_count += other.object_count;
+        self.record_bytes += other.record_bytes;
+        self.conflict_count += other.conflict_count;
         Ok(())
     }
 }
@@ -105,12 +107,12 @@ impl BenchMeasurements {
 pub fn run(mut args: Args) -> ExitCode {
     let listed = args.address.iter().flat_map(|list| split_list(list));
     args.address = listed.map(|address| with_port(&address, DURUS_PORT)).collect();
-    let Err(error) = bench(&args) else { return ExitCode::SUCCESS };
+    let Err(error) = run_benchmark(&args) else { return ExitCode::SUCCESS };
     errln!("{}", error_text(&error));
     ExitCode::FAILURE
 }
 
-fn bench(args: &Args) -> Result<()> {
+fn run_benchmark(args: &Args) -> Result<()> {
     if args.objects < args.clients {
         bail!("--objects {} is less than --clients {}", args.objects, args.clients);
     }
@@ -120,40 +122,41 @@ fn bench(args: &Args) -> Result<()> {
     let first = args.address.first().context("no address was given")?;
     // A separate client, since the one that created the objects has them in its cache and would conflict with all
     // others.
-    let oids = make_objects(args, &mut connect(first)?)?;
+    let oids = create_test_objects(args, &mut connect(first)?)?;
     let mut clients = Vec::new();
     for (_, address) in (0..args.clients).zip(args.address.iter().cycle()) {
         let mut client = connect(address)?;
         client.sync()?;
-        clients.push(client.into_socket()?);
+        clients.push(client.into_nonblocking_socket()?);
     }
-    let (done, seconds) = measure(args, clients, &oids)?;
-    print(args, &done, seconds);
+    let (done, seconds) = run_timed_clients(args, clients, &oids)?;
+    print_results(args, &done, seconds);
     Ok(())
 }
 
-fn make_objects(args: &Args, client: &mut DurusClient) -> Result<Vec<u64>> {
+fn create_test_objects(args: &Args, client: &mut DurusClient) -> Result<Vec<u64>> {
     let bar = ProgressBar::new(u64::from(args.objects))
-        .with_style(style("creating objects {bar:40} {pos}/{len}"));
-    if client.load(0)?.record().is_none() {
+        .with_style(bar_style("creating objects {bar:40} {pos}/{len}"));
+    if client.load(0)?.into_record().is_none() {
         // The database is new: the root must be created first, as a stock Connection does.
-        if client.new_oids(1)? != [0] {
+        if client.allocate_oids(1)? != [0] {
             bail!(
                 "the database has no root object, and its next oid is not 0: open it once with a Durus client"
             );
         }
-        store(client, &[(0, root())])?;
+        commit_records(client, &[(0, empty_root_record())])?;
     }
     let mut oids = Vec::with_capacity(args.objects as usize);
     while oids.len() < args.objects as usize {
         let mut batch = Vec::new();
-        let wanted = MAKE_BATCH.min(args.objects as usize - oids.len());
+        let wanted = OBJECTS_PER_SETUP_COMMIT.min(args.objects as usize - oids.len());
         while batch.len() < wanted {
-            batch.extend(client.new_oids(OIDS_MAX.min(wanted - batch.len()) as u8)?);
+            batch.extend(client.allocate_oids(OIDS_MAX.min(wanted - batch.len()) as u8)?);
         }
         let size = args.size as usize;
-        let records: Vec<_> = batch.iter().map(|oid| (*oid, record(*oid, size, &[]))).collect();
-        store(client, &records)?;
+        let records: Vec<_> =
+            batch.iter().map(|oid| (*oid, text_object_record(*oid, size, &[]))).collect();
+        commit_records(client, &records)?;
         oids.extend(batch);
         bar.set_position(oids.len() as u64);
     }
@@ -161,7 +164,7 @@ fn make_objects(args: &Args, client: &mut DurusClient) -> Result<Vec<u64>> {
     Ok(oids)
 }
 
-fn store(client: &mut DurusClient, records: &[(u64, Vec<u8>)]) -> Result<()> {
+fn commit_records(client: &mut DurusClient, records: &[(u64, Vec<u8>)]) -> Result<()> {
     match client.commit(records)? {
         CommitAnswer::Yes => Ok(()),
         CommitAnswer::Conflict => bail!("the objects could not be stored: a conflict"),
@@ -169,19 +172,23 @@ fn store(client: &mut DurusClient, records: &[(u64, Vec<u8>)]) -> Result<()> {
 }
 
 /// Runs all clients until the time is over. Returns their combined results and the duration in seconds.
-fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(BenchMeasurements, f64)> {
+fn run_timed_clients(
+    args: &Args,
+    clients: Vec<Socket>,
+    oids: &[u64],
+) -> Result<(BenchMeasurements, f64)> {
     let stop = AtomicBool::new(false);
     let requests = AtomicU64::new(0);
-    let start_barrier = Barrier::new(threads(clients.len()) + 1);
+    let start_barrier = Barrier::new(client_thread_count(clients.len()) + 1);
     let bar = ProgressBar::new(args.time.as_millis() as u64)
-        .with_style(style("{bar:40} {percent}% {msg}"));
+        .with_style(bar_style("{bar:40} {percent}% {msg}"));
     let mut total = BenchMeasurements::new()?;
     let run_clients = |(sockets, mut generators): (Vec<Socket>, Vec<RequestGenerator<'_>>)| {
         start_barrier.wait();
-        work(args, sockets, &mut generators, &stop, &requests)
+        run_client_thread(args, sockets, &mut generators, &stop, &requests)
     };
     let seconds = std::thread::scope(|scope| -> Result<f64> {
-        let shares = share(args, clients, oids).into_iter();
+        let shares = split_among_threads(args, clients, oids).into_iter();
         let workers = Vec::from_iter(shares.map(|clients| scope.spawn(|| run_clients(clients))));
         let began = Instant::now();
         start_barrier.wait();
@@ -194,7 +201,7 @@ fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(BenchMeas
         stop.store(true, Ordering::Relaxed);
         for worker in workers {
             let done = worker.join().expect("the bench's own client has a bug");
-            total.add(&done.context("a client failed")?)?;
+            total.merge(&done.context("a client failed")?)?;
         }
         // The last requests are counted, so their time is, too.
         Ok(began.elapsed().as_secs_f64())
@@ -204,29 +211,35 @@ fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(BenchMeas
 }
 
 /// The number of threads for the clients. Half of the processors are left to the server.
-fn threads(clients: usize) -> usize {
+fn client_thread_count(clients: usize) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
     (cores / 2).clamp(1, clients)
 }
 
-fn share<'a>(
+fn split_among_threads<'a>(
     args: &'a Args,
     clients: Vec<Socket>,
-    oids: &'a [u64],
+    all_oids: &'a [u64],
 ) -> Vec<(Vec<Socket>, Vec<RequestGenerator<'a>>)> {
     let count = clients.len();
-    let threads = threads(count);
+    let threads = client_thread_count(count);
     let mut shares: Vec<_> = (0..threads).map(|_| (Vec::new(), Vec::new())).collect();
     for (nth, socket) in clients.into_iter().enumerate() {
-        let own = oids.iter().copied().skip(nth).step_by(count).collect();
+        let oids_to_commit = all_oids.iter().copied().skip(nth).step_by(count).collect();
         let (sockets, workers) = &mut shares[nth % threads];
         sockets.push(socket);
-        workers.push(RequestGenerator { args, oids, own, seed: nth as u64 + 1, nth: 0 });
+        workers.push(RequestGenerator {
+            args,
+            all_oids,
+            oids_to_commit,
+            rng_state: nth as u64 + 1,
+            request_count: 0,
+        });
     }
     shares
 }
 
-fn work(
+fn run_client_thread(
     args: &Args,
     sockets: Vec<Socket>,
     workers: &mut [RequestGenerator<'_>],
@@ -234,71 +247,73 @@ fn work(
     requests: &AtomicU64,
 ) -> Result<BenchMeasurements> {
     let mut total = BenchMeasurements::new()?;
-    let next = |nth: usize| workers[nth].next(args.workload);
+    let next = |nth: usize| workers[nth].next_request(args.workload);
     let count = |outcome: BenchRequestResult, took: Duration| {
-        let us = u64::try_from(took.as_micros()).unwrap_or(LATENCY_US_MAX);
-        total.objects += outcome.objects;
-        total.bytes += outcome.bytes;
-        total.conflicts += u64::from(outcome.conflict);
-        total.latency_us.record(us.clamp(1, LATENCY_US_MAX)).map_err(std::io::Error::other)
+        let us = u64::try_from(took.as_micros()).unwrap_or(RECORDED_LATENCY_US_MAX);
+        total.object_count += outcome.object_count;
+        total.record_bytes += outcome.bytes;
+        total.conflict_count += u64::from(outcome.is_conflict);
+        total.latency_us.record(us.clamp(1, RECORDED_LATENCY_US_MAX)).map_err(std::io::Error::other)
     };
-    drive::drive(sockets, stop, requests, next, count)?;
+    drive::run_client_event_loop(sockets, stop, requests, next, count)?;
     Ok(total)
 }
 
 /// Decides what one client requests.
 struct RequestGenerator<'a> {
     args: &'a Args,
-    oids: &'a [u64],
-    own: Vec<u64>,
-    seed: u64,
-    nth: u64,
+    all_oids: &'a [u64],
+    oids_to_commit: Vec<u64>,
+    rng_state: u64,
+    request_count: u64,
 }
 
 impl RequestGenerator<'_> {
-    fn next(&mut self, workload: Workload) -> Request {
-        self.nth += 1;
+    fn next_request(&mut self, workload: Workload) -> Request {
+        self.request_count += 1;
         match workload {
             Workload::Bulk => {
-                let from = self.random();
-                let around = self.oids.iter().cycle().skip(from).take(self.args.bulk as usize);
+                let from = self.random_oid_index();
+                let around = self.all_oids.iter().cycle().skip(from).take(self.args.bulk as usize);
                 Request::Load(around.copied().collect())
             }
-            Workload::Commit => self.commit(),
-            Workload::Mixed if self.nth.is_multiple_of(10) => self.commit(),
-            Workload::Load | Workload::Mixed => Request::Load(vec![self.oids[self.random()]]),
+            Workload::Commit => self.next_commit_request(),
+            Workload::Mixed if self.request_count.is_multiple_of(10) => self.next_commit_request(),
+            Workload::Load | Workload::Mixed => {
+                Request::Load(vec![self.all_oids[self.random_oid_index()]])
+            }
         }
     }
 
-    fn commit(&self) -> Request {
-        let per_commit = self.args.per_commit.min(self.own.len() as u32) as usize;
-        let from = self.nth as usize * per_commit;
+    fn next_commit_request(&self) -> Request {
+        let per_commit = self.args.per_commit.min(self.oids_to_commit.len() as u32) as usize;
+        let from = self.request_count as usize * per_commit;
         let records = (from..from + per_commit)
-            .map(|place| self.own[place % self.own.len()])
-            .map(|oid| (oid, record(oid, self.args.size as usize, &[])));
+            .map(|place| self.oids_to_commit[place % self.oids_to_commit.len()])
+            .map(|oid| (oid, text_object_record(oid, self.args.size as usize, &[])));
         Request::Commit(records.collect())
     }
 
     /// A random index into all objects. Marsaglia's xorshift is repeatable and random enough here.
-    fn random(&mut self) -> usize {
-        self.seed ^= self.seed << 13;
-        self.seed ^= self.seed >> 7;
-        self.seed ^= self.seed << 17;
-        (self.seed % self.oids.len() as u64) as usize
+    fn random_oid_index(&mut self) -> usize {
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        (self.rng_state % self.all_oids.len() as u64) as usize
     }
 }
 
-fn print(args: &Args, done: &BenchMeasurements, seconds: f64) {
+fn print_results(args: &Args, done: &BenchMeasurements, seconds: f64) {
     let latency = &done.latency_us;
     let requests = latency.len();
     let at = |quantile: f64| latency.value_at_quantile(quantile) as f64 / 1000.0;
     let rate = |count: u64| count as f64 / seconds;
     if args.output == OutputFormat::Json {
         let result = json!({
-            "version": 1, "workload": word_of(args.workload), "clients": args.clients, "address": args.address,
+            "version": 1, "workload": cli_value_name(args.workload), "clients": args.clients, "address": args.address,
             "size_bytes": args.size, "bulk": args.bulk, "per_commit": args.per_commit, "seconds": seconds,
-            "requests": requests, "requests_per_second": rate(requests), "objects_per_second": rate(done.objects),
-            "bytes_per_second": rate(done.bytes), "conflicts": done.conflicts,
+            "requests": requests, "requests_per_second": rate(requests), "objects_per_second": rate(done.object_count),
+            "bytes_per_second": rate(done.record_bytes), "conflicts": done.conflict_count,
             "latency_ms": {
                 "p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p999": at(0.999),
                 "max": latency.max() as f64 / 1000.0, "mean": latency.mean() / 1000.0,
@@ -309,7 +324,7 @@ fn print(args: &Args, done: &BenchMeasurements, seconds: f64) {
     }
     outln!(
         "{}: {} clients on {}, objects of {} bytes, {seconds:.1} s",
-        word_of(args.workload),
+        cli_value_name(args.workload),
         args.clients,
         args.address.join(", "),
         args.size
@@ -317,9 +332,9 @@ fn print(args: &Args, done: &BenchMeasurements, seconds: f64) {
     outln!(
         "{:.0} requests/s, {:.0} objects/s, {:.1} MiB/s, {} conflicts",
         rate(requests),
-        rate(done.objects),
-        rate(done.bytes) / f64::from(1 << 20),
-        done.conflicts
+        rate(done.object_count),
+        rate(done.record_bytes) / f64::from(1 << 20),
+        done.conflict_count
     );
     outln!(
         "latency in ms: median {:.3}, 90 % {:.3}, 99 % {:.3}, 99.9 % {:.3}, max {:.3}",

@@ -22,14 +22,14 @@ use anyhow::{Context, Result, ensure};
 use archive::ArchiveLocations;
 use clients::{Clients, Python};
 use packmaster_server::errln;
-use packmaster_server::system::fail;
+use packmaster_server::system::print_error_and_fail;
 use report::{DrillVerdict, Report, StepReport};
 use site::DrillDeployment;
 use steps::AllowedClientImpact::{Commits, Connections, OnlyCommits};
-use steps::{Drill, LONG, SHORT, STEPS, Step};
+use steps::{Drill, LONG_DRILL_SCALE, SHORT_DRILL_SCALE, STEPS, Step};
 
 use super::playground::{PlaygroundDirectory, PlaygroundOutputFormat, StopSignalCount};
-use super::{error_text, print, stamp};
+use super::{error_text, file_name_timestamp, print};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -73,19 +73,20 @@ pub fn run(args: Args) -> ExitCode {
     match drill_and_report(&args) {
         Ok(DrillVerdict::Passed) => ExitCode::SUCCESS,
         Ok(DrillVerdict::Failed | DrillVerdict::Interrupted) => ExitCode::FAILURE,
-        Err(error) => fail("packmaster drill", error_text(&error)),
+        Err(error) => print_error_and_fail("packmaster drill", error_text(&error)),
     }
 }
 
 fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
-    let python = Python::find(&args.python)?;
-    let old_program = args.from.as_deref().map(old_program).transpose()?;
+    let python = Python::find_with_durus(&args.python)?;
+    let pre_upgrade_binary_path = args.from.as_deref().map(validate_old_binary).transpose()?;
     let in_s3 = args.archive.as_deref().map(ArchiveLocations::in_s3).transpose()?;
-    site::check_ports(args.port_base)?;
-    let stop = StopSignalCount::on_signals()?;
-    let mut home = PlaygroundDirectory::empty("drill", args.data.as_deref())?;
+    site::ensure_ports_are_free(args.port_base)?;
+    let stop = StopSignalCount::install_signal_handlers()?;
+    let mut home = PlaygroundDirectory::empty_or_temporary("drill", args.data.as_deref())?;
     let path = args.report.clone();
-    let path = path.unwrap_or_else(|| format!("packmaster-drill-{}.txt", stamp()).into());
+    let path =
+        path.unwrap_or_else(|| format!("packmaster-drill-{}.txt", file_name_timestamp()).into());
     let unwritable =
         || format!("cannot write {} (choose another file with --report)", path.display());
     let mut file = File::create(&path).with_context(unwritable)?;
@@ -94,28 +95,29 @@ fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
     let drill = Drill {
         clients: Clients::new(python, home.path())?,
         site: DrillDeployment::new(home.path(), args.port_base, &stop)?,
-        archive: in_s3.unwrap_or_else(|| ArchiveLocations::in_directory(home.path())),
-        size: if args.short { SHORT } else { LONG },
+        archive_locations: in_s3.unwrap_or_else(|| ArchiveLocations::in_directory(home.path())),
+        scale: if args.short { SHORT_DRILL_SCALE } else { LONG_DRILL_SCALE },
         this_program: std::env::current_exe().context("cannot find the path of this program")?,
-        old_program,
+        pre_upgrade_binary_path,
     };
     errln!("Running the drill on its own cluster in {}. Ctrl-C ends it.\n", home.path().display());
-    let mut report = take_steps(drill, args.short, durus_version);
+    let mut report = run_all_steps(drill, args.short, durus_version);
     if report.verdict == DrillVerdict::Failed || args.data.is_some() {
-        report.directory = Some(home.keep().display().to_string());
+        report.directory = Some(home.keep_after_exit().display().to_string());
     }
     errln!("");
     print(&match args.output {
-        PlaygroundOutputFormat::Human => report.text(),
+        PlaygroundOutputFormat::Human => report.render_without_commands(),
         PlaygroundOutputFormat::Json => serde_json::to_string(&report)?,
     });
-    write!(file, "{}\n{}", report.text(), report.commands()).with_context(unwritable)?;
+    write!(file, "{}\n{}", report.render_without_commands(), report.render_command_list())
+        .with_context(unwritable)?;
     let verdict = format!("{:?}", report.verdict).to_uppercase();
     errln!("{verdict}. The report, with all commands that were run, is in {}", path.display());
     Ok(report.verdict)
 }
 
-fn old_program(given: &Path) -> Result<PathBuf> {
+fn validate_old_binary(given: &Path) -> Result<PathBuf> {
     let unusable = || {
         format!("--from needs the path of a packmaster binary, but {} is not one", given.display())
     };
@@ -126,25 +128,25 @@ fn old_program(given: &Path) -> Result<PathBuf> {
 }
 
 /// Runs the steps until one fails. All processes have exited when this returns.
-fn take_steps(mut drill: Drill, short: bool, durus_version: String) -> Report {
+fn run_all_steps(mut drill: Drill, short: bool, durus_version: String) -> Report {
     let began = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let clock = Instant::now();
     let mut steps = Vec::new();
     let mut verdict = DrillVerdict::Passed;
     for (index, step) in STEPS.iter().enumerate() {
         let _ = write!(std::io::stderr(), "{:2}/{} {:20} ", index + 1, STEPS.len(), step.name);
-        let (report, step_verdict) = take_step(&mut drill, step);
-        errln!("{}", report.outcome());
+        let (report, step_verdict) = run_and_check_step(&mut drill, step);
+        errln!("{}", report.progress_line_result());
         steps.push(report);
         verdict = step_verdict;
         if verdict != DrillVerdict::Passed {
             break;
         }
     }
-    let total = drill.clients.tally_since(0);
+    let total = drill.clients.statistics_since(0);
     Report {
         verdict,
-        summary: report::summary(verdict, &steps, &total),
+        summary: report::summarize_verdict(verdict, &steps, &total),
         version: env!("CARGO_PKG_VERSION"),
         durus_version,
         short,
@@ -154,24 +156,25 @@ fn take_steps(mut drill: Drill, short: bool, durus_version: String) -> Report {
         not_run: STEPS[steps.len()..].iter().map(|step| step.name).collect(),
         steps,
         directory: None,
-        archive: drill.archive.left_behind(),
+        archive: drill.archive_locations.used_s3_prefix(),
     }
 }
 
-fn take_step(drill: &mut Drill, step: &Step) -> (StepReport, DrillVerdict) {
+fn run_and_check_step(drill: &mut Drill, step: &Step) -> (StepReport, DrillVerdict) {
     let from = drill.clients.checked_until;
     let began = Instant::now();
     let mut what_happened = None;
-    let mut result = drill.spread_clients().and_then(|()| {
+    let mut result = drill.spread_clients_over_nodes().and_then(|()| {
         what_happened = Some((step.run)(drill)?);
         drill.site.wait_until_healthy().map(drop)
     });
     let seconds = began.elapsed().as_secs_f64();
-    result =
-        result.and_then(|()| drill.work_for(drill.size.dwell)).and_then(|()| drill.check_data());
-    let tally = drill.clients.tally_since(from);
+    result = result
+        .and_then(|()| drill.let_clients_commit_for(drill.scale.work_time_between_steps))
+        .and_then(|()| drill.verify_data_on_all_nodes());
+    let tally = drill.clients.statistics_since(from);
     let result = result.and_then(|()| {
-        let may_break = matches!(step.cost, Connections | Commits);
+        let may_break = matches!(step.allowed_impact, Connections | Commits);
         let errors = &tally.errors;
         ensure!(may_break || errors.is_empty(), "clients have lost connections: {errors:?}");
         Ok(())
@@ -186,9 +189,9 @@ fn take_step(drill: &mut Drill, step: &Step) -> (StepReport, DrillVerdict) {
         what_happened,
         error: result.err().map(|error| error_text(&error)),
         seconds,
-        may_lose_commits: matches!(step.cost, Commits | OnlyCommits),
+        may_lose_commits: matches!(step.allowed_impact, Commits | OnlyCommits),
         tally,
-        commands: drill.site.shell.take_typed(),
+        commands: drill.site.runner.take_commands_for_report(),
     };
     (report, verdict)
 }

@@ -13,10 +13,10 @@ use packmaster_server::errln;
 use packmaster_server::system::lock;
 
 use super::archive::{self, Reader, RestoreError, RestorePoint, SecretKeyFileArg};
-use super::{command_replacing, place, progress};
+use super::{own_command_replacing, progress_callback, split_dir_and_name};
 
 /// Writes the state to `file`, and returns what the archive says about its cluster. `command` prefixes the messages.
-pub(crate) fn take_state(
+pub(crate) fn restore_archive_to_file(
     command: &str,
     archive: &str,
     restore_point: RestorePoint,
@@ -24,12 +24,13 @@ pub(crate) fn take_state(
     file: &Path,
 ) -> Result<PieceSummary> {
     let until = restore_point.moment;
-    let (directory, name) = place(file)?;
+    let (directory, name) = split_dir_and_name(file)?;
     let reader =
         Reader::new(archive::open(archive, false, identity.keys()?)?, archive, restore_point);
     let disk = Arc::new(PosixDisk::new(directory).for_copies().writing_behind());
-    let mut replica = Replica::new(disk, name, Options { until, ..Options::default() }, progress())
-        .hashed_by(HashBehind::start);
+    let mut replica =
+        Replica::new(disk, name, Options { until, ..Options::default() }, progress_callback())
+            .hashed_by(HashBehind::start);
     match archive::restore(&reader, &mut replica, &mut |why| errln!("packmaster {command}: {why}"))
     {
         Ok(_) => drop(replica),
@@ -39,7 +40,8 @@ pub(crate) fn take_state(
             quoted(archive)
         ),
         Err(RestoreError::Lacks { whole: Some(whole), .. }) => {
-            let again = command_replacing(&["--at-seq", "--at-time", "--up-to"], &whole.options());
+            let again =
+                own_command_replacing(&["--at-seq", "--at-time", "--up-to"], &whole.options());
             bail!(
                 "nothing was restored. The newest complete state before that is {whole}. To restore it:\nnext: {again}"
             )
@@ -47,6 +49,9 @@ pub(crate) fn take_state(
     }
     // Nobody keeps this file up to date.
     let _ = std::fs::remove_file(directory.join(note_name(name)));
-    lock(&reader).remark().iter().for_each(|remark| errln!("packmaster {command}: {remark}"));
-    Ok(lock(&reader).summary())
+    lock(&reader)
+        .warning_about_state()
+        .iter()
+        .for_each(|remark| errln!("packmaster {command}: {remark}"));
+    Ok(lock(&reader).chosen_folder_summary())
 }

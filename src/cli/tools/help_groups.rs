@@ -10,7 +10,7 @@ pub type Group = (&'static str, &'static [&'static str]);
 ///
 /// The groups stay one section called "Commands", in which only the commands are indented by two spaces. Scripts find
 /// the commands that way.
-pub fn grouped(command: Command, groups: &[Group], width: usize) -> Command {
+pub fn with_grouped_help(command: Command, groups: &[Group], width: usize) -> Command {
     let names = || groups.iter().flat_map(|(_, names)| *names);
     let name_width = names().map(|name| name.len()).max().unwrap_or(0);
     let mut sections = Vec::new();

@@ -9,7 +9,7 @@ use clap::Command;
 use packmaster_core::admin::wrap;
 use packmaster_server::errln;
 
-use super::help_groups::{Group, grouped};
+use super::help_groups::{Group, with_grouped_help};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: source <(packmaster completions bash)")]
@@ -41,7 +41,7 @@ pub fn completions(args: CompletionsArgs, mut command: Command) -> ExitCode {
 }
 
 pub fn man(ManArgs { dir }: ManArgs, command: Command) -> ExitCode {
-    let write_pages = |()| clap_mangen::generate_to(with_paragraphs(command), &dir);
+    let write_pages = |()| clap_mangen::generate_to(with_example_paragraphs(command), &dir);
     let Err(error) = fs::create_dir_all(&dir).and_then(write_pages) else {
         return ExitCode::SUCCESS;
     };
@@ -51,19 +51,19 @@ pub fn man(ManArgs { dir }: ManArgs, command: Command) -> ExitCode {
 }
 
 /// A manual page joins lines, so the examples need a paragraph of their own.
-fn with_paragraphs(command: Command) -> Command {
+fn with_example_paragraphs(command: Command) -> Command {
     let command = match command.get_after_help().map(ToString::to_string) {
         Some(text) => command.after_help(text.replace("\nExample", "\n\nExample")),
         None => command,
     };
-    command.mut_subcommands(with_paragraphs)
+    command.mut_subcommands(with_example_paragraphs)
 }
 
 const WIDTH: usize = 80;
 
 /// Formats the help of a command and of all its subcommands to fit a terminal.
 pub fn fitted(command: clap::Command) -> clap::Command {
-    let after_help = command.get_after_help().map(|text| reflowed(&text.to_string()));
+    let after_help = command.get_after_help().map(|text| reflow_help_text(&text.to_string()));
     let command = command.max_term_width(WIDTH).mut_subcommands(fitted);
     match after_help {
         Some(text) => command.after_help(text),
@@ -74,12 +74,12 @@ pub fn fitted(command: clap::Command) -> clap::Command {
 /// Like [`fitted`], for the whole program: its commands are listed in `groups`, and those of `ctl` in `ctl_groups`.
 #[doc(hidden)]
 pub fn fitted_in_groups(program: Command, groups: &[Group], ctl_groups: &[Group]) -> Command {
-    let program = program.mut_subcommand("ctl", |ctl| grouped(ctl, ctl_groups, WIDTH));
-    fitted(grouped(program, groups, WIDTH))
+    let program = program.mut_subcommand("ctl", |ctl| with_grouped_help(ctl, ctl_groups, WIDTH));
+    fitted(with_grouped_help(program, groups, WIDTH))
 }
 
 /// Joins the lines of a sentence, which clap then breaks. Examples are broken here, so that they can still be pasted.
-fn reflowed(text: &str) -> String {
+fn reflow_help_text(text: &str) -> String {
     let mut out = String::new();
     let mut in_examples = false;
     for line in text.lines() {

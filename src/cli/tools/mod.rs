@@ -26,13 +26,13 @@ use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::disk::private;
 pub(crate) use packmaster_server::disk::{destination, last};
-use packmaster_server::system::fail;
+use packmaster_server::system::print_error_and_fail;
 use packmaster_server::terminal::EscapingWriter;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
 /// Splits the path of a file into its directory and its name.
-pub(crate) fn place(file: &Path) -> Result<(&Path, &str)> {
+pub(crate) fn split_dir_and_name(file: &Path) -> Result<(&Path, &str)> {
     let name = file.file_name().and_then(|name| name.to_str());
     let name = name.with_context(|| format!("{} is not the name of a file", file.display()))?;
     Ok((private::parent(file), name))
@@ -40,16 +40,16 @@ pub(crate) fn place(file: &Path) -> Result<(&Path, &str)> {
 
 /// Opens a file for reading, without locking it.
 pub(crate) fn open_read_only(file: &Path) -> Result<Arc<dyn DiskFile>> {
-    let (dir, name) = place(file)?;
+    let (dir, name) = split_dir_and_name(file)?;
     Ok(PosixDisk::read_only(dir).open(name)?)
 }
 
 /// Prints a line. A closed pipe, as after `head`, is not an error.
 pub(crate) fn print(line: &str) {
-    let _ = try_print(line);
+    let _ = try_print_line(line);
 }
 
-pub(crate) fn try_print(line: &str) -> io::Result<()> {
+pub(crate) fn try_print_line(line: &str) -> io::Result<()> {
     let mut out = EscapingWriter(io::stdout().lock());
     writeln!(out, "{line}").and_then(|()| out.flush())
 }
@@ -71,18 +71,18 @@ pub(crate) fn error_text(error: &anyhow::Error) -> String {
 }
 
 /// Prints the error of `command`, if there is one, and returns the exit status.
-fn exit(command: &str, result: Result<()>) -> ExitCode {
+fn exit_code_of(command: &str, result: Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
-    fail(&format!("packmaster {command}"), error_text(&error))
+    print_error_and_fail(&format!("packmaster {command}"), error_text(&error))
 }
 
 /// The command line of this process with `flag` added, so that a suggested command keeps the user's other flags.
-pub(crate) fn command_with(flag: &str) -> String {
-    command_replacing(&[], flag)
+pub(crate) fn own_command_with_flag(flag: &str) -> String {
+    own_command_replacing(&[], flag)
 }
 
 /// The command line of this process with `flag` in place of these long options and their values.
-pub(crate) fn command_replacing(options: &[&str], flag: &str) -> String {
+pub(crate) fn own_command_replacing(options: &[&str], flag: &str) -> String {
     let mut given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
     let mut words = Vec::new();
     while let Some(word) = given.next() {
@@ -98,22 +98,22 @@ pub(crate) fn command_replacing(options: &[&str], flag: &str) -> String {
 }
 
 /// The present time for file names, such as 20261219T140000Z. Sorting these sorts them by time.
-pub(crate) fn stamp() -> String {
+pub(crate) fn file_name_timestamp() -> String {
     let format = format_description!("[year][month][day]T[hour][minute][second]Z");
     OffsetDateTime::now_utc().format(&format).unwrap_or_default()
 }
 
 /// A progress bar for bytes. It is only visible on a terminal.
 pub(crate) fn progress_bar() -> ProgressBar {
-    ProgressBar::new(0).with_style(style("{bar:40} {bytes}/{total_bytes} {bytes_per_sec}"))
+    ProgressBar::new(0).with_style(bar_style("{bar:40} {bytes}/{total_bytes} {bytes_per_sec}"))
 }
 
-pub(crate) fn style(template: &'static str) -> ProgressStyle {
+pub(crate) fn bar_style(template: &'static str) -> ProgressStyle {
     ProgressStyle::with_template(template).expect("the template is right")
 }
 
 /// A progress bar in the form of a callback that takes the bytes done and the total.
-pub(crate) fn progress() -> Box<dyn FnMut(u64, u64) + Send> {
+pub(crate) fn progress_callback() -> Box<dyn FnMut(u64, u64) + Send> {
     let bar = progress_bar();
     Box::new(move |done, whole| {
         bar.set_length(whole);
@@ -125,7 +125,7 @@ pub(crate) fn progress() -> Box<dyn FnMut(u64, u64) + Send> {
 }
 
 /// The word by which the command line names `value`.
-pub(crate) fn word_of(value: impl clap::ValueEnum) -> String {
+pub(crate) fn cli_value_name(value: impl clap::ValueEnum) -> String {
     value.to_possible_value().expect("no value is skipped").get_name().to_owned()
 }
 

@@ -3,18 +3,18 @@
 use anyhow::{Result, bail};
 use packmaster_core::admin::render::seconds;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::parse::{TimeDirection, moment_us};
+use packmaster_core::parse::{TimeDirection, point_in_time_us};
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 
 use crate::client::Client;
 
 /// A smaller difference between this host's clock and the cluster's is not corrected.
-const CLOCKS_APART_US_MAX: u64 = 1_000_000;
+const IGNORED_CLOCK_SKEW_US_MAX: u64 = 1_000_000;
 
 /// Microseconds since 1970-01-01 UTC. A duration counts back from now.
 pub fn parse_time_us(text: &str) -> Result<u64> {
-    Ok(start_time(text)?.time_us)
+    Ok(parse_date_or_time_ago(text)?.time_us)
 }
 
 /// A point in time in the past, parsed from the command line.
@@ -27,7 +27,7 @@ pub(crate) struct PastTime {
 
 impl PastTime {
     /// The time by the cluster's clock, which dates decisions and commits. Only a relative time is corrected.
-    pub(crate) fn by_cluster_clock(self, client: &Client) -> u64 {
+    pub(crate) fn to_cluster_time_us(self, client: &Client) -> u64 {
         if !self.is_relative {
             return self.time_us;
         }
@@ -36,55 +36,56 @@ impl PastTime {
         let Some(cluster_us) = client.cluster_time_us() else { return self.time_us };
         // The node has read its clock at some time during the request.
         let own_us = cluster_us.max(before_us).min(wall_us());
-        if own_us.abs_diff(cluster_us) <= CLOCKS_APART_US_MAX {
+        if own_us.abs_diff(cluster_us) <= IGNORED_CLOCK_SKEW_US_MAX {
             return self.time_us;
         }
         let corrected_us = self.time_us.saturating_add(cluster_us).saturating_sub(own_us);
         errln!(
             "this host's clock differs from the cluster's by {}; by the cluster's clock, that time is {}",
             seconds(own_us.abs_diff(cluster_us) / 1000),
-            written(corrected_us)
+            format_rfc3339(corrected_us)
         );
         corrected_us
     }
 }
 
 /// Like `parse_time_us`, but remembers whether the time is relative.
-pub(crate) fn start_time(text: &str) -> Result<PastTime> {
+pub(crate) fn parse_date_or_time_ago(text: &str) -> Result<PastTime> {
     let now = wall_us();
-    let time = moment_us(text, now, TimeDirection::Past)?;
-    let is_relative = moment_us(text, now + 1, TimeDirection::Past)? != time;
-    Ok(PastTime { time_us: repeated(text, time, now), is_relative })
+    let time = point_in_time_us(text, now, TimeDirection::Past)?;
+    let is_relative = point_in_time_us(text, now + 1, TimeDirection::Past)? != time;
+    Ok(PastTime { time_us: print_interpreted_time(text, time, now), is_relative })
 }
 
 /// Parses the time of an earlier state. Rejects a future time, whose state is not known yet.
 pub(crate) fn parse_past_time(text: &str) -> Result<PastTime> {
     let now = wall_us();
-    let time = moment_us(text, now, TimeDirection::Past)?;
+    let time = point_in_time_us(text, now, TimeDirection::Past)?;
     if time > now {
         bail!(
             "{} is in the future: it is now {}, and a time without a zone counts as UTC",
-            written(time),
-            written(now)
+            format_rfc3339(time),
+            format_rfc3339(now)
         );
     }
-    start_time(text)
+    parse_date_or_time_ago(text)
 }
 
 /// Like `parse_time_us`, but a duration counts forward from now. Never returns 0.
-pub(crate) fn future_us(text: &str) -> Result<u64> {
+pub(crate) fn parse_future_time_us(text: &str) -> Result<u64> {
     let now = wall_us();
-    Ok(repeated(text, moment_us(text, now, TimeDirection::Future)?, now).max(1))
+    Ok(print_interpreted_time(text, point_in_time_us(text, now, TimeDirection::Future)?, now)
+        .max(1))
 }
 
-fn repeated(text: &str, time: u64, now: u64) -> u64 {
+fn print_interpreted_time(text: &str, time: u64, now: u64) -> u64 {
     let distance = seconds(now.abs_diff(time) / 1000);
     let side = if time > now { "from now" } else { "ago" };
-    errln!("{text:?} means {}, which is {distance} {side}", written(time));
+    errln!("{text:?} means {}, which is {distance} {side}", format_rfc3339(time));
     time
 }
 
-fn written(time_us: u64) -> String {
+fn format_rfc3339(time_us: u64) -> String {
     rfc3339(time_us.max(1)).unwrap_or_default()
 }
 
@@ -110,10 +111,10 @@ mod tests {
                 })
             });
             let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
-            let since_us = start_time("2days").unwrap().by_cluster_clock(&client);
+            let since_us = parse_date_or_time_ago("2days").unwrap().to_cluster_time_us(&client);
             assert!(since_us.abs_diff(cluster_us - 2 * DAY_US) < DAY_US / 24);
-            let date = start_time("2020-01-01").unwrap();
-            assert_eq!(date.by_cluster_clock(&client), date.time_us);
+            let date = parse_date_or_time_ago("2020-01-01").unwrap();
+            assert_eq!(date.to_cluster_time_us(&client), date.time_us);
         }
     }
 

@@ -31,16 +31,16 @@ use relay::Relays;
 pub(super) use stop::StopSignalCount;
 
 use crate::client::Client;
-use crate::tools::{exit, print, style};
+use crate::tools::{bar_style, exit_code_of, print};
 
-const TICK: Duration = Duration::from_millis(50);
-const POLL_EVERY: Duration = Duration::from_millis(200);
+const PROCESS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit for one status request, including all nodes that are tried.
-const ASK_MAX: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// While the cluster is not open, a message repeats at this interval.
-const STILL_WAITING: Duration = Duration::from_secs(5);
+const WAITING_MESSAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// Nodes that have not stopped after this time are killed.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -104,66 +104,67 @@ fn parse_restart_delay(text: &str) -> Result<RestartAfter> {
 
 /// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start, or `--chaos` has found a fault.
 pub fn run(args: Args) -> ExitCode {
-    exit("playground", play(&args))
+    exit_code_of("playground", run_playground_cluster(&args))
 }
 
-fn play(args: &Args) -> Result<()> {
+fn run_playground_cluster(args: &Args) -> Result<()> {
     let restarts = args.restart_after.0.is_some();
     ensure!(restarts || !args.chaos, "--chaos kills nodes, so give --restart-after a time");
-    let stop = StopSignalCount::on_signals()?;
+    let stop = StopSignalCount::install_signal_handlers()?;
     let mut home = if args.chaos {
-        PlaygroundDirectory::empty("chaos", args.data.as_deref())?
+        PlaygroundDirectory::empty_or_temporary("chaos", args.data.as_deref())?
     } else {
-        PlaygroundDirectory::of("playground", args.data.as_deref())?
+        PlaygroundDirectory::given_or_temporary("playground", args.data.as_deref())?
     };
     let mut plan =
         PlaygroundPlan::new(args.nodes, args.port_base, home.path(), args.import.as_deref())?;
-    plan.check_ports()?;
-    let certificate = args.tls.then(|| plan.certify(home.path())).transpose()?;
+    plan.ensure_ports_are_free()?;
+    let certificate = args.tls.then(|| plan.issue_certificates(home.path())).transpose()?;
     let peers: Vec<&str> = plan.nodes.iter().map(|node| node.peer.as_str()).collect();
     let published = AdminCertSymlinks::new(&peers, certificate.as_deref());
     let _published = published.context("cannot store the certificate where ctl looks for it")?;
-    let relays = args.chaos.then(|| Relays::start(&plan.nodes).map(Arc::new)).transpose()?;
-    plan.is_relayed = args.chaos;
-    plan.nodes.iter_mut().for_each(|node| node.is_restarted = restarts);
+    let network_relays =
+        args.chaos.then(|| Relays::start(&plan.nodes).map(Arc::new)).transpose()?;
+    plan.uses_network_relays = args.chaos;
+    plan.nodes.iter_mut().for_each(|node| node.restarts_after_exit = restarts);
     plan.write_configurations()?;
     let mut nodes = Vec::new();
     let mut play = Supervisor {
         args,
-        plan: &plan,
-        stop: &stop,
-        screen: StatusLine::new(args.output == PlaygroundOutputFormat::Human),
-        opened: false,
-        waiting_since: Instant::now(),
-        relays,
-        chaos: None,
+        cluster_plan: &plan,
+        stop_signals: &stop,
+        status_line: StatusLine::new(args.output == PlaygroundOutputFormat::Human),
+        has_started_serving: false,
+        last_waiting_message_time: Instant::now(),
+        network_relays,
+        chaos_messages: None,
     };
     // Each started node is in `nodes`, and so is stopped, even if a later one cannot be started.
     let started =
         plan.nodes.iter().try_for_each(|node| Node::start(node).map(|node| nodes.push(node)));
-    let result = started.and_then(|()| play.run(&mut nodes));
-    nodes::stop_all(&mut nodes, STOP_MAX, || stop.count() > 1);
-    if result.is_err() && play.chaos.is_some() {
-        errln!("The logs and data of the nodes are kept in {}", home.keep().display());
+    let result = started.and_then(|()| play.supervise_until_stopped(&mut nodes));
+    nodes::stop_all_nodes(&mut nodes, NODE_STOP_TIMEOUT, || stop.count() > 1);
+    if result.is_err() && play.chaos_messages.is_some() {
+        errln!("The logs and data of the nodes are kept in {}", home.keep_after_exit().display());
     }
     result
 }
 
 /// Requests the status in a separate thread, since a suspended node may delay the answer.
-fn observe(mut peers: Vec<String>, stop: StopSignalCount) -> Receiver<Option<Status>> {
+fn spawn_status_poller(mut peers: Vec<String>, stop: StopSignalCount) -> Receiver<Option<Status>> {
     let (sender, statuses) = mpsc::channel();
     std::thread::spawn(move || {
-        while !stop.asked() {
+        while !stop.is_stop_requested() {
             let began = Instant::now();
-            let status = Client::new(peers.clone(), ASK_MAX).status().ok();
-            if began.elapsed() > POLL_EVERY {
+            let status = Client::new(peers.clone(), STATUS_TIMEOUT).status().ok();
+            if began.elapsed() > STATUS_POLL_INTERVAL {
                 // The first node answers slowly, so the next request begins with another one.
                 peers.rotate_left(1);
             }
             if sender.send(status).is_err() {
                 return;
             }
-            std::thread::sleep(POLL_EVERY);
+            std::thread::sleep(STATUS_POLL_INTERVAL);
         }
     });
     statuses
@@ -172,78 +173,84 @@ fn observe(mut peers: Vec<String>, stop: StopSignalCount) -> Receiver<Option<Sta
 /// Watches the nodes after their start.
 struct Supervisor<'a> {
     args: &'a Args,
-    plan: &'a PlaygroundPlan,
-    stop: &'a StopSignalCount,
-    screen: StatusLine,
-    opened: bool,
-    waiting_since: Instant,
+    cluster_plan: &'a PlaygroundPlan,
+    stop_signals: &'a StopSignalCount,
+    status_line: StatusLine,
+    has_started_serving: bool,
+    last_waiting_message_time: Instant,
     /// The relays for `--chaos`. The nodes need them until they have stopped.
-    relays: Option<Arc<Relays>>,
+    network_relays: Option<Arc<Relays>>,
     /// The events of `--chaos`, once the cluster has opened.
-    chaos: Option<Receiver<ChaosThreadMessage>>,
+    chaos_messages: Option<Receiver<ChaosThreadMessage>>,
 }
 
 impl Supervisor<'_> {
     /// Runs until asked to stop. Returns an error if the cluster never opened.
-    fn run(&mut self, nodes: &mut [Node]) -> Result<()> {
-        let peers = self.plan.nodes.iter().map(|node| node.peer.clone()).collect();
-        let statuses = observe(peers, self.stop.clone());
+    fn supervise_until_stopped(&mut self, nodes: &mut [Node]) -> Result<()> {
+        let peers = self.cluster_plan.nodes.iter().map(|node| node.peer.clone()).collect();
+        let statuses = spawn_status_poller(peers, self.stop_signals.clone());
         // After a signal, the chaos thread counts the commits once more, and then ends by itself.
-        while !self.stop.asked() || self.chaos.is_some() {
+        while !self.stop_signals.is_stop_requested() || self.chaos_messages.is_some() {
             for node in nodes.iter_mut() {
-                self.look_after(node)?;
+                self.restart_if_dead(node)?;
             }
             while let Ok(status) = statuses.try_recv() {
                 self.on_status(status, nodes)?;
             }
-            if let Some(ended) = self.follow_chaos(nodes) {
-                self.screen.show_stopping();
+            if let Some(ended) = self.handle_chaos_messages(nodes) {
+                self.status_line.show_stopping();
                 return ended;
             }
-            self.still_waiting();
-            std::thread::sleep(TICK);
+            self.report_slow_start();
+            std::thread::sleep(PROCESS_CHECK_INTERVAL);
         }
-        self.screen.show_stopping();
+        self.status_line.show_stopping();
         Ok(())
     }
 
     /// Handles the events of the chaos thread. Returns its result when it has ended.
-    fn follow_chaos(&self, nodes: &mut [Node]) -> Option<Result<()>> {
-        for event in self.chaos.as_ref()?.try_iter() {
+    fn handle_chaos_messages(&self, nodes: &mut [Node]) -> Option<Result<()>> {
+        for event in self.chaos_messages.as_ref()?.try_iter() {
             match event {
-                ChaosThreadMessage::Signal(node, signal) => nodes[node].signal(signal),
-                ChaosThreadMessage::Line(line) => self.screen.bar.suspend(|| print(&line)),
+                ChaosThreadMessage::Signal(node, signal) => nodes[node].send_signal(signal),
+                ChaosThreadMessage::Line(line) => self.status_line.bar.suspend(|| print(&line)),
                 ChaosThreadMessage::Ended(result) => return Some(result),
             }
         }
-        (self.stop.count() > 1)
+        (self.stop_signals.count() > 1)
             .then(|| Err(anyhow!("stopped before the last count of the commits")))
     }
 
     fn start_chaos(&mut self) -> Result<()> {
-        let Some(relays) = self.relays.clone() else { return Ok(()) };
+        let Some(relays) = self.network_relays.clone() else { return Ok(()) };
         let options = chaos::Options {
             seed: self.args.seed.unwrap_or_else(|| fastrand::u64(..1_000_000)),
-            rounds: self.args.rounds.map(|rounds| rounds as usize),
+            round_limit: self.args.rounds.map(|rounds| rounds as usize),
             restart_after: self.args.restart_after.0.unwrap_or_default(),
-            output: self.args.output,
+            output_format: self.args.output,
         };
-        self.chaos = Some(chaos::start(options, &self.plan.nodes, relays, self.stop.clone())?);
+        self.chaos_messages = Some(chaos::start_chaos_thread(
+            options,
+            &self.cluster_plan.nodes,
+            relays,
+            self.stop_signals.clone(),
+        )?);
         Ok(())
     }
 
     /// Restarts a dead node after the configured time. If a node dies before the cluster has opened, the playground
     /// ends.
-    fn look_after(&mut self, node: &mut Node) -> Result<()> {
-        if let Some(how) = node.newly_dead()? {
+    fn restart_if_dead(&mut self, node: &mut Node) -> Result<()> {
+        if let Some(how) = node.poll_new_exit()? {
             let name = &node.plan.name;
-            if !self.opened && !node.removed {
-                let log = node.plan.log.display();
-                let last = node.last_words();
+            if !self.has_started_serving && !node.removed {
+                let log = node.plan.log_path.display();
+                let last = node.log_tail();
                 bail!("{name} died during the start ({how}). The end of its log {log}:\n{last}");
             }
             if node.removed {
-                self.screen.event(&format!("{name} was removed from the cluster, and has exited"));
+                self.status_line
+                    .print_event(&format!("{name} was removed from the cluster, and has exited"));
                 return Ok(());
             }
             let then = match self.args.restart_after.0 {
@@ -251,18 +258,22 @@ impl Supervisor<'_> {
                 None => "not restarted".to_owned(),
             };
             // The chaos thread reports its own kills.
-            if !node.was_killed {
-                self.screen.event(&format!("{name} died ({how}); {then}"));
+            if !node.was_killed_by_playground {
+                self.status_line.print_event(&format!("{name} died ({how}); {then}"));
             }
         }
-        let is_awaited = self.chaos.is_some() && self.stop.asked();
+        let is_awaited = self.chaos_messages.is_some() && self.stop_signals.is_stop_requested();
         let after = if is_awaited { Some(Duration::ZERO) } else { self.args.restart_after.0 };
-        let is_due = after.is_some_and(|after| node.dead_for() >= Some(after));
-        if is_due && !node.removed && !node.runs_elsewhere() {
-            let is_news = !node.was_killed;
-            node.start_again()?;
+        let is_due = after.is_some_and(|after| node.time_since_exit() >= Some(after));
+        if is_due && !node.removed && !node.is_data_directory_locked() {
+            let is_news = !node.was_killed_by_playground;
+            node.restart()?;
             if is_news {
-                self.screen.event(&format!("{} restarted, pid {}", node.plan.name, node.pid()));
+                self.status_line.print_event(&format!(
+                    "{} restarted, pid {}",
+                    node.plan.name,
+                    node.pid()
+                ));
             }
         }
         Ok(())
@@ -270,39 +281,41 @@ impl Supervisor<'_> {
 
     fn on_status(&mut self, status: Option<Status>, nodes: &[Node]) -> Result<()> {
         let Some(status) = status else {
-            if self.opened {
-                self.screen.live("no node answers", "no node answers");
+            if self.has_started_serving {
+                self.status_line.update_line("no node answers", "no node answers");
             }
             return Ok(());
         };
-        if !self.opened && status.verdict != Verdict::Unavailable {
-            self.opened = true;
+        if !self.has_started_serving && status.verdict != Verdict::Unavailable {
+            self.has_started_serving = true;
             // The chaos clients create the root, so they must start before all other clients.
             self.start_chaos()?;
             let text = match self.args.output {
-                PlaygroundOutputFormat::Json => words::json(nodes),
+                PlaygroundOutputFormat::Json => words::cluster_ready_json(nodes),
                 PlaygroundOutputFormat::Human if self.args.chaos => {
-                    words::chaos_welcome(nodes, &status)
+                    words::chaos_welcome_message(nodes, &status)
                 }
                 PlaygroundOutputFormat::Human => {
-                    words::welcome(nodes, &status, self.args.data.is_some(), self.args.tls)
+                    words::welcome_message(nodes, &status, self.args.data.is_some(), self.args.tls)
                 }
             };
             print(&text);
         }
         // In a log, a line for each change would bury the rounds of the chaos.
-        if self.opened && !(self.args.chaos && self.screen.bar.is_hidden()) {
-            self.screen.status(&status);
+        if self.has_started_serving && !(self.args.chaos && self.status_line.bar.is_hidden()) {
+            self.status_line.show_status(&status);
         }
         Ok(())
     }
 
-    fn still_waiting(&mut self) {
-        if !self.opened && self.waiting_since.elapsed() > STILL_WAITING {
-            self.waiting_since = Instant::now();
-            let log = self.plan.nodes[0].log.display();
-            self.screen
-                .event(&format!("still waiting for the cluster to start serving; see {log}"));
+    fn report_slow_start(&mut self) {
+        if !self.has_started_serving
+            && self.last_waiting_message_time.elapsed() > WAITING_MESSAGE_INTERVAL
+        {
+            self.last_waiting_message_time = Instant::now();
+            let log = self.cluster_plan.nodes[0].log_path.display();
+            self.status_line
+                .print_event(&format!("still waiting for the cluster to start serving; see {log}"));
         }
     }
 }
@@ -311,7 +324,7 @@ impl Supervisor<'_> {
 struct StatusLine {
     bar: ProgressBar,
     /// Identifies the last line that was written outside a terminal.
-    shown: String,
+    last_printed_key: String,
 }
 
 impl StatusLine {
@@ -321,26 +334,29 @@ impl StatusLine {
         } else {
             ProgressDrawTarget::hidden()
         };
-        let bar = ProgressBar::with_draw_target(None, target).with_style(style("{wide_msg}"));
-        StatusLine { bar, shown: String::new() }
+        let bar = ProgressBar::with_draw_target(None, target).with_style(bar_style("{wide_msg}"));
+        StatusLine { bar, last_printed_key: String::new() }
     }
 
-    fn status(&mut self, status: &Status) {
-        self.live(&packmaster_core::admin::render::line(status), &words::gist(status));
+    fn show_status(&mut self, status: &Status) {
+        self.update_line(
+            &packmaster_core::admin::render::line(status),
+            &words::status_change_key(status),
+        );
     }
 
     /// Outside a terminal, another line is written only if `gist` has changed.
-    fn live(&mut self, line: &str, gist: &str) {
+    fn update_line(&mut self, line: &str, gist: &str) {
         if !self.bar.is_hidden() {
             self.bar.set_message(line.to_owned());
             self.bar.tick();
-        } else if self.shown != gist {
-            self.shown = gist.to_owned();
+        } else if self.last_printed_key != gist {
+            self.last_printed_key = gist.to_owned();
             errln!("{line}");
         }
     }
 
-    fn event(&self, text: &str) {
+    fn print_event(&self, text: &str) {
         self.bar.suspend(|| errln!("{text}"));
     }
 

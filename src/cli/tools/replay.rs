@@ -10,7 +10,7 @@ use anyhow::Context;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::recorder::{Outcome, Recording, Replayed, StepDescription};
-use packmaster_server::system::fail;
+use packmaster_server::system::print_error_and_fail;
 use packmaster_server::terminal::EscapingWriter;
 use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, o};
 
@@ -37,7 +37,7 @@ pub fn run(args: &Args) -> ExitCode {
     match file.and_then(|file| trace(file, args.all, &mut output())) {
         Ok(Outcome::Same | Outcome::Survived) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
-        Err(error) => fail("packmaster replay", format!("{error:#}")),
+        Err(error) => print_error_and_fail("packmaster replay", format!("{error:#}")),
     }
 }
 

@@ -28,7 +28,9 @@ use crate::tools::archive::{
 };
 use crate::tools::destination::check_file;
 use crate::tools::shelf::past::PointInTime;
-use crate::tools::{command_with, error_text, place, print, progress};
+use crate::tools::{
+    error_text, own_command_with_flag, print, progress_callback, split_dir_and_name,
+};
 
 mod archiving;
 mod changes;
@@ -43,9 +45,9 @@ mod tell;
 mod waiting;
 
 /// Exit status if the files cannot be verified to be the same database.
-const DIVERGED: u8 = 5;
+const EXIT_STATUS_DIVERGED: u8 = 5;
 /// How long a follower waits for the nodes that it was given, before it turns to the other members.
-const GIVEN_NODES_WITHIN: Duration = Duration::from_secs(20);
+const GIVEN_NODES_WAIT_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -154,7 +156,7 @@ enum Failure {
 
 impl Failure {
     /// Whether the failure lies with the source, and nothing indicates that the replica is bad.
-    fn is_of_source(&self) -> bool {
+    fn is_caused_by_source(&self) -> bool {
         matches!(self, Failure::Replica(ReplicaError::Source(_)) | Failure::Advised { .. })
     }
 }
@@ -173,11 +175,11 @@ pub fn run(mut args: Args) -> ExitCode {
     let unchanged = format!(
         "{} was not changed. To copy the source anyway, and keep the current replica beside the new one:\nnext: {}",
         args.dest.display(),
-        command_with("--rebase")
+        own_command_with_flag("--rebase")
     );
-    let ended = match prepare(&args) {
+    let ended = match build_replica_and_archiver(&args) {
         Ok((replica, archiver)) if args.follow => follow::run(args, replica, archiver),
-        Ok((replica, archiver)) => once::run(&args, replica, archiver),
+        Ok((replica, archiver)) => once::replicate_once(&args, replica, archiver),
         Err(why) => Err(ReplicaError::Refused(why.to_string()).into()),
     };
     let Err(failure) = ended else { return ExitCode::SUCCESS };
@@ -192,7 +194,7 @@ pub fn run(mut args: Args) -> ExitCode {
         let outcome = if is_diverged { "diverged" } else { "failed" };
         print(&json!({"outcome": outcome, "message": failure.to_string()}).to_string());
     }
-    ExitCode::from(if is_diverged { DIVERGED } else { 1 })
+    ExitCode::from(if is_diverged { EXIT_STATUS_DIVERGED } else { 1 })
 }
 
 fn parse_archive_interval(text: &str) -> anyhow::Result<Duration> {
@@ -202,7 +204,7 @@ fn parse_archive_interval(text: &str) -> anyhow::Result<Duration> {
     Ok(interval)
 }
 
-fn check(args: &Args) -> anyhow::Result<()> {
+fn validate_arguments(args: &Args) -> anyhow::Result<()> {
     check_file(&args.dest)?;
     if args.dest.is_symlink() {
         bail!(
@@ -211,7 +213,7 @@ fn check(args: &Args) -> anyhow::Result<()> {
             args.dest.display()
         );
     }
-    let (dir, _) = place(&args.dest)?;
+    let (dir, _) = split_dir_and_name(&args.dest)?;
     if dir.join(CURRENT).exists() {
         bail!(
             "{} is the data directory of a node: choose another directory for the replica",
@@ -226,16 +228,16 @@ fn check(args: &Args) -> anyhow::Result<()> {
     if args.up_to.is_some() && args.dest.exists() {
         bail!("--up-to needs a new replica: give the name of a file that does not exist");
     }
-    if args.up_to.is_some() && archived(args).is_none() {
+    if args.up_to.is_some() && source_archive_location(args).is_none() {
         bail!("--up-to needs an archive as the source: -s archive:DIR-OR-URL");
     }
-    if args.identity.identity.is_some() && archived(args).is_none() {
+    if args.identity.identity.is_some() && source_archive_location(args).is_none() {
         bail!(
             "--identity needs an archive as the source. To encrypt an archive, give a public key with \
              --archive-recipient"
         );
     }
-    if args.allow_stale && node(args).is_none() {
+    if args.allow_stale && source_cluster_addresses(args).is_none() {
         bail!("--allow-stale needs a cluster as the source: -s node:HOST:PORT");
     }
     if args.archive.is_some() && (args.at.moment().is_some() || args.up_to.is_some()) {
@@ -243,7 +245,9 @@ fn check(args: &Args) -> anyhow::Result<()> {
             "an archive holds the current database: leave out --archive when you copy an earlier state"
         );
     }
-    let is_local = args.host.is_none() && node(args).is_none() && archived(args).is_none();
+    let is_local = args.host.is_none()
+        && source_cluster_addresses(args).is_none()
+        && source_archive_location(args).is_none();
     let real = args.dest.canonicalize().ok();
     if is_local && real.is_some() && real == Path::new(&args.source).canonicalize().ok() {
         bail!("{} is the source itself", args.dest.display());
@@ -251,32 +255,35 @@ fn check(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
-    check(args)?;
-    let (dir, name) = place(&args.dest)?;
-    let progress = if args.follow { Box::new(|_, _| {}) } else { progress() };
+fn build_replica_and_archiver(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
+    validate_arguments(args)?;
+    let (dir, name) = split_dir_and_name(&args.dest)?;
+    let progress = if args.follow { Box::new(|_, _| {}) } else { progress_callback() };
     let Args { rebase, verify_all, .. } = *args;
     let options = Options { rebase, verify_all, until: args.at.moment() };
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let dest = args.dest.clone();
     let replica = Replica::new(Arc::new(disk), name, options, progress)
         .hashed_by(HashBehind::start)
-        .stamped_by(Box::new(move || stamp(&dest)));
+        .stamped_by(Box::new(move || file_change_fingerprint(&dest)));
     let Some(place) = &args.archive else { return Ok((replica, None)) };
     let keys = ArchiveEncryptionKeys::for_recipients(&args.archive_recipient.join(","));
     let keys = keys.map_err(|why| anyhow!("--archive-recipient: {why}"))?;
     ensure!(
-        keys.encrypts() || args.archive_recipient.is_empty(),
+        keys.has_recipients() || args.archive_recipient.is_empty(),
         "--archive-recipient is empty: give a public key as age-keygen prints it"
     );
     let mut archiver = Archiver::new(place, keys, &args.dest, rebase, verify_all)?;
-    archiver.keep = args.archive_keep;
-    let waiting = archiver.handover().waiting;
-    Ok((replica.retiring_to(Box::new(move |held| waiting.retire(held))), Some(archiver)))
+    archiver.retention_period = args.archive_keep;
+    let waiting = archiver.handle_for_replica().upload_queue;
+    Ok((
+        replica.retiring_to(Box::new(move |held| waiting.queue_replaced_file(held))),
+        Some(archiver),
+    ))
 }
 
 /// A text that changes with each write to the file. It includes the ctime, since a program can set the mtime back.
-fn stamp(file: &Path) -> Option<String> {
+fn file_change_fingerprint(file: &Path) -> Option<String> {
     let meta = file.metadata().ok()?;
     let changed = format!("{}.{}", meta.ctime(), meta.ctime_nsec());
     let modified = format!("{}.{}", meta.mtime(), meta.mtime_nsec());
@@ -284,28 +291,28 @@ fn stamp(file: &Path) -> Option<String> {
 }
 
 /// The peer addresses, if the source is a cluster.
-fn node(args: &Args) -> Option<&str> {
+fn source_cluster_addresses(args: &Args) -> Option<&str> {
     if args.host.is_none() { args.source.strip_prefix("node:") } else { None }
 }
 
 /// The directory or URL, if the source is an archive.
-fn archived(args: &Args) -> Option<&str> {
+fn source_archive_location(args: &Args) -> Option<&str> {
     if args.host.is_none() { args.source.strip_prefix("archive:") } else { None }
 }
 
-fn read_archive(args: &Args, place: &str) -> Result<Arc<Mutex<Reader>>, SourceError> {
-    let with_older = args.follow || args.dest.exists();
+fn open_archive_reader(args: &Args, place: &str) -> Result<Arc<Mutex<Reader>>, SourceError> {
+    let has_older = args.follow || args.dest.exists();
     let restore_point =
-        RestorePoint { moment: args.at.moment(), up_to: args.up_to.clone(), with_older };
+        RestorePoint { moment: args.at.moment(), up_to: args.up_to.clone(), has_older };
     let keys = args.identity.keys().map_err(|error| SourceError::Refused(error_text(&error)))?;
     Ok(Reader::new(archive::open(place, false, keys)?, place, restore_point))
 }
 
-fn reach(args: &Args) -> Result<SharedSource, SourceError> {
-    if let Some(place) = archived(args) {
-        return Ok(read_archive(args, place)?);
+fn connect_to_source(args: &Args) -> Result<SharedSource, SourceError> {
+    if let Some(place) = source_archive_location(args) {
+        return Ok(open_archive_reader(args, place)?);
     }
-    if let Some(addresses) = node(args) {
+    if let Some(addresses) = source_cluster_addresses(args) {
         let refused = |error: SecurityError| SourceError::Refused(error.to_string());
         let addresses = split_list(addresses).into_iter();
         let addresses: Vec<_> = addresses
@@ -315,14 +322,14 @@ fn reach(args: &Args) -> Result<SharedSource, SourceError> {
             return Err(SourceError::Refused("give a peer address: -s node:HOST:PORT".to_owned()));
         }
         let credentials = args.tls.credentials().map_err(refused)?;
-        let patience = if args.follow { GIVEN_NODES_WITHIN } else { Duration::ZERO };
+        let patience = if args.follow { GIVEN_NODES_WAIT_MAX } else { Duration::ZERO };
         let nodes = ClusterSource::new(addresses, credentials, args.allow_stale)
-            .waiting_for_given(patience);
+            .with_wait_for_given_nodes(patience);
         return Ok(Arc::new(Mutex::new(nodes)));
     }
     let Some(host) = &args.host else {
         return Ok(Arc::new(Mutex::new(LocalFileSource::new(Path::new(&args.source)))));
     };
-    let remote = RemoteSource::ssh(&args.ssh, host, &args.remote_command, &args.source)?;
+    let remote = RemoteSource::connect_by_ssh(&args.ssh, host, &args.remote_command, &args.source)?;
     Ok(Arc::new(Mutex::new(remote)))
 }

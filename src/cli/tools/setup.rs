@@ -23,18 +23,18 @@ use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::listen_check::{ListenCheck, check_new_addresses};
 
-use super::exit;
+use super::exit_code_of;
 use crate::client::process;
 use crate::client::units::SystemdUnit;
 
 /// Returns the exit status of a command that changes system services, for which the advice should be to run as root.
-fn exit_preferring_root(command: &str, result: Result<()>) -> ExitCode {
-    let code = exit(command, result);
+fn exit_code_advising_root(command: &str, result: Result<()>) -> ExitCode {
+    let code = exit_code_of(command, result);
     packmaster_server::sudo::prefer_root();
     code
 }
 
-fn word(path: &Path) -> String {
+fn quoted_path(path: &Path) -> String {
     quoted(&path.to_string_lossy())
 }
 
@@ -43,7 +43,7 @@ fn has_database(directory: &Path) -> bool {
 }
 
 /// The directories that do not exist yet, the innermost first.
-fn missing_directories(home: &EnrolmentDirectory) -> Vec<PathBuf> {
+fn directories_to_be_created(home: &EnrolmentDirectory) -> Vec<PathBuf> {
     let missing = home.path().ancestors().take_while(|path| path.symlink_metadata().is_err());
     missing.map(Path::to_owned).collect()
 }
@@ -67,11 +67,11 @@ fn remove_unused(created: &[PathBuf]) {
 fn check_addresses(home: &EnrolmentDirectory, raw: &RawConfig, as_service: bool) -> Result<()> {
     let saved = home.read_node().ok().and_then(|saved| saved.check().ok());
     let check = if as_service { ListenCheck::HostOnly } else { ListenCheck::Bind };
-    check_new_addresses(&with_paths(home, raw.clone()).check()?, saved.as_ref(), check)
+    check_new_addresses(&with_data_and_tls_paths(home, raw.clone()).check()?, saved.as_ref(), check)
 }
 
 /// Creates the directory, and locks it against nodes and other commands. `exec` releases the lock.
-fn claim(home: &EnrolmentDirectory) -> Result<DirLock> {
+fn create_and_lock_directory(home: &EnrolmentDirectory) -> Result<DirLock> {
     packmaster_server::node::datadir::prepare::make_private(home.path()).with_context(|| {
         format!("cannot create {}: name another directory with --data", home.path().display())
     })?;
@@ -80,30 +80,30 @@ fn claim(home: &EnrolmentDirectory) -> Result<DirLock> {
 
 /// Locks the directory for a start. With `as_service`, returns `None` if a node is running, which keeps its lock.
 fn claim_to_start(home: &EnrolmentDirectory, as_service: bool) -> Result<Option<DirLock>> {
-    check_service(home, as_service)?;
-    match (process::find(home), SystemdUnit::of(home)) {
+    check_service_conflicts(home, as_service)?;
+    match (process::find_pid_using(home), SystemdUnit::find_for_directory(home)) {
         (Some(_), _) if as_service => Ok(None),
         (_, Some(unit)) if !as_service && unit.state().is_ok_and(|state| state.is_running) => {
             anyhow::bail!(
                 "{} already runs as a service. To apply these options to it, add --service. To stop it: {}",
                 home.title(),
-                unit.command("stop")
+                unit.systemctl_command_line("stop")
             )
         }
-        _ => claim(home).map(Some),
+        _ => create_and_lock_directory(home).map(Some),
     }
 }
 
 /// Refuses a start that would harm this directory's service, or a directory unfit for a service. Changes nothing.
-fn check_service(home: &EnrolmentDirectory, as_service: bool) -> Result<()> {
-    let Some(unit) = SystemdUnit::of(home) else {
-        return if as_service { service::check_directory(home) } else { Ok(()) };
+fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Result<()> {
+    let Some(unit) = SystemdUnit::find_for_directory(home) else {
+        return if as_service { service::check_directory_fits_service(home) } else { Ok(()) };
     };
-    if let Some(problem) = unit.missing_directory() {
+    if let Some(problem) = unit.missing_directory_message() {
         anyhow::bail!("{problem}");
     }
     if as_service {
-        return service::check_installer(&unit);
+        return service::check_user_may_change_unit(&unit);
     }
     let owner = std::os::unix::fs::MetadataExt::uid(&home.path().metadata()?);
     anyhow::ensure!(
@@ -111,15 +111,15 @@ fn check_service(home: &EnrolmentDirectory, as_service: bool) -> Result<()> {
         "{} is a service of another user, which could not read the files that this command writes. Add --service, or \
          run: {}",
         home.title(),
-        unit.command("start")
+        unit.systemctl_command_line("start")
     );
     Ok(())
 }
 
-fn refuse_if_removed(home: &EnrolmentDirectory) -> Result<()> {
+fn refuse_if_node_was_removed(home: &EnrolmentDirectory) -> Result<()> {
     refuse_if_left(home)?;
     let Some(notice) = home.removal_notice() else { return Ok(()) };
-    anyhow::bail!("{notice}\nTo move it away: {}", imported::move_away(home))
+    anyhow::bail!("{notice}\nTo move it away: {}", imported::move_away_command(home))
 }
 
 fn refuse_if_left(home: &EnrolmentDirectory) -> Result<()> {
@@ -130,18 +130,18 @@ fn refuse_if_left(home: &EnrolmentDirectory) -> Result<()> {
          use packmaster again, give that file to `packmaster serve --file`. If it has the old file's name, first run: \
          {}\nTo start this node as it was: mv {} {}",
         home.path().display(),
-        imported::move_away(home),
-        word(&home.left()),
-        word(&home.configuration())
+        imported::move_away_command(home),
+        quoted_path(&home.left()),
+        quoted_path(&home.configuration())
     );
     Ok(())
 }
 
 /// Writes the node's configuration with up-to-date paths, since the directory may have been moved.
-fn write_node(home: &EnrolmentDirectory, raw: RawConfig) -> Result<()> {
-    Ok(home.write_node(&with_paths(home, raw))?)
+fn write_node_config(home: &EnrolmentDirectory, raw: RawConfig) -> Result<()> {
+    Ok(home.write_node(&with_data_and_tls_paths(home, raw))?)
 }
 
-fn with_paths(home: &EnrolmentDirectory, raw: RawConfig) -> RawConfig {
+fn with_data_and_tls_paths(home: &EnrolmentDirectory, raw: RawConfig) -> RawConfig {
     RawConfig { data: home.path().to_owned(), tls: home.raw_tls(), ..raw }
 }

@@ -19,7 +19,7 @@ use past::PointInTime;
 use crate::tools::{error_text, progress_bar};
 
 /// Bytes read between two updates of the progress bar.
-const STEP_BYTES: u64 = 16 << 20;
+const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
 mod adopt;
 mod diff;
@@ -117,19 +117,19 @@ Examples: packmaster shelf import old.durus site.durus
 
 pub fn run(args: Args) -> ExitCode {
     let result = match args.verb {
-        Verb::Verify(args) => verify::verify(&args),
-        Verb::Log(args) => log::log(&args).map(|()| 0),
-        Verb::Repair(args) => repair::repair(&args).map(|()| 0),
-        Verb::Salvage(args) => salvage::salvage(&args).map(|()| 0),
+        Verb::Verify(args) => verify::verify_and_print_result(&args),
+        Verb::Log(args) => log::list_transactions(&args).map(|()| 0),
+        Verb::Repair(args) => repair::repair_damaged_file(&args).map(|()| 0),
+        Verb::Salvage(args) => salvage::salvage_damaged_file(&args).map(|()| 0),
         Verb::Adopt { file, cut_torn } => adopt::adopt(&file, cut_torn).map(|()| 0),
-        Verb::Pack { file } => pack::pack(&file).map(|()| 0),
-        Verb::Show(args) => versions::show(&args).map(|()| 0),
-        Verb::History(args) => versions::history(&args).map(|()| 0),
-        Verb::Blame(args) => versions::blame(&args).map(|()| 0),
-        Verb::Diff(args) => diff::diff(&args).map(|()| 0),
+        Verb::Pack { file } => pack::pack_file_offline(&file).map(|()| 0),
+        Verb::Show(args) => versions::print_object_state(&args).map(|()| 0),
+        Verb::History(args) => versions::print_object_history(&args).map(|()| 0),
+        Verb::Blame(args) => versions::print_line_origins(&args).map(|()| 0),
+        Verb::Diff(args) => diff::print_object_differences(&args).map(|()| 0),
         Verb::Export(args) => export::export(&args).map(|()| 0),
         Verb::Import(args) => import::import(&args).map(|()| 0),
-        Verb::Serve(args) => serve::serve(&args).map(|()| 0),
+        Verb::Serve(args) => serve::serve_file_read_only(&args).map(|()| 0),
     };
     let is_broken_pipe = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
     match result {
@@ -153,7 +153,7 @@ fn scan_at(
     let mut scan = Scan::new(file.clone(), None)?.at_moment(at.moment());
     bar.set_length(scan.position().1);
     let end = loop {
-        match scan.step(STEP_BYTES, visit)? {
+        match scan.step(PROGRESS_STEP_BYTES, visit)? {
             ScanStepResult::More => bar.set_position(scan.position().0),
             ScanStepResult::Stopped => break ScanResult { torn: None, foreign: None },
             ScanStepResult::End(end) => break end,

@@ -29,14 +29,14 @@ impl ReadableFile for OfferedFileReader {
 }
 
 /// Opens an offered file for reading. It ends at the length that the source has offered.
-pub fn open(source: &SharedSource, offer: &FileOffer) -> Arc<dyn DiskFile> {
+pub fn open_offered_file(source: &SharedSource, offer: &FileOffer) -> Arc<dyn DiskFile> {
     Arc::new(ReadOnlyFileAdapter(OfferedFileReader(source.clone(), offer.clone())))
 }
 
-pub fn check_times(
+pub fn check_commit_times_trusted(
     source: &SharedSource,
     offer: &FileOffer,
     moment: Moment,
 ) -> Result<(), UntrustedTimesError> {
-    false_times::check(&open(source, offer), offer.len, Some(moment))
+    false_times::check_times_trusted(&open_offered_file(source, offer), offer.len, Some(moment))
 }

@@ -18,11 +18,11 @@ mod node;
 mod signs;
 mod text;
 
-pub use commands::begin_anew;
-pub(super) use lost::has_successor;
-use lost::{accept_loss, rescue};
-use node::for_node;
-pub(super) use signs::{TWIN_SEEN_S_MAX, endless_pack, stop_twin};
+pub use commands::recreate_cluster_command;
+pub(super) use lost::is_replaced_by_rescue;
+use lost::{advise_accepting_loss, advise_rescue};
+use node::most_urgent_node_advice;
+pub(super) use signs::{TWIN_SEEN_S_MAX, advise_stop_twin, endless_pack};
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
@@ -132,7 +132,7 @@ pub enum Advice {
 
 impl Advice {
     /// The member whose trouble this advice repairs, if it is about the state of one member.
-    pub(super) fn node(&self) -> Option<&str> {
+    pub(super) fn affected_member(&self) -> Option<&str> {
         match self {
             Advice::FreeSpaceToStart { at, .. }
             | Advice::Start { at }
@@ -161,19 +161,19 @@ impl Advice {
 pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let nodes = view.state.members.iter().zip(&status.nodes);
     let mut all_advice: Vec<Advice> =
-        nodes.filter_map(|(member, node)| for_node(view, member, node)).collect();
-    damage::add_advice(view, &mut all_advice);
+        nodes.filter_map(|(member, node)| most_urgent_node_advice(view, member, node)).collect();
+    damage::add_damage_advice(view, &mut all_advice);
     if !status.durability_now.waits_for.is_empty() && !view.is_master_stalled() {
         all_advice.push(Advice::GoOnWithMajority { away: status.durability_now.awaited() });
     }
     if status.verdict == Verdict::Unavailable {
         all_advice.push(Advice::ReadHistory);
     }
-    if let Some(rescue) = rescue(view) {
-        all_advice.extend(accept_loss(view, status));
+    if let Some(rescue) = advise_rescue(view) {
+        all_advice.extend(advise_accepting_loss(view, status));
         all_advice.push(rescue);
     }
-    super::maintenance::add_advice(view, &mut all_advice);
+    super::maintenance::add_resume_and_undrain_advice(view, &mut all_advice);
     if let Some(pack) = &status.pack {
         // A pack continues without a node whose base was outvoted.
         let is_odd = |name: &str| status.node(name).is_some_and(|node| node.odd_build.is_some());
@@ -186,12 +186,12 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     if status.held_back.is_some() {
         all_advice.push(Advice::ListGenerations);
     }
-    all_advice.extend(signs::signs(view, status));
+    all_advice.extend(signs::advise_on_warning_signs(view, status));
     for (name, days_left) in status.proxies.expiring_certificates() {
         all_advice.push(Advice::RenewProxyCertificate { name: name.clone(), days_left });
     }
-    authority::add_advice(view, status, &mut all_advice);
-    all_advice.extend(better_master(view, status));
+    authority::add_own_ca_advice(view, status, &mut all_advice);
+    all_advice.extend(advise_higher_priority_master(view, status));
     for newcomer in view.newcomers.iter().filter(|newcomer| !was_removed(view, &newcomer.name)) {
         all_advice
             .push(Advice::AddMember { name: newcomer.name.clone(), peer: newcomer.peer.clone() });
@@ -203,12 +203,12 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
 fn was_removed(view: &ClusterView, name: &str) -> bool {
     view.state.history.iter().any(|decision| {
         DecisionKind::of(&decision.what) == DecisionKind::MemberLeaves
-            && crate::control::name_of_leaver(&decision.why) == name
+            && crate::control::parse_leaving_member_name(&decision.why) == name
     })
 }
 
 /// Advises a promote if a node with a higher priority is in sync and could become master.
-fn better_master(view: &ClusterView, status: &Status) -> Option<Advice> {
+fn advise_higher_priority_master(view: &ClusterView, status: &Status) -> Option<Advice> {
     let master = status.master_node()?;
     let ready = status.nodes.iter().filter(|node| node.eligible && node.in_step);
     let best = ready.max_by_key(|node| node.priority)?;

@@ -5,17 +5,17 @@ mod handover;
 use packmaster_proto::control::{ClockReading, EnrolmentReport};
 use serde::{Deserialize, Serialize};
 
-pub use self::handover::{KeyHandover, key_handover, removal_of_lost_holder};
+pub use self::handover::{KeyHandover, lost_key_holder_commands, plan_ca_key_handover};
 use super::model::{NodeStatus, Status};
 use super::shell::printable;
 use super::view::ClusterView;
 use crate::types::NodeId;
 
 /// The name of the CA's directory, in a data directory.
-pub const DIRECTORY: &str = "authority";
+pub const CA_DIRECTORY_NAME: &str = "authority";
 
 /// The name of the configuration file that `serve` and `join` write into a data directory.
-pub const CONFIGURATION: &str = "packmaster.toml";
+pub const CONFIG_FILE_NAME: &str = "packmaster.toml";
 
 /// A `ClockReading` counts clocks as agreeing unless they differ by more than this.
 pub const CLOCKS_APART_S_MIN: u64 = 3600;
@@ -43,7 +43,7 @@ pub(super) fn report(view: &ClusterView, id: NodeId) -> Option<&EnrolmentReport>
 }
 
 /// The status of the cluster's own CA. `None` unless a member was set up by `serve` or `join`.
-pub(super) fn authority(view: &ClusterView) -> Option<AuthorityStatus> {
+pub(super) fn authority_status(view: &ClusterView) -> Option<AuthorityStatus> {
     let members = Vec::from_iter(
         view.state.members.iter().map(|member| (&member.name, report(view, NodeId(member.id)))),
     );
@@ -73,12 +73,12 @@ pub(super) fn clock_readings(view: &ClusterView) -> impl Iterator<Item = &ClockR
 }
 
 /// The `clock_readings` that differ from the answering node's clock.
-pub(super) fn differing_clocks(view: &ClusterView) -> impl Iterator<Item = &ClockReading> {
+pub(super) fn skewed_clock_readings(view: &ClusterView) -> impl Iterator<Item = &ClockReading> {
     clock_readings(view).filter(|reading| reading.ahead_s != 0)
 }
 
 /// A sentence without its full stop: the clock of `other` is `ahead_s` ahead of that of `own`.
-pub fn clock_difference(other: &str, own: &str, ahead_s: i64) -> String {
+pub fn clock_difference_text(other: &str, own: &str, ahead_s: i64) -> String {
     let hours = ahead_s.unsigned_abs().saturating_add(1800) / 3600;
     let amount =
         if hours < 48 { format!("{hours} h") } else { format!("{} days", (hours + 12) / 24) };
@@ -93,6 +93,6 @@ pub fn running_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
 }
 
 /// Whether the member runs a release that shares no invitations with other members, and takes no CA key from them.
-pub fn lacks_ledger(node: &NodeStatus) -> bool {
+pub fn predates_ca_key_sharing(node: &NodeStatus) -> bool {
     ["0.2.", "0.3."].iter().any(|release| node.version.starts_with(release))
 }

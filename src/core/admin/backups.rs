@@ -48,21 +48,21 @@ pub struct ArchiveStatus {
 }
 
 /// The report of the node that has written the most to the currently configured archive.
-pub(super) fn newest_report(view: &ClusterView) -> Option<&ArchiveReport> {
+pub(super) fn newest_archive_report(view: &ClusterView) -> Option<&ArchiveReport> {
     let reports = view.heard.values().filter_map(|heard| heard.beat.report().archive.as_ref());
     let present = reports
         .filter(|report| Some(&report.url_changed) == view.state.settings_changed.get(ARCHIVE_URL));
     present.max_by_key(|report| (report.generation, report.seq, report.wall_us))
 }
 
-pub(super) fn backups(view: &ClusterView) -> Backups {
+pub(super) fn backup_status(view: &ClusterView) -> Backups {
     let ago = |wall_us: u64| {
         (wall_us > 0).then(|| (view.now_wall_us.saturating_sub(wall_us) / 1000) as f64 / 1000.0)
     };
     let backup_us =
         view.heard.values().map(|heard| heard.beat.report().backup_wall_us).max().unwrap_or(0);
     let archive = view.state.settings.get(ARCHIVE_URL).map(|url| {
-        let mut report = newest_report(view).cloned().unwrap_or_default();
+        let mut report = newest_archive_report(view).cloned().unwrap_or_default();
         if !report.missing.is_empty() {
             report.current_wall_us = 0;
             report.first_wall_us = 0;
@@ -101,7 +101,7 @@ impl Backups {
 
     /// Labels and sentences, for the terminal and the page.
     pub fn rows(&self) -> Vec<(&'static str, String)> {
-        let mut rows = Vec::from_iter(self.archive.as_ref().map(ArchiveStatus::row));
+        let mut rows = Vec::from_iter(self.archive.as_ref().map(ArchiveStatus::labelled_summary));
         match self.last_backup_seconds_ago {
             Some(ago) => rows.push(("backup", format!("the last one was made {} ago", age(ago)))),
             None if self.archive.is_none() => rows.push((
@@ -115,7 +115,7 @@ impl Backups {
 }
 
 impl ArchiveStatus {
-    fn row(&self) -> (&'static str, String) {
+    fn labelled_summary(&self) -> (&'static str, String) {
         let writer = self.node.as_ref().map_or(String::new(), |node| format!(" by {node}"));
         let mut facts = vec![format!("{}{writer}", self.url)];
         facts.push(match self.behind_seconds {

@@ -3,17 +3,17 @@
 use super::model::CertificateStatus;
 use super::shell::printable;
 use super::view::ClusterView;
-use super::{hex, non_empty, rfc3339};
+use super::{non_empty, rfc3339, to_hex};
 use crate::types::NodeId;
 
 /// From this many days before a certificate expires, the log and the status say so.
 pub const EXPIRES_SOON_DAYS: i64 = 30;
 
-const DAY_S: i64 = 86_400;
+const SECONDS_PER_DAY: i64 = 86_400;
 
 /// Full days until a certificate expires; negative afterwards. Both times are in seconds since 1970.
 pub fn days_left(expires_s: i64, now_s: i64) -> i64 {
-    expires_s.saturating_sub(now_s).div_euclid(DAY_S)
+    expires_s.saturating_sub(now_s).div_euclid(SECONDS_PER_DAY)
 }
 
 /// A text such as "expires in 3 days", to follow a certificate's name. `authority`: a CA in its chain that ends first.
@@ -43,7 +43,7 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
     if report.revoked {
         wrong.push("was revoked, so the other nodes refuse new connections".to_owned());
     }
-    if days_left < 0 && super::authority::differing_clocks(view).next().is_some() {
+    if days_left < 0 && super::authority::skewed_clock_readings(view).next().is_some() {
         wrong.push(format!(
             "is not valid by the clock of {}, which differs from that of another member",
             view.name(view.own)
@@ -69,7 +69,7 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
         limited_by,
         name: optional_text(&report.name),
         serial: optional_text(&report.serial),
-        disk_id: optional_text(&hex(&report.disk_uuid)),
+        disk_id: optional_text(&to_hex(&report.disk_uuid)),
     })
 }
 
@@ -91,10 +91,10 @@ mod tests {
 
     #[test]
     fn a_certificate_has_expired_when_no_second_is_left() {
-        assert_eq!(days_left(30 * DAY_S + 7, 7), 30);
-        assert_eq!(days_left(30 * DAY_S + 6, 7), 29);
+        assert_eq!(days_left(30 * SECONDS_PER_DAY + 7, 7), 30);
+        assert_eq!(days_left(30 * SECONDS_PER_DAY + 6, 7), 29);
         assert_eq!(days_left(7, 7), 0);
         assert_eq!(days_left(6, 7), -1);
-        assert_eq!(days_left(i64::MIN, 7), i64::MIN / DAY_S - 1);
+        assert_eq!(days_left(i64::MIN, 7), i64::MIN / SECONDS_PER_DAY - 1);
     }
 }

@@ -51,7 +51,7 @@ pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> Confi
             value: set.unwrap_or(&default).clone(),
             default,
             is_default: set.is_none(),
-            kind: kind(known.kind).to_owned(),
+            kind: value_type_name(known.kind).to_owned(),
             unit: known.unit.to_owned(),
             help: known.help.to_owned(),
         }
@@ -60,7 +60,7 @@ pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> Confi
     ConfigListing { version: 1, cluster: cluster.to_owned(), settings }
 }
 
-fn kind(kind: SettingValueType) -> &'static str {
+fn value_type_name(kind: SettingValueType) -> &'static str {
     match kind {
         SettingValueType::Number { .. } => "number",
         SettingValueType::Bytes => "bytes",
@@ -72,7 +72,7 @@ fn kind(kind: SettingValueType) -> &'static str {
 }
 
 /// The value for people: bytes with a unit, and an empty value as "(empty)".
-pub fn readable(setting: &Setting) -> String {
+pub fn display_value(setting: &Setting) -> String {
     let value = match (setting.kind.as_str(), setting.value.parse()) {
         ("bytes", Ok(bytes)) if bytes > 0 => super::render::bytes(bytes),
         _ if setting.value.is_empty() => "(empty)".to_owned(),
@@ -93,10 +93,10 @@ mod tests {
         let find = |name: &str| shown.settings.iter().find(|setting| setting.name == name).unwrap();
         let rate = find("pack.rate");
         assert_eq!((rate.value.as_str(), rate.is_default), ("20971520", false));
-        assert_eq!(readable(rate), "20.0 MiB");
+        assert_eq!(display_value(rate), "20.0 MiB");
         let keep = find("keep.generations");
         assert_eq!((keep.value.as_str(), keep.is_default), ("3", true), "as configured");
-        assert_eq!(readable(find("pack.hours")), "(empty) (default)");
-        assert_eq!(readable(find("pack.min_distance")), "1h (default)");
+        assert_eq!(display_value(find("pack.hours")), "(empty) (default)");
+        assert_eq!(display_value(find("pack.min_distance")), "1h (default)");
     }
 }

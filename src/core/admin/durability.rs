@@ -47,29 +47,30 @@ pub struct LossStatus {
     pub at: Option<String>,
 }
 
-pub(super) fn durability(view: &ClusterView) -> DurabilityStatus {
-    let master = view.open_master().and_then(|id| view.fresh_beat(id)).cloned().unwrap_or_default();
+pub(super) fn durability_status(view: &ClusterView) -> DurabilityStatus {
+    let master =
+        view.serving_master().and_then(|id| view.fresh_beat(id)).cloned().unwrap_or_default();
     DurabilityStatus {
         permits: view.durability().permits().to_owned(),
         only_on_master: master.acknowledged_seq.saturating_sub(master.committed_seq),
         only_on_master_ms: master.report().alone_ms,
-        waits_for: waits_for(view, &master.report().waits_for),
+        waits_for: awaited_voter_names(view, &master.report().waits_for),
         waits_ms: master.report().waits_ms,
         lost_transactions: view.state.lost_transactions,
-        losses: view.state.losses.iter().map(|lost| loss(view, lost)).collect(),
+        losses: view.state.losses.iter().map(|lost| loss_status(view, lost)).collect(),
     }
 }
 
 /// The names of the voters that commits wait for by the master's report, and those that the next commit would wait for.
-fn waits_for(view: &ClusterView, reported: &[u64]) -> Vec<String> {
-    if view.durability() != Durability::All || view.open_master().is_none() {
+fn awaited_voter_names(view: &ClusterView, reported: &[u64]) -> Vec<String> {
+    if view.durability() != Durability::All || view.serving_master().is_none() {
         return Vec::new();
     }
     let is_awaited = |id: &NodeId| reported.contains(&id.0) || !view.in_step(*id);
     view.voters().into_iter().filter(is_awaited).map(|id| view.name(id)).collect()
 }
 
-fn loss(view: &ClusterView, lost: &TailLost) -> LossStatus {
+fn loss_status(view: &ClusterView, lost: &TailLost) -> LossStatus {
     LossStatus {
         node: view.name(NodeId(lost.node)),
         epoch: lost.epoch,
@@ -88,7 +89,7 @@ impl DurabilityStatus {
     }
 
     /// Lines for `ctl status`. Normally empty for `majority`.
-    pub(super) fn lines(&self, setting: &str) -> String {
+    pub(super) fn risk_lines(&self, setting: &str) -> String {
         let mut out = String::new();
         if setting != Durability::Majority.name() {
             out += &format!("risk    durability {setting}: {}\n", self.permits);

@@ -17,9 +17,9 @@ use crate::control::DecisionKind;
 use crate::types::Now;
 
 /// Every election briefly changes the verdict and leaves all nodes without a role. Such changes count after this time.
-const SETTLE_MS: u64 = 1000;
+const STATE_DEBOUNCE_MS: u64 = 1000;
 /// A problem begins or ends for hooks when the status has shown that for this long. A restart causes shorter ones.
-const PROBLEM_SETTLE_MS: u64 = 3000;
+const PROBLEM_DEBOUNCE_MS: u64 = 3000;
 
 /// The kinds of events that can trigger a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,58 +90,63 @@ pub struct ProblemDetails {
 #[derive(Default)]
 pub struct EventDetector {
     /// A starting node applies old decisions again. Until it is in sync, those from before this start time are skipped.
-    started_wall_us: Option<u64>,
-    decision: u64,
-    opened: Option<String>,
-    states: BTreeMap<(EventKind, Option<String>), LastReportedState>,
+    skip_decisions_before_us: Option<u64>,
+    last_decision_number: u64,
+    last_serving_master: Option<String>,
+    last_reported_states: BTreeMap<(EventKind, Option<String>), LastReportedState>,
     /// The problems that have begun or are about to, by code and subject.
-    problems: BTreeMap<(String, Option<String>), WatchedProblem>,
+    watched_problems: BTreeMap<(String, Option<String>), WatchedProblem>,
 }
 
 /// A problem as the status last showed it, and what hooks know of it.
 struct WatchedProblem {
     problem: Problem,
-    has_begun: bool,
+    is_reported_to_hooks: bool,
     differs_since: Option<Now>,
 }
 
 /// The state that hooks were last given for one kind of event and node, and since when the real state differs.
 struct LastReportedState {
     state: String,
-    differs_since: Option<Now>,
+    unreported_change_since: Option<Now>,
 }
 
 impl EventDetector {
     /// For a process that starts now.
     pub fn new(now: Now) -> EventDetector {
-        EventDetector { started_wall_us: Some(now.wall_us), ..EventDetector::default() }
+        EventDetector { skip_decisions_before_us: Some(now.wall_us), ..EventDetector::default() }
     }
 
-    /// Whether [`EventDetector::step`] needs the history with this status.
+    /// Whether [`EventDetector::detect_events`] needs the history with this status.
     pub fn needs_history(&self, status: &Status) -> bool {
-        status.decisions > self.decision
+        status.decisions > self.last_decision_number
     }
 
     /// What has happened since the last call.
-    pub fn step(&mut self, status: &Status, history: &[Decision], now: Now) -> Vec<Event> {
-        let new = self.decision + 1..=status.decisions;
+    pub fn detect_events(&mut self, status: &Status, history: &[Decision], now: Now) -> Vec<Event> {
+        let new = self.last_decision_number + 1..=status.decisions;
         let new = history.iter().filter(|decision| new.contains(&decision.number));
         let mut events = Vec::new();
         for decision in new {
-            events.extend(self.of_decision(status, decision, now));
+            events.extend(self.event_for_decision(status, decision, now));
         }
-        if status.own().is_some_and(|own| own.in_step) && !self.needs_history(status) {
-            self.started_wall_us = None;
+        if status.own_node().is_some_and(|own| own.in_step) && !self.needs_history(status) {
+            self.skip_decisions_before_us = None;
         }
         // A master that is cut off knows of no Raft leader.
         let is_connected = status.master.is_some() && status.raft_leader.is_some();
-        let own = if is_connected { status.own() } else { None };
+        let own = if is_connected { status.own_node() } else { None };
         let me = &status.answered_by;
         let role = own.map_or("none", |own| &own.role);
         let event = |kind, node, state, text| event(status, kind, node, state, text, now);
         let of_role =
             event(EventKind::Role, Some(me), role, format!("the role of {me} is now: {role}"));
-        events.extend(self.if_changed(of_role, "", if own.is_some() { 0 } else { SETTLE_MS }, now));
+        events.extend(self.if_changed(
+            of_role,
+            "",
+            if own.is_some() { 0 } else { STATE_DEBOUNCE_MS },
+            now,
+        ));
         for node in status.nodes.iter().filter(|node| node.answering) {
             let (state, text) = match &node.quarantined {
                 Some(why) => ("quarantined", format!("{} is quarantined: {why}", node.name)),
@@ -152,63 +157,85 @@ impl EventDetector {
         }
         let verdict =
             event(EventKind::Verdict, None, status.verdict.as_str(), status.summary.clone());
-        events.extend(self.if_changed(verdict, "healthy", SETTLE_MS, now));
-        events.extend(self.of_problems(status, now));
+        events.extend(self.if_changed(verdict, "healthy", STATE_DEBOUNCE_MS, now));
+        events.extend(self.detect_problem_events(status, now));
         events
     }
 
-    fn of_problems(&mut self, status: &Status, now: Now) -> Vec<Event> {
+    #[doc(hidden)]
+    pub fn step(&mut self, status: &Status, history: &[Decision], now: Now) -> Vec<Event> {
+        self.detect_events(status, history, now)
+    }
+
+    fn detect_problem_events(&mut self, status: &Status, now: Now) -> Vec<Event> {
         let key = |problem: &Problem| (problem.code.clone(), problem.subject.clone());
         let present =
             BTreeMap::from_iter(status.problems.iter().map(|problem| (key(problem), problem)));
         for (key, &problem) in &present {
             let new = || WatchedProblem {
                 problem: problem.clone(),
-                has_begun: false,
+                is_reported_to_hooks: false,
                 differs_since: None,
             };
-            self.problems.entry(key.clone()).or_insert_with(new).problem.clone_from(problem);
+            self.watched_problems
+                .entry(key.clone())
+                .or_insert_with(new)
+                .problem
+                .clone_from(problem);
         }
         // A node that is cut off cannot see the problems of the others, which does not end them.
         let is_informed = status.verdict != Verdict::Unavailable;
         let mut events = Vec::new();
-        self.problems.retain(|key, watched| {
+        self.watched_problems.retain(|key, watched| {
             let is_present = present.contains_key(key);
-            if is_present == watched.has_begun || (!is_present && !is_informed) {
+            if is_present == watched.is_reported_to_hooks || (!is_present && !is_informed) {
                 watched.differs_since = None;
-            } else if now.since_ms(*watched.differs_since.get_or_insert(now)) >= PROBLEM_SETTLE_MS {
-                watched.has_begun = is_present;
+            } else if now.since_ms(*watched.differs_since.get_or_insert(now)) >= PROBLEM_DEBOUNCE_MS
+            {
+                watched.is_reported_to_hooks = is_present;
                 watched.differs_since = None;
                 events.push(problem_event(status, watched, now));
             }
-            is_present || watched.has_begun
+            is_present || watched.is_reported_to_hooks
         });
         events
     }
 
     /// Returns the event if its state has differed from the reported one for `settle_ms`. `first` is the initial state.
     fn if_changed(&mut self, event: Event, first: &str, settle_ms: u64, now: Now) -> Option<Event> {
-        let first = || LastReportedState { state: first.to_owned(), differs_since: None };
-        let reported = self.states.entry((event.event, event.node.clone())).or_insert_with(first);
+        let first = || LastReportedState { state: first.to_owned(), unreported_change_since: None };
+        let reported = self
+            .last_reported_states
+            .entry((event.event, event.node.clone()))
+            .or_insert_with(first);
         let differs = reported.state != event.state;
-        if differs && now.since_ms(*reported.differs_since.get_or_insert(now)) < settle_ms {
+        if differs && now.since_ms(*reported.unreported_change_since.get_or_insert(now)) < settle_ms
+        {
             return None;
         }
-        *reported = LastReportedState { state: event.state.clone(), differs_since: None };
+        *reported = LastReportedState { state: event.state.clone(), unreported_change_since: None };
         differs.then_some(event)
     }
 
-    fn of_decision(&mut self, status: &Status, decision: &Decision, now: Now) -> Option<Event> {
+    fn event_for_decision(
+        &mut self,
+        status: &Status,
+        decision: &Decision,
+        now: Now,
+    ) -> Option<Event> {
         let Decision { number, what, why, node, time, epoch, .. } = decision;
-        self.decision = *number;
+        self.last_decision_number = *number;
         let (kind, state) = match decision.kind() {
-            DecisionKind::Opened if self.opened != *node => {
-                self.opened.clone_from(node);
+            DecisionKind::Opened if self.last_serving_master != *node => {
+                self.last_serving_master.clone_from(node);
                 (EventKind::Promote, "master")
             }
             DecisionKind::PackStart | DecisionKind::RestoreStart => (EventKind::Pack, "started"),
             // The first generation is recorded before the first master serves, and is not the result of a pack.
-            DecisionKind::Generation if self.opened.is_some() || self.started_wall_us.is_none() => {
+            DecisionKind::Generation
+                if self.last_serving_master.is_some()
+                    || self.skip_decisions_before_us.is_none() =>
+            {
                 (EventKind::Pack, "done")
             }
             DecisionKind::PackCancel
@@ -224,7 +251,7 @@ impl EventDetector {
         };
         let decided_us =
             OffsetDateTime::parse(time.as_deref()?, &Rfc3339).ok()?.unix_timestamp_nanos() / 1000;
-        if self.started_wall_us.is_some_and(|started| decided_us < started.into()) {
+        if self.skip_decisions_before_us.is_some_and(|started| decided_us < started.into()) {
             return None;
         }
         let text = match (kind, node) {
@@ -240,8 +267,11 @@ impl EventDetector {
 
 fn problem_event(status: &Status, watched: &WatchedProblem, now: Now) -> Event {
     let Problem { code, severity, subject, text, advice } = watched.problem.clone();
-    let (state, text) =
-        if watched.has_begun { ("began", text) } else { ("ended", format!("Resolved: {text}")) };
+    let (state, text) = if watched.is_reported_to_hooks {
+        ("began", text)
+    } else {
+        ("ended", format!("Resolved: {text}"))
+    };
     let member = subject.as_ref().filter(|name| status.node(name).is_some());
     let plain = event(status, EventKind::Problem, member, state, text, now);
     // Several problems may begin at once.

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use packmaster_proto::control::{Beat, Member, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
-use super::backups::newest_report;
-use super::maintenance::clock_time;
-use super::past::{ages_wall_us, ways_back};
+use super::backups::newest_archive_report;
+use super::maintenance::rfc3339_whole_seconds;
+use super::past::{pre_restore_files_to_keep, trusted_time_for_file_ages_us};
 use super::view::ClusterView;
-use super::{hex, rfc3339};
+use super::{rfc3339, to_hex};
 use crate::control::{ARCHIVE_URL, Settings};
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, release_text, why_kept,
@@ -95,19 +95,19 @@ pub fn generations(view: &ClusterView) -> GenerationListing {
         NodeGenerations {
             name: member.name.clone(),
             answering: view.fresh_beat(NodeId(member.id)).is_some(),
-            generations: beat.map_or(Vec::new(), |beat| held(view, member, beat)),
-            released: released_files.map(released).collect(),
+            generations: beat.map_or(Vec::new(), |beat| files_of_node(view, member, beat)),
+            released: released_files.map(released_generation_row).collect(),
         }
     };
     GenerationListing {
         version: 1,
         cluster: view.cluster.clone(),
         nodes: view.data_members().map(node).collect(),
-        held_back_by: behind(view),
+        held_back_by: members_needing_old_files(view),
     }
 }
 
-fn released(file: &ReleasedFile) -> ReleasedGeneration {
+fn released_generation_row(file: &ReleasedFile) -> ReleasedGeneration {
     let kept_for = match file.class() {
         RetentionClass::Spare => "settings",
         RetentionClass::Member => "member",
@@ -124,30 +124,30 @@ fn released(file: &ReleasedFile) -> ReleasedGeneration {
 }
 
 /// The generations that are kept only because a member is behind; `None` if there are none.
-pub fn held_back(view: &ClusterView) -> Option<RetainedFiles> {
+pub fn files_kept_for_lagging_members(view: &ClusterView) -> Option<RetainedFiles> {
     let needed = |member: &Member| {
         let beat = view.fresh_beat(NodeId(member.id))?;
         let settings = Settings::from_texts(&view.state.settings);
-        let free = why(view, beat, &settings, &[]);
-        let held = why(view, beat, &settings, &others(view, member));
-        let only_needed = old(beat).into_iter().zip(held.iter().zip(free));
+        let free = keep_reasons(view, beat, &settings, &[]);
+        let held = keep_reasons(view, beat, &settings, &other_members_generations(view, member));
+        let only_needed = old_generation_sizes(beat).into_iter().zip(held.iter().zip(free));
         let bytes: Vec<u64> = only_needed
             .filter(|(_, (held, free))| held.is_some() && free.is_none())
             .map(|(file, _)| file.bytes)
             .collect();
         Some((bytes.iter().sum::<u64>(), bytes.len() as u64))
     };
-    let by = behind(view);
+    let by = members_needing_old_files(view);
     let (bytes, generations) = view.data_members().filter_map(needed).max()?;
     (generations > 0 && !by.is_empty()).then_some(RetainedFiles { by, generations, bytes })
 }
 
 /// The members for which an answering node keeps a file.
-fn behind(view: &ClusterView) -> Vec<String> {
+fn members_needing_old_files(view: &ClusterView) -> Vec<String> {
     let settings = Settings::from_texts(&view.state.settings);
     let reasons = |member: &Member| {
         let beat = view.fresh_beat(NodeId(member.id))?;
-        Some(why(view, beat, &settings, &others(view, member)))
+        Some(keep_reasons(view, beat, &settings, &other_members_generations(view, member)))
     };
     let reasons: Vec<KeepReason> =
         view.data_members().filter_map(reasons).flatten().flatten().collect();
@@ -157,24 +157,24 @@ fn behind(view: &ClusterView) -> Vec<String> {
     view.data_members().map(|member| member.name.clone()).filter(is_named).collect()
 }
 
-fn generation_of(view: &ClusterView, member: &Member) -> Option<u64> {
+fn current_generation_of(view: &ClusterView, member: &Member) -> Option<u64> {
     view.beat(NodeId(member.id))?.position.as_ref().map(|position| position.generation)
 }
 
-fn others(view: &ClusterView, member: &Member) -> Vec<MemberGeneration> {
+fn other_members_generations(view: &ClusterView, member: &Member) -> Vec<MemberGeneration> {
     let other = |other: &Member| MemberGeneration {
         name: other.name.clone(),
-        generation: generation_of(view, other),
-        answers: view.fresh_beat(NodeId(other.id)).is_some(),
+        generation: current_generation_of(view, other),
+        is_reachable: view.fresh_beat(NodeId(other.id)).is_some(),
     };
     let has_archive = view.state.settings.contains_key(ARCHIVE_URL);
-    let archive = has_archive.then(|| MemberGeneration::archive(newest_report(view)));
+    let archive = has_archive.then(|| MemberGeneration::for_archive(newest_archive_report(view)));
     view.data_members().filter(|other| other.id != member.id).map(other).chain(archive).collect()
 }
 
 /// The older generations of a node. One that has joined has two files of generation 1: the cluster's, and the empty
 /// one with which it began.
-fn old(beat: &Beat) -> Vec<OldGenerationSize> {
+fn old_generation_sizes(beat: &Beat) -> Vec<OldGenerationSize> {
     let generations =
         beat.report().old_files.chunk_by(|one, next| one.generation == next.generation);
     let size = |files: &[OldFile]| OldGenerationSize {
@@ -184,7 +184,7 @@ fn old(beat: &Beat) -> Vec<OldGenerationSize> {
     generations.map(size).collect()
 }
 
-fn why(
+fn keep_reasons(
     view: &ClusterView,
     beat: &Beat,
     settings: &Settings,
@@ -196,20 +196,20 @@ fn why(
         settings,
         keep_generations: beat.report().keep_generations,
         members,
-        since_wall_us: &since,
+        generation_start_wall_us: &since,
         now_wall_us: view.now_wall_us,
-        ages_wall_us: ages_wall_us(view, beat),
-        ways_back: &ways_back(view, beat),
+        wall_us_for_ages: trusted_time_for_file_ages_us(view, beat),
+        pre_restore_files: &pre_restore_files_to_keep(view, beat),
     };
-    why_kept(&old(beat), &rules)
+    why_kept(&old_generation_sizes(beat), &rules)
 }
 
-fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<GenerationFile> {
+fn files_of_node(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<GenerationFile> {
     let settings = Settings::from_texts(&view.state.settings);
-    let reasons = why(view, beat, &settings, &others(view, member));
+    let reasons = keep_reasons(view, beat, &settings, &other_members_generations(view, member));
     let mut files = Vec::new();
-    for (file, reason) in old(beat).into_iter().zip(reasons) {
-        let why = reason.map_or("about to be removed".to_owned(), reason_text);
+    for (file, reason) in old_generation_sizes(beat).into_iter().zip(reasons) {
+        let why = reason.map_or("about to be removed".to_owned(), keep_reason_text);
         files.push(kept(view, file.generation, file.bytes, why));
     }
     if let Some(position) = &beat.position {
@@ -218,14 +218,14 @@ fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<GenerationFile>
     files
 }
 
-fn reason_text(why: KeepReason) -> String {
+fn keep_reason_text(why: KeepReason) -> String {
     match why {
         KeepReason::Needed(names) => format!("needed by {}", names.join(", ")),
         KeepReason::Number => "by number (keep.generations)".to_owned(),
         KeepReason::Age => "by age (keep.age)".to_owned(),
         KeepReason::Clock => "by age (keep.age), until the clock's time is confirmed".to_owned(),
         KeepReason::Restore { until_wall_us } => {
-            let until = clock_time(until_wall_us);
+            let until = rfc3339_whole_seconds(until_wall_us);
             format!("to undo a restore, until {until} or `ctl restore --release`")
         }
     }
@@ -235,7 +235,7 @@ fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> GenerationF
     let record = view.state.generations.iter().find(|record| record.number == number);
     GenerationFile {
         number,
-        base_hash: record.map(|record| hex(&record.base_hash)),
+        base_hash: record.map(|record| to_hex(&record.base_hash)),
         cut_seq: record.map(|record| record.cut_seq),
         since: record.and_then(|record| rfc3339(record.since_wall_us)),
         bytes,
@@ -283,7 +283,7 @@ mod tests {
         let why: Vec<&str> = of.iter().map(|kept| kept.why.as_str()).collect();
         assert_eq!(why, ["about to be removed", "by number (keep.generations)", "current"]);
         assert_eq!((of[1].number, of[1].bytes, of[1].cut_seq), (2, 200, Some(20)));
-        assert!(told.held_back_by.is_empty() && held_back(&view()).is_none());
+        assert!(told.held_back_by.is_empty() && files_kept_for_lagging_members(&view()).is_none());
     }
 
     #[test]
@@ -306,10 +306,17 @@ mod tests {
         assert_eq!(told.held_back_by, ["n3"]);
         // One of the two would be kept anyway.
         let by = vec!["n3".to_owned()];
-        assert_eq!(held_back(&late), Some(RetainedFiles { by, generations: 1, bytes: 100 }));
+        assert_eq!(
+            files_kept_for_lagging_members(&late),
+            Some(RetainedFiles { by, generations: 1, bytes: 100 })
+        );
         late.heard.remove(&NodeId(3));
         assert_eq!(generations(&late).nodes[2].generations, []);
-        assert_eq!(held_back(&late).unwrap().by, ["n3"], "never heard of: it may need everything");
+        assert_eq!(
+            files_kept_for_lagging_members(&late).unwrap().by,
+            ["n3"],
+            "never heard of: it may need everything"
+        );
     }
 
     #[test]
@@ -321,8 +328,11 @@ mod tests {
         let why: Vec<&str> =
             told.nodes[0].generations.iter().map(|kept| kept.why.as_str()).collect();
         assert_eq!(why, ["about to be removed", "needed by n3", "current"]);
-        assert_eq!(held_back(&view), None, "that file would be kept anyway");
+        assert_eq!(files_kept_for_lagging_members(&view), None, "that file would be kept anyway");
         view.state.settings.insert("keep.bytes".into(), "1".into());
-        assert!(generations(&view).held_back_by.is_empty() && held_back(&view).is_none());
+        assert!(
+            generations(&view).held_back_by.is_empty()
+                && files_kept_for_lagging_members(&view).is_none()
+        );
     }
 }

@@ -3,9 +3,9 @@
 use super::backups;
 use super::model::{NodeStatus, Status, Verdict};
 use super::render::{milliseconds, seconds};
-use super::sentences::advised_host;
+use super::sentences::parse_host_from_advice;
 use super::shell::printable;
-use super::summary::{is_alone, is_majority_damaged, learners_apart};
+use super::summary::{has_single_data_voter, is_majority_damaged, learners_apart};
 use super::words::NodeRole;
 use super::wrap::split_advice;
 use crate::replication::quorum::Durability;
@@ -24,7 +24,7 @@ pub fn headline(status: &Status, width: usize) -> String {
         Verdict::Degraded => ("DEGRADED", "Run"),
         Verdict::Unavailable => ("UNAVAILABLE", "Run"),
     };
-    let safety = data(status);
+    let safety = data_safety_text(status);
     let verdict = match (learners_apart(status), status.verdict) {
         (Some(apart), Verdict::Healthy) => {
             return printable(&format!("{verdict}, {safety}, but {apart} in sync."));
@@ -36,13 +36,13 @@ pub fn headline(status: &Status, width: usize) -> String {
         let is_well = status.verdict == Verdict::Healthy && !status.needs_attention();
         return verdict + if is_well { " Nothing to do." } else { " The reason is below." };
     };
-    let place = advised_host(why).map_or(String::new(), |host| format!(" on {host}"));
+    let place = parse_host_from_advice(why).map_or(String::new(), |host| format!(" on {host}"));
     let line = printable(&format!("{verdict} {verb}{place}: {command}"));
     if line.chars().count() <= width { line } else { verdict + " See `next` below." }
 }
 
 /// Data is called safe only if the nodes that answer must have every acknowledged commit.
-fn data(status: &Status) -> &'static str {
+fn data_safety_text(status: &Status) -> &'static str {
     let is_voter = |node: &&NodeStatus| node.is_data_voter() || node.is(NodeRole::BecomingLearner);
     let voters = || status.nodes.iter().filter(is_voter);
     let sound = voters()
@@ -56,7 +56,7 @@ fn data(status: &Status) -> &'static str {
         "data depends on missing nodes"
     } else if is_majority_damaged(status) {
         "data may be DAMAGED"
-    } else if status.nodes.len() == 1 || is_alone(status) {
+    } else if status.nodes.len() == 1 || has_single_data_voter(status) {
         "data has one copy only"
     } else {
         "data is safe"

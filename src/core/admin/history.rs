@@ -88,14 +88,14 @@ pub fn history(
     let kept = &state.history;
     let epoch = kept.iter().find(|decision| decision.number == number).map(|found| found.epoch);
     if number != 0 && epoch.is_none() {
-        return Err(not_kept(kept, number));
+        return Err(decision_not_found(kept, number));
     }
     let selected = kept.iter().filter(|decision| number == 0 || Some(decision.epoch) == epoch);
     let decisions = selected.map(|decision| decision_for_output(state, decision)).collect();
     Ok(History { version: 1, cluster: cluster.to_owned(), decisions })
 }
 
-fn not_kept(kept: &[control::Decision], number: u64) -> DecisionNotFoundError {
+fn decision_not_found(kept: &[control::Decision], number: u64) -> DecisionNotFoundError {
     match (kept.first(), kept.last()) {
         (Some(first), Some(last)) => {
             DecisionNotFoundError::NotKept { number, first: first.number, last: last.number }

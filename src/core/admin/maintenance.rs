@@ -51,16 +51,16 @@ pub struct ScheduledPromoteStatus {
 }
 
 /// RFC 3339 in whole seconds.
-pub fn clock_time(wall_us: u64) -> String {
+pub fn rfc3339_whole_seconds(wall_us: u64) -> String {
     rfc3339(wall_us - wall_us % 1_000_000).unwrap_or_else(|| "a time out of range".to_owned())
 }
 
-pub(super) fn maintenance(view: &ClusterView) -> MaintenanceStatus {
+pub(super) fn maintenance_status(view: &ClusterView) -> MaintenanceStatus {
     let arranged = view.state.maintenance();
     let name = |id: &u64| view.name(NodeId(*id));
     let due = |wall_us: u64| {
         let seconds_left = wall_us.saturating_sub(view.now_wall_us).div_ceil(1_000_000);
-        (wall_us != 0).then(|| DueTime { time: clock_time(wall_us), seconds_left })
+        (wall_us != 0).then(|| DueTime { time: rfc3339_whole_seconds(wall_us), seconds_left })
     };
     let paused =
         arranged.paused.iter().map(|(id, until)| PausedNode { node: name(id), until: due(*until) });
@@ -78,9 +78,9 @@ pub(super) fn maintenance(view: &ClusterView) -> MaintenanceStatus {
 
 /// Adds the commands that end planned work. A pause that keeps the cluster without a master comes before everything
 /// else.
-pub(super) fn add_advice(view: &ClusterView, all_advice: &mut Vec<Advice>) {
+pub(super) fn add_resume_and_undrain_advice(view: &ClusterView, all_advice: &mut Vec<Advice>) {
     let master = view.mastership().map(|elect| elect.master);
-    let blocks = master.is_some() && view.open_master().is_none() && view.raft_leader.is_some();
+    let blocks = master.is_some() && view.serving_master().is_none() && view.raft_leader.is_some();
     let mut add = |is_urgent: bool, advice| {
         all_advice.insert(if is_urgent { 0 } else { all_advice.len() }, advice)
     };
@@ -106,7 +106,7 @@ impl DueTime {
 
 impl MaintenanceStatus {
     /// Lines for `ctl status`. `paused` says whether the whole cluster is paused.
-    pub(super) fn lines(&self, paused: bool, master: Option<&str>) -> String {
+    pub(super) fn status_lines(&self, paused: bool, master: Option<&str>) -> String {
         let until =
             |due: &Option<DueTime>| due.as_ref().map_or("it is resumed".to_owned(), DueTime::text);
         let mut out = String::new();

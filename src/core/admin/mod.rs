@@ -106,7 +106,7 @@ fn non_empty(text: &str) -> Option<String> {
 }
 
 /// Hex digits: 40 for a chain.
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(bytes)
 }
 
@@ -123,6 +123,6 @@ mod tests {
 
     #[test]
     fn hex_is_lower_case_and_padded() {
-        assert_eq!(hex(&[0, 10, 255]), "000aff");
+        assert_eq!(to_hex(&[0, 10, 255]), "000aff");
     }
 }

@@ -17,8 +17,8 @@ pub use integrity::{
     VerifiedPosition,
 };
 pub use node::{
-    Addresses, CertificateStatus, DiskStatus, Lag, NEW_DISK, NodeAnomalyStatus, NodeStatus,
-    STARTING, SupportedVersions,
+    Addresses, CertificateStatus, DiskStatus, Lag, NEW_DISK_STATE, NodeAnomalyStatus, NodeStatus,
+    STARTING_REFUSAL, SupportedVersions,
 };
 pub use pack::{NodePackProgress, PackStatus};
 pub use rebase::{LastRebase, RebaseMethodStatus, RebaseStatus, RunningRebaseStatus};
@@ -112,8 +112,13 @@ impl Status {
     }
 
     /// The row of the node that answered; None only before it is a member.
-    pub fn own(&self) -> Option<&NodeStatus> {
+    pub fn own_node(&self) -> Option<&NodeStatus> {
         self.node(&self.answered_by)
+    }
+
+    #[doc(hidden)]
+    pub fn own(&self) -> Option<&NodeStatus> {
+        self.own_node()
     }
 
     /// The row of the serving master, if there is one.

@@ -6,16 +6,21 @@ use super::view::ClusterView;
 use crate::policy::way_back::{self, PreRestoreFiles};
 
 /// The time up to which the node that sent `beat` measures the ages of its files.
-pub(super) fn ages_wall_us(view: &ClusterView, beat: &Beat) -> u64 {
+pub(super) fn trusted_time_for_file_ages_us(view: &ClusterView, beat: &Beat) -> u64 {
     view.now_wall_us.saturating_sub(beat.report().age_lag_ms.saturating_mul(1000))
 }
 
 /// The files from before restores that the node that sent `beat` should keep.
-pub(super) fn ways_back(view: &ClusterView, beat: &Beat) -> Vec<PreRestoreFiles> {
+pub(super) fn pre_restore_files_to_keep(view: &ClusterView, beat: &Beat) -> Vec<PreRestoreFiles> {
     let restores = view.state.restores.as_ref().map_or(&[][..], |restores| &restores.done);
     let reported = view.heard.values().map(|heard| heard.beat.report().released_restore);
     let record =
         |number| view.state.generations.iter().find(|known| known.number == number).cloned();
-    let released = way_back::released(restores, reported);
-    way_back::ways_back(restores, record, released, ages_wall_us(view, beat))
+    let released = way_back::newest_released_restore(restores, reported);
+    way_back::pre_restore_files_to_keep(
+        restores,
+        record,
+        released,
+        trusted_time_for_file_ages_us(view, beat),
+    )
 }

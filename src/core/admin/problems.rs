@@ -4,7 +4,7 @@
 //! list. It is computed anew for each status, so a problem is listed exactly as long as its cause exists. Problems do
 //! not change the verdict, which only says whether commits and failover work.
 //!
-//! A kind of problem is a row in [`KINDS`], a function that finds it, and a row in `deploy/guides/trouble.md`.
+//! A kind of problem is a row in [`PROBLEM_KINDS`], a function that finds it, and a row in `deploy/guides/trouble.md`.
 
 mod archive;
 pub(super) mod archive_directory;
@@ -21,68 +21,68 @@ pub(super) mod space;
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
-use self::full::{DISK_FULL, LARGE_COMMIT_REFUSED};
+use self::full::{DISK_FULL_CODE, LARGE_COMMIT_REFUSED_CODE};
 use super::advice::Advice;
 use super::model::{Status, Verdict};
 use super::shell::printable;
 use super::view::ClusterView;
 
 /// All kinds of problems. Within a severity, the status lists them in this order. A code never changes.
-pub const KINDS: &[ProblemKind] = &[
-    kind("commits_refused", Critical, full::commits_refused),
-    kind("unavailable", Critical, nodes::unavailable),
-    kind("data_file_removed", Critical, data::file_removed),
-    kind("transactions_lost", Critical, data::transactions_lost),
-    kind(LARGE_COMMIT_REFUSED, Warning, full::large_commit_refused),
-    kind(DISK_FULL, Warning, full::disk_full),
-    kind("node_down", Warning, nodes::down),
-    kind("node_quarantined", Warning, nodes::quarantined),
-    kind("node_failing", Warning, nodes::failing),
-    kind("node_not_in_sync", Warning, nodes::not_in_sync),
-    kind("learner_not_in_sync", Warning, nodes::learner_not_in_sync),
-    kind("no_raft_leader", Warning, nodes::no_raft_leader),
-    kind("failover_paused", Warning, nodes::failover_paused),
-    kind("link_broken", Warning, peers::broken_links),
-    kind("file_damaged", Warning, data::damaged),
-    kind("files_missing", Warning, data::files_missing),
-    kind("pack_result_differs", Warning, data::pack_result_differs),
-    kind("original_file_used", Warning, data::original_used),
-    kind("archive_failing", Warning, archive::failing),
-    kind("archive_damaged", Warning, archive::damaged),
-    kind("archive_behind", Warning, archive::behind),
-    kind("archive_not_shared", Warning, archive_directory::unusable),
-    kind("archive_gap", Warning, archive::new_gap),
-    kind("archive_unverified", Warning, archive::unverified),
-    kind("backup_old", Warning, archive::backup_old),
-    kind("clock_wrong", Warning, clocks::wrong),
-    kind("ca_key_missing", Warning, certificates::ca_key_missing),
-    kind("ca_key_unusable", Warning, certificates::ca_key_unusable),
-    kind("certificate_invalid", Warning, certificates::invalid),
-    kind("certificate_expiring", Warning, certificates::expiring),
-    kind("proxy_certificate_expiring", Warning, certificates::expiring_on_proxy),
-    kind("proxy_not_ready", Warning, proxies::not_ready),
-    kind("proxy_of_other_cluster", Warning, proxies::of_other_cluster),
-    kind("connection_refused", Warning, peers::refused),
-    kind("unknown_caller", Warning, peers::unknown_caller),
-    kind("duplicate_node", Warning, peers::duplicates),
-    kind("configuration_differs", Warning, peers::configured_differently),
-    kind("no_space_for_pack", Warning, space::no_space_for_pack),
-    kind("disk_too_small", Warning, space::disk_too_small),
-    kind("pack_needed", Warning, space::pack_needed),
-    kind("pack_interrupted", Warning, load::pack_interrupted),
-    kind("pack_slow", Warning, load::pack_slow),
-    kind(DISK_SLOW, Warning, load::slow_disks),
-    kind("proxy_silent", Info, proxies::silent),
-    kind("pack_failed", Info, load::pack_failed),
-    kind("commits_slow", Info, load::slow_commits),
-    kind("many_conflicts", Info, load::many_conflicts),
-    kind("import_doubtful", Info, data::doubtful_import),
-    kind("needed_file_released", Info, space::needed_file_released),
-    kind("restore_states_deleted", Info, data::restore_states_deleted),
-    kind("clock_jumped", Info, clocks::jumped),
-    kind("commits_misdated", Info, clocks::misdated_commits),
-    kind("implausible_message", Info, peers::implausible_messages),
-    kind("peer_port_open", Info, peers::open_ports),
+pub const PROBLEM_KINDS: &[ProblemKind] = &[
+    problem_kind("commits_refused", Critical, full::find_all_commits_refused),
+    problem_kind("unavailable", Critical, nodes::find_cluster_unavailable),
+    problem_kind("data_file_removed", Critical, data::find_removed_data_files),
+    problem_kind("transactions_lost", Critical, data::find_lost_transactions),
+    problem_kind(LARGE_COMMIT_REFUSED_CODE, Warning, full::find_large_commit_refused),
+    problem_kind(DISK_FULL_CODE, Warning, full::find_full_disks),
+    problem_kind("node_down", Warning, nodes::find_down_nodes),
+    problem_kind("node_quarantined", Warning, nodes::find_quarantined_nodes),
+    problem_kind("node_failing", Warning, nodes::find_failing_nodes),
+    problem_kind("node_not_in_sync", Warning, nodes::find_voters_not_in_sync),
+    problem_kind("learner_not_in_sync", Warning, nodes::find_learners_not_in_sync),
+    problem_kind("no_raft_leader", Warning, nodes::find_missing_raft_leader),
+    problem_kind("failover_paused", Warning, nodes::find_paused_failover),
+    problem_kind("link_broken", Warning, peers::find_broken_links),
+    problem_kind("file_damaged", Warning, data::find_damaged_files),
+    problem_kind("files_missing", Warning, data::find_unrecreatable_files),
+    problem_kind("pack_result_differs", Warning, data::find_differing_pack_results),
+    problem_kind("original_file_used", Warning, data::find_imported_file_still_used),
+    problem_kind("archive_failing", Warning, archive::find_archive_error),
+    problem_kind("archive_damaged", Warning, archive::find_archive_damage),
+    problem_kind("archive_behind", Warning, archive::find_archive_lag),
+    problem_kind("archive_not_shared", Warning, archive_directory::find_unusable_directory),
+    problem_kind("archive_gap", Warning, archive::find_recent_archive_gap),
+    problem_kind("archive_unverified", Warning, archive::find_overdue_verification),
+    problem_kind("backup_old", Warning, archive::find_outdated_backup),
+    problem_kind("clock_wrong", Warning, clocks::find_wrong_clocks),
+    problem_kind("ca_key_missing", Warning, certificates::find_missing_ca_key),
+    problem_kind("ca_key_unusable", Warning, certificates::find_unusable_ca_keys),
+    problem_kind("certificate_invalid", Warning, certificates::find_invalid_certificates),
+    problem_kind("certificate_expiring", Warning, certificates::find_expiring_certificates),
+    problem_kind("proxy_certificate_expiring", Warning, certificates::find_expiring_proxy_certs),
+    problem_kind("proxy_not_ready", Warning, proxies::find_proxies_not_ready),
+    problem_kind("proxy_of_other_cluster", Warning, proxies::find_proxies_of_other_cluster),
+    problem_kind("connection_refused", Warning, peers::find_refused_connections),
+    problem_kind("unknown_caller", Warning, peers::find_unknown_caller),
+    problem_kind("duplicate_node", Warning, peers::find_duplicate_nodes),
+    problem_kind("configuration_differs", Warning, peers::find_config_mismatches),
+    problem_kind("no_space_for_pack", Warning, space::find_no_space_for_pack),
+    problem_kind("disk_too_small", Warning, space::find_outgrown_disks),
+    problem_kind("pack_needed", Warning, space::find_due_pack_not_starting),
+    problem_kind("pack_interrupted", Warning, load::find_interrupted_pack),
+    problem_kind("pack_slow", Warning, load::find_slow_pack),
+    problem_kind(DISK_SLOW_CODE, Warning, load::find_slow_disks),
+    problem_kind("proxy_silent", Info, proxies::find_silent_proxies),
+    problem_kind("pack_failed", Info, load::find_failed_pack),
+    problem_kind("commits_slow", Info, load::find_slow_commits),
+    problem_kind("many_conflicts", Info, load::find_many_conflicts),
+    problem_kind("import_doubtful", Info, data::find_suspicious_import),
+    problem_kind("needed_file_released", Info, space::find_removed_needed_files),
+    problem_kind("restore_states_deleted", Info, data::find_deleted_restore_states),
+    problem_kind("clock_jumped", Info, clocks::find_clock_jump),
+    problem_kind("commits_misdated", Info, clocks::find_future_dated_commits),
+    problem_kind("implausible_message", Info, peers::find_implausible_messages),
+    problem_kind("peer_port_open", Info, peers::find_unprotected_peer_ports),
 ];
 
 /// One entry of `problems` in the status. Fields may be added, never changed.
@@ -101,7 +101,7 @@ pub struct Problem {
 }
 
 /// The code of the problem that a node's syncs are slow.
-pub const DISK_SLOW: &str = "disk_slow";
+pub const DISK_SLOW_CODE: &str = "disk_slow";
 
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,21 +132,21 @@ impl Severity {
     }
 }
 
-/// A row of [`KINDS`].
+/// A row of [`PROBLEM_KINDS`].
 pub struct ProblemKind {
     /// The stable name, for scripts and alerts.
     pub code: &'static str,
     /// The severity of all problems of this kind.
     pub severity: Severity,
-    find: fn(&Facts<'_>) -> Vec<Finding>,
+    detector: fn(&Facts<'_>) -> Vec<Finding>,
 }
 
-const fn kind(
+const fn problem_kind(
     code: &'static str,
     severity: Severity,
-    find: fn(&Facts<'_>) -> Vec<Finding>,
+    detector: fn(&Facts<'_>) -> Vec<Finding>,
 ) -> ProblemKind {
-    ProblemKind { code, severity, find }
+    ProblemKind { code, severity, detector }
 }
 
 /// What the function of a kind looks at.
@@ -168,17 +168,20 @@ impl Facts<'_> {
 
     /// The most urgent advice about this member, or else the command that shows its log.
     fn advice_about(&self, name: &str) -> String {
-        self.advice_or(|advice| advice.node() == Some(name), read_log(name, "shows the details"))
+        self.advice_or(
+            |advice| advice.affected_member() == Some(name),
+            advise_log(name, "shows the details"),
+        )
     }
 }
 
-fn read_log(name: &str, why: &str) -> Advice {
+fn advise_log(name: &str, why: &str) -> Advice {
     Advice::ReadLog { name: name.to_owned(), why: why.to_owned() }
 }
 
 /// One occurrence of a kind of problem.
 struct Finding {
-    subject: Option<String>,
+    affected_member_or_proxy: Option<String>,
     text: String,
     advice: String,
     is_added_to_summary: bool,
@@ -188,27 +191,32 @@ impl Finding {
     /// `text` is one or more whole sentences. `advice` is an [`Advice`], or a line of the form `COMMAND  # REASON`.
     fn new(text: impl Into<String>, advice: impl ToString) -> Finding {
         let advice = advice.to_string();
-        Finding { subject: None, text: text.into(), advice, is_added_to_summary: true }
+        Finding {
+            affected_member_or_proxy: None,
+            text: text.into(),
+            advice,
+            is_added_to_summary: true,
+        }
     }
 
     /// Names the member or proxy that has the problem.
     fn about(self, subject: &str) -> Finding {
-        Finding { subject: Some(subject.to_owned()), ..self }
+        Finding { affected_member_or_proxy: Some(subject.to_owned()), ..self }
     }
 
     /// Adds nothing to `summary` and `next`, usually because they already explain the verdict with it.
-    fn only_listed(self) -> Finding {
+    fn omit_from_summary(self) -> Finding {
         Finding { is_added_to_summary: false, ..self }
     }
 }
 
 /// Fills in `problems` and `next`, and completes `summary`.
-pub(super) fn add_to(status: &mut Status, view: &ClusterView, advice: &[Advice]) {
+pub(super) fn add_problems_to_status(status: &mut Status, view: &ClusterView, advice: &[Advice]) {
     let facts = Facts { view, status, advice };
     let mut findings = Vec::new();
     for severity in [Critical, Warning, Info] {
-        for kind in KINDS.iter().filter(|kind| kind.severity == severity) {
-            findings.extend((kind.find)(&facts).into_iter().map(|finding| (kind, finding)));
+        for kind in PROBLEM_KINDS.iter().filter(|kind| kind.severity == severity) {
+            findings.extend((kind.detector)(&facts).into_iter().map(|finding| (kind, finding)));
         }
     }
     status.next.extend(advice.iter().map(Advice::to_string));
@@ -216,7 +224,7 @@ pub(super) fn add_to(status: &mut Status, view: &ClusterView, advice: &[Advice])
         let problem = Problem {
             code: kind.code.to_owned(),
             severity: kind.severity,
-            subject: finding.subject.as_deref().map(printable),
+            subject: finding.affected_member_or_proxy.as_deref().map(printable),
             text: printable(&finding.text),
             advice: printable(&finding.advice),
         };
@@ -226,7 +234,7 @@ pub(super) fn add_to(status: &mut Status, view: &ClusterView, advice: &[Advice])
                 status.next.push(problem.advice.clone());
             }
         }
-        if kind.code == LARGE_COMMIT_REFUSED {
+        if kind.code == LARGE_COMMIT_REFUSED_CODE {
             // It makes the verdict degraded, and no advice about a single node covers it.
             status.next.insert(0, problem.advice.clone());
         }
@@ -259,9 +267,9 @@ impl Status {
     }
 
     /// For the status of a node before 0.5.0, which has no list: adds the problems that its other fields show.
-    pub fn derive_problems(&mut self) {
+    pub fn derive_problems_for_old_node(&mut self) {
         let summary = self.summary.clone();
-        add_to(self, &ClusterView::default(), &[]);
+        add_problems_to_status(self, &ClusterView::default(), &[]);
         self.summary = summary;
     }
 }

@@ -48,7 +48,7 @@ pub struct ProxyCertificate {
     pub days_left: i64,
 }
 
-pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
+pub(super) fn proxies_status(view: &ClusterView) -> ProxiesStatus {
     let mut reports = Vec::new();
     for (member, beat) in view.fresh_beats() {
         let reported = beat.report().proxies.iter();
@@ -106,7 +106,7 @@ impl ProxiesStatus {
         expiring.map(|certificate| (&certificate.name, certificate.days_left)).collect()
     }
 
-    pub(super) fn lines(&self, lists_each: bool) -> String {
+    pub(super) fn status_lines(&self, lists_each: bool) -> String {
         let Some(summary) = self.summary() else { return String::new() };
         let mut out = format!("proxies {summary}\n");
         for proxy in self.connected.iter().take(if lists_each { LISTED_MAX } else { 0 }) {

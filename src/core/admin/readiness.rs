@@ -17,7 +17,7 @@ use crate::delays::{CUT_OFF_MS, SWITCH_MS};
 use crate::types::NodeId;
 
 /// With slow heartbeats, a node is cut off only when this many are missing.
-const HEARTBEATS_MISSED: u64 = 3;
+const MISSED_HEARTBEATS_TO_CUT_OFF: u64 = 3;
 
 /// What the readiness checks need besides the rest of the status. It describes the answering node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,22 +81,22 @@ pub enum ReadinessFailure {
     Unsound(String),
 }
 
-pub(super) fn readiness(view: &ClusterView) -> ReadinessInputs {
+pub(super) fn readiness_inputs(view: &ClusterView) -> ReadinessInputs {
     let is_built = view.state.pack.as_ref().is_some_and(|pack| !pack.ready.is_empty());
     // The Raft leader's clock dated the generation, and may differ from ours by more than a switch takes. Try both.
-    let clocks = [Some(view.now_wall_us), leader_wall_us(view)];
+    let clocks = [Some(view.now_wall_us), raft_leader_wall_us(view)];
     let is_new = view.state.generations.last().is_some_and(|current| {
         let is_recent = |now_us: u64| current.since_wall_us.abs_diff(now_us) < SWITCH_MS * 1000;
         current.cut_seq > 0 && clocks.into_iter().flatten().any(is_recent)
     });
     ReadinessInputs {
-        isolation: isolation(view),
-        switching: is_built || is_new || is_opening(view),
+        isolation: isolation_reason(view),
+        switching: is_built || is_new || is_starting_new_generation(view),
     }
 }
 
 /// Whether the present epoch has begun a packed generation, and its master does not serve yet. This needs no clock.
-fn is_opening(view: &ClusterView) -> bool {
+fn is_starting_new_generation(view: &ClusterView) -> bool {
     let state = &view.state;
     let mut of_epoch = state.history.iter().rev().take_while(|entry| entry.epoch == state.epoch);
     // Raft may report the opening before the master's next heartbeat does.
@@ -108,24 +108,24 @@ fn is_opening(view: &ClusterView) -> bool {
 }
 
 /// The present time by the clock of the Raft leader, if that is another node and has reported it.
-fn leader_wall_us(view: &ClusterView) -> Option<u64> {
+fn raft_leader_wall_us(view: &ClusterView) -> Option<u64> {
     let heard = view.heard.get(&view.raft_leader?)?;
     let reported_us = heard.beat.report().wall_us;
     (reported_us != 0).then(|| reported_us.saturating_add(heard.age_ms.saturating_mul(1000)))
 }
 
 /// After which silence two nodes count as cut off from each other.
-pub(crate) fn cut_off_ms(beat_ms: u64) -> u64 {
-    CUT_OFF_MS.max(beat_ms.saturating_mul(HEARTBEATS_MISSED))
+pub(crate) fn cut_off_threshold_ms(beat_ms: u64) -> u64 {
+    CUT_OFF_MS.max(beat_ms.saturating_mul(MISSED_HEARTBEATS_TO_CUT_OFF))
 }
 
-fn isolation(view: &ClusterView) -> Option<IsolationReason> {
+fn isolation_reason(view: &ClusterView) -> Option<IsolationReason> {
     if !view.state.opened || mutant!(CutOffStaysReady) {
         return None;
     }
     let master = NodeId(view.mastership()?.master);
-    let limit_ms = cut_off_ms(view.beat_ms);
-    let hears = |by, of| silence_ms(view, by, of).is_some_and(|ms| ms < limit_ms);
+    let limit_ms = cut_off_threshold_ms(view.beat_ms);
+    let hears = |by, of| silence_between_ms(view, by, of).is_some_and(|ms| ms < limit_ms);
     if view.own != master && !(hears(view.own, master) && hears(master, view.own)) {
         return Some(IsolationReason::FromMaster);
     }
@@ -150,7 +150,7 @@ fn isolation(view: &ClusterView) -> Option<IsolationReason> {
 }
 
 /// For how long `by` may have heard nothing from `of`. None if `by` was never heard itself.
-fn silence_ms(view: &ClusterView, by: NodeId, of: NodeId) -> Option<u64> {
+fn silence_between_ms(view: &ClusterView, by: NodeId, of: NodeId) -> Option<u64> {
     let heard = view.heard.get(&by)?;
     let peer_view = heard.beat.views.iter().find(|peer| peer.node == of.0);
     Some(heard.age_ms.saturating_add(peer_view.map_or(0, |peer| peer.silent_ms)))
@@ -170,24 +170,24 @@ impl ReadinessFailure {
     }
 }
 
-fn own(status: &Status) -> Result<&NodeStatus, ReadinessFailure> {
-    status.own().ok_or_else(|| ReadinessFailure::NotMember(status.answered_by.clone()))
+fn require_own_row(status: &Status) -> Result<&NodeStatus, ReadinessFailure> {
+    status.own_node().ok_or_else(|| ReadinessFailure::NotMember(status.answered_by.clone()))
 }
 
-fn is_named_master(status: &Status) -> bool {
+fn is_master_per_status(status: &Status) -> bool {
     status.master.as_ref() == Some(&status.answered_by)
 }
 
 /// Whether this node is drained and not the master. A drained master serves until it has handed over.
-fn is_drained(status: &Status) -> bool {
-    status.maintenance.drained.contains(&status.answered_by) && !is_named_master(status)
+fn is_drained_non_master(status: &Status) -> bool {
+    status.maintenance.drained.contains(&status.answered_by) && !is_master_per_status(status)
 }
 
 /// Whether this node is the master, and has a majority.
 pub fn is_master(status: &Status) -> Judgement {
     match (&status.master, status.readiness.isolation) {
         (None, _) => Err(ReadinessFailure::NoMaster),
-        (Some(master), _) if !is_named_master(status) => {
+        (Some(master), _) if !is_master_per_status(status) => {
             Err(ReadinessFailure::OtherMaster(master.clone()))
         }
         (Some(_), Some(isolation)) => Err(ReadinessFailure::Isolated(isolation)),
@@ -197,14 +197,14 @@ pub fn is_master(status: &Status) -> Judgement {
 
 /// Whether this node follows the master, at most `lag_bytes` behind it.
 pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
-    let own = own(status)?;
-    if is_named_master(status) {
+    let own = require_own_row(status)?;
+    if is_master_per_status(status) {
         return Err(ReadinessFailure::IsMaster);
     }
     if own.is(NodeRole::Witness) {
         return Err(ReadinessFailure::Witness);
     }
-    if is_drained(status) {
+    if is_drained_non_master(status) {
         return Err(ReadinessFailure::Drained);
     }
     if !own.in_step {
@@ -221,10 +221,10 @@ pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
 
 /// Whether this node serves its clients at present.
 pub fn is_ready(status: &Status) -> Judgement {
-    let own = own(status)?;
+    let own = require_own_row(status)?;
     match status.readiness.isolation {
         _ if own.is(NodeRole::Witness) => Err(ReadinessFailure::Witness),
-        _ if is_drained(status) => Err(ReadinessFailure::Drained),
+        _ if is_drained_non_master(status) => Err(ReadinessFailure::Drained),
         Some(isolation) => Err(ReadinessFailure::Isolated(isolation)),
         None if status.master.is_none() => Err(ReadinessFailure::NoMaster),
         None if !own.in_step => Err(ReadinessFailure::NotInStep(own.state_in_words().to_owned())),
@@ -234,7 +234,7 @@ pub fn is_ready(status: &Status) -> Judgement {
 
 /// Whether this node itself works, whatever the state of the cluster.
 pub fn is_sound(status: &Status) -> Judgement {
-    let own = own(status)?;
+    let own = require_own_row(status)?;
     match own.quarantined.as_ref().or(own.failing.as_ref()) {
         Some(_) => Err(ReadinessFailure::Unsound(own.state_in_words().to_owned())),
         None => Ok("sound"),

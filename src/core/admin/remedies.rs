@@ -3,7 +3,7 @@
 use crate::control::{CommandRefusal, Refusal, Remedy};
 
 /// The reason for the refusal, followed by what to do.
-pub(crate) fn with_remedy(refusal: &CommandRefusal) -> Refusal {
+pub(crate) fn refusal_with_remedy(refusal: &CommandRefusal) -> Refusal {
     let look_and_repeat = |command: &str| {
         format!(": look at `packmaster ctl {command}`, and repeat the change if it is still wanted")
     };

@@ -9,14 +9,14 @@ pub use crate::types::bytes_text as bytes;
 mod history;
 mod status;
 
-pub use history::{explain, history};
+pub use history::{explain_decision, history};
 pub use status::{
     check, check_code, details, line, members, pack_line, pack_nodes, pack_nodes_line,
     short_status, status, summary,
 };
 
 /// The width of `ctl status`.
-const WIDTH: usize = 80;
+const OUTPUT_COLUMNS: usize = 80;
 
 /// A table without borders except one line under the header, to fit more rows on a screen.
 pub fn plain_table() -> Table {

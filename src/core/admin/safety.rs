@@ -8,13 +8,13 @@ use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
 
 use super::certificate::certificate;
 use super::durability;
-use super::lag::{lag, tip};
+use super::lag::{compute_lag, reported_tip};
 use super::model::{IfMasterDied, PassedOverCandidate, Verdict};
 use super::view::ClusterView;
 use crate::control::Role;
 use crate::policy::eligible::{
-    CandidateRank, IneligibleReason, best, counts, electable, eligible, harmful_damage,
-    position_counts,
+    CandidateRank, IneligibleReason, best, check_electable, check_promotable, counts,
+    harmful_damage, is_position_compared,
 };
 use crate::policy::quorums::{self, VoterCounts};
 use crate::replication::quorum::Durability;
@@ -22,9 +22,9 @@ use crate::types::{Epoch, NodeId, Seq};
 
 /// A slave that is missing more transactions than this counts as behind. A busy cluster commits some hundreds between
 /// two heartbeats.
-const BEHIND_TRANSACTIONS: u64 = 5_000;
+const LAG_TRANSACTIONS_MAX: u64 = 5_000;
 /// The same limit in bytes, for large transactions.
-const BEHIND_BYTES: u64 = 32 << 20;
+const LAG_BYTES_MAX: u64 = 32 << 20;
 
 /// Why a cluster that takes commits is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,18 +53,18 @@ pub(super) enum DegradedReason {
     Paused,
 }
 
-pub(super) fn verdict(view: &ClusterView) -> Verdict {
-    let commits_wait = !durability::durability(view).waits_for.is_empty();
+pub(super) fn health_verdict(view: &ClusterView) -> Verdict {
+    let commits_wait = !durability::durability_status(view).waits_for.is_empty();
     // With durability `local`, stalled replication alone does not stop commits.
     let is_local = view.durability() == Durability::Local;
     let counts =
         |id: &NodeId| view.in_step(*id) || (is_local && view.stalled_from_master(*id).is_some());
     let has_majority = view.voters().into_iter().filter(counts).count() >= view.majority();
     let commits_stop =
-        commits_wait || view.is_master_stalled() || view.refused_commit_bytes() == Some(0);
-    if view.open_master().is_none() || !has_majority || commits_stop {
+        commits_wait || view.is_master_stalled() || view.smallest_refused_commit_bytes() == Some(0);
+    if view.serving_master().is_none() || !has_majority || commits_stop {
         Verdict::Unavailable
-    } else if shortfalls(view).is_empty() {
+    } else if degraded_reasons(view).is_empty() {
         Verdict::Healthy
     } else {
         Verdict::Degraded
@@ -72,12 +72,12 @@ pub(super) fn verdict(view: &ClusterView) -> Verdict {
 }
 
 /// Everything that is wrong, the most important first.
-pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
-    let mut found = space_shortfalls(view);
+pub(super) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
+    let mut found = disk_space_degraded_reasons(view);
     for node in view.voters() {
         if !view.in_step(node) {
             found.push(DegradedReason::NotInStep(node));
-        } else if let Some((transactions, bytes)) = lag_of(view, node) {
+        } else if let Some((transactions, bytes)) = lag_if_far_behind(view, node) {
             found.push(DegradedReason::Behind { node, transactions, bytes });
         }
     }
@@ -92,7 +92,7 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
     for node in awaited {
         match view.fresh_beat(node) {
             None => found.push(DegradedReason::NotInStep(node)),
-            Some(_) if view.may_shrink() => found.push(DegradedReason::NotCounted(node)),
+            Some(_) if view.may_drop_data_voters() => found.push(DegradedReason::NotCounted(node)),
             Some(_) => {}
         }
     }
@@ -127,8 +127,8 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
     found
 }
 
-fn space_shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
-    let refused = view.refused_commit_bytes().map(DegradedReason::LargeCommitsRefused);
+fn disk_space_degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
+    let refused = view.smallest_refused_commit_bytes().map(DegradedReason::LargeCommitsRefused);
     let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));
     let is_short = |id: &NodeId| {
         view.in_step(*id) && view.beat(*id).is_some_and(|beat| !beat.failing.is_empty())
@@ -138,15 +138,15 @@ fn space_shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
 }
 
 /// How many transactions and bytes this node is missing, if it counts as behind.
-fn lag_of(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
-    let lag = lag(view, node, view.fresh_beat(node)?);
-    let is_behind = lag.transactions > BEHIND_TRANSACTIONS || lag.bytes > BEHIND_BYTES;
+fn lag_if_far_behind(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
+    let lag = compute_lag(view, node, view.fresh_beat(node)?);
+    let is_behind = lag.transactions > LAG_TRANSACTIONS_MAX || lag.bytes > LAG_BYTES_MAX;
     is_behind.then_some((lag.transactions, lag.bytes))
 }
 
 /// How many more nodes may fail without stopping commits, if the worst ones fail.
-pub(super) fn survives_failures(view: &ClusterView) -> u32 {
-    if verdict(view) == Verdict::Unavailable {
+pub(super) fn tolerable_failure_count(view: &ClusterView) -> u32 {
+    if health_verdict(view) == Verdict::Unavailable {
         return 0;
     }
     // If the master fails, no other one can be elected.
@@ -158,17 +158,19 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
         return 0;
     }
     // Commits would wait for a node that is far behind.
-    let in_step = view.in_step_voters();
+    let in_step = view.in_sync_voters();
     let full = view.voters_without_space(0);
-    let near =
-        in_step.iter().filter(|&&id| lag_of(view, id).is_none() && !full.contains(&id)).count();
+    let near = in_step
+        .iter()
+        .filter(|&&id| lag_if_far_behind(view, id).is_none() && !full.contains(&id))
+        .count();
     // The worst case: the nodes that could replace the master fail first.
     let heirs = in_step
         .iter()
         .filter(|&&id| view.member(id).is_some_and(|member| fit(view, member).is_ok()));
     let raft = VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id));
-    let data = VoterCounts { all: view.voters().len(), working: near };
-    let spare = quorums::survives(raft, data, view.may_shrink()).unwrap_or(0);
+    let data = VoterCounts { total: view.voters().len(), working: near };
+    let spare = quorums::tolerated_failures(raft, data, view.may_drop_data_voters()).unwrap_or(0);
     // At worst, a broken link is like the failure of one of its ends.
     let spare = spare.saturating_sub(view.broken_links().len());
     spare.min(heirs.count().saturating_sub(1)) as u32
@@ -180,34 +182,37 @@ pub(super) fn fit<'a>(
     member: &Member,
 ) -> Result<&'a Beat, IneligibleReason> {
     let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent)?;
-    eligible(&view.applicant(member), beat).map(|()| beat)
+    check_promotable(&view.eligibility_facts(member), beat).map(|()| beat)
 }
 
 /// Predicts the next election from the newest heartbeats: the present one if an epoch is fenced, and otherwise the one
 /// after the master's death. Heartbeats do not say how far a damaged file went, nor whether a disk still writes. So an
 /// election can find a winner where this finds none, and it can take longer.
-pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
+pub(super) fn predict_failover(view: &ClusterView) -> IfMasterDied {
     let master = view.mastership().map(|elect| NodeId(elect.master));
-    let reports = reports(view, master);
-    let greatest = reports.iter().flatten().map(|(_, beat)| order(beat)).max().unwrap_or_default();
+    let reports = counted_election_reports(view, master);
+    let greatest =
+        reports.iter().flatten().map(|(_, beat)| sort_key(beat)).max().unwrap_or_default();
     let mut candidates = Vec::new();
     let mut others = Vec::new();
     for member in view.state.members.iter().filter(|member| Some(NodeId(member.id)) != master) {
         let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent);
-        match beat.and_then(|beat| electable(&view.applicant(member), beat).map(|()| beat)) {
-            Ok(beat) => candidates.push(candidate(view, member, beat, greatest)),
+        match beat
+            .and_then(|beat| check_electable(&view.eligibility_facts(member), beat).map(|()| beat))
+        {
+            Ok(beat) => candidates.push(candidate_rank(view, member, beat, greatest)),
             Err(why) => {
                 others.push(PassedOverCandidate { name: member.name.clone(), why: why.to_string() })
             }
         }
     }
-    let won = best(&candidates, next_reason(view));
+    let won = best(&candidates, next_election_reason(view));
     if let Some(won) = won {
         let name = view.name(won.node);
         for lost in candidates.iter().filter(|lost| lost.node != won.node) {
             others.push(PassedOverCandidate {
                 name: view.name(lost.node),
-                why: lost.loses_because(won, &name),
+                why: lost.why_ranked_below(won, &name),
             });
         }
     }
@@ -216,7 +221,7 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
             Some("elections are paused; otherwise it would take over")
         }
         None => Some("too few voters would be left to elect it"),
-        Some(_) if is_split_without(view, master) => {
+        Some(_) if is_raft_partitioned_without(view, master) => {
             Some("the remaining voters cannot reach each other")
         }
         Some(_) => None,
@@ -236,7 +241,7 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
 }
 
 /// Whether broken links leave no node that reaches a majority in Raft.
-fn is_split_without(view: &ClusterView, master: Option<NodeId>) -> bool {
+fn is_raft_partitioned_without(view: &ClusterView, master: Option<NodeId>) -> bool {
     let broken = view.broken_links();
     let all = view.raft_voters();
     let left = || all.iter().copied().filter(|id| Some(*id) != master && view.takes_part(*id));
@@ -248,53 +253,61 @@ fn is_split_without(view: &ClusterView, master: Option<NodeId>) -> bool {
 
 /// The reports that an election without `master` would count; None if they are too few. Damaged files are left out if
 /// the others are a majority. Otherwise an undamaged one must have everything that the damaged ones have.
-fn reports(view: &ClusterView, master: Option<NodeId>) -> Option<Vec<(NodeId, &Beat)>> {
+fn counted_election_reports(
+    view: &ClusterView,
+    master: Option<NodeId>,
+) -> Option<Vec<(NodeId, &Beat)>> {
     let voters = view.voters().into_iter().filter(|&id| Some(id) != master);
     let fresh = voters.filter_map(|id| Some((id, view.fresh_beat(id)?)));
-    let all: Vec<_> = fresh.filter(|(_, beat)| counts(beat, view.agreed_file())).collect();
+    let all: Vec<_> =
+        fresh.filter(|(_, beat)| counts(beat, view.agreed_generation_and_base())).collect();
     let sound: Vec<_> =
         all.iter().copied().filter(|(_, beat)| harmful_damage(beat).is_none()).collect();
     let raft =
         VoterCounts::count(&view.raft_voters(), |id| Some(*id) != master && view.takes_part(*id));
-    if view.may_shrink() && 2 * raft.working <= raft.all {
+    if view.may_drop_data_voters() && 2 * raft.working <= raft.total {
         return None;
     }
-    if sound.len() >= view.reports_needed() {
+    if sound.len() >= view.election_reports_needed() {
         return Some(sound);
     }
-    let greatest = |of: &[(NodeId, &Beat)]| of.iter().map(|(_, beat)| order(beat)).max();
+    let greatest = |of: &[(NodeId, &Beat)]| of.iter().map(|(_, beat)| sort_key(beat)).max();
     (all.len() >= view.majority() && greatest(&sound) == greatest(&all)).then_some(all)
 }
 
-fn order(beat: &Beat) -> (Epoch, Seq) {
-    let tip = tip(beat);
+fn sort_key(beat: &Beat) -> (Epoch, Seq) {
+    let tip = reported_tip(beat);
     (Epoch(tip.epoch), Seq(tip.seq))
 }
 
-fn next_reason(view: &ClusterView) -> Reason {
+fn next_election_reason(view: &ClusterView) -> Reason {
     view.state.fencing.as_ref().map_or(Reason::MasterDead, FenceCommand::reason)
 }
 
-fn candidate(
+fn candidate_rank(
     view: &ClusterView,
     member: &Member,
     beat: &Beat,
     greatest: (Epoch, Seq),
 ) -> CandidateRank {
     let fence = view.state.fencing.as_ref();
-    let reason = next_reason(view);
+    let reason = next_election_reason(view);
     let requested = fence.is_some_and(|fence| fence.target == member.id);
-    let failing = !beat.failing.is_empty();
+    let is_failing = !beat.failing.is_empty();
     CandidateRank {
         node: NodeId(member.id),
-        order: if position_counts(reason, requested, failing) { order(beat) } else { greatest },
-        failing,
+        epoch_and_seq: if is_position_compared(reason, requested, is_failing) {
+            sort_key(beat)
+        } else {
+            greatest
+        },
+        is_failing,
         requested,
         priority: member.priority,
-        master: view.state.mastership.as_ref().is_some_and(|elect| elect.master == member.id),
+        is_master: view.state.mastership.as_ref().is_some_and(|elect| elect.master == member.id),
         passed_over: false,
     }
-    .during(view.state.maintenance())
+    .with_maintenance(view.state.maintenance())
 }
 
 /// With `majority` and `all`, every possible winner has all acknowledged transactions. With `local` the master
@@ -303,11 +316,11 @@ fn at_risk(view: &ClusterView, master: Option<NodeId>, winner: Option<&Candidate
     let Some(master) = master.and_then(|id| view.beat(id)) else { return 0 };
     let Some(winner) = winner else { return 0 };
     let acknowledged = match view.durability() {
-        Durability::Local => tip(master).seq.max(master.acknowledged_seq),
+        Durability::Local => reported_tip(master).seq.max(master.acknowledged_seq),
         _ if master.acknowledged_seq > master.committed_seq => master.acknowledged_seq,
         _ => return 0,
     };
-    acknowledged.saturating_sub(winner.order.1.0)
+    acknowledged.saturating_sub(winner.epoch_and_seq.1.0)
 }
 
 #[cfg(test)]

@@ -8,8 +8,8 @@ use packmaster_proto::admin::{AdminReply, Outcome, RefusalCode};
 use packmaster_proto::control::{Disbelief, OddityKind};
 use packmaster_proto::entry;
 
-use super::model::STARTING;
-use super::summary::{SAFE_ON_ALL, SAFE_ON_MAJORITY};
+use super::model::STARTING_REFUSAL;
+use super::summary::{SAFE_ON_ALL, SAFE_ON_MAJORITY_TEXT};
 use crate::control::ELECTION_REFUSALS;
 use crate::raft::BUSY;
 
@@ -18,7 +18,7 @@ pub const CERTIFICATE_REFUSED: &str = "it refuses this side's certificate";
 /// What follows `CERTIFICATE_REFUSED` if the certificate is not valid by the other side's clock.
 pub const REFUSED_AS_EXPIRED: &str = ", which has expired";
 /// How the refusal of a restore begins if the state is older than the node's files.
-pub const STATE_TOO_OLD: &str = "the files go back only to";
+pub const STATE_TOO_OLD_PREFIX: &str = "the files go back only to";
 
 /// Why the request was refused. `RefusalCode::NoCode` if it was not refused.
 pub fn refusal_code(reply: &AdminReply) -> RefusalCode {
@@ -34,7 +34,7 @@ pub fn refusal_code(reply: &AdminReply) -> RefusalCode {
         RefusalCode::Election
     } else if sentence.contains(" has the role ") && sentence.contains(" needs the role ") {
         RefusalCode::RoleTooLow
-    } else if sentence.starts_with(STATE_TOO_OLD) {
+    } else if sentence.starts_with(STATE_TOO_OLD_PREFIX) {
         RefusalCode::StateTooOld
     } else {
         RefusalCode::NoCode
@@ -48,7 +48,7 @@ pub fn is_leader_busy(refusal: &str) -> bool {
 
 /// Whether an enrolment request was refused because the node is starting.
 pub fn is_node_starting(reply: &entry::Reply) -> bool {
-    reply.is_starting || reply.refused == STARTING
+    reply.is_starting || reply.refused == STARTING_REFUSAL
 }
 
 /// The id of the flight recording of which this reply has a part.
@@ -57,19 +57,19 @@ pub fn recording_id(reply: AdminReply) -> String {
 }
 
 /// Why a peer refuses connections, for a report of the kind `TurnsAway`.
-pub(super) fn turn_away_cause(report: &Disbelief) -> OddityKind {
+pub(super) fn connection_refusal_cause(report: &Disbelief) -> OddityKind {
     match report.cause {
         Some(_) => report.cause(),
-        None => turn_away_cause_in(&report.what),
+        None => parse_connection_refusal(&report.what),
     }
 }
 
 /// Why a peer refuses connections, if only the sentence of the report is known.
-pub(super) fn turn_away_cause_in(sentence: &str) -> OddityKind {
+pub(super) fn parse_connection_refusal(sentence: &str) -> OddityKind {
     match sentence.split_once(CERTIFICATE_REFUSED) {
         Some((_, reason)) if reason.starts_with(REFUSED_AS_EXPIRED) => OddityKind::RefusesAsExpired,
         Some(_) => OddityKind::RefusesCertificate,
-        None if sentence == STARTING => OddityKind::IsStarting,
+        None if sentence == STARTING_REFUSAL => OddityKind::IsStarting,
         None if sentence.ends_with("its certificate was revoked") => OddityKind::IsRevoked,
         None => OddityKind::TurnsAway,
     }
@@ -81,12 +81,12 @@ pub fn without_pack_id(why: &str) -> &str {
 }
 
 /// The durations in the reason of a decision `generation`, such as "mark 1.2 s, build 8.0 s".
-pub fn pack_step_durations(why: &str) -> Option<&str> {
+pub fn parse_pack_step_durations(why: &str) -> Option<&str> {
     Some(why.split_once(": ")?.1)
 }
 
 /// The host on which to run a command, from the reason in an entry of `next`.
-pub(super) fn advised_host(why: &str) -> Option<&str> {
+pub(super) fn parse_host_from_advice(why: &str) -> Option<&str> {
     Some(why.strip_prefix("on ")?.split_once(": ")?.0)
 }
 
@@ -99,7 +99,7 @@ pub(super) fn summary_without_verdict(summary: &str) -> String {
         .replacen("Unavailable, new", "New", 1)
         .replacen("Unavailable: the", "The", 1)
         .replacen(&format!(" {SAFE_ON_ALL}"), "", 1)
-        .replacen(&format!(" {SAFE_ON_MAJORITY}"), "", 1)
+        .replacen(&format!(" {SAFE_ON_MAJORITY_TEXT}"), "", 1)
 }
 
 #[cfg(test)]
@@ -137,7 +137,7 @@ mod tests {
             ("it has another cluster name", OddityKind::TurnsAway),
         ] {
             let report = Disbelief { what: sentence.into(), ..Disbelief::default() };
-            assert_eq!(turn_away_cause(&report), cause, "{sentence}");
+            assert_eq!(connection_refusal_cause(&report), cause, "{sentence}");
         }
     }
 
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(refusal_code(&reply), RefusalCode::NoCode);
 
         let cause = Some(OddityKind::TurnsAway.into());
-        let report = Disbelief { what: STARTING.into(), cause, ..Disbelief::default() };
-        assert_eq!(turn_away_cause(&report), OddityKind::TurnsAway);
+        let report = Disbelief { what: STARTING_REFUSAL.into(), cause, ..Disbelief::default() };
+        assert_eq!(connection_refusal_cause(&report), OddityKind::TurnsAway);
     }
 }

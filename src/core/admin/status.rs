@@ -5,20 +5,20 @@ use packmaster_proto::control::{
     RebaseMethod, RebaseProgress, Rebases, Rot, Scrubbing,
 };
 
-use super::lag::{lag, position, tip};
+use super::lag::{compute_lag, reported_position, reported_tip};
 use super::model::{
     Addresses, CorruptionStatus, DamageExaminationStatus, DiskStatus, ElectionPhaseStatus,
-    GenerationStatus, LastRebase, MissingFilesStatus, NEW_DISK, NodeAnomalyStatus,
+    GenerationStatus, LastRebase, MissingFilesStatus, NEW_DISK_STATE, NodeAnomalyStatus,
     NodePackProgress, NodeStatus, PackStatus, PromoteStatus, RebaseMethodStatus, RebaseStatus,
     RunningRebaseStatus, ScrubStatus, Status, SupportedVersions, UnrepairedBlocks,
     VerifiedPosition,
 };
 use super::safety::{self, fit};
 use super::view::ClusterView;
-use super::words::{NodeRole, oddity_name};
+use super::words::{NodeRole, anomaly_kind_name};
 use super::{
-    advice, certificate, durability, generations, hex, maintenance, non_empty, problems, rfc3339,
-    summary,
+    advice, certificate, durability, generations, maintenance, non_empty, problems, rfc3339,
+    summary, to_hex,
 };
 use crate::control::Role;
 use crate::policy::disk_space;
@@ -26,37 +26,37 @@ use crate::policy::eligible::undrained;
 use crate::types::NodeId;
 
 /// Version of the JSON's layout.
-const VERSION: u32 = 1;
+const STATUS_JSON_VERSION: u32 = 1;
 
 /// The whole status, computed from `view` alone.
 pub fn status(view: &ClusterView) -> Status {
     let state = &view.state;
     let mut status = Status {
-        version: VERSION,
+        version: STATUS_JSON_VERSION,
         cluster: view.cluster.clone(),
-        verdict: safety::verdict(view),
+        verdict: safety::health_verdict(view),
         summary: String::new(),
-        survives_failures: safety::survives_failures(view),
+        survives_failures: safety::tolerable_failure_count(view),
         epoch: state.epoch,
-        generation: state.generations.last().map(generation),
-        master: view.open_master().map(|id| view.name(id)),
+        generation: state.generations.last().map(generation_status),
+        master: view.serving_master().map(|id| view.name(id)),
         raft_leader: view.raft_leader.map(|id| view.name(id)),
         durability: view.durability.clone(),
-        durability_now: durability::durability(view),
+        durability_now: durability::durability_status(view),
         paused: state.paused,
-        maintenance: maintenance::maintenance(view),
+        maintenance: maintenance::maintenance_status(view),
         pack: state.pack.as_ref().map(|pack| pack_status(view, pack)),
         pack_again: non_empty(&state.pack_again),
-        promote: promote(view),
-        if_master_died: safety::if_master_died(view),
-        proxies: super::proxies::proxies(view),
-        held_back: generations::held_back(view),
-        nodes: state.members.iter().map(|member| node(view, member)).collect(),
+        promote: promote_status(view),
+        if_master_died: safety::predict_failover(view),
+        proxies: super::proxies::proxies_status(view),
+        held_back: generations::files_kept_for_lagging_members(view),
+        nodes: state.members.iter().map(|member| node_status(view, member)).collect(),
         next: Vec::new(),
         answered_by: view.name(view.own),
-        readiness: super::readiness::readiness(view),
-        phase: phase(view),
-        cluster_id: non_empty(&hex(state.rescues.last().unwrap_or(&state.origin))),
+        readiness: super::readiness::readiness_inputs(view),
+        phase: election_phase(view),
+        cluster_id: non_empty(&to_hex(state.rescues.last().unwrap_or(&state.origin))),
         broken_links: view
             .broken_links()
             .into_iter()
@@ -64,21 +64,21 @@ pub fn status(view: &ClusterView) -> Status {
             .collect(),
         decisions: state.decisions,
         command_level: state.command_level,
-        authority: super::authority::authority(view),
-        backups: super::backups::backups(view),
+        authority: super::authority::authority_status(view),
+        backups: super::backups::backup_status(view),
         restoring: state
             .restores
             .as_ref()
             .and_then(|restores| Some(restores.running.as_ref()?.source.as_ref()?.what.clone())),
         problems: Vec::new(),
     };
-    status.summary = summary::summary(view, &status);
+    status.summary = summary::summary_line(view, &status);
     let advice = advice::advice(view, &status);
-    problems::add_to(&mut status, view, &advice);
+    problems::add_problems_to_status(&mut status, view, &advice);
     status
 }
 
-fn promote(view: &ClusterView) -> Option<PromoteStatus> {
+fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {
     let report = view.fresh_beat(view.raft_leader?)?.report().promote.as_ref()?;
     Some(PromoteStatus {
         id: report.id,
@@ -89,7 +89,7 @@ fn promote(view: &ClusterView) -> Option<PromoteStatus> {
     })
 }
 
-fn phase(view: &ClusterView) -> ElectionPhaseStatus {
+fn election_phase(view: &ClusterView) -> ElectionPhaseStatus {
     match (&view.state.fencing, &view.state.mastership, view.state.opened) {
         (Some(_), _, _) => ElectionPhaseStatus::Fencing,
         (None, None, _) => ElectionPhaseStatus::None,
@@ -98,41 +98,41 @@ fn phase(view: &ClusterView) -> ElectionPhaseStatus {
     }
 }
 
-fn generation(record: &GenerationRecord) -> GenerationStatus {
+fn generation_status(record: &GenerationRecord) -> GenerationStatus {
     GenerationStatus {
         number: record.number,
-        base_hash: hex(&record.base_hash),
+        base_hash: to_hex(&record.base_hash),
         cut_seq: record.cut_seq,
         since: rfc3339(record.since_wall_us),
     }
 }
 
-fn node(view: &ClusterView, member: &Member) -> NodeStatus {
+fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
     let id = NodeId(member.id);
     let empty_beat = Beat::default();
     let beat = view.beat(id).unwrap_or(&empty_beat);
-    let tip = tip(beat);
+    let tip = reported_tip(beat);
     let answering = view.fresh_beat(id).is_some();
     let fit = fit(view, member).and_then(|_| undrained(id, &member.name, view.state.maintenance()));
     let latency = beat.report().commit_latency.as_ref().zip(view.heard.get(&id));
     NodeStatus {
         name: member.name.clone(),
-        role: role(view, member),
-        state: state(view, id),
+        role: role_name(view, member),
+        state: node_state_text(view, id),
         epoch: beat.promised,
-        generation: position(beat).generation,
+        generation: reported_position(beat).generation,
         seq: tip.seq,
         offset: tip.offset,
-        chain: hex(&tip.chain),
+        chain: to_hex(&tip.chain),
         tip_epoch: tip.epoch,
         durable_seq: tip.seq,
         committed_seq: beat.committed_seq,
-        lag: if view.is_witness(id) { Default::default() } else { lag(view, id, beat) },
-        verified: verified(view, beat),
+        lag: if view.is_witness(id) { Default::default() } else { compute_lag(view, id, beat) },
+        verified: verified_position(view, beat),
         scrub: beat.report().scrub.as_ref().map(scrub_status),
         eligible: fit.is_ok(),
         why_not: fit.err().map(|why| why.to_string()),
-        raft: raft(view, id).to_owned(),
+        raft: raft_role_name(view, id).to_owned(),
         clients: if answering { beat.report().clients } else { 0 },
         commit_latency_ms: latency.map(|(latency, _)| latency.mean_us as f64 / 1000.0),
         commit_latency_age_ms: latency
@@ -140,7 +140,7 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         disk: disk_status(beat),
         seen_ms_ago: view.heard.get(&id).map(|heard| heard.age_ms),
         version: beat.report().version.clone(),
-        formats: formats(beat),
+        formats: supported_versions(beat),
         addresses: Addresses {
             durus: member.durus.clone(),
             peer: member.peer.clone(),
@@ -157,20 +157,20 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         fetched_bytes: beat.report().fetched_bytes,
         repair_bytes: beat.report().repair_bytes,
         rebase: non_empty(&beat.report().rebase),
-        rebases: beat.report().rebases.as_ref().map(rebases).unwrap_or_default(),
-        odd_build: odd_build(view, member),
-        disbelieved: disbelieved(view, id),
-        rot: beat.rot.as_deref().map(|found| rot(view, found)).unwrap_or_default(),
-        files: beat.report().files.as_ref().map(files).unwrap_or_default(),
+        rebases: beat.report().rebases.as_ref().map(rebase_status).unwrap_or_default(),
+        odd_build: differing_base_message(view, member),
+        disbelieved: anomalies_about_node(view, id),
+        rot: beat.rot.as_deref().map(|found| corruption_status(view, found)).unwrap_or_default(),
+        files: beat.report().files.as_ref().map(missing_files_status).unwrap_or_default(),
         id: member.id,
-        disk_id: non_empty(&hex(&member.disk_uuid)),
+        disk_id: non_empty(&to_hex(&member.disk_uuid)),
         raft_voter: view.raft_voters().contains(&id),
         has_no_votes: beat.rejoins,
         may_be_master: member.may_be_master && Role::of(member) == Some(Role::Voter),
         tip_time: rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
         copy_address: view.copies.get(&id).cloned(),
-        can_use_archive: problems::archive_directory::can_use(view, beat.report()),
+        can_use_archive: problems::archive_directory::can_use_directory(view, beat.report()),
         data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
     }
 }
@@ -182,11 +182,11 @@ fn scrub_status(scrub: &Scrubbing) -> ScrubStatus {
 
 fn disk_status(beat: &Beat) -> DiskStatus {
     let Beat { file_bytes, free_bytes, garbage_bytes, .. } = *beat;
-    let pack_needs_bytes = disk_space::for_pack_of(beat);
+    let pack_needs_bytes = disk_space::needed_for_pack_on_node(beat);
     DiskStatus { file_bytes, free_bytes, garbage_bytes, pack_needs_bytes }
 }
 
-fn formats(beat: &Beat) -> Option<SupportedVersions> {
+fn supported_versions(beat: &Beat) -> Option<SupportedVersions> {
     let report = beat.report().process.as_ref()?.formats?;
     Some(SupportedVersions {
         protocol_oldest: report.protocol_oldest,
@@ -195,7 +195,7 @@ fn formats(beat: &Beat) -> Option<SupportedVersions> {
     })
 }
 
-fn files(report: &FilesReport) -> MissingFilesStatus {
+fn missing_files_status(report: &FilesReport) -> MissingFilesStatus {
     MissingFilesStatus {
         restored: report.restored,
         nameless: non_empty(&report.nameless),
@@ -203,14 +203,14 @@ fn files(report: &FilesReport) -> MissingFilesStatus {
     }
 }
 
-fn verified(view: &ClusterView, beat: &Beat) -> Option<VerifiedPosition> {
+fn verified_position(view: &ClusterView, beat: &Beat) -> Option<VerifiedPosition> {
     let at = rfc3339(beat.report().verified_wall_us)?;
     let ago_us = view.now_wall_us.saturating_sub(beat.report().verified_wall_us);
     let seconds_ago = (ago_us / 1000) as f64 / 1000.0;
     Some(VerifiedPosition { seq: beat.report().verified_seq, at: Some(at), seconds_ago })
 }
 
-fn rot(view: &ClusterView, found: &Rot) -> CorruptionStatus {
+fn corruption_status(view: &ClusterView, found: &Rot) -> CorruptionStatus {
     let unrepaired = found.bad.iter().map(|bad| UnrepairedBlocks {
         generation: bad.generation,
         offset: bad.offset,
@@ -233,23 +233,23 @@ fn rot(view: &ClusterView, found: &Rot) -> CorruptionStatus {
     }
 }
 
-fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
+fn differing_base_message(view: &ClusterView, member: &Member) -> Option<String> {
     let odd = view.state.odd_builds.iter().find(|odd| odd.node == member.id)?;
     Some(format!(
         "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk and \
          memory",
         odd.generation,
-        hex(&odd.base_hash)
+        to_hex(&odd.base_hash)
     ))
 }
 
-fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<NodeAnomalyStatus> {
+fn anomalies_about_node(view: &ClusterView, id: NodeId) -> Vec<NodeAnomalyStatus> {
     let mut anomalies = Vec::new();
     for (by, heard) in &view.heard {
         let reports = heard.beat.report().disbeliefs.iter().filter(|oddity| oddity.node == id.0);
         anomalies.extend(reports.map(|oddity| NodeAnomalyStatus {
             seen_by: view.name(*by),
-            kind: oddity_name(oddity.kind()).to_owned(),
+            kind: anomaly_kind_name(oddity.kind()).to_owned(),
             what: oddity.what.clone(),
             seconds_ago: oddity.age_ms.saturating_add(heard.age_ms) as f64 / 1000.0,
             times: oddity.times,
@@ -258,7 +258,7 @@ fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<NodeAnomalyStatus> {
     anomalies
 }
 
-fn rebases(report: &Rebases) -> RebaseStatus {
+fn rebase_status(report: &Rebases) -> RebaseStatus {
     let method = |method: RebaseMethod| {
         let tally = report.methods.iter().find(|tally| tally.method() == method);
         tally.map_or(RebaseMethodStatus::default(), |tally| RebaseMethodStatus {
@@ -267,8 +267,8 @@ fn rebases(report: &Rebases) -> RebaseStatus {
         })
     };
     let last = LastRebase {
-        method: method_name(report.last()).to_owned(),
-        rung: method_name(report.last()).to_owned(),
+        method: rebase_method_name(report.last()).to_owned(),
+        rung: rebase_method_name(report.last()).to_owned(),
         generation: report.last_generation,
         wire_bytes: report.last_bytes,
         seconds: report.last_ms as f64 / 1000.0,
@@ -281,16 +281,16 @@ fn rebases(report: &Rebases) -> RebaseStatus {
         refused_bytes: report.refused_bytes,
         given_bytes: report.given_bytes,
         last: (report.last() != RebaseMethod::NoMethod).then_some(last),
-        now: report.now.as_ref().map(rebase_now),
+        now: report.now.as_ref().map(running_rebase_status),
     }
 }
 
-fn rebase_now(now: &RebaseProgress) -> RunningRebaseStatus {
+fn running_rebase_status(now: &RebaseProgress) -> RunningRebaseStatus {
     let known = |number: u64| Some(number).filter(|number| *number > 0);
     let share = |total: u64| now.done_bytes.min(total) as f64 / total as f64;
     RunningRebaseStatus {
-        method: method_name(now.method()).to_owned(),
-        rung: method_name(now.method()).to_owned(),
+        method: rebase_method_name(now.method()).to_owned(),
+        rung: rebase_method_name(now.method()).to_owned(),
         generation: now.generation,
         doing: now.doing.clone(),
         bytes: now.done_bytes,
@@ -301,7 +301,7 @@ fn rebase_now(now: &RebaseProgress) -> RunningRebaseStatus {
     }
 }
 
-fn method_name(method: RebaseMethod) -> &'static str {
+fn rebase_method_name(method: RebaseMethod) -> &'static str {
     match method {
         RebaseMethod::NoMethod => "none",
         RebaseMethod::Local => "local",
@@ -310,13 +310,13 @@ fn method_name(method: RebaseMethod) -> &'static str {
     }
 }
 
-fn role(view: &ClusterView, member: &Member) -> String {
+fn role_name(view: &ClusterView, member: &Member) -> String {
     let elected = view.mastership().is_some_and(|elect| elect.master == member.id);
     let role = match Role::of(member) {
         _ if elected => NodeRole::Master,
         _ if view.state.leaving.contains(&member.id) => NodeRole::Leaving,
-        Some(Role::Learner) if counts(view, member.id) => NodeRole::BecomingLearner,
-        Some(Role::Voter) if is_dropped(view, NodeId(member.id)) => NodeRole::Dropped,
+        Some(Role::Learner) if has_vote(view, member.id) => NodeRole::BecomingLearner,
+        Some(Role::Voter) if is_dropped_voter(view, NodeId(member.id)) => NodeRole::Dropped,
         Some(Role::Voter) if !view.voters().contains(&NodeId(member.id)) => NodeRole::Joining,
         Some(Role::Voter) => NodeRole::Slave,
         _ => return member.role.clone(),
@@ -325,24 +325,24 @@ fn role(view: &ClusterView, member: &Member) -> String {
 }
 
 /// Whether this voter was dropped: the others continue without it, with the help of a witness.
-fn is_dropped(view: &ClusterView, id: NodeId) -> bool {
-    view.may_shrink() && view.raft_voters().contains(&id) && !view.voters().contains(&id)
+fn is_dropped_voter(view: &ClusterView, id: NodeId) -> bool {
+    view.may_drop_data_voters() && view.raft_voters().contains(&id) && !view.voters().contains(&id)
 }
 
-fn counts(view: &ClusterView, id: u64) -> bool {
+fn has_vote(view: &ClusterView, id: u64) -> bool {
     view.voters().contains(&NodeId(id)) || view.state.raft_voters.contains(&id)
 }
 
 /// A node's most important state, for people. Long reasons are shortened; other fields and the advice are complete.
-fn state(view: &ClusterView, id: NodeId) -> String {
+fn node_state_text(view: &ClusterView, id: NodeId) -> String {
     let stopped = view.beat(id).map_or("", |beat| beat.stopped.as_str());
     if !stopped.is_empty() && id != view.own {
         return format!("stopped: {stopped}");
     }
     if view.other_disks.contains_key(&id) {
-        return NEW_DISK.to_owned();
+        return NEW_DISK_STATE.to_owned();
     }
-    if view.is_starting(id) {
+    if view.is_member_starting(id) {
         return "starting".to_owned();
     }
     if view.has_other_database_at(id) {
@@ -359,7 +359,7 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     };
     if let Some(quarantine) = &beat.quarantined {
         return match quarantine.cause() {
-            QuarantineCause::Recovering if view.is_unrestored(id) => {
+            QuarantineCause::Recovering if view.has_unrepairable_file(id) => {
                 "damaged, and no other node can repair its file".to_owned()
             }
             QuarantineCause::Recovering => "recovering lost data".to_owned(),
@@ -385,7 +385,7 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     if !beat.takes_part {
         return "comparing its disk with what the others remember".to_owned();
     }
-    let words = match (view.open_master() == Some(id), view.in_step(id)) {
+    let words = match (view.serving_master() == Some(id), view.in_step(id)) {
         (true, _) => "open",
         (false, true) => "in step",
         (false, false) => "not in step",
@@ -393,7 +393,7 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     words.to_owned()
 }
 
-fn raft(view: &ClusterView, id: NodeId) -> &'static str {
+fn raft_role_name(view: &ClusterView, id: NodeId) -> &'static str {
     match view.fresh_beat(id) {
         None => "down",
         Some(_) if view.raft_leader == Some(id) => "leader",
@@ -426,13 +426,13 @@ fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
         pack_seq: seal.map(|seal| seal.pack_seq),
         cut_seq: seal.map(|seal| seal.cut_seq),
         dead_objects: seal.map(|seal| seal.dead_count),
-        base_hash: (!pack.base_hash.is_empty()).then(|| hex(&pack.base_hash)),
+        base_hash: (!pack.base_hash.is_empty()).then(|| to_hex(&pack.base_hash)),
         base_bytes: (pack.base_len != 0).then_some(pack.base_len),
-        nodes: view.data_members().map(|member| pack_node(view, pack, member)).collect(),
+        nodes: view.data_members().map(|member| node_pack_progress(view, pack, member)).collect(),
     }
 }
 
-fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> NodePackProgress {
+fn node_pack_progress(view: &ClusterView, pack: &PackState, member: &Member) -> NodePackProgress {
     let id = NodeId(member.id);
     let beat = view.fresh_beat(id);
     let report = beat.and_then(|beat| beat.pack.as_ref()).filter(|report| report.pack == pack.id);
@@ -444,15 +444,15 @@ fn pack_node(view: &ClusterView, pack: &PackState, member: &Member) -> NodePackP
     };
     // A node that is ready only follows, and has no progress to show.
     let report = if phase == "ready" { None } else { report };
-    let (done, total) =
+    let (done_bytes, total) =
         report.map_or((0, 0), |progress| (progress.done_bytes, progress.total_bytes));
     let bytes_per_s = report.map_or(0, |progress| progress.bytes_per_s);
-    let left = total.saturating_sub(done);
+    let left = total.saturating_sub(done_bytes);
     NodePackProgress {
         name: member.name.clone(),
         phase: phase.to_owned(),
         percent: f64::from(permille.min(1000)) / 10.0,
-        done_bytes: done,
+        done_bytes,
         total_bytes: (total != 0).then_some(total),
         bytes_per_s,
         seconds_left: (total != 0 && bytes_per_s != 0).then(|| {

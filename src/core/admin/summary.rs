@@ -3,7 +3,7 @@
 use packmaster_proto::control::Imported;
 use packmaster_proto::first_clause;
 
-use super::advice::has_successor;
+use super::advice::is_replaced_by_rescue;
 use super::model::{NodeStatus, Status, Verdict};
 use super::render;
 use super::safety::{self, DegradedReason};
@@ -15,34 +15,34 @@ use crate::replication::quorum::Durability;
 use crate::types::NodeId;
 
 pub(super) const SAFE_ON_ALL: &str = "Data is safe: every acknowledged commit is on every voter.";
-pub(super) const SAFE_ON_MAJORITY: &str =
+pub(super) const SAFE_ON_MAJORITY_TEXT: &str =
     "Data is safe: every acknowledged commit is on a majority.";
 /// The summary names a node that has been missing a commit for this long. That is more than two of the slowest syncs.
-const CATCHING_UP_FROM_S: f64 = 5.0;
+const CATCHING_UP_LAG_S_MIN: f64 = 5.0;
 
 /// Whether the data is safe and how many more failures the cluster survives, in one line.
-pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
+pub(super) fn summary_line(view: &ClusterView, status: &Status) -> String {
     let mut line = match status.verdict {
-        Verdict::Healthy => healthy(status),
-        Verdict::Degraded => degraded(view, status),
-        Verdict::Unavailable => unavailable(view, status),
+        Verdict::Healthy => healthy_summary(status),
+        Verdict::Degraded => degraded_summary(view, status),
+        Verdict::Unavailable => unavailable_summary(view, status),
     };
     if status.verdict == Verdict::Degraded {
         line.extend(learners_apart(status).map(|apart| format!(" Also, {apart} in sync.")));
     }
     if status.verdict == Verdict::Unavailable {
-        line.extend(stalled_links(view));
-        line.extend(postponed_election(view, status));
+        line.extend(stalled_links_sentence(view));
+        line.extend(postponed_election_sentence(view, status));
     }
-    line.extend(interrupted_pack(view));
+    line.extend(interrupted_pack_sentence(view));
     if view.is_failover_paused() {
         line.insert_str(0, "PAUSED (no automatic failover). ");
     }
-    line.extend(imported(view));
+    line.extend(recent_import_sentence(view));
     line
 }
 
-fn stalled_links(view: &ClusterView) -> Option<String> {
+fn stalled_links_sentence(view: &ClusterView) -> Option<String> {
     let text =
         |[one, other]: [NodeId; 2]| format!("between {} and {}", view.name(one), view.name(other));
     let pairs = Vec::from_iter(view.stalled_links().into_iter().map(text));
@@ -51,8 +51,8 @@ fn stalled_links(view: &ClusterView) -> Option<String> {
 }
 
 /// A sentence for the case that the master is stalled, and stays master although another node could take over.
-fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
-    let master = view.open_master()?;
+fn postponed_election_sentence(view: &ClusterView, status: &Status) -> Option<String> {
+    let master = view.serving_master()?;
     if !view.is_master_stalled() || view.is_failover_paused() {
         return None;
     }
@@ -60,7 +60,7 @@ fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
     let can_work = |node: &&NodeStatus| {
         node.eligible
             && node.id != master.0
-            && view.links().reached_by(NodeId(node.id), &others) >= view.majority()
+            && view.connectivity().reached_by(NodeId(node.id), &others) >= view.majority()
     };
     let name = quoted(&status.nodes.iter().find(can_work)?.name);
     Some(format!(
@@ -69,9 +69,9 @@ fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
     ))
 }
 
-fn interrupted_pack(view: &ClusterView) -> Option<String> {
-    let count = view.pack_interruptions();
-    let seconds = patience::patience_ms(count)?.max(view.silence_ms) as f64 / 1000.0;
+fn interrupted_pack_sentence(view: &ClusterView) -> Option<String> {
+    let count = view.pack_interruption_count();
+    let seconds = patience::master_silence_limit_ms(count)?.max(view.silence_ms) as f64 / 1000.0;
     Some(format!(
         " Elections have interrupted the pack {count} times, so until it finishes a silent master is replaced only \
          after {seconds} s."
@@ -79,16 +79,16 @@ fn interrupted_pack(view: &ClusterView) -> Option<String> {
 }
 
 /// A sentence about a recent import. One that may be a mistake is a problem instead.
-fn imported(view: &ClusterView) -> Option<String> {
+fn recent_import_sentence(view: &ClusterView) -> Option<String> {
     /// For how long an import is mentioned.
     const RECENT_US: u64 = 3_600_000_000;
-    let Imported { file, wall_us, doubt } = view.own_import()?;
+    let Imported { file, wall_us, doubt } = view.own_imported_file()?;
     let is_recent = view.now_wall_us.saturating_sub(*wall_us) < RECENT_US;
     (doubt.is_empty() && is_recent)
         .then(|| format!(" {} serves an imported copy of {file}.", view.name(view.own)))
 }
 
-fn healthy(status: &Status) -> String {
+fn healthy_summary(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     if status.nodes.len() == 1 && !status.has_durability(Durability::Local) {
         // Only a cluster with its own CA can invite.
@@ -101,19 +101,22 @@ fn healthy(status: &Status) -> String {
             "Healthy: {master} is master, and the only node. There is no redundancy{remedy}."
         );
     }
-    let is_late = |node: &&NodeStatus| node.in_step && node.lag.seconds >= CATCHING_UP_FROM_S;
+    let is_late = |node: &&NodeStatus| node.in_step && node.lag.seconds >= CATCHING_UP_LAG_S_MIN;
     if let Some(late) = status.nodes.iter().find(is_late) {
         let apart = learners_apart(status).map(|apart| format!(", and {apart} in sync"));
         return format!(
             "Healthy: {master} is master, but {} is still catching up{}. {}",
             late.name,
             apart.unwrap_or_default(),
-            what_holds(status)
+            safety_and_redundancy_text(status)
         );
     }
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
     let but = learners_apart(status).map(|apart| format!(", but {apart}")).unwrap_or_default();
-    format!("Healthy: {master} is master, all {all} are in sync{but}. {}", what_holds(status))
+    format!(
+        "Healthy: {master} is master, all {all} are in sync{but}. {}",
+        safety_and_redundancy_text(status)
+    )
 }
 
 /// A phrase such as "the learner n4 is not", for learners that are not in sync. They do not change the verdict, since
@@ -127,10 +130,10 @@ pub(super) fn learners_apart(status: &Status) -> Option<String> {
     }
 }
 
-fn degraded(view: &ClusterView, status: &Status) -> String {
+fn degraded_summary(view: &ClusterView, status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
-    let wrong = what_is_wrong(view, status);
-    format!("Degraded: {master} is master, but {wrong}. {}", what_holds(status))
+    let wrong = degraded_reasons_text(view, status);
+    format!("Degraded: {master} is master, but {wrong}. {}", safety_and_redundancy_text(status))
 }
 
 /// A clause such as "n2 is not in sync (down)".
@@ -150,7 +153,7 @@ pub(super) fn degraded_reason_text(
             format!("{} is short of space ({why})", view.name(*node))
         }
         DegradedReason::LargeCommitsRefused(bytes) => {
-            format!("it refuses {}", refusal_text(view, *bytes))
+            format!("it refuses {}", refused_commits_text(view, *bytes))
         }
         DegradedReason::NotCounted(node) => {
             format!("{} does not count as a voter yet", view.name(*node))
@@ -172,7 +175,9 @@ pub(super) fn degraded_reason_text(
         DegradedReason::Certificate { node, wrong } => {
             format!("the certificate of {} {wrong}", view.name(*node))
         }
-        DegradedReason::BrokenLink([one, other]) if view.links().is_stalled(*one, *other) => {
+        DegradedReason::BrokenLink([one, other])
+            if view.connectivity().is_stalled(*one, *other) =>
+        {
             format!("data does not flow between {} and {}", view.name(*one), view.name(*other))
         }
         DegradedReason::BrokenLink([one, other]) => {
@@ -186,11 +191,12 @@ pub(super) fn degraded_reason_text(
 }
 
 /// Everything that is wrong, as in "n2 is not in sync (down) and n3 is behind".
-fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
+fn degraded_reasons_text(view: &ClusterView, status: &Status) -> String {
     let text = |reason| degraded_reason_text(view, status, reason);
-    let common =
-        view.common_damage().map(|at| format!("the block at offset {at} is damaged on every node"));
-    let mut others = safety::shortfalls(view);
+    let common = view
+        .offset_damaged_on_all_nodes()
+        .map(|at| format!("the block at offset {at} is damaged on every node"));
+    let mut others = safety::degraded_reasons(view);
     others.retain(|shortfall| {
         common.is_none()
             || !matches!(shortfall, DegradedReason::Damaged { .. } | DegradedReason::Scrub { .. })
@@ -199,7 +205,7 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
 }
 
 /// Which commits the master refuses and why, as in "commits, because the disks of n1 and n2 are full".
-pub(super) fn refusal_text(view: &ClusterView, bytes: u64) -> String {
+pub(super) fn refused_commits_text(view: &ClusterView, bytes: u64) -> String {
     let names =
         Vec::from_iter(view.voters_without_space(bytes).into_iter().map(|id| view.name(id)));
     let disks = match names.as_slice() {
@@ -220,13 +226,13 @@ pub(super) fn is_majority_damaged(status: &Status) -> bool {
 }
 
 /// Whether the cluster has several members, but only one of them counts as a data voter yet.
-pub(super) fn is_alone(status: &Status) -> bool {
+pub(super) fn has_single_data_voter(status: &Status) -> bool {
     let counts = |node: &&NodeStatus| node.is_data_voter();
     status.nodes.len() > 1 && status.nodes.iter().filter(counts).count() == 1
 }
 
 /// What an acknowledgement means at present, and how many more failures the cluster survives.
-fn what_holds(status: &Status) -> String {
+fn safety_and_redundancy_text(status: &Status) -> String {
     let safety = match Durability::from_name(&status.durability) {
         Some(Durability::Local) => {
             let now = &status.durability_now;
@@ -244,14 +250,14 @@ fn what_holds(status: &Status) -> String {
             "Most nodes have unrepaired damaged blocks. A block that is damaged on every node cannot be \
              read.".to_owned()
         }
-        _ if status.nodes.len() == 1 || is_alone(status) => "There is no second copy: only the master has all \
+        _ if status.nodes.len() == 1 || has_single_data_voter(status) => "There is no second copy: only the master has all \
             data.".to_owned(),
         Some(Durability::All) => SAFE_ON_ALL.to_owned(),
-        _ => SAFE_ON_MAJORITY.to_owned(),
+        _ => SAFE_ON_MAJORITY_TEXT.to_owned(),
     };
     let more = match status.survives_failures {
         _ if status.nodes.len() == 1 => "A single node survives no failure.".to_owned(),
-        0 if has_two_voters(status) => {
+        0 if has_exactly_two_voters(status) => {
             "Two voters are not safer than one: commits stop if either fails. Add a third, \
             or a witness."
                 .to_owned()
@@ -264,7 +270,7 @@ fn what_holds(status: &Status) -> String {
 }
 
 /// There are two voters, both work, and no other member has a vote or is on its way to one.
-fn has_two_voters(status: &Status) -> bool {
+fn has_exactly_two_voters(status: &Status) -> bool {
     let voters = Vec::from_iter(status.nodes.iter().filter(|node| !node.is(NodeRole::Learner)));
     voters.len() == 2 && voters.iter().all(|node| node.is_data_voter() && node.in_step)
 }
@@ -284,25 +290,25 @@ fn why_no_first_election(status: &Status) -> String {
 }
 
 /// Why commits wait, and what that means for the data.
-fn unavailable(view: &ClusterView, status: &Status) -> String {
-    if has_successor(view) {
+fn unavailable_summary(view: &ClusterView, status: &Status) -> String {
+    if is_replaced_by_rescue(view) {
         return format!(
             "Unavailable: the cluster of {} was abandoned, and `packmaster ctl rescue` has created a new cluster \
              without this node. The node's data is kept.",
             status.answered_by
         );
     }
-    if let Some(bytes) = view.refused_commit_bytes()
+    if let Some(bytes) = view.smallest_refused_commit_bytes()
         && status.readiness.isolation.is_none()
     {
         return format!(
             "Unavailable: the master refuses {}. Reads continue, and no acknowledged commit is lost. Commits resume \
              by themselves when there is space.",
-            refusal_text(view, bytes)
+            refused_commits_text(view, bytes)
         );
     }
     let now = &status.durability_now;
-    if !now.waits_for.is_empty() && view.in_step_voters().len() >= view.majority() {
+    if !now.waits_for.is_empty() && view.in_sync_voters().len() >= view.majority() {
         let since = match now.waits_ms {
             0 => String::new(),
             ms => format!(" (for {:.1} s)", ms as f64 / 1000.0),
@@ -318,18 +324,18 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
              {remedy}, or continue with a majority: packmaster ctl config set durability majority."
         );
     }
-    unavailable_without_quorum(view, status)
+    no_quorum_summary(view, status)
 }
 
 /// The summary of a cluster that has no serving master, or whose master has no majority.
-fn unavailable_without_quorum(view: &ClusterView, status: &Status) -> String {
+fn no_quorum_summary(view: &ClusterView, status: &Status) -> String {
     let state = &view.state;
     let why = match (state.fencing.as_ref().map(|fence| fence.epoch), view.mastership()) {
         (Some(epoch), _) => {
             format!("the election for epoch {epoch} has begun, and no master is elected yet")
         }
         (None, None) => why_no_first_election(status),
-        (None, Some(elect)) => of_master(view, NodeId(elect.master)),
+        (None, Some(elect)) => why_master_cannot_commit(view, NodeId(elect.master)),
     };
     let blocked = view
         .raft_leader
@@ -353,7 +359,7 @@ fn unavailable_without_quorum(view: &ClusterView, status: &Status) -> String {
     } else {
         "No acknowledged commit is lost: a majority has them all"
     };
-    let waits = if is_local && view.open_master().is_some() {
+    let waits = if is_local && view.serving_master().is_some() {
         "new reads wait, and commits are only on the master"
     } else {
         "commits wait"
@@ -370,16 +376,16 @@ fn unavailable_without_quorum(view: &ClusterView, status: &Status) -> String {
     line
 }
 
-fn of_master(view: &ClusterView, master: NodeId) -> String {
+fn why_master_cannot_commit(view: &ClusterView, master: NodeId) -> String {
     let name = view.name(master);
     if view.fresh_beat(master).is_none() {
         format!("{name} is master but does not answer")
-    } else if view.open_master().is_none() {
+    } else if view.serving_master().is_none() {
         format!("{name} is elected, but does not take commits yet")
     } else if view.is_master_stalled() {
         format!("{name} is master, but cannot exchange data with a majority of the voters")
     } else {
-        let have = view.in_step_voters().len();
+        let have = view.in_sync_voters().len();
         let need = view.majority();
         format!("{name} is master, but only {have} of the {need} voters that it needs are in sync")
     }

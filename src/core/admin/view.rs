@@ -73,19 +73,19 @@ impl ClusterView {
         Durability::from_name(&self.durability).unwrap_or(Durability::Majority)
     }
 
-    pub(super) fn agreed_file(&self) -> AgreedFile {
+    pub(super) fn agreed_generation_and_base(&self) -> AgreedFile {
         let current = self.state.generations.last()?;
         Some((Generation(current.number), Chain::from_slice(&current.base_hash)))
     }
 
-    pub(super) fn applicant(&self, member: &Member) -> EligibilityFacts {
+    pub(super) fn eligibility_facts(&self, member: &Member) -> EligibilityFacts {
         let settled = &self.state.settled_voters;
         EligibilityFacts {
             role: Role::of(member).unwrap_or(Role::Learner),
-            is_counted: settled.is_empty() || settled.contains(&member.id),
+            is_settled_voter: settled.is_empty() || settled.contains(&member.id),
             may_be_master: member.may_be_master,
-            is_alone: self.state.members.len() <= 1,
-            file: self.agreed_file(),
+            is_only_member: self.state.members.len() <= 1,
+            agreed_file: self.agreed_generation_and_base(),
         }
     }
 
@@ -94,33 +94,41 @@ impl ClusterView {
         Some(self.fresh_beat(by)?.views.iter().find(|peer| peer.node == of.0)?.silent_ms)
     }
 
-    pub(super) fn links<'a>(&'a self) -> MemberConnectivity<impl Fn(NodeId) -> Option<&'a Beat>> {
-        MemberConnectivity { beat: |id| self.fresh_beat(id), silence_ms: self.silence_ms }
+    pub(super) fn connectivity<'a>(
+        &'a self,
+    ) -> MemberConnectivity<impl Fn(NodeId) -> Option<&'a Beat>> {
+        MemberConnectivity {
+            heartbeat_of: |id| self.fresh_beat(id),
+            silence_limit_ms: self.silence_ms,
+        }
     }
 
     /// Pairs of members between which heartbeats pass, but data does not. The lower id is first.
     pub(super) fn stalled_links(&self) -> Vec<[NodeId; 2]> {
         let ids = || self.state.members.iter().map(|member| NodeId(member.id));
         let pairs = ids().flat_map(|one| ids().map(move |other| [one, other]));
-        pairs.filter(|&[one, other]| one < other && self.links().is_stalled(one, other)).collect()
+        pairs
+            .filter(|&[one, other]| one < other && self.connectivity().is_stalled(one, other))
+            .collect()
     }
 
     /// The elected master, if the link between it and this node is stalled.
     pub(super) fn stalled_from_master(&self, id: NodeId) -> Option<NodeId> {
         let master = NodeId(self.mastership()?.master);
-        (self.links().is_stalled(master, id) && !mutant!(StalledStaysInStep)).then_some(master)
+        (self.connectivity().is_stalled(master, id) && !mutant!(StalledStaysInStep))
+            .then_some(master)
     }
 
     /// Whether stalled links keep the elected master from serving.
     pub(super) fn is_master_stalled(&self) -> bool {
         let is_local = self.durability() == Durability::Local;
         self.mastership().is_some_and(|elect| {
-            self.links().stop_master(NodeId(elect.master), &self.voters(), is_local)
+            self.connectivity().blocks_master(NodeId(elect.master), &self.voters(), is_local)
         })
     }
 
     /// How often elections have interrupted the pack that is in progress or about to start again.
-    pub(super) fn pack_interruptions(&self) -> usize {
+    pub(super) fn pack_interruption_count(&self) -> usize {
         let is_wanted = self.state.pack.is_some() || !self.state.pack_again.is_empty();
         if is_wanted {
             patience::interruptions(self.state.history.iter().map(|entry| &*entry.what))
@@ -136,20 +144,20 @@ impl ClusterView {
         voters.retain(|id| self.fresh_beat(*id).is_some());
         let misses = |by, of| self.silent_ms(by, of).is_some_and(|ms| ms > 2 * self.silence_ms);
         let is_broken = |one, other| {
-            misses(one, other) || misses(other, one) || self.links().is_stalled(one, other)
+            misses(one, other) || misses(other, one) || self.connectivity().is_stalled(one, other)
         };
         let pairs = voters.iter().flat_map(|one| voters.iter().map(|other| [*one, *other]));
         pairs.filter(|&[one, other]| one < other && is_broken(one, other)).collect()
     }
 
     /// The members that report a slow disk, and how many milliseconds an append waits for it.
-    pub(super) fn slow_disks(&self) -> impl Iterator<Item = (&Member, u64)> {
+    pub(super) fn slow_disk_delays_ms(&self) -> impl Iterator<Item = (&Member, u64)> {
         let delays = self.fresh_beats().map(|(member, beat)| (member, beat.report().slow_disk_ms));
         delays.filter(|(_, ms)| *ms > 0)
     }
 
     /// The offset of a block that is damaged in the current files of all nodes, as they last reported.
-    pub(super) fn common_damage(&self) -> Option<u64> {
+    pub(super) fn offset_damaged_on_all_nodes(&self) -> Option<u64> {
         let mut places = self.data_members().map(|member| {
             let bad = eligible::damage(self.beat(NodeId(member.id))?)?;
             Some((bad.generation, bad.offset))
@@ -159,14 +167,14 @@ impl ClusterView {
     }
 
     /// Whether the node has started with a damaged file, and has found that no other node helps to reconstruct it.
-    pub(super) fn is_unrestored(&self, id: NodeId) -> bool {
+    pub(super) fn has_unrepairable_file(&self, id: NodeId) -> bool {
         let report = self.fresh_beat(id).and_then(|beat| beat.report.as_ref());
         report.is_some_and(|report| report.unrestored_from > 0)
     }
 
     /// Whether a new process of the member answers that it is starting.
-    pub(super) fn is_starting(&self, id: NodeId) -> bool {
-        let cause = self.turn_away_report(self.own, id).map(sentences::turn_away_cause);
+    pub(super) fn is_member_starting(&self, id: NodeId) -> bool {
+        let cause = self.turn_away_report(self.own, id).map(sentences::connection_refusal_cause);
         self.refused.contains(&id) && cause == Some(OddityKind::IsStarting)
     }
 
@@ -174,8 +182,8 @@ impl ClusterView {
     pub(super) fn turn_away_cause(&self, id: NodeId, report: &NodeAnomalyStatus) -> OddityKind {
         let reporter = self.state.members.iter().find(|member| member.name == report.seen_by);
         match reporter.and_then(|reporter| self.turn_away_report(NodeId(reporter.id), id)) {
-            Some(report) => sentences::turn_away_cause(report),
-            None => sentences::turn_away_cause_in(&report.what),
+            Some(report) => sentences::connection_refusal_cause(report),
+            None => sentences::parse_connection_refusal(&report.what),
         }
     }
 
@@ -223,7 +231,7 @@ impl ClusterView {
     }
 
     /// The file that the answering node has imported at its start, if it did.
-    pub(super) fn own_import(&self) -> Option<&Imported> {
+    pub(super) fn own_imported_file(&self) -> Option<&Imported> {
         self.beat(self.own)?.report().process.as_ref()?.imported.as_ref()
     }
 
@@ -262,7 +270,7 @@ impl ClusterView {
     }
 
     /// Whether half of the data voters may continue without the others.
-    pub(super) fn may_shrink(&self) -> bool {
+    pub(super) fn may_drop_data_voters(&self) -> bool {
         self.has_witness() && self.durability() != Durability::All
     }
 
@@ -271,8 +279,8 @@ impl ClusterView {
     }
 
     /// How many data voters must report to an election.
-    pub(super) fn reports_needed(&self) -> usize {
-        quorums::reports_needed(self.voters().len(), self.may_shrink())
+    pub(super) fn election_reports_needed(&self) -> usize {
+        quorums::reports_needed(self.voters().len(), self.may_drop_data_voters())
     }
 
     /// Whether the node answers, and votes in Raft if it is a voter there.
@@ -298,12 +306,17 @@ impl ClusterView {
 
     /// The master that takes commits, as far as this node knows: the replicated state records that it has started
     /// serving, and its latest heartbeat confirms that it still serves.
-    pub fn open_master(&self) -> Option<NodeId> {
+    pub fn serving_master(&self) -> Option<NodeId> {
         let elect = self.mastership()?;
         let master = NodeId(elect.master);
         let beat = self.fresh_beat(master)?;
         let is_serving = beat.open && beat.boot == elect.boot && beat.quarantined.is_none();
         (self.state.opened && is_serving).then_some(master)
+    }
+
+    #[doc(hidden)]
+    pub fn open_master(&self) -> Option<NodeId> {
+        self.serving_master()
     }
 
     /// Whether the node is in sync: it is the serving master, a witness, or a slave that follows the master. It must
@@ -313,10 +326,10 @@ impl ClusterView {
     /// whose disk is missing what it has reported, acknowledges nothing. A node that only lacks disk space is in sync
     /// for as long as it has all commits.
     pub fn in_step(&self, id: NodeId) -> bool {
-        let open = self.open_master();
+        let open = self.serving_master();
         self.fresh_beat(id).is_some_and(|beat| {
             beat.quarantined.is_none()
-                && commit_space::works_apart_from_space(beat)
+                && commit_space::is_healthy_except_for_space(beat)
                 && beat.takes_part
                 && beat.promised == self.state.epoch
                 && self.stalled_from_master(id).is_none()
@@ -326,22 +339,22 @@ impl ClusterView {
     }
 
     /// The length from which the master refuses commits for lack of disk space; None if it refuses none.
-    pub(crate) fn refused_commit_bytes(&self) -> Option<u64> {
-        let space = self.fresh_beat(self.open_master()?)?.space?;
+    pub(crate) fn smallest_refused_commit_bytes(&self) -> Option<u64> {
+        let space = self.fresh_beat(self.serving_master()?)?.space?;
         space.refuses_commits.then_some(space.refused_bytes)
     }
 
     /// The voters that have no space for a commit of `bytes`.
     pub(crate) fn voters_without_space(&self, bytes: u64) -> Vec<NodeId> {
-        let master = self.open_master().and_then(|master| self.beat(master));
+        let master = self.serving_master().and_then(|master| self.beat(master));
         let end_offset = master.map_or(0, |beat| beat.file_bytes).saturating_add(bytes);
         let is_short = |id: &NodeId| {
-            self.beat(*id).is_some_and(|beat| !commit_space::can_grow_to(beat, end_offset))
+            self.beat(*id).is_some_and(|beat| !commit_space::can_file_grow_to(beat, end_offset))
         };
         self.voters().into_iter().filter(is_short).collect()
     }
 
-    pub(crate) fn in_step_voters(&self) -> Vec<NodeId> {
+    pub(crate) fn in_sync_voters(&self) -> Vec<NodeId> {
         self.voters().into_iter().filter(|&id| self.in_step(id)).collect()
     }
 }

@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::OddityKind;
 
-use super::model::{NEW_DISK, NodeAnomalyStatus, NodePackProgress, NodeStatus, Status};
+use super::model::{NEW_DISK_STATE, NodeAnomalyStatus, NodePackProgress, NodeStatus, Status};
 use crate::control::PackObstacle;
 use crate::replication::quorum::Durability;
 
@@ -43,7 +43,7 @@ impl NodeRole {
     }
 }
 
-pub(super) fn oddity_name(kind: OddityKind) -> &'static str {
+pub(super) fn anomaly_kind_name(kind: OddityKind) -> &'static str {
     match kind {
         OddityKind::Number => "number",
         OddityKind::Stranger => "stranger",
@@ -73,7 +73,7 @@ impl NodeStatus {
             "elected, opening" => "elected, not serving yet",
             "in step" => "in sync",
             "not in step" => "not in sync",
-            NEW_DISK => "has a new disk; needs `ctl member replace`",
+            NEW_DISK_STATE => "has a new disk; needs `ctl member replace`",
             other => other,
         }
     }
@@ -103,7 +103,7 @@ impl NodeStatus {
 impl NodeAnomalyStatus {
     /// Whether the report is of this kind.
     pub fn is(&self, kind: OddityKind) -> bool {
-        self.kind == oddity_name(kind)
+        self.kind == anomaly_kind_name(kind)
     }
 }
 
@@ -115,6 +115,6 @@ impl NodePackProgress {
 
     /// Whether the pack has failed on this node.
     pub(super) fn has_failed(&self) -> bool {
-        matches!(PackObstacle::in_phase(&self.phase), Some(PackObstacle::Failed(_)))
+        matches!(PackObstacle::parse_from_phase(&self.phase), Some(PackObstacle::Failed(_)))
     }
 }

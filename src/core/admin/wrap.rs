@@ -24,7 +24,7 @@ pub fn paragraph(text: &str, width: usize) -> String {
 
 /// Splits an entry of `next` into its command and its reason.
 pub fn split_advice(line: &str) -> (&str, &str) {
-    let mut outside = outside_quotes();
+    let mut outside = unquoted_char_tracker();
     let comment =
         line.char_indices().find(|(at, c)| outside(*c) && line[*at..].starts_with("  # "));
     comment.map_or((line, ""), |(at, _)| (&line[..at], &line[at + 4..]))
@@ -37,7 +37,7 @@ pub fn advice(line: &str, width: usize) -> String {
         return line + "\n";
     }
     let (command, why) = split_advice(&line);
-    let mut outside = outside_quotes();
+    let mut outside = unquoted_char_tracker();
     let comment = format!("{INDENT}# ");
     fill(command.split(|c| outside(c) && c == ' '), " \\", &format!("{INDENT}  "), width)
         + &fill(format!("{comment}{why}").split(' '), "", &comment, width)
@@ -47,7 +47,7 @@ pub fn advice(line: &str, width: usize) -> String {
 pub fn example(line: &str, width: usize) -> String {
     let (command, comment) = line.trim().split_once(" # ").unwrap_or((line.trim(), ""));
     let command = format!("  {}", command.trim_end());
-    let mut outside = outside_quotes();
+    let mut outside = unquoted_char_tracker();
     let comment =
         (!comment.is_empty()).then(|| fill(format!("  # {comment}").split(' '), "", "  # ", width));
     comment.unwrap_or_default()
@@ -55,7 +55,7 @@ pub fn example(line: &str, width: usize) -> String {
 }
 
 /// A predicate that takes a command's characters in order, and says if each is outside the quotes of `shell::quoted`.
-fn outside_quotes() -> impl FnMut(char) -> bool {
+fn unquoted_char_tracker() -> impl FnMut(char) -> bool {
     let mut quoted = false;
     let mut escaped = false;
     move |c| {

@@ -12,7 +12,7 @@ use packmaster_proto::control as pb;
 
 use super::DecisionKind;
 use super::apply::{CommandResult, refuse_if};
-use super::member_set::because;
+use super::member_set::with_reason;
 use super::refusal::Remedy;
 use super::rescue::disk_of;
 use super::state::{Role, State};
@@ -25,10 +25,10 @@ impl State {
         at: u64,
         accepted: &pb::LossAccepted,
     ) -> CommandResult {
-        self.is_last_change(accepted.after)?;
+        self.check_members_unchanged(accepted.after)?;
         let node = NodeId(accepted.node);
-        self.known(node)?;
-        let name = self.name_of(node);
+        self.check_is_member(node)?;
+        let name = self.member_name(node);
         let member = &self.members[&node];
         refuse_if(self.voters().contains(&node), || {
             format!(
@@ -42,7 +42,8 @@ impl State {
                 "{name} must be a voter that may be master, and must form a majority with the witnesses"
             ));
         }
-        let why = because(&format!("commits that {name} lacks are discarded"), &accepted.reason);
+        let why =
+            with_reason(&format!("commits that {name} lacks are discarded"), &accepted.reason);
         let fence = pb::FenceCommand {
             epoch: self.epoch.0 + 1,
             reason: pb::Reason::Promote.into(),
@@ -52,15 +53,15 @@ impl State {
             ..pb::FenceCommand::default()
         };
         self.on_fence(at, &fence)?;
-        let unused = self.hash_of_disks();
+        let unused = self.hash_of_disk_uuids();
         let others = self.data_members().map(|member| member.id).filter(|id| *id != node);
         for other in others.collect::<Vec<_>>() {
             self.replace_disk(other, disk_of(unused, other, node));
         }
         self.settled_voters = vec![node];
-        self.forget_proxies();
-        self.members_changed = self.applied;
-        self.record(at, DecisionKind::LossAccepted, Some(node), &accepted.asked_by, &why);
+        self.clear_proxy_enrollments();
+        self.last_member_change_index = self.applied_index;
+        self.add_history(at, DecisionKind::LossAccepted, Some(node), &accepted.asked_by, &why);
         Ok(())
     }
 }

@@ -6,9 +6,9 @@ use packmaster_proto::control::command::Kind;
 use prost::Message;
 
 use super::DecisionKind;
-use super::codec::{get_fencing, get_mastership};
-use super::levels::level_of;
-use super::packs::how_it_went;
+use super::codec::{decode_mastership, get_fencing};
+use super::levels::required_command_level;
+use super::packs::finished_pack_summary;
 use super::refusal::{CommandRefusal, Refusal, Remedy};
 use super::state::{
     ElectionPhase, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
@@ -19,7 +19,7 @@ use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
 
 /// Texts in commands are cut to this number of bytes.
-const TEXT_MAX: usize = 512;
+const TEXT_BYTES_MAX: usize = 512;
 /// Limit for the archive's recipient keys, in bytes. A post-quantum public key alone has about 2,000 bytes.
 const KEYS_MAX: usize = 8192;
 /// Format of commands. Since format 2 they name the object that they act on (see `legacy`).
@@ -27,7 +27,7 @@ pub const COMMAND_FORMAT: u32 = 2;
 /// Greater epochs are refused: they can only come from a fault, and the numbers would soon run out.
 pub const EPOCH_MAX: u64 = 1 << 62;
 /// The limit for all counters other than the epoch, for the same reason as `EPOCH_MAX`.
-pub(super) const NUMBER_MAX: u64 = 1 << 62;
+pub(super) const COUNTER_MAX: u64 = 1 << 62;
 /// `asked_by` of decisions that no person asked for. For a pack, the cause follows it.
 pub const AUTOMATIC: &str = "automatic";
 
@@ -54,7 +54,7 @@ pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::
         by: by.0,
         asked: None,
         format: COMMAND_FORMAT,
-        level: level_of(&kind),
+        level: required_command_level(&kind),
         kind: Some(kind),
     }
 }
@@ -63,8 +63,8 @@ pub(super) fn refuse_if(refused: bool, why: impl FnOnce() -> String) -> Result<(
     if refused { Err(Refusal(why())) } else { Ok(()) }
 }
 
-pub(super) fn clip(text: &str) -> String {
-    text[..text.floor_char_boundary(TEXT_MAX)].to_string()
+pub(super) fn truncate_text(text: &str) -> String {
+    text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_string()
 }
 
 impl State {
@@ -73,7 +73,7 @@ impl State {
         match pb::Command::decode(bytes) {
             Ok(command) => self.apply(index, &command),
             Err(error) => {
-                self.pass(index);
+                self.advance_applied_index(index);
                 ApplyOutcome::Refused(format!("not a command: {error}").into())
             }
         }
@@ -81,21 +81,21 @@ impl State {
 
     /// Applies a committed command. Panics if `index` does not grow.
     pub fn apply(&mut self, index: u64, command: &pb::Command) -> ApplyOutcome {
-        self.pass(index);
+        self.advance_applied_index(index);
         // Raise the level even if the command is refused, since it is in the log all the same.
-        self.command_level = self.command_level.max(command.level);
-        match self.decide(command) {
+        self.highest_command_level = self.highest_command_level.max(command.level);
+        match self.dispatch_command(command) {
             Ok(()) => ApplyOutcome::Changed,
             Err(why) => ApplyOutcome::Refused(why),
         }
     }
 
-    fn pass(&mut self, index: u64) {
-        assert!(index > self.applied, "command {index} after command {}", self.applied);
-        self.applied = index;
+    fn advance_applied_index(&mut self, index: u64) {
+        assert!(index > self.applied_index, "command {index} after command {}", self.applied_index);
+        self.applied_index = index;
     }
 
-    fn decide(&mut self, command: &pb::Command) -> CommandResult {
+    fn dispatch_command(&mut self, command: &pb::Command) -> CommandResult {
         let on_epoch = command.on_epoch;
         let epoch = self.epoch;
         let at = command.at_wall_us;
@@ -103,16 +103,16 @@ impl State {
             format!("decided in epoch {on_epoch}, but the epoch is {epoch} now")
         })?;
         let kind = command.kind.as_ref().ok_or("the command is of an unknown kind")?;
-        let completed =
-            (command.format < COMMAND_FORMAT).then(|| legacy::decided_on(self, kind.clone()));
+        let completed = (command.format < COMMAND_FORMAT)
+            .then(|| legacy::complete_legacy_command(self, kind.clone()));
         if let Some(Kind::PackReady(ready)) = &completed {
-            self.built_without_a_word(ready);
+            self.count_legacy_ready_as_build(ready);
         }
         match completed.as_ref().unwrap_or(kind) {
             Kind::MemberUp(up) => self.on_member_up(at, up),
             Kind::Fence(fence) => self.on_fence(at, fence),
             Kind::Elect(elect) => self.on_elect(at, elect),
-            Kind::Opened(opened) => self.on_opened(at, opened),
+            Kind::Opened(opened) => self.on_master_opened(at, opened),
             Kind::PackStart(start) => self.on_pack_start(at, start),
             Kind::PackSeal(seal) => self.on_pack_seal(at, seal),
             Kind::PackBase(base) => self.on_pack_base(at, base),
@@ -129,7 +129,7 @@ impl State {
             Kind::HookRan(ran) => self.on_hook_ran(at, ran),
             Kind::NodeDrain(drain) => self.on_node_drain(at, drain),
             Kind::PromoteSchedule(schedule) => self.on_promote_schedule(at, schedule),
-            Kind::Setting(setting) => self.on_setting(at, setting),
+            Kind::Setting(setting) => self.on_setting_changed(at, setting),
             Kind::Barrier(barrier) => self.on_barrier(at, barrier),
             Kind::Rejoin(rejoin) => self.on_rejoin(at, rejoin),
             Kind::DiskReplaced(replaced) => self.on_disk_replaced(at, replaced),
@@ -142,7 +142,7 @@ impl State {
         }
     }
 
-    pub(super) fn record(
+    pub(super) fn add_history(
         &mut self,
         wall_us: u64,
         kind: DecisionKind,
@@ -150,24 +150,24 @@ impl State {
         asked_by: &str,
         why: &str,
     ) {
-        self.decisions += 1;
+        self.history_entry_count += 1;
         self.history.push_back(HistoryEntry {
-            number: self.decisions,
+            number: self.history_entry_count,
             wall_us,
             epoch: self.epoch,
             what: kind.name().to_owned(),
-            why: clip(why),
-            asked_by: clip(asked_by),
+            why: truncate_text(why),
+            asked_by: truncate_text(asked_by),
             node,
             clients_waited_us: 0,
-            index: self.applied,
+            index: self.applied_index,
         });
         while self.history.len() > HISTORY_MAX {
             self.history.pop_front();
         }
     }
 
-    pub(super) fn known(&self, node: NodeId) -> Result<(), Refusal> {
+    pub(super) fn check_is_member(&self, node: NodeId) -> Result<(), Refusal> {
         refuse_if(!self.members.contains_key(&node), || format!("node {node} is not a member"))
     }
 
@@ -175,15 +175,15 @@ impl State {
     /// not recorded.
     pub(super) fn record_once(&mut self, at: u64, kind: DecisionKind, why: &str, node: NodeId) {
         if self.history.iter().all(|decision| decision.kind() != kind || decision.why != why) {
-            self.record(at, kind, Some(node), AUTOMATIC, why);
+            self.add_history(at, kind, Some(node), AUTOMATIC, why);
         }
     }
 
     /// Records that a node without a Raft log rejoins. Like `on_barrier`, it changes nothing but the history.
     fn on_rejoin(&mut self, at: u64, rejoin: &pb::Rejoin) -> CommandResult {
         let node = NodeId(rejoin.node);
-        self.known(node)?;
-        let name = self.name_of(node);
+        self.check_is_member(node)?;
+        let name = self.member_name(node);
         let boot = rejoin.boot;
         let why = format!("{name} has no Raft log, and is sent the state (process {boot:016x})");
         self.record_once(at, DecisionKind::Rejoin, &why, node);
@@ -193,8 +193,8 @@ impl State {
     /// The command itself changes nothing but the history. What counts is its place in the log.
     fn on_barrier(&mut self, at: u64, barrier: &pb::Barrier) -> CommandResult {
         let node = NodeId(barrier.node);
-        self.known(node)?;
-        let name = self.name_of(node);
+        self.check_is_member(node)?;
+        let name = self.member_name(node);
         let epoch = self.epoch;
         let why = format!("{name} had no promise on its disk, and promises epoch {epoch}");
         self.record_once(at, DecisionKind::PromiseRestored, &why, node);
@@ -203,16 +203,16 @@ impl State {
 
     pub(super) fn on_fence(&mut self, at: u64, fence: &pb::FenceCommand) -> CommandResult {
         let mut fencing = get_fencing(fence)?;
-        fencing.why = clip(&fencing.why);
-        fencing.asked_by = clip(&fencing.asked_by);
+        fencing.why = truncate_text(&fencing.why);
+        fencing.asked_by = truncate_text(&fencing.asked_by);
         let epoch = fencing.epoch;
         let present = self.epoch;
         let fits = epoch > present && epoch.0 < EPOCH_MAX;
         refuse_if(!fits, || format!("epoch {epoch} cannot follow epoch {present}"))?;
-        fencing.target.map_or(Ok(()), |target| self.known(target))?;
-        fencing.voters.iter().try_for_each(|voter| self.known(*voter))?;
+        fencing.target.map_or(Ok(()), |target| self.check_is_member(target))?;
+        fencing.new_voters.iter().try_for_each(|voter| self.check_is_member(*voter))?;
         let changes = fencing.reason == Reason::Members;
-        refuse_if(changes == fencing.voters.is_empty(), || {
+        refuse_if(changes == fencing.new_voters.is_empty(), || {
             "the voters change in an election for that reason, and in no other".into()
         })?;
         let bootstrap = fencing.reason == Reason::Bootstrap;
@@ -220,67 +220,74 @@ impl State {
         refuse_if(bootstrap && elected, || "the cluster has had a master before".into())?;
         let switch = fencing.reason == Reason::GenerationSwitch;
         let running = self.pack.as_ref().map_or(PackId(0), |pack| pack.id);
-        refuse_if(switch && (running != fencing.pack || running == PackId(0)), || {
+        refuse_if(switch && (running != fencing.switch_pack_id || running == PackId(0)), || {
             format!(
                 "the switch is for pack {}, but {} is in progress",
-                fencing.pack,
-                or_none(running)
+                fencing.switch_pack_id,
+                pack_id_text(running)
             )
         })?;
-        self.take_scheduled(fence.scheduled)?;
+        self.consume_scheduled_promote(fence.scheduled)?;
         self.packs_on_low_space_by_default |= bootstrap && fence.packs_on_low_space;
         self.epoch = epoch;
-        self.fenced_wall_us = at;
-        self.record(at, DecisionKind::Fence, fencing.target, &fencing.asked_by, &fencing.why);
-        self.fencing = Some(fencing);
+        self.last_fence_wall_us = at;
+        self.add_history(at, DecisionKind::Fence, fencing.target, &fencing.asked_by, &fencing.why);
+        self.pending_election = Some(fencing);
         Ok(())
     }
 
     fn on_elect(&mut self, at: u64, elect: &pb::Elect) -> CommandResult {
-        let mut mastership = get_mastership(elect)?;
-        mastership.why = clip(&mastership.why);
-        let fenced = self.fencing.as_ref().is_some_and(|fencing| fencing.epoch == mastership.epoch);
+        let mut mastership = decode_mastership(elect)?;
+        mastership.why = truncate_text(&mastership.why);
+        let fenced =
+            self.pending_election.as_ref().is_some_and(|fencing| fencing.epoch == mastership.epoch);
         refuse_if(!fenced, || format!("epoch {} is not being fenced", mastership.epoch))?;
-        self.check_master(&mastership)?;
-        self.check_reported(&mastership, elect.lives)?;
+        self.check_elected_master(&mastership)?;
+        self.check_enough_reports(&mastership, elect.lives)?;
         let switched = self.check_generation(&mastership.generation)?;
-        let asked_by = self.fencing.take().expect("just looked at").asked_by;
-        self.record(at, DecisionKind::Elect, Some(mastership.master), &asked_by, &mastership.why);
+        let asked_by = self.pending_election.take().expect("just looked at").asked_by;
+        self.add_history(
+            at,
+            DecisionKind::Elect,
+            Some(mastership.master),
+            &asked_by,
+            &mastership.why,
+        );
         if switched {
             mastership.generation.since_wall_us = at;
             mastership.generation.block_root = self.pack.as_ref().and_then(|pack| pack.block_root);
             let floor = Seq(mastership.floor.tip.as_ref().map_or(0, |tip| tip.seq));
             self.begin_generation(at, &mastership.generation, floor);
-            self.pack_again = None;
+            self.pack_to_restart = None;
         } else {
             mastership.generation = self.generation().expect("checked").clone();
-            self.cancel_by_election(at);
+            self.cancel_pack_for_election(at);
         }
         if self.mastership.is_none() {
-            self.origin = Some(self.hash_of_disks());
+            self.origin = Some(self.hash_of_disk_uuids());
         }
         if self.mastership.is_none() || mutant!(SettledAtElection) {
             self.settled_voters = mastership.voters.clone();
         }
-        self.opened = None;
+        self.epoch_start_seq = None;
         self.mastership = Some(mastership);
-        self.note_promises();
-        self.note_alone();
+        self.record_election_promises();
+        self.record_local_durability_epoch();
         Ok(())
     }
 
     /// Notes the promises that the newest election counted.
-    pub(super) fn note_promises(&mut self) {
+    pub(super) fn record_election_promises(&mut self) {
         let Some(Mastership { epoch, reported, .. }) = &self.mastership else { return };
         for node in reported.iter().filter(|node| self.members.contains_key(node)) {
             self.promises.insert(*node, *epoch);
         }
     }
 
-    fn check_master(&self, elected: &Mastership) -> CommandResult {
+    fn check_elected_master(&self, elected: &Mastership) -> CommandResult {
         let Mastership { master, boot, voters, floor_holder, .. } = elected;
-        self.known(*master)?;
-        self.known(*floor_holder)?;
+        self.check_is_member(*master)?;
+        self.check_is_member(*floor_holder)?;
         let may_be_master = self.members.get(master).is_some_and(|member| member.may_be_master);
         refuse_if(!may_be_master, || format!("node {master} may not be master"))?;
         refuse_if(boot.0 == 0, || format!("node {master} reports no boot id"))?;
@@ -298,7 +305,7 @@ impl State {
     /// Checks that enough members have reported their positions: at least half of the settled voters, so that every
     /// majority includes one of them, or the last elected master alone if the same process still runs (`lives` is its
     /// boot id). Elections of the earliest versions do not list who reported, and pass.
-    fn check_reported(&self, elected: &Mastership, lives: u64) -> CommandResult {
+    fn check_enough_reports(&self, elected: &Mastership, lives: u64) -> CommandResult {
         let Some(before) = &self.mastership else { return Ok(()) };
         if elected.reported.is_empty() {
             return Ok(());
@@ -320,7 +327,7 @@ impl State {
     /// Checks that this generation may be elected. Returns whether it is a new one.
     fn check_generation(&self, record: &GenerationRecord) -> Result<bool, Refusal> {
         let number = record.number;
-        let absurd = number.0 >= NUMBER_MAX;
+        let absurd = number.0 >= COUNTER_MAX;
         refuse_if(absurd, || format!("generation number {number} is impossibly large"))?;
         let Some(current) = self.generation() else { return Ok(true) };
         if number == current.number {
@@ -334,7 +341,7 @@ impl State {
         let pack = pack.ok_or_else(|| {
             format!("generation {number} is neither {} nor being packed", current.number)
         })?;
-        let (Some(seal), Some(base_hash)) = (&pack.seal, pack.base_hash) else {
+        let (Some(seal), Some(base_hash)) = (&pack.mark_result, pack.base_hash) else {
             return Err(format!("generation {number} has no agreed base").into());
         };
         let agreed = GenerationRecord {
@@ -357,21 +364,21 @@ impl State {
         let mut why =
             format!("generation {} with base {} is current", record.number, record.base_hash);
         if let Some(pack) = &pack {
-            why.push_str(&how_it_went(pack, at));
-            self.rested = LastPackEnd { since_wall_us: at, failed: false };
-            self.packs_changed = self.applied;
+            why.push_str(&finished_pack_summary(pack, at));
+            self.last_pack_end = LastPackEnd { since_wall_us: at, failed: false };
+            self.last_pack_change_index = self.applied_index;
         }
         let asked_by = pack.map_or(AUTOMATIC.into(), |pack| pack.asked_by);
-        self.record(at, DecisionKind::Generation, None, &asked_by, &why);
+        self.add_history(at, DecisionKind::Generation, None, &asked_by, &why);
         self.finish_restore(at, floor, &asked_by);
-        self.packed_oids = self.oid_limit;
+        self.oid_limit_at_last_pack = self.oid_limit;
         self.generations.push_back(record.clone());
         while self.generations.len() > GENERATIONS_MAX {
             self.generations.pop_front();
         }
     }
 
-    fn on_opened(&mut self, at: u64, opened: &pb::Opened) -> CommandResult {
+    fn on_master_opened(&mut self, at: u64, opened: &pb::Opened) -> CommandResult {
         let epoch = opened.epoch;
         let seq = Seq(opened.seq);
         let waits =
@@ -379,7 +386,7 @@ impl State {
         refuse_if(!waits, || format!("epoch {epoch} does not wait for its master to open"))?;
         let mastership = self.mastership.as_ref().expect("elected");
         let floor = mastership.floor.tip.as_ref().map_or(0, |tip| tip.seq);
-        let follows = seq.0 > floor && seq.0 < NUMBER_MAX;
+        let follows = seq.0 > floor && seq.0 < COUNTER_MAX;
         refuse_if(!follows, || format!("seq {seq} does not follow the floor {floor}"))?;
         let why = format!("its epoch start is committed at seq {seq}");
         let master = mastership.master;
@@ -387,16 +394,16 @@ impl State {
         if !shrinks || !mutant!(DroppedStillCounts) {
             self.settled_voters = mastership.voters.clone();
         }
-        self.record(at, DecisionKind::Opened, Some(master), AUTOMATIC, &why);
+        self.add_history(at, DecisionKind::Opened, Some(master), AUTOMATIC, &why);
         self.history.back_mut().expect("just recorded").clients_waited_us =
             opened.clients_waited_us;
-        self.opened = Some(seq);
-        self.note_restore_opened(seq);
+        self.epoch_start_seq = Some(seq);
+        self.record_restore_opened_seq(seq);
         Ok(())
     }
 
     /// The member's name, or "node" and its number if it is not a member.
-    pub(crate) fn name_of(&self, node: NodeId) -> String {
+    pub(crate) fn member_name(&self, node: NodeId) -> String {
         self.members.get(&node).map_or_else(|| format!("node {node}"), |member| member.name.clone())
     }
 
@@ -418,7 +425,7 @@ impl State {
     /// Records a hook's run. Hooks get at most a quarter of the history, so that they do not displace the decisions.
     fn on_hook_ran(&mut self, at: u64, ran: &pb::HookRan) -> CommandResult {
         let node = NodeId(ran.node);
-        self.known(node)?;
+        self.check_is_member(node)?;
         let is_hook = |entry: &HistoryEntry| {
             matches!(entry.kind(), DecisionKind::Hook | DecisionKind::HookFailed)
         };
@@ -429,14 +436,14 @@ impl State {
             self.history.remove(oldest);
         }
         let kind = if ran.failed { DecisionKind::HookFailed } else { DecisionKind::Hook };
-        self.record(at, kind, Some(node), &ran.asked_by, &ran.text);
+        self.add_history(at, kind, Some(node), &ran.asked_by, &ran.text);
         Ok(())
     }
 
-    fn on_setting(&mut self, at: u64, setting: &pb::Setting) -> CommandResult {
+    fn on_setting_changed(&mut self, at: u64, setting: &pb::Setting) -> CommandResult {
         let pb::Setting { name, value, asked_by, after } = setting;
-        let fits =
-            value.len() <= if name == settings::ARCHIVE_RECIPIENT { KEYS_MAX } else { TEXT_MAX };
+        let fits = value.len()
+            <= if name == settings::ARCHIVE_RECIPIENT { KEYS_MAX } else { TEXT_BYTES_MAX };
         refuse_if(!fits, || format!("a value of {} bytes is too long", value.len()))?;
         let value = settings::check(name, value)?;
         let is_dropped =
@@ -451,35 +458,36 @@ impl State {
                 .refuse("commits would not wait for a voter that was dropped");
         }
         let before = self.settings.get(name).cloned();
-        refuse_if(value == before, || format!("{name} is {} already", shown(&value)))?;
+        refuse_if(value == before, || format!("{name} is {} already", setting_value_text(&value)))?;
         let changed = self.setting_changed(name);
         if *after != changed && !mutant!(LateSettingTaken) {
-            return Remedy::RecheckSettings.refuse(changed_since(name, *after, changed));
+            return Remedy::RecheckSettings.refuse(stale_change_reason(name, *after, changed));
         }
-        let why = format!("{name} = {}, was {}", shown(&value), shown(&before));
+        let why =
+            format!("{name} = {}, was {}", setting_value_text(&value), setting_value_text(&before));
         match value {
             Some(value) => self.settings.insert(name.clone(), value),
             None => self.settings.remove(name),
         };
-        self.settings_changed.insert(name.clone(), self.applied);
-        self.record(at, DecisionKind::Setting, None, asked_by, &why);
-        self.note_alone();
+        self.settings_changed.insert(name.clone(), self.applied_index);
+        self.add_history(at, DecisionKind::Setting, None, asked_by, &why);
+        self.record_local_durability_epoch();
         Ok(())
     }
 }
 
 /// The reason to refuse a change that was decided before another change was applied.
-pub(super) fn changed_since(what: &str, after: u64, changed: u64) -> String {
+pub(super) fn stale_change_reason(what: &str, after: u64, changed: u64) -> String {
     format!(
         "{what}: changed by another request in the meantime (at Raft index {changed}, known was {after})"
     )
 }
 
-fn or_none(id: PackId) -> String {
+fn pack_id_text(id: PackId) -> String {
     if id == PackId(0) { "none".into() } else { format!("pack {id}") }
 }
 
-fn shown(value: &Option<String>) -> &str {
+fn setting_value_text(value: &Option<String>) -> &str {
     match value {
         None => settings::DEFAULT,
         Some(text) if text.is_empty() => "empty",

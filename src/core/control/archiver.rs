@@ -29,13 +29,13 @@ impl State {
         named: &pb::ArchiverNamed,
     ) -> CommandResult {
         let node = NodeId(named.node);
-        self.known(node)?;
+        self.check_is_member(node)?;
         refuse_if(self.is_witness(node), || "a witness has nothing to archive".into())?;
         refuse_if(named.after != self.archiver.index, || {
             "another archiver was chosen in the meantime".into()
         })?;
-        self.archiver = pb::Archiver { node: node.0, index: self.applied };
-        self.record(at, DecisionKind::Archiver, Some(node), AUTOMATIC, &named.why);
+        self.archiver = pb::Archiver { node: node.0, index: self.applied_index };
+        self.add_history(at, DecisionKind::Archiver, Some(node), AUTOMATIC, &named.why);
         Ok(())
     }
 }

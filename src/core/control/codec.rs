@@ -9,9 +9,9 @@ use bytes::Bytes;
 use packmaster_proto::{control as pb, replication};
 use prost::Message;
 
-use super::apply::{EPOCH_MAX, NUMBER_MAX};
+use super::apply::{COUNTER_MAX, EPOCH_MAX};
 use super::levels::{COMMAND_LEVEL, INSTALL_NEWER};
-use super::losses::{ALONE_MAX, LOSSES_MAX, get_loss, put_loss};
+use super::losses::{LOCAL_DURABILITY_EPOCHS_MAX, LOSSES_MAX, decode_lost_tail, encode_lost_tail};
 use super::state::{
     BuiltBase, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
     Mastership, Member, MemberConfig, OutvotedBuild, Pack, PackMarkResult, PackToRestart,
@@ -64,57 +64,61 @@ pub enum InvalidField {
 impl State {
     /// Encodes the state as a `ControlState` message.
     pub fn encode(&self) -> Vec<u8> {
-        self.message().encode_to_vec()
+        self.to_protobuf().encode_to_vec()
     }
 
-    pub(crate) fn message(&self) -> pb::ControlState {
+    pub(crate) fn to_protobuf(&self) -> pb::ControlState {
         pb::ControlState {
             format: STATE_FORMAT,
-            members: self.members.values().map(put_member).collect(),
+            members: self.members.values().map(encode_member).collect(),
             epoch: self.epoch.0,
-            fencing: self.fencing.as_ref().map(put_fencing),
-            mastership: self.mastership.as_ref().map(put_mastership),
-            opened: self.opened.is_some(),
-            opened_seq: self.opened.map_or(0, |seq| seq.0),
-            generations: self.generations.iter().map(put_generation).collect(),
-            pack: self.pack.as_ref().map(put_pack),
+            fencing: self.pending_election.as_ref().map(encode_pending_election),
+            mastership: self.mastership.as_ref().map(encode_mastership),
+            opened: self.epoch_start_seq.is_some(),
+            opened_seq: self.epoch_start_seq.map_or(0, |seq| seq.0),
+            generations: self.generations.iter().map(encode_generation_record).collect(),
+            pack: self.pack.as_ref().map(encode_pack),
             oid_limit: self.oid_limit.0,
-            proxies: self.proxies.clone(),
-            packed_oids: self.packed_oids.0,
-            paused: self.paused,
+            proxies: self.proxy_enrollments.clone(),
+            packed_oids: self.oid_limit_at_last_pack.0,
+            paused: self.are_elections_paused,
             maintenance: Some(self.maintenance.clone())
                 .filter(|plans| *plans != Default::default()),
             settings: self.settings.clone(),
-            history: self.history.iter().map(put_decision).collect(),
-            decisions: self.decisions,
-            fenced_wall_us: self.fenced_wall_us,
-            pack_again: self.pack_again.clone().map(|again| again.asked_by).unwrap_or_default(),
-            pack_again_id: self.pack_again.as_ref().map_or(0, |again| again.id.0),
-            packs_changed: self.packs_changed,
-            pause_changed: self.pause_changed,
+            history: self.history.iter().map(encode_history_entry).collect(),
+            decisions: self.history_entry_count,
+            fenced_wall_us: self.last_fence_wall_us,
+            pack_again: self
+                .pack_to_restart
+                .clone()
+                .map(|again| again.asked_by)
+                .unwrap_or_default(),
+            pack_again_id: self.pack_to_restart.as_ref().map_or(0, |again| again.id.0),
+            packs_changed: self.last_pack_change_index,
+            pause_changed: self.last_maintenance_change_index,
             settings_changed: self.settings_changed.clone(),
-            odd_builds: self.odd_builds.iter().map(put_odd_build).collect(),
-            rested_wall_us: self.rested.since_wall_us,
-            rested_failed: self.rested.failed,
+            odd_builds: self.outvoted_builds.iter().map(encode_outvoted_build).collect(),
+            rested_wall_us: self.last_pack_end.since_wall_us,
+            rested_failed: self.last_pack_end.failed,
             garbage_permille: self.garbage_permille,
-            alone: self.alone.iter().map(|(epoch, node)| (epoch.0, node.0)).collect(),
-            losses: self.losses.iter().map(put_loss).collect(),
+            alone: self.alone_masters.iter().map(|(epoch, node)| (epoch.0, node.0)).collect(),
+            losses: self.lost_tails.iter().map(encode_lost_tail).collect(),
             lost_transactions: self.lost_transactions,
             promises: self.promises.iter().map(|(node, epoch)| (node.0, epoch.0)).collect(),
-            applied: self.applied,
+            applied: self.applied_index,
             settled_voters: self.settled_voters.iter().map(|id| id.0).collect(),
             origin: self.origin.map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default(),
             raft_voters: self.raft_voters.iter().map(|id| id.0).collect(),
-            leaving: self.leaving.iter().map(|id| id.0).collect(),
+            leaving: self.leaving_members.iter().map(|id| id.0).collect(),
             last_node: self.last_node.0,
-            members_changed: self.members_changed,
-            command_level: self.command_level,
+            members_changed: self.last_member_change_index,
+            command_level: self.highest_command_level,
             packs_on_low_space_by_default: self.packs_on_low_space_by_default,
-            replacements: Some(self.replacements.clone()),
+            replacements: Some(self.disk_replacements.clone()),
             restores: Some(self.restores.clone())
                 .filter(|restores| *restores != Default::default()),
             archiver: Some(self.archiver).filter(|archiver| archiver.index != 0),
-            rescues: self.rescues.iter().map(|id| Bytes::copy_from_slice(id)).collect(),
+            rescues: self.rescue_ids.iter().map(|id| Bytes::copy_from_slice(id)).collect(),
         }
     }
 
@@ -128,67 +132,81 @@ impl State {
         if state.command_level > COMMAND_LEVEL {
             return Err(StateError::Level(state.command_level));
         }
-        from_message(state).map_err(StateError::Invalid)
+        decode_state(state).map_err(StateError::Invalid)
     }
 }
 
 impl Member {
     /// The message in which nodes describe this member to each other.
     pub fn message(&self) -> pb::Member {
-        put_member(self)
+        encode_member(self)
     }
 }
 
-fn from_message(state: pb::ControlState) -> Result<State, InvalidField> {
+fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
     let members = state.members.iter().map(|member| Ok((NodeId(member.id), get_member(member)?)));
     let generations = state.generations.iter().map(get_generation);
     let promises = state.promises.iter().map(|(node, epoch)| (NodeId(*node), Epoch(*epoch)));
-    let odd_builds = state.odd_builds.iter().map(get_odd_build);
+    let odd_builds = state.odd_builds.iter().map(decode_outvoted_build);
     let rescues = state.rescues.iter().map(|id| decode_uuid(id));
     let has_replacements = state.replacements.is_some();
     let mut state = State {
         promises: promises.collect(),
         members: members.collect::<Result<_, InvalidField>>()?,
         epoch: Epoch(state.epoch),
-        fencing: state.fencing.as_ref().map(get_fencing).transpose()?,
-        mastership: state.mastership.as_ref().map(get_mastership).transpose()?,
-        opened: state.opened.then_some(Seq(state.opened_seq)),
+        pending_election: state.fencing.as_ref().map(get_fencing).transpose()?,
+        mastership: state.mastership.as_ref().map(decode_mastership).transpose()?,
+        epoch_start_seq: state.opened.then_some(Seq(state.opened_seq)),
         generations: generations.collect::<Result<_, InvalidField>>()?,
-        pack: state.pack.as_ref().map(get_pack).transpose()?,
+        pack: state.pack.as_ref().map(decode_pack).transpose()?,
         oid_limit: Oid(state.oid_limit),
-        proxies: state.proxies,
-        packed_oids: Oid(state.packed_oids),
-        paused: state.paused,
+        proxy_enrollments: state.proxies,
+        oid_limit_at_last_pack: Oid(state.packed_oids),
+        are_elections_paused: state.paused,
         maintenance: state.maintenance.unwrap_or_default(),
         settings: state.settings,
-        history: state.history.into_iter().map(get_decision).collect(),
-        decisions: state.decisions,
-        fenced_wall_us: state.fenced_wall_us,
-        pack_again: Some(state.pack_again).filter(|by| !by.is_empty()).map(|asked_by| {
-            PackToRestart { id: id_or(state.pack_again_id, state.fenced_wall_us), asked_by }
+        history: state.history.into_iter().map(decode_history_entry).collect(),
+        history_entry_count: state.decisions,
+        last_fence_wall_us: state.fenced_wall_us,
+        pack_to_restart: Some(state.pack_again).filter(|by| !by.is_empty()).map(|asked_by| {
+            PackToRestart {
+                id: pack_id_or_legacy_id(state.pack_again_id, state.fenced_wall_us),
+                asked_by,
+            }
         }),
-        packs_changed: state.packs_changed,
-        pause_changed: state.pause_changed,
+        last_pack_change_index: state.packs_changed,
+        last_maintenance_change_index: state.pause_changed,
         settings_changed: state.settings_changed,
-        odd_builds: odd_builds.collect::<Result<_, InvalidField>>()?,
+        outvoted_builds: odd_builds.collect::<Result<_, InvalidField>>()?,
         garbage_permille: state.garbage_permille.min(1000),
-        alone: state.alone.iter().map(|(epoch, node)| (Epoch(*epoch), NodeId(*node))).collect(),
-        losses: state.losses.iter().map(get_loss).collect::<Result<_, InvalidField>>()?,
+        alone_masters: state
+            .alone
+            .iter()
+            .map(|(epoch, node)| (Epoch(*epoch), NodeId(*node)))
+            .collect(),
+        lost_tails: state
+            .losses
+            .iter()
+            .map(decode_lost_tail)
+            .collect::<Result<_, InvalidField>>()?,
         lost_transactions: state.lost_transactions,
-        rested: LastPackEnd { since_wall_us: state.rested_wall_us, failed: state.rested_failed },
-        applied: state.applied,
+        last_pack_end: LastPackEnd {
+            since_wall_us: state.rested_wall_us,
+            failed: state.rested_failed,
+        },
+        applied_index: state.applied,
         settled_voters: state.settled_voters.iter().copied().map(NodeId).collect(),
         origin: state.origin[..].try_into().ok(),
         raft_voters: state.raft_voters.iter().copied().map(NodeId).collect(),
-        leaving: state.leaving.iter().copied().map(NodeId).collect(),
+        leaving_members: state.leaving.iter().copied().map(NodeId).collect(),
         last_node: NodeId(state.last_node),
-        members_changed: state.members_changed,
-        command_level: state.command_level,
+        last_member_change_index: state.members_changed,
+        highest_command_level: state.command_level,
         packs_on_low_space_by_default: state.packs_on_low_space_by_default,
-        replacements: state.replacements.unwrap_or_default(),
+        disk_replacements: state.replacements.unwrap_or_default(),
         restores: state.restores.unwrap_or_default(),
         archiver: state.archiver.unwrap_or_default(),
-        rescues: rescues.collect::<Result<_, _>>()?,
+        rescue_ids: rescues.collect::<Result<_, _>>()?,
     };
     // In states written by older versions, all members were Raft voters.
     if state.raft_voters.is_empty() {
@@ -201,28 +219,29 @@ fn from_message(state: pb::ControlState) -> Result<State, InvalidField> {
         state.settled_voters = elected.voters.clone();
     }
     if !has_replacements {
-        state.replacements = state.replacements_in_history();
+        state.disk_replacements = state.derive_disk_replacements();
     }
     // States of older versions have only the promises of the newest election.
-    state.note_promises();
-    check(&state)?;
+    state.record_election_promises();
+    check_state_invariants(&state)?;
     Ok(state)
 }
 
 /// Refuses states that no sequence of commands can produce. Such a state could only come from a faulty leader, and
 /// applying the next command to it could panic.
-fn check(state: &State) -> Result<(), InvalidField> {
+fn check_state_invariants(state: &State) -> Result<(), InvalidField> {
     let must = |holds: bool, why| if holds { Ok(()) } else { Err(InvalidField::Absurd(why)) };
     let known = |node: &NodeId| state.members.contains_key(node);
     must(state.epoch.0 < EPOCH_MAX, "the epoch is impossibly large")?;
-    must(state.decisions < NUMBER_MAX, "the number of decisions is impossibly large")?;
+    must(state.history_entry_count < COUNTER_MAX, "the number of decisions is impossibly large")?;
     must(state.oid_limit < Oid::CHAIN, "the oid limit is greater than any oid")?;
-    must(state.packed_oids <= state.oid_limit, "the packed oids exceed the oid limit")?;
-    let bounded = state.generations.iter().all(|record| record.number.0 < NUMBER_MAX);
+    must(state.oid_limit_at_last_pack <= state.oid_limit, "the packed oids exceed the oid limit")?;
+    let bounded = state.generations.iter().all(|record| record.number.0 < COUNTER_MAX);
     must(bounded, "a generation number is impossibly large")?;
     let few = state.generations.len() <= GENERATIONS_MAX && state.history.len() <= HISTORY_MAX;
     must(few, "there are more generations or decisions than may be kept")?;
-    let few = state.losses.len() <= LOSSES_MAX && state.alone.len() <= ALONE_MAX;
+    let few = state.lost_tails.len() <= LOSSES_MAX
+        && state.alone_masters.len() <= LOCAL_DURABILITY_EPOCHS_MAX;
     must(few, "there are more losses, or epochs with possible losses, than may be kept")?;
     let restoring = state.restoring().map(|restore| restore.generation);
     let is_pack =
@@ -234,26 +253,26 @@ fn check(state: &State) -> Result<(), InvalidField> {
         let follows = current.is_some_and(|record| record.number.next() == pack.generation);
         must(follows, "the pack's generation does not follow the current one")?;
     }
-    let ids = [state.packs_changed, state.pause_changed]
+    let ids = [state.last_pack_change_index, state.last_maintenance_change_index]
         .into_iter()
         .chain(state.cancellable().map(|id| id.0));
-    let bounded = ids.chain(state.settings_changed.values().copied()).all(|id| id < NUMBER_MAX);
+    let bounded = ids.chain(state.settings_changed.values().copied()).all(|id| id < COUNTER_MAX);
     must(bounded, "the index of a pack or a change is impossibly large")?;
-    let votes = state.raft_voters.iter().chain(&state.leaving).all(known);
+    let votes = state.raft_voters.iter().chain(&state.leaving_members).all(known);
     must(votes, "a Raft voter, or a member that leaves, is not a member")?;
     let given = state.members.keys().all(|id| *id <= state.last_node);
-    must(given && state.last_node.0 < NUMBER_MAX, "a member has an id that was never given")?;
-    let planned = super::maintenance::nodes(&state.maintenance).all(|id| known(&id));
+    must(given && state.last_node.0 < COUNTER_MAX, "a member has an id that was never given")?;
+    let planned = super::maintenance::nodes_with_plans(&state.maintenance).all(|id| known(&id));
     must(planned, "maintenance is arranged for a node that is not a member")?;
-    let builders = state.pack.iter().flat_map(|pack| pack.builds.keys());
-    let members = builders.chain(state.odd_builds.keys()).all(known);
+    let builders = state.pack.iter().flat_map(|pack| pack.built_bases.keys());
+    let members = builders.chain(state.outvoted_builds.keys()).all(known);
     must(members, "a node that is not a member has built a base")?;
-    let fenced = state.fencing.as_ref().map(|fencing| fencing.epoch);
+    let fenced = state.pending_election.as_ref().map(|fencing| fencing.epoch);
     must(fenced.is_none_or(|epoch| epoch == state.epoch), "the fence belongs to another epoch")?;
     let promised = state.promises.iter().all(|(node, epoch)| known(node) && *epoch <= state.epoch);
     must(promised, "a promise is from a node that is not a member, or greater than the epoch")?;
     let Some(elected) = &state.mastership else {
-        let is_blank = state.opened.is_none() && current.is_none();
+        let is_blank = state.epoch_start_seq.is_none() && current.is_none();
         return must(is_blank, "there is a generation or an opening without a master");
     };
     let order = elected.epoch <= state.epoch && (fenced.is_some() || elected.epoch == state.epoch);
@@ -269,11 +288,11 @@ fn check(state: &State) -> Result<(), InvalidField> {
 
 /// The id of a pack. A pack from an older version has no id, so one is derived from its start time. Every node that
 /// decodes the state derives the same id, and no Raft index is that large.
-fn id_or(id: u64, wall_us: u64) -> PackId {
-    PackId(if id != 0 { id } else { wall_us.clamp(1, NUMBER_MAX - 1) })
+fn pack_id_or_legacy_id(id: u64, wall_us: u64) -> PackId {
+    PackId(if id != 0 { id } else { wall_us.clamp(1, COUNTER_MAX - 1) })
 }
 
-pub(super) fn get_chain(what: &'static str, bytes: &[u8]) -> Result<Chain, InvalidField> {
+pub(super) fn decode_chain(what: &'static str, bytes: &[u8]) -> Result<Chain, InvalidField> {
     Chain::from_slice(bytes).ok_or(InvalidField::Hash { what, len: bytes.len() })
 }
 
@@ -282,27 +301,27 @@ pub(super) fn decode_uuid(bytes: &[u8]) -> Result<[u8; 16], InvalidField> {
 }
 
 /// Decodes a block root; None if the field is empty, as in messages of older versions.
-pub(super) fn get_root(bytes: &[u8]) -> Result<Option<BlockRoot>, InvalidField> {
+pub(super) fn decode_block_root(bytes: &[u8]) -> Result<Option<BlockRoot>, InvalidField> {
     match bytes {
         [] => Ok(None),
-        root => Ok(Some(BlockRoot(get_chain("the root of the block hashes", root)?.0))),
+        root => Ok(Some(BlockRoot(decode_chain("the root of the block hashes", root)?.0))),
     }
 }
 
-fn put_root(root: Option<BlockRoot>) -> Bytes {
+fn encode_block_root(root: Option<BlockRoot>) -> Bytes {
     root.map_or(Bytes::new(), |root| Bytes::copy_from_slice(&root.0))
 }
 
 /// Decodes a node id, where 0 means no node.
-pub(super) fn some_node(id: u64) -> Option<NodeId> {
+pub(super) fn decode_node_id(id: u64) -> Option<NodeId> {
     Some(NodeId(id)).filter(|node| node.0 != 0)
 }
 
-fn put_node(node: Option<NodeId>) -> u64 {
+fn encode_node_id(node: Option<NodeId>) -> u64 {
     node.map_or(0, |node| node.0)
 }
 
-fn put_member(member: &Member) -> pb::Member {
+fn encode_member(member: &Member) -> pb::Member {
     pb::Member {
         id: member.id.0,
         name: member.name.clone(),
@@ -314,7 +333,7 @@ fn put_member(member: &Member) -> pb::Member {
         priority: member.priority,
         may_be_master: member.may_be_master,
         moved: member.moved,
-        configured: member.configured.as_ref().map(put_configured),
+        configured: member.configured.as_ref().map(encode_member_config),
     }
 }
 
@@ -323,7 +342,7 @@ pub(super) fn get_member(member: &pb::Member) -> Result<Member, InvalidField> {
     let disk_uuid = has_disk.then(|| decode_uuid(&member.disk_uuid)).transpose()?;
     let role = Role::of(member);
     Ok(Member {
-        id: some_node(member.id).ok_or(InvalidField::Absurd("node 0 does not exist"))?,
+        id: decode_node_id(member.id).ok_or(InvalidField::Absurd("node 0 does not exist"))?,
         name: member.name.clone(),
         disk_uuid,
         durus: member.durus.clone(),
@@ -333,32 +352,32 @@ pub(super) fn get_member(member: &pb::Member) -> Result<Member, InvalidField> {
         priority: member.priority,
         may_be_master: member.may_be_master,
         moved: member.moved,
-        configured: member.configured.clone().map(get_configured),
+        configured: member.configured.clone().map(decode_member_config),
     })
 }
 
-fn put_configured(configured: &MemberConfig) -> pb::Configured {
+fn encode_member_config(configured: &MemberConfig) -> pb::Configured {
     let MemberConfig { name, durus, peer, http, priority, may_be_master } = configured.clone();
     pb::Configured { name, durus, peer, http, priority, may_be_master }
 }
 
-fn get_configured(configured: pb::Configured) -> MemberConfig {
+fn decode_member_config(configured: pb::Configured) -> MemberConfig {
     let pb::Configured { name, durus, peer, http, priority, may_be_master } = configured;
     MemberConfig { name, durus, peer, http, priority, may_be_master }
 }
 
-fn put_fencing(fencing: &PendingElection) -> pb::FenceCommand {
+fn encode_pending_election(fencing: &PendingElection) -> pb::FenceCommand {
     pb::FenceCommand {
         epoch: fencing.epoch.0,
         reason: fencing.reason as i32,
-        target: put_node(fencing.target),
+        target: encode_node_id(fencing.target),
         asked_by: fencing.asked_by.clone(),
         why: fencing.why.clone(),
-        pack: fencing.pack.0,
+        pack: fencing.switch_pack_id.0,
         // Only needed when the command is applied.
         scheduled: 0,
         packs_on_low_space: false,
-        voters: fencing.voters.iter().map(|id| id.0).collect(),
+        voters: fencing.new_voters.iter().map(|id| id.0).collect(),
     }
 }
 
@@ -367,21 +386,21 @@ pub(super) fn get_fencing(fence: &pb::FenceCommand) -> Result<PendingElection, I
     Ok(PendingElection {
         epoch: Epoch(fence.epoch),
         reason: reason.ok_or(InvalidField::Reason(fence.reason))?,
-        target: some_node(fence.target),
+        target: decode_node_id(fence.target),
         asked_by: fence.asked_by.clone(),
         why: fence.why.clone(),
-        pack: PackId(fence.pack),
-        voters: fence.voters.iter().copied().map(NodeId).collect(),
+        switch_pack_id: PackId(fence.pack),
+        new_voters: fence.voters.iter().copied().map(NodeId).collect(),
     })
 }
 
-fn put_mastership(mastership: &Mastership) -> pb::Elect {
+fn encode_mastership(mastership: &Mastership) -> pb::Elect {
     pb::Elect {
         epoch: mastership.epoch.0,
         master: mastership.master.0,
         boot: mastership.boot.0,
         voters: mastership.voters.iter().map(|voter| voter.0).collect(),
-        generation: Some(put_generation(&mastership.generation)),
+        generation: Some(encode_generation_record(&mastership.generation)),
         floor: Some(mastership.floor.clone()),
         floor_holder: mastership.floor_holder.0,
         why: mastership.why.clone(),
@@ -391,7 +410,7 @@ fn put_mastership(mastership: &Mastership) -> pb::Elect {
     }
 }
 
-pub(super) fn get_mastership(elect: &pb::Elect) -> Result<Mastership, InvalidField> {
+pub(super) fn decode_mastership(elect: &pb::Elect) -> Result<Mastership, InvalidField> {
     let voters: BTreeSet<NodeId> = elect.voters.iter().map(|voter| NodeId(*voter)).collect();
     if voters.len() != elect.voters.len() || voters.contains(&NodeId(0)) {
         return Err(InvalidField::Voters(elect.voters.clone()));
@@ -399,29 +418,30 @@ pub(super) fn get_mastership(elect: &pb::Elect) -> Result<Mastership, InvalidFie
     let generation = elect.generation.as_ref();
     let generation = generation.ok_or(InvalidField::Absurd("the election names no generation"))?;
     let floor = elect.floor.clone().ok_or(InvalidField::Absurd("the election has no floor"))?;
-    check_position(&floor)?;
+    check_floor_position(&floor)?;
     Ok(Mastership {
         epoch: Epoch(elect.epoch),
-        master: some_node(elect.master).ok_or(InvalidField::Absurd("node 0 cannot be master"))?,
+        master: decode_node_id(elect.master)
+            .ok_or(InvalidField::Absurd("node 0 cannot be master"))?,
         boot: BootId(elect.boot),
         voters: voters.into_iter().collect(),
         generation: get_generation(generation)?,
         floor,
-        floor_holder: some_node(elect.floor_holder)
+        floor_holder: decode_node_id(elect.floor_holder)
             .ok_or(InvalidField::Absurd("no node is named that has the floor"))?,
         why: elect.why.clone(),
-        reported: elect.reported.iter().filter_map(|node| some_node(*node)).collect(),
+        reported: elect.reported.iter().filter_map(|node| decode_node_id(*node)).collect(),
     })
 }
 
-fn check_position(position: &replication::Position) -> Result<(), InvalidField> {
+fn check_floor_position(position: &replication::Position) -> Result<(), InvalidField> {
     let tip = position.tip.as_ref().ok_or(InvalidField::Absurd("the floor has no tip"))?;
-    get_chain("the floor's base hash", &position.base_hash)?;
-    get_chain("the floor's chain", &tip.chain)?;
+    decode_chain("the floor's base hash", &position.base_hash)?;
+    decode_chain("the floor's chain", &tip.chain)?;
     Ok(())
 }
 
-fn put_generation(record: &GenerationRecord) -> pb::GenerationRecord {
+fn encode_generation_record(record: &GenerationRecord) -> pb::GenerationRecord {
     pb::GenerationRecord {
         number: record.number.0,
         base_hash: put_chain(record.base_hash),
@@ -429,7 +449,7 @@ fn put_generation(record: &GenerationRecord) -> pb::GenerationRecord {
         cut_seq: record.cut_seq.0,
         cut_chain: put_chain(record.cut_chain),
         since_wall_us: record.since_wall_us,
-        block_root: put_root(record.block_root),
+        block_root: encode_block_root(record.block_root),
     }
 }
 
@@ -441,21 +461,21 @@ fn get_generation(record: &pb::GenerationRecord) -> Result<GenerationRecord, Inv
     // The first generation has no cut.
     let cut_chain = match &record.cut_chain[..] {
         [] => Chain::ZERO,
-        chain => get_chain("the cut's chain", chain)?,
+        chain => decode_chain("the cut's chain", chain)?,
     };
     Ok(GenerationRecord {
         number,
-        base_hash: get_chain("the base hash", &record.base_hash)?,
+        base_hash: decode_chain("the base hash", &record.base_hash)?,
         pack_seq: Seq(record.pack_seq),
         cut_seq: Seq(record.cut_seq),
         cut_chain,
         since_wall_us: record.since_wall_us,
-        block_root: get_root(&record.block_root)?,
+        block_root: decode_block_root(&record.block_root)?,
     })
 }
 
-fn put_pack(pack: &Pack) -> pb::PackState {
-    let seal = pack.seal.as_ref().map(|seal| pb::PackSeal {
+fn encode_pack(pack: &Pack) -> pb::PackState {
+    let seal = pack.mark_result.as_ref().map(|seal| pb::PackSeal {
         replaced_bytes: 0,
         generation: pack.generation.0,
         pack_seq: seal.pack_seq.0,
@@ -469,7 +489,11 @@ fn put_pack(pack: &Pack) -> pb::PackState {
     });
     pb::PackState {
         id: pack.id.0,
-        builds: pack.builds.iter().map(|(node, built)| put_build(pack, *node, built)).collect(),
+        builds: pack
+            .built_bases
+            .iter()
+            .map(|(node, built)| encode_built_base(pack, *node, built))
+            .collect(),
         generation: pack.generation.0,
         started_epoch: pack.started_epoch.0,
         started_wall_us: pack.started_wall_us,
@@ -478,57 +502,57 @@ fn put_pack(pack: &Pack) -> pb::PackState {
         base_hash: pack.base_hash.map_or(Bytes::new(), put_chain),
         base_len: pack.base_len,
         ready: pack.ready.iter().map(|node| node.0).collect(),
-        block_root: put_root(pack.block_root),
+        block_root: encode_block_root(pack.block_root),
         sealed_wall_us: pack.sealed_wall_us,
-        based_wall_us: pack.based_wall_us,
-        readied_wall_us: pack.readied_wall_us,
+        based_wall_us: pack.base_agreed_wall_us,
+        readied_wall_us: pack.last_node_ready_wall_us,
     }
 }
 
-fn get_pack(pack: &pb::PackState) -> Result<Pack, InvalidField> {
+fn decode_pack(pack: &pb::PackState) -> Result<Pack, InvalidField> {
     let base_hash = match &pack.base_hash[..] {
         [] => None,
-        hash => Some(get_chain("the new base hash", hash)?),
+        hash => Some(decode_chain("the new base hash", hash)?),
     };
-    let builds = pack.builds.iter().map(|base| Ok((NodeId(base.node), get_build(base)?)));
+    let builds = pack.builds.iter().map(|base| Ok((NodeId(base.node), decode_built_base(base)?)));
     Ok(Pack {
-        id: id_or(pack.id, pack.started_wall_us),
-        builds: builds.collect::<Result<BTreeMap<_, _>, InvalidField>>()?,
+        id: pack_id_or_legacy_id(pack.id, pack.started_wall_us),
+        built_bases: builds.collect::<Result<BTreeMap<_, _>, InvalidField>>()?,
         generation: Generation(pack.generation),
         started_epoch: Epoch(pack.started_epoch),
         started_wall_us: pack.started_wall_us,
         asked_by: pack.asked_by.clone(),
-        seal: pack.seal.as_ref().map(get_seal).transpose()?,
+        mark_result: pack.seal.as_ref().map(decode_mark_result).transpose()?,
         base_hash,
         base_len: pack.base_len,
         ready: pack.ready.iter().map(|node| NodeId(*node)).collect(),
-        block_root: get_root(&pack.block_root)?,
+        block_root: decode_block_root(&pack.block_root)?,
         sealed_wall_us: pack.sealed_wall_us,
-        based_wall_us: pack.based_wall_us,
-        readied_wall_us: pack.readied_wall_us,
+        base_agreed_wall_us: pack.based_wall_us,
+        last_node_ready_wall_us: pack.readied_wall_us,
     })
 }
 
-fn put_build(pack: &Pack, node: NodeId, built: &BuiltBase) -> pb::PackBase {
+fn encode_built_base(pack: &Pack, node: NodeId, built: &BuiltBase) -> pb::PackBase {
     pb::PackBase {
         generation: pack.generation.0,
         base_hash: put_chain(built.base_hash),
         node: node.0,
         base_len: built.base_len,
-        block_root: put_root(built.block_root),
+        block_root: encode_block_root(built.block_root),
         pack: pack.id.0,
     }
 }
 
-pub(super) fn get_build(base: &pb::PackBase) -> Result<BuiltBase, InvalidField> {
+pub(super) fn decode_built_base(base: &pb::PackBase) -> Result<BuiltBase, InvalidField> {
     Ok(BuiltBase {
-        base_hash: get_chain("the base hash", &base.base_hash)?,
-        block_root: get_root(&base.block_root)?,
+        base_hash: decode_chain("the base hash", &base.base_hash)?,
+        block_root: decode_block_root(&base.block_root)?,
         base_len: base.base_len,
     })
 }
 
-fn put_odd_build((node, odd): (&NodeId, &OutvotedBuild)) -> pb::OddBuild {
+fn encode_outvoted_build((node, odd): (&NodeId, &OutvotedBuild)) -> pb::OddBuild {
     pb::OddBuild {
         node: node.0,
         generation: odd.generation.0,
@@ -537,17 +561,17 @@ fn put_odd_build((node, odd): (&NodeId, &OutvotedBuild)) -> pb::OddBuild {
     }
 }
 
-fn get_odd_build(odd: &pb::OddBuild) -> Result<(NodeId, OutvotedBuild), InvalidField> {
-    let base_hash = get_chain("an outvoted base's hash", &odd.base_hash)?;
+fn decode_outvoted_build(odd: &pb::OddBuild) -> Result<(NodeId, OutvotedBuild), InvalidField> {
+    let base_hash = decode_chain("an outvoted base's hash", &odd.base_hash)?;
     let generation = Generation(odd.generation);
     Ok((NodeId(odd.node), OutvotedBuild { generation, base_hash, wall_us: odd.wall_us }))
 }
 
-pub(super) fn get_seal(seal: &pb::PackSeal) -> Result<PackMarkResult, InvalidField> {
+pub(super) fn decode_mark_result(seal: &pb::PackSeal) -> Result<PackMarkResult, InvalidField> {
     Ok(PackMarkResult {
         pack_seq: Seq(seal.pack_seq),
         cut_seq: Seq(seal.cut_seq),
-        cut_chain: get_chain("the cut's chain", &seal.cut_chain)?,
+        cut_chain: decode_chain("the cut's chain", &seal.cut_chain)?,
         dead_count: seal.dead_count,
         file_bytes: seal.file_bytes,
         kept_bytes: seal.kept_bytes,
@@ -555,7 +579,7 @@ pub(super) fn get_seal(seal: &pb::PackSeal) -> Result<PackMarkResult, InvalidFie
     })
 }
 
-fn put_decision(decision: &HistoryEntry) -> pb::Decision {
+fn encode_history_entry(decision: &HistoryEntry) -> pb::Decision {
     pb::Decision {
         number: decision.number,
         wall_us: decision.wall_us,
@@ -563,13 +587,13 @@ fn put_decision(decision: &HistoryEntry) -> pb::Decision {
         what: decision.what.clone(),
         why: decision.why.clone(),
         asked_by: decision.asked_by.clone(),
-        node: put_node(decision.node),
+        node: encode_node_id(decision.node),
         clients_waited_us: decision.clients_waited_us,
         index: decision.index,
     }
 }
 
-fn get_decision(decision: pb::Decision) -> HistoryEntry {
+fn decode_history_entry(decision: pb::Decision) -> HistoryEntry {
     HistoryEntry {
         number: decision.number,
         wall_us: decision.wall_us,
@@ -577,7 +601,7 @@ fn get_decision(decision: pb::Decision) -> HistoryEntry {
         what: decision.what,
         why: decision.why,
         asked_by: decision.asked_by,
-        node: some_node(decision.node),
+        node: decode_node_id(decision.node),
         clients_waited_us: decision.clients_waited_us,
         index: decision.index,
     }

@@ -10,11 +10,11 @@ use super::State;
 use crate::replication::wire::put_chain;
 
 /// Matches no object: Raft indexes never become this large.
-const NO_SUCH: u64 = u64::MAX;
+const NONEXISTENT_ID: u64 = u64::MAX;
 
 /// Fills in what the command leaves out, as if it had been decided on this state.
-pub fn decided_on(state: &State, kind: Kind) -> Kind {
-    let pack = state.pack().map_or(NO_SUCH, |pack| pack.id.0);
+pub fn complete_legacy_command(state: &State, kind: Kind) -> Kind {
+    let pack = state.pack().map_or(NONEXISTENT_ID, |pack| pack.id.0);
     let or = |given: u64, current: u64| if given == 0 { current } else { given };
     match kind {
         Kind::Fence(mut fence) => {
@@ -43,7 +43,7 @@ pub fn decided_on(state: &State, kind: Kind) -> Kind {
             Kind::PackReady(ready)
         }
         Kind::PackCancel(mut cancel) => {
-            cancel.pack = or(cancel.pack, state.cancellable().map_or(NO_SUCH, |id| id.0));
+            cancel.pack = or(cancel.pack, state.cancellable().map_or(NONEXISTENT_ID, |id| id.0));
             Kind::PackCancel(cancel)
         }
         Kind::OidBlock(mut block) => {

@@ -25,7 +25,7 @@ use crate::types::NodeId;
 /// The highest level that this program knows.
 pub const COMMAND_LEVEL: u32 = 3;
 /// The level of a fence with the reason `Recover`.
-pub(crate) const RECOVER_LEVEL: u32 = 1;
+pub(crate) const RECOVER_FENCE_COMMAND_LEVEL: u32 = 1;
 /// The level of a fence that turns `pack.on_low_space` on.
 pub(crate) const LOW_SPACE_LEVEL: u32 = 3;
 
@@ -34,11 +34,11 @@ pub const INSTALL_NEWER: &str = "Install the version that the other nodes run, a
     hosts, `packmaster ctl upgrade check` shows it. No data is lost";
 
 /// The level that a program must know to apply the command.
-pub(super) fn level_of(kind: &Kind) -> u32 {
+pub(super) fn required_command_level(kind: &Kind) -> u32 {
     // Without a wildcard, so that a new command does not compile before it has a level.
     match kind {
         Kind::Fence(fence) if fence.packs_on_low_space => LOW_SPACE_LEVEL,
-        Kind::Fence(fence) if fence.reason() == Reason::Recover => RECOVER_LEVEL,
+        Kind::Fence(fence) if fence.reason() == Reason::Recover => RECOVER_FENCE_COMMAND_LEVEL,
         Kind::Setting(setting) => definition(&setting.name).map_or(0, |known| known.level),
         Kind::RestoreStart(_) | Kind::RestoreSeal(_) | Kind::ArchiverNamed(_) => 2,
         Kind::MemberUp(_)
@@ -74,12 +74,12 @@ impl State {
     /// A member that keeps commands of this level from being proposed. `known` is the level in a member's newest
     /// heartbeat, however old; None if there is none. If the log already contains this level, heartbeats are not
     /// checked, since no node can run without knowing the level.
-    pub(crate) fn member_below(
+    pub(crate) fn member_lacking_level(
         &self,
         level: u32,
         known: impl Fn(NodeId) -> Option<u32>,
     ) -> Option<&Member> {
-        if level <= self.command_level || mutant!(LevelNotAwaited) {
+        if level <= self.highest_command_level || mutant!(LevelNotAwaited) {
             return None;
         }
         self.members().find(|member| known(member.id).is_none_or(|known| known < level))

@@ -10,7 +10,7 @@
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, NUMBER_MAX};
+use super::apply::{AUTOMATIC, COUNTER_MAX, CommandResult};
 use super::codec::InvalidField;
 use super::refusal::Refusal;
 use super::settings::DURABILITY;
@@ -19,40 +19,40 @@ use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Seq};
 
 /// Number of remembered epochs in which a master could acknowledge alone.
-pub(super) const ALONE_MAX: usize = 1024;
+pub(super) const LOCAL_DURABILITY_EPOCHS_MAX: usize = 1024;
 /// Number of losses that are listed one by one.
 pub(super) const LOSSES_MAX: usize = 256;
 /// Greatest length of a file name in bytes.
-const NAME_MAX: usize = 256;
+const FILE_NAME_BYTES_MAX: usize = 256;
 
 impl State {
     /// The recorded losses, oldest first; at most the newest `LOSSES_MAX`.
     pub fn losses(&self) -> impl Iterator<Item = &LostTail> {
-        self.losses.iter()
+        self.lost_tails.iter()
     }
 
     /// Notes that the present master may acknowledge alone, if the setting is `local`.
-    pub(super) fn note_alone(&mut self) {
+    pub(super) fn record_local_durability_epoch(&mut self) {
         let is_local = self.setting(DURABILITY) == Some(Durability::Local.name());
         if is_local && let Some((master, _)) = self.master() {
-            self.alone.insert(self.epoch, master);
-            while self.alone.len() > ALONE_MAX {
-                self.alone.pop_first();
+            self.alone_masters.insert(self.epoch, master);
+            while self.alone_masters.len() > LOCAL_DURABILITY_EPOCHS_MAX {
+                self.alone_masters.pop_first();
             }
         }
     }
 
     /// Returns the reported loss if it is new. Otherwise the error says why the report does not count.
     pub fn may_be_lost(&self, lost: &pb::TailLost) -> Result<LostTail, Refusal> {
-        let loss = get_loss(lost)?;
+        let loss = decode_lost_tail(lost)?;
         let node = loss.node;
         let epoch = loss.epoch;
-        if self.alone.get(&epoch) != Some(&node) {
+        if self.alone_masters.get(&epoch) != Some(&node) {
             return Err(format!("node {node} acknowledged nothing alone in epoch {epoch}").into());
         }
         let known =
             |other: &LostTail| (other.node, other.epoch, &other.kept) == (node, epoch, &loss.kept);
-        if self.losses.iter().any(known) {
+        if self.lost_tails.iter().any(known) {
             return Err(format!("the loss of node {node} in epoch {epoch} is already known").into());
         }
         Ok(loss)
@@ -66,19 +66,19 @@ impl State {
              (durability local): seq {} to {to}, kept in {kept}",
             after.next()
         );
-        self.record(at, DecisionKind::TransactionsLost, Some(*node), AUTOMATIC, &why);
+        self.add_history(at, DecisionKind::TransactionsLost, Some(*node), AUTOMATIC, &why);
         self.lost_transactions = self.lost_transactions.saturating_add(*transactions);
-        self.losses.push_back(loss);
-        while self.losses.len() > LOSSES_MAX {
-            self.losses.pop_front();
+        self.lost_tails.push_back(loss);
+        while self.lost_tails.len() > LOSSES_MAX {
+            self.lost_tails.pop_front();
         }
         Ok(())
     }
 }
 
-pub(super) fn get_loss(lost: &pb::TailLost) -> Result<LostTail, InvalidField> {
+pub(super) fn decode_lost_tail(lost: &pb::TailLost) -> Result<LostTail, InvalidField> {
     let counts = [lost.transactions, lost.after_seq, lost.to_seq, lost.epoch];
-    if counts.iter().any(|number| *number >= NUMBER_MAX) || lost.transactions == 0 {
+    if counts.iter().any(|number| *number >= COUNTER_MAX) || lost.transactions == 0 {
         return Err(InvalidField::Absurd("the loss has impossible numbers"));
     }
     if lost.after_seq.saturating_add(lost.transactions) > lost.to_seq {
@@ -86,7 +86,7 @@ pub(super) fn get_loss(lost: &pb::TailLost) -> Result<LostTail, InvalidField> {
             "the loss counts more transactions than there are between its seqs",
         ));
     }
-    if lost.kept.is_empty() || lost.kept.len() > NAME_MAX {
+    if lost.kept.is_empty() || lost.kept.len() > FILE_NAME_BYTES_MAX {
         return Err(InvalidField::Absurd("the loss names no file that has the transactions now"));
     }
     Ok(LostTail {
@@ -100,7 +100,7 @@ pub(super) fn get_loss(lost: &pb::TailLost) -> Result<LostTail, InvalidField> {
     })
 }
 
-pub(super) fn put_loss(loss: &LostTail) -> pb::TailLost {
+pub(super) fn encode_lost_tail(loss: &LostTail) -> pb::TailLost {
     pb::TailLost {
         node: loss.node.0,
         epoch: loss.epoch.0,
@@ -131,8 +131,8 @@ mod tests {
 
     /// Node 1 was master of epoch 4 with durability `local`. The epoch is 6 now.
     fn state() -> State {
-        let alone = [(Epoch(4), NodeId(1))].into();
-        State { epoch: Epoch(6), alone, ..State::default() }
+        let alone_masters = [(Epoch(4), NodeId(1))].into();
+        State { epoch: Epoch(6), alone_masters, ..State::default() }
     }
 
     #[test]
@@ -176,7 +176,7 @@ mod tests {
             pb::TailLost { to_seq: 12, ..lost(4, "a") },
             pb::TailLost { transactions: 5, ..lost(4, "a") },
             lost(4, ""),
-            lost(4, &"a".repeat(NAME_MAX + 1)),
+            lost(4, &"a".repeat(FILE_NAME_BYTES_MAX + 1)),
         ] {
             assert!(state.may_be_lost(&bad).is_err(), "{bad:?}");
         }

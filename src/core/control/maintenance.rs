@@ -11,20 +11,20 @@ use std::time::Duration;
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, changed_since, clip, refuse_if};
-use super::member_set::because;
+use super::apply::{AUTOMATIC, CommandResult, refuse_if, stale_change_reason, truncate_text};
+use super::member_set::with_reason;
 use super::refusal::Remedy;
 use super::state::{Member, Role, State};
 use crate::types::NodeId;
 
 /// The nodes that are paused, drained, or the target of a scheduled promote.
-pub(super) fn nodes(plans: &pb::Maintenance) -> impl Iterator<Item = NodeId> {
+pub(super) fn nodes_with_plans(plans: &pb::Maintenance) -> impl Iterator<Item = NodeId> {
     let target = plans.promote.as_ref().map(|promote| &promote.target);
     plans.paused.keys().chain(plans.drained.keys()).chain(target).copied().map(NodeId)
 }
 
 /// Removes all plans for a node that is no longer a member.
-pub(super) fn forget(plans: &mut pb::Maintenance, node: NodeId) {
+pub(super) fn remove_plans_of_node(plans: &mut pb::Maintenance, node: NodeId) {
     plans.paused.remove(&node.0);
     plans.drained.remove(&node.0);
     plans.promote.take_if(|promote| promote.target == node.0);
@@ -43,9 +43,9 @@ impl State {
     }
 
     pub(super) fn on_pause(&mut self, at: u64, pause: &pb::Pause) -> CommandResult {
-        let present = self.paused.then_some(self.maintenance.pause_until_wall_us);
+        let present = self.are_elections_paused.then_some(self.maintenance.pause_until_wall_us);
         let until = self.change_pause(at, None, present, pause)?;
-        self.paused = until.is_some();
+        self.are_elections_paused = until.is_some();
         self.maintenance.pause_until_wall_us = until.unwrap_or(0);
         Ok(())
     }
@@ -53,7 +53,7 @@ impl State {
     pub(super) fn on_node_pause(&mut self, at: u64, command: &pb::NodePause) -> CommandResult {
         let node = NodeId(command.node);
         let pause = command.pause.as_ref().ok_or("the command has no pause")?;
-        self.known(node)?;
+        self.check_is_member(node)?;
         let present = self.maintenance.paused.get(&node.0).copied();
         match self.change_pause(at, Some(node), present, pause)? {
             Some(until) => self.maintenance.paused.insert(node.0, until),
@@ -77,21 +77,21 @@ impl State {
             (DecisionKind::Resume, "automatic elections are not paused")
         };
         refuse_if(wanted == present, || already.into())?;
-        self.is_last_arrangement(pause.after)?;
+        self.check_plans_unchanged(pause.after)?;
         let why = match wanted {
-            Some(until @ 1..) => format!("for {}", span(at, until)),
+            Some(until @ 1..) => format!("for {}", duration_text(at, until)),
             None if pause.asked_by == AUTOMATIC => "the pause has expired".into(),
             _ => String::new(),
         };
-        self.arranged(at, kind, node, &pause.asked_by, &why);
+        self.record_planned_work(at, kind, node, &pause.asked_by, &why);
         Ok(wanted)
     }
 
     pub(super) fn on_node_drain(&mut self, at: u64, drain: &pb::NodeDrain) -> CommandResult {
         let node = NodeId(drain.node);
-        self.known(node)?;
-        self.is_last_arrangement(drain.after)?;
-        let name = self.name_of(node);
+        self.check_is_member(node)?;
+        self.check_plans_unchanged(drain.after)?;
+        let name = self.member_name(node);
         refuse_if(drain.drained == self.maintenance.is_drained(node), || {
             format!("nothing to change: {name} is already in that state")
         })?;
@@ -104,14 +104,14 @@ impl State {
             if self.maintenance.promote.as_ref().is_some_and(|promote| promote.target == node.0) {
                 return self.refuse_for_scheduled_promote(node);
             }
-            self.maintenance.drained.insert(node.0, clip(&drain.asked_by));
+            self.maintenance.drained.insert(node.0, truncate_text(&drain.asked_by));
             (DecisionKind::Drain, format!("{name} gives up mastership and clients"))
         } else {
             self.maintenance.drained.remove(&node.0);
             (DecisionKind::DrainUndone, format!("{name} serves clients again"))
         };
-        let why = because(&why, &drain.reason);
-        self.arranged(at, kind, Some(node), &drain.asked_by, &why);
+        let why = with_reason(&why, &drain.reason);
+        self.record_planned_work(at, kind, Some(node), &drain.asked_by, &why);
         Ok(())
     }
 
@@ -121,11 +121,17 @@ impl State {
         schedule: &pb::PromoteSchedule,
     ) -> CommandResult {
         let &pb::PromoteSchedule { target, at_wall_us, ref asked_by, ref reason, after } = schedule;
-        self.is_last_arrangement(after)?;
+        self.check_plans_unchanged(after)?;
         if target == 0 {
             let cancelled = self.maintenance.promote.take().ok_or("no promote is scheduled")?;
             let node = NodeId(cancelled.target);
-            self.arranged(at, DecisionKind::PromoteCancelled, Some(node), asked_by, reason);
+            self.record_planned_work(
+                at,
+                DecisionKind::PromoteCancelled,
+                Some(node),
+                asked_by,
+                reason,
+            );
             return Ok(());
         }
         if let Some(other) = &self.maintenance.promote {
@@ -133,19 +139,19 @@ impl State {
         }
         let node = NodeId(target);
         if !self.is_promotable(node) {
-            let name = self.name_of(node);
+            let name = self.member_name(node);
             let reason = format!("{name} is drained, or may not be master by its role or settings");
             return Remedy::CheckStatus.refuse(reason);
         }
         let when = match at_wall_us {
             0 => "when no client commits".into(),
-            _ => format!("in {}", span(at, at_wall_us)),
+            _ => format!("in {}", duration_text(at, at_wall_us)),
         };
-        let why = because(&when, reason);
-        self.arranged(at, DecisionKind::PromoteScheduled, Some(node), asked_by, &why);
-        let id = self.applied;
-        let asked_by = clip(asked_by);
-        let reason = clip(reason);
+        let why = with_reason(&when, reason);
+        self.record_planned_work(at, DecisionKind::PromoteScheduled, Some(node), asked_by, &why);
+        let id = self.applied_index;
+        let asked_by = truncate_text(asked_by);
+        let reason = truncate_text(reason);
         self.maintenance.promote =
             Some(pb::ScheduledPromote { id, target, at_wall_us, asked_by, reason });
         Ok(())
@@ -153,7 +159,7 @@ impl State {
 
     /// Consumes the scheduled promote with this id for a fence, so that it runs once, and not after a cancellation.
     /// The id 0 means that the fence names no schedule.
-    pub(super) fn take_scheduled(&mut self, id: u64) -> CommandResult {
+    pub(super) fn consume_scheduled_promote(&mut self, id: u64) -> CommandResult {
         if id != 0 {
             let promote = self.maintenance.promote.take_if(|promote| promote.id == id);
             promote.ok_or("this promote is no longer scheduled")?;
@@ -168,21 +174,21 @@ impl State {
             && !self.maintenance.is_drained(node)
     }
 
-    fn is_last_arrangement(&self, after: u64) -> CommandResult {
-        let changed = self.pause_changed;
+    fn check_plans_unchanged(&self, after: u64) -> CommandResult {
+        let changed = self.last_maintenance_change_index;
         if after != changed && !mutant!(LateSettingTaken) {
-            let reason = changed_since("the planned work", after, changed);
+            let reason = stale_change_reason("the planned work", after, changed);
             return Remedy::RecheckPlannedWork.refuse(reason);
         }
         Ok(())
     }
 
     fn refuse_for_scheduled_promote(&self, target: NodeId) -> CommandResult {
-        let name = self.name_of(target);
+        let name = self.member_name(target);
         Remedy::CancelPromoteOf(name.clone()).refuse(format!("a promote of {name} is scheduled"))
     }
 
-    fn arranged(
+    fn record_planned_work(
         &mut self,
         at: u64,
         kind: DecisionKind,
@@ -190,13 +196,13 @@ impl State {
         asked_by: &str,
         why: &str,
     ) {
-        self.pause_changed = self.applied;
-        self.record(at, kind, node, asked_by, why);
+        self.last_maintenance_change_index = self.applied_index;
+        self.add_history(at, kind, node, asked_by, why);
     }
 }
 
 /// The duration between two points in time, in whole seconds, such as "1h 30m".
-fn span(from_us: u64, to_us: u64) -> humantime::FormattedDuration {
+fn duration_text(from_us: u64, to_us: u64) -> humantime::FormattedDuration {
     let seconds = to_us.saturating_sub(from_us).div_ceil(1_000_000);
     humantime::format_duration(Duration::from_secs(seconds))
 }

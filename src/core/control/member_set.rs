@@ -10,13 +10,13 @@
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, refuse_if, truncate_text};
 use super::refusal::Refusal;
 use super::state::{Member, MemberConfig, Role, State};
 use crate::types::NodeId;
 
 impl MemberConfig {
-    fn of(member: &Member) -> MemberConfig {
+    fn from_member(member: &Member) -> MemberConfig {
         MemberConfig {
             name: member.name.clone(),
             durus: member.durus.clone(),
@@ -36,15 +36,15 @@ impl Member {
     }
 
     /// Records the values of a new member as those of its configuration.
-    pub(super) fn with_own_configuration(self) -> Member {
-        let configured = Some(MemberConfig::of(&self));
+    pub(super) fn with_values_as_configured(self) -> Member {
+        let configured = Some(MemberConfig::from_member(&self));
         Member { configured, moved: false, ..self }
     }
 
-    fn after_report(&self, reported: Member) -> Member {
-        let reported = Member { role: self.role, ..reported.with_own_configuration() };
+    fn merge_reported_config(&self, reported: Member) -> Member {
+        let reported = Member { role: self.role, ..reported.with_values_as_configured() };
         let Some(before) = &self.configured else {
-            return Member { moved: self.has_left(&reported.peer), ..reported };
+            return Member { moved: self.has_moved_with_address(&reported.peer), ..reported };
         };
         let text = |reported: String, before: &String, present: &String| {
             if reported == *before { present.clone() } else { reported }
@@ -58,7 +58,7 @@ impl Member {
             name: text(reported.name, &before.name, &self.name),
             durus: text(reported.durus, &before.durus, &self.durus),
             http: text(reported.http, &before.http, &self.http),
-            moved: self.has_left(&peer),
+            moved: self.has_moved_with_address(&peer),
             peer,
             priority,
             may_be_master,
@@ -66,8 +66,9 @@ impl Member {
         }
     }
 
-    fn after_change(&self, change: &pb::MemberChange) -> Result<Member, Refusal> {
-        let text = |new: &Option<String>, present: &String| clip(new.as_ref().unwrap_or(present));
+    fn with_admin_change(&self, change: &pb::MemberChange) -> Result<Member, Refusal> {
+        let text =
+            |new: &Option<String>, present: &String| truncate_text(new.as_ref().unwrap_or(present));
         let role = match &change.role {
             None => self.role,
             Some(name) => Role::from_name(name)
@@ -87,7 +88,7 @@ impl Member {
             name: text(&change.name, &self.name),
             durus: text(&change.durus, &self.durus),
             http: text(&change.http, &self.http),
-            moved: self.has_left(&peer),
+            moved: self.has_moved_with_address(&peer),
             peer,
             priority: change.priority.unwrap_or(self.priority),
             may_be_master: change.may_be_master.unwrap_or(self.may_be_master),
@@ -95,12 +96,12 @@ impl Member {
         })
     }
 
-    fn has_left(&self, peer: &str) -> bool {
+    fn has_moved_with_address(&self, peer: &str) -> bool {
         self.moved || (self.disk_uuid.is_some() && !self.peer.is_empty() && self.peer != peer)
     }
 
     /// Describes how `after` differs from this member, for people; empty if it does not.
-    fn changes(&self, after: &Member) -> String {
+    fn describe_differences(&self, after: &Member) -> String {
         let yes = |flag: bool| if flag { "yes" } else { "no" }.to_owned();
         let values = |member: &Member| {
             [
@@ -125,67 +126,68 @@ impl Member {
         let MemberConfig { name, durus, peer, http, priority, may_be_master } = reported;
         let configured =
             Member { name, durus, peer, http, priority, may_be_master, ..self.clone() };
-        configured.changes(self)
+        configured.describe_differences(self)
     }
 }
 
 impl State {
     /// Merges the configuration that a member has reported. Returns the updated member.
-    pub(super) fn reported(&mut self, at: u64, reported: Member) -> Member {
+    pub(super) fn apply_reported_config(&mut self, at: u64, reported: Member) -> Member {
         let present = &self.members[&reported.id];
         let role = if self.mastership.is_none() { reported.role } else { present.role };
-        let mut member = Member { role, ..present.after_report(reported) };
+        let mut member = Member { role, ..present.merge_reported_config(reported) };
         // Keep a member that may be master. Before the first election this is not checked, since the other members'
         // values are only those in the local configuration.
-        if self.mastership.is_some() && !self.can_lead_with(&member) {
+        if self.mastership.is_some() && !self.has_possible_master_with(&member) {
             member.may_be_master = present.may_be_master;
         }
-        let changes = present.changes(&member);
+        let changes = present.describe_differences(&member);
         let is_edited = present.configured.is_some() && !changes.is_empty();
         let configs = present.configured.as_ref().zip(member.configured.as_ref());
         let is_renamed = configs.is_some_and(|(old, new)| old.name != new.name);
         if self.mastership.is_some() && (present.peer != member.peer || is_renamed) {
             // All nodes connect to the new address, and accept only certificates with the new name.
-            self.members_changed = self.applied;
+            self.last_member_change_index = self.applied_index;
         }
         if self.mastership.is_some() && is_edited {
             let why = format!("{}'s configuration was edited: {changes}", member.name);
-            self.record(at, DecisionKind::MemberSet, Some(member.id), AUTOMATIC, &why);
+            self.add_history(at, DecisionKind::MemberSet, Some(member.id), AUTOMATIC, &why);
         }
         member
     }
 
     /// Describes what this change would alter in a member, for people; empty if nothing.
     pub fn changes_of(&self, node: NodeId, change: &pb::MemberChange) -> Result<String, Refusal> {
-        self.known(node)?;
+        self.check_is_member(node)?;
         let present = &self.members[&node];
-        Ok(present.changes(&present.after_change(change)?))
+        Ok(present.describe_differences(&present.with_admin_change(change)?))
     }
 
     pub(super) fn on_member_set(&mut self, at: u64, set: &pb::MemberSet) -> CommandResult {
-        self.is_last_change(set.after)?;
+        self.check_members_unchanged(set.after)?;
         let node = NodeId(set.node);
-        self.known(node)?;
+        self.check_is_member(node)?;
         // Until the first election, each node takes the other members' values from its own configuration.
         refuse_if(self.mastership.is_none(), || {
             "the cluster has not had its first election yet: edit the configurations instead".into()
         })?;
         let present = &self.members[&node];
         let name = &present.name;
-        let member = present.after_change(set.change.as_ref().ok_or("no change was specified")?)?;
-        let changes = present.changes(&member);
+        let member =
+            present.with_admin_change(set.change.as_ref().ok_or("no change was specified")?)?;
+        let changes = present.describe_differences(&member);
         refuse_if(changes.is_empty(), || {
             format!("nothing to change: {name} already has these values")
         })?;
         let is_new_role = member.role != present.role;
-        refuse_if(is_new_role && self.leaving.contains(&node), || {
+        refuse_if(is_new_role && self.leaving_members.contains(&node), || {
             format!("{name} is leaving the cluster, so its role cannot change")
         })?;
-        refuse_if(!self.can_lead_with(&member), || {
+        refuse_if(!self.has_possible_master_with(&member), || {
             format!("without {name} there would be no master: no other voter may be master")
         })?;
         for (new, old) in [(&member.peer, &present.peer), (&member.http, &present.http)] {
-            refuse_if(new != old && !is_address(new), || {
+            refuse_if(new != old && !is_host_and_port(new), || {
                 format!("{new:?} is not HOST:PORT, such as 10.0.0.1:3972")
             })?;
         }
@@ -200,20 +202,20 @@ impl State {
                 self.members().any(|other| other.id != node && other.answers_to(&member.name));
             refuse_if(is_taken, || format!("another member has the name {}", member.name))?;
         }
-        let why = because(&format!("{name}: {changes}"), &set.reason);
+        let why = with_reason(&format!("{name}: {changes}"), &set.reason);
         self.members.insert(node, member);
-        self.members_changed = self.applied;
-        self.record(at, DecisionKind::MemberSet, Some(node), &set.asked_by, &why);
+        self.last_member_change_index = self.applied_index;
+        self.add_history(at, DecisionKind::MemberSet, Some(node), &set.asked_by, &why);
         Ok(())
     }
 
     /// Whether some data voter may still be master after one member is replaced by `changed`. A member that is still
     /// joining does not count: the election in which it joins needs a master.
-    fn can_lead_with(&self, changed: &Member) -> bool {
+    fn has_possible_master_with(&self, changed: &Member) -> bool {
         let others = self.members.values().filter(|other| other.id != changed.id);
         let voters = self.voters();
         others.chain([changed]).any(|member| {
-            let stays = voters.contains(&member.id) && !self.leaving.contains(&member.id);
+            let stays = voters.contains(&member.id) && !self.leaving_members.contains(&member.id);
             stays && member.role == Role::Voter && member.may_be_master
         })
     }
@@ -227,7 +229,7 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     })
 }
 
-fn is_address(text: &str) -> bool {
+fn is_host_and_port(text: &str) -> bool {
     let parts = text.rsplit_once(':');
     parts.is_some_and(|(host, port)| {
         !host.is_empty() && port.parse().is_ok_and(|port: u16| port > 0)
@@ -235,6 +237,6 @@ fn is_address(text: &str) -> bool {
 }
 
 /// Appends the administrator's reason, if there is one, to the text of a decision.
-pub(super) fn because(why: &str, reason: &str) -> String {
+pub(super) fn with_reason(why: &str, reason: &str) -> String {
     if reason.is_empty() { why.to_owned() } else { format!("{why}. Reason: {reason}") }
 }

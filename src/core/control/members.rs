@@ -28,9 +28,9 @@ use packmaster_proto::control::MemberRole;
 use sha1::{Digest, Sha1};
 
 use super::DecisionKind;
-use super::apply::{AUTOMATIC, CommandResult, NUMBER_MAX, clip, refuse_if};
+use super::apply::{AUTOMATIC, COUNTER_MAX, CommandResult, refuse_if, truncate_text};
 use super::codec::get_member;
-use super::member_set::because;
+use super::member_set::with_reason;
 use super::refusal::{Refusal, Remedy};
 use super::state::{Member, Role, State};
 use crate::types::NodeId;
@@ -38,11 +38,11 @@ use crate::types::NodeId;
 /// Greatest number of members. More voters make every commit slower without making the data safer.
 pub const MEMBERS_MAX: usize = 7;
 /// No member has this id or a greater one. A node that asks to join with such an id is given the next free id.
-pub const PROVISIONAL_ID_MIN: u64 = NUMBER_MAX;
+pub const PROVISIONAL_ID_MIN: u64 = COUNTER_MAX;
 
 impl State {
     /// A hash of the members' disk uuids. It is random because they are, and every node computes the same value.
-    pub(super) fn hash_of_disks(&self) -> [u8; 16] {
+    pub(super) fn hash_of_disk_uuids(&self) -> [u8; 16] {
         let disks: Vec<u8> =
             self.members.values().filter_map(|member| member.disk_uuid).flatten().collect();
         Sha1::digest(disks)[..16].try_into().expect("SHA-1 has 20 bytes")
@@ -72,10 +72,10 @@ impl State {
                 let why = format!(
                     "{name} started for the first time; its disk is now bound to node {id}"
                 );
-                self.record(at, DecisionKind::MemberUp, Some(id), AUTOMATIC, &why);
+                self.add_history(at, DecisionKind::MemberUp, Some(id), AUTOMATIC, &why);
             }
         }
-        let member = self.reported(at, member);
+        let member = self.apply_reported_config(at, member);
         self.members.insert(id, member);
         Ok(())
     }
@@ -87,12 +87,12 @@ impl State {
         replaced: &pb::DiskReplaced,
     ) -> CommandResult {
         let node = NodeId(replaced.node);
-        self.known(node)?;
+        self.check_is_member(node)?;
         let parse =
             |uuid: &[u8]| <[u8; 16]>::try_from(uuid).map_err(|_| "a disk's uuid has 16 bytes");
         let old_uuid = parse(&replaced.was)?;
         let uuid = parse(&replaced.disk_uuid)?;
-        let name = self.name_of(node);
+        let name = self.member_name(node);
         let owner = self.members.values().find(|member| member.disk_uuid == Some(uuid));
         if let Some(owner) = owner {
             return Err(format!("that disk belongs to {} already", owner.name).into());
@@ -104,13 +104,13 @@ impl State {
         }
         self.replace_disk(node, uuid);
         let why = format!("{name} has a new disk; its old disk no longer counts");
-        let why = because(&why, &replaced.reason);
-        self.record(at, DecisionKind::DiskReplaced, Some(node), &replaced.asked_by, &why);
+        let why = with_reason(&why, &replaced.reason);
+        self.add_history(at, DecisionKind::DiskReplaced, Some(node), &replaced.asked_by, &why);
         Ok(())
     }
 
-    pub(super) fn is_last_change(&self, after: u64) -> CommandResult {
-        let changed = self.members_changed;
+    pub(super) fn check_members_unchanged(&self, after: u64) -> CommandResult {
+        let changed = self.last_member_change_index;
         if after != changed {
             return Remedy::RecheckMembers.refuse(format!(
                 "the members were changed by another request in the meantime (at Raft index {changed}, known was \
@@ -121,7 +121,7 @@ impl State {
     }
 
     pub(super) fn on_member_added(&mut self, at: u64, added: &pb::MemberAdded) -> CommandResult {
-        self.is_last_change(added.after)?;
+        self.check_members_unchanged(added.after)?;
         // The new member would be among the voters of the first election without having joined.
         refuse_if(self.mastership.is_none(), || {
             "the cluster has not had its first election yet: wait until it has a master".into()
@@ -129,7 +129,7 @@ impl State {
         let member = decode_clipped_member(added.member.as_ref())?;
         let id = member.id;
         let name = member.name.clone();
-        refuse_if(id <= self.last_node || id.0 >= NUMBER_MAX, || {
+        refuse_if(id <= self.last_node || id.0 >= COUNTER_MAX, || {
             format!(
                 "id {id} is or was used by another member: give {name} the id {} in its configuration",
                 self.last_node.0 + 1
@@ -146,40 +146,40 @@ impl State {
             let same_disk = other.disk_uuid == member.disk_uuid;
             refuse_if(same_disk, || format!("{name} has the disk of {}", other.name))?;
         }
-        let why = because(&format!("{name} joins as a {}", member.role.name()), &added.reason);
+        let why = with_reason(&format!("{name} joins as a {}", member.role.name()), &added.reason);
         self.last_node = id;
-        self.members.insert(id, member.with_own_configuration());
-        self.members_changed = self.applied;
-        self.record(at, DecisionKind::MemberAdded, Some(id), &added.asked_by, &why);
+        self.members.insert(id, member.with_values_as_configured());
+        self.last_member_change_index = self.applied_index;
+        self.add_history(at, DecisionKind::MemberAdded, Some(id), &added.asked_by, &why);
         Ok(())
     }
 
     pub(super) fn on_member_leaves(&mut self, at: u64, leaves: &pb::MemberLeaves) -> CommandResult {
-        self.is_last_change(leaves.after)?;
+        self.check_members_unchanged(leaves.after)?;
         let node = NodeId(leaves.node);
-        self.known(node)?;
-        let name = self.name_of(node);
-        refuse_if(self.leaving.contains(&node), || format!("{name} is leaving already"))?;
+        self.check_is_member(node)?;
+        let name = self.member_name(node);
+        refuse_if(self.leaving_members.contains(&node), || format!("{name} is leaving already"))?;
         let stays = |id: NodeId| id != node && !self.is_leaving(id);
         let may_lead = |member: &Member| member.role == Role::Voter && member.may_be_master;
         let can_lead = self.members().any(|member| stays(member.id) && may_lead(member));
         refuse_if(!can_lead, || format!("without {name} there would be no master"))?;
-        self.leaving.insert(node);
-        self.members_changed = self.applied;
-        let why = because(&format!("{name} leaves the cluster"), &leaves.reason);
-        self.record(at, DecisionKind::MemberLeaves, Some(node), &leaves.asked_by, &why);
+        self.leaving_members.insert(node);
+        self.last_member_change_index = self.applied_index;
+        let why = with_reason(&format!("{name} leaves the cluster"), &leaves.reason);
+        self.add_history(at, DecisionKind::MemberLeaves, Some(node), &leaves.asked_by, &why);
         Ok(())
     }
 
     pub(super) fn on_member_step(&mut self, at: u64, step: &pb::MemberStep) -> CommandResult {
-        self.is_last_change(step.after)?;
+        self.check_members_unchanged(step.after)?;
         let node = NodeId(step.node);
-        self.known(node)?;
+        self.check_is_member(node)?;
         refuse_if(!self.is_open(), || {
             "no master is serving: an election may be in progress".into()
         })?;
-        let name = self.name_of(node);
-        let leaves = self.leaving.contains(&node);
+        let name = self.member_name(node);
+        let leaves = self.leaving_members.contains(&node);
         let is_voter = self.members[&node].role != Role::Learner;
         let votes = self.raft_voters.contains(&node);
         let is_needed = self.voters().contains(&node) || (votes && self.raft_voters.len() == 1);
@@ -196,15 +196,15 @@ impl State {
             MemberRole::RaftLearner => _ = self.raft_voters.remove(&node),
             MemberRole::NoMember => {
                 self.members.remove(&node);
-                self.leaving.remove(&node);
+                self.leaving_members.remove(&node);
                 self.promises.remove(&node);
-                self.odd_builds.remove(&node);
-                super::maintenance::forget(&mut self.maintenance, node);
+                self.outvoted_builds.remove(&node);
+                super::maintenance::remove_plans_of_node(&mut self.maintenance, node);
             }
         }
-        self.members_changed = self.applied;
+        self.last_member_change_index = self.applied_index;
         let why = format!("{name} {what}");
-        self.record(at, DecisionKind::MemberStep, Some(node), AUTOMATIC, &why);
+        self.add_history(at, DecisionKind::MemberStep, Some(node), AUTOMATIC, &why);
         Ok(())
     }
 }
@@ -212,13 +212,13 @@ impl State {
 fn decode_clipped_member(member: Option<&pb::Member>) -> Result<Member, Refusal> {
     let mut member = get_member(member.ok_or("no member is named")?)?;
     for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
-        *text = clip(text);
+        *text = truncate_text(text);
     }
     Ok(member)
 }
 
 /// The member's name in the reason of a `MemberLeaves` decision. The state forgets the names of removed members, so
 /// this text is the only place that still has it, and must begin with the name.
-pub(crate) fn name_of_leaver(why: &str) -> &str {
+pub(crate) fn parse_leaving_member_name(why: &str) -> &str {
     why.split_once(' ').map_or(why, |(name, _)| name)
 }

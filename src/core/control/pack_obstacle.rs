@@ -13,7 +13,7 @@ pub(crate) enum PackObstacle<'a> {
 
 impl<'a> PackObstacle<'a> {
     /// None for the ordinary phases.
-    pub(crate) fn in_phase(phase: &'a str) -> Option<PackObstacle<'a>> {
+    pub(crate) fn parse_from_phase(phase: &'a str) -> Option<PackObstacle<'a>> {
         match phase.split_once(": ")? {
             ("failed", why) => Some(PackObstacle::Failed(why)),
             ("lacks", why) => Some(PackObstacle::LacksState(why)),
@@ -25,7 +25,7 @@ impl<'a> PackObstacle<'a> {
         phase.split_once(": ").map_or(phase, |(code, _)| code)
     }
 
-    pub(crate) fn why(self) -> &'a str {
+    pub(crate) fn reason(self) -> &'a str {
         let (PackObstacle::Failed(why) | PackObstacle::LacksState(why)) = self;
         why
     }

@@ -16,36 +16,36 @@ pub const PROXIES_MAX: usize = 4096;
 impl State {
     /// The id of each enrolled proxy, and the Raft index of its enrollment.
     pub fn proxies(&self) -> impl ExactSizeIterator<Item = (BootId, u64)> {
-        self.proxies.iter().map(|(id, index)| (BootId(*id), *index))
+        self.proxy_enrollments.iter().map(|(id, index)| (BootId(*id), *index))
     }
 
     /// The Raft index of the proxy's enrollment, if it has one.
     pub fn enrolled(&self, proxy: BootId) -> Option<u64> {
-        self.proxies.get(&proxy.0).copied()
+        self.proxy_enrollments.get(&proxy.0).copied()
     }
 
     pub(super) fn on_proxy_enrolled(&mut self, enrolled: &pb::ProxyEnrolled) -> CommandResult {
-        refuse_if(self.proxies.contains_key(&enrolled.proxy), || {
+        refuse_if(self.proxy_enrollments.contains_key(&enrolled.proxy), || {
             "the proxy is enrolled already".into()
         })?;
-        refuse_if(self.proxies.len() >= PROXIES_MAX, || {
+        refuse_if(self.proxy_enrollments.len() >= PROXIES_MAX, || {
             format!("there are {PROXIES_MAX} proxies already")
         })?;
-        self.proxies.insert(enrolled.proxy, self.applied);
+        self.proxy_enrollments.insert(enrolled.proxy, self.applied_index);
         Ok(())
     }
 
     pub(super) fn on_proxy_forgotten(&mut self, forgotten: &pb::ProxyForgotten) -> CommandResult {
-        let is_other = self.proxies.get(&forgotten.proxy) != Some(&forgotten.enrolled);
+        let is_other = self.proxy_enrollments.get(&forgotten.proxy) != Some(&forgotten.enrolled);
         refuse_if(is_other, || "the proxy does not have this enrollment".into())?;
-        self.proxies.remove(&forgotten.proxy);
+        self.proxy_enrollments.remove(&forgotten.proxy);
         Ok(())
     }
 
     /// Ends all enrollments, because commits that the proxies' clients have seen may be lost.
-    pub(super) fn forget_proxies(&mut self) {
+    pub(super) fn clear_proxy_enrollments(&mut self) {
         if !mutant!(ProxyOutlivesLoss) {
-            self.proxies.clear();
+            self.proxy_enrollments.clear();
         }
     }
 }

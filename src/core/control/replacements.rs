@@ -17,19 +17,19 @@ use crate::types::NodeId;
 impl State {
     /// The former disks of the members.
     pub(crate) fn replacements(&self) -> &Replacements {
-        &self.replacements
+        &self.disk_replacements
     }
 
     /// Gives a member another disk, and records the former disk under the command that is being applied.
     pub(super) fn replace_disk(&mut self, node: NodeId, disk: [u8; 16]) {
         let member = self.members.get_mut(&node).expect("the caller has checked that");
         if let Some(former) = member.disk_uuid.replace(disk) {
-            self.replacements.push(node, Bytes::copy_from_slice(&former), self.applied);
+            self.disk_replacements.push(node, Bytes::copy_from_slice(&former), self.applied_index);
         }
     }
 
     /// Derives the record from the history, for a state that 0.2.0 has written.
-    pub(super) fn replacements_in_history(&self) -> Replacements {
+    pub(super) fn derive_disk_replacements(&self) -> Replacements {
         let oldest = self.history.front().filter(|entry| entry.number > 1);
         let complete_after = oldest.map_or(0, |entry| entry.index);
         let mut found = Replacements { disks: Vec::new(), complete_after };

@@ -14,10 +14,10 @@ use packmaster_proto::control::{Command, Rescue};
 use prost::Message;
 
 use super::DecisionKind;
-use super::apply::clip;
+use super::apply::truncate_text;
 use super::codec::{InvalidField, decode_uuid, get_member};
 use super::state::{GenerationRecord, Mastership, Member, Role, State};
-use crate::replication::wire::{Position, put_position};
+use crate::replication::wire::{Position, encode_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
 
 /// Whether a cluster with the rescues `theirs` descends from the cluster with the rescues `ours`.
@@ -36,13 +36,13 @@ impl State {
     ) -> Option<State> {
         let mut state = match snapshot {
             Some(snapshot) => State::decode(snapshot).ok()?,
-            None => State::new(founders.iter().map(|id| Member::unknown(*id))),
+            None => State::new(founders.iter().map(|id| Member::placeholder(*id))),
         };
         // Raft's own entries are empty.
         for (index, data) in entries.filter(|(_, data)| !data.is_empty()) {
             state.apply(index, &Command::decode(data).ok()?);
         }
-        (state.applied > 0 && !state.members.is_empty()).then_some(state)
+        (state.applied_index > 0 && !state.members.is_empty()).then_some(state)
     }
 
     /// The state before the first command, with the members of a configuration.
@@ -82,44 +82,44 @@ impl State {
             boot: BootId(0),
             voters: vec![node],
             generation: self.generations.back().expect("just set").clone(),
-            floor: put_position(file),
+            floor: encode_position(file),
             floor_holder: node,
-            why: clip(&rescue.why),
+            why: truncate_text(&rescue.why),
             reported: vec![node],
         });
         // The elected process is gone, so the first decision of the new cluster is an election.
-        self.opened = Some(file.tip.seq);
+        self.epoch_start_seq = Some(file.tip.seq);
         self.epoch = epoch;
-        self.fencing = None;
+        self.pending_election = None;
         self.pack = None;
-        self.pack_again = None;
-        self.paused = false;
+        self.pack_to_restart = None;
+        self.are_elections_paused = false;
         self.restores.running = None;
         self.oid_limit = self.oid_limit.max(Oid(rescue.oid_limit));
         self.last_node = self.last_node.max(NodeId(rescue.last_node));
         self.settled_voters = vec![node];
         self.raft_voters = [node].into();
-        self.leaving.clear();
-        self.forget_proxies();
+        self.leaving_members.clear();
+        self.clear_proxy_enrollments();
         self.maintenance = Default::default();
         self.promises.clear();
-        self.note_promises();
-        self.rescues.push(id);
-        self.applied = index;
-        self.members_changed = index;
-        self.record(wall_us, DecisionKind::Rescue, Some(node), &rescue.asked_by, &rescue.why);
+        self.record_election_promises();
+        self.rescue_ids.push(id);
+        self.applied_index = index;
+        self.last_member_change_index = index;
+        self.add_history(wall_us, DecisionKind::Rescue, Some(node), &rescue.asked_by, &rescue.why);
         Ok(self)
     }
 
     /// The ids of the rescues that led to this cluster, oldest first.
     pub fn rescues(&self) -> &[[u8; 16]] {
-        &self.rescues
+        &self.rescue_ids
     }
 }
 
 impl Member {
     /// A placeholder member. Its name and addresses are filled in when it reports them.
-    fn unknown(id: NodeId) -> Member {
+    fn placeholder(id: NodeId) -> Member {
         Member {
             id,
             name: format!("node {id}"),

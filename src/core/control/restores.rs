@@ -8,8 +8,8 @@
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
-use super::apply::{CommandResult, NUMBER_MAX, clip, refuse_if};
-use super::codec::get_chain;
+use super::apply::{COUNTER_MAX, CommandResult, refuse_if, truncate_text};
+use super::codec::decode_chain;
 use super::state::{GENERATIONS_MAX, State};
 use crate::types::{Generation, Seq};
 
@@ -25,7 +25,7 @@ impl State {
     }
 
     /// The restores that have taken effect, oldest first, as far as they are remembered.
-    pub(crate) fn restores(&self) -> &[pb::Restore] {
+    pub(crate) fn finished_restores(&self) -> &[pb::Restore] {
         &self.restores.done
     }
 
@@ -47,19 +47,19 @@ impl State {
         let start_and_source = restore.start.as_ref().zip(restore.source.as_ref());
         let (start, source) = start_and_source.ok_or("the restore does not say what to restore")?;
         if source.generation != 0 {
-            get_chain("the chain of the state", &source.chain)?;
-            let base_hash = get_chain("the base hash of the state", &source.base_hash)?;
+            decode_chain("the chain of the state", &source.chain)?;
+            let base_hash = decode_chain("the base hash of the state", &source.base_hash)?;
             let record = self.generation_record(Generation(source.generation));
             let is_ours = record.is_some_and(|record| record.base_hash == base_hash);
-            refuse_if(!is_ours || source.seq >= NUMBER_MAX, || {
+            refuse_if(!is_ours || source.seq >= COUNTER_MAX, || {
                 format!("the cluster does not know that file of generation {}", source.generation)
             })?;
         }
         self.on_pack_start(at, start)?;
-        let source = pb::RestoreSource { what: clip(&source.what), ..source.clone() };
+        let source = pb::RestoreSource { what: truncate_text(&source.what), ..source.clone() };
         let entry = self.history.back_mut().expect("the start was recorded");
         entry.what = DecisionKind::RestoreStart.name().into();
-        entry.why = clip(&format!("{}, of {}", entry.why, source.what));
+        entry.why = truncate_text(&format!("{}, of {}", entry.why, source.what));
         let generation = start.generation;
         let source = Some(source);
         self.restores.running = Some(pb::Restore { generation, source, ..Default::default() });
@@ -81,10 +81,10 @@ impl State {
         let why = format!(
             "the present state is {what}; to take this back: packmaster ctl restore --at-seq {floor}"
         );
-        self.record(at, DecisionKind::Restore, None, asked_by, &why);
+        self.add_history(at, DecisionKind::Restore, None, asked_by, &why);
         if restore.reuses_oids && !mutant!(ReusedOidsStayConnected) {
             self.restores.reused_in = restore.generation;
-            self.forget_proxies();
+            self.clear_proxy_enrollments();
         }
         self.restores.done.push(restore);
         if self.restores.done.len() > GENERATIONS_MAX {
@@ -93,7 +93,7 @@ impl State {
     }
 
     /// Records `seq` in the newest restore if it is the first epoch start committed after that restore.
-    pub(super) fn note_restore_opened(&mut self, seq: Seq) {
+    pub(super) fn record_restore_opened_seq(&mut self, seq: Seq) {
         if let Some(restore) = self.restores.done.last_mut().filter(|last| last.opened_seq == 0) {
             restore.opened_seq = seq.0;
         }

@@ -21,8 +21,8 @@ const BUILDERS_MAX: u64 = 7;
 const GENERATIONS_MAX: u64 = 1_000_000;
 
 const HOUR_US: u64 = 3_600_000_000;
-const HAND_OVER: &str = "hand_over";
-const REPLACED_DISK: &str = "repair.replaced_disk";
+const HAND_OVER_CHOICE: &str = "hand_over";
+const REPLACED_DISK_SETTING: &str = "repair.replaced_disk";
 /// Name of the setting that says which voters must have a commit before its client gets the answer.
 pub const DURABILITY: &str = "durability";
 /// Name of the setting that lets the cluster pack by itself when disk space is low. Its values are `on` and `off`.
@@ -133,10 +133,10 @@ settings! {
     "pack.builders", level 0, SettingValueType::Number { min: 1, max: BUILDERS_MAX }, "slaves", "1",
         "number of slaves that build the new generation at the same time; the master builds last"
         => builders: usize = |given| given.number() as usize;
-    "pack.master", level 0, SettingValueType::Choice(&["last", HAND_OVER]), "", "last",
+    "pack.master", level 0, SettingValueType::Choice(&["last", HAND_OVER_CHOICE]), "", "last",
         "last: the master builds after the slaves, and stays master; hand_over: a slave becomes master of the new \
          generation, and the old master builds afterwards"
-        => hand_over: bool = |given| given.word() == HAND_OVER;
+        => hand_over: bool = |given| given.word() == HAND_OVER_CHOICE;
     "pack.rate", level 0, SettingValueType::Bytes, "bytes a second", "0",
         "limit for what a pack reads and writes on each node; 0: no limit"
         => rate: u64 = |given| given.number();
@@ -155,13 +155,13 @@ settings! {
     "scrub.rate", level 0, SettingValueType::Bytes, "bytes a second", "16777216",
         "limit for what a verification reads on each node; 0: no limit"
         => scrub_rate: u64 = |given| given.number();
-    REPLACED_DISK, level 0, SettingValueType::Choice(&["manual", AUTOMATIC]), "", "manual",
+    REPLACED_DISK_SETTING, level 0, SettingValueType::Choice(&["manual", AUTOMATIC]), "", "manual",
         "manual: a member's new disk waits for `ctl member replace`; automatic: it is admitted while all other voters \
          are in sync";
     "repair.replace_after", level 0, SettingValueType::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is admitted automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
-            |given| (SettingLookup { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
+            |given| (SettingLookup { name: REPLACED_DISK_SETTING, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
     DURABILITY, level 0, SettingValueType::Choice(&DURABILITIES), "", "majority",
         "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
@@ -288,7 +288,7 @@ fn all_setting_names() -> String {
 
 /// Like [`check`], for user input: also refuses ambiguous durations. The canonical text is what gets proposed, since
 /// every version parses it the same way.
-pub fn canonical(name: &str, value: &str) -> Result<Option<String>, SettingError> {
+pub fn canonicalize_user_input(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     if let Some(SettingDefinition { name, kind: SettingValueType::Duration, .. }) = definition(name)
         && let Err(why @ (ParseError::MinutesOrMonths { .. } | ParseError::NoUnit(_))) =
             parse::duration(value)
@@ -307,11 +307,11 @@ pub fn check(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     let SettingDefinition { name, kind, .. } = *known;
     let parsed = SettingValue::parse(kind, value);
     if matches!(kind, SettingValueType::Place | SettingValueType::Recipients) {
-        let text = parsed.ok_or(SettingError::Secret { name, kind })?.text();
+        let text = parsed.ok_or(SettingError::Secret { name, kind })?.canonical_text();
         return Ok(Some(text).filter(|text| !text.is_empty()));
     }
     let parsed = parsed.ok_or_else(|| SettingError::Value { name, value: value.to_owned(), kind });
-    Ok(Some(parsed?.text()))
+    Ok(Some(parsed?.canonical_text()))
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -332,10 +332,10 @@ impl SettingValue {
                 let number = text.parse().ok().filter(|number| (min..=max).contains(number));
                 number.map(SettingValue::Number)
             }
-            SettingValueType::Bytes => parse::bytes(text).ok().map(SettingValue::Number),
+            SettingValueType::Bytes => parse::byte_size(text).ok().map(SettingValue::Number),
             SettingValueType::Duration => parse_seconds(text).map(SettingValue::Duration),
             SettingValueType::Hours => HoursOfDay::parse(text).map(SettingValue::Hours),
-            SettingValueType::Place => parse_place(text).map(SettingValue::Text),
+            SettingValueType::Place => parse_archive_location(text).map(SettingValue::Text),
             SettingValueType::Recipients => parse_recipients(text).map(SettingValue::Text),
             SettingValueType::Choice(words) => {
                 words.iter().find(|word| **word == text).map(|word| SettingValue::Choice(word))
@@ -343,7 +343,7 @@ impl SettingValue {
         }
     }
 
-    fn text(&self) -> String {
+    fn canonical_text(&self) -> String {
         match self {
             SettingValue::Number(number) => number.to_string(),
             SettingValue::Duration(seconds) => {
@@ -358,7 +358,7 @@ impl SettingValue {
 
 /// Parses an archive's location. A URL with credentials or options is refused, to keep keys out of the replicated
 /// state.
-fn parse_place(text: &str) -> Option<String> {
+fn parse_archive_location(text: &str) -> Option<String> {
     let is_bucket = |rest: &str| {
         let bucket = rest.split('/').next().unwrap_or_default();
         !bucket.is_empty() && !bucket.contains(':') && !rest.contains(['@', '?', '#'])
@@ -414,7 +414,7 @@ impl HoursOfDay {
     }
 
     /// Whether the time `wall_us`, by the caller's clock, lies within these hours.
-    pub fn contain(&self, wall_us: u64) -> bool {
+    pub fn contains_time(&self, wall_us: u64) -> bool {
         let hour = (wall_us / HOUR_US % 24) as u8;
         let inside = |(from, to): &(u8, u8)| {
             if from < to { (*from..*to).contains(&hour) } else { hour >= *from || hour < *to }
@@ -437,7 +437,7 @@ mod tests {
         for known in TABLE.iter().filter(|known| known.name != "keep.generations") {
             let value = SettingValue::parse(known.kind, known.default).expect(known.name);
             assert_eq!(
-                SettingValue::parse(known.kind, &value.text()),
+                SettingValue::parse(known.kind, &value.canonical_text()),
                 Some(value),
                 "{}",
                 known.name
@@ -501,25 +501,33 @@ mod tests {
         assert!(typed.hand_over && !set(&[("pack.master", "last")]).hand_over);
         assert_eq!((typed.keep_generations, typed.keep_age_us), (Some(3), 86_400_000_000));
         assert_eq!(typed.replace_after_ms, None);
-        assert_eq!(set(&[(REPLACED_DISK, AUTOMATIC)]).replace_after_ms, Some(600_000));
+        assert_eq!(set(&[(REPLACED_DISK_SETTING, AUTOMATIC)]).replace_after_ms, Some(600_000));
     }
 
     #[test]
     fn hours_wrap_at_midnight() {
         let at = |hour: u64| hour * HOUR_US + 5;
         let hours = set(&[("pack.hours", "22-5,12-13")]).hours;
-        let inside: Vec<u64> = (0..24).filter(|hour| hours.contain(at(*hour))).collect();
+        let inside: Vec<u64> = (0..24).filter(|hour| hours.contains_time(at(*hour))).collect();
         assert_eq!(inside, [0, 1, 2, 3, 4, 12, 22, 23]);
-        assert!(hours.contain(at(24 * 20_000 + 23)), "on any day");
-        assert!((0..24).all(|hour| HoursOfDay::default().contain(at(hour))));
-        assert!((0..24).all(|hour| set(&[("pack.hours", "0-24")]).hours.contain(at(hour))));
+        assert!(hours.contains_time(at(24 * 20_000 + 23)), "on any day");
+        assert!((0..24).all(|hour| HoursOfDay::default().contains_time(at(hour))));
+        assert!((0..24).all(|hour| set(&[("pack.hours", "0-24")]).hours.contains_time(at(hour))));
     }
 
     #[test]
     fn what_is_typed_is_proposed_in_a_form_that_0_2_0_reads() {
-        assert_eq!(canonical("keep.age", "1H").unwrap().unwrap(), "1h");
-        assert_eq!(canonical("keep.bytes", "1.5 GiB").unwrap().unwrap(), "1610612736");
-        assert!(canonical("keep.age", "1M").unwrap_err().to_string().ends_with("1min or 1months"));
+        assert_eq!(canonicalize_user_input("keep.age", "1H").unwrap().unwrap(), "1h");
+        assert_eq!(
+            canonicalize_user_input("keep.bytes", "1.5 GiB").unwrap().unwrap(),
+            "1610612736"
+        );
+        assert!(
+            canonicalize_user_input("keep.age", "1M")
+                .unwrap_err()
+                .to_string()
+                .ends_with("1min or 1months")
+        );
         assert_eq!(check("keep.age", "1M").unwrap().unwrap(), "1month");
     }
 }

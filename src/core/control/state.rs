@@ -101,9 +101,9 @@ pub struct PendingElection {
     pub asked_by: String,
     pub why: String,
     /// For a generation switch, its pack; otherwise 0.
-    pub pack: PackId,
+    pub switch_pack_id: PackId,
     /// The data voters of the new epoch, if they change; otherwise empty.
-    pub voters: Vec<NodeId>,
+    pub new_voters: Vec<NodeId>,
 }
 
 /// The newest election. While a newer epoch is fenced, this is the past master.
@@ -170,7 +170,7 @@ pub struct Pack {
     pub started_wall_us: u64,
     pub asked_by: String,
     /// None while the master marks.
-    pub seal: Option<PackMarkResult>,
+    pub mark_result: Option<PackMarkResult>,
     /// The agreed base; None until a node has built one. Before the generation's election it can still change, if two
     /// nodes have built another one.
     pub base_hash: Option<Chain>,
@@ -179,13 +179,13 @@ pub struct Pack {
     /// Root of the base's block hashes. None also if the node that first built the base did not report it.
     pub block_root: Option<BlockRoot>,
     /// The base that each node reported last.
-    pub builds: BTreeMap<NodeId, BuiltBase>,
+    pub built_bases: BTreeMap<NodeId, BuiltBase>,
     /// The nodes that have the agreed base and write new transactions to both files.
     pub ready: BTreeSet<NodeId>,
     /// When the pack was sealed, when the base was agreed, and when the last node became ready; 0: not yet.
     pub sealed_wall_us: u64,
-    pub based_wall_us: u64,
-    pub readied_wall_us: u64,
+    pub base_agreed_wall_us: u64,
+    pub last_node_ready_wall_us: u64,
 }
 
 /// A base that a node has built.
@@ -200,7 +200,7 @@ pub struct BuiltBase {
 
 /// This many equal bases replace the agreed base, if fewer nodes have that. A single broken disk or memory cannot do
 /// so: it has one vote, and no other node builds the same wrong bytes. Two are enough even with five voters.
-/// `ready_nodes` must contain a majority with the agreed base before the generation can be elected, so waiting for
+/// `ready` must contain a majority with the agreed base before the generation can be elected, so waiting for
 /// three would let one faulty node block two correct nodes.
 pub const VOTES_MIN: usize = 2;
 
@@ -217,31 +217,32 @@ impl Pack {
         self.base_hash = Some(base.base_hash);
         self.base_len = base.base_len;
         self.block_root = base.block_root;
-        self.based_wall_us = wall_us;
+        self.base_agreed_wall_us = wall_us;
     }
 
     pub fn votes(&self, base: &BuiltBase) -> usize {
-        self.builds.values().filter(|built| *built == base).count()
+        self.built_bases.values().filter(|built| *built == base).count()
     }
 
     /// Whether the node's base differs from the agreed base, and it is not yet known which is right.
-    pub fn is_held_back(&self, node: NodeId) -> bool {
-        let differs = self.builds.get(&node).is_some_and(|built| self.agreed() != Some(*built));
+    pub fn has_disputed_base(&self, node: NodeId) -> bool {
+        let differs =
+            self.built_bases.get(&node).is_some_and(|built| self.agreed() != Some(*built));
         differs && !self.is_outvoted(node)
     }
 
     /// Whether the node's base differs from an agreed base that at least `VOTES_MIN` nodes have built.
     pub fn is_outvoted(&self, node: NodeId) -> bool {
         let Some(agreed) = self.agreed() else { return false };
-        self.builds.get(&node).is_some_and(|built| *built != agreed)
+        self.built_bases.get(&node).is_some_and(|built| *built != agreed)
             && self.votes(&agreed) >= VOTES_MIN
     }
 
     /// The base that must replace the agreed base: at least `VOTES_MIN` nodes have built it, and it has more votes
     /// than the agreed base.
-    pub(super) fn outvoting(&self) -> Option<BuiltBase> {
+    pub(super) fn base_outvoting_agreed(&self) -> Option<BuiltBase> {
         let agreed = self.agreed()?;
-        let others = self.builds.values().filter(|built| **built != agreed);
+        let others = self.built_bases.values().filter(|built| **built != agreed);
         let best = others.max_by_key(|built| (self.votes(built), built.base_hash))?;
         let votes = self.votes(best);
         (votes >= VOTES_MIN && votes > self.votes(&agreed)).then_some(*best)
@@ -313,7 +314,7 @@ impl HistoryEntry {
     }
 }
 
-/// Transactions that a master acknowledged alone and that are lost (see `losses`).
+/// Transactions that a master acknowledged alone and that are lost (see `lost_tails`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LostTail {
     pub node: NodeId,
@@ -351,61 +352,61 @@ pub enum ElectionPhase {
 pub struct State {
     pub(super) members: BTreeMap<NodeId, Member>,
     pub(super) epoch: Epoch,
-    pub(super) fencing: Option<PendingElection>,
+    pub(super) pending_election: Option<PendingElection>,
     pub(super) mastership: Option<Mastership>,
     /// For each member, the greatest epoch whose election counted its promise. The newest election is not enough: it
     /// need not have counted all members, and the nodes that remember the other promises may have restarted since.
     pub(super) promises: BTreeMap<NodeId, Epoch>,
     /// Seq of the epoch start of the present mastership, once it is committed.
-    pub(super) opened: Option<Seq>,
+    pub(super) epoch_start_seq: Option<Seq>,
     /// The data voters of the newest mastership that has opened, or of the first one (see `members`). Ascending.
     pub(super) settled_voters: Vec<NodeId>,
     pub(super) generations: VecDeque<GenerationRecord>,
     pub(super) pack: Option<Pack>,
     pub(super) oid_limit: Oid,
     /// `oid_limit` when the current generation began.
-    pub(super) packed_oids: Oid,
+    pub(super) oid_limit_at_last_pack: Oid,
     /// The Raft index of each enrollment, by the id of its proxy.
-    pub(super) proxies: BTreeMap<u64, u64>,
-    pub(super) paused: bool,
+    pub(super) proxy_enrollments: BTreeMap<u64, u64>,
+    pub(super) are_elections_paused: bool,
     pub(super) maintenance: packmaster_proto::control::Maintenance,
     pub(super) settings: BTreeMap<String, String>,
     pub(super) history: VecDeque<HistoryEntry>,
-    pub(super) decisions: u64,
-    pub(super) fenced_wall_us: u64,
-    pub(super) pack_again: Option<PackToRestart>,
+    pub(super) history_entry_count: u64,
+    pub(super) last_fence_wall_us: u64,
+    pub(super) pack_to_restart: Option<PackToRestart>,
     /// Raft indexes of the last command that began or ended a pack, of the last pause or resume, and of the last change
     /// of each setting; 0 or absent: none. A new change must name the last one it knows of.
-    pub(super) packs_changed: u64,
-    pub(super) pause_changed: u64,
+    pub(super) last_pack_change_index: u64,
+    pub(super) last_maintenance_change_index: u64,
     pub(super) settings_changed: BTreeMap<String, u64>,
-    pub(super) odd_builds: BTreeMap<NodeId, OutvotedBuild>,
-    pub(super) rested: LastPackEnd,
+    pub(super) outvoted_builds: BTreeMap<NodeId, OutvotedBuild>,
+    pub(super) last_pack_end: LastPackEnd,
     pub(super) garbage_permille: u64,
     /// Epochs in which durability was `local` at some time, with their masters. The oldest are forgotten.
-    pub(super) alone: BTreeMap<Epoch, NodeId>,
-    pub(super) losses: VecDeque<LostTail>,
+    pub(super) alone_masters: BTreeMap<Epoch, NodeId>,
+    pub(super) lost_tails: VecDeque<LostTail>,
     pub(super) lost_transactions: u64,
     /// Members whose votes and acknowledgements count in Raft. The others only learn.
     pub(super) raft_voters: BTreeSet<NodeId>,
-    pub(super) leaving: BTreeSet<NodeId>,
+    pub(super) leaving_members: BTreeSet<NodeId>,
     /// The greatest id that was ever given to a member. No id is given twice.
     pub(super) last_node: NodeId,
     /// Raft index of the last change of the members; 0: none. A new change must name it.
-    pub(super) members_changed: u64,
+    pub(super) last_member_change_index: u64,
     /// Distinguishes this cluster from others with the same name and the same data. A rescue keeps it.
     pub(super) origin: Option<[u8; 16]>,
     /// The ids of the rescues that led to this cluster, oldest first (see `rescue`).
-    pub(super) rescues: Vec<[u8; 16]>,
-    /// The former disks of the members (see `replacements`).
-    pub(super) replacements: packmaster_proto::control::Replacements,
+    pub(super) rescue_ids: Vec<[u8; 16]>,
+    /// The former disks of the members (see `disk_replacements`).
+    pub(super) disk_replacements: packmaster_proto::control::Replacements,
     pub(super) restores: packmaster_proto::control::Restores,
     pub(super) archiver: packmaster_proto::control::Archiver,
     /// The default of the setting `pack.on_low_space`, which the first fence decides. A rescue keeps it.
     pub(super) packs_on_low_space_by_default: bool,
     /// The highest level of a command in the log (see `levels`).
-    pub(super) command_level: u32,
-    pub(super) applied: u64,
+    pub(super) highest_command_level: u32,
+    pub(super) applied_index: u64,
 }
 
 impl State {
@@ -420,9 +421,9 @@ impl State {
     }
 
     pub(crate) fn phase(&self) -> ElectionPhase {
-        match (&self.fencing, &self.mastership) {
+        match (&self.pending_election, &self.mastership) {
             (Some(fencing), _) => ElectionPhase::Fencing { epoch: fencing.epoch },
-            (None, Some(_)) => ElectionPhase::Elected { opened: self.opened.is_some() },
+            (None, Some(_)) => ElectionPhase::Elected { opened: self.epoch_start_seq.is_some() },
             (None, None) => ElectionPhase::None,
         }
     }
@@ -432,13 +433,13 @@ impl State {
         self.epoch
     }
 
-    pub(crate) fn fencing(&self) -> Option<&PendingElection> {
-        self.fencing.as_ref()
+    pub(crate) fn pending_election(&self) -> Option<&PendingElection> {
+        self.pending_election.as_ref()
     }
 
     /// Time of the newest fence, by its proposer's clock.
     pub fn fenced_wall_us(&self) -> u64 {
-        self.fenced_wall_us
+        self.last_fence_wall_us
     }
 
     /// The newest election, also while a newer epoch is fenced.
@@ -454,7 +455,7 @@ impl State {
     /// The master of the present epoch; None while it is fenced.
     pub fn master(&self) -> Option<(NodeId, BootId)> {
         let elected = self.mastership.as_ref()?;
-        self.fencing.is_none().then_some((elected.master, elected.boot))
+        self.pending_election.is_none().then_some((elected.master, elected.boot))
     }
 
     /// Whether the present epoch's master serves clients.
@@ -469,7 +470,7 @@ impl State {
 
     /// Seq of the newest mastership's epoch start, once it is committed; also while a newer epoch is fenced.
     pub fn opened_seq(&self) -> Option<Seq> {
-        self.opened
+        self.epoch_start_seq
     }
 
     /// The settled data voters, ascending: a majority of them has every commit. Before the first election, all members
@@ -518,23 +519,23 @@ impl State {
 
     /// The pack that an election cancelled and that must start again.
     pub fn pack_again(&self) -> Option<&PackToRestart> {
-        self.pack_again.as_ref()
+        self.pack_to_restart.as_ref()
     }
 
     /// The pack that a cancel command acts on: the one in progress, or the one that will start again.
     pub fn cancellable(&self) -> Option<PackId> {
         let running = self.pack.as_ref().map(|pack| pack.id);
-        running.or_else(|| self.pack_again.as_ref().map(|again| again.id))
+        running.or_else(|| self.pack_to_restart.as_ref().map(|again| again.id))
     }
 
     /// Raft index of the last command that began or ended a pack. The next `PackStart` must name it.
     pub fn packs_changed(&self) -> u64 {
-        self.packs_changed
+        self.last_pack_change_index
     }
 
     /// Raft index of the last pause, resume, drain or schedule. The next one must name it.
     pub fn pause_changed(&self) -> u64 {
-        self.pause_changed
+        self.last_maintenance_change_index
     }
 
     /// Raft index of the setting's last change. The next one must name it.
@@ -543,13 +544,18 @@ impl State {
     }
 
     /// The nodes whose newest base was outvoted, ascending.
+    pub fn outvoted_builds(&self) -> impl Iterator<Item = (NodeId, &OutvotedBuild)> {
+        self.outvoted_builds.iter().map(|(node, odd)| (*node, odd))
+    }
+
+    #[doc(hidden)]
     pub fn odd_builds(&self) -> impl Iterator<Item = (NodeId, &OutvotedBuild)> {
-        self.odd_builds.iter().map(|(node, odd)| (*node, odd))
+        self.outvoted_builds()
     }
 
     /// How the last pack ended. A cancelled pack that starts again automatically does not count.
     pub fn rested(&self) -> LastPackEnd {
-        self.rested
+        self.last_pack_end
     }
 
     /// Which part of the data committed between the last two packs was unreachable at the second one, in thousandths; 0
@@ -584,13 +590,13 @@ impl State {
 
     /// Whether the member is marked to leave the cluster.
     pub fn is_leaving(&self, id: NodeId) -> bool {
-        self.leaving.contains(&id)
+        self.leaving_members.contains(&id)
     }
 
     /// Whether this id may belong to a member that was added after this state. Before the first command, every unknown
     /// id may.
     pub fn may_be_newer(&self, id: NodeId) -> bool {
-        !self.members.contains_key(&id) && (id > self.last_node || self.applied == 0)
+        !self.members.contains_key(&id) && (id > self.last_node || self.applied_index == 0)
     }
 
     /// The greatest id that was ever given to a member.
@@ -600,7 +606,7 @@ impl State {
 
     /// Raft index of the last change of the members. The next one must name it.
     pub fn members_changed(&self) -> u64 {
-        self.members_changed
+        self.last_member_change_index
     }
 
     /// All oids that were or may have been given out are below this.
@@ -610,15 +616,15 @@ impl State {
 
     /// All objects that packs have removed have oids below this.
     pub fn packed_below(&self) -> Oid {
-        // Older versions did not record `packed_oids`.
-        let is_unknown = self.packed_oids == Oid(0)
+        // Older versions did not record `oid_limit_at_last_pack`.
+        let is_unknown = self.oid_limit_at_last_pack == Oid(0)
             && self.generation().is_some_and(|current| current.number > Generation(1));
-        if is_unknown { self.oid_limit } else { self.packed_oids }
+        if is_unknown { self.oid_limit } else { self.oid_limit_at_last_pack }
     }
 
     /// Whether automatic elections are paused.
     pub fn paused(&self) -> bool {
-        self.paused
+        self.are_elections_paused
     }
 
     /// A setting's value as canonical text; None if it has its default.
@@ -651,11 +657,11 @@ impl State {
 
     /// All values that the status has shown as `cluster_id`.
     pub fn cluster_ids(&self) -> impl Iterator<Item = &[u8; 16]> {
-        self.origin.iter().chain(&self.rescues)
+        self.origin.iter().chain(&self.rescue_ids)
     }
 
     /// Raft index of the last command that was applied or refused.
     pub fn applied(&self) -> u64 {
-        self.applied
+        self.applied_index
     }
 }

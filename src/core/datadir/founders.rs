@@ -17,7 +17,7 @@ pub fn write_founders(disk: &dyn Disk, ids: &[NodeId]) -> Result<(), DiskError> 
 }
 
 /// Whether the directory has a Raft log that the next start will use.
-pub fn has_votes(disk: &dyn Disk) -> Result<bool, DiskError> {
+pub fn has_usable_raft_log(disk: &dyn Disk) -> Result<bool, DiskError> {
     let log = match RaftLog::look(disk, "") {
         Ok(Some(log)) => log,
         Err(RaftLogError::Disk(error)) => return Err(error),
@@ -27,11 +27,12 @@ pub fn has_votes(disk: &dyn Disk) -> Result<bool, DiskError> {
 }
 
 /// Reads the ids of the first members from the file `name`; None if it is missing or damaged.
-pub fn known_founders(disk: &dyn Disk, name: &str) -> Result<Option<Vec<NodeId>>, DiskError> {
-    Ok(whole::read_if_exists(disk, name, MEMBERS_BYTES_MAX)?.and_then(|bytes| intact(&bytes)))
+pub fn read_founders(disk: &dyn Disk, name: &str) -> Result<Option<Vec<NodeId>>, DiskError> {
+    Ok(whole::read_if_exists(disk, name, MEMBERS_BYTES_MAX)?
+        .and_then(|bytes| parse_checksummed_ids(&bytes)))
 }
 
-fn intact(bytes: &[u8]) -> Option<Vec<NodeId>> {
+fn parse_checksummed_ids(bytes: &[u8]) -> Option<Vec<NodeId>> {
     let (ids, sum) = str::from_utf8(bytes).ok()?.trim_end().rsplit_once(' ')?;
     let is_intact = u32::from_str_radix(sum, 16).ok()? == crc32c::crc32c(ids.as_bytes());
     if is_intact { ids.split(' ').map(|id| id.parse().ok().map(NodeId)).collect() } else { None }

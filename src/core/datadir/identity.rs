@@ -29,8 +29,8 @@ use crate::versions::{DIRECTORY_FORMAT, OLDEST_DIRECTORY_FORMAT, PROGRAM_VERSION
 pub const NAME: &str = "identity.toml";
 pub(super) const COPY_NAME: &str = "identity-copy.toml";
 /// Marks the copy at the end of the file. After it follow the checksum and the text, with tabs instead of newlines.
-const COPY: &str = "# not to be edited: ";
-const BYTES_MAX: u64 = 4096;
+const CHECKSUMMED_LINE_PREFIX: &str = "# not to be edited: ";
+const FILE_BYTES_MAX: u64 = 4096;
 
 /// Advice for a lost identity, which is the only proof that the votes and promises in the directory are this node's.
 const LOST_ADVICE: &str = "copy that file back from any copy of this directory. Without a copy, move the directory \
@@ -106,19 +106,19 @@ pub fn read_or_make(
     node: NodeId,
     new_uuid: impl FnOnce() -> Result<[u8; 16], IdentityError>,
 ) -> Result<DiskIdentity, IdentityError> {
-    if exists(disk)? {
-        return read(disk, cluster, node);
+    if any_identity_file_exists(disk)? {
+        return read_check_and_rewrite(disk, cluster, node);
     }
     if disk.exists("promise")? || RaftLog::exists(disk)? {
         return Err(IdentityError::Lost);
     }
     let known = DiskIdentity { disk_uuid: new_uuid()?, born: false, mended: false };
-    write(disk, cluster, node, known)?;
+    write_both_files(disk, cluster, node, known)?;
     Ok(known)
 }
 
 /// Records that everything else exists durably. From now on, missing files were lost.
-pub fn mark_born(
+pub fn mark_first_start_complete(
     disk: &dyn Disk,
     cluster: &str,
     node: NodeId,
@@ -127,30 +127,30 @@ pub fn mark_born(
     if known.born {
         return Ok(());
     }
-    write(disk, cluster, node, DiskIdentity { born: true, ..known })
+    write_both_files(disk, cluster, node, DiskIdentity { born: true, ..known })
 }
 
 /// Names and content of the files after the first start, for the check that they still exist.
 pub fn kept(cluster: &str, node: NodeId, known: DiskIdentity) -> [ConstantFile; 2] {
-    let text = text_of(cluster, node, DiskIdentity { born: true, ..known });
+    let text = format_identity_file(cluster, node, DiskIdentity { born: true, ..known });
     [NAME, COPY_NAME].map(|name| (name.to_owned(), text.clone().into_bytes()))
 }
 
-fn write(
+fn write_both_files(
     disk: &dyn Disk,
     cluster: &str,
     node: NodeId,
     known: DiskIdentity,
 ) -> Result<(), IdentityError> {
-    let text = text_of(cluster, node, known);
+    let text = format_identity_file(cluster, node, known);
     Ok([NAME, COPY_NAME].iter().try_for_each(|name| whole::write(disk, name, text.as_bytes()))?)
 }
 
-fn exists(disk: &dyn Disk) -> Result<bool, DiskError> {
+fn any_identity_file_exists(disk: &dyn Disk) -> Result<bool, DiskError> {
     Ok(disk.exists(NAME)? || disk.exists(COPY_NAME)?)
 }
 
-fn text_of(cluster: &str, node: NodeId, known: DiskIdentity) -> String {
+fn format_identity_file(cluster: &str, node: NodeId, known: DiskIdentity) -> String {
     let identity = IdentityFile {
         format: DIRECTORY_FORMAT,
         cluster: cluster.to_string(),
@@ -160,13 +160,15 @@ fn text_of(cluster: &str, node: NodeId, known: DiskIdentity) -> String {
     };
     let text = toml::to_string(&identity).expect("strings and numbers can always be written");
     let sum = crc32c::crc32c(text.as_bytes());
-    format!("{text}\n{COPY}{sum:08x}\t{}\n", text.replace('\n', "\t"))
+    format!("{text}\n{CHECKSUMMED_LINE_PREFIX}{sum:08x}\t{}\n", text.replace('\n', "\t"))
 }
 
 /// The text in the copy; None if there is no copy or it is damaged.
-fn copied(bytes: &[u8]) -> Option<String> {
-    let at = bytes.windows(COPY.len()).rposition(|there| there == COPY.as_bytes())?;
-    let copy = str::from_utf8(&bytes[at + COPY.len()..]).ok()?;
+fn parse_checksummed_line(bytes: &[u8]) -> Option<String> {
+    let at = bytes
+        .windows(CHECKSUMMED_LINE_PREFIX.len())
+        .rposition(|there| there == CHECKSUMMED_LINE_PREFIX.as_bytes())?;
+    let copy = str::from_utf8(&bytes[at + CHECKSUMMED_LINE_PREFIX.len()..]).ok()?;
     let (sum, text) = copy.strip_suffix('\n')?.split_once('\t')?;
     let text = text.replace('\t', "\n");
     (u32::from_str_radix(sum, 16).ok()? == crc32c::crc32c(text.as_bytes())).then_some(text)
@@ -175,23 +177,23 @@ fn copied(bytes: &[u8]) -> Option<String> {
 /// Reads which cluster and node a directory belongs to, without changing anything; None without a readable identity.
 /// It fails only if this user may not read the identity, or if a newer version has written the directory: then its
 /// other files must not be checked either.
-pub fn look(disk: &dyn Disk) -> Result<Option<(String, NodeId)>, IdentityError> {
-    match parsed(disk) {
+pub fn read_cluster_and_node(disk: &dyn Disk) -> Result<Option<(String, NodeId)>, IdentityError> {
+    match parse_both_files(disk) {
         Ok((identity, _)) => Ok(Some((identity.cluster, NodeId(identity.node)))),
         Err(newer @ IdentityError::Newer(_)) => Err(newer),
-        Err(IdentityError::Disk(error)) if error.is_denied() => Err(error.into()),
+        Err(IdentityError::Disk(error)) if error.is_permission_denied() => Err(error.into()),
         Err(_) => Ok(None),
     }
 }
 
 /// Whether a first start has been completed in this directory.
-pub fn is_born(disk: &dyn Disk) -> Result<bool, IdentityError> {
-    Ok(exists(disk)? && parsed(disk)?.0.born)
+pub fn is_first_start_complete(disk: &dyn Disk) -> Result<bool, IdentityError> {
+    Ok(any_identity_file_exists(disk)? && parse_both_files(disk)?.0.born)
 }
 
 /// Reads the identity from the two files. Also returns whether the first file needs a repair.
-fn parsed(disk: &dyn Disk) -> Result<(IdentityFile, bool), IdentityError> {
-    match (parsed_file(disk, NAME), parsed_file(disk, COPY_NAME)) {
+fn parse_both_files(disk: &dyn Disk) -> Result<(IdentityFile, bool), IdentityError> {
+    match (parse_one_file(disk, NAME), parse_one_file(disk, COPY_NAME)) {
         (Ok((first, _)), Ok((second, _))) if first.disk_uuid != second.disk_uuid => {
             Err(IdentityError::Mixed)
         }
@@ -204,11 +206,11 @@ fn parsed(disk: &dyn Disk) -> Result<(IdentityFile, bool), IdentityError> {
 }
 
 /// Reads the identity from one file. Also returns whether its human-readable lines are damaged.
-fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(IdentityFile, bool), IdentityError> {
+fn parse_one_file(disk: &dyn Disk, name: &str) -> Result<(IdentityFile, bool), IdentityError> {
     let damaged = |why: &str| IdentityError::Damaged(why.to_string());
-    let bytes =
-        whole::read_if_exists(disk, name, BYTES_MAX)?.ok_or_else(|| damaged("it is missing"))?;
-    let copy = copied(&bytes);
+    let bytes = whole::read_if_exists(disk, name, FILE_BYTES_MAX)?
+        .ok_or_else(|| damaged("it is missing"))?;
+    let copy = parse_checksummed_line(&bytes);
     let mended = copy.as_ref().is_some_and(|copy| !bytes.starts_with(copy.as_bytes()));
     // Trust a newer format only with a valid checksum: a changed digit is damage, which the other file repairs.
     if let Some(Ok(IdentityFormatField { format })) = copy.as_deref().map(toml::from_str)
@@ -228,8 +230,12 @@ fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(IdentityFile, bool), Iden
     Ok((identity, mended))
 }
 
-fn read(disk: &dyn Disk, cluster: &str, node: NodeId) -> Result<DiskIdentity, IdentityError> {
-    let (identity, mended) = parsed(disk)?;
+fn read_check_and_rewrite(
+    disk: &dyn Disk,
+    cluster: &str,
+    node: NodeId,
+) -> Result<DiskIdentity, IdentityError> {
+    let (identity, mended) = parse_both_files(disk)?;
     if identity.cluster != cluster || identity.node != node.0 {
         return Err(IdentityError::Other { cluster: identity.cluster, node: identity.node });
     }
@@ -241,7 +247,7 @@ fn read(disk: &dyn Disk, cluster: &str, node: NodeId) -> Result<DiskIdentity, Id
     let known = DiskIdentity { disk_uuid: uuid.to_be_bytes(), born: identity.born, mended };
     // The file may be in the page cache only, if a process was killed before its sync or the sync failed. From now on
     // other nodes learn this uuid, so it must survive a power failure. Therefore it is written again.
-    write(disk, cluster, node, known)?;
+    write_both_files(disk, cluster, node, known)?;
     Ok(known)
 }
 
@@ -269,7 +275,7 @@ mod tests {
         let known = make(&disk, "shop", 1).unwrap();
         assert!(known.disk_uuid != [0; 16] && !known.born);
         assert_eq!(make(&disk, "shop", 1).unwrap(), known);
-        mark_born(&disk, "shop", NodeId(1), known).unwrap();
+        mark_first_start_complete(&disk, "shop", NodeId(1), known).unwrap();
         assert_eq!(make(&disk, "shop", 1).unwrap(), DiskIdentity { born: true, ..known });
         for (cluster, node) in [("shop", 2), ("mall", 1)] {
             let error = make(&disk, cluster, node).unwrap_err().to_string();
@@ -315,9 +321,12 @@ mod tests {
         let disk = MemDisk::new();
         let make = || read_or_make(&disk, "shop", NodeId(1), new_uuid);
         let known = make().unwrap();
-        mark_born(&disk, "shop", NodeId(1), known).unwrap();
+        mark_first_start_complete(&disk, "shop", NodeId(1), known).unwrap();
         let whole = get(&disk, NAME);
-        let copy_at = whole.windows(COPY.len()).position(|it| it == COPY.as_bytes()).unwrap();
+        let copy_at = whole
+            .windows(CHECKSUMMED_LINE_PREFIX.len())
+            .position(|it| it == CHECKSUMMED_LINE_PREFIX.as_bytes())
+            .unwrap();
         for at in 0..8 * whole.len() {
             let mut bytes = whole.clone();
             bytes[at / 8] ^= 1 << (at % 8);

@@ -15,7 +15,7 @@ use crate::storage::checked::IMPORTED;
 use crate::storage::task::{CURRENT, FIRST};
 use crate::storage::{Disk, DiskError, disk_space, synced};
 
-const CHUNK_BYTES: usize = 1 << 20;
+const COPY_CHUNK_BYTES: usize = 1 << 20;
 
 /// Why a file was not imported.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +32,7 @@ pub enum ImportError {
 }
 
 /// Whether the directory has a data file. Then nothing is imported.
-pub fn has_data(disk: &dyn Disk) -> Result<bool, DiskError> {
+pub fn has_data_file(disk: &dyn Disk) -> Result<bool, DiskError> {
     Ok(disk.read_link(CURRENT)?.is_some() || disk.exists(FIRST)?)
 }
 
@@ -43,21 +43,21 @@ pub fn import(
     source: &mut dyn Read,
     len: u64,
 ) -> Result<Option<u64>, ImportError> {
-    import_with(disk, source, len, INDEX_BYTES_MIN)
+    import_with_index_threshold(disk, source, len, INDEX_BYTES_MIN)
 }
 
 /// Like `import`, but a file gets an index if it has at least `index_bytes_min` bytes.
-pub fn import_with(
+pub fn import_with_index_threshold(
     disk: &dyn Disk,
     source: &mut dyn Read,
     len: u64,
     index_bytes_min: u64,
 ) -> Result<Option<u64>, ImportError> {
-    if has_data(disk)? {
+    if has_data_file(disk)? {
         return Ok(None);
     }
-    let copied = copy_in(disk, source, len).map_err(|error| match error {
-        ImportError::Disk(error) => ImportError::Disk(disk_space::missed(disk, error, len)),
+    let copied = copy_and_seal(disk, source, len).map_err(|error| match error {
+        ImportError::Disk(error) => ImportError::Disk(disk_space::note_if_full(disk, error, len)),
         other => other,
     });
     if copied.is_err() {
@@ -67,27 +67,31 @@ pub fn import_with(
     let verified = copied?;
     disk.rename(IMPORTED, FIRST)?;
     disk.sync_dir()?;
-    match spare_the_start(disk, &verified, index_bytes_min) {
+    match record_synced_and_save_index(disk, &verified, index_bytes_min) {
         Err(ShelfError::Io(error)) if error.is_failed_sync() => Err(error.into()),
         // The import is complete even if this step fails, for example on a disk that is nearly full.
-        _ => Ok(Some(verified.bytes)),
+        _ => Ok(Some(verified.len_before_adoption)),
     }
 }
 
-fn spare_the_start(
+fn record_synced_and_save_index(
     disk: &dyn Disk,
     verified: &VerifiedFile,
     index_bytes_min: u64,
 ) -> Result<(), ShelfError> {
-    let shelf = &verified.opened.shelf;
+    let shelf = &verified.opened_shelf.shelf;
     synced::begin(disk, shelf.generation(), shelf.tip().offset)?;
     if shelf.tip().offset >= index_bytes_min { verified.save_index(disk) } else { Ok(()) }
 }
 
 /// Creates the sealed and durable copy under a temporary name.
-fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<VerifiedFile, ImportError> {
+fn copy_and_seal(
+    disk: &dyn Disk,
+    source: &mut dyn Read,
+    len: u64,
+) -> Result<VerifiedFile, ImportError> {
     let copy = disk.create(IMPORTED)?;
-    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; COPY_CHUNK_BYTES];
     let mut at = 0;
     loop {
         let read = source.read(&mut chunk)?;
@@ -98,15 +102,15 @@ fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<VerifiedF
         copy.write_at(at, &chunk[..read])?;
         copy.start_writing(at, read as u64);
         at += read as u64;
-        milestones::passed(WholeFilePassKind::Copy, at, len);
+        milestones::report_pass_progress(WholeFilePassKind::Copy, at, len);
     }
-    match VerifiedFile::take(disk, IMPORTED) {
+    match VerifiedFile::open_or_adopt(disk, IMPORTED) {
         // A killed stock server may have left an incomplete transaction. It stays in the source, which is never
         // changed.
         Err(ShelfError::Torn { offset, .. }) => {
             copy.truncate(offset)?;
             copy.sync()?;
-            Ok(VerifiedFile::take(disk, IMPORTED)?)
+            Ok(VerifiedFile::open_or_adopt(disk, IMPORTED)?)
         }
         verified => Ok(verified?),
     }

@@ -1,24 +1,24 @@
 //! The files in which a node keeps what it has cut off or replaced.
 
 /// The prefix of the names of all orphan files.
-pub const FOLDER: &str = "orphans/";
+pub const ORPHANS_DIRECTORY: &str = "orphans/";
 /// Greatest length of a header in bytes.
-pub const HEAD_BYTES: u32 = 64 << 10;
+pub const HEADER_BYTES_MAX: u32 = 64 << 10;
 
 /// The header of a file with transactions that were cut off.
 pub struct OrphanFileHeader {
     /// Length of the header in bytes.
-    pub header: u64,
+    pub header_bytes: u64,
     /// The generation of the file from which the transactions were cut off.
     pub generation: u64,
     /// Seq and offset of the last transaction before the cut.
     pub after: (u64, u64),
     /// Seq of the last transaction that was cut off.
-    pub to: u64,
+    pub last_cut_seq: u64,
     /// The master for which the transactions were cut off.
-    pub whose: String,
+    pub cut_for_master: String,
     /// The time of the cut, in microseconds since 1970.
-    pub at_wall_us: u64,
+    pub cut_time_us: u64,
 }
 
 impl OrphanFileHeader {
@@ -34,12 +34,12 @@ impl OrphanFileHeader {
             words.next()?.parse::<u64>().ok()
         };
         Some(OrphanFileHeader {
-            header: end as u64 + 2,
+            header_bytes: end as u64 + 2,
             generation: field("generation")?.parse().ok()?,
             after: (tip("after", "seq")?, tip("after", "offset")?),
-            to: tip("to", "seq")?,
-            whose: field("cut_for")?.to_owned(),
-            at_wall_us: field("cut_at_wall_us")?.parse().ok()?,
+            last_cut_seq: tip("to", "seq")?,
+            cut_for_master: field("cut_for")?.to_owned(),
+            cut_time_us: field("cut_at_wall_us")?.parse().ok()?,
         })
     }
 }

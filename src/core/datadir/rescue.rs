@@ -27,7 +27,7 @@ use crate::types::{Epoch, NodeId, Seq};
 /// The name of the file with the decision: a `Rescue`, and its CRC32C in 4 bytes.
 const NAME: &str = "rescue";
 /// Files of the old cluster that must not count in the new one.
-const OF_THE_OLD: [&str; 10] = [
+const OLD_CLUSTER_FILE_NAMES: [&str; 10] = [
     "raft-a.log",
     "raft-b.log",
     promise::NAME,
@@ -40,7 +40,7 @@ const OF_THE_OLD: [&str; 10] = [
     CONFIRMED,
 ];
 /// Added to the greatest term and index of the old Raft log.
-const AHEAD: u64 = 1000;
+const RAFT_TERM_AND_INDEX_MARGIN: u64 = 1000;
 
 /// Why a rescue cannot be read or carried out.
 #[derive(Debug, thiserror::Error)]
@@ -61,12 +61,12 @@ pub enum RescueError {
 }
 
 /// Stores the decision durably. From then on, the next start of the node carries it out.
-pub fn decide(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
+pub fn write_decision(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
     whole::write(disk, NAME, &crc::with_checksum(rescue.encode_to_vec()))
 }
 
 /// The decision that the next start will carry out.
-pub fn decided(disk: &dyn Disk) -> Result<Option<Rescue>, RescueError> {
+pub fn read_decision(disk: &dyn Disk) -> Result<Option<Rescue>, RescueError> {
     let Some(bytes) = whole::read_if_exists(disk, NAME, u64::MAX)? else { return Ok(None) };
     let rescue = crc::strip_checksum(&bytes).and_then(|payload| Rescue::decode(payload).ok());
     let damaged = || {
@@ -84,9 +84,9 @@ pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u
         Err(RaftLogError::Corrupt { .. }) | Ok(None) => return Ok(None),
         log => log?.expect("checked above"),
     };
-    let founders = founders::known_founders(disk, &format!("{prefix}{}", founders::MEMBERS))?;
+    let founders = founders::read_founders(disk, &format!("{prefix}{}", founders::MEMBERS))?;
     let snapshot = log.snapshot.as_ref();
-    refuse_newer(snapshot, &log.entries)?;
+    refuse_newer_log_format(snapshot, &log.entries)?;
     let last = log.entries.last().map(|entry| (entry.term, entry.index));
     let (term, index) =
         last.or(snapshot.map(|snapshot| (snapshot.term, snapshot.index))).unwrap_or_default();
@@ -97,7 +97,7 @@ pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u
 }
 
 /// Refuses a log written by a newer version: it must neither count as lost, nor be applied only in part.
-fn refuse_newer(
+fn refuse_newer_log_format(
     snapshot: Option<&pb::RaftSnapshot>,
     entries: &[pb::RaftEntry],
 ) -> Result<(), StateError> {
@@ -115,7 +115,8 @@ fn refuse_newer(
 
 /// The last state of the cluster that a directory knows, also while a rescue is carried out there.
 pub fn known_state(disk: &dyn Disk) -> Result<Option<State>, RescueError> {
-    let aside = decided(disk)?.map(|rescue| last_state(disk, &prefix(&rescue))).transpose()?;
+    let aside =
+        read_decision(disk)?.map(|rescue| last_state(disk, &prefix(&rescue))).transpose()?;
     Ok(aside.flatten().or(last_state(disk, "")?).map(|(state, ..)| state))
 }
 
@@ -143,13 +144,13 @@ pub fn carry_out(
     me: &RescueNodeConfig,
     log: &Logger,
 ) -> Result<(), RescueError> {
-    let Some(rescue) = decided(&**disk)? else { return Ok(()) };
+    let Some(rescue) = read_decision(&**disk)? else { return Ok(()) };
     let id: [u8; 16] = rescue.id[..].try_into().expect("checked above");
     let prefix = prefix(&rescue);
     if !rescue.is_aside {
-        put_aside(&**disk, &prefix, &rescue, me)?;
+        move_old_cluster_aside(&**disk, &prefix, &rescue, me)?;
     }
-    let file = open_file(&**disk, &rescue.file, &prefix, log)?;
+    let file = open_and_make_current(&**disk, &rescue.file, &prefix, log)?;
     let (old, term, index) = match last_state(&**disk, &prefix)? {
         Some(known) => known,
         None => {
@@ -162,8 +163,8 @@ pub fn carry_out(
             (State::first(members).map_err(|error| RescueError::Refused(error.to_string()))?, 0, 0)
         }
     };
-    let term = term + AHEAD;
-    let index = index + AHEAD;
+    let term = term + RAFT_TERM_AND_INDEX_MARGIN;
+    let index = index + RAFT_TERM_AND_INDEX_MARGIN;
     let seal = file.seal();
     let generation = GenerationRecord {
         number: file.generation(),
@@ -183,7 +184,7 @@ pub fn carry_out(
     write_raft_log(disk, &state, term, index)?;
     promise::write(&**disk, Epoch(rescue.epoch))?;
     let known = DiskIdentity { disk_uuid: id, born: false, mended: false };
-    identity::mark_born(&**disk, &me.cluster, me.node, known)?;
+    identity::mark_first_start_complete(&**disk, &me.cluster, me.node, known)?;
     disk.remove(NAME)?;
     disk.sync_dir()?;
     info!(log, "rescue: this node creates a new cluster"; "position" => %file.tip(), "epoch" => rescue.epoch,
@@ -192,7 +193,7 @@ pub fn carry_out(
 }
 
 /// Sets the old cluster's files aside, and notes in the decision that their names now belong to the new cluster.
-fn put_aside(
+fn move_old_cluster_aside(
     disk: &dyn Disk,
     prefix: &str,
     rescue: &Rescue,
@@ -209,16 +210,16 @@ fn put_aside(
     }
     if disk.read_link(CURRENT)?.as_ref() == Some(&rescue.file) {
         // The record of the synced length stays true for this file. Without it, startup would rewrite the whole file.
-        put_files_aside(disk, &OF_THE_OLD, rescue)?;
+        move_files_aside(disk, &OLD_CLUSTER_FILE_NAMES, rescue)?;
     } else {
-        put_memory_aside(disk, rescue)?;
+        move_metadata_files_aside(disk, rescue)?;
     }
-    Ok(decide(disk, &Rescue { is_aside: true, ..rescue.clone() })?)
+    Ok(write_decision(disk, &Rescue { is_aside: true, ..rescue.clone() })?)
 }
 
 /// Refuses the directory of another node.
 pub fn check_identity(disk: &dyn Disk, me: &RescueNodeConfig) -> Result<(), RescueError> {
-    match identity::look(disk)? {
+    match identity::read_cluster_and_node(disk)? {
         Some((cluster, node)) if (&cluster, node) != (&me.cluster, me.node) => {
             Err(IdentityError::Other { cluster, node: node.0 }.into())
         }
@@ -227,11 +228,11 @@ pub fn check_identity(disk: &dyn Disk, me: &RescueNodeConfig) -> Result<(), Resc
 }
 
 /// Durably puts aside all that the directory remembers of the old cluster, except for its data.
-pub fn put_memory_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
-    put_files_aside(disk, &[&OF_THE_OLD[..], &[synced::SYNCED]].concat(), rescue)
+pub fn move_metadata_files_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(), DiskError> {
+    move_files_aside(disk, &[&OLD_CLUSTER_FILE_NAMES[..], &[synced::SYNCED]].concat(), rescue)
 }
 
-fn put_files_aside(disk: &dyn Disk, names: &[&str], rescue: &Rescue) -> Result<(), DiskError> {
+fn move_files_aside(disk: &dyn Disk, names: &[&str], rescue: &Rescue) -> Result<(), DiskError> {
     for name in names {
         if disk.exists(name)? {
             disk.rename(name, &format!("{}{name}", prefix(rescue)))?;
@@ -241,7 +242,7 @@ fn put_files_aside(disk: &dyn Disk, names: &[&str], rescue: &Rescue) -> Result<(
 }
 
 /// Makes the file current. A tail that does not verify is cut off and kept in a separate file.
-fn open_file(
+fn open_and_make_current(
     disk: &dyn Disk,
     name: &str,
     prefix: &str,
@@ -277,7 +278,7 @@ fn write_raft_log(
     term: u64,
     index: u64,
 ) -> Result<(), RescueError> {
-    let (mut raft_log, _) = RaftLog::anew(disk.clone(), false)?;
+    let (mut raft_log, _) = RaftLog::replace_lost_log(disk.clone(), false)?;
     let numbers = |ids: Vec<NodeId>| ids.into_iter().map(|id| id.0).collect();
     let conf_state = pb::RaftConfState {
         voters: numbers(state.raft_voters()),

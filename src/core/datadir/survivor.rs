@@ -1,7 +1,7 @@
 //! Inspects a surviving node: its data directory if it is stopped, or its status if it is running.
 
 use super::identity;
-use super::orphans::{FOLDER, HEAD_BYTES, OrphanFileHeader};
+use super::orphans::{HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader};
 use crate::admin::model::{ElectionPhaseStatus, NodeStatus, Status};
 use crate::admin::rfc3339;
 use crate::admin::words::NodeRole;
@@ -19,14 +19,14 @@ use crate::types::{Chain, Epoch, Generation, NodeId, Seq, Tip};
 #[error("{0}")]
 pub struct RescueRefusal(pub String);
 
-pub(super) fn refused(error: impl std::fmt::Display) -> RescueRefusal {
+pub(super) fn refusal_from_error(error: impl std::fmt::Display) -> RescueRefusal {
     RescueRefusal(error.to_string())
 }
 
 /// A surviving node of the old cluster.
 pub struct Survivor {
     /// Its directory or its address, as given.
-    pub place: String,
+    pub location: String,
     /// The node's name, or `place` if the name is not known.
     pub name: String,
     /// The last transaction up to which its data file verifies. None if there is no usable file.
@@ -34,21 +34,21 @@ pub struct Survivor {
     /// The generation of its data file.
     pub generation: Generation,
     /// Time of the tip, RFC 3339.
-    pub time: Option<String>,
+    pub tip_time: Option<String>,
     /// The newest epoch that it knows of.
-    pub epoch: Epoch,
+    pub newest_known_epoch: Epoch,
     /// What is damaged or missing.
-    pub troubles: Vec<String>,
+    pub problems: Vec<String>,
     /// The orphan files with transactions that were cut off its data file, each with its last seq.
-    pub orphans: Vec<(String, Seq)>,
+    pub orphan_files: Vec<(String, Seq)>,
     /// The greatest seq that the node is known to have had, or to have heard of.
-    pub had: Seq,
+    pub greatest_known_seq: Seq,
     /// What the node knows of its cluster; None if its Raft log is lost.
-    pub cluster: Option<ClusterKnowledge>,
+    pub cluster_knowledge: Option<ClusterKnowledge>,
     /// The name of its cluster; None if its identity is lost.
     pub cluster_name: Option<String>,
     /// Whether the node is running or stopped.
-    pub is: SurvivorRunState,
+    pub run_state: SurvivorRunState,
 }
 
 /// Whether a survivor is running or stopped.
@@ -71,9 +71,9 @@ pub struct StoppedNodeFiles {
     /// The opened data file, if it is usable.
     pub shelf: Option<Shelf>,
     /// The last state in its Raft log.
-    pub state: Option<State>,
+    pub last_cluster_state: Option<State>,
     /// The rescue was decided, and the node was not started since.
-    pub is_decided: bool,
+    pub has_pending_rescue: bool,
     /// The node was removed from its cluster, so the cluster has continued without it.
     pub is_removed: bool,
 }
@@ -84,39 +84,39 @@ pub struct ClusterKnowledge {
     /// The names and peer addresses of the members.
     pub members: Vec<(String, String)>,
     /// Names of the members whose acknowledgements count for commits.
-    pub voters: Vec<String>,
+    pub data_voters: Vec<String>,
     /// Names of the members that vote in Raft.
     pub raft_voters: Vec<String>,
     /// Names of the Raft voters that keep no data.
     pub witnesses: Vec<String>,
     /// Commits were acknowledged by the master alone.
-    pub is_local: bool,
+    pub has_local_durability: bool,
 }
 
 impl Survivor {
     /// Reads a disk that no node uses. Changes nothing.
-    pub fn on_disk(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
-        read(place, disk)
+    pub fn read_from_disk(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
+        read_stopped_node(place, disk)
     }
 
     /// Whether the node's data and election records are undamaged, so that it has all that it has ever acknowledged.
-    pub fn is_whole(&self) -> bool {
-        (self.tip.is_some() || self.is_witness()) && self.troubles.is_empty()
+    pub fn is_undamaged(&self) -> bool {
+        (self.tip.is_some() || self.is_witness()) && self.problems.is_empty()
     }
 
     /// Whether the node is a witness, which keeps no data.
     pub fn is_witness(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|known| known.witnesses.contains(&self.name))
+        self.cluster_knowledge.as_ref().is_some_and(|known| known.witnesses.contains(&self.name))
     }
 
     /// Whether this is the directory of a node that was removed from its cluster.
     pub fn is_removed(&self) -> bool {
-        self.directory().is_some_and(|files| files.is_removed)
+        self.stopped_files().is_some_and(|files| files.is_removed)
     }
 
     /// The node's data directory; None if the node is running.
-    pub fn directory(&self) -> Option<&StoppedNodeFiles> {
-        match &self.is {
+    pub fn stopped_files(&self) -> Option<&StoppedNodeFiles> {
+        match &self.run_state {
             SurvivorRunState::Stopped(directory) => Some(directory),
             SurvivorRunState::Running { .. } => None,
         }
@@ -124,19 +124,19 @@ impl Survivor {
 }
 
 /// Describes a running node from the status that it has sent.
-pub fn running(place: &str, status: &Status) -> Survivor {
+pub fn survivor_from_status(place: &str, status: &Status) -> Survivor {
     let names = |is: fn(&NodeStatus) -> bool| -> Vec<String> {
         status.nodes.iter().filter(|node| is(node)).map(|node| node.name.clone()).collect()
     };
     let members = status.nodes.iter().map(|node| (node.name.clone(), node.addresses.peer.clone()));
     let cluster = ClusterKnowledge {
         members: members.collect(),
-        voters: names(|node| node.is_data_voter()),
+        data_voters: names(|node| node.is_data_voter()),
         raft_voters: names(|node| node.raft_voter),
         witnesses: names(|node| node.is(NodeRole::Witness)),
-        is_local: status.has_durability(Durability::Local),
+        has_local_durability: status.has_durability(Durability::Local),
     };
-    let own = status.own();
+    let own = status.own_node();
     let tip = own.filter(|own| !own.is(NodeRole::Witness) && own.seq > 0).map(|own| Tip {
         epoch: Epoch(own.tip_epoch),
         seq: Seq(own.seq),
@@ -148,40 +148,47 @@ pub fn running(place: &str, status: &Status) -> Survivor {
         .map(|_| "its disk is new, or has lost its Raft log".to_owned());
     let troubles = own.and_then(|own| own.quarantined.clone()).into_iter().chain(has_no_votes);
     // A master that has lost its voters still reports that it is serving.
-    let in_step =
-        cluster.voters.iter().filter(|name| status.node(name).is_some_and(|node| node.in_step));
-    let has_majority = 2 * in_step.count() > cluster.voters.len() && status.raft_leader.is_some();
+    let in_step = cluster
+        .data_voters
+        .iter()
+        .filter(|name| status.node(name).is_some_and(|node| node.in_step));
+    let has_majority =
+        2 * in_step.count() > cluster.data_voters.len() && status.raft_leader.is_some();
     let works =
         status.phase == ElectionPhaseStatus::Open && status.master.is_some() && has_majority;
     Survivor {
-        place: place.to_owned(),
+        location: place.to_owned(),
         name: status.answered_by.clone(),
         tip,
         generation: Generation(own.map_or(0, |own| own.generation)),
-        time: own.and_then(|own| own.tip_time.clone()),
-        epoch: Epoch(status.epoch),
-        troubles: troubles.collect(),
-        orphans: Vec::new(),
-        had: Seq(0),
-        cluster: Some(cluster),
+        tip_time: own.and_then(|own| own.tip_time.clone()),
+        newest_known_epoch: Epoch(status.epoch),
+        problems: troubles.collect(),
+        orphan_files: Vec::new(),
+        greatest_known_seq: Seq(0),
+        cluster_knowledge: Some(cluster),
         cluster_name: Some(status.cluster.clone()),
-        is: SurvivorRunState::Running { data_dir: own.and_then(|own| own.data_dir.clone()), works },
+        run_state: SurvivorRunState::Running {
+            data_dir: own.and_then(|own| own.data_dir.clone()),
+            works,
+        },
     }
 }
 
-fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
+fn read_stopped_node(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
     let mut troubles = Vec::new();
-    let known = identity::look(disk).map_err(|error| refused(format!("{place}: {error}")))?;
+    let known = identity::read_cluster_and_node(disk)
+        .map_err(|error| refusal_from_error(format!("{place}: {error}")))?;
     let (cluster_name, node) = known.unzip();
     if node.is_none() {
         troubles.push("its identity is lost".to_owned());
     }
-    let is_decided = rescue::decided(disk).map_err(refused)?.is_some();
-    let state = rescue::last_state(disk, "").map_err(refused)?.map(|(state, ..)| state);
+    let has_pending_rescue = rescue::read_decision(disk).map_err(refusal_from_error)?.is_some();
+    let state = rescue::last_state(disk, "").map_err(refusal_from_error)?.map(|(state, ..)| state);
     if state.is_none() {
         troubles.push("its Raft log is lost".to_owned());
     }
-    let promised = promise::look(disk).map_err(refused)?;
+    let promised = promise::read_without_syncing(disk).map_err(refusal_from_error)?;
     if promised.is_none() {
         troubles.push("its promise is lost".to_owned());
     }
@@ -190,18 +197,18 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
         (REJOINING, "it had lost its Raft log"),
         (AMNESIAC, "its disk was an older copy"),
     ] {
-        if disk.exists(mark).map_err(refused)? {
+        if disk.exists(mark).map_err(refusal_from_error)? {
             troubles.push(what.to_owned());
         }
     }
-    let lost = loss::read(disk, promised.unwrap_or_default()).map_err(refused)?;
+    let lost = loss::read(disk, promised.unwrap_or_default()).map_err(refusal_from_error)?;
     let bound = lost.and_then(|lost| lost.bound).map_or(Seq(0), |tip| tip.seq);
     // The last master that this node knows of had to reach this position before it could serve.
     let floor = state.as_ref().and_then(|state| state.mastership()?.floor.tip.as_ref());
-    let mut had = bound.max(Seq(floor.map_or(0, |tip| tip.seq)));
+    let mut greatest_known_seq = bound.max(Seq(floor.map_or(0, |tip| tip.seq)));
     let is_witness = state.as_ref().zip(node).is_some_and(|(state, node)| state.is_witness(node));
     let mut of_file = Vec::new();
-    let (file, shelf) = data_file(disk, &mut of_file, &mut had)?;
+    let (file, shelf) = open_best_data_file(disk, &mut of_file, &mut greatest_known_seq)?;
     // A witness has data only if an administrator has put a backup there.
     if !is_witness || shelf.is_some() {
         troubles.append(&mut of_file);
@@ -211,20 +218,21 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
     let is_removed = state.as_ref().zip(node).is_some_and(|(state, node)| was_removed(state, node));
     let epochs = [state.as_ref().map(State::epoch), promised, tip.map(|tip| tip.epoch)];
     let name = own.map_or_else(|| place.to_owned(), |own| own.name.clone());
-    let files = StoppedNodeFiles { file, shelf, state, is_decided, is_removed };
+    let files =
+        StoppedNodeFiles { file, shelf, last_cluster_state: state, has_pending_rescue, is_removed };
     Ok(Survivor {
-        place: place.to_owned(),
+        location: place.to_owned(),
         name,
         tip,
         generation: files.shelf.as_ref().map_or(Generation(0), Shelf::generation),
-        time: files.shelf.as_ref().and_then(|shelf| rfc3339(shelf.last_time_us())),
-        epoch: epochs.into_iter().flatten().max().unwrap_or_default(),
-        troubles,
-        orphans: orphans(disk).map_err(refused)?,
-        had,
-        cluster: files.state.as_ref().map(known_of),
+        tip_time: files.shelf.as_ref().and_then(|shelf| rfc3339(shelf.last_time_us())),
+        newest_known_epoch: epochs.into_iter().flatten().max().unwrap_or_default(),
+        problems: troubles,
+        orphan_files: list_orphan_files(disk).map_err(refusal_from_error)?,
+        greatest_known_seq,
+        cluster_knowledge: files.last_cluster_state.as_ref().map(cluster_knowledge_from_state),
         cluster_name,
-        is: SurvivorRunState::Stopped(Box::new(files)),
+        run_state: SurvivorRunState::Stopped(Box::new(files)),
     })
 }
 
@@ -238,41 +246,41 @@ fn was_removed(state: &State, node: NodeId) -> bool {
         && !state.voters().contains(&node)
 }
 
-fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
+fn list_orphan_files(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
     let mut found = Vec::new();
-    for name in disk.list()?.into_iter().filter(|name| name.starts_with(FOLDER)) {
-        let head = whole::read_prefix(&*disk.open(&name)?, HEAD_BYTES.into())?;
-        found.extend(OrphanFileHeader::parse(&head).map(|cut| (name, Seq(cut.to))));
+    for name in disk.list()?.into_iter().filter(|name| name.starts_with(ORPHANS_DIRECTORY)) {
+        let head = whole::read_prefix(&*disk.open(&name)?, HEADER_BYTES_MAX.into())?;
+        found.extend(OrphanFileHeader::parse(&head).map(|cut| (name, Seq(cut.last_cut_seq))));
     }
     Ok(found)
 }
 
-fn known_of(state: &State) -> ClusterKnowledge {
+fn cluster_knowledge_from_state(state: &State) -> ClusterKnowledge {
     let name = |id: NodeId| state.member(id).map(|member| member.name.clone());
     let witnesses = state.members().filter(|member| state.is_witness(member.id));
     ClusterKnowledge {
         members: state.members().map(|member| (member.name.clone(), member.peer.clone())).collect(),
-        voters: state.voters().into_iter().filter_map(name).collect(),
+        data_voters: state.voters().into_iter().filter_map(name).collect(),
         raft_voters: state.raft_voters().into_iter().filter_map(name).collect(),
         witnesses: witnesses.map(|member| member.name.clone()).collect(),
-        is_local: state.setting("durability") == Some("local"),
+        has_local_durability: state.setting("durability") == Some("local"),
     }
 }
 
 /// Opens the current data file or, if that is lost or has no objects, the other file with the newest tip.
-fn data_file(
+fn open_best_data_file(
     disk: &dyn Disk,
     troubles: &mut Vec<String>,
     had: &mut Seq,
 ) -> Result<(String, Option<Shelf>), RescueRefusal> {
-    let link = disk.read_link(CURRENT).map_err(refused)?;
+    let link = disk.read_link(CURRENT).map_err(refusal_from_error)?;
     let current = link.unwrap_or_else(|| CURRENT.to_owned());
-    if disk.exists(&current).map_err(refused)? {
-        match open(disk, &current, troubles, had) {
+    if disk.exists(&current).map_err(refusal_from_error)? {
+        match open_and_report_damage(disk, &current, troubles, had) {
             Ok(shelf) if !shelf.is_blank() => return Ok((current, Some(shelf))),
             Ok(_) => troubles.push(format!("{current} has no objects")),
-            Err(ShelfError::Io(error)) if error.is_denied() => {
-                return Err(refused(format!(
+            Err(ShelfError::Io(error)) if error.is_permission_denied() => {
+                return Err(refusal_from_error(format!(
                     "{error}. Run this command as a user who can read that file"
                 )));
             }
@@ -281,14 +289,15 @@ fn data_file(
     } else {
         troubles.push(format!("{current} is missing"));
     }
-    let names = disk.list().map_err(refused)?;
+    let names = disk.list().map_err(refusal_from_error)?;
     let others = names.into_iter().filter(|name| *name != current && generation_of(name).is_some());
-    let opened = others.filter_map(|name| Some((open(disk, &name, troubles, had).ok()?, name)));
+    let opened = others
+        .filter_map(|name| Some((open_and_report_damage(disk, &name, troubles, had).ok()?, name)));
     let best = opened.max_by_key(|(shelf, _)| shelf.tip().order());
     Ok(best.map_or((current, None), |(shelf, name)| (name, Some(shelf))))
 }
 
-fn open(
+fn open_and_report_damage(
     disk: &dyn Disk,
     name: &str,
     troubles: &mut Vec<String>,

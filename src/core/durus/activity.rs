@@ -17,18 +17,18 @@ use super::sessions::Sessions;
 use crate::types::{ConnId, Now, Oid};
 
 /// Greatest number of objects in one tally.
-const OBJECTS_MAX: usize = 4096;
+const TALLIED_OBJECTS_MAX: usize = 4096;
 /// Greatest number of clients in one count. Clients come and go, so `clients_max` does not limit them.
-const CLIENTS_MAX: usize = 8192;
+const COUNTED_CLIENTS_MAX: usize = 8192;
 /// Greatest number of objects that one command adds to a tally.
-const OIDS_MAX: usize = 256;
+const COUNTED_OIDS_MAX: usize = 256;
 /// The latency is the mean over this time.
 const LATENCY_WINDOW_MS: u64 = 1000;
 /// Outcomes are counted in periods of this length.
 const OUTCOMES_PERIOD_US: u64 = 5_000_000;
 
 /// Finds the most frequent objects in bounded memory (Misra and Gries). A count is too low by at most the sum of all
-/// counts divided by `OBJECTS_MAX`.
+/// counts divided by `TALLIED_OBJECTS_MAX`.
 #[derive(Default, Serialize, Deserialize)]
 pub struct FrequentOids(BTreeMap<Oid, u64>);
 
@@ -38,9 +38,9 @@ impl FrequentOids {
     }
 
     fn add_counts(&mut self, counts: impl Iterator<Item = (Oid, u32)>) {
-        for (oid, count) in counts.take(OIDS_MAX).filter(|(_, count)| *count > 0) {
+        for (oid, count) in counts.take(COUNTED_OIDS_MAX).filter(|(_, count)| *count > 0) {
             *self.0.entry(oid).or_default() += u64::from(count);
-            if self.0.len() > OBJECTS_MAX {
+            if self.0.len() > TALLIED_OBJECTS_MAX {
                 let least = *self.0.values().min().expect("it is full");
                 self.0.values_mut().for_each(|count| *count -= least);
                 self.0.retain(|_, count| *count > 0);
@@ -48,12 +48,12 @@ impl FrequentOids {
         }
     }
 
-    pub fn of(&self, oid: Oid) -> u64 {
+    pub fn count_of(&self, oid: Oid) -> u64 {
         self.0.get(&oid).copied().unwrap_or(0)
     }
 
     /// The `count` most frequent objects, the most frequent first.
-    pub fn most(&self, count: usize) -> Vec<Oid> {
+    pub fn most_frequent(&self, count: usize) -> Vec<Oid> {
         let mut oids: Vec<Oid> = self.0.keys().copied().collect();
         oids.sort_by_cached_key(|oid| Reverse(self.0[oid]));
         oids.truncate(count);
@@ -69,25 +69,26 @@ pub struct ClientCounts {
     pub loads: u64,
     pub written_bytes: u64,
     /// The objects in the client's cache that were last reported to it as invalid.
-    changed: Vec<Oid>,
+    last_invalidated_oids: Vec<Oid>,
     /// The master has refused the client's commit. The next invalidations show which objects caused that.
-    is_refused: bool,
+    was_commit_refused: bool,
 }
 
 /// The statistics of one counting run.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ActivityCounters {
-    pub clients: BTreeMap<ConnId, ClientCounts>,
+    pub counts_by_client: BTreeMap<ConnId, ClientCounts>,
     pub conflicts: FrequentOids,
-    pub loads: FrequentOids,
-    pub writes: FrequentOids,
+    pub loads_by_oid: FrequentOids,
+    pub writes_by_oid: FrequentOids,
 }
 
 impl ActivityCounters {
     /// The counts of a client. Clients beyond the limit are counted together as connection 0.
-    fn client(&mut self, conn: ConnId) -> &mut ClientCounts {
-        let fits = self.clients.len() < CLIENTS_MAX || self.clients.contains_key(&conn);
-        self.clients.entry(if fits { conn } else { ConnId(0) }).or_default()
+    fn client_counts_mut(&mut self, conn: ConnId) -> &mut ClientCounts {
+        let fits = self.counts_by_client.len() < COUNTED_CLIENTS_MAX
+            || self.counts_by_client.contains_key(&conn);
+        self.counts_by_client.entry(if fits { conn } else { ConnId(0) }).or_default()
     }
 
     /// Counts a load. `is_invalid` says whether an object has changed since the client's transaction began: a conflict.
@@ -97,63 +98,68 @@ impl ActivityCounters {
         oids: &[Oid],
         is_invalid: impl FnMut(&Oid) -> bool,
     ) {
-        let invalid = oids.iter().copied().take(OIDS_MAX).find(is_invalid);
-        let client = self.client(conn);
+        let invalid = oids.iter().copied().take(COUNTED_OIDS_MAX).find(is_invalid);
+        let client = self.client_counts_mut(conn);
         client.loads += oids.len() as u64;
         client.conflicts += u64::from(invalid.is_some());
         self.conflicts.add(invalid);
-        self.loads.add(oids.iter().copied());
+        self.loads_by_oid.add(oids.iter().copied());
     }
 
-    pub(super) fn on_told(
+    pub(super) fn on_invalidations_sent(
         &mut self,
         conn: ConnId,
         invalid: &RoaringTreemap,
         cached: &RoaringTreemap,
     ) {
-        let changed: Vec<Oid> = (invalid & cached).iter().take(OIDS_MAX).map(Oid).collect();
-        let client = self.client(conn);
-        if take(&mut client.is_refused) {
+        let changed: Vec<Oid> = (invalid & cached).iter().take(COUNTED_OIDS_MAX).map(Oid).collect();
+        let client = self.client_counts_mut(conn);
+        if take(&mut client.was_commit_refused) {
             self.conflicts.add(changed)
         } else {
-            client.changed = changed
+            client.last_invalidated_oids = changed
         }
     }
 
     /// Counts an abort: the client has begun a commit, but sent no data after it received the invalidations.
-    pub(super) fn on_aborted(&mut self, conn: ConnId) {
-        let client = self.client(conn);
-        let changed = take(&mut client.changed);
+    pub(super) fn count_aborted_commit(&mut self, conn: ConnId) {
+        let client = self.client_counts_mut(conn);
+        let changed = take(&mut client.last_invalidated_oids);
         client.conflicts += u64::from(!changed.is_empty());
         self.conflicts.add(changed);
     }
 
-    pub(super) fn on_refused(&mut self, conn: ConnId) {
-        let client = self.client(conn);
+    pub(super) fn count_refused_commit(&mut self, conn: ConnId) {
+        let client = self.client_counts_mut(conn);
         client.conflicts += 1;
-        client.is_refused = true;
+        client.was_commit_refused = true;
     }
 
-    pub(super) fn on_stored(&mut self, conn: ConnId, records: &[(Oid, Bytes)], bytes: u64) {
-        let client = self.client(conn);
+    pub(super) fn count_stored_commit(
+        &mut self,
+        conn: ConnId,
+        records: &[(Oid, Bytes)],
+        bytes: u64,
+    ) {
+        let client = self.client_counts_mut(conn);
         client.commits += 1;
         client.written_bytes += bytes;
-        self.writes.add(records.iter().map(|(oid, _)| *oid));
+        self.writes_by_oid.add(records.iter().map(|(oid, _)| *oid));
     }
 }
 
 /// The sum of the latencies of the commits in one time window.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct LatencyWindow {
-    first: Now,
-    last: Now,
+    first_commit_time: Now,
+    last_commit_time: Now,
     sum_us: u64,
     commits: u64,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct RecentCommitLatency {
-    present: LatencyWindow,
+    current_window: LatencyWindow,
     before: LatencyWindow,
 }
 
@@ -163,29 +169,32 @@ impl RecentCommitLatency {
     }
 
     fn add_many(&mut self, commits: u32, sum_us: u64, now: Now) {
-        if self.present.commits == 0 || now.since_ms(self.present.first) >= LATENCY_WINDOW_MS {
-            self.before = self.present;
-            self.present = LatencyWindow { first: now, ..LatencyWindow::default() };
+        if self.current_window.commits == 0
+            || now.since_ms(self.current_window.first_commit_time) >= LATENCY_WINDOW_MS
+        {
+            self.before = self.current_window;
+            self.current_window =
+                LatencyWindow { first_commit_time: now, ..LatencyWindow::default() };
         }
-        self.present.last = now;
-        self.present.sum_us = self.present.sum_us.saturating_add(sum_us);
-        self.present.commits = self.present.commits.saturating_add(commits.into());
+        self.current_window.last_commit_time = now;
+        self.current_window.sum_us = self.current_window.sum_us.saturating_add(sum_us);
+        self.current_window.commits = self.current_window.commits.saturating_add(commits.into());
     }
 
     /// The mean latency and the time of its last commit: of the last complete window if recent, else of the present
     /// one.
     fn mean_us(&self, now: Now) -> Option<(u64, Now)> {
-        let is_recent =
-            self.before.commits > 0 && now.since_ms(self.before.last) < LATENCY_WINDOW_MS;
-        let window = if is_recent { self.before } else { self.present };
-        Some((window.sum_us.checked_div(window.commits)?, window.last))
+        let is_recent = self.before.commits > 0
+            && now.since_ms(self.before.last_commit_time) < LATENCY_WINDOW_MS;
+        let window = if is_recent { self.before } else { self.current_window };
+        Some((window.sum_us.checked_div(window.commits)?, window.last_commit_time))
     }
 }
 
 /// How the transactions of one period have ended.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct PeriodOutcomeCounts {
-    number: u64,
+    period_number: u64,
     pub commits: u64,
     pub conflicts: u64,
 }
@@ -195,11 +204,12 @@ pub(super) struct PeriodOutcomeCounts {
 pub(super) struct RecentOutcomeCounts([PeriodOutcomeCounts; 2]);
 
 impl RecentOutcomeCounts {
-    pub(super) fn at(&mut self, now: Now) -> &mut PeriodOutcomeCounts {
+    pub(super) fn current_period_mut(&mut self, now: Now) -> &mut PeriodOutcomeCounts {
         let number = now.mono_us / OUTCOMES_PERIOD_US;
         let period = &mut self.0[(number % 2) as usize];
-        if period.number != number {
-            *period = PeriodOutcomeCounts { number, ..PeriodOutcomeCounts::default() };
+        if period.period_number != number {
+            *period =
+                PeriodOutcomeCounts { period_number: number, ..PeriodOutcomeCounts::default() };
         }
         period
     }
@@ -209,30 +219,32 @@ impl Sessions {
     /// The numbers of commits and of conflicts in the last one to two periods.
     pub fn recent_outcomes(&self, now: Now) -> (u64, u64) {
         let present = now.mono_us / OUTCOMES_PERIOD_US;
-        let recent = self.outcomes.0.iter().filter(|period| period.number + 1 >= present);
+        let recent = self.outcomes.0.iter().filter(|period| period.period_number + 1 >= present);
         recent.fold((0, 0), |sum, period| (sum.0 + period.commits, sum.1 + period.conflicts))
     }
 
-    pub fn begin_count(&mut self) {
-        self.activity.get_or_insert_default();
+    pub fn start_counting_activity(&mut self) {
+        self.activity_counters.get_or_insert_default();
     }
 
     /// On a proxy: what was counted since the last call. Ends the count if it is not wanted any more.
-    pub fn report_count(&mut self, is_wanted: bool) -> Option<Counted> {
-        self.activity.take_if(|_| !is_wanted);
-        let ActivityCounters { clients, conflicts, loads, writes } =
-            self.activity.as_deref_mut()?;
+    pub fn take_activity_report(&mut self, is_wanted: bool) -> Option<Counted> {
+        self.activity_counters.take_if(|_| !is_wanted);
+        let ActivityCounters { counts_by_client, conflicts, loads_by_oid: loads, writes_by_oid } =
+            self.activity_counters.as_deref_mut()?;
         let short = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-        let tallies = [writes, conflicts, loads].map(take);
+        let tallies = [writes_by_oid, conflicts, loads].map(take);
         let hot = BTreeSet::from_iter(
-            tallies.iter().flat_map(|tally| tally.most(OIDS_MAX / tallies.len())),
+            tallies.iter().flat_map(|tally| tally.most_frequent(COUNTED_OIDS_MAX / tallies.len())),
         );
         let objects = hot.into_iter().map(|oid| {
-            let [commits, conflicts, loads] = tallies.each_ref().map(|tally| short(tally.of(oid)));
+            let [commits, conflicts, loads] =
+                tallies.each_ref().map(|tally| short(tally.count_of(oid)));
             HotObject { oid: oid.0, commits, conflicts, loads }
         });
-        let mut sum =
-            |of: fn(&mut ClientCounts) -> &mut u64| clients.values_mut().map(of).map(take).sum();
+        let mut sum = |of: fn(&mut ClientCounts) -> &mut u64| {
+            counts_by_client.values_mut().map(of).map(take).sum()
+        };
         Some(Counted {
             commits: short(sum(|client| &mut client.commits)),
             conflicts: short(sum(|client| &mut client.conflicts)),
@@ -243,33 +255,33 @@ impl Sessions {
     }
 
     /// On a node: adds the objects that a proxy has counted.
-    pub fn add_to_count(&mut self, objects: &[HotObject]) {
-        let Some(activity) = &mut self.activity else { return };
+    pub fn add_proxy_activity(&mut self, objects: &[HotObject]) {
+        let Some(activity) = &mut self.activity_counters else { return };
         let by = |count: fn(&HotObject) -> u32| {
             objects.iter().map(move |object| (Oid(object.oid), count(object)))
         };
-        activity.writes.add_counts(by(|object| object.commits));
+        activity.writes_by_oid.add_counts(by(|object| object.commits));
         activity.conflicts.add_counts(by(|object| object.conflicts));
-        activity.loads.add_counts(by(|object| object.loads));
+        activity.loads_by_oid.add_counts(by(|object| object.loads));
     }
 
     /// On a node: includes the commits of a proxy's clients in the latency.
-    pub fn add_latencies(&mut self, commits: &[Durations], now: Now) {
+    pub fn add_proxy_commit_latencies(&mut self, commits: &[Durations], now: Now) {
         for group in commits.iter().filter(|group| group.count > 0) {
-            self.latency.add_many(group.count, group.sum_us, now);
+            self.commit_latency.add_many(group.count, group.sum_us, now);
         }
     }
 
     /// Stops counting and returns the result, which also lists idle clients.
-    pub fn end_count(&mut self) -> ActivityCounters {
-        let mut activity = *self.activity.take().unwrap_or_default();
-        self.sessions.keys().for_each(|conn| _ = activity.client(*conn));
+    pub fn stop_counting_activity(&mut self) -> ActivityCounters {
+        let mut activity = *self.activity_counters.take().unwrap_or_default();
+        self.sessions.keys().for_each(|conn| _ = activity.client_counts_mut(*conn));
         activity
     }
 
     /// The mean latency of the newest commits in microseconds, and the time of the last of them.
     pub fn commit_latency_us(&self, now: Now) -> Option<(u64, Now)> {
-        self.latency.mean_us(now)
+        self.commit_latency.mean_us(now)
     }
 }
 
@@ -282,15 +294,15 @@ mod tests {
     fn a_scan_neither_fills_the_memory_nor_hides_a_hot_object() {
         let mut tally = FrequentOids::default();
         (100..50_100).for_each(|oid| tally.add([Oid(if oid % 100 == 0 { 7 } else { oid })]));
-        assert!(tally.0.len() <= OBJECTS_MAX);
-        assert_eq!(tally.most(1), [Oid(7)]);
-        assert!((488..=500).contains(&tally.of(Oid(7))));
+        assert!(tally.0.len() <= TALLIED_OBJECTS_MAX);
+        assert_eq!(tally.most_frequent(1), [Oid(7)]);
+        assert!((488..=500).contains(&tally.count_of(Oid(7))));
     }
 
     #[test]
     fn each_kind_of_conflict_is_blamed_on_its_object() {
         let mut node = Node::with_two();
-        node.sessions.begin_count();
+        node.sessions.start_counting_activity();
         node.send(A, &load(1));
         node.others_change(&[1, 5]);
         node.send(A, b"C\0\0\0\0");
@@ -302,9 +314,9 @@ mod tests {
         node.conflict(id, &[]);
         node.send(A, b"S");
         node.sync_all();
-        let counted = node.sessions.end_count();
-        assert_eq!([1, 5, 2, 6].map(|oid| counted.conflicts.of(Oid(oid))), [1, 1, 1, 0]);
-        assert_eq!([A, B].map(|conn| counted.clients[&conn].conflicts), [2, 1]);
+        let counted = node.sessions.stop_counting_activity();
+        assert_eq!([1, 5, 2, 6].map(|oid| counted.conflicts.count_of(Oid(oid))), [1, 1, 1, 0]);
+        assert_eq!([A, B].map(|conn| counted.counts_by_client[&conn].conflicts), [2, 1]);
         let at = |mono_us| node.sessions.recent_outcomes(Now { mono_us, wall_us: 0 });
         assert_eq!([0, u64::MAX].map(at), [(0, 3), (0, 0)]);
     }

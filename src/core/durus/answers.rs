@@ -17,7 +17,7 @@ use crate::types::{ConnId, Now, Oid, Seq};
 
 impl Sessions {
     /// Handles the master's answer to the `RequestToMaster` with this id.
-    pub fn on_answer(
+    pub fn on_master_answer(
         &mut self,
         id: u64,
         answer: &MasterAnswer,
@@ -28,26 +28,26 @@ impl Sessions {
         match answer {
             MasterAnswer::Synced(seq) => {
                 let seq = if !mutant!(SyncNotAwaited) { *seq } else { Seq(0) };
-                self.synced(id, seq, now, view, out);
+                self.on_sync_answer(id, seq, now, view, out);
             }
-            MasterAnswer::Committed(seq) => self.committed(id, *seq, now, view, out),
+            MasterAnswer::Committed(seq) => self.on_committed_answer(id, *seq, now, view, out),
             MasterAnswer::Conflict { dead, changed_by, .. } => {
-                self.conflict(id, dead, *changed_by, now, view, out);
+                self.on_conflict_answer(id, dead, *changed_by, now, view, out);
             }
-            MasterAnswer::NoSpace => self.no_space(id, now, view, out),
-            MasterAnswer::SendTouched => self.send_touched(id, out),
-            MasterAnswer::Oids(oids) => self.oids(id, oids, now, view, out),
-            MasterAnswer::Turn(grant) => self.on_turn(id, grant, now, view, out),
+            MasterAnswer::NoSpace => self.on_no_space_answer(id, now, view, out),
+            MasterAnswer::SendTouched => self.resend_commit_with_read_set(id, out),
+            MasterAnswer::Oids(oids) => self.on_oids_granted(id, oids, now, view, out),
+            MasterAnswer::Turn(grant) => self.on_turn_granted(id, grant, now, view, out),
             MasterAnswer::StillWaiting => self.on_still_waiting(id, out),
-            MasterAnswer::Root(seq) => self.first_root(id, *seq, now, view, out),
-            MasterAnswer::Refused(why) => self.refused(id, why, out),
+            MasterAnswer::Root(seq) => self.on_first_root_answer(id, *seq, now, view, out),
+            MasterAnswer::Refused(why) => self.on_request_refused(id, why, out),
             MasterAnswer::SendRecords { .. } | MasterAnswer::RegisterFirst | MasterAnswer::Done => {
             }
         }
     }
 
     /// Handles the answer to a Sync: everything committed when the Sync was sent is in the file up to `seq`.
-    pub fn synced(
+    pub fn on_sync_answer(
         &mut self,
         id: u64,
         seq: Seq,
@@ -55,13 +55,13 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        if !self.rounds.contains_key(&id) {
+        if !self.sync_waiters.contains_key(&id) {
             return;
         }
         // The answer is also valid for all earlier rounds. So a session's start is never handled after its first
         // command.
-        let later = self.rounds.split_off(&(id + 1));
-        let answered = std::mem::replace(&mut self.rounds, later);
+        let later = self.sync_waiters.split_off(&(id + 1));
+        let answered = std::mem::replace(&mut self.sync_waiters, later);
         for waiter in answered.values().flatten() {
             match waiter {
                 CommittedSeqWaiter::Start(conn) => {
@@ -69,32 +69,32 @@ impl Sessions {
                         session.invalid.start_at(seq);
                     }
                 }
-                CommittedSeqWaiter::Command(conn) => self.read_at(*conn, seq),
+                CommittedSeqWaiter::Command(conn) => self.defer_read_until_visible(*conn, seq),
             }
         }
-        self.ask_round(out);
-        self.wake(now, view, out);
+        self.send_shared_sync_request(out);
+        self.wake_waiters(now, view, out);
     }
 
     /// Lets the session's command read as soon as `seq` is visible on this node.
-    fn read_at(&mut self, conn: ConnId, seq: Seq) {
+    fn defer_read_until_visible(&mut self, conn: ConnId, seq: Seq) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        session.waiting = match session.waiting.take() {
+        session.wait_state = match session.wait_state.take() {
             Some(WaitState::Sync(reading)) => {
                 let after = match reading {
-                    CommandAwaitingSeq::Sync => std::mem::take(&mut session.retry_after),
+                    CommandAwaitingSeq::Sync => std::mem::take(&mut session.next_sync_awaits_seq),
                     _ => Seq(0),
                 };
                 session.held_at = (after > seq).then_some(seq);
                 let seq = seq.max(after);
-                self.visible.insert((seq, conn));
+                self.awaiting_visible_seq.insert((seq, conn));
                 Some(WaitState::Visible(seq, reading))
             }
             // A client that leaves during a sync leaves no session behind.
             other => unreachable!("session {conn} waited for a sync, now for {other:?}"),
         };
         if session.held_at.is_some() {
-            self.retime(conn);
+            self.update_timeout_and_memory(conn);
         }
     }
 
@@ -103,42 +103,47 @@ impl Sessions {
         self.has_new_master = true;
         let held = self.sessions.iter().filter(|(_, session)| session.held_at.is_some());
         let held: Vec<ConnId> = held.map(|(conn, _)| *conn).collect();
-        held.into_iter().for_each(|conn| self.hold_no_longer(conn));
+        held.into_iter().for_each(|conn| self.stop_awaiting_uncommitted(conn));
     }
 
     /// Stops the session's wait for an uncommitted transaction. Its command is answered at the next wake.
-    pub(super) fn hold_no_longer(&mut self, conn: ConnId) {
+    pub(super) fn stop_awaiting_uncommitted(&mut self, conn: ConnId) {
         let session = self.sessions.get_mut(&conn).expect("the session exists");
         let Some(synced) = session.held_at.take() else { return };
-        let at = if synced <= self.log.last() { Seq(0) } else { synced };
-        if let Some(WaitState::Visible(seq, _)) = &mut session.waiting {
-            self.visible.remove(&(*seq, conn));
+        let at = if synced <= self.change_log.last_seq() { Seq(0) } else { synced };
+        if let Some(WaitState::Visible(seq, _)) = &mut session.wait_state {
+            self.awaiting_visible_seq.remove(&(*seq, conn));
             *seq = at;
-            self.visible.insert((at, conn));
+            self.awaiting_visible_seq.insert((at, conn));
         }
-        self.retime(conn);
+        self.update_timeout_and_memory(conn);
     }
 
     /// Continues sessions that waited for transactions that are now visible on this node.
-    pub fn wake(&mut self, now: Now, view: &dyn CommittedStateView, out: &mut Vec<SessionAction>) {
+    pub fn wake_waiters(
+        &mut self,
+        now: Now,
+        view: &dyn CommittedStateView,
+        out: &mut Vec<SessionAction>,
+    ) {
         self.resume_delayed_syncs(now, out);
-        let applied = view.applied();
-        while let Some(&(seq, conn)) = self.visible.first()
+        let applied = view.visible_seq();
+        while let Some(&(seq, conn)) = self.awaiting_visible_seq.first()
             && seq <= applied
         {
-            self.visible.pop_first();
-            self.shown(conn, now, view, out);
+            self.awaiting_visible_seq.pop_first();
+            self.resume_session_after_visible(conn, now, view, out);
         }
-        let acknowledged = applied.min(view.acknowledged());
-        while let Some(&(seq, conn)) = self.settling.first()
+        let acknowledged = applied.min(view.acknowledged_seq());
+        while let Some(&(seq, conn)) = self.awaiting_acknowledged_seq.first()
             && seq <= acknowledged
         {
-            self.settling.pop_first();
-            self.shown(conn, now, view, out);
+            self.awaiting_acknowledged_seq.pop_first();
+            self.resume_session_after_visible(conn, now, view, out);
         }
     }
 
-    fn shown(
+    fn resume_session_after_visible(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -146,33 +151,34 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
-        let done = match session.waiting.take() {
+        let done = match session.wait_state.take() {
             Some(WaitState::Visible(_, reading)) => {
-                if !session.fresh {
-                    session.fresh = true;
-                    session.snapshot = Some(Snapshot { seq: self.log.last(), taken: now });
+                if !session.has_synced {
+                    session.has_synced = true;
+                    session.snapshot =
+                        Some(Snapshot { seq: self.change_log.last_seq(), taken_at: now });
                 }
                 session.held_at = None;
-                self.answer_reading(conn, reading, now, view, out)
+                self.answer_from_visible_state(conn, reading, now, view, out)
             }
             Some(WaitState::Commit(commit)) => {
-                session.pool.stored(&commit.records);
-                session.attempts.on_stored(&self.limits, now);
-                self.latency.add(session.waiting_since, now);
-                self.outcomes.at(now).commits += 1;
-                if let Some(activity) = &mut self.activity {
-                    activity.on_stored(conn, &commit.records, commit.bytes);
+                session.unused_oids.on_commit_stored(&commit.records);
+                session.starvation.on_commit_stored(&self.limits, now);
+                self.commit_latency.add(session.waiting_since, now);
+                self.outcomes.current_period_mut(now).commits += 1;
+                if let Some(activity) = &mut self.activity_counters {
+                    activity.count_stored_commit(conn, &commit.records, commit.data_bytes);
                 }
-                self.settle(conn, commit, wire::OKAY, now, out);
+                self.send_commit_outcome(conn, commit, wire::OKAY, now, out);
                 self.close_if_revoked(conn, out);
                 Ok(())
             }
             other => unreachable!("session {conn} waited for a transaction, now for {other:?}"),
         };
-        self.continue_session(conn, done, now, view, out);
+        self.continue_or_close_session(conn, done, now, view, out);
     }
 
-    pub(super) fn continue_session(
+    pub(super) fn continue_or_close_session(
         &mut self,
         conn: ConnId,
         done: Result<(), CloseReason>,
@@ -181,13 +187,13 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         match done {
-            Ok(()) => self.run(conn, now, view, out),
+            Ok(()) => self.run_buffered_commands(conn, now, view, out),
             Err(reason) => self.close(conn, reason, out),
         }
     }
 
     /// Answers the client, or removes the session if the client is gone.
-    pub(super) fn settle(
+    pub(super) fn send_commit_outcome(
         &mut self,
         conn: ConnId,
         commit: CommitInFlight,
@@ -195,34 +201,38 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let command = DurusCommandKind::Commit(self.commit_id(commit.id), commit.seq);
-        milestones::reach(Milestone::Answered(command, self.sessions[&conn].waiting_since));
-        self.requests.remove(&commit.id);
-        self.commit_bytes -= commit.bytes;
+        let command =
+            DurusCommandKind::Commit(self.commit_id_of_request(commit.request_id), commit.seq);
+        milestones::record_milestone(Milestone::Answered(
+            command,
+            self.sessions[&conn].waiting_since,
+        ));
+        self.session_by_request_id.remove(&commit.request_id);
+        self.pending_commit_bytes -= commit.data_bytes;
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
-        session.restart_clock(now);
-        session.contention.on_outcome(now.since_ms(session.waiting_since));
-        if session.closed {
-            self.forget(conn, out);
+        session.restart_input_timeout(now);
+        session.contention.record_commit_duration(now.since_ms(session.waiting_since));
+        if session.is_closed {
+            self.remove_closed_session(conn, out);
         } else {
             session.send(conn, Bytes::copy_from_slice(&[status]), out);
         }
     }
 
     /// The session that waits for this commit's outcome; None if this node knows that the commit is stored.
-    fn committer(&mut self, id: u64) -> Option<(ConnId, &mut CommitInFlight)> {
-        let conn = *self.requests.get(&id)?;
-        match &mut self.sessions.get_mut(&conn)?.waiting {
-            Some(WaitState::Commit(commit)) if commit.id == id && commit.seq.is_none() => {
+    fn find_undecided_commit(&mut self, id: u64) -> Option<(ConnId, &mut CommitInFlight)> {
+        let conn = *self.session_by_request_id.get(&id)?;
+        match &mut self.sessions.get_mut(&conn)?.wait_state {
+            Some(WaitState::Commit(commit)) if commit.request_id == id && commit.seq.is_none() => {
                 Some((conn, commit))
             }
             _ => None,
         }
     }
 
-    pub(super) fn take_commit(&mut self, id: u64) -> Option<(ConnId, CommitInFlight)> {
-        let (conn, _) = self.committer(id)?;
-        match self.sessions.get_mut(&conn)?.waiting.take() {
+    pub(super) fn take_undecided_commit(&mut self, id: u64) -> Option<(ConnId, CommitInFlight)> {
+        let (conn, _) = self.find_undecided_commit(id)?;
+        match self.sessions.get_mut(&conn)?.wait_state.take() {
             Some(WaitState::Commit(commit)) => Some((conn, commit)),
             other => unreachable!("session {conn} waited for a commit, now for {other:?}"),
         }
@@ -230,7 +240,7 @@ impl Sessions {
 
     /// Handles the answer that a commit is stored as transaction `seq` and may be acknowledged. The session
     /// acknowledges it to the client once it is visible on this node.
-    pub fn committed(
+    pub fn on_committed_answer(
         &mut self,
         id: u64,
         seq: Seq,
@@ -238,26 +248,26 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(conn) = self.requests.get(&id).copied() else { return };
+        let Some(conn) = self.session_by_request_id.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(WaitState::Commit(commit)) = &mut session.waiting else { return };
-        if commit.id != id || commit.said {
+        let Some(WaitState::Commit(commit)) = &mut session.wait_state else { return };
+        if commit.request_id != id || commit.has_master_answered {
             return;
         }
-        commit.said = true;
+        commit.has_master_answered = true;
         // If this node has already seen the commit in its own file, it uses the seq that it saw there.
         if let Some(seen_seq) = commit.seq {
-            self.settling.remove(&(seen_seq, conn));
+            self.awaiting_acknowledged_seq.remove(&(seen_seq, conn));
         }
         let seq = *commit.seq.get_or_insert(seq);
-        self.visible.insert((seq, conn));
-        self.wake(now, view, out);
+        self.awaiting_visible_seq.insert((seq, conn));
+        self.wake_waiters(now, view, out);
     }
 
     /// Handles the answer that a commit is not stored and never will be. `dead` are removed objects that the commit
     /// uses; the client is told of them at its next sync. That sync waits until `changed_by` is visible on this node,
     /// since the client would otherwise only load the replaced state again.
-    pub fn conflict(
+    pub fn on_conflict_answer(
         &mut self,
         id: u64,
         dead: &[Oid],
@@ -266,20 +276,20 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some((conn, commit)) = self.take_commit(id) else { return };
+        let Some((conn, commit)) = self.take_undecided_commit(id) else { return };
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         if dead.is_empty() {
-            self.last_collision.note(now);
-            session.contention.on_refused();
-            session.attempts.on_failed(&self.limits, now);
+            self.last_collision.record_collision(now);
+            session.contention.on_commit_refused();
+            session.starvation.on_attempt_failed(&self.limits, now);
         }
-        session.retry_after = session.retry_after.max(changed_by);
+        session.next_sync_awaits_seq = session.next_sync_awaits_seq.max(changed_by);
         session.on_conflict(now);
-        session.invalid.add(dead);
-        if let Some(activity) = &mut self.activity {
-            activity.on_refused(conn);
+        session.invalid.mark_invalid(dead);
+        if let Some(activity) = &mut self.activity_counters {
+            activity.count_refused_commit(conn);
         }
-        self.outcomes.at(now).conflicts += 1;
+        self.outcomes.current_period_mut(now).conflicts += 1;
         self.answer_refused_commit(conn, commit, now, view, out);
     }
 
@@ -292,22 +302,22 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
-        session.pool.refused(&commit.records);
-        self.settle(conn, commit, wire::INVALID, now, out);
+        session.unused_oids.on_commit_refused(&commit.records);
+        self.send_commit_outcome(conn, commit, wire::INVALID, now, out);
         self.close_if_revoked(conn, out);
         self.resume_delayed_syncs(now, out);
-        self.run(conn, now, view, out);
+        self.run_buffered_commands(conn, now, view, out);
     }
 
     /// Handles the answer that others have committed since a commit's base: sends the commit again with the objects
     /// that the client may have read.
-    pub fn send_touched(&mut self, id: u64, out: &mut Vec<SessionAction>) {
-        if let Some((conn, _)) = self.committer(id) {
-            self.ask_commit(conn, usize::MAX, out);
+    pub fn resend_commit_with_read_set(&mut self, id: u64, out: &mut Vec<SessionAction>) {
+        if let Some((conn, _)) = self.find_undecided_commit(id) {
+            self.forward_commit_to_master(conn, usize::MAX, out);
         }
     }
 
-    pub fn oids(
+    pub fn on_oids_granted(
         &mut self,
         id: u64,
         oids: &[Oid],
@@ -315,36 +325,36 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(conn) = self.requests.get(&id).copied() else { return };
+        let Some(conn) = self.session_by_request_id.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(WaitState::NewOids { count, .. }) = session.waiting else { return };
-        session.waiting = None;
-        self.requests.remove(&id);
-        session.restart_clock(now);
+        let Some(WaitState::NewOids { count, .. }) = session.wait_state else { return };
+        session.wait_state = None;
+        self.session_by_request_id.remove(&id);
+        session.restart_input_timeout(now);
         let done = if oids.len() == count as usize {
-            session.pool.given(oids);
-            session.invalid.given(conn, oids, &self.log);
+            session.unused_oids.add_granted(oids);
+            session.invalid.on_new_oids_granted(conn, oids, &self.change_log);
             session.send(conn, wire::new_oids(oids), out);
             Ok(())
         } else {
             Err(CloseReason::Answer(format!("{} oids instead of {count}", oids.len())))
         };
-        self.continue_session(conn, done, now, view, out);
+        self.continue_or_close_session(conn, done, now, view, out);
     }
 
     /// Closes the session whose request the master has refused: a rule was broken, or the outcome cannot be known.
-    pub fn refused(&mut self, id: u64, why: &str, out: &mut Vec<SessionAction>) {
+    pub fn on_request_refused(&mut self, id: u64, why: &str, out: &mut Vec<SessionAction>) {
         let reason = CloseReason::Refused(why.to_string());
-        if let Some((conn, commit)) = self.take_commit(id) {
-            self.requests.remove(&id);
-            self.commit_bytes -= commit.bytes;
-            if self.sessions[&conn].closed {
-                self.forget(conn, out);
+        if let Some((conn, commit)) = self.take_undecided_commit(id) {
+            self.session_by_request_id.remove(&id);
+            self.pending_commit_bytes -= commit.data_bytes;
+            if self.sessions[&conn].is_closed {
+                self.remove_closed_session(conn, out);
             } else {
                 self.close(conn, reason, out);
             }
-        } else if let Some(conn) = self.requests.get(&id).copied()
-            && matches!(self.sessions[&conn].waiting, Some(WaitState::NewOids { .. }))
+        } else if let Some(conn) = self.session_by_request_id.get(&id).copied()
+            && matches!(self.sessions[&conn].wait_state, Some(WaitState::NewOids { .. }))
         {
             self.close(conn, reason, out);
         }

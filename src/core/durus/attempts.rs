@@ -33,24 +33,24 @@ pub(super) const FAILURES_MAX: u32 = 8;
 /// A client whose last commit had this many bytes starves after one failure, since each attempt costs much.
 pub const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 /// Applications sync more than once between two attempts. A client that syncs more often than this has given up.
-pub(super) const SYNCS_MAX: u32 = 4;
+pub(super) const SYNCS_BETWEEN_ATTEMPTS_MAX: u32 = 4;
 /// A turn is at most this many times as long as the one before. An attempt may be slow only because it has
 /// waited for an election, or for the turn of another session.
-const GROWTH_MAX: u64 = 8;
-/// Replaces `GROWTH_MAX` after a large commit, which should not be sent in vain several times.
-const LARGE_GROWTH_MAX: u64 = 64;
+const TURN_GROWTH_FACTOR_MAX: u64 = 8;
+/// Replaces `TURN_GROWTH_FACTOR_MAX` after a large commit, which should not be sent in vain several times.
+const LARGE_COMMIT_TURN_GROWTH_MAX: u64 = 64;
 
 /// Greatest size of a set of objects that a turn protects: at least 400,000 oids. Of a larger cache, the turn protects
 /// only the objects that others have changed during the failed attempts.
-const OBJECTS_BYTES_MAX: usize = 1 << 20;
+const PROTECTED_SET_BYTES_MAX: usize = 1 << 20;
 
 /// The recent transaction attempts of one session. They show whether its client starves and needs a turn.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct StarvationTracker {
-    writes: bool,
-    is_large: bool,
+    has_ever_begun_commit: bool,
+    is_last_commit_large: bool,
     /// How long the next turn lasts, if that is longer than `RESERVATION_MS`.
-    hold_ms: u64,
+    next_turn_ms: u64,
     present: TransactionAttempt,
     streak: FailureStreak,
 }
@@ -58,16 +58,16 @@ pub(super) struct StarvationTracker {
 /// One attempt of a client to run and commit a transaction.
 #[derive(Default, Serialize, Deserialize)]
 struct TransactionAttempt {
-    began: Now,
+    start_time: Now,
     has_turn: bool,
     /// The answer to `C` has named objects that the client may have read.
-    is_outdated: bool,
+    has_read_changed_objects: bool,
     has_failed: bool,
     has_sent_data: bool,
     /// Another session of this node has got a turn meanwhile.
     is_overtaken: bool,
     /// When the attempt was overtaken, no session of this node had starved longer than this session.
-    is_oldest: bool,
+    was_longest_starving: bool,
 }
 
 /// The failures since the last stored commit.
@@ -75,47 +75,49 @@ struct TransactionAttempt {
 struct FailureStreak {
     failures: u32,
     first: Now,
-    last: Now,
-    syncs: u32,
+    last_failure_time: Now,
+    syncs_since_failure: u32,
     /// Objects that others have changed, and that the client will load again.
-    contested: RoaringTreemap,
+    contested_oids: RoaringTreemap,
     /// It is not known which objects the client needs, so all commits must wait.
-    needs_all: bool,
+    must_protect_all_objects: bool,
     /// The turn is at least twice as long as the last attempt took.
-    is_doubled: bool,
+    is_turn_doubled: bool,
 }
 
 impl StarvationTracker {
     /// Whether the next attempt needs a turn.
     pub fn is_starving(&self) -> bool {
-        let FailureStreak { failures, first, last, .. } = self.streak;
-        let is_costly = self.is_large || last.since_ms(first) >= STARVING_MS;
+        let FailureStreak { failures, first, last_failure_time, .. } = self.streak;
+        let is_costly =
+            self.is_last_commit_large || last_failure_time.since_ms(first) >= STARVING_MS;
         (failures >= FAILURES_MAX || failures > 0 && is_costly) && !mutant!(StarvingNotReserved)
     }
 
     /// The time of the first failure in the streak. None if the client does not starve, has begun no attempt within
     /// `command_max_ms`, or has a large commit.
     pub fn starves_since_us(&self, limits: &Limits, now: Now) -> Option<u64> {
-        let tries = now.since_ms(self.present.began) <= limits.command_max_ms;
-        (self.is_starving() && tries && !self.is_large).then_some(self.streak.first.mono_us)
+        let tries = now.since_ms(self.present.start_time) <= limits.command_max_ms;
+        (self.is_starving() && tries && !self.is_last_commit_large)
+            .then_some(self.streak.first.mono_us)
     }
 
     /// How long the turn must last.
-    pub fn hold_ms(&self) -> u64 {
+    pub fn needed_turn_ms(&self) -> u64 {
         if !mutant!(ReservationNeverGrows) {
-            self.hold_ms.max(RESERVATION_MS)
+            self.next_turn_ms.max(RESERVATION_MS)
         } else {
             RESERVATION_MS
         }
     }
 
     /// The objects that others must not change during the attempt; None: all. `touched`: what the client may have read.
-    pub fn needed_objects(&self, touched: &RoaringTreemap) -> Option<RoaringTreemap> {
-        if self.streak.needs_all {
+    pub fn objects_to_protect(&self, touched: &RoaringTreemap) -> Option<RoaringTreemap> {
+        if self.streak.must_protect_all_objects {
             return None;
         }
-        let mut objects = self.streak.contested.clone();
-        if touched.serialized_size() <= OBJECTS_BYTES_MAX {
+        let mut objects = self.streak.contested_oids.clone();
+        if touched.serialized_size() <= PROTECTED_SET_BYTES_MAX {
             objects |= touched;
         }
         Some(objects)
@@ -123,17 +125,17 @@ impl StarvationTracker {
 
     /// The client has sent `S`.
     pub fn on_sync(&mut self, now: Now) {
-        self.present = TransactionAttempt { began: now, ..TransactionAttempt::default() };
-        self.streak.syncs += 1;
-        if self.streak.syncs > SYNCS_MAX {
+        self.present = TransactionAttempt { start_time: now, ..TransactionAttempt::default() };
+        self.streak.syncs_since_failure += 1;
+        if self.streak.syncs_since_failure > SYNCS_BETWEEN_ATTEMPTS_MAX {
             self.streak = FailureStreak::default();
         }
     }
 
     /// The client has sent `C`. After a failure it may do so without a sync.
-    pub fn on_commit(&mut self) {
-        self.writes = true;
-        self.present.is_outdated = false;
+    pub fn on_commit_begun(&mut self) {
+        self.has_ever_begun_commit = true;
+        self.present.has_read_changed_objects = false;
         self.present.has_failed = false;
     }
 
@@ -145,119 +147,127 @@ impl StarvationTracker {
     /// Records that the session asks for, gets, or continues without a turn. Waiting is not part of the attempt.
     pub fn set_has_turn(&mut self, has_turn: bool, now: Now) {
         self.present.has_turn = has_turn;
-        self.present.began = now;
+        self.present.start_time = now;
         self.present.is_overtaken = false;
     }
 
     /// Whether the client may be waiting for another connection instead of finishing its attempt.
     pub fn can_be_overtaken(&self) -> bool {
-        self.present.has_turn && !self.present.has_sent_data && !self.is_large
+        self.present.has_turn && !self.present.has_sent_data && !self.is_last_commit_large
     }
 
-    /// Another session has got a turn, or its own thread has made the attempt fail. `is_oldest`: no session has starved
+    /// Another session has got a turn, or its own thread has made the attempt fail. `was_longest_starving`: no session has starved
     /// longer than this one.
     pub fn on_overtaken(&mut self, is_oldest: bool) {
         self.present.is_overtaken = true;
-        self.present.is_oldest = is_oldest;
+        self.present.was_longest_starving = is_oldest;
     }
 
     /// Records that the client was told of changes, at a sync or in the answer to `C`.
     pub fn on_told(&mut self, invalid: &RoaringTreemap, touched: &RoaringTreemap, commits: bool) {
         if (commits || self.streak.failures > 0) && !invalid.is_disjoint(touched) {
-            self.present.is_outdated = commits;
-            self.streak.contested |= invalid & touched;
-            self.bound_contested();
+            self.present.has_read_changed_objects = commits;
+            self.streak.contested_oids |= invalid & touched;
+            self.limit_contested_set();
         }
     }
 
     pub fn on_invalid_load(&mut self, oid: Oid, limits: &Limits, now: Now) {
-        if self.writes {
-            self.streak.contested.insert(oid.0);
-            self.bound_contested();
-            self.on_failed(limits, now);
+        if self.has_ever_begun_commit {
+            self.streak.contested_oids.insert(oid.0);
+            self.limit_contested_set();
+            self.on_attempt_failed(limits, now);
         }
     }
 
-    fn bound_contested(&mut self) {
-        if self.streak.contested.serialized_size() > OBJECTS_BYTES_MAX {
-            self.streak.contested.clear();
-            self.streak.needs_all = true;
+    fn limit_contested_set(&mut self) {
+        if self.streak.contested_oids.serialized_size() > PROTECTED_SET_BYTES_MAX {
+            self.streak.contested_oids.clear();
+            self.streak.must_protect_all_objects = true;
         }
     }
 
     /// The client has sent no data after `C`.
     pub fn on_aborted(&mut self, limits: &Limits, now: Now) {
-        if self.present.is_outdated {
-            self.on_failed(limits, now);
+        if self.present.has_read_changed_objects {
+            self.on_attempt_failed(limits, now);
         } else {
             self.streak = FailureStreak::default();
         }
         self.present.has_turn = false;
     }
 
-    pub fn on_data(&mut self, is_large: bool) {
-        self.is_large = is_large;
+    pub fn on_commit_data(&mut self, is_large: bool) {
+        self.is_last_commit_large = is_large;
         self.present.has_sent_data = true;
     }
 
     /// Records a failure: others have changed something that the attempt has read, or wants to read.
-    pub fn on_failed(&mut self, limits: &Limits, now: Now) {
+    pub fn on_attempt_failed(&mut self, limits: &Limits, now: Now) {
         if self.present.has_failed {
             return;
         }
-        let next =
-            TransactionAttempt { began: now, has_failed: true, ..TransactionAttempt::default() };
-        let TransactionAttempt { began, has_turn, is_overtaken, is_oldest, .. } =
+        let next = TransactionAttempt {
+            start_time: now,
+            has_failed: true,
+            ..TransactionAttempt::default()
+        };
+        let TransactionAttempt { start_time, has_turn, is_overtaken, was_longest_starving, .. } =
             std::mem::replace(&mut self.present, next);
         if self.streak.failures == 0 {
             self.streak.first = now;
         }
         self.streak.failures = self.streak.failures.saturating_add(1);
-        self.streak.last = now;
-        self.streak.syncs = 0;
-        if is_overtaken && !is_oldest {
-            self.hold_ms = 0;
+        self.streak.last_failure_time = now;
+        self.streak.syncs_since_failure = 0;
+        if is_overtaken && !was_longest_starving {
+            self.next_turn_ms = 0;
             return;
         }
-        if !has_turn && !self.is_large {
+        if !has_turn && !self.is_last_commit_large {
             return;
         }
-        let took_ms = now.since_ms(began);
-        let waits_for_itself =
-            self.streak.is_doubled && !self.is_large && took_ms >= self.hold_ms();
-        if waits_for_itself || took_ms > self.hold_ms_max(limits) {
-            self.hold_ms = 0;
+        let took_ms = now.since_ms(start_time);
+        let waits_for_itself = self.streak.is_turn_doubled
+            && !self.is_last_commit_large
+            && took_ms >= self.needed_turn_ms();
+        if waits_for_itself || took_ms > self.turn_ms_max(limits) {
+            self.next_turn_ms = 0;
             self.streak = FailureStreak::default();
             return;
         }
         // The turn was long enough, so it did not cover the right objects.
-        self.streak.needs_all |= has_turn && took_ms < self.hold_ms();
-        self.hold_ms = self.hold_ms.max(self.enough_ms(took_ms, limits));
-        self.streak.is_doubled = self.hold_ms >= 2 * took_ms;
+        self.streak.must_protect_all_objects |= has_turn && took_ms < self.needed_turn_ms();
+        self.next_turn_ms = self.next_turn_ms.max(self.sufficient_turn_ms(took_ms, limits));
+        self.streak.is_turn_doubled = self.next_turn_ms >= 2 * took_ms;
     }
 
-    pub fn on_stored(&mut self, limits: &Limits, now: Now) {
-        self.hold_ms = if self.present.is_overtaken {
+    pub fn on_commit_stored(&mut self, limits: &Limits, now: Now) {
+        self.next_turn_ms = if self.present.is_overtaken {
             0
         } else if self.present.has_turn {
-            self.enough_ms(now.since_ms(self.present.began), limits)
+            self.sufficient_turn_ms(now.since_ms(self.present.start_time), limits)
         } else {
-            self.hold_ms / 2
+            self.next_turn_ms / 2
         };
-        self.present = TransactionAttempt { began: now, ..TransactionAttempt::default() };
+        self.present = TransactionAttempt { start_time: now, ..TransactionAttempt::default() };
         self.streak = FailureStreak::default();
     }
 
-    fn enough_ms(&self, took_ms: u64, limits: &Limits) -> u64 {
-        let growth = if self.is_large { LARGE_GROWTH_MAX } else { GROWTH_MAX };
-        (2 * took_ms).min(growth * self.hold_ms()).min(self.hold_ms_max(limits))
+    fn sufficient_turn_ms(&self, took_ms: u64, limits: &Limits) -> u64 {
+        let growth = if self.is_last_commit_large {
+            LARGE_COMMIT_TURN_GROWTH_MAX
+        } else {
+            TURN_GROWTH_FACTOR_MAX
+        };
+        (2 * took_ms).min(growth * self.needed_turn_ms()).min(self.turn_ms_max(limits))
     }
 
     /// The longest turn. It is bounded by `command_max_ms`, for which a client of stock Durus can also stop all
     /// others. A large commit needs additional time on its way to the master.
-    fn hold_ms_max(&self, limits: &Limits) -> u64 {
+    fn turn_ms_max(&self, limits: &Limits) -> u64 {
         let most_ms = limits.turn_ms_max();
-        if self.is_large { most_ms } else { most_ms.min(limits.command_max_ms) }
+        if self.is_last_commit_large { most_ms } else { most_ms.min(limits.command_max_ms) }
     }
 }
 

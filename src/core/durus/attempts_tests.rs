@@ -2,7 +2,7 @@
 
 use roaring::RoaringTreemap;
 
-use super::attempts::{FAILURES_MAX, LARGE_COMMIT_BYTES, SYNCS_MAX};
+use super::attempts::{FAILURES_MAX, LARGE_COMMIT_BYTES, SYNCS_BETWEEN_ATTEMPTS_MAX};
 use super::testing::*;
 use super::*;
 
@@ -118,7 +118,7 @@ fn a_sync_whose_turn_does_not_come_is_answered_before_the_client_is_disconnected
 #[test]
 fn a_client_that_gives_up_loses_its_turns() {
     let mut node = starving();
-    (0..SYNCS_MAX).for_each(|_| assert!(served(&mut node, b"S").is_some()));
+    (0..SYNCS_BETWEEN_ATTEMPTS_MAX).for_each(|_| assert!(served(&mut node, b"S").is_some()));
     node.send(A, b"S");
     node.sync_all();
     assert!(matches!(node.asked_one(), SessionAction::Release { .. }));
@@ -169,7 +169,7 @@ fn a_large_commit_gets_a_turn_after_one_refusal() {
 fn the_turn_of_a_client_with_a_large_cache_protects_only_that_cache() {
     let mut node = starving();
     let cache = RoaringTreemap::from_iter((0..100_000).map(|nth| 10 + 100 * nth));
-    node.sessions.sessions.get_mut(&A).unwrap().touched |= &cache;
+    node.sessions.sessions.get_mut(&A).unwrap().read_set |= &cache;
     let protected = served(&mut node, b"S").unwrap().oids.unwrap();
     assert!(protected == cache | RoaringTreemap::from([1]));
 }

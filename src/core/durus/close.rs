@@ -110,7 +110,7 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    pub(super) fn exceeded(name: &'static str, limit: u64, what: String) -> CloseReason {
+    pub(super) fn limit_exceeded(name: &'static str, limit: u64, what: String) -> CloseReason {
         CloseReason::Limit { name, limit, what }
     }
 

@@ -201,7 +201,7 @@ fn memory_for_all_clients_is_bounded() {
     assert_eq!(closed(&mut node), 2, "the one that uses most memory");
     // There is space again. Neither processed input nor sessions that have ended count any more.
     node.send(ConnId(4), &[0; 3000]);
-    node.sessions.closed(ConnId(4), &mut node.out);
+    node.sessions.on_connection_closed(ConnId(4), &mut node.out);
     open(&mut node, 5);
     node.send(ConnId(5), &[0; 5900]);
     assert_eq!(node.asked(), []);
@@ -213,7 +213,7 @@ fn memory_for_all_clients_is_bounded() {
 fn a_drain_lets_a_commit_finish() {
     let mut node = Node::with_two();
     let open = |node: &mut Node| {
-        node.sessions.send_away(&CloseReason::Drained, &mut Vec::new());
+        node.sessions.close_idle_sessions(&CloseReason::Drained, &mut Vec::new());
         [A, B].map(|conn| node.sessions.is_open(conn))
     };
     node.send(A, b"C");

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
-use super::no_space::CAUSE_MARKER;
+use super::no_space::REFUSAL_CAUSE_MARKER_OID;
 use super::node::{CommittedStateView, SessionAction, UncommittedTail};
 use super::requests::{ForwardedCommit, RequestToMaster};
 use super::session::{
     CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
-use super::sessions::{CommittedSeqWaiter, Sessions, open_session};
+use super::sessions::{CommittedSeqWaiter, Sessions, find_open_session};
 use super::snapshots::Snapshot;
 use super::waiting_notice::is_thread_marker;
 use super::wire::{self, Command};
@@ -21,16 +21,16 @@ use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
 
 /// While a session waits for its next share of work, nothing more is read from its client if it has sent this much.
-const AHEAD_BYTES_MAX: usize = 64 << 10;
+const PIPELINED_INPUT_BYTES_MAX: usize = 64 << 10;
 /// The set of objects that a client may have read is sent with its commit if it is not larger than this, or not larger
 /// than the commit itself. Otherwise the master has to ask for it, and the whole commit is sent again.
-pub(super) const TOUCHED_ALONG_BYTES_MAX: usize = 4 << 10;
+pub(super) const ATTACHED_READ_SET_BYTES_MAX: usize = 4 << 10;
 /// A buffer that grew beyond this for a large command is freed after it.
-const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
+const IDLE_INPUT_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 impl Sessions {
     /// Processes input from a client. The bytes must arrive in order, but may be split anywhere.
-    pub fn data(
+    pub fn on_client_data(
         &mut self,
         conn: ConnId,
         bytes: &[u8],
@@ -38,36 +38,36 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(session) = open_session(&mut self.sessions, conn) else {
+        let Some(session) = find_open_session(&mut self.sessions, conn) else {
             return;
         };
-        work::copied(bytes.len());
+        work::count_copied_bytes(bytes.len());
         if session.buffer.is_empty() {
-            session.arriving = (now, 0);
+            session.command_start_and_bytes = (now, 0);
         }
-        session.arriving.1 += bytes.len() as u64;
+        session.command_start_and_bytes.1 += bytes.len() as u64;
         session.buffer.extend_from_slice(bytes);
-        session.last_input = now;
+        session.last_activity_time = now;
         // Input while a command waits means that the client does not wait for answers. While `Commands` waits, the
-        // input may belong to an incomplete command; `run_one` finds out.
-        session.pipelines |= !matches!(session.waiting, None | Some(WaitState::Commands));
+        // input may belong to an incomplete command; `run_next_command` finds out.
+        session.pipelines |= !matches!(session.wait_state, None | Some(WaitState::Commands));
         let ahead = session.buffer.len() as u64;
-        let waits = session.waiting.is_some() && !session.is_put_off();
+        let waits = session.wait_state.is_some() && !session.awaits_work_share_or_disk();
         if waits && ahead > self.limits.input_buffered_bytes_max {
             let what = format!("{ahead} bytes sent ahead");
             let limit = self.limits.input_buffered_bytes_max;
-            let reason = CloseReason::exceeded("input_buffered_bytes_max", limit, what);
+            let reason = CloseReason::limit_exceeded("input_buffered_bytes_max", limit, what);
             return self.close(conn, reason, out);
         }
-        if let Err(reason) = session.check_held(0, &self.limits) {
+        if let Err(reason) = session.check_memory_limit(0, &self.limits) {
             return self.close(conn, reason, out);
         }
         self.bound_all(conn, out);
-        self.run(conn, now, view, out);
+        self.run_buffered_commands(conn, now, view, out);
     }
 
     /// Executes commands until one must wait or is incomplete, the connection ends, or the share of work is used up.
-    pub(super) fn run(
+    pub(super) fn run_buffered_commands(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -75,93 +75,99 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         loop {
-            match self.run_one(conn, now, view, out) {
+            match self.run_next_command(conn, now, view, out) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(reason) => return self.close(conn, reason, out),
             }
         }
-        self.end_share(conn, out);
-        self.retime(conn);
-        self.end_if_finished(conn, out);
+        self.end_work_share(conn, out);
+        self.update_timeout_and_memory(conn);
+        self.close_if_input_ended(conn, out);
     }
 
-    fn end_share(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let Some(session) = open_session(&mut self.sessions, conn) else {
+    fn end_work_share(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+        let Some(session) = find_open_session(&mut self.sessions, conn) else {
             return;
         };
-        session.spent = WorkBudgetUsed::default();
+        session.work_budget_used = WorkBudgetUsed::default();
         if session.draining.is_none() && session.must_drain(&self.limits) {
-            session.draining = Some(session.unsent);
+            session.draining = Some(session.undelivered_bytes);
             out.push(SessionAction::Drain { conn });
         }
-        if session.waits_for_share() && session.draining.is_none() && !session.queued {
-            session.queued = true;
-            self.sharing.push_back(conn);
+        if session.is_waiting_for_work_share()
+            && session.draining.is_none()
+            && !session.is_queued_for_work
+        {
+            session.is_queued_for_work = true;
+            self.work_queue.push_back(conn);
         }
-        let unread = session.is_put_off() && session.buffer.len() > AHEAD_BYTES_MAX;
-        if unread != session.unread {
-            session.unread = unread;
+        let unread =
+            session.awaits_work_share_or_disk() && session.buffer.len() > PIPELINED_INPUT_BYTES_MAX;
+        if unread != session.is_reading_paused {
+            session.is_reading_paused = unread;
             out.push(SessionAction::Read { conn, on: !unread });
         }
     }
 
     /// Called once the client has received all output that was pending at [`SessionAction::Drain`].
-    pub fn drained(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
+    pub fn on_output_drained(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         let Some(taken) = session.draining.take() else { return };
-        session.unsent -= taken;
-        session.restart_clock(now);
-        self.end_share(conn, out);
-        self.retime(conn);
+        session.undelivered_bytes -= taken;
+        session.restart_input_timeout(now);
+        self.end_work_share(conn, out);
+        self.update_timeout_and_memory(conn);
     }
 
     /// Executes one command, or takes the data of a commit. False if there was nothing to do.
-    fn run_one(
+    fn run_next_command(
         &mut self,
         conn: ConnId,
         now: Now,
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<bool, CloseReason> {
-        let Some(session) = open_session(&mut self.sessions, conn) else { return Ok(false) };
-        if session.waiting.is_some() {
+        let Some(session) = find_open_session(&mut self.sessions, conn) else { return Ok(false) };
+        if session.wait_state.is_some() {
             return Ok(false);
         }
-        if let Some((command, since)) = session.timed.take() {
-            milestones::reach(Milestone::Answered(command, since));
+        if let Some((command, since)) = session.command_being_timed.take() {
+            milestones::record_milestone(Milestone::Answered(command, since));
         }
         let held = session.draining.is_some() || session.must_drain(&self.limits);
-        if (held || session.spent.is_all()) && !session.buffer.is_empty() {
-            session.waiting = Some(WaitState::Commands);
+        if (held || session.work_budget_used.is_exhausted()) && !session.buffer.is_empty() {
+            session.wait_state = Some(WaitState::Commands);
             return Ok(false);
         }
-        let limits = session.access.limits(&self.limits);
-        if session.commit_base.is_some() {
+        let limits = session.listener_policy.effective_limits(&self.limits);
+        if session.commit_base_seq.is_some() {
             let Some(data) = wire::take_commit_data(&mut session.buffer, &limits)? else {
                 return Ok(false);
             };
-            self.begin_commit(conn, data, now, view, out)?;
+            self.on_commit_data(conn, data, now, view, out)?;
             return Ok(true);
         }
         match wire::take_command(&mut session.buffer, &limits)? {
-            Some(command) if session.access.read_only && !command.only_reads() => {
+            Some(command) if session.listener_policy.read_only && !command.is_read_only() => {
                 Err(CloseReason::ReadOnly)
             }
             Some(command) => {
                 session.pipelines |= !session.buffer.is_empty();
-                session.spent.commands += 1;
-                session.arriving = (now, session.buffer.len() as u64);
-                session.timed = match &command {
+                session.work_budget_used.commands += 1;
+                session.command_start_and_bytes = (now, session.buffer.len() as u64);
+                session.command_being_timed = match &command {
                     Command::Load(_) => Some((DurusCommandKind::Load(1), now)),
                     Command::Bulk(oids) => Some((DurusCommandKind::Load(oids.len()), now)),
                     Command::Sync => Some((DurusCommandKind::Sync, now)),
                     _ => None,
                 };
-                self.execute(conn, command, now, view, out).map(|()| true)
+                self.execute_command(conn, command, now, view, out).map(|()| true)
             }
             None => {
-                if session.buffer.is_empty() && session.buffer.capacity() > BUFFER_KEPT_BYTES_MAX {
+                if session.buffer.is_empty()
+                    && session.buffer.capacity() > IDLE_INPUT_BUFFER_BYTES_MAX
+                {
                     session.buffer = BytesMut::new();
                 }
                 Ok(false)
@@ -169,7 +175,7 @@ impl Sessions {
         }
     }
 
-    fn execute(
+    fn execute_command(
         &mut self,
         conn: ConnId,
         command: Command,
@@ -180,7 +186,7 @@ impl Sessions {
         match command {
             Command::Version(version) => {
                 let session = self.sessions.get_mut(&conn).expect("an open session");
-                session.greeted = true;
+                session.has_sent_version = true;
                 let bytes = Bytes::copy_from_slice(&wire::PROTOCOL_VERSION.to_be_bytes());
                 session.send(conn, bytes, out);
                 if version != wire::PROTOCOL_VERSION {
@@ -188,8 +194,8 @@ impl Sessions {
                 }
             }
             Command::NewOids(0) => {}
-            Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
-            Command::Load(CAUSE_MARKER) => self.answer_cause(conn, out),
+            Command::NewOids(count) => self.on_new_oids_command(conn, count.into(), now, out)?,
+            Command::Load(REFUSAL_CAUSE_MARKER_OID) => self.send_refusal_cause(conn, out),
             Command::Load(oid) if is_thread_marker(oid) => {
                 self.answer_thread_marker(conn, oid, out)
             }
@@ -197,8 +203,8 @@ impl Sessions {
             Command::Bulk(oids) => {
                 self.read(conn, CommandAwaitingSeq::Bulk(oids), now, view, out)?
             }
-            Command::Sync => self.on_sync(conn, now, view, out)?,
-            Command::Commit => self.on_commit(conn, now, view, out)?,
+            Command::Sync => self.on_sync_command(conn, now, view, out)?,
+            Command::Commit => self.on_commit_command(conn, now, view, out)?,
             Command::Pack => {
                 self.notify_master(RequestToMaster::Pack, out);
                 let session = self.sessions.get_mut(&conn).expect("an open session");
@@ -223,34 +229,35 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
-        if self.sessions[&conn].fresh {
-            self.answer_reading(conn, reading, now, view, out)
+        if self.sessions[&conn].has_synced {
+            self.answer_from_visible_state(conn, reading, now, view, out)
         } else {
-            self.sync(conn, reading, now, out);
+            self.begin_sync(conn, reading, now, out);
             Ok(())
         }
     }
 
-    pub(super) fn sync(
+    pub(super) fn begin_sync(
         &mut self,
         conn: ConnId,
         then: CommandAwaitingSeq,
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        self.wait(conn, WaitState::Sync(then), now);
-        self.ask_position(CommittedSeqWaiter::Command(conn), out);
+        self.set_wait_state(conn, WaitState::Sync(then), now);
+        self.request_committed_seq(CommittedSeqWaiter::Command(conn), out);
     }
 
-    pub(super) fn wait(&mut self, conn: ConnId, waiting: WaitState, now: Now) {
+    pub(super) fn set_wait_state(&mut self, conn: ConnId, waiting: WaitState, now: Now) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        self.in_bulk.extend(waiting.bulk().map(|bulk| (bulk.as_of, conn)));
-        session.waiting = Some(waiting);
+        self.unfinished_bulk_loads
+            .extend(waiting.pending_bulk_load().map(|bulk| (bulk.as_of_seq, conn)));
+        session.wait_state = Some(waiting);
         session.waiting_since = now;
     }
 
     /// Answers from this node's visible state, in one step, so that no commit can change the state in between.
-    pub(super) fn answer_reading(
+    pub(super) fn answer_from_visible_state(
         &mut self,
         conn: ConnId,
         reading: CommandAwaitingSeq,
@@ -258,19 +265,19 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
-        let visible = view.applied();
-        let last = self.log.last();
+        let visible = view.visible_seq();
+        let last = self.change_log.last_seq();
         assert!(
             visible == last,
             "the node shows {visible}, but the sessions know changes up to {last}"
         );
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.restart_clock(now);
+        session.restart_input_timeout(now);
         match reading {
             CommandAwaitingSeq::Load(Oid::ROOT)
-                if session.touched.is_empty() && !view.has_root() =>
+                if session.read_set.is_empty() && !view.has_root() =>
             {
-                self.ask_first_root(conn, now, out);
+                self.request_root_creation(conn, now, out);
             }
             CommandAwaitingSeq::Load(oid) => {
                 self.load(conn, Cow::Borrowed(&[oid]), now, view, out)?
@@ -278,18 +285,20 @@ impl Sessions {
             CommandAwaitingSeq::FirstRoot => {
                 // The client has read nothing yet, so it need not be told of any change up to now.
                 session.invalid.start_at(last);
-                session.snapshot = Some(Snapshot { seq: last, taken: now });
+                session.snapshot = Some(Snapshot { seq: last, taken_at: now });
                 self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out)?;
             }
             CommandAwaitingSeq::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
-            CommandAwaitingSeq::Sync => self.tell(conn, None, now, out),
-            CommandAwaitingSeq::Commit => self.answer_commit(conn, view.ahead(), now, out),
+            CommandAwaitingSeq::Sync => self.send_invalidations(conn, None, now, out),
+            CommandAwaitingSeq::Commit => {
+                self.send_commit_invalidations(conn, view.uncommitted_tail(), now, out)
+            }
         }
         Ok(())
     }
 
     /// Answers `C`: tells the client of the visible changes, and of those in `ahead`.
-    pub(super) fn answer_commit(
+    pub(super) fn send_commit_invalidations(
         &mut self,
         conn: ConnId,
         ahead: Option<UncommittedTail>,
@@ -297,10 +306,10 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.restart_clock(now);
-        session.commit_base = Some(self.log.last());
-        session.commit_told = now;
-        self.tell(conn, ahead, now, out);
+        session.restart_input_timeout(now);
+        session.commit_base_seq = Some(self.change_log.last_seq());
+        session.commit_answered_time = now;
+        self.send_invalidations(conn, ahead, now, out);
     }
 
     /// Gives the next waiting session its share of work. The node does other work between two calls.
@@ -310,50 +319,50 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(conn) = self.sharing.pop_front() else { return };
-        let Some(session) = open_session(&mut self.sessions, conn) else {
+        let Some(conn) = self.work_queue.pop_front() else { return };
+        let Some(session) = find_open_session(&mut self.sessions, conn) else {
             return;
         };
-        session.queued = false;
-        self.share(conn, now, view, out);
+        session.is_queued_for_work = false;
+        self.run_work_share(conn, now, view, out);
     }
 
     /// Continues a session whose objects have been read from the disk. They stay in memory during this step.
-    pub fn prefetched(
+    pub fn on_prefetched(
         &mut self,
         conn: ConnId,
         now: Now,
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        if self.has_prefetched(conn) {
-            self.share(conn, now, view, out);
+        if self.end_prefetch_wait(conn) {
+            self.run_work_share(conn, now, view, out);
         }
     }
 
     /// Like `on_prefetched`, when no session may continue now. The session asks for the objects again in its next
     /// share.
-    pub fn prefetched_for_later(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        if self.has_prefetched(conn) {
-            self.end_share(conn, out);
+    pub fn requeue_after_prefetch(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+        if self.end_prefetch_wait(conn) {
+            self.end_work_share(conn, out);
         }
     }
 
     /// Lets the session wait for its next share instead of the disk. False if the session is gone.
-    fn has_prefetched(&mut self, conn: ConnId) -> bool {
-        let Some(session) = open_session(&mut self.sessions, conn) else {
+    fn end_prefetch_wait(&mut self, conn: ConnId) -> bool {
+        let Some(session) = find_open_session(&mut self.sessions, conn) else {
             return false;
         };
-        session.waiting = match session.waiting.take() {
+        session.wait_state = match session.wait_state.take() {
             Some(WaitState::Prefetch(bulk)) => Some(WaitState::Bulk(bulk)),
             other => unreachable!("session {conn} waited for the disk, now for {other:?}"),
         };
-        self.retime(conn);
+        self.update_timeout_and_memory(conn);
         true
     }
 
     /// Gives the session its share of work, unless its client must first receive the pending output.
-    fn share(
+    fn run_work_share(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -364,23 +373,23 @@ impl Sessions {
         if session.draining.is_some() {
             return;
         }
-        session.restart_clock(now);
-        let done = match session.waiting.take() {
-            Some(WaitState::Bulk(bulk)) => self.continue_bulk(conn, bulk, now, view, out),
+        session.restart_input_timeout(now);
+        let done = match session.wait_state.take() {
+            Some(WaitState::Bulk(bulk)) => self.continue_bulk_load(conn, bulk, now, view, out),
             Some(WaitState::Told(rest)) => {
-                self.continue_invalidations(conn, rest, now, out);
+                self.send_more_invalidations(conn, rest, now, out);
                 Ok(())
             }
             Some(WaitState::Commands) => Ok(()),
             other => unreachable!("session {conn} waited for its share, now for {other:?}"),
         };
-        self.continue_session(conn, done, now, view, out);
+        self.continue_or_close_session(conn, done, now, view, out);
     }
 
     /// Suspends a command that needs data which is damaged on this node's disk.
     pub(super) fn wait_for_repair(&mut self, conn: ConnId, rest: CommandToRepeat, now: Now) {
-        self.wait(conn, WaitState::Mended(rest), now);
-        self.damaged.insert(conn);
+        self.set_wait_state(conn, WaitState::Mended(rest), now);
+        self.awaiting_repair.insert(conn);
     }
 
     /// Retries all sessions that wait for a repair, after a block was repaired or turned out to be beyond repair.
@@ -390,32 +399,32 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        for conn in std::mem::take(&mut self.damaged) {
+        for conn in std::mem::take(&mut self.awaiting_repair) {
             let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
             let since = session.waiting_since;
-            let done = match session.waiting.take() {
+            let done = match session.wait_state.take() {
                 Some(WaitState::Mended(CommandToRepeat::All(reading))) => {
-                    self.answer_reading(conn, reading, now, view, out)
+                    self.answer_from_visible_state(conn, reading, now, view, out)
                 }
                 Some(WaitState::Mended(CommandToRepeat::Rest(bulk))) => {
-                    self.continue_bulk(conn, bulk, now, view, out)
+                    self.continue_bulk_load(conn, bulk, now, view, out)
                 }
                 other => unreachable!("session {conn} waited for a repair, now for {other:?}"),
             };
             if let Some(session) = self.sessions.get_mut(&conn)
-                && let Some(WaitState::Mended(_)) = session.waiting
+                && let Some(WaitState::Mended(_)) = session.wait_state
             {
                 session.waiting_since = since;
             }
-            self.continue_session(conn, done, now, view, out);
+            self.continue_or_close_session(conn, done, now, view, out);
         }
     }
 
-    pub fn waits_for_repair(&self) -> bool {
-        !self.damaged.is_empty()
+    pub fn has_session_awaiting_repair(&self) -> bool {
+        !self.awaiting_repair.is_empty()
     }
 
-    fn ask_oids(
+    fn on_new_oids_command(
         &mut self,
         conn: ConnId,
         count: u32,
@@ -423,18 +432,18 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        if session.pool.len() + u64::from(count) > self.limits.unused_oids_max {
-            let Some(oids) = session.pool.take_forgotten(count) else {
-                let unused = session.pool.len();
+        if session.unused_oids.len() + u64::from(count) > self.limits.unused_oids_max {
+            let Some(oids) = session.unused_oids.take_forgotten(count) else {
+                let unused = session.unused_oids.len();
                 let what = format!("{count} more oids requested while {unused} are unused");
                 let limit = self.limits.unused_oids_max;
-                return Err(CloseReason::exceeded("unused_oids_max", limit, what));
+                return Err(CloseReason::limit_exceeded("unused_oids_max", limit, what));
             };
             session.send(conn, wire::new_oids(&oids), out);
             return Ok(());
         }
-        session.held_oids = true;
-        let id = self.new_id();
+        session.may_hold_oids_on_master = true;
+        let id = self.next_request_id();
         self.send_oid_request(conn, id, count, now, out);
         Ok(())
     }
@@ -447,14 +456,14 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        self.requests.insert(id, conn);
-        self.wait(conn, WaitState::NewOids { id, count }, now);
+        self.session_by_request_id.insert(id, conn);
+        self.set_wait_state(conn, WaitState::NewOids { id, count }, now);
         let ask = RequestToMaster::NewOids { session: conn.0, count };
         out.push(SessionAction::Ask { id, ask });
     }
 
     /// Takes the data after `C`. Without data, the client has aborted the commit.
-    fn begin_commit(
+    fn on_commit_data(
         &mut self,
         conn: ConnId,
         data: Bytes,
@@ -463,49 +472,59 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        let base = session.commit_base.take().expect("C was answered");
-        let ahead = session.commit_ahead.take();
-        let base = if !mutant!(BaseMoved) { base } else { self.log.last() };
-        session.contention.on_data(now.since_ms(session.commit_told), view.is_only_node());
-        let touches = std::mem::take(&mut session.ahead_touches);
+        let base = session.commit_base_seq.take().expect("C was answered");
+        let known_uncommitted_tip = session.known_uncommitted_tip.take();
+        let base = if !mutant!(BaseMoved) { base } else { self.change_log.last_seq() };
+        session
+            .contention
+            .on_commit_data(now.since_ms(session.commit_answered_time), view.is_only_node());
+        let touches = std::mem::take(&mut session.has_read_uncommitted_oids);
         if data.is_empty() {
-            if let Some(activity) = &mut self.activity {
-                activity.on_aborted(conn);
+            if let Some(activity) = &mut self.activity_counters {
+                activity.count_aborted_commit(conn);
             }
             // The client may have aborted because of uncommitted changes that it was told of. It would load the old
             // state of these objects again, so its next sync waits until the changes are visible.
-            if touches && let Some((_, seq)) = ahead {
-                session.retry_after = session.retry_after.max(seq);
+            if touches && let Some((_, seq)) = known_uncommitted_tip {
+                session.next_sync_awaits_seq = session.next_sync_awaits_seq.max(seq);
             }
             session.on_conflict(now);
-            session.attempts.on_aborted(&self.limits, now);
+            session.starvation.on_aborted(&self.limits, now);
             self.release_turn(conn, out);
-            milestones::conflict(CommitId::NONE, ConflictCause::Aborted);
-            self.outcomes.at(now).conflicts += 1;
+            milestones::record_conflict(CommitId::NONE, ConflictCause::Aborted);
+            self.outcomes.current_period_mut(now).conflicts += 1;
             return Ok(());
         }
         let records = Arc::new(wire::split_records(&data, &self.limits)?);
         let bytes = data.len() as u64;
-        if self.commit_bytes + bytes > self.limits.commits_waiting_bytes_max {
+        if self.pending_commit_bytes + bytes > self.limits.commits_waiting_bytes_max {
             let what = format!(
                 "{} bytes of commits are waiting, and {bytes} bytes more were sent",
-                self.commit_bytes
+                self.pending_commit_bytes
             );
             let limit = self.limits.commits_waiting_bytes_max;
-            return Err(CloseReason::exceeded("commits_waiting_bytes_max", limit, what));
+            return Err(CloseReason::limit_exceeded("commits_waiting_bytes_max", limit, what));
         }
         for (oid, record) in records.iter() {
-            session.note_references(*oid, record);
-            session.touch(*oid);
+            session.record_referenced_oids(*oid, record);
+            session.add_to_read_set(*oid);
         }
-        session.found_no_space = false;
-        session.pool.tried(&records);
-        session.attempts.on_data(bytes >= self.large_commit_bytes);
+        session.last_commit_lacked_space = false;
+        session.unused_oids.on_commit_sent(&records);
+        session.starvation.on_commit_data(bytes >= self.large_commit_threshold_bytes);
         // The master ends the turn when it gets the commit.
-        self.take_turn(conn);
-        self.note_commit_of_thread(conn, records.iter().map(|(oid, _)| *oid));
-        let id = self.new_id();
-        let commit = CommitInFlight { id, base, ahead, records, bytes, seq: None, said: false };
+        self.remove_requested_turn(conn);
+        self.detect_same_thread_conflict(conn, records.iter().map(|(oid, _)| *oid));
+        let request_id = self.next_request_id();
+        let commit = CommitInFlight {
+            request_id,
+            base_seq: base,
+            known_uncommitted_tip,
+            records,
+            data_bytes: bytes,
+            seq: None,
+            has_master_answered: false,
+        };
         self.start_commit_request(conn, commit, now, out);
         Ok(())
     }
@@ -517,34 +536,37 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        self.commit_bytes += commit.bytes;
-        self.requests.insert(commit.id, conn);
-        self.wait(conn, WaitState::Commit(commit), now);
-        self.ask_commit(conn, TOUCHED_ALONG_BYTES_MAX, out);
+        self.pending_commit_bytes += commit.data_bytes;
+        self.session_by_request_id.insert(commit.request_id, conn);
+        self.set_wait_state(conn, WaitState::Commit(commit), now);
+        self.forward_commit_to_master(conn, ATTACHED_READ_SET_BYTES_MAX, out);
     }
 
     /// Sends the commit to the master, with all that the client may have read if that is not too large.
-    pub(super) fn ask_commit(
+    pub(super) fn forward_commit_to_master(
         &self,
         conn: ConnId,
         touched_bytes_max: usize,
         out: &mut Vec<SessionAction>,
     ) {
         let session = &self.sessions[&conn];
-        let Some(WaitState::Commit(commit)) = &session.waiting else {
+        let Some(WaitState::Commit(commit)) = &session.wait_state else {
             unreachable!("session {conn} waits for a commit")
         };
-        let touched = session.touched_along(touched_bytes_max.max(commit.bytes as usize));
+        let touched = session.read_set_if_small(touched_bytes_max.max(commit.data_bytes as usize));
         let ask = ForwardedCommit {
-            commit_id: self.commit_id(commit.id),
+            commit_id: self.commit_id_of_request(commit.request_id),
             session: conn.0,
-            base: commit.base,
-            ahead: commit.ahead,
+            base: commit.base_seq,
+            ahead: commit.known_uncommitted_tip,
             records: commit.records.clone(),
             touched,
             claimed: Vec::new(),
             thread: session.thread,
         };
-        out.push(SessionAction::Ask { id: commit.id, ask: RequestToMaster::Commit(Arc::new(ask)) });
+        out.push(SessionAction::Ask {
+            id: commit.request_id,
+            ask: RequestToMaster::Commit(Arc::new(ask)),
+        });
     }
 }

@@ -11,8 +11,7 @@ use crate::durus::oids::FileOidBounds;
 use crate::shelf::{self, ShelfError};
 use crate::types::{BootId, CommitId, ConnId, Epoch, Generation, NodeId, Now, Oid, Seq};
 
-const S1: SessionKey =
-    SessionKey { holder: crate::durus::SessionHost::Node(NodeId(1)), session: 1 };
+const S1: SessionKey = SessionKey { host: crate::durus::SessionHost::Node(NodeId(1)), session: 1 };
 const BOOT: BootId = BootId(3);
 
 fn id(count: u64) -> CommitId {
@@ -49,7 +48,7 @@ fn stored(oid: Oid) -> Result<Option<Bytes>, ShelfError> {
 fn checker() -> CommitChecker {
     let mut checker = CommitChecker::new(Seq(100));
     for n in 1..=3 {
-        checker.noted(Seq(100 + n), id(n), &[Oid(n)]);
+        checker.record_transaction(Seq(100 + n), id(n), &[Oid(n)]);
     }
     checker
 }
@@ -75,26 +74,26 @@ fn judge_on(
     let request = CommitRequest {
         commit_id: ask.commit_id,
         session: S1,
-        base: Seq(ask.base),
-        ahead: ask.ahead.map(Seq),
+        base_seq: Seq(ask.base),
+        known_uncommitted_seq: ask.ahead.map(Seq),
         records: &ask.records,
-        touched: ask.touched.as_ref(),
+        read_set: ask.touched.as_ref(),
     };
-    checker.check(&request, context).unwrap()
+    checker.check_commit(&request, context).unwrap()
 }
 
 fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitVerdict {
     let mut pool = OidPool::default();
-    pool.register(S1.holder, BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
-    let acknowledged = Seq(102);
+    pool.register(S1.host, BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
+    let acknowledged_seq = Seq(102);
     let context = CommitContext {
-        restored: Seq(0),
-        revived: None,
-        acknowledged,
-        exists: &exists,
-        pool: &pool,
-        dead: None,
-        stored: &stored,
+        last_restore_seq: Seq(0),
+        revived_oids: None,
+        acknowledged_seq,
+        object_exists: &exists,
+        oid_pool: &pool,
+        dead_oids: None,
+        read_committed_record: &stored,
     };
     judge_on(checker, ask, &context)
 }
@@ -130,12 +129,12 @@ fn a_repeated_commit_is_recognised_by_its_id() {
     let again = |count| Asked { commit_id: id(count), ..ask(100, &[count]) };
     assert_eq!(judge(&mut checker, &again(2)), CommitVerdict::AlreadyCommitted(Seq(102)));
     assert_eq!(judge(&mut checker, &again(3)), CommitVerdict::InFlight(Seq(103)));
-    checker.truncated(Seq(102));
-    assert_eq!((checker.last(), checker.find(id(3))), (Seq(102), None));
+    checker.forget_transactions_after(Seq(102));
+    assert_eq!((checker.last(), checker.seq_of_commit(id(3))), (Seq(102), None));
     let mut again = again(3);
     again.base = 102;
     assert_eq!(judge(&mut checker, &again), CommitVerdict::Accept);
-    checker.noted(Seq(103), CommitId::NONE, &[]);
+    checker.record_transaction(Seq(103), CommitId::NONE, &[]);
     assert_eq!(judge(&mut checker, &again), CommitVerdict::Accept);
 }
 
@@ -143,8 +142,8 @@ fn a_repeated_commit_is_recognised_by_its_id() {
 fn a_change_of_a_stateless_object_conflicts_with_every_commit_but_its_creation_does_not() {
     let mut checker = checker();
     let store = |checker: &mut CommitChecker, seq, oid| {
-        checker.noted(Seq(seq), id(seq), &[Oid(oid)]);
-        checker.note_stateless(Oid(oid), exists(Oid(oid)));
+        checker.record_transaction(Seq(seq), id(seq), &[Oid(oid)]);
+        checker.record_stateless_write(Oid(oid), exists(Oid(oid)));
     };
     let unrelated =
         |base, count| Asked { commit_id: id(count), touched: Some(set(&[5])), ..ask(base, &[5]) };
@@ -154,7 +153,7 @@ fn a_change_of_a_stateless_object_conflicts_with_every_commit_but_its_creation_d
     store(&mut checker, 105, 50);
     assert!(is_conflict(&judge(&mut checker, &unrelated(104, 901))));
     assert_eq!(judge(&mut checker, &unrelated(105, 902)), CommitVerdict::Accept);
-    checker.truncated(Seq(104));
+    checker.forget_transactions_after(Seq(104));
     assert_eq!(judge(&mut checker, &unrelated(104, 903)), CommitVerdict::Accept);
     store(&mut checker, 105, 7);
     assert!(is_conflict(&judge(&mut checker, &unrelated(104, 904))));
@@ -170,7 +169,7 @@ fn a_conflict_is_final() {
     let asked = ask(102, &[3]);
     assert!(is_conflict(&judge(&mut checker, &asked)));
     // The transaction that it conflicted with is gone, but the client may have been told of the conflict.
-    checker.truncated(Seq(102));
+    checker.forget_transactions_after(Seq(102));
     assert!(is_conflict(&judge(&mut checker, &asked)));
     assert_eq!(judge(&mut checker, &Asked { commit_id: id(55), ..asked }), CommitVerdict::Accept);
 }
@@ -182,7 +181,7 @@ fn an_unknown_outcome_is_reported_as_such() {
     let CommitVerdict::Refused(why) = judge(&mut checker(), &ask(104, &[5])) else { panic!() };
     assert!(why.contains("the chain ends at 103"), "{why}");
     let mut jumped = checker();
-    jumped.jumped(Seq(500));
+    jumped.reset_to_seq(Seq(500));
     assert!(matches!(judge(&mut jumped, &ask(103, &[5])), CommitVerdict::Refused(_)));
 }
 
@@ -191,7 +190,7 @@ fn the_window_of_changes_is_bounded_and_a_base_before_it_conflicts() {
     let mut checker = CommitChecker::new(Seq(0));
     let many: Vec<Oid> = (1000..401_000).map(Oid).collect();
     for seq in 1..=4 {
-        checker.noted(Seq(seq), id(seq), &many);
+        checker.record_transaction(Seq(seq), id(seq), &many);
     }
     let quiet = |base| Asked { touched: Some(set(&[5])), ..ask(base, &[5]) };
     assert_eq!(judge(&mut checker, &quiet(2)), CommitVerdict::Accept);
@@ -225,26 +224,26 @@ fn removed_objects_cannot_be_used_again() {
     // The base has 0 to 5, and holes at 6 and 7; 6 to 9 were stored later. 10 to 29 were given out; S1 holds 12, and
     // another session holds 13.
     let base = FileOidBounds {
-        unused: Some(set(&[6, 7])),
-        map_end: Oid(8),
-        objects_end: Oid(8),
-        packed_below: Oid(8),
+        base_holes: Some(set(&[6, 7])),
+        base_oids_end: Oid(8),
+        file_oids_end: Oid(8),
+        packed_oids_end: Oid(8),
     };
     let mut pool = OidPool::new(base, Oid(40));
     pool.add_block(Oid(30), Oid(40));
-    pool.register(S1.holder, BOOT, &[(1, vec![Oid(12)]), (2, vec![Oid(13)])], &exists);
+    pool.register(S1.host, BOOT, &[(1, vec![Oid(12)]), (2, vec![Oid(13)])], &exists);
     let dead = set(&[4, 7]);
-    let acknowledged = Seq(103);
+    let acknowledged_seq = Seq(103);
     let context = CommitContext {
-        restored: Seq(0),
-        revived: None,
-        acknowledged,
-        exists: &exists,
-        pool: &pool,
-        dead: None,
-        stored: &stored,
+        last_restore_seq: Seq(0),
+        revived_oids: None,
+        acknowledged_seq,
+        object_exists: &exists,
+        oid_pool: &pool,
+        dead_oids: None,
+        read_committed_record: &stored,
     };
-    let during = CommitContext { dead: Some(&dead), ..context };
+    let during = CommitContext { dead_oids: Some(&dead), ..context };
     let refers = |base, oids: &[u64]| Asked { records: vec![record(5, 0, oids)], ..ask(base, &[]) };
     let gone = |verdict| match verdict {
         CommitVerdict::Conflict { dead, .. } => dead.iter().map(|oid| oid.0).collect::<Vec<_>>(),
@@ -282,21 +281,21 @@ fn removed_objects_cannot_be_used_again() {
 #[test]
 fn an_old_reference_to_a_missing_object_is_accepted() {
     let base = FileOidBounds {
-        unused: Some(set(&[10, 11])),
-        map_end: Oid(12),
-        objects_end: Oid(12),
-        packed_below: Oid(12),
+        base_holes: Some(set(&[10, 11])),
+        base_oids_end: Oid(12),
+        file_oids_end: Oid(12),
+        packed_oids_end: Oid(12),
     };
     let pool = OidPool::new(base, Oid(12));
     let before = |oid: Oid| Ok((oid.0 == 5).then(|| record(5, 0, &[1, 10]).1));
     let context = CommitContext {
-        restored: Seq(0),
-        revived: None,
-        acknowledged: Seq(103),
-        exists: &exists,
-        pool: &pool,
-        dead: None,
-        stored: &before,
+        last_restore_seq: Seq(0),
+        revived_oids: None,
+        acknowledged_seq: Seq(103),
+        object_exists: &exists,
+        oid_pool: &pool,
+        dead_oids: None,
+        read_committed_record: &before,
     };
     let refers =
         |oid: u64, to: &[u64]| Asked { records: vec![record(oid, 1, to)], ..ask(103, &[]) };
@@ -306,14 +305,14 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
     // If the offset map could not be read, each object is looked up.
     let pool = OidPool::new(
         FileOidBounds {
-            unused: None,
-            map_end: Oid(12),
-            objects_end: Oid(12),
-            packed_below: Oid(12),
+            base_holes: None,
+            base_oids_end: Oid(12),
+            file_oids_end: Oid(12),
+            packed_oids_end: Oid(12),
         },
         Oid(12),
     );
-    let context = CommitContext { pool: &pool, ..context };
+    let context = CommitContext { oid_pool: &pool, ..context };
     assert_eq!(judge_on(&mut checker(), &refers(6, &[1, 9]), &context), CommitVerdict::Accept);
     assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &context)));
 }
@@ -352,19 +351,19 @@ impl CommittedStateView for Shown<'_> {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         Ok(self.0.get(&oid).cloned())
     }
-    fn load_before(&self, _: Oid, _: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
+    fn load_as_of_seq(&self, _: Oid, _: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
         panic!("no load takes more than one share")
     }
-    fn applied(&self) -> Seq {
+    fn visible_seq(&self) -> Seq {
         self.1
     }
-    fn acknowledged(&self) -> Seq {
+    fn acknowledged_seq(&self) -> Seq {
         self.1
     }
     fn has_root(&self) -> bool {
         true
     }
-    fn ahead(&self) -> Option<UncommittedTail> {
+    fn uncommitted_tail(&self) -> Option<UncommittedTail> {
         let Shown(_, Seq(applied), ahead) = *self;
         let oids = ahead.iter().flat_map(|(_, records)| records.iter().map(|(oid, _)| oid.0));
         let seq = Seq(applied + ahead.len() as u64);
@@ -412,7 +411,7 @@ impl Bank {
         };
         for conn in 0..4 {
             let member = &mut bank.members[conn % 2];
-            member.sessions.opened(
+            member.sessions.on_client_connected(
                 ConnId(conn as u64),
                 Default::default(),
                 Now::default(),
@@ -431,9 +430,9 @@ impl Bank {
             let (commit_id, records) = &self.chain[member.applied.0 as usize - 1];
             member.records.extend(records.iter().cloned());
             let oids: Vec<Oid> = records.iter().map(|(oid, _)| *oid).collect();
-            member.sessions.applied(member.applied, &oids, *commit_id);
+            member.sessions.on_transaction_visible(member.applied, &oids, *commit_id);
             let shown = Shown(&member.records, member.applied, &[]);
-            member.sessions.wake(Now::default(), &shown, &mut member.out);
+            member.sessions.wake_waiters(Now::default(), &shown, &mut member.out);
         }
     }
 
@@ -445,7 +444,7 @@ impl Bank {
         let shown = Shown(&asking.records, asking.applied, &[]);
         match action {
             SessionAction::Ask { id, ask: RequestToMaster::Sync } => {
-                asking.sessions.synced(id, self.committed, now, &shown, &mut out);
+                asking.sessions.on_sync_answer(id, self.committed, now, &shown, &mut out);
             }
             SessionAction::Ask { id, ask: RequestToMaster::Commit(commit) } => {
                 let ForwardedCommit { commit_id, session, base, ahead, records, touched, .. } =
@@ -453,45 +452,54 @@ impl Bank {
                 let request = CommitRequest {
                     commit_id,
                     session: SessionKey {
-                        holder: crate::durus::SessionHost::Node(NodeId(member as u64 + 1)),
+                        host: crate::durus::SessionHost::Node(NodeId(member as u64 + 1)),
                         session,
                     },
-                    base,
-                    ahead: ahead.map(|(_, seq)| seq),
+                    base_seq: base,
+                    known_uncommitted_seq: ahead.map(|(_, seq)| seq),
                     records: &records,
-                    touched: touched.as_ref(),
+                    read_set: touched.as_ref(),
                 };
                 let exists = |oid: Oid| oid.0 < ACCOUNTS + 4;
                 let context = CommitContext {
-                    restored: Seq(0),
-                    revived: None,
-                    acknowledged: self.committed,
-                    exists: &exists,
-                    pool: &self.pool,
-                    dead: None,
-                    stored: &stored,
+                    last_restore_seq: Seq(0),
+                    revived_oids: None,
+                    acknowledged_seq: self.committed,
+                    object_exists: &exists,
+                    oid_pool: &self.pool,
+                    dead_oids: None,
+                    read_committed_record: &stored,
                 };
-                match self.checker.check(&request, &context).unwrap() {
+                match self.checker.check_commit(&request, &context).unwrap() {
                     CommitVerdict::Accept => {
                         let oids: Vec<Oid> = records.iter().map(|(oid, _)| *oid).collect();
                         self.chain.push((commit_id, records.to_vec()));
-                        self.checker.noted(Seq(self.chain.len() as u64), commit_id, &oids);
+                        self.checker.record_transaction(
+                            Seq(self.chain.len() as u64),
+                            commit_id,
+                            &oids,
+                        );
                         // The answer is lost: the request is sent again.
                     }
                     CommitVerdict::InFlight(seq) | CommitVerdict::AlreadyCommitted(seq) => {
-                        asking.sessions.committed(id, seq, now, &shown, &mut out);
+                        asking.sessions.on_committed_answer(id, seq, now, &shown, &mut out);
                     }
                     CommitVerdict::Conflict { dead, changed_by, .. } => {
-                        asking.sessions.conflict(id, &dead, changed_by, now, &shown, &mut out);
+                        asking
+                            .sessions
+                            .on_conflict_answer(id, &dead, changed_by, now, &shown, &mut out);
                     }
-                    CommitVerdict::SendTouched => asking.sessions.send_touched(id, &mut out),
+                    CommitVerdict::SendTouched => {
+                        asking.sessions.resend_commit_with_read_set(id, &mut out)
+                    }
                     CommitVerdict::Refused(why) => panic!("{why}"),
                 }
             }
             // Granted at once: delaying the commits of others does not change which commits are accepted.
             SessionAction::Ask { id, ask: RequestToMaster::Turn(_) } => {
-                let grant = TurnGrant { seq: Seq(self.chain.len() as u64), tail: shown.ahead() };
-                asking.sessions.on_turn(id, &grant, now, &shown, &mut out);
+                let grant =
+                    TurnGrant { seq: Seq(self.chain.len() as u64), tail: shown.uncommitted_tail() };
+                asking.sessions.on_turn_granted(id, &grant, now, &shown, &mut out);
             }
             SessionAction::Release { .. } => {}
             other => panic!("{other:?}"),
@@ -541,7 +549,7 @@ impl Bank {
         let ahead = self.random.below(appended.len() as u64 + 1) as usize;
         let shown = Shown(&member.records, member.applied, &appended[..ahead]);
         let conn = ConnId(client as u64);
-        member.sessions.data(conn, bytes, Now::default(), &shown, &mut member.out);
+        member.sessions.on_client_data(conn, bytes, Now::default(), &shown, &mut member.out);
         self.settle(client)
     }
 

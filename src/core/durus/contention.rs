@@ -11,19 +11,19 @@ use crate::delays::{COMMIT_TURN_MS_MAX, CONTENTION_MS, PROMPT_MS, RESERVATION_MS
 use crate::types::Now;
 
 /// Bounds for the number of commits after which a session stops taking turns.
-const TURNS_MIN: u32 = 8;
-const TURNS_MAX: u32 = 512;
-/// The factor by which each refusal raises that number. It is halved after `TURNS_MAX` commits without a turn.
-const GROWTH: u32 = 4;
+const COMMITS_WITH_TURN_MIN: u32 = 8;
+const COMMITS_WITH_TURN_MAX: u32 = 512;
+/// The factor by which each refusal raises that number. It is halved after `COMMITS_WITH_TURN_MAX` commits without a turn.
+const TURN_COUNT_GROWTH_FACTOR: u32 = 4;
 /// A turn lasts this many times as long as the session's last commit, which has included a round trip to the master.
-const COMMITS_PER_TURN: u64 = 2;
+const TURN_TO_COMMIT_TIME_RATIO: u64 = 2;
 
 /// When the commits of a node's or a proxy's sessions have last got in each other's way.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct LastCollision(Option<Now>);
 
 impl LastCollision {
-    pub fn note(&mut self, now: Now) {
+    pub fn record_collision(&mut self, now: Now) {
         self.0 = Some(now);
     }
 
@@ -41,15 +41,16 @@ pub(super) struct Contention {
     turns_after_refusal: u32,
     commits_without_turn: u32,
     /// How long the last commit has waited for its outcome.
-    last_commit_ms: u64,
+    last_commit_duration_ms: u64,
     /// In its last commit, the client needed longer than a turn to send its data. Others would wait in vain.
-    is_slow: bool,
+    is_client_too_slow_for_turn: bool,
 }
 
 impl Contention {
     /// The master has refused a commit because of another one.
-    pub fn on_refused(&mut self) {
-        self.turns_after_refusal = (GROWTH * self.turns_after_refusal).clamp(TURNS_MIN, TURNS_MAX);
+    pub fn on_commit_refused(&mut self) {
+        self.turns_after_refusal = (TURN_COUNT_GROWTH_FACTOR * self.turns_after_refusal)
+            .clamp(COMMITS_WITH_TURN_MIN, COMMITS_WITH_TURN_MAX);
         self.turns_left = self.turns_after_refusal;
         self.commits_without_turn = 0;
     }
@@ -57,17 +58,17 @@ impl Contention {
     /// Others have changed the client's cache, or may soon because the client is new.
     pub fn on_cache_changed(&mut self, collision: LastCollision, now: Now) {
         if self.turns_left > 0 || collision.is_recent(now) {
-            self.turns_left = self.turns_after_refusal.max(TURNS_MIN);
+            self.turns_left = self.turns_after_refusal.max(COMMITS_WITH_TURN_MIN);
         }
     }
 
     /// The client has sent its data, or aborted, `after_ms` after the answer to `C`.
-    pub fn on_data(&mut self, after_ms: u64, is_only_node: bool) {
-        self.is_slow = after_ms >= self.turn_ms(is_only_node);
+    pub fn on_commit_data(&mut self, after_ms: u64, is_only_node: bool) {
+        self.is_client_too_slow_for_turn = after_ms >= self.turn_duration_ms(is_only_node);
     }
 
-    pub fn on_outcome(&mut self, after_ms: u64) {
-        self.last_commit_ms = after_ms;
+    pub fn record_commit_duration(&mut self, after_ms: u64) {
+        self.last_commit_duration_ms = after_ms;
     }
 
     /// Counts a commit that begins. Returns the length of its turn, if it takes one.
@@ -76,19 +77,20 @@ impl Contention {
         if is_contended {
             self.turns_left -= 1;
         } else {
-            self.commits_without_turn = (self.commits_without_turn + 1) % TURNS_MAX;
+            self.commits_without_turn = (self.commits_without_turn + 1) % COMMITS_WITH_TURN_MAX;
             if self.commits_without_turn == 0 {
                 self.turns_after_refusal /= 2;
             }
         }
-        ((is_contended || is_only_node) && !self.is_slow).then(|| self.turn_ms(is_only_node))
+        ((is_contended || is_only_node) && !self.is_client_too_slow_for_turn)
+            .then(|| self.turn_duration_ms(is_only_node))
     }
 
-    fn turn_ms(&self, is_only_node: bool) -> u64 {
+    fn turn_duration_ms(&self, is_only_node: bool) -> u64 {
         if is_only_node {
             return COMMIT_TURN_MS_MAX;
         }
-        (COMMITS_PER_TURN * self.last_commit_ms + PROMPT_MS)
+        (TURN_TO_COMMIT_TIME_RATIO * self.last_commit_duration_ms + PROMPT_MS)
             .clamp(RESERVATION_MS, COMMIT_TURN_MS_MAX)
     }
 }

@@ -1,7 +1,7 @@
 //! When the sync of a session waits for the commits or the syncs of other sessions.
 
 use super::testing::*;
-use crate::delays::RESERVATION_WAIT_MS;
+use crate::delays::COMMIT_TURN_WAIT_MS;
 use crate::types::{CommitId, ConnId};
 
 /// A and B have the objects 1 and 2 in their caches.
@@ -33,7 +33,7 @@ fn the_sync_after_a_conflict_waits_until_a_rival_commit_is_decided_or_overdue() 
         if is_stored {
             node.apply(&[(1, record(1, b"new"))], commit_id);
         } else {
-            node.later(RESERVATION_WAIT_MS);
+            node.later(COMMIT_TURN_WAIT_MS);
         }
         node.sync_all();
         assert_eq!(node.sent(B), told(if is_stored { &[1] } else { &[] }));
@@ -61,7 +61,7 @@ fn after_a_conflict_only_the_sync_that_follows_a_commit_waits_for_undecided_comm
 #[test]
 fn a_second_round_of_syncs_need_not_wait_for_the_first_and_answers_it_too() {
     let mut node = Node::with_two();
-    node.sessions.set_rounds_max(2);
+    node.sessions.set_concurrent_syncs_max(2);
     node.send(A, b"S");
     let first = node.sync_id();
     node.send(B, b"S");
@@ -70,5 +70,5 @@ fn a_second_round_of_syncs_need_not_wait_for_the_first_and_answers_it_too() {
     let second = node.sync_id();
     node.synced(second, 10);
     assert_eq!((node.sent(A), node.sent(B)), (told(&[]), told(&[])));
-    assert!(!node.sessions.outstanding(first));
+    assert!(!node.sessions.is_request_outstanding(first));
 }

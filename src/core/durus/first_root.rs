@@ -24,72 +24,80 @@ use crate::types::{BootId, ConnId, Now, Oid, Seq};
 /// answer.
 #[derive(Serialize, Deserialize)]
 pub struct RootCreationArbiter<A> {
-    maker: Option<(SessionKey, Now)>,
+    permitted_creator: Option<(SessionKey, Now)>,
     /// The session of a proxy that holds the root's oid.
-    holder: Option<SessionKey>,
-    waiting: VecDeque<(A, SessionKey, Now)>,
+    root_oid_holder: Option<SessionKey>,
+    waiting_requests: VecDeque<(A, SessionKey, Now)>,
 }
 
 impl<A> Default for RootCreationArbiter<A> {
     fn default() -> RootCreationArbiter<A> {
-        RootCreationArbiter { maker: None, holder: None, waiting: VecDeque::new() }
+        RootCreationArbiter {
+            permitted_creator: None,
+            root_oid_holder: None,
+            waiting_requests: VecDeque::new(),
+        }
     }
 }
 
 impl<A: Copy + PartialEq> RootCreationArbiter<A> {
     /// Adds a request. The same request may arrive again.
-    pub fn ask(&mut self, asker: A, session: SessionKey, now: Now) {
-        if self.waiting.iter().all(|(other, ..)| *other != asker) {
-            self.waiting.push_back((asker, session, now));
+    pub fn enqueue_request(&mut self, asker: A, session: SessionKey, now: Now) {
+        if self.waiting_requests.iter().all(|(other, ..)| *other != asker) {
+            self.waiting_requests.push_back((asker, session, now));
         }
     }
 
     /// Records which session holds the root's oid now.
-    pub fn set_holder(&mut self, holder: Option<SessionKey>) {
-        self.holder = holder.filter(|session| matches!(session.holder, SessionHost::Proxy(_)));
+    pub fn set_root_oid_holder(&mut self, holder: Option<SessionKey>) {
+        self.root_oid_holder =
+            holder.filter(|session| matches!(session.host, SessionHost::Proxy(_)));
     }
 
     /// The proxy that holds the root's oid, if the next waiting session is blocked by it.
-    pub fn blocker(&self) -> Option<BootId> {
-        let (_, next, _) = self.waiting.front()?;
-        match self.holder.filter(|holder| holder != next)?.holder {
+    pub fn blocking_proxy(&self) -> Option<BootId> {
+        let (_, next, _) = self.waiting_requests.front()?;
+        match self.root_oid_holder.filter(|holder| holder != next)?.host {
             SessionHost::Proxy(proxy) => Some(proxy),
             SessionHost::Node(_) => None,
         }
     }
 
     /// Forgets a session that has ended.
-    pub fn end(&mut self, session: SessionKey) {
-        self.maker.take_if(|(maker, _)| *maker == session);
-        self.waiting.retain(|(_, other, _)| *other != session);
+    pub fn forget_session(&mut self, session: SessionKey) {
+        self.permitted_creator.take_if(|(maker, _)| *maker == session);
+        self.waiting_requests.retain(|(_, other, _)| *other != session);
     }
 
     /// Returns the next session that may create the root, either because no other session is creating it, or because
     /// it has waited long enough.
-    pub fn next(&mut self, now: Now) -> Option<A> {
+    pub fn grant_next_creator(&mut self, now: Now) -> Option<A> {
         let is_over = |since: Now| now.since_ms(since) >= FIRST_ROOT_WAIT_MS;
-        let (asker, session, since) = *self.waiting.front()?;
-        let is_free =
-            self.maker.is_none_or(|(maker, granted)| maker == session || is_over(granted));
-        if (!is_free || self.blocker().is_some()) && !is_over(since) {
+        let (asker, session, since) = *self.waiting_requests.front()?;
+        let is_free = self
+            .permitted_creator
+            .is_none_or(|(maker, granted)| maker == session || is_over(granted));
+        if (!is_free || self.blocking_proxy().is_some()) && !is_over(since) {
             return None;
         }
-        self.waiting.pop_front();
-        self.maker = Some((session, now));
+        self.waiting_requests.pop_front();
+        self.permitted_creator = Some((session, now));
         Some(asker)
     }
 
     /// Takes all waiting requests. To be called once a root exists.
-    pub fn all(&mut self) -> impl Iterator<Item = A> + use<A> {
-        std::mem::take(&mut self.waiting).into_iter().map(|(asker, ..)| asker)
+    pub fn take_all_waiting(&mut self) -> impl Iterator<Item = A> + use<A> {
+        std::mem::take(&mut self.waiting_requests).into_iter().map(|(asker, ..)| asker)
     }
 
     /// The time at which `grant_next_creator` may return a session, in microseconds of the monotonic clock; None if
     /// none waits.
-    pub fn due_us(&self) -> Option<u64> {
-        let (.., since) = self.waiting.front()?;
-        let start_us = match self.maker {
-            Some((_, granted)) if self.blocker().is_none() => granted.mono_us.min(since.mono_us),
+    pub fn next_grant_due_us(&self) -> Option<u64> {
+        let (.., since) = self.waiting_requests.front()?;
+        let start_us = match self.permitted_creator {
+            Some((_, granted)) if self.blocking_proxy().is_none() => {
+                granted.mono_us.min(since.mono_us)
+            }
             _ => since.mono_us,
         };
         Some(start_us + FIRST_ROOT_WAIT_MS * 1000)
@@ -98,18 +106,23 @@ impl<A: Copy + PartialEq> RootCreationArbiter<A> {
 
 impl Sessions {
     /// Asks the master about the missing root, which a client requests before it has read anything else.
-    pub(super) fn ask_first_root(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
-        let id = self.new_id();
-        self.requests.insert(id, conn);
-        self.wait(conn, WaitState::FirstRoot { id }, now);
+    pub(super) fn request_root_creation(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        let id = self.next_request_id();
+        self.session_by_request_id.insert(id, conn);
+        self.set_wait_state(conn, WaitState::FirstRoot { id }, now);
         // So that the master is told when this session ends.
-        self.sessions.get_mut(&conn).expect("an open session").held_oids = true;
+        self.sessions.get_mut(&conn).expect("an open session").may_hold_oids_on_master = true;
         out.push(SessionAction::Ask { id, ask: RequestToMaster::FirstRoot { session: conn.0 } });
     }
 
     /// Handles the answer to a FirstRoot. The root exists at `seq`, and the session reads it once `seq` is visible on
     /// this node. 0 means that there is no root, and the client may create it.
-    pub fn first_root(
+    pub fn on_first_root_answer(
         &mut self,
         id: u64,
         seq: Seq,
@@ -117,18 +130,18 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(conn) = self.requests.get(&id).copied() else { return };
+        let Some(conn) = self.session_by_request_id.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(WaitState::FirstRoot { .. }) = session.waiting else { return };
-        session.waiting = None;
-        self.requests.remove(&id);
+        let Some(WaitState::FirstRoot { .. }) = session.wait_state else { return };
+        session.wait_state = None;
+        self.session_by_request_id.remove(&id);
         if seq == Seq(0) {
             let done = self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out);
-            return self.continue_session(conn, done, now, view, out);
+            return self.continue_or_close_session(conn, done, now, view, out);
         }
-        self.wait(conn, WaitState::Visible(seq, CommandAwaitingSeq::FirstRoot), now);
-        self.visible.insert((seq, conn));
-        self.wake(now, view, out);
+        self.set_wait_state(conn, WaitState::Visible(seq, CommandAwaitingSeq::FirstRoot), now);
+        self.awaiting_visible_seq.insert((seq, conn));
+        self.wake_waiters(now, view, out);
     }
 }
 
@@ -143,45 +156,57 @@ mod tests {
     }
 
     fn session(session: u64) -> SessionKey {
-        SessionKey { holder: crate::durus::SessionHost::Node(NodeId(1)), session }
+        SessionKey { host: crate::durus::SessionHost::Node(NodeId(1)), session }
     }
 
     #[test]
     fn one_session_may_create_the_root_and_the_others_wait() {
         let mut root = RootCreationArbiter::default();
-        (1..=3).for_each(|of| root.ask(of, session(of), at(of)));
-        root.ask(2, session(2), at(5));
-        assert_eq!((root.next(at(5)), root.next(at(5))), (Some(1), None));
-        // The session that may create the root is told so again.
-        root.ask(9, session(1), at(6));
-        assert_eq!(root.next(at(7)), None, "another session may create it");
-        assert_eq!(root.due_us(), Some((2 + FIRST_ROOT_WAIT_MS) * 1000));
-        // It leaves: the next one may create the root.
-        root.end(session(1));
-        assert_eq!((root.next(at(8)), root.next(at(8))), (Some(2), None));
+        (1..=3).for_each(|of| root.enqueue_request(of, session(of), at(of)));
+        root.enqueue_request(2, session(2), at(5));
         assert_eq!(
-            (root.next(at(2 + FIRST_ROOT_WAIT_MS)), root.next(at(3 + FIRST_ROOT_WAIT_MS))),
+            (root.grant_next_creator(at(5)), root.grant_next_creator(at(5))),
+            (Some(1), None)
+        );
+        // The session that may create the root is told so again.
+        root.enqueue_request(9, session(1), at(6));
+        assert_eq!(root.grant_next_creator(at(7)), None, "another session may create it");
+        assert_eq!(root.next_grant_due_us(), Some((2 + FIRST_ROOT_WAIT_MS) * 1000));
+        // It leaves: the next one may create the root.
+        root.forget_session(session(1));
+        assert_eq!(
+            (root.grant_next_creator(at(8)), root.grant_next_creator(at(8))),
+            (Some(2), None)
+        );
+        assert_eq!(
+            (
+                root.grant_next_creator(at(2 + FIRST_ROOT_WAIT_MS)),
+                root.grant_next_creator(at(3 + FIRST_ROOT_WAIT_MS))
+            ),
             (None, Some(3))
         );
-        root.ask(4, session(4), at(3000));
-        root.ask(5, session(5), at(3000));
-        assert_eq!(root.all().collect::<Vec<_>>(), [4, 5]);
-        assert_eq!((root.next(at(9000)), root.due_us()), (None, None));
+        root.enqueue_request(4, session(4), at(3000));
+        root.enqueue_request(5, session(5), at(3000));
+        assert_eq!(root.take_all_waiting().collect::<Vec<_>>(), [4, 5]);
+        assert_eq!((root.grant_next_creator(at(9000)), root.next_grant_due_us()), (None, None));
     }
 
     #[test]
     fn a_session_waits_while_another_one_of_a_proxy_holds_the_oid() {
-        let holder = SessionKey { holder: SessionHost::Proxy(BootId(8)), session: 1 };
+        let holder = SessionKey { host: SessionHost::Proxy(BootId(8)), session: 1 };
         let mut root = RootCreationArbiter::default();
-        root.ask(1, holder, at(0));
-        assert_eq!(root.next(at(0)), Some(1));
-        root.set_holder(Some(holder));
-        assert_eq!(root.blocker(), None, "nobody waits");
-        root.ask(2, session(2), at(9000));
-        assert_eq!((root.next(at(9001)), root.blocker()), (None, Some(BootId(8))));
-        assert_eq!(root.due_us(), Some((9000 + FIRST_ROOT_WAIT_MS) * 1000));
-        root.set_holder(None);
-        assert_eq!(root.next(at(9002)), Some(2));
+        root.enqueue_request(1, holder, at(0));
+        assert_eq!(root.grant_next_creator(at(0)), Some(1));
+        root.set_root_oid_holder(Some(holder));
+        assert_eq!(root.blocking_proxy(), None, "nobody waits");
+        root.enqueue_request(2, session(2), at(9000));
+        assert_eq!(
+            (root.grant_next_creator(at(9001)), root.blocking_proxy()),
+            (None, Some(BootId(8)))
+        );
+        assert_eq!(root.next_grant_due_us(), Some((9000 + FIRST_ROOT_WAIT_MS) * 1000));
+        root.set_root_oid_holder(None);
+        assert_eq!(root.grant_next_creator(at(9002)), Some(2));
     }
 
     fn empty() -> Node {
@@ -224,11 +249,14 @@ mod tests {
     fn when_a_session_ends_the_next_one_may_create_the_root() {
         let mut node = empty();
         let ids = ids(&mut node);
-        node.sessions.closed(A, &mut node.out);
+        node.sessions.on_connection_closed(A, &mut node.out);
         assert!(matches!(
             node.asked()[..],
             [SessionAction::Ask { ask: RequestToMaster::FreeSession { session: 1 }, .. }]
         ));
-        assert!(!node.sessions.outstanding(ids[0]) && node.sessions.outstanding(ids[1]));
+        assert!(
+            !node.sessions.is_request_outstanding(ids[0])
+                && node.sessions.is_request_outstanding(ids[1])
+        );
     }
 }

@@ -29,32 +29,32 @@ use crate::types::{ConnId, Generation, Oid, Seq};
 const LOG_OIDS_MAX: usize = 1 << 14;
 const LOG_TRANSACTIONS_MAX: usize = 1 << 12;
 /// What each transaction costs, in oids, in addition to its own oids.
-const TRANSACTION_OIDS: usize = LOG_OIDS_MAX / LOG_TRANSACTIONS_MAX;
+const TRANSACTION_COST_IN_OIDS: usize = LOG_OIDS_MAX / LOG_TRANSACTIONS_MAX;
 
 /// Limit for an idle session's set of changes that includes objects which its client cannot have in its cache. It holds
 /// 16,000 oids if they are far apart.
-pub(super) const IDLE_BYTES_MAX: u64 = 32 << 10;
+pub(super) const IDLE_INVALID_SET_BYTES_MAX: u64 = 32 << 10;
 
 /// One transaction in the `ChangeLog`, with the objects that it has changed.
 #[derive(Serialize, Deserialize)]
 struct ChangeLogEntry {
     seq: Seq,
     /// The session of this node that made this commit.
-    owner: Option<ConnId>,
-    oids: Arc<[Oid]>,
+    committing_session: Option<ConnId>,
+    changed_oids: Arc<[Oid]>,
 }
 
 /// The recent transactions that became visible on this node.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct ChangeLog {
     changes: VecDeque<ChangeLogEntry>,
-    oids: usize,
-    last: Seq,
-    round: Option<ChangeLogTrimPass>,
+    logged_oid_count: usize,
+    last_visible_seq: Seq,
+    trim_pass: Option<ChangeLogTrimPass>,
     /// Oids that idle sessions have dropped from their sets. Cleared when no session depends on it any more.
-    dropped: RoaringTreemap,
+    oids_dropped_by_idle_sessions: RoaringTreemap,
     /// Removed objects that some session has not reported yet; oldest first.
-    removals: VecDeque<PackRemovedOids>,
+    pack_removals: VecDeque<PackRemovedOids>,
     generation: Generation,
 }
 
@@ -68,41 +68,50 @@ struct PackRemovedOids {
 #[derive(Serialize, Deserialize)]
 struct ChangeLogTrimPass {
     /// The changes that the sessions read in this round.
-    first: Seq,
-    upto: Seq,
-    oids: RoaringTreemap,
+    first_seq: Seq,
+    last_seq: Seq,
+    changed_oids: RoaringTreemap,
     /// The last session that was brought forward; the order is that of their numbers.
-    after: Option<ConnId>,
+    last_advanced_session: Option<ConnId>,
     /// Work that is due in this round, in pushed oids times sessions.
-    due: usize,
-    /// Some session depends on `ChangeLog::dropped`.
-    dropped: bool,
+    accumulated_work: usize,
+    /// Some session depends on `ChangeLog::oids_dropped_by_idle_sessions`.
+    is_dropped_set_needed: bool,
 }
 
 impl ChangeLog {
     pub fn new(applied: Seq, generation: Generation) -> ChangeLog {
-        ChangeLog { last: applied, generation, ..ChangeLog::default() }
+        ChangeLog { last_visible_seq: applied, generation, ..ChangeLog::default() }
     }
 
     pub fn save(&self) -> SavedChangeLog {
-        let removals = self.removals.iter().map(|pack| (pack.generation, pack.oids.clone()));
+        let removals = self.pack_removals.iter().map(|pack| (pack.generation, pack.oids.clone()));
         SavedChangeLog {
-            last: self.last,
+            last_visible_seq: self.last_visible_seq,
             generation: self.generation,
-            dropped: self.dropped.clone(),
-            removals: removals.collect(),
+            oids_dropped_by_idle_sessions: self.oids_dropped_by_idle_sessions.clone(),
+            pack_removals: removals.collect(),
         }
     }
 
     pub fn restore(saved: SavedChangeLog) -> ChangeLog {
-        let SavedChangeLog { last, generation, dropped, removals } = saved;
+        let SavedChangeLog {
+            last_visible_seq,
+            generation,
+            oids_dropped_by_idle_sessions,
+            pack_removals: removals,
+        } = saved;
         let removals =
             removals.into_iter().map(|(generation, oids)| PackRemovedOids { generation, oids });
-        ChangeLog { dropped, removals: removals.collect(), ..ChangeLog::new(last, generation) }
+        ChangeLog {
+            oids_dropped_by_idle_sessions,
+            pack_removals: removals.collect(),
+            ..ChangeLog::new(last_visible_seq, generation)
+        }
     }
 
-    pub fn last(&self) -> Seq {
-        self.last
+    pub fn last_seq(&self) -> Seq {
+        self.last_visible_seq
     }
 
     pub fn generation(&self) -> Generation {
@@ -110,281 +119,315 @@ impl ChangeLog {
     }
 
     /// Adds one transaction. Without sessions, its oids are not kept.
-    pub fn push(&mut self, seq: Seq, owner: Option<ConnId>, oids: &[Oid], has_sessions: bool) {
-        let last = self.last;
+    pub fn push(
+        &mut self,
+        seq: Seq,
+        committing_session: Option<ConnId>,
+        oids: &[Oid],
+        has_sessions: bool,
+    ) {
+        let last = self.last_visible_seq;
         assert!(seq == last.next(), "transaction {seq} became visible after {last}");
-        self.last = seq;
+        self.last_visible_seq = seq;
         if has_sessions && !oids.is_empty() && !mutant!(InvalidationLost) {
-            self.oids += oids.len();
-            self.changes.push_back(ChangeLogEntry { seq, owner, oids: oids.into() });
+            self.logged_oid_count += oids.len();
+            self.changes.push_back(ChangeLogEntry {
+                seq,
+                committing_session,
+                changed_oids: oids.into(),
+            });
         }
     }
 
     /// Called after a `push` of `oids` oids. Returns how many sessions must be brought forward now, and the session
     /// after which to begin.
-    pub fn turns(&mut self, oids: usize, sessions: usize) -> (usize, Option<ConnId>) {
-        if self.round.is_none() && self.is_full() {
-            self.begin_round();
+    pub fn take_due_trim_work(&mut self, oids: usize, sessions: usize) -> (usize, Option<ConnId>) {
+        if self.trim_pass.is_none() && self.is_full() {
+            self.begin_trim_pass();
         }
-        let Some(round) = &mut self.round else { return (0, None) };
-        round.due += (TRANSACTION_OIDS + oids) * sessions;
-        let turns = round.due / (LOG_OIDS_MAX / 2);
-        round.due %= LOG_OIDS_MAX / 2;
-        (turns, round.after)
+        let Some(round) = &mut self.trim_pass else { return (0, None) };
+        round.accumulated_work += (TRANSACTION_COST_IN_OIDS + oids) * sessions;
+        let turns = round.accumulated_work / (LOG_OIDS_MAX / 2);
+        round.accumulated_work %= LOG_OIDS_MAX / 2;
+        (turns, round.last_advanced_session)
     }
 
     fn is_full(&self) -> bool {
-        self.oids >= LOG_OIDS_MAX || self.changes.len() >= LOG_TRANSACTIONS_MAX
+        self.logged_oid_count >= LOG_OIDS_MAX || self.changes.len() >= LOG_TRANSACTIONS_MAX
     }
 
-    fn begin_round(&mut self) {
+    fn begin_trim_pass(&mut self) {
         let Some(first) = self.changes.front() else { return };
-        let mut oids = RoaringTreemap::new();
+        let mut changed_oids = RoaringTreemap::new();
         for change in &self.changes {
-            oids.extend(change.oids.iter().map(|oid| oid.0));
+            changed_oids.extend(change.changed_oids.iter().map(|oid| oid.0));
         }
         let first = first.seq;
-        let upto = self.last;
-        let round = ChangeLogTrimPass { first, upto, oids, after: None, due: 0, dropped: false };
-        self.round = Some(round);
+        let last_seq = self.last_visible_seq;
+        let round = ChangeLogTrimPass {
+            first_seq: first,
+            last_seq,
+            changed_oids,
+            last_advanced_session: None,
+            accumulated_work: 0,
+            is_dropped_set_needed: false,
+        };
+        self.trim_pass = Some(round);
     }
 
-    pub fn bring_forward(&mut self, conn: ConnId, invalid: &mut SessionInvalidations) {
-        let Some(mut round) = self.round.take() else { return };
-        let first = round.first;
-        if invalid.cursor < first && invalid.own < first {
-            invalid.oids |= &round.oids;
-            invalid.cursor = round.upto;
+    pub fn advance_session_cursor(&mut self, conn: ConnId, invalid: &mut SessionInvalidations) {
+        let Some(mut round) = self.trim_pass.take() else { return };
+        let first = round.first_seq;
+        if invalid.log_read_up_to_seq < first && invalid.own_last_commit_seq < first {
+            invalid.invalid_oids |= &round.changed_oids;
+            invalid.log_read_up_to_seq = round.last_seq;
         } else {
-            invalid.read(conn, self);
+            invalid.catch_up_with_log(conn, self);
         }
-        round.after = Some(conn);
-        self.round = Some(round);
+        round.last_advanced_session = Some(conn);
+        self.trim_pass = Some(round);
     }
 
-    /// To be called after `bring_forward`. If the session is idle (`takes_part` is false, and it has loaded nothing
+    /// To be called after `advance_session_cursor`. If the session is idle (`takes_part` is false, and it has loaded nothing
     /// since the last round), it keeps only what its client has `touched`, once its set is larger than `bytes_max`.
-    pub fn bound(
+    pub fn shrink_idle_invalidations(
         &mut self,
         invalid: &mut SessionInvalidations,
         takes_part: bool,
         touched: &RoaringTreemap,
         bytes_max: u64,
     ) {
-        let is_idle = !invalid.asked && !takes_part;
-        invalid.asked = false;
-        invalid.bytes = invalid.oids.serialized_size() as u64;
-        if is_idle && invalid.bytes > bytes_max {
-            if !invalid.oids.is_subset(&self.dropped) {
-                self.dropped |= &invalid.oids;
+        let is_idle = !invalid.has_loaded_recently && !takes_part;
+        invalid.has_loaded_recently = false;
+        invalid.memory_bytes = invalid.invalid_oids.serialized_size() as u64;
+        if is_idle && invalid.memory_bytes > bytes_max {
+            if !invalid.invalid_oids.is_subset(&self.oids_dropped_by_idle_sessions) {
+                self.oids_dropped_by_idle_sessions |= &invalid.invalid_oids;
             }
-            invalid.oids &= touched;
-            invalid.dropped = true;
-            invalid.bytes = invalid.oids.serialized_size() as u64;
+            invalid.invalid_oids &= touched;
+            invalid.has_dropped_idle_changes = true;
+            invalid.memory_bytes = invalid.invalid_oids.serialized_size() as u64;
         }
-        if let Some(round) = &mut self.round {
-            round.dropped |= invalid.dropped;
+        if let Some(round) = &mut self.trim_pass {
+            round.is_dropped_set_needed |= invalid.has_dropped_idle_changes;
         }
     }
 
     /// Ends the round once all sessions have been brought forward, and drops the part of the log that it covered.
-    pub fn end_round(&mut self) {
-        let Some(round) = self.round.take() else { return };
-        if !round.dropped {
-            self.dropped.clear();
+    pub fn end_trim_pass(&mut self) {
+        let Some(round) = self.trim_pass.take() else { return };
+        if !round.is_dropped_set_needed {
+            self.oids_dropped_by_idle_sessions.clear();
         }
-        let read = self.changes.partition_point(|change| change.seq <= round.upto);
+        let read = self.changes.partition_point(|change| change.seq <= round.last_seq);
         let read = self.changes.drain(..read);
-        self.oids -= read.map(|change| change.oids.len()).sum::<usize>();
+        self.logged_oid_count -= read.map(|change| change.changed_oids.len()).sum::<usize>();
     }
 
     /// Clears the log when no session is left.
-    pub fn forget(&mut self) {
+    pub fn clear(&mut self) {
         self.changes.clear();
-        self.oids = 0;
-        self.round = None;
-        self.dropped.clear();
+        self.logged_oid_count = 0;
+        self.trim_pass = None;
+        self.oids_dropped_by_idle_sessions.clear();
     }
 
     /// Moves the log to `to` without knowing the changes up to there.
-    pub fn jump(&mut self, to: Seq) {
-        self.forget();
-        self.last = to;
+    pub fn skip_to_seq(&mut self, to: Seq) {
+        self.clear();
+        self.last_visible_seq = to;
     }
 
     /// Records that this node's file is now of `generation`, whose pack has removed these objects.
-    pub fn remove(&mut self, generation: Generation, oids: &RoaringTreemap) {
+    pub fn record_pack_removal(&mut self, generation: Generation, oids: &RoaringTreemap) {
         let current = self.generation;
         assert!(generation > current, "generation {generation} after {current}");
         self.generation = generation;
         if !oids.is_empty() {
-            self.removals.push_back(PackRemovedOids { generation, oids: oids.clone() });
+            self.pack_removals.push_back(PackRemovedOids { generation, oids: oids.clone() });
         }
     }
 
     /// Drops the removals up to this generation, once all clients have been told of them.
-    pub fn told(&mut self, generation: Generation) {
-        self.removals.retain(|removal| removal.generation > generation);
+    pub fn drop_reported_removals(&mut self, generation: Generation) {
+        self.pack_removals.retain(|removal| removal.generation > generation);
     }
 }
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct SessionInvalidations {
     /// The log was read up to this seq.
-    cursor: Seq,
-    own: Seq,
+    log_read_up_to_seq: Seq,
+    own_last_commit_seq: Seq,
     /// Changes read from the log since the client was last told.
-    oids: RoaringTreemap,
+    invalid_oids: RoaringTreemap,
     /// The client was told of the removals up to this generation.
-    generation: Generation,
+    known_generation: Generation,
     /// Memory of `invalid_oids` when the session was last brought forward.
-    bytes: u64,
+    memory_bytes: u64,
     /// The client has loaded something since the session was last brought forward.
-    asked: bool,
-    /// Objects in `ChangeLog::dropped` that the client has not touched count as changed.
-    dropped: bool,
+    has_loaded_recently: bool,
+    /// Objects in `ChangeLog::oids_dropped_by_idle_sessions` that the client has not touched count as changed.
+    has_dropped_idle_changes: bool,
     /// Any object may have changed.
-    all: bool,
+    is_everything_invalid: bool,
 }
 
 impl SessionInvalidations {
     /// The state of a new session, which has read nothing so far.
     pub fn new(log: &ChangeLog) -> SessionInvalidations {
-        SessionInvalidations { cursor: log.last, generation: log.generation, ..Default::default() }
+        SessionInvalidations {
+            log_read_up_to_seq: log.last_visible_seq,
+            known_generation: log.generation,
+            ..Default::default()
+        }
     }
 
-    pub fn generation(&self) -> Generation {
-        self.generation
+    pub fn known_generation(&self) -> Generation {
+        self.known_generation
     }
 
     pub fn save(&mut self, conn: ConnId, log: &ChangeLog) -> SavedInvalidations {
         if !mutant!(SavedWithoutChanges) {
-            self.read(conn, log);
+            self.catch_up_with_log(conn, log);
         }
         SavedInvalidations {
-            oids: self.oids.clone(),
-            generation: self.generation,
-            dropped: self.dropped,
-            all: self.all,
+            invalid_oids: self.invalid_oids.clone(),
+            known_generation: self.known_generation,
+            has_dropped_idle_changes: self.has_dropped_idle_changes,
+            is_everything_invalid: self.is_everything_invalid,
         }
     }
 
     pub fn restore(saved: SavedInvalidations, log: &ChangeLog) -> SessionInvalidations {
-        let SavedInvalidations { oids, generation, dropped, all } = saved;
-        SessionInvalidations { oids, generation, dropped, all, ..SessionInvalidations::new(log) }
+        let SavedInvalidations {
+            invalid_oids,
+            known_generation,
+            has_dropped_idle_changes,
+            is_everything_invalid,
+        } = saved;
+        SessionInvalidations {
+            invalid_oids,
+            known_generation,
+            has_dropped_idle_changes,
+            is_everything_invalid,
+            ..SessionInvalidations::new(log)
+        }
     }
 
     /// Starts over at `seq`, for a client that has read nothing yet and will not read anything older.
     pub fn start_at(&mut self, seq: Seq) {
-        self.cursor = self.cursor.max(seq);
-        self.oids.clear();
-        self.bytes = 0;
-        self.dropped = false;
-        self.all = false;
+        self.log_read_up_to_seq = self.log_read_up_to_seq.max(seq);
+        self.invalid_oids.clear();
+        self.memory_bytes = 0;
+        self.has_dropped_idle_changes = false;
+        self.is_everything_invalid = false;
     }
 
-    pub fn bytes(&self) -> u64 {
-        self.bytes
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
     }
 
-    pub fn own_commit(&mut self, seq: Seq) {
-        self.own = self.own.max(seq);
+    pub fn record_own_commit(&mut self, seq: Seq) {
+        self.own_last_commit_seq = self.own_last_commit_seq.max(seq);
     }
 
     /// Marks these objects as invalid for this client, whatever the log says.
-    pub fn add(&mut self, oids: &[Oid]) {
-        self.oids.extend(oids.iter().map(|oid| oid.0));
+    pub fn mark_invalid(&mut self, oids: &[Oid]) {
+        self.invalid_oids.extend(oids.iter().map(|oid| oid.0));
     }
 
     /// Drops the changes that these objects have had so far: the client need not be told of them.
-    pub fn remove(&mut self, conn: ConnId, oids: &RoaringTreemap, log: &ChangeLog) {
-        self.read(conn, log);
-        self.oids -= oids;
+    pub fn mark_valid(&mut self, conn: ConnId, oids: &RoaringTreemap, log: &ChangeLog) {
+        self.catch_up_with_log(conn, log);
+        self.invalid_oids -= oids;
     }
 
     /// Records that the client got these oids for new objects. Drops changes of the removed objects that had them.
-    pub fn given(&mut self, conn: ConnId, oids: &[Oid], log: &ChangeLog) {
-        if self.generation < log.generation {
-            self.read(conn, log);
-            oids.iter().for_each(|oid| _ = self.oids.remove(oid.0));
+    pub fn on_new_oids_granted(&mut self, conn: ConnId, oids: &[Oid], log: &ChangeLog) {
+        if self.known_generation < log.generation {
+            self.catch_up_with_log(conn, log);
+            oids.iter().for_each(|oid| _ = self.invalid_oids.remove(oid.0));
         }
     }
 
     /// Those of `oids` that a pack may have removed since the client was last told.
-    pub fn removed_among(&self, oids: &RoaringTreemap, log: &ChangeLog) -> RoaringTreemap {
-        if self.all && self.generation < log.generation {
+    pub fn packed_away_among(&self, oids: &RoaringTreemap, log: &ChangeLog) -> RoaringTreemap {
+        if self.is_everything_invalid && self.known_generation < log.generation {
             return oids.clone();
         }
         let add = |found, removal: &PackRemovedOids| found | (oids & &removal.oids);
-        self.removals(log).fold(RoaringTreemap::new(), add)
+        self.unreported_removals(log).fold(RoaringTreemap::new(), add)
     }
 
     /// Records a gap in the log, after which everything that the client knows may be out of date.
-    pub fn jumped(&mut self, to: Seq) {
-        self.all = true;
-        self.cursor = to;
+    pub fn invalidate_all_after_gap(&mut self, to: Seq) {
+        self.is_everything_invalid = true;
+        self.log_read_up_to_seq = to;
     }
 
     /// Whether the client must be told that everything in its cache is invalid.
-    pub fn missed_all(&self) -> bool {
-        self.all
+    pub fn is_everything_invalid(&self) -> bool {
+        self.is_everything_invalid
     }
 
-    fn read(&mut self, conn: ConnId, log: &ChangeLog) {
+    fn catch_up_with_log(&mut self, conn: ConnId, log: &ChangeLog) {
         // If the session starts at a seq that is not visible yet, its cursor is ahead of the log.
-        if self.cursor >= log.last {
+        if self.log_read_up_to_seq >= log.last_visible_seq {
             return;
         }
-        let from = log.changes.partition_point(|change| change.seq <= self.cursor);
+        let from = log.changes.partition_point(|change| change.seq <= self.log_read_up_to_seq);
         for change in log.changes.range(from..) {
-            if change.owner != Some(conn) {
-                self.oids.extend(change.oids.iter().map(|oid| oid.0));
+            if change.committing_session != Some(conn) {
+                self.invalid_oids.extend(change.changed_oids.iter().map(|oid| oid.0));
             }
         }
-        self.cursor = log.last;
+        self.log_read_up_to_seq = log.last_visible_seq;
     }
 
     /// Whether a load of `oid` must be answered as invalid. `touched`: all that the client may have in its cache.
-    pub fn contains(
+    pub fn check_load_is_invalid(
         &mut self,
         conn: ConnId,
         oid: Oid,
         touched: &RoaringTreemap,
         log: &ChangeLog,
     ) -> bool {
-        self.read(conn, log);
-        self.asked = true;
-        self.all
-            || self.dropped && !touched.contains(oid.0) && log.dropped.contains(oid.0)
-            || self.oids.contains(oid.0)
-            || self.removals(log).any(|removal| removal.oids.contains(oid.0))
+        self.catch_up_with_log(conn, log);
+        self.has_loaded_recently = true;
+        self.is_everything_invalid
+            || self.has_dropped_idle_changes
+                && !touched.contains(oid.0)
+                && log.oids_dropped_by_idle_sessions.contains(oid.0)
+            || self.invalid_oids.contains(oid.0)
+            || self.unreported_removals(log).any(|removal| removal.oids.contains(oid.0))
     }
 
-    fn removals<'a>(
+    fn unreported_removals<'a>(
         &self,
         log: &'a ChangeLog,
     ) -> impl Iterator<Item = &'a PackRemovedOids> + use<'a> {
-        let reported = self.generation;
-        log.removals.iter().filter(move |removal| removal.generation > reported)
+        let reported = self.known_generation;
+        log.pack_removals.iter().filter(move |removal| removal.generation > reported)
     }
 
     /// Returns the objects in `referenced` that may have changed, and drops from `referenced` those that packs have
     /// removed. Call this before `take_invalidations`, which reports only `touched` objects after a gap, a pack or a
     /// long idle time.
-    pub fn tell_referenced(
+    pub fn take_referenced_invalidations(
         &self,
         log: &ChangeLog,
         touched: &RoaringTreemap,
         referenced: &mut RoaringTreemap,
     ) -> RoaringTreemap {
-        let mut changed = if self.all {
+        let mut changed = if self.is_everything_invalid {
             referenced.clone()
-        } else if self.dropped {
-            (&log.dropped & &*referenced) - touched
+        } else if self.has_dropped_idle_changes {
+            (&log.oids_dropped_by_idle_sessions & &*referenced) - touched
         } else {
             RoaringTreemap::new()
         };
-        for removal in self.removals(log) {
+        for removal in self.unreported_removals(log) {
             let removed = &removal.oids & &*referenced;
             *referenced -= &removed;
             changed |= removed;
@@ -394,28 +437,28 @@ impl SessionInvalidations {
 
     /// Takes the oids that the client must be told of now, up to the end of the log. `touched`: all that it may have in
     /// its cache.
-    pub fn tell(
+    pub fn take_invalidations(
         &mut self,
         conn: ConnId,
         log: &ChangeLog,
         touched: &RoaringTreemap,
     ) -> RoaringTreemap {
-        self.read(conn, log);
-        for removal in self.removals(log) {
+        self.catch_up_with_log(conn, log);
+        for removal in self.unreported_removals(log) {
             if !mutant!(ToldWhatItNeverHad) {
-                self.oids |= &removal.oids & touched;
+                self.invalid_oids |= &removal.oids & touched;
             } else {
-                self.oids |= &removal.oids;
+                self.invalid_oids |= &removal.oids;
             }
         }
-        if self.all {
-            self.oids |= touched;
+        if self.is_everything_invalid {
+            self.invalid_oids |= touched;
         }
-        self.bytes = 0;
-        self.dropped = false;
-        self.all = false;
-        self.generation = log.generation;
-        std::mem::take(&mut self.oids)
+        self.memory_bytes = 0;
+        self.has_dropped_idle_changes = false;
+        self.is_everything_invalid = false;
+        self.known_generation = log.generation;
+        std::mem::take(&mut self.invalid_oids)
     }
 }
 

@@ -112,7 +112,7 @@ impl LimitUnit {
         let text = default.trim_matches('"');
         let value = match self {
             LimitUnit::Count => text.parse().ok(),
-            LimitUnit::Bytes => parse::bytes(text).ok(),
+            LimitUnit::Bytes => parse::byte_size(text).ok(),
             LimitUnit::Time => parse::duration(text).ok().map(|time| time.as_millis() as u64),
         };
         value.expect("a default is written in the unit of its row")
@@ -136,7 +136,7 @@ pub struct ListenerPolicy {
 
 impl ListenerPolicy {
     /// The input limits for a client of this listener.
-    pub(super) fn limits(&self, node: &Limits) -> Limits {
+    pub(super) fn effective_limits(&self, node: &Limits) -> Limits {
         Limits {
             transaction_bytes_max: self.transaction_bytes_max.unwrap_or(node.transaction_bytes_max),
             bulk_oids_max: self.bulk_oids_max.unwrap_or(node.bulk_oids_max),

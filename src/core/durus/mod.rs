@@ -88,13 +88,13 @@ pub use limits::{
 pub(crate) use node::{CommittedStateView, ReadError, SessionAction, UncommittedTail};
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{
-    BLOCK_SESSION, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
+    BLOCK_SESSION_ID, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
     SessionKey,
 };
 pub(crate) use requests::{ForwardedCommit, MasterAnswer, RequestToMaster, TurnGrant};
 pub(crate) use saved::{SavedReferences, SavedSessions, SavedThreads};
 pub(crate) use saved_waits::SavedWaitingCommands;
-pub(crate) use session::OIDS_AT_ONCE;
+pub(crate) use session::OIDS_PER_WORK_SHARE;
 pub(crate) use sessions::Sessions;
 pub(crate) use still_cached::RemovedOidsStillCached;
 pub(crate) use turns::{QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnStatus, allowed_turn_ms};

@@ -25,19 +25,19 @@ pub trait CommittedStateView {
     /// The record of an object, as sent to clients; None if there is no such object.
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError>;
     /// Calls `take` with the object's record if that is available without any work. Otherwise the caller uses `load`.
-    fn with_kept(&self, _oid: Oid, _take: &mut dyn FnMut(&[u8])) {}
+    fn with_cached_record(&self, _oid: Oid, _take: &mut dyn FnMut(&[u8])) {}
     /// The record as of transaction `seq`, which was once the newest visible transaction. The outer `Option` is None if
     /// that state is no longer known.
-    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError>;
+    fn load_as_of_seq(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError>;
     /// Seq of the newest visible transaction.
-    fn applied(&self) -> Seq;
+    fn visible_seq(&self) -> Seq;
     /// The seq up to which visible transactions may be acknowledged to clients.
-    fn acknowledged(&self) -> Seq;
+    fn acknowledged_seq(&self) -> Seq;
     /// Whether the root object exists; without one, the file is empty.
     fn has_root(&self) -> bool;
     /// What this node's file contains after the visible transactions; None if there is nothing, or too much to tell a
     /// client.
-    fn ahead(&self) -> Option<UncommittedTail>;
+    fn uncommitted_tail(&self) -> Option<UncommittedTail>;
     /// Whether a sync may be answered from this state without asking the master (`proxy::local_reads`).
     fn allows_local_sync(&self) -> bool {
         false
@@ -77,12 +77,12 @@ pub enum SessionAction {
         conn: ConnId,
         on: bool,
     },
-    /// Call [`Sessions::drained`](super::Sessions::drained) when the client has received all that was sent so far.
+    /// Call [`Sessions::on_output_drained`](super::Sessions::drained) when the client has received all that was sent so far.
     Drain {
         conn: ConnId,
     },
     /// Read what loads of these objects need as of that seq, and then call
-    /// [`Sessions::prefetched`](super::Sessions::prefetched).
+    /// [`Sessions::on_prefetched`](super::Sessions::prefetched).
     Prefetch {
         conn: ConnId,
         oids: Vec<Oid>,
@@ -95,7 +95,7 @@ pub enum SessionAction {
         conn: ConnId,
     },
     /// Send this to the master, repeatedly until it is answered. The answer goes to
-    /// [`Sessions::on_answer`](super::Sessions::on_answer), unless the request needs none.
+    /// [`Sessions::on_master_answer`](super::Sessions::on_answer), unless the request needs none.
     Ask {
         id: u64,
         ask: RequestToMaster,

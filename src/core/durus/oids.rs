@@ -29,10 +29,10 @@ use super::unused_ranges::{OidHoles, UnusedOidRanges};
 use crate::types::{BootId, NodeId, Oid};
 
 /// How many holes are tried for one oid.
-const HOLES_AT_ONCE: usize = 1000;
+const HOLES_TRIED_PER_OID: usize = 1000;
 
 /// This many holes stay unused while a client has not synced since the last pack.
-const HOLES_KEPT: u64 = 4096;
+const HOLES_HELD_BACK_UNTIL_SYNC: u64 = 4096;
 
 /// The node or proxy that a session belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,14 +42,14 @@ pub enum SessionHost {
 }
 
 /// The session in whose name a proxy holds its block of oids. No connection has this number.
-pub const BLOCK_SESSION: u64 = 0;
+pub const BLOCK_SESSION_ID: u64 = 0;
 /// Greatest number of oids that a proxy gets for one request.
 pub const BLOCK_OIDS_MAX: u32 = 1024;
 
 /// A session of any node or proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SessionKey {
-    pub holder: SessionHost,
+    pub host: SessionHost,
     /// The number of the session in that process.
     pub session: u64,
 }
@@ -89,7 +89,7 @@ struct HostOidHoldings {
     boot: BootId,
     held: BTreeMap<u64, SessionOids>,
     /// Sessions that have ended. Late requests in their names get nothing.
-    gone: RoaringTreemap,
+    ended_sessions: RoaringTreemap,
 }
 
 /// The oids that one session holds, as the master knows them.
@@ -97,122 +97,139 @@ struct HostOidHoldings {
 struct SessionOids {
     oids: RoaringTreemap,
     /// The newest granted request and its oids, which a repeated request gets again.
-    granted: Option<(u64, Vec<Oid>)>,
+    last_granted_request: Option<(u64, Vec<Oid>)>,
 }
 
 /// What is known about the oids of a file.
 #[derive(Default)]
 pub struct FileOidBounds {
     /// Oids that the base does not use. Later transactions may have used them. `None` if the base could not be read.
-    pub unused: Option<RoaringTreemap>,
+    pub base_holes: Option<RoaringTreemap>,
     /// Greater than every oid in the base.
-    pub map_end: Oid,
+    pub base_oids_end: Oid,
     /// Greater than every oid in the file.
-    pub objects_end: Oid,
+    pub file_oids_end: Oid,
     /// Greater than every oid of an object that a pack has dropped.
-    pub packed_below: Oid,
+    pub packed_oids_end: Oid,
 }
 
 /// The state when the mastership began. It shows whether a missing object once existed.
 #[derive(Default, Serialize, Deserialize)]
 struct OidBoundsAtEpochStart {
     /// The base's holes; `None` if they could not be read.
-    unused: Option<RoaringTreemap>,
-    map_end: Oid,
-    objects_end: Oid,
-    issued_below: Oid,
+    base_holes: Option<RoaringTreemap>,
+    base_oids_end: Oid,
+    file_oids_end: Oid,
+    issued_oids_end: Oid,
 }
 
 /// The oids of one mastership.
 #[derive(Default, Serialize, Deserialize)]
 pub struct OidPool {
-    nodes: BTreeMap<SessionHost, HostOidHoldings>,
-    owners: BTreeMap<Oid, SessionKey>,
+    holdings: BTreeMap<SessionHost, HostOidHoldings>,
+    session_by_oid: BTreeMap<Oid, SessionKey>,
     /// Given back by sessions that ended.
-    freed: RoaringTreemap,
+    returned_oids: RoaringTreemap,
     /// Used in a transaction of this mastership, visible or not.
-    used: RoaringTreemap,
+    stored_oids: RoaringTreemap,
     holes: OidHoles,
     /// Oids that earlier masterships reserved and may not have given out. These may have belonged to objects that a
     /// pack has dropped.
     earlier: UnusedOidRanges,
-    /// Like `leftovers_before_last_pack`, but reserved after the last pack, so no dropped object had them.
-    recent: UnusedOidRanges,
-    is_everybody_known: bool,
-    holes_usable: bool,
+    /// Like `earlier`, but reserved after the last pack, so no dropped object had them.
+    leftovers_since_last_pack: UnusedOidRanges,
+    are_all_hosts_registered: bool,
+    are_holes_usable: bool,
     /// Removed objects that clients may still have in their caches, if some client has not synced since the last pack.
     cached: Option<RoaringTreemap>,
     /// The oids in `removed_oids_still_cached` that were skipped when they would have been given out.
-    skipped: RoaringTreemap,
-    origin: OidBoundsAtEpochStart,
+    skipped_cached_oids: RoaringTreemap,
+    bounds_at_epoch_start: OidBoundsAtEpochStart,
     /// Taken for a request that could not be granted completely. They are given out next.
-    ready: VecDeque<Oid>,
+    oids_to_grant_next: VecDeque<Oid>,
     /// The remaining oids of the blocks: the first, and the one after the last.
     blocks: VecDeque<(Oid, Oid)>,
 }
 
 impl OidPool {
-    /// A pool without blocks. Oids below `issued_below` were given out before, or belong to a block that will be added.
+    /// A pool without blocks. Oids below `issued_oids_end` were given out before, or belong to a block that will be added.
     pub fn new(base: FileOidBounds, issued_below: Oid) -> OidPool {
-        let holes = OidHoles::new(base.unused.clone().unwrap_or_default());
-        let earlier = UnusedOidRanges::new(&base, Oid(0), base.packed_below.min(issued_below));
-        let recent = UnusedOidRanges::new(&base, base.packed_below, issued_below);
-        let map_end = base.map_end;
-        let objects_end = base.objects_end.max(base.map_end);
-        let origin =
-            OidBoundsAtEpochStart { unused: base.unused, map_end, objects_end, issued_below };
-        OidPool { holes, earlier, recent, origin, ..OidPool::default() }
+        let holes = OidHoles::new(base.base_holes.clone().unwrap_or_default());
+        let earlier = UnusedOidRanges::new(&base, Oid(0), base.packed_oids_end.min(issued_below));
+        let leftovers_since_last_pack =
+            UnusedOidRanges::new(&base, base.packed_oids_end, issued_below);
+        let base_oids_end = base.base_oids_end;
+        let file_oids_end = base.file_oids_end.max(base.base_oids_end);
+        let bounds_at_epoch_start = OidBoundsAtEpochStart {
+            base_holes: base.base_holes,
+            base_oids_end,
+            file_oids_end,
+            issued_oids_end: issued_below,
+        };
+        OidPool {
+            holes,
+            earlier,
+            leftovers_since_last_pack,
+            bounds_at_epoch_start,
+            ..OidPool::default()
+        }
     }
 
     /// Adds the oids in `from..below`. They must be above all earlier blocks.
     pub fn add_block(&mut self, from: Oid, below: Oid) {
         let above = self.blocks.back().is_none_or(|(_, limit)| *limit <= from);
         assert!(above && from <= below, "block {from} to {below} after {:?}", self.blocks.back());
-        self.earlier.end_at(from);
-        self.recent.end_at(from);
+        self.earlier.remove_oids_from(from);
+        self.leftovers_since_last_pack.remove_oids_from(from);
         self.blocks.push_back((from, below));
     }
 
     /// Number of oids left in the blocks. The caller reserves the next block in time.
-    pub fn blocks_left(&self) -> u64 {
+    pub fn oids_left_in_blocks(&self) -> u64 {
         self.blocks.iter().map(|(from, below)| below.0 - from.0).sum()
     }
 
     /// Number of unused oids of earlier masterships, some of which sessions may hold. `soon`: include those that may
     /// not be given out yet.
-    pub fn earlier_left(&self, soon: bool) -> u64 {
+    pub fn leftover_oid_count(&self, soon: bool) -> u64 {
         let left = |usable: bool, ranges: &UnusedOidRanges| {
-            if usable || soon { ranges.len_above(self.origin.objects_end) } else { 0 }
+            if usable || soon {
+                ranges.count_oids_above(self.bounds_at_epoch_start.file_oids_end)
+            } else {
+                0
+            }
         };
-        left(self.is_everybody_known, &self.recent) + left(self.holes_usable, &self.earlier)
+        left(self.are_all_hosts_registered, &self.leftovers_since_last_pack)
+            + left(self.are_holes_usable, &self.earlier)
     }
 
-    /// Sets which sources may be used. `is_everybody_known`: the oids of all sessions in the cluster are registered.
+    /// Sets which sources may be used. `are_all_hosts_registered`: the oids of all sessions in the cluster are registered.
     /// `holes`: it is also known which removed objects their clients may still have.
-    pub fn set_usable(&mut self, is_everybody_known: bool, holes: bool) {
-        self.is_everybody_known = is_everybody_known;
-        self.holes_usable = holes;
+    pub fn set_usable_sources(&mut self, is_everybody_known: bool, holes: bool) {
+        self.are_all_hosts_registered = is_everybody_known;
+        self.are_holes_usable = holes;
     }
 
     /// Sets the only removed objects that clients may still have. None means that all were told of the last pack.
-    pub fn set_cached(&mut self, cached: Option<RoaringTreemap>) {
-        let still = cached.as_ref().map(|cached| &self.skipped & cached).unwrap_or_default();
-        self.holes.give_back(&self.skipped - &still);
-        self.skipped = still;
+    pub fn set_still_cached_oids(&mut self, cached: Option<RoaringTreemap>) {
+        let still =
+            cached.as_ref().map(|cached| &self.skipped_cached_oids & cached).unwrap_or_default();
+        self.holes.give_back(&self.skipped_cached_oids - &still);
+        self.skipped_cached_oids = still;
         self.cached = cached;
     }
 
     pub fn is_everybody_known(&self) -> bool {
-        self.is_everybody_known
+        self.are_all_hosts_registered
     }
 
     pub fn are_holes_usable(&self) -> bool {
-        self.holes_usable
+        self.are_holes_usable
     }
 
     /// Whether this process of the node has registered.
     pub fn is_registered(&self, node: SessionHost, boot: BootId) -> bool {
-        self.nodes.get(&node).is_some_and(|known| known.boot == boot)
+        self.holdings.get(&node).is_some_and(|known| known.boot == boot)
     }
 
     /// Registers the oids that the node's sessions hold. A repeated registration of the same process adds to the
@@ -225,19 +242,19 @@ impl OidPool {
         exists: ExistsFn<'_>,
     ) -> Vec<(u64, Vec<Oid>)> {
         if !self.is_registered(node, boot) {
-            self.unregister(node);
-            self.nodes.insert(node, HostOidHoldings { boot, ..HostOidHoldings::default() });
+            self.unregister_host(node);
+            self.holdings.insert(node, HostOidHoldings { boot, ..HostOidHoldings::default() });
         }
         let mut revoked = Vec::new();
         for (session, oids) in pools {
-            let key = SessionKey { holder: node, session: *session };
-            if self.is_gone(key) {
+            let key = SessionKey { host: node, session: *session };
+            if self.has_session_ended(key) {
                 continue;
             }
-            self.claim(key, oids);
+            self.claim_from_proxy_block(key, oids);
             let mut others = Vec::new();
             for oid in oids {
-                match self.check(key, *oid, exists) {
+                match self.ownership_of(key, *oid, exists) {
                     // The root's oid may be given out again while the node that holds it is away. A root exists now, so
                     // this session must never store another object under its oid. Only its node knows whether the
                     // session has stored this root itself.
@@ -245,12 +262,16 @@ impl OidPool {
                     // The session has committed the object, and has not got the answer yet.
                     OidOwnership::Existing => {}
                     OidOwnership::Own => {}
-                    OidOwnership::Free | OidOwnership::Surprise if self.used.contains(oid.0) => {}
-                    OidOwnership::Free | OidOwnership::Surprise => self.own(key, *oid),
+                    OidOwnership::Free | OidOwnership::Surprise
+                        if self.stored_oids.contains(oid.0) => {}
+                    OidOwnership::Free | OidOwnership::Surprise => {
+                        self.assign_to_session(key, *oid)
+                    }
                     // A session of this proxy has claimed the oid from the block, in a commit that arrived before this
                     // registration.
                     OidOwnership::Foreign
-                        if *session == BLOCK_SESSION && self.owners[oid].holder == node => {}
+                        if *session == BLOCK_SESSION_ID
+                            && self.session_by_oid[oid].host == node => {}
                     OidOwnership::Foreign => others.push(*oid),
                 }
             }
@@ -262,46 +283,49 @@ impl OidPool {
     }
 
     /// Forgets a node or proxy whose sessions have all ended, and frees their oids.
-    pub fn unregister(&mut self, holder: SessionHost) {
-        for held in self.nodes.remove(&holder).into_iter().flat_map(|node| node.held.into_values())
+    pub fn unregister_host(&mut self, holder: SessionHost) {
+        for held in
+            self.holdings.remove(&holder).into_iter().flat_map(|node| node.held.into_values())
         {
-            self.give_back(held.oids);
+            self.return_to_pool(held.oids);
         }
     }
 
     /// Transfers to the session those of these oids that are in its proxy's block.
-    pub fn claim(&mut self, key: SessionKey, oids: &[Oid]) {
-        if matches!(key.holder, SessionHost::Node(_))
-            || key.session == BLOCK_SESSION
-            || self.is_gone(key)
+    pub fn claim_from_proxy_block(&mut self, key: SessionKey, oids: &[Oid]) {
+        if matches!(key.host, SessionHost::Node(_))
+            || key.session == BLOCK_SESSION_ID
+            || self.has_session_ended(key)
         {
             return;
         }
         for oid in oids {
-            let block =
-                self.nodes.get_mut(&key.holder).and_then(|node| node.held.get_mut(&BLOCK_SESSION));
+            let block = self
+                .holdings
+                .get_mut(&key.host)
+                .and_then(|node| node.held.get_mut(&BLOCK_SESSION_ID));
             if block.is_some_and(|block| block.oids.remove(oid.0)) {
-                self.own(key, *oid);
+                self.assign_to_session(key, *oid);
             }
         }
     }
 
-    fn is_gone(&self, key: SessionKey) -> bool {
-        self.nodes.get(&key.holder).is_some_and(|node| node.gone.contains(key.session))
+    fn has_session_ended(&self, key: SessionKey) -> bool {
+        self.holdings.get(&key.host).is_some_and(|node| node.ended_sessions.contains(key.session))
     }
 
-    fn own(&mut self, key: SessionKey, oid: Oid) {
-        self.freed.remove(oid.0);
-        self.owners.insert(oid, key);
-        let node = self.nodes.get_mut(&key.holder).expect("a registered node");
+    fn assign_to_session(&mut self, key: SessionKey, oid: Oid) {
+        self.returned_oids.remove(oid.0);
+        self.session_by_oid.insert(oid, key);
+        let node = self.holdings.get_mut(&key.host).expect("a registered node");
         node.held.entry(key.session).or_default().oids.insert(oid.0);
     }
 
-    fn give_back(&mut self, oids: RoaringTreemap) {
+    fn return_to_pool(&mut self, oids: RoaringTreemap) {
         for oid in &oids {
-            self.owners.remove(&Oid(oid));
+            self.session_by_oid.remove(&Oid(oid));
         }
-        self.freed |= oids;
+        self.returned_oids |= oids;
     }
 
     /// Gives `count` oids to a session, for its request `id`. Sources in this order: the root's oid if there is no root
@@ -313,62 +337,63 @@ impl OidPool {
         count: u32,
         exists: ExistsFn<'_>,
     ) -> OidAllocationOutcome {
-        let Some(node) = self.nodes.get(&key.holder) else {
+        let Some(node) = self.holdings.get(&key.host) else {
             return OidAllocationOutcome::RegisterFirst;
         };
-        if node.gone.contains(key.session) {
+        if node.ended_sessions.contains(key.session) {
             return OidAllocationOutcome::Gone;
         }
-        let granted = node.held.get(&key.session).and_then(|held| held.granted.as_ref());
+        let granted =
+            node.held.get(&key.session).and_then(|held| held.last_granted_request.as_ref());
         if let Some((_, oids)) = granted.filter(|(granted, _)| *granted == id) {
             return OidAllocationOutcome::Granted(oids.clone());
         }
         let mut oids = Vec::with_capacity(count as usize);
         while oids.len() < count as usize {
-            let Some(oid) = self.take(exists) else {
-                oids.iter().for_each(|oid| _ = self.owners.remove(oid));
-                self.ready.extend(oids);
+            let Some(oid) = self.take_next_free_oid(exists) else {
+                oids.iter().for_each(|oid| _ = self.session_by_oid.remove(oid));
+                self.oids_to_grant_next.extend(oids);
                 return OidAllocationOutcome::NeedBlock;
             };
             // Recorded at once, so that the next call of `take_next_free_oid` returns another oid.
-            self.owners.insert(oid, key);
+            self.session_by_oid.insert(oid, key);
             oids.push(oid);
         }
-        let node = self.nodes.get_mut(&key.holder).expect("looked up above");
+        let node = self.holdings.get_mut(&key.host).expect("looked up above");
         let held = node.held.entry(key.session).or_default();
         held.oids.extend(oids.iter().map(|oid| oid.0));
-        held.granted = Some((id, oids.clone()));
+        held.last_granted_request = Some((id, oids.clone()));
         OidAllocationOutcome::Granted(oids)
     }
 
-    fn take(&mut self, exists: ExistsFn<'_>) -> Option<Oid> {
-        if self.is_nobodys(Oid::ROOT, exists) {
-            self.freed.remove(Oid::ROOT.0);
+    fn take_next_free_oid(&mut self, exists: ExistsFn<'_>) -> Option<Oid> {
+        if self.is_oid_free(Oid::ROOT, exists) {
+            self.returned_oids.remove(Oid::ROOT.0);
             return Some(Oid::ROOT);
         }
-        while let Some(oid) = self.ready.pop_front() {
-            if self.is_nobodys(oid, exists) {
+        while let Some(oid) = self.oids_to_grant_next.pop_front() {
+            if self.is_oid_free(oid, exists) {
                 return Some(oid);
             }
         }
         // Many holes may have been used under earlier masters. The next request continues after these.
-        for _ in 0..HOLES_AT_ONCE {
+        for _ in 0..HOLES_TRIED_PER_OID {
             let Some(oid) = self.take_removed(OidPool::take_hole) else { break };
-            if self.is_nobodys(oid, exists) {
-                self.freed.remove(oid.0);
+            if self.is_oid_free(oid, exists) {
+                self.returned_oids.remove(oid.0);
                 return Some(oid);
             }
         }
-        while let Some(oid) = self.freed.min().map(Oid) {
-            self.freed.remove(oid.0);
-            if self.is_nobodys(oid, exists) {
+        while let Some(oid) = self.returned_oids.min().map(Oid) {
+            self.returned_oids.remove(oid.0);
+            if self.is_oid_free(oid, exists) {
                 return Some(oid);
             }
         }
-        for _ in 0..HOLES_AT_ONCE {
-            let Some(oid) = self.take_earlier() else { break };
-            if self.is_nobodys(oid, exists) {
-                self.freed.remove(oid.0);
+        for _ in 0..HOLES_TRIED_PER_OID {
+            let Some(oid) = self.take_leftover_oid() else { break };
+            if self.is_oid_free(oid, exists) {
+                self.returned_oids.remove(oid.0);
                 return Some(oid);
             }
         }
@@ -379,7 +404,7 @@ impl OidPool {
             }
             let oid = *from;
             *from = oid.next();
-            if self.is_nobodys(oid, exists) {
+            if self.is_oid_free(oid, exists) {
                 return Some(oid);
             }
         }
@@ -388,7 +413,7 @@ impl OidPool {
 
     /// The next usable oid from a source that may contain oids of removed objects.
     fn take_removed(&mut self, source: fn(&mut OidPool) -> Option<Oid>) -> Option<Oid> {
-        if !self.holes_usable {
+        if !self.are_holes_usable {
             return None;
         }
         loop {
@@ -396,36 +421,40 @@ impl OidPool {
             if self.cached.as_ref().is_none_or(|cached| !cached.contains(oid.0)) {
                 return Some(oid);
             }
-            self.skipped.insert(oid.0);
+            self.skipped_cached_oids.insert(oid.0);
         }
     }
 
     fn take_hole(&mut self) -> Option<Oid> {
-        if self.cached.is_some() && self.holes.count() <= HOLES_KEPT {
+        if self.cached.is_some() && self.holes.count() <= HOLES_HELD_BACK_UNTIL_SYNC {
             return None;
         }
-        self.holes.take()
+        self.holes.take_next_hole()
     }
 
-    fn take_earlier(&mut self) -> Option<Oid> {
-        let earlier = self.take_removed(|pool| pool.earlier.take());
-        earlier.or_else(|| self.is_everybody_known.then(|| self.recent.take()).flatten())
+    fn take_leftover_oid(&mut self) -> Option<Oid> {
+        let earlier = self.take_removed(|pool| pool.earlier.take_next_oid());
+        earlier.or_else(|| {
+            self.are_all_hosts_registered
+                .then(|| self.leftovers_since_last_pack.take_next_oid())
+                .flatten()
+        })
     }
 
-    fn is_nobodys(&self, oid: Oid, exists: ExistsFn<'_>) -> bool {
-        let owned = self.owners.contains_key(&oid) && !mutant!(OwnedOidGiven);
-        let used = self.used.contains(oid.0) && !mutant!(UsedOidGiven);
+    fn is_oid_free(&self, oid: Oid, exists: ExistsFn<'_>) -> bool {
+        let owned = self.session_by_oid.contains_key(&oid) && !mutant!(OwnedOidGiven);
+        let used = self.stored_oids.contains(oid.0) && !mutant!(UsedOidGiven);
         let taken = oid == Oid::CHAIN || owned || used;
         !taken && (!exists(oid) || mutant!(StoredOidGiven))
     }
 
     /// Classifies `oid` for a commit of this session.
-    pub fn check(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> OidOwnership {
-        match self.owners.get(&oid) {
+    pub fn ownership_of(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> OidOwnership {
+        match self.session_by_oid.get(&oid) {
             Some(owner) if *owner == key => OidOwnership::Own,
             Some(_) => OidOwnership::Foreign,
             None if exists(oid) => OidOwnership::Existing,
-            None if oid == Oid::ROOT || self.freed.contains(oid.0) => OidOwnership::Free,
+            None if oid == Oid::ROOT || self.returned_oids.contains(oid.0) => OidOwnership::Free,
             None => OidOwnership::Surprise,
         }
     }
@@ -434,50 +463,50 @@ impl OidPool {
     /// were not. The unused oids of earlier masterships' blocks count as given out.
     pub fn was_issued(&self, oid: Oid) -> bool {
         let left = || self.blocks.iter().any(|(from, below)| *from <= oid && oid < *below);
-        oid < self.origin.issued_below && !left()
+        oid < self.bounds_at_epoch_start.issued_oids_end && !left()
     }
 
     /// Whether a reference to this oid leads to a missing object although the oid was given out once. The reference is
     /// in a commit of this session that does not store the oid itself. Either a pack has dropped the object, under this
     /// or an earlier master, or another session holds the oid and has not stored anything yet.
-    pub fn leads_nowhere(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> bool {
+    pub fn is_dangling_reference(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> bool {
         // Most references are to objects in the base, which the offset map shows without a read.
-        let origin = &self.origin;
-        let in_base = oid < origin.map_end
-            && origin.unused.as_ref().is_some_and(|unused| !unused.contains(oid.0));
-        if in_base || !self.was_issued(oid) || self.used.contains(oid.0) {
+        let origin = &self.bounds_at_epoch_start;
+        let in_base = oid < origin.base_oids_end
+            && origin.base_holes.as_ref().is_some_and(|unused| !unused.contains(oid.0));
+        if in_base || !self.was_issued(oid) || self.stored_oids.contains(oid.0) {
             return false;
         }
-        self.owners.get(&oid) != Some(&key) && !exists(oid)
+        self.session_by_oid.get(&oid) != Some(&key) && !exists(oid)
     }
 
     /// Records that these oids are in an appended transaction. This pool never gives them out again.
-    pub fn used(&mut self, oids: impl IntoIterator<Item = Oid>) {
+    pub fn mark_stored(&mut self, oids: impl IntoIterator<Item = Oid>) {
         for oid in oids {
-            let owner = self.owners.remove(&oid);
+            let owner = self.session_by_oid.remove(&oid);
             if let Some(key) = owner
-                && let Some(node) = self.nodes.get_mut(&key.holder)
+                && let Some(node) = self.holdings.get_mut(&key.host)
                 && let Some(held) = node.held.get_mut(&key.session)
             {
                 held.oids.remove(oid.0);
             }
-            if self.freed.remove(oid.0) || owner.is_some() || oid == Oid::ROOT {
-                self.used.insert(oid.0);
+            if self.returned_oids.remove(oid.0) || owner.is_some() || oid == Oid::ROOT {
+                self.stored_oids.insert(oid.0);
             }
         }
     }
 
     /// Frees the unused oids of a session that has ended.
-    pub fn free(&mut self, key: SessionKey) {
-        let Some(node) = self.nodes.get_mut(&key.holder) else { return };
-        node.gone.insert(key.session);
+    pub fn free_session_oids(&mut self, key: SessionKey) {
+        let Some(node) = self.holdings.get_mut(&key.host) else { return };
+        node.ended_sessions.insert(key.session);
         if let Some(held) = node.held.remove(&key.session) {
-            self.give_back(held.oids);
+            self.return_to_pool(held.oids);
         }
     }
 
-    pub fn owner(&self, oid: Oid) -> Option<SessionKey> {
-        self.owners.get(&oid).copied()
+    pub fn session_holding(&self, oid: Oid) -> Option<SessionKey> {
+        self.session_by_oid.get(&oid).copied()
     }
 }
 

@@ -138,7 +138,7 @@ fn a_client_that_waits_for_its_share_is_not_closed_and_not_read() {
     assert_eq!(node.sent(A), found(&record(3, b"old")));
     // A session that has ended gets no share, whoever closed it.
     node.send(A, &loads((0..600).map(|n| n % 5)));
-    node.sessions.closed(A, &mut node.out);
+    node.sessions.on_connection_closed(A, &mut node.out);
     node.sent(A);
     node.run_queued_work();
     assert_eq!((node.sent(A), node.sessions.has_queued_work()), (vec![], false));
@@ -199,8 +199,8 @@ fn a_client_that_does_not_take_its_answers_is_sent_4_mib() {
             assert!(sent.len() < (count + 1) * long.len());
         }
         // If the client leaves, nothing remains.
-        node.sessions.closed(A, &mut node.out);
-        node.sessions.drained(A, node.now, &mut node.out);
+        node.sessions.on_connection_closed(A, &mut node.out);
+        node.sessions.on_output_drained(A, node.now, &mut node.out);
         (0..2).for_each(|_| node.run_queued_work());
         assert!(!node.sessions.has_queued_work() && node.sent(A).is_empty());
     }
@@ -262,8 +262,8 @@ fn changes_while_a_client_is_idle_use_little_memory() {
         node.send(B, &load(2));
         assert_eq!(node.sent(B), found(&record(2, b"old")));
     }
-    let bytes = |node: &Node, conn| node.sessions.sessions[&conn].invalid.bytes();
-    let bound = super::invalidations::IDLE_BYTES_MAX;
+    let bytes = |node: &Node, conn| node.sessions.sessions[&conn].invalid.memory_bytes();
+    let bound = super::invalidations::IDLE_INVALID_SET_BYTES_MAX;
     assert!(bytes(&node, A) <= bound && bytes(&node, B) > 3 * bound);
     // Objects that the client has, and that it does not have, changed and unchanged.
     node.send(A, &[load(2), load(1), load(3), load(100)].concat());
@@ -294,17 +294,17 @@ fn long_lists_of_invalid_oids_are_sent_in_shares() {
     let mut node = Node::with_two();
     let removed: RoaringTreemap = (100..100 + 3 * SHARE).collect();
     let has = |node: &mut Node, oids: RoaringTreemap| {
-        node.sessions.sessions.get_mut(&A).unwrap().touched = oids;
+        node.sessions.sessions.get_mut(&A).unwrap().read_set = oids;
     };
     // A client that cannot have any of the removed objects need not be told.
-    node.sessions.removed(Generation(2), &removed, &mut node.out);
+    node.sessions.on_objects_packed_away(Generation(2), &removed, &mut node.out);
     node.send(A, b"S");
     node.sync_all();
     is_sent(&node.sent(A), &told(&[]));
     for command in [b"S", b"C"] {
         has(&mut node, &removed | &RoaringTreemap::from_iter([2]));
-        let generation = node.sessions.log.generation().next();
-        node.sessions.removed(generation, &removed, &mut node.out);
+        let generation = node.sessions.change_log.generation().next();
+        node.sessions.on_objects_packed_away(generation, &removed, &mut node.out);
         work::take();
         node.send(A, command);
         node.sync_all();
@@ -342,8 +342,8 @@ fn long_lists_of_invalid_oids_are_sent_in_shares() {
 fn a_long_list_waits_until_the_client_takes_it() {
     let mut node = Node::with_two();
     let removed: RoaringTreemap = (100..3_000_100).collect();
-    node.sessions.sessions.get_mut(&A).unwrap().touched = removed.clone();
-    node.sessions.removed(Generation(2), &removed, &mut node.out);
+    node.sessions.sessions.get_mut(&A).unwrap().read_set = removed.clone();
+    node.sessions.on_objects_packed_away(Generation(2), &removed, &mut node.out);
     node.send(A, b"S");
     node.sync_all();
     for _ in 0..2 {
@@ -354,7 +354,7 @@ fn a_long_list_waits_until_the_client_takes_it() {
         assert!((4 << 20..5 << 20).contains(&held), "{held} bytes are held for it");
         assert!(node.drain(A));
     }
-    node.sessions.closed(A, &mut node.out);
+    node.sessions.on_connection_closed(A, &mut node.out);
     node.run_queued_work();
     assert!(!node.sessions.has_queued_work());
 }

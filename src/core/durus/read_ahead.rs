@@ -10,13 +10,13 @@
 use crate::types::Oid;
 
 /// The upper 32 bits of a marker. The lower 32 bits are the limit in bytes.
-const MARKER_PREFIX: u64 = 0x7fff_fffe;
+const LIMIT_MARKER_PREFIX: u64 = 0x7fff_fffe;
 
 /// An oid that no object has.
-pub(crate) const MARKER: Oid = Oid(MARKER_PREFIX << 32);
+pub(crate) const LIMIT_MARKER_OID: Oid = Oid(LIMIT_MARKER_PREFIX << 32);
 
 /// The limit in bytes for all records but the first, if this bulk load has one.
-pub(super) fn limit_of(oids: &[Oid]) -> Option<usize> {
+pub(super) fn read_ahead_byte_limit(oids: &[Oid]) -> Option<usize> {
     let [_, .., last] = oids else { return None };
-    (last.0 >> 32 == MARKER_PREFIX).then_some(last.0 as u32 as usize)
+    (last.0 >> 32 == LIMIT_MARKER_PREFIX).then_some(last.0 as u32 as usize)
 }

@@ -1,6 +1,6 @@
 //! Bulk loads that end with a limit marker.
 
-use super::read_ahead::MARKER;
+use super::read_ahead::LIMIT_MARKER_OID;
 use super::testing::*;
 use super::*;
 use crate::types::{Oid, Seq};
@@ -9,7 +9,7 @@ use crate::types::{Oid, Seq};
 const RECORD_BYTES: u64 = 15;
 
 fn limited(oids: &[u64], bytes: u64) -> Vec<u8> {
-    bulk(&[oids, &[MARKER.0 + bytes]].concat())
+    bulk(&[oids, &[LIMIT_MARKER_OID.0 + bytes]].concat())
 }
 
 fn answer(oids: &[u64], end: &[u8]) -> Vec<u8> {

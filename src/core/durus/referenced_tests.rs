@@ -55,9 +55,9 @@ fn after_a_gap_a_client_is_told_of_its_references_and_of_its_stateless_objects()
     node.store.records.insert(Oid(3), stateless(3));
     node.send(A, &bulk(&[3, 4]));
     node.sent(A);
-    node.sessions.jumped(Seq(10));
+    node.sessions.on_visible_seq_jumped(Seq(10));
     assert_eq!(sync(&mut node, A), [1, 2, 3, 4]);
-    node.sessions.jumped(Seq(10));
+    node.sessions.on_visible_seq_jumped(Seq(10));
     assert_eq!((sync(&mut node, A), sync(&mut node, B)), (vec![2, 3], vec![]));
 }
 
@@ -69,17 +69,17 @@ fn the_references_in_a_commit_count_too() {
     node.apply(&[(1, referring(1, &[2]))], commit.commit_id);
     node.committed(id, 11);
     node.sent(A);
-    node.sessions.jumped(Seq(11));
+    node.sessions.on_visible_seq_jumped(Seq(11));
     assert_eq!(sync(&mut node, A), [1, 2]);
 }
 
 #[test]
 fn the_oid_of_a_referenced_object_that_a_pack_removes_is_kept_until_the_client_is_told() {
     let mut node = node_with_reference();
-    node.sessions.removed(Generation(2), &[2, 3].iter().collect(), &mut node.out);
-    assert_eq!(Vec::from_iter(&node.sessions.still_cached().unwrap().oids), [2]);
+    node.sessions.on_objects_packed_away(Generation(2), &[2, 3].iter().collect(), &mut node.out);
+    assert_eq!(Vec::from_iter(&node.sessions.removed_oids_still_cached().unwrap().oids), [2]);
     assert_eq!(sync(&mut node, A), [2]);
-    node.sessions.jumped(Seq(10));
+    node.sessions.on_visible_seq_jumped(Seq(10));
     assert_eq!(sync(&mut node, A), [1]);
 }
 
@@ -90,6 +90,6 @@ fn the_next_process_of_a_proxy_knows_the_references() {
     node.sessions = Sessions::new(Limits::default(), BootId(9), Seq(10), Generation(1));
     node.sessions.restore(saved);
     node.sessions.restore_references(references);
-    node.sessions.jumped(Seq(10));
+    node.sessions.on_visible_seq_jumped(Seq(10));
     assert_eq!(sync(&mut node, A), [1, 2]);
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::invalidations::{ChangeLog, SessionInvalidations};
 use super::limits::ListenerPolicy;
 use super::node::{CommittedStateView, SessionAction};
-use super::saved_waits::unexecuted;
+use super::saved_waits::encode_command_to_repeat;
 use super::session::Session;
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::unused::UnusedOids;
@@ -20,7 +20,7 @@ use crate::types::{ConnId, Generation, Now, Seq};
 #[derive(Serialize, Deserialize)]
 pub struct SavedSessions {
     last_id: u64,
-    log: SavedChangeLog,
+    change_log: SavedChangeLog,
     sessions: Vec<SavedSession>,
 }
 
@@ -35,44 +35,45 @@ pub struct SavedThreads(Vec<(ConnId, ClientThread)>);
 /// The fields of `ChangeLog`, when every session has read it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedChangeLog {
-    pub last: Seq,
+    pub last_visible_seq: Seq,
     pub generation: Generation,
-    pub dropped: RoaringTreemap,
-    pub removals: Vec<(Generation, RoaringTreemap)>,
+    pub oids_dropped_by_idle_sessions: RoaringTreemap,
+    pub pack_removals: Vec<(Generation, RoaringTreemap)>,
 }
 
 /// The fields of `SessionInvalidations`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedInvalidations {
-    pub oids: RoaringTreemap,
-    pub generation: Generation,
-    pub dropped: bool,
-    pub all: bool,
+    pub invalid_oids: RoaringTreemap,
+    pub known_generation: Generation,
+    pub has_dropped_idle_changes: bool,
+    pub is_everything_invalid: bool,
 }
 
 /// The fields of `Session`.
 #[derive(Serialize, Deserialize)]
 struct SavedSession {
     conn: ConnId,
-    buffer: Vec<u8>,
-    commit_base: Option<Seq>,
-    invalid: SavedInvalidations,
-    touched: RoaringTreemap,
-    pool: [RoaringTreemap; 3],
-    fresh: bool,
-    greeted: bool,
-    pipelines: bool,
-    held_oids: bool,
+    input_buffer: Vec<u8>,
+    commit_base_seq: Option<Seq>,
+    invalidations: SavedInvalidations,
+    read_set: RoaringTreemap,
+    unused_oids: [RoaringTreemap; 3],
+    has_synced: bool,
+    has_sent_version: bool,
+    pipelines_commands: bool,
+    may_hold_oids_on_master: bool,
 }
 
 impl Sessions {
     /// Whether no session waits for anything but its client.
-    pub fn are_at_rest(&self) -> bool {
-        self.rounds.is_empty() && self.sessions.values().all(|session| session.waiting.is_none())
+    pub fn are_all_idle(&self) -> bool {
+        self.sync_waiters.is_empty()
+            && self.sessions.values().all(|session| session.wait_state.is_none())
     }
 
-    pub fn conns(&self) -> impl Iterator<Item = ConnId> {
-        self.sessions.iter().filter(|(_, session)| !session.closed).map(|(conn, _)| *conn)
+    pub fn open_connections(&self) -> impl Iterator<Item = ConnId> {
+        self.sessions.iter().filter(|(_, session)| !session.is_closed).map(|(conn, _)| *conn)
     }
 
     /// Saves all sessions. [`Sessions::can_be_saved`] must hold; the view must never have shown uncommitted
@@ -81,18 +82,22 @@ impl Sessions {
         assert!(self.can_be_saved(), "a session is inside a command");
         let saved = |(conn, session): (&ConnId, &mut Session)| SavedSession {
             conn: *conn,
-            buffer: [&unexecuted(session.waiting.as_ref())[..], &session.buffer[..]].concat(),
-            commit_base: session.commit_base,
-            invalid: session.invalid.save(*conn, &self.log),
-            touched: session.touched.clone(),
-            pool: session.pool.save(),
-            fresh: session.fresh,
-            greeted: session.greeted,
-            pipelines: session.pipelines,
-            held_oids: session.held_oids,
+            input_buffer: [
+                &encode_command_to_repeat(session.wait_state.as_ref())[..],
+                &session.buffer[..],
+            ]
+            .concat(),
+            commit_base_seq: session.commit_base_seq,
+            invalidations: session.invalid.save(*conn, &self.change_log),
+            read_set: session.read_set.clone(),
+            unused_oids: session.unused_oids.save(),
+            has_synced: session.has_synced,
+            has_sent_version: session.has_sent_version,
+            pipelines_commands: session.pipelines,
+            may_hold_oids_on_master: session.may_hold_oids_on_master,
         };
         let sessions = self.sessions.iter_mut().map(saved).collect();
-        SavedSessions { last_id: self.last_id, log: self.log.save(), sessions }
+        SavedSessions { last_id: self.last_id, change_log: self.change_log.save(), sessions }
     }
 
     /// Saves the sets of referenced objects, which [`Sessions::save`] leaves out.
@@ -122,31 +127,32 @@ impl Sessions {
         }
     }
 
-    /// Loads saved sessions into a new `Sessions` with the same boot id. Each continues with [`Sessions::reopened`].
+    /// Loads saved sessions into a new `Sessions` with the same boot id. Each continues with [`Sessions::resume_restored_session`].
     pub fn restore(&mut self, saved: SavedSessions) {
-        self.log = ChangeLog::restore(saved.log);
+        self.change_log = ChangeLog::restore(saved.change_log);
         self.last_id = if !mutant!(CommitIdsBeginAgain) { saved.last_id } else { 0 };
         for stored in saved.sessions {
-            let mut session = Session::new(ListenerPolicy::default(), Now::default(), &self.log);
-            session.buffer.extend_from_slice(&stored.buffer);
-            session.invalid = SessionInvalidations::restore(stored.invalid, &self.log);
-            session.pool = UnusedOids::restore(stored.pool);
-            session.commit_base = stored.commit_base;
-            session.touched = stored.touched;
-            session.fresh = stored.fresh;
-            session.greeted = stored.greeted;
-            session.pipelines = stored.pipelines;
-            session.held_oids = stored.held_oids;
-            *self.generations.entry(session.invalid.generation()).or_default() += 1;
+            let mut session =
+                Session::new(ListenerPolicy::default(), Now::default(), &self.change_log);
+            session.buffer.extend_from_slice(&stored.input_buffer);
+            session.invalid = SessionInvalidations::restore(stored.invalidations, &self.change_log);
+            session.unused_oids = UnusedOids::restore(stored.unused_oids);
+            session.commit_base_seq = stored.commit_base_seq;
+            session.read_set = stored.read_set;
+            session.has_synced = stored.has_synced;
+            session.has_sent_version = stored.has_sent_version;
+            session.pipelines = stored.pipelines_commands;
+            session.may_hold_oids_on_master = stored.may_hold_oids_on_master;
+            *self.generation_counts.entry(session.invalid.known_generation()).or_default() += 1;
             self.sessions.insert(stored.conn, session);
         }
-        self.live = self.sessions.len();
-        self.announced = self.told_generation();
+        self.open_connection_count = self.sessions.len();
+        self.generation_reported_as_seen = self.generation_known_to_clients();
         self.survey = Some(Default::default());
     }
 
     /// Continues a saved session once its connection is usable. `sent` is what its client has sent since it was paused.
-    pub fn reopened(
+    pub fn resume_restored_session(
         &mut self,
         conn: ConnId,
         access: ListenerPolicy,
@@ -156,17 +162,17 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.access = access;
-        session.restart_clock(now);
+        session.listener_policy = access;
+        session.restart_input_timeout(now);
         session.waiting_since = now;
-        if !session.fresh {
-            self.ask_position(CommittedSeqWaiter::Start(conn), out);
+        if !session.has_synced {
+            self.request_committed_seq(CommittedSeqWaiter::Start(conn), out);
         }
         // Any input during a wait would show that the client does not wait for answers.
         if sent.is_empty() {
-            self.run(conn, now, view, out);
+            self.run_buffered_commands(conn, now, view, out);
         } else {
-            self.data(conn, sent, now, view, out);
+            self.on_client_data(conn, sent, now, view, out);
         }
     }
 }

@@ -45,7 +45,7 @@ enum SavedWaitingCommand {
 }
 
 /// The bytes of the waiting command if it must be executed again; otherwise none.
-pub(super) fn unexecuted(waiting: Option<&WaitState>) -> Vec<u8> {
+pub(super) fn encode_command_to_repeat(waiting: Option<&WaitState>) -> Vec<u8> {
     let reading = match waiting {
         Some(WaitState::Sync(reading) | WaitState::Visible(_, reading)) => reading,
         Some(WaitState::FirstRoot { .. }) => &CommandAwaitingSeq::FirstRoot,
@@ -69,7 +69,7 @@ pub(super) fn unexecuted(waiting: Option<&WaitState>) -> Vec<u8> {
 impl Sessions {
     /// Whether each session waits only for its client or for the cluster. Other waits end by themselves.
     pub fn can_be_saved(&self) -> bool {
-        self.sessions.values().flat_map(|session| &session.waiting).all(|waiting| {
+        self.sessions.values().flat_map(|session| &session.wait_state).all(|waiting| {
             matches!(
                 waiting,
                 WaitState::Sync(_)
@@ -84,24 +84,24 @@ impl Sessions {
     }
 
     /// Saves the waiting commands that [`Sessions::save`] leaves out.
-    pub fn save_waits(&self) -> SavedWaitingCommands {
+    pub fn save_waiting_commands(&self) -> SavedWaitingCommands {
         let waits = self.sessions.iter().filter_map(|(conn, session)| {
-            let wait = match session.waiting.as_ref()? {
+            let wait = match session.wait_state.as_ref()? {
                 WaitState::Prefetch(bulk) => SavedWaitingCommand::Load {
                     oids: bulk.oids.clone(),
-                    done: bulk.done as u64,
-                    as_of: bulk.as_of,
+                    done: bulk.answered_count as u64,
+                    as_of: bulk.as_of_seq,
                     generation: bulk.generation,
-                    invalid: bulk.invalid.clone(),
+                    invalid: bulk.invalid_oids.clone(),
                 },
                 WaitState::NewOids { id, count } => {
                     SavedWaitingCommand::NewOids { id: *id, count: *count }
                 }
                 WaitState::Commit(commit) => SavedWaitingCommand::Commit {
-                    id: commit.id,
-                    base: commit.base,
+                    id: commit.request_id,
+                    base: commit.base_seq,
                     records: commit.records.to_vec(),
-                    closed: session.closed,
+                    closed: session.is_closed,
                 },
                 _ => return None,
             };
@@ -110,36 +110,42 @@ impl Sessions {
         SavedWaitingCommands(waits.collect())
     }
 
-    /// Loads the saved waits after [`Sessions::restore`]. Their answers must not arrive before [`Sessions::reopened`].
+    /// Loads the saved waits after [`Sessions::restore`]. Their answers must not arrive before [`Sessions::resume_restored_session`].
     pub fn restore_waits(&mut self, saved: SavedWaitingCommands, out: &mut Vec<SessionAction>) {
         let now = Now::default();
         for (conn, wait) in saved.0 {
             match wait {
                 SavedWaitingCommand::Load { oids, done, as_of, generation, invalid } => {
                     let done = done as usize;
-                    let optional_bytes = read_ahead::limit_of(&oids);
-                    let bulk =
-                        BulkLoadProgress { oids, done, as_of, generation, invalid, optional_bytes };
-                    self.wait(conn, WaitState::Bulk(bulk), now);
+                    let optional_bytes = read_ahead::read_ahead_byte_limit(&oids);
+                    let bulk = BulkLoadProgress {
+                        oids,
+                        answered_count: done,
+                        as_of_seq: as_of,
+                        generation,
+                        invalid_oids: invalid,
+                        optional_bytes,
+                    };
+                    self.set_wait_state(conn, WaitState::Bulk(bulk), now);
                 }
                 SavedWaitingCommand::NewOids { id, count } => {
                     self.send_oid_request(conn, id, count, now, out)
                 }
                 SavedWaitingCommand::Commit { id, base, records, closed } => {
-                    let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
+                    let data_bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
                     let records = Arc::new(records);
                     let commit = CommitInFlight {
-                        id,
-                        base,
-                        ahead: None,
+                        request_id: id,
+                        base_seq: base,
+                        known_uncommitted_tip: None,
                         records,
-                        bytes,
+                        data_bytes,
                         seq: None,
-                        said: false,
+                        has_master_answered: false,
                     };
                     self.start_commit_request(conn, commit, now, out);
                     if closed {
-                        self.closed(conn, out);
+                        self.on_connection_closed(conn, out);
                     }
                 }
             }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::attempts::{SYNCS_MAX, StarvationTracker};
+use super::attempts::{SYNCS_BETWEEN_ATTEMPTS_MAX, StarvationTracker};
 use super::close::CloseReason;
 use super::contention::Contention;
 use super::delayed_syncs::RecentWrites;
@@ -35,16 +35,16 @@ pub(super) enum CommandAwaitingSeq {
 /// A commit that was sent to the master.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct CommitInFlight {
-    pub id: u64,
-    pub base: Seq,
-    pub ahead: Option<(Epoch, Seq)>,
+    pub request_id: u64,
+    pub base_seq: Seq,
+    pub known_uncommitted_tip: Option<(Epoch, Seq)>,
     pub records: Arc<Vec<(Oid, Bytes)>>,
     /// Length of the data, as counted in `commits_waiting_bytes_max`.
-    pub bytes: u64,
+    pub data_bytes: u64,
     /// The transaction that stores the commit, if known.
     pub seq: Option<Seq>,
     /// The master has answered, so the commit may be acknowledged to the client.
-    pub said: bool,
+    pub has_master_answered: bool,
 }
 
 /// What a session's current command waits for.
@@ -82,7 +82,7 @@ pub(super) enum WaitState {
 
 impl WaitState {
     /// The load that will continue.
-    pub fn bulk(&self) -> Option<&BulkLoadProgress> {
+    pub fn pending_bulk_load(&self) -> Option<&BulkLoadProgress> {
         match self {
             WaitState::Bulk(bulk)
             | WaitState::Prefetch(bulk)
@@ -107,12 +107,12 @@ pub(super) enum CommandToRepeat {
 pub(super) struct BulkLoadProgress {
     pub oids: Vec<Oid>,
     /// How many of `oids` are answered.
-    pub done: usize,
+    pub answered_count: usize,
     /// Seq and generation that were visible on this node when the load began.
-    pub as_of: Seq,
+    pub as_of_seq: Seq,
     pub generation: Generation,
     /// Those of `oids` that were invalid for the client at that time.
-    pub invalid: RoaringTreemap,
+    pub invalid_oids: RoaringTreemap,
     /// If the load has a limit marker: how many bytes the remaining optional records may have (`read_ahead`).
     pub optional_bytes: Option<usize>,
 }
@@ -126,220 +126,223 @@ pub(super) struct WorkBudgetUsed {
 }
 
 /// Limits of one share of work. Each oid may be a read of the disk.
-pub const OIDS_AT_ONCE: usize = 256;
-const COMMANDS_AT_ONCE: usize = OIDS_AT_ONCE;
-const BYTES_AT_ONCE: usize = 4 << 20;
+pub const OIDS_PER_WORK_SHARE: usize = 256;
+const COMMANDS_PER_WORK_SHARE: usize = OIDS_PER_WORK_SHARE;
+const BYTES_PER_WORK_SHARE: usize = 4 << 20;
 /// A session pauses while more than this many bytes of answers have not reached its client.
 const UNSENT_BYTES_MAX: u64 = 4 << 20;
 
 impl WorkBudgetUsed {
-    pub fn is_all(&self) -> bool {
-        self.commands >= COMMANDS_AT_ONCE
-            || self.oids >= OIDS_AT_ONCE
-            || self.bytes >= BYTES_AT_ONCE
+    pub fn is_exhausted(&self) -> bool {
+        self.commands >= COMMANDS_PER_WORK_SHARE
+            || self.oids >= OIDS_PER_WORK_SHARE
+            || self.bytes >= BYTES_PER_WORK_SHARE
     }
 }
 
 /// The state of one client connection.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Session {
-    pub access: ListenerPolicy,
+    pub listener_policy: ListenerPolicy,
     pub buffer: BytesMut,
     /// When the client last sent something, or the session last answered or continued.
-    pub last_input: Now,
+    pub last_activity_time: Now,
     /// Bytes of the present command that have arrived, and since when.
-    pub arriving: (Now, u64),
-    /// The session's part of `Sessions::held_bytes`.
-    pub counted: u64,
-    pub waiting: Option<WaitState>,
+    pub command_start_and_bytes: (Now, u64),
+    /// The session's part of `Sessions::total_memory_bytes`.
+    pub counted_memory_bytes: u64,
+    pub wait_state: Option<WaitState>,
     pub waiting_since: Now,
     /// The load or sync that is not answered completely yet, and when it began.
-    pub timed: Option<(milestones::DurusCommandKind, Now)>,
+    pub command_being_timed: Option<(milestones::DurusCommandKind, Now)>,
     /// `C` was answered as of this seq, and the client's data has not arrived yet.
-    pub commit_base: Option<Seq>,
+    pub commit_base_seq: Option<Seq>,
     /// Epoch and seq of the newest uncommitted transaction that the client was told of in the answer to `C`.
-    pub commit_ahead: Option<(Epoch, Seq)>,
+    pub known_uncommitted_tip: Option<(Epoch, Seq)>,
     /// The objects of those transactions. The client is told of them again, unless its commit is stored.
-    pub told_ahead: RoaringTreemap,
-    /// The uncommitted transactions up to `commit_ahead` changed something that the client may have read.
-    pub ahead_touches: bool,
+    pub reported_uncommitted_oids: RoaringTreemap,
+    /// The uncommitted transactions up to `known_uncommitted_tip` changed something that the client may have read.
+    pub has_read_uncommitted_oids: bool,
     /// A transaction that made the last commit fail and may not be visible yet: the next sync waits for it.
-    pub retry_after: Seq,
+    pub next_sync_awaits_seq: Seq,
     /// While a command waits for a transaction that may never be committed: the seq that it really needs.
     pub held_at: Option<Seq>,
     /// When the client's commit command (`C`) was answered.
-    pub commit_told: Now,
-    pub turn: Option<AskedTurn>,
+    pub commit_answered_time: Now,
+    pub requested_turn: Option<AskedTurn>,
     pub contention: Contention,
     /// The thread that uses the connection, if the client has named it.
     pub thread: Option<ClientThread>,
     /// None before the first sync, and after a handover.
     pub snapshot: Option<Snapshot>,
-    pub attempts: StarvationTracker,
-    pub found_no_space: bool,
-    pub fresh: bool,
+    pub starvation: StarvationTracker,
+    pub last_commit_lacked_space: bool,
+    pub has_synced: bool,
     /// This many further syncs ask the master, even if local reads are allowed.
-    pub strict_syncs: u32,
+    pub strict_syncs_left: u32,
     pub recent_writes: RecentWrites,
     pub invalid: SessionInvalidations,
     /// The objects that the client loaded, looked for or stored, without those that it was later told to be invalid.
-    pub touched: RoaringTreemap,
+    pub read_set: RoaringTreemap,
     /// The objects that the client may use without a load, also after it was told that they are invalid: those to which
     /// its records have referred, and the stateless ones among its records. They stay until a pack removes them.
     pub referenced: RoaringTreemap,
-    /// Memory of `read_set` and `referenced_oids` when it was last measured, and how many oids were added since.
-    sets_bytes: u64,
-    oids_added: u64,
+    /// Memory of `read_set` and `referenced` when it was last measured, and how many oids were added since.
+    oid_sets_memory_bytes: u64,
+    oids_added_since_measured: u64,
     /// Bytes that were sent to the client, and that it may not have received yet.
-    pub unsent: u64,
+    pub undelivered_bytes: u64,
     /// The value of `undelivered_bytes` when the shell was asked to report that the client has received everything.
     pub draining: Option<u64>,
     /// Work in the present share; empty between shares.
-    pub spent: WorkBudgetUsed,
+    pub work_budget_used: WorkBudgetUsed,
     /// The shell was asked not to read from the client for now.
-    pub unread: bool,
-    /// The session is in `Sessions::sharing`.
-    pub queued: bool,
+    pub is_reading_paused: bool,
+    /// The session is in `Sessions::work_queue`.
+    pub is_queued_for_work: bool,
     /// The client has sent `V`.
-    pub greeted: bool,
+    pub has_sent_version: bool,
     /// The client has sent a command before the previous one was answered.
     pub pipelines: bool,
     /// Oids that the session was given and has not used.
-    pub pool: UnusedOids,
+    pub unused_oids: UnusedOids,
     /// Oids in `unused_oids` that belong to others, according to the master. A commit in progress may show that they do
     /// not.
-    pub revoked: Vec<Oid>,
+    pub revoked_oids: Vec<Oid>,
     /// The session may hold oids on the master, which must be told when it ends.
-    pub held_oids: bool,
+    pub may_hold_oids_on_master: bool,
     /// The client has closed its sending side. It may still read.
-    pub finished: bool,
+    pub has_input_ended: bool,
     /// The connection is closed, but the outcome of a commit is not known yet.
-    pub closed: bool,
-    pub timer_us: Option<u64>,
+    pub is_closed: bool,
+    pub timeout_due_us: Option<u64>,
 }
 
 /// The next transaction after a conflict sees the newest state, whichever of the following syncs begins it.
-pub(super) const STRICT_SYNCS_AFTER_CONFLICT: u32 = SYNCS_MAX;
-/// How many oids are added to `read_set` and `referenced_oids` before their memory is measured again.
-const OIDS_ADDED_MAX: u64 = 1 << 16;
+pub(super) const STRICT_SYNCS_AFTER_CONFLICT: u32 = SYNCS_BETWEEN_ATTEMPTS_MAX;
+/// How many oids are added to `read_set` and `referenced` before their memory is measured again.
+const OIDS_BETWEEN_MEASUREMENTS: u64 = 1 << 16;
 
 impl Session {
-    pub fn new(access: ListenerPolicy, now: Now, log: &ChangeLog) -> Session {
+    pub fn new(listener_policy: ListenerPolicy, now: Now, log: &ChangeLog) -> Session {
         Session {
-            access,
-            last_input: now,
-            arriving: (now, 0),
+            listener_policy,
+            last_activity_time: now,
+            command_start_and_bytes: (now, 0),
             waiting_since: now,
-            commit_told: now,
-            strict_syncs: 1,
+            commit_answered_time: now,
+            strict_syncs_left: 1,
             invalid: SessionInvalidations::new(log),
             ..Session::default()
         }
     }
 
     /// Records that the client may have this object in its cache from now on.
-    pub fn touch(&mut self, oid: Oid) {
-        self.oids_added += u64::from(self.touched.insert(oid.0));
-        if self.oids_added >= OIDS_ADDED_MAX {
-            self.measure_sets();
+    pub fn add_to_read_set(&mut self, oid: Oid) {
+        self.oids_added_since_measured += u64::from(self.read_set.insert(oid.0));
+        if self.oids_added_since_measured >= OIDS_BETWEEN_MEASUREMENTS {
+            self.measure_oid_sets_memory();
         }
     }
 
     /// Records the references in a record that the client loads or stores. `add_to_read_set` must follow.
-    pub fn note_references(&mut self, oid: Oid, record: &[u8]) {
+    pub fn record_referenced_oids(&mut self, oid: Oid, record: &[u8]) {
         if mutant!(ReferencedNotTold) {
             return;
         }
         let own = is_stateless(record).then_some(oid);
         for oid in shelf::refs(record).into_iter().flatten().chain(own) {
-            self.oids_added += u64::from(self.referenced.insert(oid.0));
+            self.oids_added_since_measured += u64::from(self.referenced.insert(oid.0));
         }
     }
 
     /// The client was told that these objects are invalid. It drops them from its cache, or aborts its transaction if
     /// it has used one of them in it. So they count as read only when it loads them again.
-    pub fn on_told(&mut self, invalid: &RoaringTreemap) {
+    pub fn on_invalidations_sent(&mut self, invalid: &RoaringTreemap) {
         if !invalid.is_empty() {
-            self.touched -= invalid;
-            if self.sets_bytes > 0 {
-                self.measure_sets();
+            self.read_set -= invalid;
+            if self.oid_sets_memory_bytes > 0 {
+                self.measure_oid_sets_memory();
             }
         }
     }
 
-    fn measure_sets(&mut self) {
-        self.oids_added = 0;
-        self.sets_bytes =
-            (self.touched.serialized_size() + self.referenced.serialized_size()) as u64;
+    fn measure_oid_sets_memory(&mut self) {
+        self.oids_added_since_measured = 0;
+        self.oid_sets_memory_bytes =
+            (self.read_set.serialized_size() + self.referenced.serialized_size()) as u64;
     }
 
     /// Records a conflict: a load was invalid, or a commit was aborted or refused.
     pub fn on_conflict(&mut self, now: Now) {
-        self.strict_syncs = STRICT_SYNCS_AFTER_CONFLICT;
+        self.strict_syncs_left = STRICT_SYNCS_AFTER_CONFLICT;
         self.recent_writes.on_conflict(now);
     }
 
     /// Records that the session's commit has just become visible, as the newest transaction of `log`.
     pub fn on_own_commit(&mut self, conn: ConnId, log: &ChangeLog, now: Now) {
-        self.invalid.own_commit(log.last());
+        self.invalid.record_own_commit(log.last_seq());
         // The client has dropped these objects and loaded nothing since, so it may load their present state.
-        let told_ahead = std::mem::take(&mut self.told_ahead);
+        let told_ahead = std::mem::take(&mut self.reported_uncommitted_oids);
         if !told_ahead.is_empty() {
-            self.invalid.remove(conn, &told_ahead, log);
+            self.invalid.mark_valid(conn, &told_ahead, log);
         }
         if !mutant!(SnapshotBeforeOwnCommit) {
-            self.snapshot = Some(Snapshot { seq: log.last(), taken: now });
+            self.snapshot = Some(Snapshot { seq: log.last_seq(), taken_at: now });
         }
     }
 
     /// All that the client may have read; None if it is longer than `bytes_max` when encoded.
-    pub fn touched_along(&self, bytes_max: usize) -> Option<RoaringTreemap> {
-        (self.touched.serialized_size() <= bytes_max).then(|| self.touched.clone())
+    pub fn read_set_if_small(&self, bytes_max: usize) -> Option<RoaringTreemap> {
+        (self.read_set.serialized_size() <= bytes_max).then(|| self.read_set.clone())
     }
 
     /// Whether the client behaves like a stock client, which stops reading a bulk load at its first failure.
     pub fn is_stock_client(&self) -> bool {
-        self.greeted && !self.pipelines
+        self.has_sent_version && !self.pipelines
     }
 
     /// Whether the session only waits for its next share of work.
-    pub fn waits_for_share(&self) -> bool {
-        matches!(self.waiting, Some(WaitState::Bulk(..) | WaitState::Told(_) | WaitState::Commands))
+    pub fn is_waiting_for_work_share(&self) -> bool {
+        matches!(
+            self.wait_state,
+            Some(WaitState::Bulk(..) | WaitState::Told(_) | WaitState::Commands)
+        )
     }
 
     /// Whether the session waits for this node: for its next share of work or for the disk.
-    pub fn is_put_off(&self) -> bool {
-        self.waits_for_share() || matches!(self.waiting, Some(WaitState::Prefetch(_)))
+    pub fn awaits_work_share_or_disk(&self) -> bool {
+        self.is_waiting_for_work_share() || matches!(self.wait_state, Some(WaitState::Prefetch(_)))
     }
 
     pub fn send(&mut self, conn: ConnId, bytes: Bytes, out: &mut Vec<SessionAction>) {
-        self.answered(bytes.len());
+        self.count_sent_bytes(bytes.len());
         out.push(SessionAction::Send { conn, bytes });
     }
 
     /// Counts bytes that are sent in this step.
-    pub fn answered(&mut self, bytes: usize) {
-        self.unsent += bytes as u64;
-        self.spent.bytes += bytes;
+    pub fn count_sent_bytes(&mut self, bytes: usize) {
+        self.undelivered_bytes += bytes as u64;
+        self.work_budget_used.bytes += bytes;
     }
 
-    fn input(&self) -> u64 {
-        let commit = match &self.waiting {
-            Some(WaitState::Commit(commit)) => commit.bytes,
+    fn unprocessed_input_bytes(&self) -> u64 {
+        let commit = match &self.wait_state {
+            Some(WaitState::Commit(commit)) => commit.data_bytes,
             _ => 0,
         };
         self.buffer.len() as u64 + commit
     }
 
     /// Restarts the time limit for the client's next input, after the session has answered or continued.
-    pub fn restart_clock(&mut self, now: Now) {
-        self.last_input = now;
-        self.arriving = (now, 0);
+    pub fn restart_input_timeout(&mut self, now: Now) {
+        self.last_activity_time = now;
+        self.command_start_and_bytes = (now, 0);
     }
 
     /// Memory for the objects that the client may have read, and for the changes that it has not been told of.
-    fn known(&self) -> u64 {
-        self.sets_bytes + self.invalid.bytes()
+    fn oid_tracking_bytes(&self) -> u64 {
+        self.oid_sets_memory_bytes + self.invalid.memory_bytes()
     }
 
     /// Whether the session must pause until the client has received its answers. `session_bytes_max` must leave space
@@ -348,39 +351,41 @@ impl Session {
         if mutant!(AnswersPileUp) {
             return false;
         }
-        let held = self.input() + self.unsent + self.known();
-        self.unsent > UNSENT_BYTES_MAX
-            || self.unsent > 0 && held + limits.record_bytes_max > limits.session_bytes_max
+        let held =
+            self.unprocessed_input_bytes() + self.undelivered_bytes + self.oid_tracking_bytes();
+        self.undelivered_bytes > UNSENT_BYTES_MAX
+            || self.undelivered_bytes > 0
+                && held + limits.record_bytes_max > limits.session_bytes_max
     }
 
     /// Since when the session has been waiting for the rest of the present command.
-    pub fn expects_since(&self) -> Now {
-        let (since, _) = self.arriving;
-        if !self.buffer.is_empty() && since.mono_us < self.last_input.mono_us {
+    pub fn awaiting_input_since(&self) -> Now {
+        let (since, _) = self.command_start_and_bytes;
+        if !self.buffer.is_empty() && since.mono_us < self.last_activity_time.mono_us {
             since
         } else {
-            self.last_input
+            self.last_activity_time
         }
     }
 
     /// Updates this session's part of `all`, the memory of all sessions.
-    pub fn recount(&mut self, all: &mut u64) {
-        *all -= self.counted;
-        self.counted = self.buffer.len() as u64 + self.known();
-        *all += self.counted;
+    pub fn update_memory_total(&mut self, all: &mut u64) {
+        *all -= self.counted_memory_bytes;
+        self.counted_memory_bytes = self.buffer.len() as u64 + self.oid_tracking_bytes();
+        *all += self.counted_memory_bytes;
     }
 
     /// Checks `session_bytes_max`. `unsent`: the bytes of answers to count; the client may have received some of them
     /// already.
-    pub fn check_held(&self, unsent: u64, limits: &Limits) -> Result<(), CloseReason> {
-        let sent = self.input();
-        let known = self.known();
+    pub fn check_memory_limit(&self, unsent: u64, limits: &Limits) -> Result<(), CloseReason> {
+        let sent = self.unprocessed_input_bytes();
+        let known = self.oid_tracking_bytes();
         if sent + unsent + known <= limits.session_bytes_max {
             return Ok(());
         }
         let what = format!(
             "{sent} bytes from the client, {unsent} of answers, {known} for oids it may have read or must be told"
         );
-        Err(CloseReason::exceeded("session_bytes_max", limits.session_bytes_max, what))
+        Err(CloseReason::limit_exceeded("session_bytes_max", limits.session_bytes_max, what))
     }
 }

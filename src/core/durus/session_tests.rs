@@ -64,7 +64,7 @@ fn long_bulk_loads_of_several_clients_alternate() {
     assert_eq!(node.sent(A), new(3));
     // If the client leaves, the load does not continue.
     node.send(A, &bulk(&oids));
-    node.sessions.closed(A, &mut node.out);
+    node.sessions.on_connection_closed(A, &mut node.out);
     node.run_queued_work();
     assert!(!node.sessions.has_queued_work());
 }
@@ -77,7 +77,7 @@ fn a_long_bulk_load_is_answered_as_of_its_beginning_or_as_invalid() {
         node.others_change(&[1]);
         node.send(A, &bulk(&long));
         assert_eq!(node.sent(A), found(&record(0, b"old")).repeat(256));
-        assert!(node.sessions.reads_before().is_some());
+        assert!(node.sessions.oldest_bulk_load_seq().is_some());
         // Object 2 is changed twice, and object 50 is new.
         node.others_change(&[2, 50]);
         node.others_change(&[2]);
@@ -87,7 +87,7 @@ fn a_long_bulk_load_is_answered_as_of_its_beginning_or_as_invalid() {
     let mut node = begun();
     node.run_queued_work();
     assert_eq!(node.sent(A), [invalid.clone(), old(2), old(3), old(4), b"K".to_vec()].concat());
-    assert!(node.sessions.reads_before().is_none());
+    assert!(node.sessions.oldest_bulk_load_seq().is_none());
     node.send(A, &[load(2), b"S".to_vec(), load(2)].concat());
     node.sync_all();
     let new = found(&record(2, b"new"));
@@ -101,13 +101,13 @@ fn a_long_bulk_load_is_answered_as_of_its_beginning_or_as_invalid() {
     assert_eq!(node.sent(A), refused);
     // After a switch to the next generation, removed objects are in no file.
     let mut node = begun();
-    node.sessions.removed(Generation(2), &[4].into_iter().collect(), &mut node.out);
+    node.sessions.on_objects_packed_away(Generation(2), &[4].into_iter().collect(), &mut node.out);
     node.run_queued_work();
     assert_eq!(node.sent(A), [invalid.repeat(2), old(3), invalid.repeat(2)].concat());
     // A session that has ended reads nothing more.
     let mut node = begun();
-    node.sessions.closed(A, &mut node.out);
-    assert!(node.sessions.reads_before().is_none());
+    node.sessions.on_connection_closed(A, &mut node.out);
+    assert!(node.sessions.oldest_bulk_load_seq().is_none());
 }
 
 #[test]
@@ -185,16 +185,16 @@ fn a_commit_that_is_visible_before_the_masters_answer_is_answered_once() {
     let mine = [(1, record(1, b"mine"))];
     node.send(A, &commit_data(&mine));
     let (id, commit_id) = node.commit_id();
-    assert!(node.sessions.outstanding(id));
+    assert!(node.sessions.is_request_outstanding(id));
     node.others_change(&[2]);
     node.apply(&mine, commit_id);
-    assert!(!node.sessions.outstanding(id));
+    assert!(!node.sessions.is_request_outstanding(id));
     for _ in 0..2 {
         node.committed(id, 12);
         // A master that was replaced may answer a late copy of the request like this.
         node.conflict(id, &[]);
-        node.sessions.refused(id, "late", &mut node.out);
-        node.sessions.send_touched(id, &mut node.out);
+        node.sessions.on_request_refused(id, "late", &mut node.out);
+        node.sessions.resend_commit_with_read_set(id, &mut node.out);
     }
     assert_eq!(node.sent(A), [told(&[]), b"O".to_vec()].concat());
     assert_eq!(node.asked(), []);
@@ -211,7 +211,7 @@ fn later_answers_do_not_change_the_outcome_of_a_commit() {
     let (id, commit_id) = node.commit_id();
     node.committed(id, 11);
     node.conflict(id, &[]);
-    node.sessions.refused(id, "no", &mut node.out);
+    node.sessions.on_request_refused(id, "no", &mut node.out);
     node.apply(&mine, commit_id);
     assert_eq!(node.sent(A), [told(&[]), b"O".to_vec()].concat());
 }
@@ -328,7 +328,7 @@ fn a_large_read_set_is_sent_when_the_master_asks() {
     node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
     let (id, commit) = node.asked_commit();
     assert_eq!(commit.touched, None);
-    node.sessions.send_touched(id, &mut node.out);
+    node.sessions.resend_commit_with_read_set(id, &mut node.out);
     let (again, commit) = node.asked_commit();
     assert_eq!((again, commit.touched.expect("with the set now").len()), (id, 601));
 }
@@ -362,7 +362,7 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     let removed: RoaringTreemap = [3, 4].into_iter().collect();
     node.store.records.remove(&Oid(3));
     node.store.records.remove(&Oid(4));
-    node.sessions.removed(Generation(2), &removed, &mut node.out);
+    node.sessions.on_objects_packed_away(Generation(2), &removed, &mut node.out);
     assert!(matches!(
         node.asked_one(),
         SessionAction::Ask { ask: RequestToMaster::StillCached(_), .. }
@@ -370,7 +370,10 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     node.send(A, &[load(3), b"S".to_vec(), load(3)].concat());
     node.sync_all();
     assert_eq!(node.sent(A), [b"I".to_vec(), told(&[3, 4]), b"K".to_vec()].concat());
-    assert_eq!((node.asked(), node.sessions.told_generation()), (vec![], Generation(1)));
+    assert_eq!(
+        (node.asked(), node.sessions.generation_known_to_clients()),
+        (vec![], Generation(1))
+    );
     let late = ConnId(3);
     node.open(late);
     node.send(late, b"S");
@@ -383,9 +386,12 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     else {
         panic!()
     };
-    assert_eq!((generation, node.sessions.told_generation()), (Generation(2), Generation(2)));
+    assert_eq!(
+        (generation, node.sessions.generation_known_to_clients()),
+        (Generation(2), Generation(2))
+    );
     // Clients that leave need not be told.
-    node.sessions.removed(Generation(3), &removed, &mut node.out);
+    node.sessions.on_objects_packed_away(Generation(3), &removed, &mut node.out);
     assert!(matches!(
         node.asked_one(),
         SessionAction::Ask { ask: RequestToMaster::StillCached(_), .. }
@@ -393,7 +399,7 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     node.send(A, b"C\0\0\0\0");
     for conn in [B, late] {
         assert_eq!(node.asked(), []);
-        node.sessions.closed(conn, &mut node.out);
+        node.sessions.on_connection_closed(conn, &mut node.out);
     }
     let SessionAction::Ask { ask: RequestToMaster::PackSeen(Generation(3)), .. } = node.asked_one()
     else {
@@ -406,8 +412,8 @@ fn after_a_jump_all_loads_are_invalid_until_the_next_sync() {
     let mut node = Node::with_two();
     node.send(A, &load(2));
     node.store.applied = Seq(50);
-    node.sessions.jumped(Seq(50));
-    node.sessions.wake(node.now, &node.store, &mut node.out);
+    node.sessions.on_visible_seq_jumped(Seq(50));
+    node.sessions.wake_waiters(node.now, &node.store, &mut node.out);
     node.send(A, &[load(1), b"S".to_vec(), load(1)].concat());
     node.sync_all();
     let old = |oid| found(&record(oid, b"old"));
@@ -421,14 +427,14 @@ fn after_a_jump_a_client_is_not_told_of_its_own_unused_oids() {
     let mut node = Node::with_two();
     node.send(A, &[load(2), b"M\x02".to_vec()].concat());
     let id = node.oids_id();
-    node.sessions.oids(id, &[Oid(7), Oid(8)], node.now, &node.store, &mut node.out);
+    node.sessions.on_oids_granted(id, &[Oid(7), Oid(8)], node.now, &node.store, &mut node.out);
     node.send(A, b"C");
     node.send(A, &commit_data(&[(2, record(2, b"two")), (8, record(8, b"new"))]));
     let (id, _) = node.commit_id();
     node.conflict(id, &[]);
     node.sent(A);
     node.store.applied = Seq(50);
-    node.sessions.jumped(Seq(50));
+    node.sessions.on_visible_seq_jumped(Seq(50));
     node.send(A, b"S");
     node.sync_all();
     assert_eq!(node.sent(A), told(&[2]));
@@ -440,25 +446,25 @@ fn unused_oids_are_freed_when_the_session_ends() {
     node.send(A, b"M\x03");
     let id = node.oids_id();
     let oids = [Oid(7), Oid(9), Oid(8)];
-    node.sessions.oids(id, &oids, node.now, &node.store, &mut node.out);
-    node.sessions.oids(id, &oids, node.now, &node.store, &mut node.out);
+    node.sessions.on_oids_granted(id, &oids, node.now, &node.store, &mut node.out);
+    node.sessions.on_oids_granted(id, &oids, node.now, &node.store, &mut node.out);
     let expected: Vec<u8> = oids.iter().flat_map(|oid| oid.0.to_be_bytes()).collect();
     assert_eq!(node.sent(A), expected);
-    assert_eq!(node.sessions.pools(), [(1, vec![Oid(7), Oid(8), Oid(9)])]);
+    assert_eq!(node.sessions.unused_oids_by_session(), [(1, vec![Oid(7), Oid(8), Oid(9)])]);
     node.send(A, b"C");
     let mine = [(8, record(8, b"mine"))];
     node.send(A, &commit_data(&mine));
     let (_, commit_id) = node.commit_id();
-    assert_eq!(node.sessions.pools().len(), 1);
+    assert_eq!(node.sessions.unused_oids_by_session().len(), 1);
     // The client leaves. Its oids are not free before the outcome of its commit is known.
-    node.sessions.closed(A, &mut node.out);
+    node.sessions.on_connection_closed(A, &mut node.out);
     assert_eq!((node.asked(), node.sessions.len()), (vec![], 1));
-    assert_eq!(node.sessions.pools(), [(1, vec![Oid(7), Oid(8), Oid(9)])]);
+    assert_eq!(node.sessions.unused_oids_by_session(), [(1, vec![Oid(7), Oid(8), Oid(9)])]);
     node.apply(&mine, commit_id);
     let freed = RequestToMaster::FreeSession { session: 1 };
     assert!(matches!(node.asked_one(), SessionAction::Ask { ask, .. } if ask == freed));
-    assert_eq!(node.sessions.pools(), []);
-    node.sessions.closed(B, &mut node.out);
+    assert_eq!(node.sessions.unused_oids_by_session(), []);
+    node.sessions.on_connection_closed(B, &mut node.out);
     assert_eq!(node.asked(), [], "B never held an oid");
 }
 
@@ -469,7 +475,7 @@ fn take_oids(node: &mut Node, next: &mut u64, count: u8) -> Vec<u64> {
         [SessionAction::Ask { id, ask: RequestToMaster::NewOids { .. } }] => {
             let oids: Vec<_> = (*next..*next + u64::from(count)).map(Oid).collect();
             *next += u64::from(count);
-            node.sessions.oids(id, &oids, node.now, &node.store, &mut node.out);
+            node.sessions.on_oids_granted(id, &oids, node.now, &node.store, &mut node.out);
         }
         [] => {}
         [SessionAction::Close { reason: CloseReason::Limit { name, .. }, .. }, ..] => {
@@ -507,7 +513,7 @@ fn a_client_with_many_conflicts_stays_connected_and_one_that_only_takes_oids_doe
         before = oids;
     }
     assert_eq!(next, 108, "the session got its own oids again");
-    assert_eq!(node.sessions.pools(), [(1, (100..108).map(Oid).collect())]);
+    assert_eq!(node.sessions.unused_oids_by_session(), [(1, (100..108).map(Oid).collect())]);
     // The client may also use the oids of the last refused commit again. When they are stored, they are not given out
     // any more.
     let (id, ..) = try_with(&mut node, &before);
@@ -532,13 +538,13 @@ fn nothing_remains_of_a_session_that_ends_while_it_waits() {
     let sync = node.sync_id();
     node.send(B, b"N");
     let id = node.oids_id();
-    node.sessions.closed(A, &mut node.out);
-    node.sessions.closed(A, &mut node.out);
-    node.sessions.closed(B, &mut node.out);
+    node.sessions.on_connection_closed(A, &mut node.out);
+    node.sessions.on_connection_closed(A, &mut node.out);
+    node.sessions.on_connection_closed(B, &mut node.out);
     let freed = RequestToMaster::FreeSession { session: 2 };
     assert!(matches!(node.asked_one(), SessionAction::Ask { ask, .. } if ask == freed));
     node.synced(sync, 10);
-    node.sessions.oids(id, &[Oid(50)], node.now, &node.store, &mut node.out);
+    node.sessions.on_oids_granted(id, &[Oid(50)], node.now, &node.store, &mut node.out);
     node.send(A, b"S");
     assert_eq!((node.out.len(), node.sessions.deadline()), (0, None));
     // The same for a commit whose outcome, a conflict, is known later.
@@ -548,17 +554,17 @@ fn nothing_remains_of_a_session_that_ends_while_it_waits() {
     node.send(ConnId(3), &commit_data(&[(1, record(1, b"mine"))]));
     node.sent(ConnId(3));
     let (id, _) = node.commit_id();
-    node.sessions.closed(ConnId(3), &mut node.out);
-    node.sessions.send_touched(id, &mut node.out);
+    node.sessions.on_connection_closed(ConnId(3), &mut node.out);
+    node.sessions.resend_commit_with_read_set(id, &mut node.out);
     assert_eq!(node.commit_id().0, id, "its outcome is still wanted");
     node.conflict(id, &[]);
-    assert_eq!((node.out.len(), node.sessions.outstanding(id)), (0, false));
+    assert_eq!((node.out.len(), node.sessions.is_request_outstanding(id)), (0, false));
 }
 
 /// The client has closed its sending side, but still reads: all its complete commands are answered.
 #[test]
 fn complete_commands_are_answered_after_the_client_stops_sending() {
-    let finishes = |node: &mut Node| node.sessions.finished(A, &mut node.out);
+    let finishes = |node: &mut Node| node.sessions.on_client_input_ended(A, &mut node.out);
     // Nothing waits, or only an incomplete command.
     for said in [&b""[..], b"L\0\0", b"C"] {
         let mut node = Node::with_two();
@@ -602,7 +608,7 @@ fn revoked_sessions_are_closed() {
     let mut node = Node::with_two();
     node.send(B, b"N");
     let id = node.oids_id();
-    node.sessions.oids(id, &[Oid(50)], node.now, &node.store, &mut node.out);
+    node.sessions.on_oids_granted(id, &[Oid(50)], node.now, &node.store, &mut node.out);
     node.sent(B);
     let revoked = [(2, vec![Oid(50)]), (99, vec![Oid(51)])];
     node.sessions.revoke(&revoked, &mut node.out);
@@ -627,7 +633,7 @@ fn a_session_that_is_committing_a_revoked_oid_waits_for_the_outcome() {
         let mut node = Node::with_two();
         node.send(A, b"M\x02");
         let id = node.oids_id();
-        node.sessions.oids(id, &[Oid(0), Oid(50)], node.now, &node.store, &mut node.out);
+        node.sessions.on_oids_granted(id, &[Oid(0), Oid(50)], node.now, &node.store, &mut node.out);
         node.send(A, b"C");
         node.send(A, &commit_data(&root));
         let (id, commit_id) = node.commit_id();
@@ -786,18 +792,18 @@ fn a_visible_commit_is_answered_when_durability_permits() {
     // The acknowledged position that the master announces permits it.
     let (mut node, id) = begun();
     node.store.acknowledged = Some(Seq(11));
-    node.sessions.wake(node.now, &node.store, &mut node.out);
+    node.sessions.wake_waiters(node.now, &node.store, &mut node.out);
     assert_eq!(node.sent(A), b"O");
-    assert!(!node.sessions.outstanding(id));
+    assert!(!node.sessions.is_request_outstanding(id));
     // If the client leaves, nothing remains, because the commit is stored.
     let (mut node, id) = begun();
-    node.sessions.closed(A, &mut node.out);
-    assert!(!node.sessions.outstanding(id));
+    node.sessions.on_connection_closed(A, &mut node.out);
+    assert!(!node.sessions.is_request_outstanding(id));
     // If the permission takes too long, the client is disconnected with the outcome unknown.
     let (mut node, id) = begun();
     node.later(Limits::default().wait_max_ms);
     assert!(matches!(node.closed_for(), CloseReason::Unanswered { what: "a commit", .. }));
-    assert!(!node.sessions.outstanding(id));
+    assert!(!node.sessions.is_request_outstanding(id));
 }
 
 /// With durability `local`, transactions that were visible can be lost.
@@ -812,9 +818,11 @@ fn when_visible_transactions_are_lost_all_sessions_and_their_requests_end() {
     node.sessions.end_all(&CloseReason::Lost { after: Seq(9) }, &mut node.out);
     let closes = |action: &SessionAction| matches!(action, SessionAction::Close { .. });
     assert_eq!(node.asked().iter().filter(|action| closes(action)).count(), 2);
-    assert!(!node.sessions.outstanding(id) && !node.sessions.outstanding(sync));
+    assert!(
+        !node.sessions.is_request_outstanding(id) && !node.sessions.is_request_outstanding(sync)
+    );
     node.store.applied = Seq(9);
-    node.sessions.begin_again(Seq(9), Generation(1));
+    node.sessions.reset_to_position(Seq(9), Generation(1));
     node.committed(id, 10);
     node.open(ConnId(77));
     node.send(ConnId(77), b"S");
@@ -849,7 +857,10 @@ fn a_bulk_load_with_damage_is_answered_as_of_its_beginning() {
     node.send(A, &bulk(&[1, 2, 3, 4]));
     assert_eq!(node.sent(A), [old(1), old(2)].concat(), "the objects before it");
     node.run_queued_work();
-    assert!(node.sessions.waits_for_repair() && node.sessions.reads_before() == Some(Seq(10)));
+    assert!(
+        node.sessions.has_session_awaiting_repair()
+            && node.sessions.oldest_bulk_load_seq() == Some(Seq(10))
+    );
     node.others_change(&[4]);
     node.store.damaged.clear();
     node.mended();
@@ -874,7 +885,7 @@ fn damage_that_is_not_repaired_closes_the_session_with_its_own_reason() {
         node.send(conn, &load(3));
     }
     node.send(B, b"");
-    node.sessions.closed(B, &mut node.out);
+    node.sessions.on_connection_closed(B, &mut node.out);
     node.asked();
     let wait_max_ms = Limits::default().wait_max_ms;
     node.later(wait_max_ms - 1);
@@ -883,7 +894,7 @@ fn damage_that_is_not_repaired_closes_the_session_with_its_own_reason() {
     node.later(2);
     let reason = node.closed_for();
     assert!(matches!(reason, CloseReason::Damaged { .. }) && reason.limit() == Some(WAIT_MAX));
-    assert!(!node.sessions.waits_for_repair());
+    assert!(!node.sessions.has_session_awaiting_repair());
 }
 
 fn wants(conn: ConnId, oids: &[u64], as_of: u64) -> SessionAction {
@@ -905,7 +916,7 @@ fn only_sessions_that_load_from_the_disk_wait_for_it() {
     node.others_change(&[3]);
     node.prefetched(A);
     assert_eq!(node.sent(A), [old(3), old(1)].concat(), "the state when the load arrived");
-    assert_eq!((node.asked(), node.sessions.reads_before()), (vec![], None));
+    assert_eq!((node.asked(), node.sessions.oldest_bulk_load_seq()), (vec![], None));
     // The client is told of the change at its next sync.
     node.send(A, b"S");
     node.sync_all();
@@ -927,13 +938,13 @@ fn a_bulk_load_prefetches_a_whole_share_and_is_answered_as_of_its_beginning() {
     node.run_queued_work();
     assert_eq!(node.asked(), [wants(A, &[2, 3, 4], 10)]);
     // When the objects are in memory, no session may continue; later they are not in memory any more.
-    node.sessions.prefetched_for_later(A, &mut node.out);
+    node.sessions.requeue_after_prefetch(A, &mut node.out);
     assert!(node.sent(A).is_empty() && node.sessions.has_queued_work());
     node.run_queued_work();
     assert_eq!(node.asked(), [wants(A, &[2, 3, 4], 10)]);
     node.prefetched(A);
     assert_eq!(node.sent(A), [old(2), old(3), old(4)].concat(), "unaffected by the commit");
-    assert_eq!((node.asked(), node.sessions.reads_before()), (vec![], None));
+    assert_eq!((node.asked(), node.sessions.oldest_bulk_load_seq()), (vec![], None));
 }
 
 #[test]
@@ -943,12 +954,12 @@ fn a_session_does_not_wait_for_the_disk_for_ever() {
     for conn in [A, B] {
         node.send(conn, &load(3));
     }
-    node.sessions.closed(B, &mut node.out);
+    node.sessions.on_connection_closed(B, &mut node.out);
     node.asked();
-    assert_eq!(node.sessions.reads_before(), Some(Seq(10)));
+    assert_eq!(node.sessions.oldest_bulk_load_seq(), Some(Seq(10)));
     node.later(Limits::default().wait_max_ms);
     assert_eq!(node.closed_for().limit(), Some(WAIT_MAX));
-    assert_eq!(node.sessions.reads_before(), None);
+    assert_eq!(node.sessions.oldest_bulk_load_seq(), None);
     // The disk answers after all.
     [A, B].into_iter().for_each(|conn| node.prefetched(conn));
     assert_eq!(node.asked(), []);

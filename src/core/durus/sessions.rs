@@ -65,143 +65,145 @@ pub(super) enum CommittedSeqWaiter {
 #[derive(Default, Serialize, Deserialize)]
 pub struct Sessions {
     pub(super) limits: Limits,
-    pub(super) invalidations_at_once: usize,
-    pub(super) large_commit_bytes: u64,
+    pub(super) invalidations_per_share: usize,
+    pub(super) large_commit_threshold_bytes: u64,
     boot: BootId,
     pub(super) sessions: BTreeMap<ConnId, Session>,
     /// The starving session that most recently got an attempt turn.
-    pub(super) last_attempt_turn: Option<ConnId>,
+    pub(super) last_attempt_turn_holder: Option<ConnId>,
     pub(super) last_collision: LastCollision,
     /// The master has changed since the last tick, and knows no turns.
     pub(super) has_new_master: bool,
     /// For how long a snapshot can be read. None: snapshot reads are off.
-    pub(super) snapshot_ms_max: Option<u64>,
-    pub(super) live: usize,
-    pub(super) log: ChangeLog,
+    pub(super) snapshot_age_ms_max: Option<u64>,
+    pub(super) open_connection_count: usize,
+    pub(super) change_log: ChangeLog,
     /// Number of open sessions by the generation up to which their clients know the removed objects.
-    pub(super) generations: BTreeMap<Generation, usize>,
-    pub(super) announced: Generation,
+    pub(super) generation_counts: BTreeMap<Generation, usize>,
+    pub(super) generation_reported_as_seen: Generation,
     /// The search for removed objects that clients still have, and the result of the last one.
     pub(super) survey: Option<RemovedOidCacheScan>,
-    pub(super) still_cached: Option<RemovedOidsStillCached>,
+    pub(super) removed_oids_still_cached: Option<RemovedOidsStillCached>,
     pub(super) last_id: u64,
-    /// The sessions whose requests are not answered yet, by request id. Syncs are in `waiters_by_sync_request`.
-    pub(super) requests: BTreeMap<u64, ConnId>,
+    /// The sessions whose requests are not answered yet, by request id. Syncs are in `sync_waiters`.
+    pub(super) session_by_request_id: BTreeMap<u64, ConnId>,
     /// The sessions that wait for each outstanding sync request, by its id.
-    pub(super) rounds: BTreeMap<u64, Vec<CommittedSeqWaiter>>,
-    rounds_max: usize,
-    pub(super) next_round: Vec<CommittedSeqWaiter>,
+    pub(super) sync_waiters: BTreeMap<u64, Vec<CommittedSeqWaiter>>,
+    concurrent_syncs_max: usize,
+    pub(super) waiters_for_next_sync: Vec<CommittedSeqWaiter>,
     /// Syncs that begin when the commit of another session is decided, oldest first.
     pub(super) delayed_syncs: Vec<DelayedSync>,
-    pub(super) local_syncs: u64,
+    pub(super) local_sync_count: u64,
     /// Sessions that continue when a seq becomes visible on this node.
-    pub(super) visible: BTreeSet<(Seq, ConnId)>,
+    pub(super) awaiting_visible_seq: BTreeSet<(Seq, ConnId)>,
     /// Sessions whose commit is visible on this node, but whose clients may not be told yet.
-    pub(super) settling: BTreeSet<(Seq, ConnId)>,
+    pub(super) awaiting_acknowledged_seq: BTreeSet<(Seq, ConnId)>,
     /// Sessions that wait for their next share of work, in order. Some may have ended.
-    pub(super) sharing: VecDeque<ConnId>,
+    pub(super) work_queue: VecDeque<ConnId>,
     /// Sessions that will continue a load, with the seq as of which it is answered.
-    pub(super) in_bulk: BTreeSet<(Seq, ConnId)>,
-    pub(super) damaged: BTreeSet<ConnId>,
-    timers: BTreeSet<(u64, ConnId)>,
-    pub(super) commit_bytes: u64,
+    pub(super) unfinished_bulk_loads: BTreeSet<(Seq, ConnId)>,
+    pub(super) awaiting_repair: BTreeSet<ConnId>,
+    session_timeouts: BTreeSet<(u64, ConnId)>,
+    pub(super) pending_commit_bytes: u64,
     /// Memory as limited by `clients_bytes_max`. Each session's part is updated when it does something.
-    held_bytes: u64,
+    total_memory_bytes: u64,
     /// Statistics of client activity, collected only while an administrator asks for them.
-    pub(super) activity: Option<Box<ActivityCounters>>,
-    pub(super) latency: RecentCommitLatency,
+    pub(super) activity_counters: Option<Box<ActivityCounters>>,
+    pub(super) commit_latency: RecentCommitLatency,
     pub(super) outcomes: RecentOutcomeCounts,
 }
 
 /// The session, unless its connection is closed. This takes the map, so that callers can borrow the other fields.
-pub(super) fn open_session(
+pub(super) fn find_open_session(
     sessions: &mut BTreeMap<ConnId, Session>,
     conn: ConnId,
 ) -> Option<&mut Session> {
-    sessions.get_mut(&conn).filter(|session| !session.closed)
+    sessions.get_mut(&conn).filter(|session| !session.is_closed)
 }
 
 impl Sessions {
-    pub fn telling(self, invalidations_at_once: usize) -> Sessions {
-        Sessions { invalidations_at_once, ..self }
+    pub fn with_invalidations_per_share(self, invalidations_per_share: usize) -> Sessions {
+        Sessions { invalidations_per_share, ..self }
     }
 
     /// Sets from which size on a commit counts as large (`attempts`).
-    pub fn with_large_from(self, large_commit_bytes: u64) -> Sessions {
-        Sessions { large_commit_bytes, ..self }
+    pub fn with_large_commit_threshold(self, large_commit_threshold_bytes: u64) -> Sessions {
+        Sessions { large_commit_threshold_bytes, ..self }
     }
 
     /// Creates an empty set of sessions for a node whose file of `generation` is visible up to `applied`.
     pub fn new(limits: Limits, boot: BootId, applied: Seq, generation: Generation) -> Sessions {
         Sessions {
             limits,
-            invalidations_at_once: super::INVALIDATIONS_AT_ONCE,
-            large_commit_bytes: super::LARGE_COMMIT_BYTES,
+            invalidations_per_share: super::INVALIDATIONS_AT_ONCE,
+            large_commit_threshold_bytes: super::LARGE_COMMIT_BYTES,
             boot,
-            log: ChangeLog::new(applied, generation),
-            announced: generation,
-            rounds_max: 1,
+            change_log: ChangeLog::new(applied, generation),
+            generation_reported_as_seen: generation,
+            concurrent_syncs_max: 1,
             ..Sessions::default()
         }
     }
 
     /// Opens a session for a client that has connected. `conn` must not be reused.
-    pub fn opened(
+    pub fn on_client_connected(
         &mut self,
         conn: ConnId,
         access: ListenerPolicy,
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        if self.live >= self.limits.clients_max {
+        if self.open_connection_count >= self.limits.clients_max {
             let what = "one more connection".to_string();
             let limit = self.limits.clients_max as u64;
-            let reason = CloseReason::exceeded("clients_max", limit, what);
+            let reason = CloseReason::limit_exceeded("clients_max", limit, what);
             out.push(SessionAction::Close { conn, reason });
             return;
         }
-        let mut session = Session::new(access, now, &self.log);
+        let mut session = Session::new(access, now, &self.change_log);
         session.contention.on_cache_changed(self.last_collision, now);
-        *self.generations.entry(session.invalid.generation()).or_default() += 1;
+        *self.generation_counts.entry(session.invalid.known_generation()).or_default() += 1;
         let before = self.sessions.insert(conn, session);
         assert!(before.is_none(), "connection {conn} opened twice");
-        self.live += 1;
-        self.ask_position(CommittedSeqWaiter::Start(conn), out);
+        self.open_connection_count += 1;
+        self.request_committed_seq(CommittedSeqWaiter::Start(conn), out);
     }
 
     /// The client has closed its sending side. The session answers all complete commands and then ends; an incomplete
     /// one is dropped.
-    pub fn finished(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+    pub fn on_client_input_ended(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         if let Some(session) = self.sessions.get_mut(&conn) {
-            session.finished = true;
-            self.end_if_finished(conn, out);
+            session.has_input_ended = true;
+            self.close_if_input_ended(conn, out);
         }
     }
 
-    pub(super) fn end_if_finished(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let is_over = |session: &Session| session.finished && session.waiting.is_none();
+    pub(super) fn close_if_input_ended(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+        let is_over = |session: &Session| session.has_input_ended && session.wait_state.is_none();
         if self.sessions.get(&conn).is_some_and(is_over) {
             self.close(conn, CloseReason::Finished, out);
         }
     }
 
     /// How many bytes the client may send at once: a whole commit, if its `C` was answered.
-    pub fn awaited_bytes(&self, conn: ConnId) -> u64 {
-        let session = self.sessions.get(&conn).filter(|session| session.commit_base.is_some());
-        session.map_or(0, |session| session.access.limits(&self.limits).transaction_bytes_max)
+    pub fn expected_commit_bytes_max(&self, conn: ConnId) -> u64 {
+        let session = self.sessions.get(&conn).filter(|session| session.commit_base_seq.is_some());
+        session.map_or(0, |session| {
+            session.listener_policy.effective_limits(&self.limits).transaction_bytes_max
+        })
     }
 
     pub fn is_open(&self, conn: ConnId) -> bool {
-        self.sessions.get(&conn).is_some_and(|session| !session.closed)
+        self.sessions.get(&conn).is_some_and(|session| !session.is_closed)
     }
 
     /// Applies the master's newest list of oids that sessions of this node hold, but that belong to others now. A
     /// session that holds such an oid is closed.
     pub fn revoke(&mut self, revoked: &[(u64, Vec<Oid>)], out: &mut Vec<SessionAction>) {
-        self.sessions.values_mut().for_each(|session| session.revoked.clear());
+        self.sessions.values_mut().for_each(|session| session.revoked_oids.clear());
         for (conn, oids) in revoked {
             if let Some(session) = self.sessions.get_mut(&ConnId(*conn)) {
-                session.revoked.extend(oids);
+                session.revoked_oids.extend(oids);
                 self.close_if_revoked(ConnId(*conn), out);
             }
         }
@@ -211,74 +213,75 @@ impl Sessions {
     /// made the oid an object. Then the outcome decides.
     pub(super) fn close_if_revoked(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        session.revoked.retain(|oid| session.pool.holds(*oid));
+        session.revoked_oids.retain(|oid| session.unused_oids.contains(*oid));
         let stores = |commit: &CommitInFlight| {
-            commit.records.iter().any(|(oid, _)| session.revoked.contains(oid))
+            commit.records.iter().any(|(oid, _)| session.revoked_oids.contains(oid))
         };
-        let is_open = matches!(&session.waiting, Some(WaitState::Commit(commit)) if stores(commit));
-        if !session.revoked.is_empty() && !is_open {
+        let is_open =
+            matches!(&session.wait_state, Some(WaitState::Commit(commit)) if stores(commit));
+        if !session.revoked_oids.is_empty() && !is_open {
             self.close(conn, CloseReason::Revoked, out);
         }
     }
 
-    pub(super) fn commit_id(&self, id: u64) -> CommitId {
+    pub(super) fn commit_id_of_request(&self, id: u64) -> CommitId {
         CommitId::new(self.boot, id)
     }
 
     /// Unused oids by session, without sessions that have none.
-    pub fn pools(&self) -> Vec<(u64, Vec<Oid>)> {
-        let holders = self.sessions.iter().filter(|(_, session)| !session.pool.is_empty());
-        holders.map(|(conn, session)| (conn.0, session.pool.iter().collect())).collect()
+    pub fn unused_oids_by_session(&self) -> Vec<(u64, Vec<Oid>)> {
+        let holders = self.sessions.iter().filter(|(_, session)| !session.unused_oids.is_empty());
+        holders.map(|(conn, session)| (conn.0, session.unused_oids.iter().collect())).collect()
     }
 
     pub fn len(&self) -> usize {
-        self.live
+        self.open_connection_count
     }
 
     pub fn is_empty(&self) -> bool {
-        self.live == 0
+        self.open_connection_count == 0
     }
 
     /// Whether the answer to this Sync, Commit, NewOids, Turn or FirstRoot still matters. If not, the request can be
     /// dropped.
-    pub fn outstanding(&self, id: u64) -> bool {
-        self.requests.contains_key(&id) || self.rounds.contains_key(&id)
+    pub fn is_request_outstanding(&self, id: u64) -> bool {
+        self.session_by_request_id.contains_key(&id) || self.sync_waiters.contains_key(&id)
     }
 
     /// The time at which [`Sessions::tick`] must be called, in microseconds of the monotonic clock. It is 0 if work is
     /// waiting, and None if nothing is scheduled.
     pub fn deadline(&self) -> Option<u64> {
-        let timer = self.timers.first().map(|(at, _)| *at);
+        let timer = self.session_timeouts.first().map(|(at, _)| *at);
         let delayed = self.delayed_syncs.first().map(|sync| sync.due_us);
-        let at_once = (self.survey.is_some() || self.can_begin_round()).then_some(0);
+        let at_once = (self.survey.is_some() || self.may_send_sync_request()).then_some(0);
         [timer, delayed, at_once].into_iter().flatten().min()
     }
 
-    /// The oldest state that a load in progress still reads (`CommittedStateView::load_before`).
-    pub fn reads_before(&self) -> Option<Seq> {
-        self.in_bulk.first().map(|(as_of, _)| *as_of)
+    /// The oldest state that a load in progress still reads (`CommittedStateView::load_as_of_seq`).
+    pub fn oldest_bulk_load_seq(&self) -> Option<Seq> {
+        self.unfinished_bulk_loads.first().map(|(as_of, _)| *as_of)
     }
 
     /// Whether [`Sessions::run_queued_work`] has something to do.
     pub fn has_queued_work(&self) -> bool {
-        !self.sharing.is_empty()
+        !self.work_queue.is_empty()
     }
 
-    /// Whether [`Sessions::wake`] has something to do although nothing new is visible: a session has waited long enough
+    /// Whether [`Sessions::wake_waiters`] has something to do although nothing new is visible: a session has waited long enough
     /// and continues without its turn, or without the transaction that it has waited for.
     pub fn needs_wake(&self) -> bool {
-        self.visible.first().is_some_and(|(seq, _)| *seq == Seq(0))
+        self.awaiting_visible_seq.first().is_some_and(|(seq, _)| *seq == Seq(0))
     }
 
     /// Closes clients that stalled and sessions that waited too long, and continues the survey after a pack.
     pub fn tick(&mut self, now: Now, out: &mut Vec<SessionAction>) {
-        self.continue_survey(out);
+        self.continue_removed_oid_scan(out);
         self.resume_delayed_syncs(now, out);
-        self.ask_round(out);
+        self.send_shared_sync_request(out);
         if std::mem::take(&mut self.has_new_master) {
-            self.ask_for_turns_again(now, out);
+            self.request_turns_from_new_master(now, out);
         }
-        while let Some(&(due_us, conn)) = self.timers.first()
+        while let Some(&(due_us, conn)) = self.session_timeouts.first()
             && due_us <= now.mono_us
         {
             self.on_session_timeout(conn, now, out);
@@ -288,15 +291,15 @@ impl Sessions {
     fn on_session_timeout(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get(&conn).expect("a timer has a session");
         let waited_ms = now.since_ms(session.waiting_since);
-        let silent_ms = now.since_ms(session.last_input);
+        let silent_ms = now.since_ms(session.last_activity_time);
         let unanswered = |what| CloseReason::Unanswered { what, waited_ms };
-        let reason = match session.waiting {
+        let reason = match session.wait_state {
             Some(WaitState::Turn { then, .. }) => {
-                return self.go_without_turn(conn, then, now, out);
+                return self.continue_without_turn(conn, then, now, out);
             }
-            _ if session.held_at.is_some() => return self.hold_no_longer(conn),
+            _ if session.held_at.is_some() => return self.stop_awaiting_uncommitted(conn),
             None if silent_ms < self.limits.command_max_ms => {
-                return self.check_arrival_rate(conn, now, out);
+                return self.enforce_minimum_input_rate(conn, now, out);
             }
             None => CloseReason::Stalled(silent_ms),
             Some(WaitState::Mended(_)) => CloseReason::Damaged { waited_ms },
@@ -305,7 +308,7 @@ impl Sessions {
             Some(WaitState::Prefetch(_)) => unanswered("a read of this node's disk"),
             Some(_) => unanswered("a sync"),
         };
-        if matches!(session.waiting, Some(WaitState::Commit(_))) && mutant!(UnknownSaidAsDone) {
+        if matches!(session.wait_state, Some(WaitState::Commit(_))) && mutant!(UnknownSaidAsDone) {
             let bytes = Bytes::from_static(&[super::wire::OKAY]);
             out.push(SessionAction::Send { conn, bytes });
         }
@@ -313,84 +316,85 @@ impl Sessions {
     }
 
     /// Checks `command_bytes_per_s_min` for a command that has been incomplete for `command_max_ms`.
-    fn check_arrival_rate(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
+    fn enforce_minimum_input_rate(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
-        let (since, arrived) = std::mem::replace(&mut session.arriving, (now, 0));
+        let (since, arrived) = std::mem::replace(&mut session.command_start_and_bytes, (now, 0));
         let ms = now.since_ms(since);
         let limit = self.limits.command_bytes_per_s_min;
         if arrived >= limit.saturating_mul(ms) / 1000 {
-            return self.retime(conn);
+            return self.update_timeout_and_memory(conn);
         }
         let what = format!("{arrived} bytes of a command in {ms} ms");
-        self.close(conn, CloseReason::exceeded("command_bytes_per_s_min", limit, what), out);
+        self.close(conn, CloseReason::limit_exceeded("command_bytes_per_s_min", limit, what), out);
     }
 
     /// Updates the memory counted for the session, and sets its only timer for what it does now.
-    pub(super) fn retime(&mut self, conn: ConnId) {
+    pub(super) fn update_timeout_and_memory(&mut self, conn: ConnId) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        session.recount(&mut self.held_bytes);
-        let inside = session.commit_base.is_some() || !session.buffer.is_empty();
-        let at = match (&session.waiting, inside) {
-            _ if session.closed => None,
+        session.update_memory_total(&mut self.total_memory_bytes);
+        let inside = session.commit_base_seq.is_some() || !session.buffer.is_empty();
+        let at = match (&session.wait_state, inside) {
+            _ if session.is_closed => None,
             (Some(WaitState::Turn { wait_ms, .. }), _) => Some((session.waiting_since, *wait_ms)),
             (Some(_), _) if session.held_at.is_some() => {
                 Some((session.waiting_since, CONFLICT_SHOWN_MS.min(self.limits.wait_max_ms / 2)))
             }
             // No timeout: this delay is caused by this node.
-            _ if session.waits_for_share() => None,
+            _ if session.is_waiting_for_work_share() => None,
             (Some(_), _) => Some((session.waiting_since, self.limits.wait_max_ms)),
             // No timeout before the client has received all that it was sent. The shell watches that.
             (None, true) if session.draining.is_some() => None,
-            (None, true) => Some((session.expects_since(), self.limits.command_max_ms)),
+            (None, true) => Some((session.awaiting_input_since(), self.limits.command_max_ms)),
             (None, false) => None,
         };
         let at = at.map(|(from, after_ms)| from.mono_us.saturating_add(after_ms * 1000));
-        if session.timer_us != at {
-            if let Some(old) = session.timer_us {
-                self.timers.remove(&(old, conn));
+        if session.timeout_due_us != at {
+            if let Some(old) = session.timeout_due_us {
+                self.session_timeouts.remove(&(old, conn));
             }
-            self.timers.extend(at.map(|at| (at, conn)));
-            session.timer_us = at;
+            self.session_timeouts.extend(at.map(|at| (at, conn)));
+            session.timeout_due_us = at;
         }
     }
 
     /// Sends a request whose answer no session waits for.
     pub(super) fn notify_master(&mut self, ask: RequestToMaster, out: &mut Vec<SessionAction>) {
-        out.push(SessionAction::Ask { id: self.new_id(), ask });
+        out.push(SessionAction::Ask { id: self.next_request_id(), ask });
     }
 
-    pub fn new_id(&mut self) -> u64 {
+    pub fn next_request_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
     /// Lets a session wait for the committed position, which only a sync request sent after this call may supply.
-    pub(super) fn ask_position(
+    pub(super) fn request_committed_seq(
         &mut self,
         waiter: CommittedSeqWaiter,
         out: &mut Vec<SessionAction>,
     ) {
-        self.next_round.push(waiter);
+        self.waiters_for_next_sync.push(waiter);
         // A further round begins at the next tick, so that all syncs that have arrived together share it.
-        if self.rounds.is_empty() {
-            self.ask_round(out);
+        if self.sync_waiters.is_empty() {
+            self.send_shared_sync_request(out);
         }
     }
 
     /// Sets how many sync requests may be outstanding at the same time.
-    pub fn set_rounds_max(&mut self, rounds_max: usize) {
-        self.rounds_max = rounds_max;
+    pub fn set_concurrent_syncs_max(&mut self, rounds_max: usize) {
+        self.concurrent_syncs_max = rounds_max;
     }
 
-    fn can_begin_round(&self) -> bool {
-        !self.next_round.is_empty() && self.rounds.len() < self.rounds_max
+    fn may_send_sync_request(&self) -> bool {
+        !self.waiters_for_next_sync.is_empty()
+            && self.sync_waiters.len() < self.concurrent_syncs_max
     }
 
     /// Sends one sync request for all waiting sessions, if there are any and not too many requests are outstanding.
-    pub(super) fn ask_round(&mut self, out: &mut Vec<SessionAction>) {
-        if self.can_begin_round() {
-            let id = self.new_id();
-            self.rounds.insert(id, std::mem::take(&mut self.next_round));
+    pub(super) fn send_shared_sync_request(&mut self, out: &mut Vec<SessionAction>) {
+        if self.may_send_sync_request() {
+            let id = self.next_request_id();
+            self.sync_waiters.insert(id, std::mem::take(&mut self.waiters_for_next_sync));
             out.push(SessionAction::Ask { id, ask: RequestToMaster::Sync });
         }
     }
@@ -399,22 +403,24 @@ impl Sessions {
     /// uses the most.
     pub(super) fn bound_all(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        session.recount(&mut self.held_bytes);
-        if self.held_bytes <= self.limits.clients_bytes_max {
+        session.update_memory_total(&mut self.total_memory_bytes);
+        if self.total_memory_bytes <= self.limits.clients_bytes_max {
             return;
         }
-        let open = self.sessions.iter().filter(|(_, session)| !session.closed);
+        let open = self.sessions.iter().filter(|(_, session)| !session.is_closed);
         // Of sessions with equal memory, the newest one is closed.
-        let Some((&largest, session)) = open.max_by_key(|(_, session)| session.counted) else {
+        let Some((&largest, session)) =
+            open.max_by_key(|(_, session)| session.counted_memory_bytes)
+        else {
             return;
         };
-        let held = session.counted;
+        let held = session.counted_memory_bytes;
         let what = format!(
             "{} bytes are used for all clients, most of them for this one: {held}",
-            self.held_bytes
+            self.total_memory_bytes
         );
         let limit = self.limits.clients_bytes_max;
-        let reason = CloseReason::exceeded("clients_bytes_max", limit, what);
+        let reason = CloseReason::limit_exceeded("clients_bytes_max", limit, what);
         self.close(largest, reason, out);
     }
 
@@ -426,35 +432,35 @@ impl Sessions {
     ) {
         if self.is_open(conn) {
             out.push(SessionAction::Close { conn, reason });
-            self.closed(conn, out);
+            self.on_connection_closed(conn, out);
         }
     }
 
     /// Ends the session of a connection that the client or this node has closed. The session remains only if the
     /// outcome of its commit is not known.
-    pub fn closed(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let Some(session) = open_session(&mut self.sessions, conn) else {
+    pub fn on_connection_closed(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+        let Some(session) = find_open_session(&mut self.sessions, conn) else {
             return;
         };
-        session.closed = true;
+        session.is_closed = true;
         session.buffer = BytesMut::new();
-        let generation = session.invalid.generation();
+        let generation = session.invalid.known_generation();
         let mut awaits_outcome = false;
-        match &session.waiting {
+        match &session.wait_state {
             Some(WaitState::Commit(commit)) => match commit.seq {
                 // The commit is stored, and the client that should be told is gone.
-                Some(seq) if !commit.said => {
-                    self.settling.remove(&(seq, conn));
-                    self.requests.remove(&commit.id);
-                    self.commit_bytes -= commit.bytes;
+                Some(seq) if !commit.has_master_answered => {
+                    self.awaiting_acknowledged_seq.remove(&(seq, conn));
+                    self.session_by_request_id.remove(&commit.request_id);
+                    self.pending_commit_bytes -= commit.data_bytes;
                 }
                 _ => awaits_outcome = true,
             },
             Some(WaitState::NewOids { id, .. } | WaitState::FirstRoot { id }) => {
-                self.requests.remove(id);
+                self.session_by_request_id.remove(id);
             }
-            Some(WaitState::Visible(seq, _)) => _ = self.visible.remove(&(*seq, conn)),
-            Some(WaitState::Mended(_)) => _ = self.damaged.remove(&conn),
+            Some(WaitState::Visible(seq, _)) => _ = self.awaiting_visible_seq.remove(&(*seq, conn)),
+            Some(WaitState::Mended(_)) => _ = self.awaiting_repair.remove(&conn),
             Some(
                 WaitState::Sync(_)
                 | WaitState::Turn { .. }
@@ -465,30 +471,30 @@ impl Sessions {
             )
             | None => {}
         }
-        if let Some(bulk) = session.waiting.as_ref().and_then(WaitState::bulk) {
-            self.in_bulk.remove(&(bulk.as_of, conn));
+        if let Some(bulk) = session.wait_state.as_ref().and_then(WaitState::pending_bulk_load) {
+            self.unfinished_bulk_loads.remove(&(bulk.as_of_seq, conn));
         }
         self.release_turn(conn, out);
-        self.retime(conn);
-        self.live -= 1;
-        self.leave_generation(generation);
-        if self.live == 0 {
-            self.log.forget();
+        self.update_timeout_and_memory(conn);
+        self.open_connection_count -= 1;
+        self.decrement_generation_count(generation);
+        if self.open_connection_count == 0 {
+            self.change_log.clear();
         }
         if !awaits_outcome {
-            self.forget(conn, out);
+            self.remove_closed_session(conn, out);
         }
-        self.announce(out);
+        self.report_pack_seen_to_master(out);
     }
 
     pub fn newest_visible_seq(&self) -> Seq {
-        self.log.last()
+        self.change_log.last_seq()
     }
 
     /// Closes the sessions that are between two commands. So no client is left in doubt about a commit.
-    pub fn send_away(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
+    pub fn close_idle_sessions(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
         let is_idle =
-            |session: &Session| session.waiting.is_none() && session.commit_base.is_none();
+            |session: &Session| session.wait_state.is_none() && session.commit_base_seq.is_none();
         let idle = self.sessions.iter().filter(|(_, session)| is_idle(session));
         let idle: Vec<ConnId> = idle.map(|(conn, _)| *conn).collect();
         idle.into_iter().for_each(|conn| self.close(conn, reason.clone(), out));
@@ -505,31 +511,31 @@ impl Sessions {
         self.close_all(reason, out);
         // Commits with unknown outcome are dropped, too: they were based on the lost history.
         let unsettled: Vec<ConnId> = self.sessions.keys().copied().collect();
-        unsettled.iter().for_each(|conn| self.forget(*conn, out));
-        self.requests.clear();
-        self.rounds.clear();
-        self.next_round.clear();
+        unsettled.iter().for_each(|conn| self.remove_closed_session(*conn, out));
+        self.session_by_request_id.clear();
+        self.sync_waiters.clear();
+        self.waiters_for_next_sync.clear();
         self.delayed_syncs.clear();
-        self.visible.clear();
-        self.settling.clear();
-        self.commit_bytes = 0;
+        self.awaiting_visible_seq.clear();
+        self.awaiting_acknowledged_seq.clear();
+        self.pending_commit_bytes = 0;
     }
 
     /// Starts again without sessions, from the state `applied`. Request ids continue.
-    pub fn begin_again(&mut self, applied: Seq, generation: Generation) {
+    pub fn reset_to_position(&mut self, applied: Seq, generation: Generation) {
         assert!(self.sessions.is_empty(), "there are sessions from before");
-        self.log = ChangeLog::new(applied, generation);
-        self.announced = generation;
+        self.change_log = ChangeLog::new(applied, generation);
+        self.generation_reported_as_seen = generation;
         self.survey = None;
-        self.still_cached = None;
+        self.removed_oids_still_cached = None;
     }
 
     /// Removes a closed session that has no request outstanding.
-    pub(super) fn forget(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+    pub(super) fn remove_closed_session(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let session = self.sessions.remove(&conn).expect("a session is forgotten once");
-        self.held_bytes -= session.counted;
-        assert!(session.closed, "session {conn} is open");
-        if session.held_oids {
+        self.total_memory_bytes -= session.counted_memory_bytes;
+        assert!(session.is_closed, "session {conn} is open");
+        if session.may_hold_oids_on_master {
             self.notify_master(RequestToMaster::FreeSession { session: conn.0 }, out);
         }
     }

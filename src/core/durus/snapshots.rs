@@ -18,33 +18,33 @@ use crate::types::{Now, Seq};
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Snapshot {
     pub seq: Seq,
-    pub taken: Now,
+    pub taken_at: Now,
 }
 
 impl Sessions {
     /// Turns snapshot reads on. A snapshot is used for `max_ms` after it was taken.
     pub fn allow_snapshot_reads(&mut self, max_ms: u64) {
-        self.snapshot_ms_max = Some(max_ms);
+        self.snapshot_age_ms_max = Some(max_ms);
     }
 
     /// The state from which the session's loads are answered. None if a load of a changed object is a conflict.
-    pub(super) fn readable_snapshot(&self, session: &Session, now: Now) -> Option<Seq> {
-        let max_ms = self.snapshot_ms_max?;
+    pub(super) fn readable_snapshot_seq(&self, session: &Session, now: Now) -> Option<Seq> {
+        let max_ms = self.snapshot_age_ms_max?;
         let snapshot = session.snapshot?;
         // A pack or a restore has replaced the file with the earlier versions, or the feed has had a gap.
-        let is_gone =
-            session.invalid.generation() != self.log.generation() || session.invalid.missed_all();
-        (!is_gone && now.since_ms(snapshot.taken) < max_ms).then_some(snapshot.seq)
+        let is_gone = session.invalid.known_generation() != self.change_log.generation()
+            || session.invalid.is_everything_invalid();
+        (!is_gone && now.since_ms(snapshot.taken_at) < max_ms).then_some(snapshot.seq)
     }
 
     /// The oldest state that a session may still read.
-    pub fn oldest_readable(&self, now: Now) -> Seq {
-        let oldest_load = self.reads_before().unwrap_or(self.newest_visible_seq());
-        if self.snapshot_ms_max.is_none() {
+    pub fn oldest_readable_seq(&self, now: Now) -> Seq {
+        let oldest_load = self.oldest_bulk_load_seq().unwrap_or(self.newest_visible_seq());
+        if self.snapshot_age_ms_max.is_none() {
             return oldest_load;
         }
         let snapshots =
-            self.sessions.values().filter_map(|session| self.readable_snapshot(session, now));
+            self.sessions.values().filter_map(|session| self.readable_snapshot_seq(session, now));
         snapshots.fold(oldest_load, Seq::min)
     }
 }

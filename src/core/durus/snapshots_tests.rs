@@ -56,8 +56,8 @@ fn beyond_the_reach_of_a_snapshot_the_load_is_a_conflict() {
     let losses: [fn(&mut Node); 4] = [
         |node| node.later(REACH_MS),
         |node| node.store.before.clear(),
-        |node| node.sessions.removed(Generation(2), &[4].into(), &mut Vec::new()),
-        |node| node.sessions.jumped(Seq(11)),
+        |node| node.sessions.on_objects_packed_away(Generation(2), &[4].into(), &mut Vec::new()),
+        |node| node.sessions.on_visible_seq_jumped(Seq(11)),
     ];
     for lose in losses {
         let mut node = changed_since_sync();
@@ -69,9 +69,9 @@ fn beyond_the_reach_of_a_snapshot_the_load_is_a_conflict() {
 #[test]
 fn only_snapshots_within_reach_keep_earlier_versions() {
     let mut node = changed_since_sync();
-    assert_eq!(node.sessions.oldest_readable(node.now), Seq(10));
+    assert_eq!(node.sessions.oldest_readable_seq(node.now), Seq(10));
     node.later(REACH_MS);
-    assert_eq!(node.sessions.oldest_readable(node.now), Seq(11));
+    assert_eq!(node.sessions.oldest_readable_seq(node.now), Seq(11));
 }
 
 /// The session of an idle client forgets which of the objects that its client does not have are changed.
@@ -88,7 +88,7 @@ fn after_a_long_idle_time_an_earlier_version_and_its_references_are_still_report
         let scattered =
             Vec::from_iter((1..20_000).map(|nth| crate::types::Oid(nth * 1000 + round)));
         node.store.applied = node.store.applied.next();
-        node.sessions.applied(node.store.applied, &scattered, CommitId::NONE);
+        node.sessions.on_transaction_visible(node.store.applied, &scattered, CommitId::NONE);
     }
     assert_eq!(fetched(&mut node, 1), found(&referring(1, &[2])));
     node.send(A, b"S");

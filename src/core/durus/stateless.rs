@@ -11,7 +11,7 @@ use crate::shelf;
 
 /// How the data of a record ends if its state is `None`. The data is the pickle of the class, which ends with a full
 /// stop, and then the pickle of the state.
-const ENDINGS: [&[u8]; 10] = [
+const NONE_STATE_PICKLE_ENDINGS: [&[u8]; 10] = [
     // The pickle protocols 0 and 1, and 2 to 5. Durus writes protocol 2.
     b".N.",
     b".\x80\x02N.",
@@ -29,10 +29,12 @@ const ENDINGS: [&[u8]; 10] = [
 
 /// Whether the state in this record is `None`.
 pub(crate) fn is_stateless(record: &[u8]) -> bool {
-    let Some(data) = shelf::data(record) else { return false };
+    let Some(data) = shelf::record_data(record) else { return false };
     // Every load runs this, and for nearly all records the last two bytes decide without a function call.
     let last = data.last_chunk::<2>();
-    ENDINGS.iter().any(|ending| ending.last_chunk() == last && data.ends_with(ending))
+    NONE_STATE_PICKLE_ENDINGS
+        .iter()
+        .any(|ending| ending.last_chunk() == last && data.ends_with(ending))
 }
 
 #[cfg(test)]

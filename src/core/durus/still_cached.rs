@@ -18,9 +18,9 @@ use super::sessions::Sessions;
 use crate::types::{ConnId, Generation};
 
 /// Number of sessions that are surveyed in one step.
-pub(super) const SESSIONS_AT_ONCE: usize = 32;
+pub(super) const SESSIONS_SCANNED_PER_STEP: usize = 32;
 /// Size limit of the set; enough for a million oids. A larger set is not sent: the master waits until all clients sync.
-const BYTES_MAX: usize = 2 << 20;
+const STILL_CACHED_SET_BYTES_MAX: usize = 2 << 20;
 
 /// Of all objects that the packs up to `generation` have removed, the clients of one node or proxy can have only these
 /// in their caches.
@@ -33,36 +33,38 @@ pub struct RemovedOidsStillCached {
 /// A pass over all sessions, in the order of their numbers.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct RemovedOidCacheScan {
-    after: Option<ConnId>,
-    oids: RoaringTreemap,
+    last_scanned_session: Option<ConnId>,
+    found_oids: RoaringTreemap,
 }
 
 impl Sessions {
     /// The survey's result, for a registration. None if all clients were told of the last pack, or it is not known yet.
-    pub fn still_cached(&self) -> Option<&RemovedOidsStillCached> {
-        self.still_cached.as_ref().filter(|cached| cached.generation > self.told_generation())
+    pub fn removed_oids_still_cached(&self) -> Option<&RemovedOidsStillCached> {
+        self.removed_oids_still_cached
+            .as_ref()
+            .filter(|cached| cached.generation > self.generation_known_to_clients())
     }
 
     /// Surveys the next sessions. After the last session, the result is sent to the master.
-    pub(super) fn continue_survey(&mut self, out: &mut Vec<SessionAction>) {
+    pub(super) fn continue_removed_oid_scan(&mut self, out: &mut Vec<SessionAction>) {
         let Some(mut survey) = self.survey.take() else { return };
-        let generation = self.log.generation();
-        if self.told_generation() >= generation {
+        let generation = self.change_log.generation();
+        if self.generation_known_to_clients() >= generation {
             return;
         }
-        let from = survey.after.map_or(Bound::Unbounded, Bound::Excluded);
+        let from = survey.last_scanned_session.map_or(Bound::Unbounded, Bound::Excluded);
         let mut rest = self.sessions.range((from, Bound::Unbounded));
-        for (conn, session) in rest.by_ref().take(SESSIONS_AT_ONCE) {
-            survey.after = Some(*conn);
-            for cached in [&session.touched, &session.referenced] {
-                survey.oids |= session.invalid.removed_among(cached, &self.log);
+        for (conn, session) in rest.by_ref().take(SESSIONS_SCANNED_PER_STEP) {
+            survey.last_scanned_session = Some(*conn);
+            for cached in [&session.read_set, &session.referenced] {
+                survey.found_oids |= session.invalid.packed_away_among(cached, &self.change_log);
             }
         }
         if rest.next().is_some() {
             self.survey = Some(survey);
-        } else if survey.oids.serialized_size() <= BYTES_MAX {
-            let cached = RemovedOidsStillCached { generation, oids: survey.oids };
-            self.still_cached = Some(cached.clone());
+        } else if survey.found_oids.serialized_size() <= STILL_CACHED_SET_BYTES_MAX {
+            let cached = RemovedOidsStillCached { generation, oids: survey.found_oids };
+            self.removed_oids_still_cached = Some(cached.clone());
             self.notify_master(RequestToMaster::StillCached(cached), out);
         }
     }

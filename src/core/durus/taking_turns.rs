@@ -8,13 +8,13 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::close::CloseReason;
-use super::commands::TOUCHED_ALONG_BYTES_MAX;
+use super::commands::ATTACHED_READ_SET_BYTES_MAX;
 use super::node::{CommittedStateView, SessionAction};
 use super::requests::{RequestToMaster, TurnGrant};
 use super::session::{CommandAwaitingSeq, WaitState};
 use super::sessions::Sessions;
 use super::turns::{TurnKind, TurnRequest};
-use crate::delays::{COMMIT_TURN_MS_MAX, RESERVATION_WAIT_MS};
+use crate::delays::{COMMIT_TURN_MS_MAX, COMMIT_TURN_WAIT_MS};
 use crate::types::{ConnId, Now, Oid, Seq};
 
 /// A session waits for a commit turn as long as this many turns may last, and then commits without one.
@@ -24,7 +24,7 @@ const TURNS_WAITED_MAX: u64 = 4;
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct AskedTurn {
     /// The id of the request.
-    pub id: u64,
+    pub request_id: u64,
     pub kind: TurnKind,
 }
 
@@ -37,7 +37,7 @@ pub(super) enum CommandAwaitingTurn {
 
 impl Sessions {
     /// Handles `S` from the client, which ends one attempt and begins the next.
-    pub(super) fn on_sync(
+    pub(super) fn on_sync_command(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -46,19 +46,19 @@ impl Sessions {
     ) -> Result<(), CloseReason> {
         self.release_turn(conn, out);
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.attempts.on_sync(now);
-        let is_strict = session.strict_syncs > 0 && !mutant!(LocalReadWhenStrict);
-        session.strict_syncs = session.strict_syncs.saturating_sub(1);
+        session.starvation.on_sync(now);
+        let is_strict = session.strict_syncs_left > 0 && !mutant!(LocalReadWhenStrict);
+        session.strict_syncs_left = session.strict_syncs_left.saturating_sub(1);
         let is_busy_writer = session.recent_writes.on_sync(now);
-        if session.attempts.is_starving() {
-            self.ask_attempt_turn(conn, CommandAwaitingTurn::Sync, now, out);
+        if session.starvation.is_starving() {
+            self.request_attempt_turn(conn, CommandAwaitingTurn::Sync, now, out);
         } else if is_busy_writer {
-            self.sync_after_commits(conn, now, out);
-        } else if !is_strict && session.fresh && view.allows_local_sync() {
-            self.local_syncs += 1;
-            return self.answer_reading(conn, CommandAwaitingSeq::Sync, now, view, out);
+            self.sync_after_pending_commits(conn, now, out);
+        } else if !is_strict && session.has_synced && view.allows_local_sync() {
+            self.local_sync_count += 1;
+            return self.answer_from_visible_state(conn, CommandAwaitingSeq::Sync, now, view, out);
         } else {
-            self.sync(conn, CommandAwaitingSeq::Sync, now, out);
+            self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out);
         }
         Ok(())
     }
@@ -66,17 +66,17 @@ impl Sessions {
     /// Makes the next sync of every session ask the master, even if local reads are allowed.
     pub fn require_strict_syncs(&mut self) {
         for session in self.sessions.values_mut() {
-            session.strict_syncs = session.strict_syncs.max(1);
+            session.strict_syncs_left = session.strict_syncs_left.max(1);
         }
     }
 
     /// How many syncs were answered without the master.
-    pub fn local_syncs(&self) -> u64 {
-        self.local_syncs
+    pub fn local_sync_count(&self) -> u64 {
+        self.local_sync_count
     }
 
     /// Handles `C` from the client: answers it, or first asks for a turn.
-    pub(super) fn on_commit(
+    pub(super) fn on_commit_command(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -84,13 +84,13 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.attempts.on_commit();
+        session.starvation.on_commit_begun();
         session.recent_writes.on_commit();
-        if session.turn.is_some() || !session.fresh {
+        if session.requested_turn.is_some() || !session.has_synced {
             return self.read(conn, CommandAwaitingSeq::Commit, now, view, out);
         }
-        if session.attempts.is_starving() {
-            self.ask_attempt_turn(conn, CommandAwaitingTurn::Commit, now, out);
+        if session.starvation.is_starving() {
+            self.request_attempt_turn(conn, CommandAwaitingTurn::Commit, now, out);
             return Ok(());
         }
         let is_only_node = view.is_only_node();
@@ -101,10 +101,10 @@ impl Sessions {
         let wait_ms = if is_only_node {
             self.limits.turn_ms_max()
         } else {
-            (TURNS_WAITED_MAX * hold_ms).max(RESERVATION_WAIT_MS)
+            (TURNS_WAITED_MAX * hold_ms).max(COMMIT_TURN_WAIT_MS)
         };
         let request = self.commit_turn_request(conn, hold_ms);
-        self.ask_turn(conn, request, CommandAwaitingTurn::Commit, wait_ms, now, out);
+        self.request_turn(conn, request, CommandAwaitingTurn::Commit, wait_ms, now, out);
         Ok(())
     }
 
@@ -114,13 +114,13 @@ impl Sessions {
             session: conn.0,
             kind: TurnKind::Commit,
             hold_ms,
-            objects: session.touched_along(TOUCHED_ALONG_BYTES_MAX),
-            changes_after: Some(self.log.last()),
+            objects: session.read_set_if_small(ATTACHED_READ_SET_BYTES_MAX),
+            changes_after: Some(self.change_log.last_seq()),
             thread: session.thread,
         }
     }
 
-    fn ask_attempt_turn(
+    fn request_attempt_turn(
         &mut self,
         conn: ConnId,
         then: CommandAwaitingTurn,
@@ -128,19 +128,20 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.attempts.set_has_turn(true, now);
+        session.starvation.set_has_turn(true, now);
         let request = TurnRequest {
             session: conn.0,
             kind: TurnKind::Attempt,
-            hold_ms: session.attempts.hold_ms(),
-            objects: session.attempts.needed_objects(&session.touched),
-            changes_after: (then == CommandAwaitingTurn::Commit).then_some(self.log.last()),
+            hold_ms: session.starvation.needed_turn_ms(),
+            objects: session.starvation.objects_to_protect(&session.read_set),
+            changes_after: (then == CommandAwaitingTurn::Commit)
+                .then_some(self.change_log.last_seq()),
             thread: session.thread,
         };
-        self.ask_turn(conn, request, then, self.limits.turn_ms_max(), now, out);
+        self.request_turn(conn, request, then, self.limits.turn_ms_max(), now, out);
     }
 
-    fn ask_turn(
+    fn request_turn(
         &mut self,
         conn: ConnId,
         request: TurnRequest,
@@ -149,25 +150,27 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let id = self.new_id();
-        self.requests.insert(id, conn);
+        let id = self.next_request_id();
+        self.session_by_request_id.insert(id, conn);
         let wait_ms = wait_ms.min(self.limits.turn_ms_max());
-        self.wait(conn, WaitState::Turn { then, wait_ms }, now);
+        self.set_wait_state(conn, WaitState::Turn { then, wait_ms }, now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.turn = Some(AskedTurn { id, kind: request.kind });
+        session.requested_turn = Some(AskedTurn { request_id: id, kind: request.kind });
         out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request) });
     }
 
     /// Asks a new master for the commit turns of clients that have not sent their data yet. On the only node, that is
     /// the same process after a pack. The requests keep their ids, so they precede those of the waiting sessions.
-    pub(super) fn ask_for_turns_again(&mut self, now: Now, out: &mut Vec<SessionAction>) {
+    pub(super) fn request_turns_from_new_master(&mut self, now: Now, out: &mut Vec<SessionAction>) {
         for (conn, session) in &self.sessions {
-            let left_ms = COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_told));
-            if let Some(AskedTurn { id, kind: TurnKind::Commit }) = session.turn
-                && session.commit_base.is_some()
+            let left_ms =
+                COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_answered_time));
+            if let Some(AskedTurn { request_id: id, kind: TurnKind::Commit }) =
+                session.requested_turn
+                && session.commit_base_seq.is_some()
                 && left_ms > 0
             {
-                self.requests.insert(id, *conn);
+                self.session_by_request_id.insert(id, *conn);
                 let request = self.commit_turn_request(*conn, left_ms);
                 out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request) });
             }
@@ -175,7 +178,7 @@ impl Sessions {
     }
 
     /// Handles the answer that a session has its turn.
-    pub fn on_turn(
+    pub fn on_turn_granted(
         &mut self,
         id: u64,
         grant: &TurnGrant,
@@ -183,77 +186,84 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(&conn) = self.requests.get(&id) else { return };
+        let Some(&conn) = self.session_by_request_id.get(&id) else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(turn) = session.turn.filter(|turn| turn.id == id) else { return };
-        self.requests.remove(&id);
-        let Some(WaitState::Turn { then, .. }) = session.waiting else { return };
-        session.waiting = None;
+        let Some(turn) = session.requested_turn.filter(|turn| turn.request_id == id) else {
+            return;
+        };
+        self.session_by_request_id.remove(&id);
+        let Some(WaitState::Turn { then, .. }) = session.wait_state else { return };
+        session.wait_state = None;
         if turn.kind == TurnKind::Attempt {
-            session.attempts.set_has_turn(true, now);
-            self.note_attempt_turn(conn, now);
+            session.starvation.set_has_turn(true, now);
+            self.record_attempt_turn_holder(conn, now);
         }
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let visible_seq = self.log.last();
+        let visible_seq = self.change_log.last_seq();
         if then == CommandAwaitingTurn::Sync {
             // The client will load objects, so the changes must be visible.
-            session.retry_after = session.retry_after.max(grant.seq);
-            self.sync(conn, CommandAwaitingSeq::Sync, now, out);
+            session.next_sync_awaits_seq = session.next_sync_awaits_seq.max(grant.seq);
+            self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out);
         } else if grant.seq <= visible_seq || grant.tail.is_some() {
             let tail = if grant.seq <= visible_seq { None } else { grant.tail.clone() };
-            self.answer_commit(conn, tail, now, out);
-            return self.run(conn, now, view, out);
+            self.send_commit_invalidations(conn, tail, now, out);
+            return self.run_buffered_commands(conn, now, view, out);
         } else {
             session.held_at = Some(visible_seq);
-            self.wait_until_visible(conn, grant.seq, now);
+            self.defer_commit_until_visible(conn, grant.seq, now);
         }
-        self.retime(conn);
+        self.update_timeout_and_memory(conn);
     }
 
-    /// Answers `C` at a [`Sessions::wake`] after `seq` has become visible.
-    fn wait_until_visible(&mut self, conn: ConnId, seq: Seq, now: Now) {
-        self.wait(conn, WaitState::Visible(seq, CommandAwaitingSeq::Commit), now);
-        self.visible.insert((seq, conn));
+    /// Answers `C` at a [`Sessions::wake_waiters`] after `seq` has become visible.
+    fn defer_commit_until_visible(&mut self, conn: ConnId, seq: Seq, now: Now) {
+        self.set_wait_state(conn, WaitState::Visible(seq, CommandAwaitingSeq::Commit), now);
+        self.awaiting_visible_seq.insert((seq, conn));
     }
 
     /// Records that `conn` has the attempt turn now, so that the session before it is overtaken.
-    fn note_attempt_turn(&mut self, conn: ConnId, now: Now) {
+    fn record_attempt_turn_holder(&mut self, conn: ConnId, now: Now) {
         // The master lets a session continue without a turn, if another session of its thread has one.
         if self.starving_session_of_thread(conn).is_some() {
             return;
         }
-        let Some(before) = self.last_attempt_turn.replace(conn) else { return };
+        let Some(before) = self.last_attempt_turn_holder.replace(conn) else { return };
         let can_be_overtaken =
-            self.sessions.get(&before).is_some_and(|session| session.attempts.can_be_overtaken());
+            self.sessions.get(&before).is_some_and(|session| session.starvation.can_be_overtaken());
         if before == conn || !can_be_overtaken {
             return;
         }
         let starving = self.sessions.iter().filter_map(|(conn, session)| {
-            Some((session.attempts.starves_since_us(&self.limits, now)?, *conn))
+            Some((session.starvation.starves_since_us(&self.limits, now)?, *conn))
         });
         let is_oldest = starving.min().is_some_and(|(_, oldest)| oldest == before);
-        self.sessions.get_mut(&before).expect("just seen").attempts.on_overtaken(is_oldest);
+        self.sessions.get_mut(&before).expect("just seen").starvation.on_overtaken(is_oldest);
     }
 
     /// The session with the attempt turn, if it is another session of the thread that uses `conn`.
     fn starving_session_of_thread(&self, conn: ConnId) -> Option<ConnId> {
         let thread = self.sessions[&conn].thread?;
-        let other = self.last_attempt_turn?;
+        let other = self.last_attempt_turn_holder?;
         let session = self.sessions.get(&other)?;
-        (other != conn && session.thread == Some(thread) && session.turn.is_some()).then_some(other)
+        (other != conn && session.thread == Some(thread) && session.requested_turn.is_some())
+            .then_some(other)
     }
 
     /// Called for each commit of `conn`. If it makes the attempt of its own thread fail, a longer turn would not help.
-    pub(super) fn note_commit_of_thread(&mut self, conn: ConnId, oids: impl Iterator<Item = Oid>) {
+    pub(super) fn detect_same_thread_conflict(
+        &mut self,
+        conn: ConnId,
+        oids: impl Iterator<Item = Oid>,
+    ) {
         let Some(other) = self.starving_session_of_thread(conn) else { return };
         let session = self.sessions.get_mut(&other).expect("just seen");
-        if !session.touched.is_disjoint(&RoaringTreemap::from_iter(oids.map(|oid| oid.0))) {
-            session.attempts.on_overtaken(false);
+        if !session.read_set.is_disjoint(&RoaringTreemap::from_iter(oids.map(|oid| oid.0))) {
+            session.starvation.on_overtaken(false);
         }
     }
 
-    /// The turn did not come in time: the session syncs without it, or answers `C` at the next [`Sessions::wake`].
-    pub(super) fn go_without_turn(
+    /// The turn did not come in time: the session syncs without it, or answers `C` at the next [`Sessions::wake_waiters`].
+    pub(super) fn continue_without_turn(
         &mut self,
         conn: ConnId,
         then: CommandAwaitingTurn,
@@ -261,27 +271,28 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
-        session.attempts.set_has_turn(false, now);
+        session.starvation.set_has_turn(false, now);
         self.release_turn(conn, out);
         match then {
-            CommandAwaitingTurn::Sync => self.sync(conn, CommandAwaitingSeq::Sync, now, out),
-            CommandAwaitingTurn::Commit => self.wait_until_visible(conn, Seq(0), now),
+            CommandAwaitingTurn::Sync => self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out),
+            CommandAwaitingTurn::Commit => self.defer_commit_until_visible(conn, Seq(0), now),
         }
-        self.retime(conn);
+        self.update_timeout_and_memory(conn);
     }
 
     /// Forgets the session's turn, and returns it.
-    pub(super) fn take_turn(&mut self, conn: ConnId) -> Option<AskedTurn> {
-        let turn = self.sessions.get_mut(&conn).expect("the session exists").turn.take()?;
-        self.requests.remove(&turn.id);
+    pub(super) fn remove_requested_turn(&mut self, conn: ConnId) -> Option<AskedTurn> {
+        let turn =
+            self.sessions.get_mut(&conn).expect("the session exists").requested_turn.take()?;
+        self.session_by_request_id.remove(&turn.request_id);
         Some(turn)
     }
 
     /// Tells the master that the session does not need its turn any more.
     pub(super) fn release_turn(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        if let Some(turn) = self.take_turn(conn) {
-            let id = self.new_id();
-            out.push(SessionAction::Release { id, session: conn.0, asked: turn.id });
+        if let Some(turn) = self.remove_requested_turn(conn) {
+            let id = self.next_request_id();
+            out.push(SessionAction::Release { id, session: conn.0, asked: turn.request_id });
         }
     }
 }

@@ -82,7 +82,7 @@ fn a_turn_tells_the_client_of_changes_that_are_not_here_yet() {
     let tail = UncommittedTail { epoch: Epoch(7), seq: Seq(11), oids: [2].into() };
     let grant = TurnGrant { seq: Seq(11), tail: Some(tail) };
     for _ in 0..2 {
-        node.sessions.on_turn(id, &grant, node.now, &node.store, &mut node.out);
+        node.sessions.on_turn_granted(id, &grant, node.now, &node.store, &mut node.out);
     }
     assert_eq!(node.sent(A), told(&[2]));
     let mine = [(1, record(1, b"mine"))];
@@ -107,7 +107,7 @@ fn a_turn_that_names_no_changes_waits_until_they_are_visible_or_lost() {
         assert_eq!(node.sent(A), b"");
         if is_lost {
             node.sessions.on_new_master();
-            node.sessions.wake(node.now, &node.store, &mut node.out);
+            node.sessions.wake_waiters(node.now, &node.store, &mut node.out);
         } else {
             node.others_change(&[3]);
         }
@@ -131,7 +131,7 @@ fn a_turn_ends_when_the_client_aborts_or_leaves() {
         if is_granted {
             node.turn(id, 11);
         }
-        node.sessions.closed(A, &mut node.out);
+        node.sessions.on_connection_closed(A, &mut node.out);
         expect_release(&mut node, id);
         // Too late.
         node.turn(id, 10);
@@ -150,7 +150,7 @@ fn a_session_that_waits_too_long_continues_without_a_turn() {
     assert!(!node.sessions.needs_wake());
     node.later(1);
     expect_release(&mut node, id);
-    node.sessions.wake(node.now, &node.store, &mut node.out);
+    node.sessions.wake_waiters(node.now, &node.store, &mut node.out);
     assert_eq!(node.sent(A), told(&[]));
     node.turn(id, 10);
     assert_eq!((node.sent(A), node.sessions.needs_wake()), (vec![], false));
@@ -279,7 +279,7 @@ fn after_a_conflict_the_next_sync_waits_for_the_conflicting_transaction() {
             node.later(10_000)
         }
         assert!(node.sessions.needs_wake());
-        node.sessions.wake(node.now, &node.store, &mut node.out);
+        node.sessions.wake_waiters(node.now, &node.store, &mut node.out);
         assert_eq!(node.sent(A), told(&[]));
     }
 }

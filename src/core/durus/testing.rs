@@ -41,7 +41,7 @@ impl CommittedStateView for Store {
         Ok(self.records.get(&oid).cloned())
     }
 
-    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
+    fn load_as_of_seq(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
         if self.evicted.contains(&oid) {
             return Err(ReadError::NotCached);
         }
@@ -49,11 +49,11 @@ impl CommittedStateView for Store {
         Ok(records.map(|records| records.get(&oid).cloned()))
     }
 
-    fn applied(&self) -> Seq {
+    fn visible_seq(&self) -> Seq {
         self.applied
     }
 
-    fn acknowledged(&self) -> Seq {
+    fn acknowledged_seq(&self) -> Seq {
         self.acknowledged.unwrap_or(self.applied)
     }
 
@@ -65,7 +65,7 @@ impl CommittedStateView for Store {
         self.records.contains_key(&Oid::ROOT)
     }
 
-    fn ahead(&self) -> Option<UncommittedTail> {
+    fn uncommitted_tail(&self) -> Option<UncommittedTail> {
         let seq = Seq(self.applied.0 + self.ahead.len() as u64);
         let oids = self.ahead.iter().flatten().copied().collect();
         (!self.ahead.is_empty()).then_some(UncommittedTail { epoch: Epoch(7), seq, oids })
@@ -154,11 +154,11 @@ impl Node {
     }
 
     pub fn open(&mut self, conn: ConnId) {
-        self.sessions.opened(conn, Default::default(), self.now, &mut self.out);
+        self.sessions.on_client_connected(conn, Default::default(), self.now, &mut self.out);
     }
 
     pub fn send(&mut self, conn: ConnId, bytes: &[u8]) {
-        self.sessions.data(conn, bytes, self.now, &self.store, &mut self.out);
+        self.sessions.on_client_data(conn, bytes, self.now, &self.store, &mut self.out);
     }
 
     pub fn name_thread(&mut self, conn: ConnId, thread: u64) {
@@ -178,7 +178,7 @@ impl Node {
     /// The objects that the session asked for are in memory, for this step.
     pub fn prefetched(&mut self, conn: ConnId) {
         let evicted = std::mem::take(&mut self.store.evicted);
-        self.sessions.prefetched(conn, self.now, &self.store, &mut self.out);
+        self.sessions.on_prefetched(conn, self.now, &self.store, &mut self.out);
         self.store.evicted = evicted;
     }
 
@@ -188,17 +188,17 @@ impl Node {
         self.out.retain(|action| *action != SessionAction::Drain { conn });
         let asked = before > self.out.len();
         if asked {
-            self.sessions.drained(conn, self.now, &mut self.out);
+            self.sessions.on_output_drained(conn, self.now, &mut self.out);
         }
         asked
     }
 
     pub fn synced(&mut self, id: u64, seq: u64) {
-        self.sessions.synced(id, Seq(seq), self.now, &self.store, &mut self.out);
+        self.sessions.on_sync_answer(id, Seq(seq), self.now, &self.store, &mut self.out);
     }
 
     pub fn committed(&mut self, id: u64, seq: u64) {
-        self.sessions.committed(id, Seq(seq), self.now, &self.store, &mut self.out);
+        self.sessions.on_committed_answer(id, Seq(seq), self.now, &self.store, &mut self.out);
     }
 
     pub fn conflict(&mut self, id: u64, dead: &[Oid]) {
@@ -207,12 +207,14 @@ impl Node {
 
     /// A conflict with transaction `seq`.
     pub fn conflict_with(&mut self, id: u64, dead: &[Oid], seq: u64) {
-        self.sessions.conflict(id, dead, Seq(seq), self.now, &self.store, &mut self.out);
+        self.sessions.on_conflict_answer(id, dead, Seq(seq), self.now, &self.store, &mut self.out);
     }
 
     /// One transaction becomes visible.
     pub fn apply(&mut self, records: &[(u64, Bytes)], commit_id: CommitId) {
-        if self.sessions.reads_before().is_some() || self.sessions.snapshot_ms_max.is_some() {
+        if self.sessions.oldest_bulk_load_seq().is_some()
+            || self.sessions.snapshot_age_ms_max.is_some()
+        {
             _ = self.store.before.insert(self.store.applied, self.store.records.clone())
         } else {
             self.store.before.clear()
@@ -222,8 +224,8 @@ impl Node {
         for (oid, record) in records {
             self.store.records.insert(Oid(*oid), record.clone());
         }
-        self.sessions.applied(self.store.applied, &oids, commit_id);
-        self.sessions.wake(self.now, &self.store, &mut self.out);
+        self.sessions.on_transaction_visible(self.store.applied, &oids, commit_id);
+        self.sessions.wake_waiters(self.now, &self.store, &mut self.out);
     }
 
     /// A client on another node changed these objects.
@@ -301,12 +303,12 @@ impl Node {
 
     /// `seq` 0: there is no root, and no other client creates one.
     pub fn first_root(&mut self, id: u64, seq: u64) {
-        self.sessions.first_root(id, Seq(seq), self.now, &self.store, &mut self.out);
+        self.sessions.on_first_root_answer(id, Seq(seq), self.now, &self.store, &mut self.out);
     }
 
     pub fn turn(&mut self, id: u64, seq: u64) {
         let grant = TurnGrant { seq: Seq(seq), tail: None };
-        self.sessions.on_turn(id, &grant, self.now, &self.store, &mut self.out);
+        self.sessions.on_turn_granted(id, &grant, self.now, &self.store, &mut self.out);
     }
 
     /// Answers syncs with the newest position until none is out.
@@ -334,8 +336,13 @@ impl Node {
 
 /// A master that accepts everything at once.
 pub fn serve(node: &mut Node) {
-    let mut next =
-        40 + node.sessions.pools().iter().map(|(_, oids)| oids.len() as u64).sum::<u64>();
+    let mut next = 40
+        + node
+            .sessions
+            .unused_oids_by_session()
+            .iter()
+            .map(|(_, oids)| oids.len() as u64)
+            .sum::<u64>();
     next += u64::from(node.store.records.contains_key(&Oid(40)));
     while let asked = node.asked()
         && !asked.is_empty()
@@ -353,7 +360,7 @@ pub fn serve(node: &mut Node) {
                 SessionAction::Ask { id, ask: RequestToMaster::NewOids { count, .. } } => {
                     let oids: Vec<_> = (next..next + u64::from(count)).map(Oid).collect();
                     next += u64::from(count);
-                    node.sessions.oids(id, &oids, node.now, &node.store, &mut node.out);
+                    node.sessions.on_oids_granted(id, &oids, node.now, &node.store, &mut node.out);
                 }
                 SessionAction::Ask { ask: RequestToMaster::Pack, .. } => {}
                 SessionAction::Ask { id, ask: RequestToMaster::FirstRoot { .. } } => {

@@ -26,7 +26,7 @@ use crate::delays::RESERVATION_MS;
 use crate::types::{Now, Oid, Seq};
 
 /// Greatest number of sessions that wait for a turn. Further ones get none, and commit without it.
-const WAITING_MAX: usize = 16_384;
+const WAITING_REQUESTS_MAX: usize = 16_384;
 
 /// How much of a transaction a turn covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,9 +55,9 @@ pub struct TurnRequest {
 /// A request as the master keeps it. `A` identifies the recipient of the answer.
 #[derive(Serialize, Deserialize)]
 pub struct QueuedTurn<A> {
-    pub asker: A,
+    pub reply_to: A,
     /// The id of the request. The ids of one session's requests increase.
-    pub id: u64,
+    pub request_id: u64,
     pub session: SessionKey,
     pub request: TurnRequest,
 }
@@ -68,7 +68,7 @@ impl<A> QueuedTurn<A> {
         thread.is_some() && thread == self.request.thread
     }
 
-    fn protects_any(&self, records: &[(Oid, Bytes)], exists: ExistsFn<'_>) -> bool {
+    fn protects_any_record(&self, records: &[(Oid, Bytes)], exists: ExistsFn<'_>) -> bool {
         let Some(objects) = &self.request.objects else { return true };
         records
             .iter()
@@ -79,14 +79,14 @@ impl<A> QueuedTurn<A> {
 #[derive(Serialize, Deserialize)]
 struct GrantedTurn<A> {
     turn: QueuedTurn<A>,
-    since: Now,
-    /// `TurnQueue::expire` has found that its time is over.
+    granted_at: Now,
+    /// `TurnQueue::mark_expired_turns` has found that its time is over.
     has_expired: bool,
 }
 
 impl<A> GrantedTurn<A> {
     fn ends_us(&self) -> u64 {
-        self.since.mono_us + self.turn.request.hold_ms * 1000
+        self.granted_at.mono_us + self.turn.request.hold_ms * 1000
     }
 
     fn is_running(&self, now: Now) -> bool {
@@ -108,10 +108,10 @@ pub enum TurnStatus {
 #[derive(Serialize, Deserialize)]
 pub struct TurnQueue<A> {
     /// At most one of each kind. An expired turn stays until the next one of its kind begins.
-    granted: Vec<GrantedTurn<A>>,
+    granted_turns: Vec<GrantedTurn<A>>,
     waiting: VecDeque<QueuedTurn<A>>,
-    /// A turn has ended since the last call of `take_ended`.
-    has_ended: bool,
+    /// A turn has ended since the last call of `take_has_turn_ended`.
+    has_any_turn_ended: bool,
     /// How many commit turns in a row have expired.
     expired_in_a_row: u32,
 }
@@ -119,9 +119,9 @@ pub struct TurnQueue<A> {
 impl<A> Default for TurnQueue<A> {
     fn default() -> TurnQueue<A> {
         TurnQueue {
-            granted: Vec::new(),
+            granted_turns: Vec::new(),
             waiting: VecDeque::new(),
-            has_ended: false,
+            has_any_turn_ended: false,
             expired_in_a_row: 0,
         }
     }
@@ -129,40 +129,44 @@ impl<A> Default for TurnQueue<A> {
 
 impl<A> TurnQueue<A> {
     /// Adds a request, replacing an earlier request of the same session. A repeated request keeps its place.
-    pub fn ask(&mut self, new: QueuedTurn<A>, now: Now) -> TurnStatus {
-        let covers = |known: &QueuedTurn<A>| known.session == new.session && known.id >= new.id;
-        if self.running(now).any(|granted| covers(&granted.turn)) {
+    pub fn enqueue_request(&mut self, new: QueuedTurn<A>, now: Now) -> TurnStatus {
+        let covers = |known: &QueuedTurn<A>| {
+            known.session == new.session && known.request_id >= new.request_id
+        };
+        if self.running_turns(now).any(|granted| covers(&granted.turn)) {
             return TurnStatus::MayContinue;
         }
         if self.waiting.iter().any(covers) {
             return TurnStatus::StillWaiting;
         }
-        self.end(new.session, new.id);
-        if self.running(now).any(|granted| granted.turn.is_of_thread(new.request.thread)) {
+        self.end_turn_of_session(new.session, new.request_id);
+        if self.running_turns(now).any(|granted| granted.turn.is_of_thread(new.request.thread)) {
             return TurnStatus::MayContinue;
         }
-        if self.waiting.len() < WAITING_MAX {
+        if self.waiting.len() < WAITING_REQUESTS_MAX {
             self.waiting.push_back(new);
         }
         TurnStatus::Queued
     }
 
     /// Removes the session's turn or its request for one, unless that is newer than the request `id`.
-    pub fn end(&mut self, session: SessionKey, id: u64) {
-        self.retain(|known| known.session != session || known.id > id);
+    pub fn end_turn_of_session(&mut self, session: SessionKey, id: u64) {
+        self.retain(|known| known.session != session || known.request_id > id);
     }
 
     /// Like `end_turn_of_session`, but an attempt turn continues.
     pub fn end_commit_turn(&mut self, session: SessionKey, id: u64) {
         self.retain(|known| {
-            known.session != session || known.id > id || known.request.kind == TurnKind::Attempt
+            known.session != session
+                || known.request_id > id
+                || known.request.kind == TurnKind::Attempt
         });
     }
 
     /// Keeps only the turns and the requests for which `keep` returns true.
     pub fn retain(&mut self, keep: impl Fn(&QueuedTurn<A>) -> bool) {
-        for ended in self.granted.extract_if(.., |granted| !keep(&granted.turn)) {
-            self.has_ended = true;
+        for ended in self.granted_turns.extract_if(.., |granted| !keep(&granted.turn)) {
+            self.has_any_turn_ended = true;
             if !ended.has_expired {
                 self.expired_in_a_row = 0;
             }
@@ -171,42 +175,43 @@ impl<A> TurnQueue<A> {
     }
 
     /// Whether a turn has ended or expired since the last call, so that delayed commits may be free.
-    pub fn take_ended(&mut self, now: Now) -> bool {
-        self.expire(now);
-        std::mem::take(&mut self.has_ended)
+    pub fn take_has_turn_ended(&mut self, now: Now) -> bool {
+        self.mark_expired_turns(now);
+        std::mem::take(&mut self.has_any_turn_ended)
     }
 
-    fn expire(&mut self, now: Now) {
-        for granted in &mut self.granted {
+    fn mark_expired_turns(&mut self, now: Now) {
+        for granted in &mut self.granted_turns {
             if !granted.has_expired && !granted.is_running(now) {
                 granted.has_expired = true;
-                self.has_ended = true;
+                self.has_any_turn_ended = true;
                 self.expired_in_a_row += u32::from(granted.turn.request.kind == TurnKind::Commit);
             }
         }
     }
 
-    fn running(&self, now: Now) -> impl Iterator<Item = &GrantedTurn<A>> {
-        self.granted.iter().filter(move |granted| granted.is_running(now))
+    fn running_turns(&self, now: Now) -> impl Iterator<Item = &GrantedTurn<A>> {
+        self.granted_turns.iter().filter(move |granted| granted.is_running(now))
     }
 
     #[cfg(test)]
     pub fn is_free(&self, now: Now) -> bool {
-        self.running(now).next().is_none()
+        self.running_turns(now).next().is_none()
     }
 
     /// Whether the session has a turn, or had one that has expired without a successor so far.
     pub fn was_granted_to(&self, session: SessionKey) -> bool {
-        self.granted.iter().any(|granted| granted.turn.session == session)
+        self.granted_turns.iter().any(|granted| granted.turn.session == session)
     }
 
     /// Grants the next turn, if one may begin. The caller must answer its request.
-    pub fn begin(&mut self, now: Now) -> Option<&QueuedTurn<A>> {
-        self.expire(now);
-        if self.running(now).any(|granted| granted.turn.request.kind == TurnKind::Commit) {
+    pub fn grant_next_turn(&mut self, now: Now) -> Option<&QueuedTurn<A>> {
+        self.mark_expired_turns(now);
+        if self.running_turns(now).any(|granted| granted.turn.request.kind == TurnKind::Commit) {
             return None;
         }
-        let attempt_ms = self.running(now).next().map(|attempt| now.since_ms(attempt.since));
+        let attempt_ms =
+            self.running_turns(now).next().map(|attempt| now.since_ms(attempt.granted_at));
         let may_begin = |TurnRequest { kind, hold_ms, .. }: &TurnRequest| {
             attempt_ms.is_none_or(|ms| *kind == TurnKind::Commit && ms >= *hold_ms)
         };
@@ -217,35 +222,35 @@ impl<A> TurnQueue<A> {
             let halvings = self.expired_in_a_row.saturating_sub(1).min(u64::BITS - 1);
             turn.request.hold_ms = (turn.request.hold_ms >> halvings).max(RESERVATION_MS);
         }
-        self.granted.retain(|granted| granted.turn.request.kind != turn.request.kind);
-        self.granted.push(GrantedTurn { turn, since: now, has_expired: false });
-        self.granted.last().map(|granted| &granted.turn)
+        self.granted_turns.retain(|granted| granted.turn.request.kind != turn.request.kind);
+        self.granted_turns.push(GrantedTurn { turn, granted_at: now, has_expired: false });
+        self.granted_turns.last().map(|granted| &granted.turn)
     }
 
     /// Whether this commit of `session` must wait for the turn of another session to end.
-    pub fn holds_back(
+    pub fn must_delay_commit(
         &self,
         session: SessionKey,
         commit: &ForwardedCommit,
         exists: ExistsFn<'_>,
         now: Now,
     ) -> bool {
-        self.running(now).any(|GrantedTurn { turn, .. }| {
+        self.running_turns(now).any(|GrantedTurn { turn, .. }| {
             turn.session != session
                 && !turn.is_of_thread(commit.thread)
-                && turn.protects_any(&commit.records, exists)
+                && turn.protects_any_record(&commit.records, exists)
         })
     }
 
     /// When a turn expires or a waiting one may begin, in microseconds of the monotonic clock.
-    pub fn due_us(&self) -> Option<u64> {
-        let unexpired = || self.granted.iter().filter(|granted| !granted.has_expired);
+    pub fn next_change_due_us(&self) -> Option<u64> {
+        let unexpired = || self.granted_turns.iter().filter(|granted| !granted.has_expired);
         let next_commit = self.waiting.iter().find(|next| next.request.kind == TurnKind::Commit);
         let is_committing =
             unexpired().any(|granted| granted.turn.request.kind == TurnKind::Commit);
         let beside_attempt = match (unexpired().next(), next_commit) {
             (Some(attempt), Some(next)) if !is_committing => {
-                Some(attempt.since.mono_us + next.request.hold_ms * 1000)
+                Some(attempt.granted_at.mono_us + next.request.hold_ms * 1000)
             }
             _ => None,
         };

@@ -20,64 +20,66 @@ use crate::types::Oid;
 /// The oids that one session was given and has not used in a stored commit.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct UnusedOids {
-    held: RoaringTreemap,
+    all_oids: RoaringTreemap,
     /// Subset of `all_oids`: new oids of the newest commit with data, if it was refused.
-    refused: RoaringTreemap,
+    in_last_refused_commit: RoaringTreemap,
     /// Subset of `all_oids`: new oids of earlier refused commits, without those that a later commit contained.
     forgotten: RoaringTreemap,
 }
 
 impl UnusedOids {
     pub fn save(&self) -> [RoaringTreemap; 3] {
-        [&self.held, &self.refused, &self.forgotten].map(Clone::clone)
+        [&self.all_oids, &self.in_last_refused_commit, &self.forgotten].map(Clone::clone)
     }
 
-    pub fn restore([held, refused, forgotten]: [RoaringTreemap; 3]) -> UnusedOids {
-        UnusedOids { held, refused, forgotten }
+    pub fn restore(
+        [all_oids, in_last_refused_commit, forgotten]: [RoaringTreemap; 3],
+    ) -> UnusedOids {
+        UnusedOids { all_oids, in_last_refused_commit, forgotten }
     }
 
     pub fn len(&self) -> u64 {
-        self.held.len()
+        self.all_oids.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.held.is_empty()
+        self.all_oids.is_empty()
     }
 
-    pub fn holds(&self, oid: Oid) -> bool {
-        self.held.contains(oid.0)
+    pub fn contains(&self, oid: Oid) -> bool {
+        self.all_oids.contains(oid.0)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Oid> {
-        self.held.iter().map(Oid)
+        self.all_oids.iter().map(Oid)
     }
 
     pub fn oids(&self) -> &RoaringTreemap {
-        &self.held
+        &self.all_oids
     }
 
-    pub fn given(&mut self, oids: &[Oid]) {
-        self.held.extend(oids.iter().map(|oid| oid.0));
+    pub fn add_granted(&mut self, oids: &[Oid]) {
+        self.all_oids.extend(oids.iter().map(|oid| oid.0));
     }
 
-    pub fn tried(&mut self, records: &[(Oid, Bytes)]) {
-        self.forgotten |= std::mem::take(&mut self.refused);
+    pub fn on_commit_sent(&mut self, records: &[(Oid, Bytes)]) {
+        self.forgotten |= std::mem::take(&mut self.in_last_refused_commit);
         for (oid, _) in records {
             self.forgotten.remove(oid.0);
         }
     }
 
-    pub fn stored(&mut self, records: &[(Oid, Bytes)]) {
+    pub fn on_commit_stored(&mut self, records: &[(Oid, Bytes)]) {
         for (oid, _) in records {
-            self.held.remove(oid.0);
+            self.all_oids.remove(oid.0);
         }
     }
 
-    pub fn refused(&mut self, records: &[(Oid, Bytes)]) {
+    pub fn on_commit_refused(&mut self, records: &[(Oid, Bytes)]) {
         let oids = records.iter().map(|(oid, _)| *oid);
         // The root's oid is not forgotten: a client that asks for any oid must not get it.
-        let own = oids.filter(|oid| *oid != Oid::ROOT && self.held.contains(oid.0));
-        self.refused = own.map(|oid| oid.0).collect();
+        let own = oids.filter(|oid| *oid != Oid::ROOT && self.all_oids.contains(oid.0));
+        self.in_last_refused_commit = own.map(|oid| oid.0).collect();
     }
 
     /// Takes `count` forgotten oids, to give them to the client again; None if there are fewer.

@@ -14,18 +14,18 @@ use super::sessions::Sessions;
 use crate::types::{ConnId, Oid};
 
 /// The upper 32 bits of a marker. The lower 32 bits are the thread's number.
-const MARKER_PREFIX: u64 = 0x7fff_fffc;
+const THREAD_MARKER_PREFIX: u64 = 0x7fff_fffc;
 /// Status of a load of the marker.
-const ACCEPTED: u8 = b'T';
+const THREAD_MARKER_ACCEPTED_STATUS: u8 = b'T';
 /// No answer begins with this byte: as a count, it would announce more than a billion oids.
-const WAITING: u8 = b'W';
+const STILL_WAITING_BYTE: u8 = b'W';
 
 /// A random number that is the same for all connections of one thread of an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientThread(pub u32);
 
 pub(super) fn is_thread_marker(oid: Oid) -> bool {
-    oid.0 >> 32 == MARKER_PREFIX
+    oid.0 >> 32 == THREAD_MARKER_PREFIX
 }
 
 impl Sessions {
@@ -37,16 +37,17 @@ impl Sessions {
     ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.thread = Some(ClientThread(oid.0 as u32));
-        session.send(conn, Bytes::from_static(&[ACCEPTED]), out);
+        session.send(conn, Bytes::from_static(&[THREAD_MARKER_ACCEPTED_STATUS]), out);
     }
 
     /// Handles the answer that the request with this id still waits for a turn.
     pub fn on_still_waiting(&mut self, id: u64, out: &mut Vec<SessionAction>) {
-        let Some(&conn) = self.requests.get(&id) else { return };
+        let Some(&conn) = self.session_by_request_id.get(&id) else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let waits = matches!(session.waiting, Some(WaitState::Turn { .. } | WaitState::Commit(_)));
-        if waits && session.thread.is_some() && !session.closed {
-            session.send(conn, Bytes::from_static(&[WAITING]), out);
+        let waits =
+            matches!(session.wait_state, Some(WaitState::Turn { .. } | WaitState::Commit(_)));
+        if waits && session.thread.is_some() && !session.is_closed {
+            session.send(conn, Bytes::from_static(&[STILL_WAITING_BYTE]), out);
         }
     }
 }

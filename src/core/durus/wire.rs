@@ -27,7 +27,7 @@ pub const KEY_ERROR: u8 = b'K';
 /// Status of a load: changed since the client's last sync. Status of a commit: conflict, nothing is stored.
 pub const INVALID: u8 = b'I';
 /// Status in a bulk load with a limit marker: this object and all later ones are left out.
-pub(super) const SKIPPED: u8 = b'S';
+pub(super) const READ_AHEAD_SKIPPED_STATUS: u8 = b'S';
 
 /// One complete command of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub enum Command {
 
 impl Command {
     /// Whether a read-only client may send it. A stock client sends no `C` for a commit without changes.
-    pub(super) fn only_reads(&self) -> bool {
+    pub(super) fn is_read_only(&self) -> bool {
         use Command::{Bulk, Goodbye, Load, Sync, Version};
         matches!(self, Version(_) | Load(_) | Bulk(_) | Sync | Goodbye)
     }
@@ -69,11 +69,11 @@ pub fn take_command(
     let body = &buffer[1..];
     // The command and the length of its arguments; None if they are incomplete.
     let parsed = match byte {
-        b'V' => be32(body).map(|version| (Command::Version(version), 4)),
+        b'V' => read_be_u32(body).map(|version| (Command::Version(version), 4)),
         b'N' => Some((Command::NewOids(1), 0)),
         b'M' => body.first().map(|count| (Command::NewOids(*count), 1)),
         b'L' => be64(body).map(|oid| (Command::Load(Oid(oid)), 8)),
-        b'B' => bulk(body, limits)?.map(|oids| {
+        b'B' => parse_bulk_load_oids(body, limits)?.map(|oids| {
             let len = 4 + 8 * oids.len();
             (Command::Bulk(oids), len)
         }),
@@ -89,12 +89,12 @@ pub fn take_command(
     Ok(Some(command))
 }
 
-fn bulk(body: &[u8], limits: &Limits) -> Result<Option<Vec<Oid>>, CloseReason> {
-    let Some(count) = be32(body) else { return Ok(None) };
+fn parse_bulk_load_oids(body: &[u8], limits: &Limits) -> Result<Option<Vec<Oid>>, CloseReason> {
+    let Some(count) = read_be_u32(body) else { return Ok(None) };
     if count > limits.bulk_oids_max {
         let what = format!("bulk load of {count} oids");
         let limit = limits.bulk_oids_max.into();
-        return Err(CloseReason::exceeded("bulk_oids_max", limit, what));
+        return Err(CloseReason::limit_exceeded("bulk_oids_max", limit, what));
     }
     Ok(body[4..]
         .get(..8 * count as usize)
@@ -107,11 +107,11 @@ pub fn take_commit_data(
     buffer: &mut BytesMut,
     limits: &Limits,
 ) -> Result<Option<Bytes>, CloseReason> {
-    let Some(len) = be32(buffer) else { return Ok(None) };
+    let Some(len) = read_be_u32(buffer) else { return Ok(None) };
     if u64::from(len) > limits.transaction_bytes_max {
         let what = format!("commit of {len} bytes");
         let limit = limits.transaction_bytes_max;
-        return Err(CloseReason::exceeded("transaction_bytes_max", limit, what));
+        return Err(CloseReason::limit_exceeded("transaction_bytes_max", limit, what));
     }
     if buffer.len() < 4 + len as usize {
         return Ok(None);
@@ -131,12 +131,12 @@ pub fn split_records(data: &Bytes, limits: &Limits) -> Result<Vec<(Oid, Bytes)>,
         if record.len() as u64 > limits.record_bytes_max {
             let what = format!("record of {} bytes for oid {oid}", record.len());
             let limit = limits.record_bytes_max;
-            return Err(CloseReason::exceeded("record_bytes_max", limit, what));
+            return Err(CloseReason::limit_exceeded("record_bytes_max", limit, what));
         }
         if records.len() == limits.objects_per_transaction_max {
             let what = "commit of more objects".to_string();
             let limit = limits.objects_per_transaction_max as u64;
-            return Err(CloseReason::exceeded("objects_per_transaction_max", limit, what));
+            return Err(CloseReason::limit_exceeded("objects_per_transaction_max", limit, what));
         }
         if !seen.insert(oid.0) {
             return Err(CloseReason::Malformed(MalformedCommitError::Twice(oid)));
@@ -144,14 +144,14 @@ pub fn split_records(data: &Bytes, limits: &Limits) -> Result<Vec<(Oid, Bytes)>,
         records.push((oid, record));
         at = next;
     }
-    work::records(records.len());
+    work::count_records(records.len());
     Ok(records)
 }
 
 /// The record whose length field is at offset `at`, and the offset of the next one.
 fn split_record(data: &Bytes, at: usize) -> Result<(Oid, Bytes, usize), MalformedCommitError> {
     let header = at + 12;
-    let len = be32(&data[at..]).ok_or(MalformedCommitError::Header(at))?;
+    let len = read_be_u32(&data[at..]).ok_or(MalformedCommitError::Header(at))?;
     let oid = data.get(at + 4..).and_then(be64).map(Oid).ok_or(MalformedCommitError::Header(at))?;
     let left = data.len() - at - 4;
     if len < 8 || len as usize > left {
@@ -169,25 +169,25 @@ pub fn invalid_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
     let count = u32::try_from(oids.len()).expect("more invalid oids than the protocol can say");
     let mut answer = BytesMut::with_capacity(4 + 8 * max.min(count as usize));
     answer.put_u32(count);
-    take_oids(oids, max, &mut answer);
+    move_oids_into_answer(oids, max, &mut answer);
     answer.freeze()
 }
 
 /// The next part of an answer that `invalid_oids` has begun.
 pub fn more_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
     let mut answer = BytesMut::with_capacity(8 * max);
-    take_oids(oids, max, &mut answer);
+    move_oids_into_answer(oids, max, &mut answer);
     answer.freeze()
 }
 
-fn take_oids(oids: &mut RoaringTreemap, max: usize, answer: &mut BytesMut) {
+fn move_oids_into_answer(oids: &mut RoaringTreemap, max: usize, answer: &mut BytesMut) {
     let before = answer.len();
     let mut last = None;
     for oid in oids.iter().take(max) {
         answer.put_u64(oid);
         last = Some(oid);
     }
-    work::told((answer.len() - before) as u64 / 8);
+    work::count_oids_sent((answer.len() - before) as u64 / 8);
     if let Some(last) = last {
         oids.remove_range(..=last);
     }
@@ -207,7 +207,7 @@ pub fn put_record_header(answer: &mut BytesMut, record: &[u8]) {
     answer.put_u32(len);
 }
 
-fn be32(bytes: &[u8]) -> Option<u32> {
+fn read_be_u32(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.get(..4)?.try_into().ok()?))
 }
 

@@ -3,7 +3,7 @@
 use packmaster_proto::control::ArchiverNamed;
 use packmaster_proto::control::command::Kind;
 
-use super::controller::{Controller, ControllerAction, ControllerView, name};
+use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use crate::control::ARCHIVE_URL;
 use crate::delays::ARCHIVER_PATIENCE_MS;
 use crate::types::NodeId;
@@ -20,7 +20,7 @@ enum ArchiverFitness {
 }
 
 impl ArchiverFitness {
-    fn of(view: &ControllerView<'_>, id: NodeId) -> ArchiverFitness {
+    fn of_node(view: &ControllerView<'_>, id: NodeId) -> ArchiverFitness {
         let Some(beat) = view.live_heartbeat(id) else {
             return ArchiverFitness::Silent;
         };
@@ -37,7 +37,7 @@ impl ArchiverFitness {
         }
     }
 
-    fn text(self) -> &'static str {
+    fn reason_text(self) -> &'static str {
         match self {
             ArchiverFitness::Silent => "does not answer",
             ArchiverFitness::Behind => "is not in sync",
@@ -51,7 +51,7 @@ impl ArchiverFitness {
 impl Controller {
     /// Proposes a better archiver. A silent archiver is replaced at once. Any other reason must persist, since most
     /// reasons go away within an election.
-    pub(super) fn name_archiver(
+    pub(super) fn propose_better_archiver(
         &mut self,
         view: &ControllerView<'_>,
         out: &mut Vec<ControllerAction>,
@@ -59,24 +59,24 @@ impl Controller {
         if view.state.setting(ARCHIVE_URL).is_none() {
             return;
         }
-        let with_fitness = |id| (ArchiverFitness::of(view, id), id);
+        let with_fitness = |id| (ArchiverFitness::of_node(view, id), id);
         let present = view.state.archiver().map(with_fitness);
         let all = view.state.data_members().map(|member| with_fitness(member.id));
         let best = all.filter(|(fitness, _)| *fitness > ArchiverFitness::Behind).max();
         let Some((_, node)) = best.filter(|best| present.is_none_or(|present| best.0 > present.0))
         else {
-            self.archiver_unfit = None;
+            self.archiver_unfit_since = None;
             return;
         };
-        let since = *self.archiver_unfit.get_or_insert(view.now);
-        let mut why = format!("{} writes to the archive", name(view, node));
+        let since = *self.archiver_unfit_since.get_or_insert(view.now);
+        let mut why = format!("{} writes to the archive", member_name(view, node));
         if let Some((fitness, id)) = present {
             let must_wait = fitness > ArchiverFitness::Silent
                 && view.now.since_ms(since) < ARCHIVER_PATIENCE_MS;
             if must_wait || mutant!(ArchiverNotReplaced) {
                 return;
             }
-            why += &format!(", since {} {}", name(view, id), fitness.text());
+            why += &format!(", since {} {}", member_name(view, id), fitness.reason_text());
         }
         let named = ArchiverNamed { node: node.0, after: view.state.archiver_changed(), why };
         self.propose(view, Kind::ArchiverNamed(named), out);

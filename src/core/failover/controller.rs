@@ -14,7 +14,7 @@ use super::election::{self, ElectionOutcome, VoterPositionReport};
 use super::health::FailureVotes;
 use super::hold_down::ElectionRateLimiter;
 use super::maintenance::MaintenanceTimers;
-pub use super::maintenance::may_drain;
+pub use super::maintenance::check_drain_allowed;
 use super::packs::PackScheduler;
 pub use super::packs::preflight;
 pub use super::progress::PromoteRequest;
@@ -70,99 +70,99 @@ pub enum ControllerAction {
 /// What the Raft leader remembers between two decisions. On other nodes, the controller is empty.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Controller {
-    reports: BTreeMap<NodeId, VoterPositionReport>,
+    position_reports: BTreeMap<NodeId, VoterPositionReport>,
     /// The fence that `position_reports` answer, and when this leader first saw it.
-    fence: Option<(Epoch, Now)>,
-    asked: BTreeMap<NodeId, RetryTimer>,
-    proposed: Option<(Kind, RetryTimer)>,
-    promote: Option<PendingPromotion>,
+    current_fence_since: Option<(Epoch, Now)>,
+    fence_request_timers: BTreeMap<NodeId, RetryTimer>,
+    last_proposal: Option<(Kind, RetryTimer)>,
+    pending_promotion: Option<PendingPromotion>,
     /// The present election, until its master opens.
-    election: Option<OpeningProgress>,
+    opening_progress: Option<OpeningProgress>,
     /// Since when a node has reported that it left this epoch, although the epoch is open.
-    broken: Option<(Epoch, Now)>,
-    pub(super) opened: Option<(Epoch, Now)>,
+    epoch_abandoned_since: Option<(Epoch, Now)>,
+    pub(super) epoch_open_since: Option<(Epoch, Now)>,
     /// Since when clients have been waiting for a master.
-    pub(super) outage: Option<Now>,
-    pub(super) packs: PackScheduler,
-    pub(super) planned: MaintenanceTimers,
-    pub(super) stalls: StallFailoverState,
-    alarmed: Option<String>,
+    pub(super) outage_start: Option<Now>,
+    pub(super) pack_scheduler: PackScheduler,
+    pub(super) maintenance_timers: MaintenanceTimers,
+    pub(super) stall_failover: StallFailoverState,
+    last_alarm: Option<String>,
     /// Why no master can be elected: data may be missing, and no report that is still expected can prove otherwise.
-    blocked: Option<String>,
+    election_blocked_reason: Option<String>,
     /// Limits how often an epoch is ended so that a recovered node counts again.
-    pub(super) recovered: ElectionRateLimiter,
+    pub(super) recovery_election_limiter: ElectionRateLimiter,
     /// Limits how often a dropped voter is made a voter again.
-    pub(super) admitted: ElectionRateLimiter,
-    pub(super) archiver_unfit: Option<Now>,
+    pub(super) voter_readmission_limiter: ElectionRateLimiter,
+    pub(super) archiver_unfit_since: Option<Now>,
 }
 
 impl Controller {
     /// Resets the controller when this node is not the Raft leader. The next leader asks the voters again.
-    pub fn forget(&mut self) {
+    pub fn reset(&mut self) {
         *self = Controller::default();
     }
 
     /// Asks for a promote. `epoch` and `now` are those of the request.
-    pub fn ask_promote(&mut self, request: PromoteRequest, epoch: Epoch, now: Now) {
-        self.promote = Some(PendingPromotion::new(request, epoch, now));
+    pub fn request_promotion(&mut self, request: PromoteRequest, epoch: Epoch, now: Now) {
+        self.pending_promotion = Some(PendingPromotion::new(request, epoch, now));
     }
 
     /// The last promote that this leader was asked for, for its heartbeats.
     pub fn promote_progress(&self) -> Option<PromoteProgress> {
-        self.promote.as_ref().map(PendingPromotion::progress)
+        self.pending_promotion.as_ref().map(PendingPromotion::progress_report)
     }
 
     /// Why no master can be elected, for this leader's heartbeats.
-    pub fn blocked_reason(&self) -> Option<&str> {
-        self.blocked.as_deref()
+    pub fn why_election_is_blocked(&self) -> Option<&str> {
+        self.election_blocked_reason.as_deref()
     }
 
     /// Records a voter's answer to `ControllerAction::AskFence`. Its newest report counts.
-    pub fn on_report(&mut self, from: NodeId, report: VoterPositionReport) {
-        self.reports.insert(from, report);
+    pub fn on_position_report(&mut self, from: NodeId, report: VoterPositionReport) {
+        self.position_reports.insert(from, report);
     }
 
     /// Returns what must be done now. To be called often: some decisions depend only on the time.
-    pub fn decide(&mut self, view: &ControllerView<'_>) -> Vec<ControllerAction> {
+    pub fn decide_next_actions(&mut self, view: &ControllerView<'_>) -> Vec<ControllerAction> {
         let mut out = Vec::new();
-        if view.state.fencing().is_none() {
-            self.blocked = None;
+        if view.state.pending_election().is_none() {
+            self.election_blocked_reason = None;
         }
         match view.state.phase() {
-            ElectionPhase::None => self.bootstrap(view, &mut out),
-            ElectionPhase::Fencing { .. } => self.fencing(view, &mut out),
-            ElectionPhase::Elected { opened: false } => self.opening(view, &mut out),
+            ElectionPhase::None => self.start_first_election(view, &mut out),
+            ElectionPhase::Fencing { .. } => self.elect_from_reports(view, &mut out),
+            ElectionPhase::Elected { opened: false } => self.await_master_opening(view, &mut out),
             ElectionPhase::Elected { opened: true } => {
-                self.watching(view, &mut out);
+                self.supervise_open_master(view, &mut out);
                 if out.is_empty() {
-                    self.packing(view, &mut out);
+                    self.poll_packs(view, &mut out);
                 }
                 let is_due =
                     |(_, sent): &(Kind, RetryTimer)| sent.is_due(PROPOSE_AGAIN_MS, view.now);
-                if out.is_empty() && self.proposed.as_ref().is_none_or(is_due) {
-                    self.name_archiver(view, &mut out);
+                if out.is_empty() && self.last_proposal.as_ref().is_none_or(is_due) {
+                    self.propose_better_archiver(view, &mut out);
                 }
             }
         }
-        self.end_expired(view, &mut out);
+        self.end_expired_maintenance(view, &mut out);
         out
     }
 
-    fn bootstrap(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
+    fn start_first_election(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let is_up = |member: &Member| member.disk_uuid.is_some() && view.is_alive(member.id);
         if !view.state.members().all(is_up) {
             return;
         }
-        let known = |id| view.beat(id).map(|beat| beat.command_level);
+        let known = |id| view.heartbeat(id).map(|beat| beat.command_level);
         let fence = FenceCommand {
             reason: Reason::Bootstrap.into(),
             asked_by: AUTOMATIC.into(),
             why: "first election".into(),
             packs_on_low_space: view.timing.pack_gain_bytes_min.is_some()
-                && view.state.member_below(LOW_SPACE_LEVEL, known).is_none(),
+                && view.state.member_lacking_level(LOW_SPACE_LEVEL, known).is_none(),
             ..FenceCommand::default()
         };
-        self.fence(view, fence, out);
+        self.propose_fence(view, fence, out);
     }
 
     // ---- fenced: collect reports, elect ----
@@ -171,7 +171,7 @@ impl Controller {
     ///
     /// The fence may never be committed, and then another election must end the promised epoch. So this is done only
     /// for a master that a majority has lost anyway. It is safe only for the very next epoch (model `early_promise`).
-    pub fn ask_early(
+    pub fn request_promises_early(
         &mut self,
         fence: &FenceCommand,
         view: &ControllerView<'_>,
@@ -181,45 +181,52 @@ impl Controller {
         let is_lost = matches!(fence.reason(), Reason::MasterDead | Reason::MasterSilent);
         let is_next = view.state.is_open() && epoch.0 == view.state.epoch().0 + 1;
         if is_lost && is_next && !mutant!(PromiseAwaitsRaft) {
-            self.begin_fence(epoch, view.now);
-            self.ask_voters(epoch, view, &mut out);
+            self.reset_for_new_fence(epoch, view.now);
+            self.request_missing_reports(epoch, view, &mut out);
         }
         out
     }
 
     /// Forgets the reports about an earlier fence, unless this leader has seen the fence of `epoch` before.
-    fn begin_fence(&mut self, epoch: Epoch, now: Now) {
-        if self.fence.map(|(of, _)| of) == Some(epoch) {
+    fn reset_for_new_fence(&mut self, epoch: Epoch, now: Now) {
+        if self.current_fence_since.map(|(of, _)| of) == Some(epoch) {
             return;
         }
-        self.fence = Some((epoch, now));
+        self.current_fence_since = Some((epoch, now));
         if !mutant!(OldReportsCounted) {
-            self.reports.clear();
+            self.position_reports.clear();
         }
-        self.asked.clear();
-        self.outage.get_or_insert(now);
+        self.fence_request_timers.clear();
+        self.outage_start.get_or_insert(now);
     }
 
-    fn ask_voters(
+    fn request_missing_reports(
         &mut self,
         epoch: Epoch,
         view: &ControllerView<'_>,
         out: &mut Vec<ControllerAction>,
     ) {
         for voter in view.state.voters() {
-            let counts = self.reports.get(&voter).is_some_and(|report| report.counts(view.state));
-            if !counts && self.asked.entry(voter).or_default().take(FENCE_AGAIN_MS, view.now) {
+            let counts =
+                self.position_reports.get(&voter).is_some_and(|report| report.counts(view.state));
+            if !counts
+                && self
+                    .fence_request_timers
+                    .entry(voter)
+                    .or_default()
+                    .take_if_due(FENCE_AGAIN_MS, view.now)
+            {
                 out.push(ControllerAction::AskFence { voter, epoch });
             }
         }
     }
 
-    fn fencing(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
-        let Some(fence) = view.state.fencing() else { return };
+    fn elect_from_reports(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
+        let Some(fence) = view.state.pending_election() else { return };
         let epoch = fence.epoch;
-        self.begin_fence(epoch, view.now);
-        self.promote.take_if(|promote| Some(promote.asked.target) == fence.target);
-        let since = self.fence.expect("just set").1;
+        self.reset_for_new_fence(epoch, view.now);
+        self.pending_promotion.take_if(|promote| Some(promote.request.target) == fence.target);
+        let since = self.current_fence_since.expect("just set").1;
         let voters = view.state.voters();
         let is_current =
             |report: &VoterPositionReport| report.epoch == epoch || mutant!(OldReportsCounted);
@@ -227,22 +234,22 @@ impl Controller {
         // being stopped could not become master; the new one may. Nothing is lost by this: the promise was durable and
         // binds the new process as well, and an elected process that is gone is no master.
         let has_restarted = |id: &NodeId, report: &VoterPositionReport| {
-            view.beat(*id).is_some_and(|beat| {
+            view.heartbeat(*id).is_some_and(|beat| {
                 beat.boot != report.boot.0
                     && beat.promised == epoch.0
                     && !mutant!(GoneStillReported)
             })
         };
-        self.reports.retain(|id, report| {
+        self.position_reports.retain(|id, report| {
             is_current(report) && voters.contains(id) && !has_restarted(id, report)
         });
-        self.ask_voters(epoch, view, out);
+        self.request_missing_reports(epoch, view, out);
         let waited_ms = view.now.since_ms(since);
         let limit_ms = view.phase_limit_ms(view.timing.open_timeout_ms);
         // If the others cannot elect a master in time, all reports count again.
         let left_out =
-            if waited_ms < limit_ms { stalls::left_out(view, fence) } else { Vec::new() };
-        let mut reports = self.reports.clone();
+            if waited_ms < limit_ms { stalls::ignored_voters(view, fence) } else { Vec::new() };
+        let mut reports = self.position_reports.clone();
         reports.retain(|voter, _| !left_out.contains(voter));
         let awaited = |voter: &NodeId| {
             !reports.contains_key(voter) && view.is_alive(*voter) && !left_out.contains(voter)
@@ -260,11 +267,11 @@ impl Controller {
             return;
         }
         let is_final = !is_any_awaited || waited_ms >= limit_ms;
-        let verdict = election::decide(view.state, fence, &reports, is_final);
+        let verdict = election::decide_election(view.state, fence, &reports, is_final);
         if !left_out.is_empty() && !matches!(verdict, ElectionOutcome::Elect(_)) {
             return;
         }
-        self.blocked = match &verdict {
+        self.election_blocked_reason = match &verdict {
             ElectionOutcome::Blocked(why) => Some(why.clone()),
             _ => None,
         };
@@ -272,82 +279,89 @@ impl Controller {
             ElectionOutcome::Wait => {}
             // A running node has not reported yet.
             ElectionOutcome::Blocked(_) if is_any_awaited => {}
-            ElectionOutcome::Blocked(why) | ElectionOutcome::Alarm(why) => self.alarm(why, out),
+            ElectionOutcome::Blocked(why) | ElectionOutcome::Alarm(why) => {
+                self.raise_alarm_once(why, out)
+            }
             ElectionOutcome::Elect(elect) => self.propose(view, Kind::Elect(elect), out),
             // The file's epochs were not known when this epoch was fenced.
             ElectionOutcome::BelowItsFile(why) => {
-                self.fence_now(view, Reason::Bootstrap, None, AUTOMATIC, &why, out);
+                self.start_election(view, Reason::Bootstrap, None, AUTOMATIC, &why, out);
             }
         }
     }
 
     // ---- elected: wait until the master opens ----
 
-    fn opening(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
+    fn await_master_opening(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let epoch = view.state.epoch();
-        if self.election.as_ref().is_none_or(|election| election.epoch != epoch) {
-            self.election = Some(OpeningProgress::new(epoch, view.now));
+        if self.opening_progress.as_ref().is_none_or(|election| election.epoch != epoch) {
+            self.opening_progress = Some(OpeningProgress::new(epoch, view.now));
         }
         let (master, boot) = view.state.master().expect("a master was elected");
-        if let Some(beat) = view.beat(master).filter(|beat| beat.boot == boot.0)
+        if let Some(beat) = view.heartbeat(master).filter(|beat| beat.boot == boot.0)
             && (beat.open || beat.ready_seq != 0)
             && beat.promised == epoch.0
         {
             let waited =
-                self.outage.map_or(0, |since| view.now.mono_us.saturating_sub(since.mono_us));
+                self.outage_start.map_or(0, |since| view.now.mono_us.saturating_sub(since.mono_us));
             let seq = if beat.open { beat.committed_seq } else { beat.ready_seq };
             let opened = Opened { epoch: epoch.0, seq, clients_waited_us: waited };
             self.propose(view, Kind::Opened(opened), out);
             return;
         }
-        if self.drop_absent(view, master, out) {
+        if self.drop_absent_voters(view, master, out) {
             return;
         }
-        let restarted = restarted_master(view).is_some();
-        let votes = failure_votes(view, master, view.timing.silence_ms);
+        let restarted = restarted_master_heartbeat(view).is_some();
+        let votes = count_failure_votes(view, master, view.timing.silence_ms);
         let dead =
             votes.refused >= reports_needed(view.state.voters().len(), view.state.may_shrink());
-        let election = self.election.as_mut().expect("just set");
-        let stuck = election.stuck(view, master);
+        let election = self.opening_progress.as_mut().expect("just set");
+        let stuck = election.why_master_is_stuck(view, master);
         let why = match (restarted, dead, stuck) {
             (true, ..) => "restarted before it began serving".to_string(),
             (_, true, _) => "died before it began serving".to_string(),
             (.., Some(why)) => why,
             _ => return,
         };
-        let why = format!("{} {why}", name(view, master));
-        self.fence_now(view, Reason::NotOpened, None, AUTOMATIC, &why, out);
+        let why = format!("{} {why}", member_name(view, master));
+        self.start_election(view, Reason::NotOpened, None, AUTOMATIC, &why, out);
     }
 
     // ---- open: watch the master, do what was asked ----
 
-    fn watching(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
+    fn supervise_open_master(
+        &mut self,
+        view: &ControllerView<'_>,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let epoch = view.state.epoch();
-        if self.opened.map(|(of, _)| of) != Some(epoch) {
-            self.opened = Some((epoch, view.now));
-            self.outage = None;
+        if self.epoch_open_since.map(|(of, _)| of) != Some(epoch) {
+            self.epoch_open_since = Some((epoch, view.now));
+            self.outage_start = None;
         }
         let (master, boot) = view.state.master().expect("a master is open");
-        let beat = view.beat(master).filter(|beat| beat.boot == boot.0);
+        let beat = view.heartbeat(master).filter(|beat| beat.boot == boot.0);
         let is_master_paused = view.state.maintenance().is_paused(master);
-        if let Some(beat) = restarted_master(view) {
-            let why = format!("{} runs as a new process ({:016x})", name(view, master), beat.boot);
+        if let Some(beat) = restarted_master_heartbeat(view) {
+            let why =
+                format!("{} runs as a new process ({:016x})", member_name(view, master), beat.boot);
             let target = (view.state.paused() || is_master_paused).then_some(master);
-            self.outage = Some(view.now);
-            self.fence_now(view, Reason::MasterRestarted, target, AUTOMATIC, &why, out);
+            self.outage_start = Some(view.now);
+            self.start_election(view, Reason::MasterRestarted, target, AUTOMATIC, &why, out);
             return;
         }
         if beat.is_some_and(|beat| beat.leaving) && view.state.voters().len() > 1 {
-            let why = format!("{} is shutting down", name(view, master));
-            self.fence_now(view, Reason::HandOver, None, AUTOMATIC, &why, out);
+            let why = format!("{} is shutting down", member_name(view, master));
+            self.start_election(view, Reason::HandOver, None, AUTOMATIC, &why, out);
             return;
         }
         if !view.state.paused()
-            && (self.drop_absent(view, master, out)
-                || (!is_master_paused && self.check_master_health(view, master, out))
-                || self.end_broken_epoch(view, master, out)
-                || self.let_recovered_count(view, master, out)
-                || self.change_members(view, master, out))
+            && (self.drop_absent_voters(view, master, out)
+                || (!is_master_paused && self.replace_unhealthy_master(view, master, out))
+                || self.end_abandoned_epoch(view, master, out)
+                || self.fence_for_recovered_node(view, master, out)
+                || self.advance_member_change(view, master, out))
         {
             return;
         }
@@ -362,63 +376,63 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) {
-        let Some(mut promote) = self.promote.take() else { return };
-        if promote.asked.target == master {
+        let Some(mut promote) = self.pending_promotion.take() else { return };
+        if promote.request.target == master {
             return;
         }
-        match promote.step(view, master) {
+        match promote.decide_next_step(view, master) {
             PromoteStep::Waits | PromoteStep::Over => {}
             PromoteStep::BeginsToWait { lacks_bytes } => {
-                let target = promote.asked.target;
+                let target = promote.request.target;
                 out.push(ControllerAction::PromoteWaits { target, lacks_bytes });
             }
             PromoteStep::Cancelled { why } => {
-                let PromoteRequest { target, asked_by, .. } = promote.asked.clone();
+                let PromoteRequest { target, asked_by, .. } = promote.request.clone();
                 out.push(ControllerAction::PromoteCancelled { target, asked_by, why });
             }
             PromoteStep::Fence => {
-                let PromoteRequest { target, asked_by, why } = promote.asked.clone();
-                self.fence_now(view, Reason::Promote, Some(target), &asked_by, &why, out);
+                let PromoteRequest { target, asked_by, why } = promote.request.clone();
+                self.start_election(view, Reason::Promote, Some(target), &asked_by, &why, out);
             }
         }
-        self.promote = Some(promote);
+        self.pending_promotion = Some(promote);
     }
 
     /// Ends an epoch that a node has left for one that Raft never decided. If that node is the master, it serves
     /// nobody; if it is a slave, it accepts nothing from the master. Neither shows as a closed connection or as
     /// silence, so the node's own heartbeats count, if they say so long enough that they cannot be out of date. Returns
     /// true if it made a decision.
-    fn end_broken_epoch(
+    fn end_abandoned_epoch(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let epoch = view.state.epoch();
-        let Some(why) = self.broken_epoch(view, master) else {
-            self.broken = None;
+        let Some(why) = self.why_epoch_is_abandoned(view, master) else {
+            self.epoch_abandoned_since = None;
             return false;
         };
-        let since = match self.broken {
+        let since = match self.epoch_abandoned_since {
             Some((of, since)) if of == epoch => since,
             _ => view.now,
         };
-        self.broken = Some((epoch, since));
+        self.epoch_abandoned_since = Some((epoch, since));
         if view.now.since_ms(since) < view.phase_limit_ms(view.timing.open_timeout_ms) {
             return false;
         }
-        self.outage = Some(since);
-        self.fence_now(view, Reason::NotOpened, Some(master), AUTOMATIC, &why, out);
+        self.outage_start = Some(since);
+        self.start_election(view, Reason::NotOpened, Some(master), AUTOMATIC, &why, out);
         true
     }
 
-    fn broken_epoch(&self, view: &ControllerView<'_>, master: NodeId) -> Option<String> {
+    fn why_epoch_is_abandoned(&self, view: &ControllerView<'_>, master: NodeId) -> Option<String> {
         let epoch = view.state.epoch();
         let beat = view.live_heartbeat(master);
         if let Some(beat) = beat.filter(|beat| !beat.open || beat.promised != epoch.0) {
             return Some(format!(
                 "{} is the master of epoch {epoch} but reports that it is not: it has promised epoch {} and is {}",
-                name(view, master),
+                member_name(view, master),
                 beat.promised,
                 if beat.open { "serving" } else { "not serving" },
             ));
@@ -433,13 +447,13 @@ impl Controller {
         let (id, promised) = view.state.voters().into_iter().find_map(promise_ahead)?;
         Some(format!(
             "{} has promised epoch {promised}, which was never decided, and accepts nothing in epoch {epoch}",
-            name(view, id)
+            member_name(view, id)
         ))
     }
 
     /// Replaces a master that is dead, silent or stalled, and one that reports a failure. Returns true if it decided to
     /// replace the master.
-    fn check_master_health(
+    fn replace_unhealthy_master(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,
@@ -448,11 +462,12 @@ impl Controller {
         let voters = view.state.voters();
         // With this many voters unable to reach it, the master cannot commit.
         let enough = reports_needed(voters.len(), view.state.may_shrink());
-        let patient_ms = view.timing.patient_silence_ms(view.state);
+        let patient_ms = view.timing.silence_limit_during_pack_ms(view.state);
         let silence_ms = patient_ms.unwrap_or(view.timing.silence_ms);
-        let who = name(view, master);
-        let FailureVotes { refused, silent, overdue, .. } = failure_votes(view, master, silence_ms);
-        let unheard = refused + silent;
+        let who = member_name(view, master);
+        let FailureVotes { refused, silent_count, overdue_count, .. } =
+            count_failure_votes(view, master, silence_ms);
+        let unheard = refused + silent_count;
         let total = voters.len();
         let (reason, why) = if refused >= enough {
             let why = format!("{who} is down: {refused} of {total} voters cannot connect to it");
@@ -462,29 +477,30 @@ impl Controller {
                 "{unheard} of {total} voters have heard nothing from {who} for {silence_ms} ms"
             );
             (Reason::MasterSilent, why)
-        } else if patient_ms.is_none() && unheard + overdue >= enough {
+        } else if patient_ms.is_none() && unheard + overdue_count >= enough {
             let why = format!(
                 "{} of {total} voters have heard nothing from {who} for much longer than usual",
-                unheard + overdue
+                unheard + overdue_count
             );
             (Reason::MasterSilent, why)
         } else {
-            return self.replace_stalled(view, master, out) || self.relieve(view, master, out);
+            return self.replace_stalled_master(view, master, out)
+                || self.replace_failing_master(view, master, out);
         };
-        self.outage = view.health.peer(master).map(|peer| peer.heard).or(Some(view.now));
-        self.fence_now(view, reason, None, AUTOMATIC, &why, out);
+        self.outage_start = view.health.peer(master).map(|peer| peer.last_heard).or(Some(view.now));
+        self.start_election(view, reason, None, AUTOMATIC, &why, out);
         true
     }
 
     /// Lets a master that reports a failure hand over, if another node is in sync and can take over. If no node can,
     /// for example because all disks are full, the master continues. Returns true if it made a decision.
-    fn relieve(
+    fn replace_failing_master(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let Some(beat) = view.beat(master) else { return false };
+        let Some(beat) = view.heartbeat(master) else { return false };
         if view.state.master() != Some((master, BootId(beat.boot))) || beat.failing.is_empty() {
             return false;
         }
@@ -492,20 +508,20 @@ impl Controller {
         if view.state.pack().is_some() && commit_space::is_only_nearly_full(beat) {
             return false;
         }
-        let why = format!("{} reports: {}", name(view, master), beat.failing);
+        let why = format!("{} reports: {}", member_name(view, master), beat.failing);
         let target = match beat.space.map_or(0, |space| space.wanted_bytes) {
-            0 => view.best_in_step(master, |_| true),
-            bytes => view.best_with_space(master, beat.file_bytes.saturating_add(bytes)),
+            0 => view.best_in_sync(master, |_| true),
+            bytes => view.best_successor_with_space(master, beat.file_bytes.saturating_add(bytes)),
         };
         let Some(target) = target else { return false };
-        self.outage = Some(view.now);
-        self.fence_now(view, Reason::MasterFailing, Some(target), AUTOMATIC, &why, out);
+        self.outage_start = Some(view.now);
+        self.start_election(view, Reason::MasterFailing, Some(target), AUTOMATIC, &why, out);
         true
     }
 
     // ---- helpers ----
 
-    pub(super) fn fence_now(
+    pub(super) fn start_election(
         &mut self,
         view: &ControllerView<'_>,
         reason: Reason,
@@ -521,22 +537,22 @@ impl Controller {
             why: why.to_string(),
             ..FenceCommand::default()
         };
-        self.fence(view, fence, out);
+        self.propose_fence(view, fence, out);
     }
 
     /// Proposes the fence, after filling in its epoch and pack.
-    pub(super) fn fence(
+    pub(super) fn propose_fence(
         &mut self,
         view: &ControllerView<'_>,
         fence: FenceCommand,
         out: &mut Vec<ControllerAction>,
     ) {
         let present = view.state.epoch().0;
-        let known = |beat: &Beat| beat.promised.max(epoch_of_file(beat));
-        let beats = || view.state.members().filter_map(|member| view.beat(member.id));
+        let known = |beat: &Beat| beat.promised.max(newest_epoch_in_file(beat));
+        let beats = || view.state.members().filter_map(|member| view.heartbeat(member.id));
         // Ignores epochs far ahead: one forged number near the end of the range would exhaust the range.
         let is_plausible = |epoch: &u64| epoch.saturating_sub(present) <= EPOCH_AHEAD_MAX;
-        let own = view.beat(view.me).map_or(0, epoch_of_file);
+        let own = view.heartbeat(view.me).map_or(0, newest_epoch_in_file);
         let highest = beats().map(known).filter(is_plausible).max().unwrap_or(0).max(own);
         let pack = match view.state.pack() {
             Some(pack) if fence.reason() == Reason::GenerationSwitch => pack.id.0,
@@ -552,49 +568,49 @@ impl Controller {
         kind: Kind,
         out: &mut Vec<ControllerAction>,
     ) {
-        let is_pending = self.proposed.as_ref().is_some_and(|(last, sent)| {
+        let is_pending = self.last_proposal.as_ref().is_some_and(|(last, sent)| {
             std::mem::discriminant(last) == std::mem::discriminant(&kind)
                 && !sent.is_due(PROPOSE_AGAIN_MS, view.now)
         });
         if !is_pending {
-            self.proposed = Some((kind.clone(), RetryTimer::since(view.now)));
+            self.last_proposal = Some((kind.clone(), RetryTimer::since(view.now)));
             out.push(ControllerAction::Propose(kind));
         }
     }
 
     /// Forgets the last proposal: the replicated state has changed, so that proposal is decided.
     pub fn on_state_changed(&mut self) {
-        self.proposed = None;
+        self.last_proposal = None;
     }
 
-    fn alarm(&mut self, why: String, out: &mut Vec<ControllerAction>) {
-        if self.alarmed.as_ref() != Some(&why) {
-            self.alarmed = Some(why.clone());
+    fn raise_alarm_once(&mut self, why: String, out: &mut Vec<ControllerAction>) {
+        if self.last_alarm.as_ref() != Some(&why) {
+            self.last_alarm = Some(why.clone());
             out.push(ControllerAction::Alarm(why));
         }
     }
 }
 
-fn failure_votes(view: &ControllerView<'_>, whom: NodeId, silence_ms: u64) -> FailureVotes {
-    view.health.count(view.me, whom, &view.state.voters(), silence_ms, view.now)
+fn count_failure_votes(view: &ControllerView<'_>, whom: NodeId, silence_ms: u64) -> FailureVotes {
+    view.health.count_votes(view.me, whom, &view.state.voters(), silence_ms, view.now)
 }
 
 /// The heartbeat of a process that has replaced the elected master's. Earlier processes' late heartbeats are ignored.
-fn restarted_master<'a>(view: &'a ControllerView<'_>) -> Option<&'a Beat> {
+fn restarted_master_heartbeat<'a>(view: &'a ControllerView<'_>) -> Option<&'a Beat> {
     let (master, boot) = view.state.master()?;
     let is_later = |beat: &&Beat| {
         master == view.me
             || view.health.shows_restart(master, beat, view.state.epoch(), view.timing)
     };
-    view.beat(master).filter(|beat| beat.boot != boot.0).filter(is_later)
+    view.heartbeat(master).filter(|beat| beat.boot != boot.0).filter(is_later)
 }
 
-pub(super) fn name(view: &ControllerView<'_>, id: NodeId) -> String {
-    view.state.name_of(id)
+pub(super) fn member_name(view: &ControllerView<'_>, id: NodeId) -> String {
+    view.state.member_name(id)
 }
 
 /// The epoch of the newest transaction in the node's file. A file from another cluster brings its own epochs.
-fn epoch_of_file(beat: &Beat) -> u64 {
+fn newest_epoch_in_file(beat: &Beat) -> u64 {
     if mutant!(FirstEpochBelowFile) {
         return 0;
     }

@@ -30,10 +30,10 @@ use packmaster_proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 
 use crate::control::{PendingElection, State};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::{CandidateRank, best, is_meant_to_lead, position_counts};
+use crate::policy::eligible::{CandidateRank, best, is_meant_to_lead, is_position_compared};
 use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::majority;
-use crate::replication::wire::{Position, put_chain, put_position, put_root};
+use crate::replication::wire::{Position, encode_block_root, encode_position, put_chain};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId, Seq, Tip};
 
 /// What a voter reported after its promise was durable.
@@ -45,20 +45,20 @@ pub struct VoterPositionReport {
     /// Set if the voter cannot trust its own file or disk.
     pub quarantined: Option<Quarantine>,
     /// The voter's file was damaged or lost. `quarantined` is set as well.
-    pub recovering: bool,
+    pub is_recovering: bool,
     /// For a recovering voter: the greatest position that it can have acknowledged. Generation and base may be unknown.
-    pub bound: Option<Position>,
+    pub ack_bound: Option<Position>,
     /// The voter's complete next generation, if that reaches the same seq, and the pack that built it.
-    pub next: Option<(PackId, Generation, Chain)>,
+    pub next_generation: Option<(PackId, Generation, Chain)>,
     /// No object was ever stored in the voter's file.
-    pub blank: bool,
+    pub is_file_blank: bool,
     /// False if the voter is shutting down. Whether it is meant to be master is in the replicated state.
     pub may_be_master: bool,
     /// The voter reports a failure, such as a full disk: any other candidate is better.
-    pub failing: bool,
+    pub is_failing: bool,
     /// The voter's file has unrepaired damage from this byte on. Its position is still an upper bound for what it has
     /// acknowledged.
-    pub bad_from: Option<u64>,
+    pub first_damaged_offset: Option<u64>,
 }
 
 impl VoterPositionReport {
@@ -90,13 +90,13 @@ pub enum ElectionOutcome {
 #[derive(Default)]
 struct QuorumProof {
     /// Recovering voters that count with their bounds.
-    bounded: Vec<NodeId>,
+    voters_counted_by_bound: Vec<NodeId>,
     /// The process that was elected last, if its report is the proof.
-    lives: Option<BootId>,
+    surviving_master_boot: Option<BootId>,
 }
 
 /// Decides about the election. With `is_final`, it does not wait for more reports.
-pub fn decide(
+pub fn decide_election(
     state: &State,
     fence: &PendingElection,
     reports: &BTreeMap<NodeId, VoterPositionReport>,
@@ -106,10 +106,10 @@ pub fn decide(
     let mut counted = BTreeMap::from_iter(reports.iter().map(|(id, report)| (*id, report)));
     counted.retain(|_, report| report.counts(state));
     if state.generation().is_none() {
-        return decide_first(state, fence, &counted);
+        return decide_first_election(state, fence, &counted);
     }
     let next = next_voters(state, fence, &counted);
-    let (next, counted, needed) = match without_the_others(state, &next, &counted, is_final) {
+    let (next, counted, needed) = match shrink_to_reporting_half(state, &next, &counted, is_final) {
         Some((next, half)) => (next, half, reports_needed(voters.len(), true)),
         None => (next, counted, majority(voters.len())),
     };
@@ -117,34 +117,34 @@ pub fn decide(
     {
         Some(QuorumProof::default())
     } else if is_final {
-        damaged::enough(state, reports, &counted)
-            .or_else(|| half_is_enough(state, reports, &counted))
+        damaged::prove_quorum_despite_damage(state, reports, &counted)
+            .or_else(|| prove_quorum_by_half(state, reports, &counted))
     } else {
         return ElectionOutcome::Wait;
     };
     let Some(proof) = proof else {
-        return damaged::blocked(state, reports, &counted)
+        return damaged::why_election_is_blocked(state, reports, &counted)
             .map_or(ElectionOutcome::Wait, ElectionOutcome::Blocked);
     };
-    if let Some(why) = two_histories(state, &counted) {
+    if let Some(why) = describe_diverged_histories(state, &counted) {
         return ElectionOutcome::Alarm(why);
     }
-    let Some((counted, holder)) = without_rot(counted, voters.len()) else {
+    let Some((counted, holder)) = exclude_damaged_voters(counted, voters.len()) else {
         return ElectionOutcome::Wait;
     };
     let (greatest_of, greatest) = counted
         .iter()
-        .max_by_key(|(id, report)| (order(&report.position.tip), std::cmp::Reverse(**id)))
+        .max_by_key(|(id, report)| (sort_key(&report.position.tip), std::cmp::Reverse(**id)))
         .map(|(id, report)| (*id, report.position))
         .expect("a majority is not empty");
     let holder = holder.unwrap_or(greatest_of);
-    let switch = agreed_switch(state, fence, &counted, voters.len());
+    let switch = generation_to_switch_to(state, fence, &counted, voters.len());
     let mut candidates = counted.clone();
     candidates.retain(|id, report| {
         may_lead(state, *id, report)
             && next.contains(id)
-            && is_sound(report, voters.len())
-            && switch.as_ref().is_none_or(|next| has_next(report, fence, next))
+            && is_file_undamaged(report, voters.len())
+            && switch.as_ref().is_none_or(|next| has_next_generation(report, fence, next))
     });
     let Some(winner) = choose_winner(state, fence, &candidates, &greatest) else {
         // A node that is shutting down may become master after its restart.
@@ -160,7 +160,7 @@ pub fn decide(
     let mut elect = elect(state, fence, winner, generation, holder, &greatest, &counted);
     elect.voters = next.iter().map(|id| id.0).collect();
     if next != voters {
-        let names: Vec<String> = next.iter().map(|id| state.name_of(*id)).collect();
+        let names: Vec<String> = next.iter().map(|id| state.member_name(*id)).collect();
         elect.why.push_str(&format!("; data voters: {}", names.join(", ")));
     }
     add_quorum_proof(&mut elect, proof, state, reports);
@@ -175,11 +175,12 @@ fn choose_winner(
 ) -> Option<NodeId> {
     let ranks = Vec::from_iter(candidates.iter().map(|(&id, report)| {
         let requested = Some(id) == fence.target;
-        let is_compared = position_counts(fence.reason, requested, report.failing);
-        let order = order(if is_compared { &report.position.tip } else { &greatest.tip });
-        let master = state.mastership().is_some_and(|before| before.master == id);
-        CandidateRank { order, requested, master, ..candidate(state, id, report) }
-            .during(state.maintenance())
+        let is_compared = is_position_compared(fence.reason, requested, report.is_failing);
+        let epoch_and_seq =
+            sort_key(if is_compared { &report.position.tip } else { &greatest.tip });
+        let is_master = state.mastership().is_some_and(|before| before.master == id);
+        CandidateRank { epoch_and_seq, requested, is_master, ..candidate_rank(state, id, report) }
+            .with_maintenance(state.maintenance())
     }));
     best(&ranks, fence.reason).map(|winner| winner.node)
 }
@@ -190,15 +191,15 @@ fn add_quorum_proof(
     state: &State,
     reports: &BTreeMap<NodeId, VoterPositionReport>,
 ) {
-    for id in proof.bounded {
+    for id in proof.voters_counted_by_bound {
         elect.reported.push(id.0);
-        let Some(bound) = reports[&id].bound else { continue };
+        let Some(bound) = reports[&id].ack_bound else { continue };
         let Tip { epoch, seq, .. } = bound.tip;
-        let name = state.name_of(id);
+        let name = state.member_name(id);
         elect.why +=
             &format!(", and {name}, whose damaged file went up to epoch {epoch} seq {seq}");
     }
-    if let Some(boot) = proof.lives {
+    if let Some(boot) = proof.surviving_master_boot {
         elect.lives = boot.0;
         elect.why += "; the last elected process still runs and has everything";
     }
@@ -206,14 +207,14 @@ fn add_quorum_proof(
 
 /// Accepts clean reports from half of an even number of voters, since they have every commit. The voters stay the same,
 /// so the master opens once a recovering voter has all data.
-fn half_is_enough(
+fn prove_quorum_by_half(
     state: &State,
     reports: &BTreeMap<NodeId, VoterPositionReport>,
     counted: &CountedReports<'_>,
 ) -> Option<QuorumProof> {
     let voters = state.voters().len();
     let recovering =
-        reports.iter().filter(|(id, report)| report.recovering && !counted.contains_key(id));
+        reports.iter().filter(|(id, report)| report.is_recovering && !counted.contains_key(id));
     let is_enough = counted.len() >= reports_needed(voters, true)
         && counted.len() + recovering.count() >= majority(voters)
         && !mutant!(HalfNeverEnough);
@@ -227,13 +228,13 @@ fn next_voters(
     counted: &CountedReports<'_>,
 ) -> Vec<NodeId> {
     let leads = |id: &NodeId| counted.get(id).is_some_and(|report| may_lead(state, *id, report));
-    if fence.voters.iter().any(leads) { fence.voters.clone() } else { state.voters() }
+    if fence.new_voters.iter().any(leads) { fence.new_voters.clone() } else { state.voters() }
 }
 
 /// In a cluster with a witness, half of the voters can continue alone (`policy::quorums`): if the fence asks for that,
 /// or if no more reports are expected. Returns the new voters, and the reports that count. Those of dropped voters do
 /// not, since the master may be unable to fetch anything from them.
-fn without_the_others<'a>(
+fn shrink_to_reporting_half<'a>(
     state: &State,
     next: &[NodeId],
     counted: &CountedReports<'a>,
@@ -241,7 +242,7 @@ fn without_the_others<'a>(
 ) -> Option<(Vec<NodeId>, CountedReports<'a>)> {
     let voters = state.voters().len();
     let mut half = counted.clone();
-    half.retain(|id, report| next.contains(id) && is_sound(report, voters));
+    half.retain(|id, report| next.contains(id) && is_file_undamaged(report, voters));
     if !state.may_shrink() || half.len() < reports_needed(voters, true) {
         return None;
     }
@@ -256,8 +257,8 @@ fn may_lead(state: &State, id: NodeId, report: &VoterPositionReport) -> bool {
 }
 
 /// Whether the voter's file counts as undamaged. A single voter has no peer to repair it, so its file always does.
-fn is_sound(report: &VoterPositionReport, voters: usize) -> bool {
-    report.bad_from.is_none() || voters == 1
+fn is_file_undamaged(report: &VoterPositionReport, voters: usize) -> bool {
+    report.first_damaged_offset.is_none() || voters == 1
 }
 
 type CountedReports<'a> = BTreeMap<NodeId, &'a VoterPositionReport>;
@@ -266,12 +267,12 @@ type CountedReports<'a> = BTreeMap<NodeId, &'a VoterPositionReport>;
 /// after the damage from them. If the undamaged voters are a majority, the damaged ones are left out. If not, their
 /// positions count as bounds of what they may have acknowledged, and an undamaged reporter must have the greatest
 /// position. Returns the reports that count and that reporter, or None while there is no such reporter.
-fn without_rot(
+fn exclude_damaged_voters(
     counted: CountedReports<'_>,
     voters: usize,
 ) -> Option<(CountedReports<'_>, Option<NodeId>)> {
     let mut sound = counted.clone();
-    sound.retain(|_, report| is_sound(report, voters));
+    sound.retain(|_, report| is_file_undamaged(report, voters));
     if sound.len() >= majority(voters) {
         return Some((sound, None));
     }
@@ -281,22 +282,22 @@ fn without_rot(
 }
 
 /// The key by which positions are compared. The reporter with the greatest key has every committed transaction.
-fn order(tip: &Tip) -> (Epoch, Seq) {
+fn sort_key(tip: &Tip) -> (Epoch, Seq) {
     if !mutant!(GreatestSeqOnly) { tip.order() } else { (Epoch(0), tip.seq) }
 }
 
-fn candidate(state: &State, node: NodeId, report: &VoterPositionReport) -> CandidateRank {
+fn candidate_rank(state: &State, node: NodeId, report: &VoterPositionReport) -> CandidateRank {
     CandidateRank {
         node,
-        order: report.position.tip.order(),
-        failing: report.failing,
+        epoch_and_seq: report.position.tip.order(),
+        is_failing: report.is_failing,
         priority: state.member(node).map_or(0, |member| member.priority),
         ..CandidateRank::default()
     }
 }
 
 /// The first election. All voters must report, because an imported file counts even if only one node has it.
-fn decide_first(
+fn decide_first_election(
     state: &State,
     fence: &PendingElection,
     counted: &CountedReports<'_>,
@@ -304,7 +305,7 @@ fn decide_first(
     if counted.len() < state.voters().len() {
         return ElectionOutcome::Wait;
     }
-    let with_data: Vec<_> = counted.iter().filter(|(_, report)| !report.blank).collect();
+    let with_data: Vec<_> = counted.iter().filter(|(_, report)| !report.is_file_blank).collect();
     let bases_differ = with_data
         .windows(2)
         .any(|pair| pair[0].1.position.base_hash != pair[1].1.position.base_hash);
@@ -312,7 +313,7 @@ fn decide_first(
         let files: Vec<String> = with_data
             .iter()
             .map(|(id, report)| {
-                format!("{} has {}", state.name_of(**id), report.position.base_hash)
+                format!("{} has {}", state.member_name(**id), report.position.base_hash)
             })
             .collect();
         return ElectionOutcome::Alarm(format!(
@@ -325,7 +326,7 @@ fn decide_first(
     let best = pool
         .into_iter()
         .filter(|(id, report)| may_lead(state, **id, report))
-        .max_by_key(|(id, report)| candidate(state, **id, report));
+        .max_by_key(|(id, report)| candidate_rank(state, **id, report));
     let Some((winner, report)) = best else {
         return ElectionOutcome::Alarm(
             "none of the nodes that have the first file may be master".into(),
@@ -333,7 +334,7 @@ fn decide_first(
     };
     let epoch = report.position.tip.epoch;
     if epoch >= fence.epoch && !mutant!(FirstEpochBelowFile) {
-        let name = state.name_of(*winner);
+        let name = state.member_name(*winner);
         if epoch.0 - state.epoch().0 > EPOCH_AHEAD_MAX {
             return ElectionOutcome::Alarm(format!(
                 "{name}'s file goes up to epoch {epoch}, far above this election's epoch {}: let every node import a \
@@ -353,7 +354,7 @@ fn decide_first(
 }
 
 /// Describes two reporters that have equal positions in one generation but different chains, which must not happen.
-fn two_histories(state: &State, counted: &CountedReports<'_>) -> Option<String> {
+fn describe_diverged_histories(state: &State, counted: &CountedReports<'_>) -> Option<String> {
     let all: Vec<_> = counted.iter().collect();
     for (i, (a, left)) in all.iter().enumerate() {
         for (b, right) in &all[i + 1..] {
@@ -362,8 +363,8 @@ fn two_histories(state: &State, counted: &CountedReports<'_>) -> Option<String> 
             if left.order() == right.order() && left.chain != right.chain {
                 return Some(format!(
                     "{} and {} have different histories at the same position: {left} and {right}",
-                    state.name_of(**a),
-                    state.name_of(**b),
+                    state.member_name(**a),
+                    state.member_name(**b),
                 ));
             }
         }
@@ -372,7 +373,7 @@ fn two_histories(state: &State, counted: &CountedReports<'_>) -> Option<String> 
 }
 
 /// The next generation, if the fence was for its switch and a majority has it completely.
-fn agreed_switch(
+fn generation_to_switch_to(
     state: &State,
     fence: &PendingElection,
     counted: &CountedReports<'_>,
@@ -380,10 +381,10 @@ fn agreed_switch(
 ) -> Option<GenerationRecord> {
     let pack = state.pack()?;
     // If the pack that the fence was for is gone, the present one is not ready.
-    if fence.reason != Reason::GenerationSwitch || pack.id != fence.pack {
+    if fence.reason != Reason::GenerationSwitch || pack.id != fence.switch_pack_id {
         return None;
     }
-    let seal = pack.seal.as_ref()?;
+    let seal = pack.mark_result.as_ref()?;
     let next = GenerationRecord {
         number: pack.generation.0,
         base_hash: put_chain(pack.base_hash?),
@@ -391,10 +392,10 @@ fn agreed_switch(
         cut_seq: seal.cut_seq.0,
         cut_chain: put_chain(seal.cut_chain),
         since_wall_us: 0,
-        block_root: put_root(pack.block_root),
+        block_root: encode_block_root(pack.block_root),
     };
     let greatest = counted.values().map(|report| report.position.tip.order()).max()?;
-    let ready = counted.iter().filter(|(_, report)| has_next(report, fence, &next));
+    let ready = counted.iter().filter(|(_, report)| has_next_generation(report, fence, &next));
     let holds_all = ready.clone().any(|(id, report)| {
         report.position.tip.order() == greatest && may_lead(state, *id, report)
     });
@@ -409,17 +410,19 @@ fn record_message(record: &crate::control::GenerationRecord) -> GenerationRecord
         cut_seq: record.cut_seq.0,
         cut_chain: put_chain(record.cut_chain),
         since_wall_us: record.since_wall_us,
-        block_root: put_root(record.block_root),
+        block_root: encode_block_root(record.block_root),
     }
 }
 
-fn has_next(
+fn has_next_generation(
     report: &VoterPositionReport,
     fence: &PendingElection,
     next: &GenerationRecord,
 ) -> bool {
-    report.next.is_some_and(|(pack, number, base_hash)| {
-        pack == fence.pack && number.0 == next.number && base_hash.0[..] == next.base_hash[..]
+    report.next_generation.is_some_and(|(pack, number, base_hash)| {
+        pack == fence.switch_pack_id
+            && number.0 == next.number
+            && base_hash.0[..] == next.base_hash[..]
     })
 }
 
@@ -436,7 +439,7 @@ fn elect(
         .iter()
         .map(|(id, report)| {
             let tip = &report.position.tip;
-            format!("{} has seq {} of epoch {}", state.name_of(*id), tip.seq, tip.epoch)
+            format!("{} has seq {} of epoch {}", state.member_name(*id), tip.seq, tip.epoch)
         })
         .collect();
     Elect {
@@ -445,9 +448,9 @@ fn elect(
         boot: counted[&winner].boot.0,
         voters: state.voters().iter().map(|id| id.0).collect(),
         generation: Some(generation),
-        floor: Some(put_position(floor)),
+        floor: Some(encode_position(floor)),
         floor_holder: holder.0,
-        why: format!("{} is chosen; {}", state.name_of(winner), compared.join(", ")),
+        why: format!("{} is chosen; {}", state.member_name(winner), compared.join(", ")),
         reported: counted.keys().map(|id| id.0).collect(),
         lives: 0,
     }

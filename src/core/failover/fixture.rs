@@ -9,7 +9,7 @@ use packmaster_proto::{control as pb, replication};
 
 use super::controller::{Controller, ControllerAction, ControllerView, Timing};
 use super::health::PeerHealthTable;
-use crate::control::legacy::decided_on;
+use crate::control::legacy::complete_legacy_command;
 use crate::control::{ApplyOutcome, Member, Role, State, command};
 use crate::types::{NodeId, Now};
 
@@ -98,7 +98,7 @@ impl ControllerFixture {
     #[track_caller]
     pub(super) fn ok(&mut self, kind: Kind) {
         self.index += 1;
-        let kind = decided_on(&self.state, kind);
+        let kind = complete_legacy_command(&self.state, kind);
         let command = command(self.state.epoch(), self.now.wall_us, NodeId(1), kind);
         assert_eq!(self.state.apply(self.index, &command), ApplyOutcome::Changed);
         self.controller.on_state_changed();
@@ -134,6 +134,6 @@ impl ControllerFixture {
     }
 
     pub(super) fn decide(&mut self) -> Vec<ControllerAction> {
-        self.view(|controller, view| controller.decide(view))
+        self.view(|controller, view| controller.decide_next_actions(view))
     }
 }

@@ -38,7 +38,7 @@ const REQUEST_VALID_MS: u64 = 1000;
 #[derive(Clone, Copy)]
 pub struct StallTimeouts {
     pub stalled_ms: u64,
-    suspected_ms: u64,
+    suspected_after_ms: u64,
 }
 
 impl StallTimeouts {
@@ -48,7 +48,7 @@ impl StallTimeouts {
             .stall_ms?
             .max(timing.silence_ms)
             .max(10 * timing.beat_ms.max(timing.raft_tick_ms));
-        Some(StallTimeouts { stalled_ms, suspected_ms: stalled_ms * 3 / 10 })
+        Some(StallTimeouts { stalled_ms, suspected_after_ms: stalled_ms * 3 / 10 })
     }
 }
 
@@ -57,19 +57,19 @@ impl StallTimeouts {
 pub struct StallDetector {
     links: BTreeMap<NodeId, LinkStallState>,
     /// When each peer last got a probe. A node answers also while it checks no links, for example while it joins.
-    probes_sent: BTreeMap<NodeId, RetryTimer>,
+    probe_send_timers: BTreeMap<NodeId, RetryTimer>,
     /// When the first and the last unanswered request were sent to the master.
-    waiting: Option<(Now, Now)>,
+    unanswered_request_times: Option<(Now, Now)>,
 }
 
 /// The link from one process of a peer. Times only grow while the peer is heard.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct LinkStallState {
-    boot: u64,
+    peer_boot: u64,
     /// Time since anything arrived on the lanes `Control`, `Live` and `Requests`.
-    quiet_ms: [u64; 3],
+    lane_silence_ms: [u64; 3],
     probe_ms: Option<u64>,
-    probe_arrived: RetryTimer,
+    last_probe_arrival: RetryTimer,
     /// If the peer is the master and this node is behind it: this node's position, and for how many milliseconds that
     /// position has not changed.
     behind: Option<(ReceivedPosition, u64)>,
@@ -92,24 +92,24 @@ pub enum DataExpectedFromMaster {
 
 /// What this node knows of a peer that it has just heard.
 pub struct LinkCheckInput {
-    pub boot: u64,
-    pub need: DataExpectedFromMaster,
+    pub peer_boot: u64,
+    pub expected_data: DataExpectedFromMaster,
     /// Some node suspects a link, or has clients that wait.
-    pub is_in_doubt: bool,
+    pub is_probing_needed: bool,
 }
 
 impl LinkStallState {
-    fn blocked_ms(&self) -> u64 {
-        let quiet_ms = if !mutant!(QuietLaneIgnored) { self.quiet_ms } else { [0; 3] };
+    fn longest_wait_for_data_ms(&self) -> u64 {
+        let quiet_ms = if !mutant!(QuietLaneIgnored) { self.lane_silence_ms } else { [0; 3] };
         let others = [self.probe_ms.unwrap_or(0), self.behind.map_or(0, |(_, ms)| ms)];
         quiet_ms.into_iter().chain(others).max().unwrap_or(0)
     }
 
-    fn on_arrived(&mut self, lane: Lane) {
+    fn on_data_arrived(&mut self, lane: Lane) {
         match lane {
-            Lane::Control => self.quiet_ms[0] = 0,
-            Lane::Live => self.quiet_ms[1] = 0,
-            Lane::Requests => self.quiet_ms[2] = 0,
+            Lane::Control => self.lane_silence_ms[0] = 0,
+            Lane::Live => self.lane_silence_ms[1] = 0,
+            Lane::Requests => self.lane_silence_ms[2] = 0,
             // The probe may wait behind a fetch.
             Lane::Bulk => self.probe_ms = self.probe_ms.map(|_| 0),
         }
@@ -120,7 +120,7 @@ impl StallDetector {
     /// Records that a message other than a pulse has arrived on this lane.
     pub fn on_message(&mut self, from: NodeId, lane: Lane) {
         if let Some(link) = self.links.get_mut(&from) {
-            link.on_arrived(lane);
+            link.on_data_arrived(lane);
         }
     }
 
@@ -129,10 +129,10 @@ impl StallDetector {
         if keepalive.is_partial && mutant!(SlowLineIsStalled) {
             return;
         }
-        link.on_arrived(keepalive.lane());
+        link.on_data_arrived(keepalive.lane());
         if keepalive.is_partial || !keepalive.padding.is_empty() {
             link.probe_ms = None;
-            link.probe_arrived = RetryTimer::since(now);
+            link.last_probe_arrival = RetryTimer::since(now);
         }
         if keepalive.is_partial && keepalive.lane() == Lane::Live {
             link.behind = None;
@@ -140,7 +140,7 @@ impl StallDetector {
     }
 
     /// Advances the link's timers by `elapsed_ms` since the last call, during which the peer was heard.
-    pub fn advance(
+    pub fn advance_link_timers(
         &mut self,
         peer: NodeId,
         observed: &LinkCheckInput,
@@ -149,15 +149,15 @@ impl StallDetector {
         now: Now,
     ) {
         let link = self.links.entry(peer).or_default();
-        if link.boot != observed.boot {
-            *link = LinkStallState { boot: observed.boot, ..LinkStallState::default() };
+        if link.peer_boot != observed.peer_boot {
+            *link = LinkStallState { peer_boot: observed.peer_boot, ..LinkStallState::default() };
         }
-        link.quiet_ms = link.quiet_ms.map(|ms| ms + elapsed_ms);
-        let wants_probe = observed.is_in_doubt
-            && link.probe_arrived.is_due(PROBE_VALID_MS, now)
+        link.lane_silence_ms = link.lane_silence_ms.map(|ms| ms + elapsed_ms);
+        let wants_probe = observed.is_probing_needed
+            && link.last_probe_arrival.is_due(PROBE_VALID_MS, now)
             && !mutant!(LinksNotProbed);
         link.probe_ms = link.probe_ms.map(|ms| ms + elapsed_ms).or(wants_probe.then_some(0));
-        link.behind = match (observed.need, link.behind) {
+        link.behind = match (observed.expected_data, link.behind) {
             (DataExpectedFromMaster::Nothing, _) => None,
             (DataExpectedFromMaster::AsBefore, behind) => behind,
             (DataExpectedFromMaster::DataAfter(at), Some((before, ms))) if at == before => {
@@ -165,37 +165,38 @@ impl StallDetector {
             }
             (DataExpectedFromMaster::DataAfter(at), _) => Some((at, 0)),
         };
-        link.is_stalled = link.blocked_ms()
-            >= if link.is_stalled { limits.suspected_ms } else { limits.stalled_ms };
+        link.is_stalled = link.longest_wait_for_data_ms()
+            >= if link.is_stalled { limits.suspected_after_ms } else { limits.stalled_ms };
     }
 
-    pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+    pub fn retain_peers(&mut self, keep: impl Fn(NodeId) -> bool) {
         self.links.retain(|peer, _| keep(*peer));
     }
 
     /// The probe for a peer that asks for one, if it is due.
-    pub fn take_probe(&mut self, peer: NodeId, now: Now) -> Option<Keepalive> {
-        let is_due = self.probes_sent.entry(peer).or_default().take(PROBE_EVERY_MS, now);
+    pub fn take_due_probe(&mut self, peer: NodeId, now: Now) -> Option<Keepalive> {
+        let is_due =
+            self.probe_send_timers.entry(peer).or_default().take_if_due(PROBE_EVERY_MS, now);
         let padding = PROBE_PADDING[..].into();
         is_due.then_some(Keepalive { lane: Lane::Bulk.into(), padding, is_partial: false })
     }
 
     /// Records that a request of a client or a proxy is sent to the master, or sent again.
-    pub fn on_request(&mut self, now: Now) {
-        self.waiting = Some((self.waiting_since(now).unwrap_or(now), now));
+    pub fn on_request_to_master(&mut self, now: Now) {
+        self.unanswered_request_times = Some((self.clients_waiting_since(now).unwrap_or(now), now));
     }
 
-    pub fn on_answer(&mut self) {
-        self.waiting = None;
+    pub fn on_master_answer(&mut self) {
+        self.unanswered_request_times = None;
     }
 
-    fn waiting_since(&self, now: Now) -> Option<Now> {
-        let (first, last) = self.waiting?;
+    fn clients_waiting_since(&self, now: Now) -> Option<Now> {
+        let (first, last) = self.unanswered_request_times?;
         (now.since_ms(last) < REQUEST_VALID_MS).then_some(first)
     }
 
     /// The state of the links, for this node's heartbeats. Silent peers are left out: silence is detected separately.
-    pub fn report(
+    pub fn flow_report(
         &self,
         is_heard: impl Fn(NodeId) -> bool,
         limits: StallTimeouts,
@@ -206,12 +207,14 @@ impl StallDetector {
             links.map(|(peer, _)| peer.0).collect()
         };
         FlowReport {
-            suspected: peers(&|link| link.blocked_ms() >= limits.suspected_ms),
-            stalled: peers(&|link| link.is_stalled && link.blocked_ms() >= limits.suspected_ms),
+            suspected: peers(&|link| link.longest_wait_for_data_ms() >= limits.suspected_after_ms),
+            stalled: peers(&|link| {
+                link.is_stalled && link.longest_wait_for_data_ms() >= limits.suspected_after_ms
+            }),
             wants_probes: peers(&|link| link.probe_ms.is_some()),
             clients_wait: self
-                .waiting_since(now)
-                .is_some_and(|since| now.since_ms(since) >= limits.suspected_ms),
+                .clients_waiting_since(now)
+                .is_some_and(|since| now.since_ms(since) >= limits.suspected_after_ms),
         }
     }
 }
@@ -221,8 +224,11 @@ mod tests {
     use super::*;
 
     const PEER: NodeId = NodeId(2);
-    const FINE: LinkCheckInput =
-        LinkCheckInput { boot: 7, need: DataExpectedFromMaster::Nothing, is_in_doubt: false };
+    const FINE: LinkCheckInput = LinkCheckInput {
+        peer_boot: 7,
+        expected_data: DataExpectedFromMaster::Nothing,
+        is_probing_needed: false,
+    };
 
     #[derive(Default)]
     struct Fixture {
@@ -236,12 +242,12 @@ mod tests {
             let limits = StallTimeouts::of(&Timing::default()).unwrap();
             for _ in 0..ms / 100 {
                 self.now.mono_us += 100_000;
-                self.flow.advance(PEER, observed, 100, limits, self.now);
+                self.flow.advance_link_timers(PEER, observed, 100, limits, self.now);
                 for lane in [Lane::Control, Lane::Live, Lane::Requests] {
                     self.flow.on_message(PEER, lane);
                 }
             }
-            self.flow.report(|_| true, limits, self.now).stalled == [PEER.0]
+            self.flow.flow_report(|_| true, limits, self.now).stalled == [PEER.0]
         }
     }
 
@@ -249,14 +255,14 @@ mod tests {
     fn a_slave_that_gets_no_part_of_what_it_lacks_is_stalled_also_during_the_election() {
         let mut fixture = Fixture::default();
         let lacks = |bytes| LinkCheckInput {
-            need: DataExpectedFromMaster::DataAfter((Seq(9), bytes)),
+            expected_data: DataExpectedFromMaster::DataAfter((Seq(9), bytes)),
             ..FINE
         };
         assert!((0..5).all(|bytes| !fixture.is_stalled_after(2000, &lacks(bytes))));
         assert!(fixture.is_stalled_after(1000, &lacks(4)));
         assert!(fixture.is_stalled_after(
             1000,
-            &LinkCheckInput { need: DataExpectedFromMaster::AsBefore, ..FINE }
+            &LinkCheckInput { expected_data: DataExpectedFromMaster::AsBefore, ..FINE }
         ));
         assert!(!fixture.is_stalled_after(100, &FINE));
     }
@@ -266,8 +272,8 @@ mod tests {
     fn a_node_that_checks_no_links_sends_probes_all_the_same() {
         let mut flow = StallDetector::default();
         let sent = [0, PROBE_EVERY_MS - 1, PROBE_EVERY_MS].map(|ms| {
-            flow.retain(|_| false);
-            flow.take_probe(PEER, Now { mono_us: 1000 * ms, wall_us: 0 }).is_some()
+            flow.retain_peers(|_| false);
+            flow.take_due_probe(PEER, Now { mono_us: 1000 * ms, wall_us: 0 }).is_some()
         });
         assert_eq!(sent, [true, false, true]);
     }
@@ -276,18 +282,18 @@ mod tests {
     fn a_link_stays_stalled_until_a_probe_arrives_or_the_peer_restarts() {
         for restarts in [false, true] {
             let mut fixture = Fixture::default();
-            assert!(!fixture.is_stalled_after(100, &LinkCheckInput { is_in_doubt: true, ..FINE }));
+            assert!(
+                !fixture.is_stalled_after(100, &LinkCheckInput { is_probing_needed: true, ..FINE })
+            );
             assert!(fixture.is_stalled_after(60_000, &FINE));
             if !restarts {
-                let probe = fixture.flow.take_probe(PEER, fixture.now).unwrap();
+                let probe = fixture.flow.take_due_probe(PEER, fixture.now).unwrap();
                 fixture.flow.on_keepalive(PEER, &probe, fixture.now);
             }
-            assert!(
-                !fixture.is_stalled_after(
-                    100,
-                    &LinkCheckInput { boot: 7 + u64::from(restarts), ..FINE }
-                )
-            );
+            assert!(!fixture.is_stalled_after(
+                100,
+                &LinkCheckInput { peer_boot: 7 + u64::from(restarts), ..FINE }
+            ));
         }
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use packmaster_proto::control::{Beat, CertificateReport, PeerView, Pulse};
 use serde::{Deserialize, Serialize};
 
-use super::processes::{PeerRestartTracker, succeeds_master};
+use super::processes::{PeerRestartTracker, is_from_later_process};
 use super::silence::{KeepaliveTiming, WorstDelay};
 use super::speed::RecentDuration;
 use super::timing::Timing;
@@ -22,32 +22,32 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 /// What this node has seen of one other member.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct PeerHealthRecord {
-    pub connected: bool,
+    pub is_connected: bool,
     /// When the peer's port last refused a connection, which means that its process is gone. None if the last attempt
     /// to connect was not refused.
-    pub refused: Option<Now>,
+    pub connection_refused_at: Option<Now>,
     /// The last attempt to connect found nothing that accepts connections.
-    pub unreachable: bool,
+    pub is_unreachable: bool,
     /// When anything was last received from the peer; initially the start of this process.
-    pub heard: Now,
+    pub last_heard: Now,
     pub beat: Option<(Beat, Now)>,
     /// The certificate in the heartbeat of an ended process. A new disk is not heard before it is admitted.
     pub former_certificate: Option<CertificateReport>,
     /// The greatest epoch that the peer has reported as durably promised.
-    pub promised: u64,
+    pub promised_epoch: u64,
     /// (epoch, seq): the greatest seq that the peer has durably, in the history of that epoch's master.
-    pub acked: (u64, u64),
-    processes: PeerRestartTracker,
-    pulses: Option<KeepaliveTiming>,
+    pub acked_epoch_and_seq: (u64, u64),
+    restart_tracker: PeerRestartTracker,
+    keepalive_timing: Option<KeepaliveTiming>,
     /// At the last tick the peer had been silent for longer than its pulses allow, and nothing has arrived since.
-    overdue: bool,
+    is_overdue: bool,
 }
 
 impl PeerHealthRecord {
     /// Drops the heartbeat of an exited process when the peer's port accepts a connection. If the port was closed
     /// before, this is a new process, and what the old process reported need not be true of it.
     fn forget_ended_process(&mut self) {
-        let Some(refused) = self.refused else { return };
+        let Some(refused) = self.connection_refused_at else { return };
         if let Some((beat, _)) = self.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us) {
             self.former_certificate.clone_from(&beat.report().certificate);
         }
@@ -58,9 +58,9 @@ impl PeerHealthRecord {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PeerHealthTable {
     peers: BTreeMap<NodeId, PeerHealthRecord>,
-    own_delays: WorstDelay,
-    watch: MasterSilenceWatch,
-    round_trip: RecentDuration,
+    own_timer_delays: WorstDelay,
+    master_watch: MasterSilenceWatch,
+    master_round_trip: RecentDuration,
 }
 
 /// How a node looks to one observer.
@@ -74,18 +74,18 @@ pub enum PeerLiveness {
 impl PeerHealthTable {
     /// Creates the initial state, in which all peers count as heard from at `now`.
     pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> PeerHealthTable {
-        let fresh = |id| (id, PeerHealthRecord { heard: now, ..PeerHealthRecord::default() });
+        let fresh = |id| (id, PeerHealthRecord { last_heard: now, ..PeerHealthRecord::default() });
         PeerHealthTable {
             peers: peers.into_iter().map(fresh).collect(),
-            own_delays: WorstDelay::default(),
-            watch: MasterSilenceWatch::default(),
-            round_trip: RecentDuration::default(),
+            own_timer_delays: WorstDelay::default(),
+            master_watch: MasterSilenceWatch::default(),
+            master_round_trip: RecentDuration::default(),
         }
     }
 
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Now) {
         let mut known = std::mem::take(&mut self.peers);
-        let fresh = || PeerHealthRecord { heard: now, ..PeerHealthRecord::default() };
+        let fresh = || PeerHealthRecord { last_heard: now, ..PeerHealthRecord::default() };
         let with = |id| (id, known.remove(&id).unwrap_or_else(fresh));
         self.peers = peers.into_iter().map(with).collect();
     }
@@ -95,14 +95,18 @@ impl PeerHealthTable {
     }
 
     /// The newest heartbeat, however old.
-    pub fn beat(&self, id: NodeId) -> Option<&Beat> {
+    pub fn heartbeat(&self, id: NodeId) -> Option<&Beat> {
         self.peers.get(&id)?.beat.as_ref().map(|(beat, _)| beat)
     }
 
     /// The newest heartbeat, if it is at most `age_ms` old and its process may still run.
     pub fn recent_heartbeat(&self, id: NodeId, age_ms: u64, now: Now) -> Option<&Beat> {
-        let (beat, at) =
-            self.peers.get(&id).filter(|peer| peer.refused.is_none())?.beat.as_ref()?;
+        let (beat, at) = self
+            .peers
+            .get(&id)
+            .filter(|peer| peer.connection_refused_at.is_none())?
+            .beat
+            .as_ref()?;
         (now.since_ms(*at) <= age_ms).then_some(beat)
     }
 
@@ -110,10 +114,10 @@ impl PeerHealthTable {
     /// the last message of a dead process. A new process is recognised by its connection.
     pub fn on_heard(&mut self, id: NodeId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.heard = now;
-            peer.overdue = false;
+            peer.last_heard = now;
+            peer.is_overdue = false;
         }
-        self.watch.on_sign(id, now);
+        self.master_watch.on_sign_of_life(id, now);
     }
 
     /// Records a pulse. The peer's core may hang while pulses continue, so only a question or an answer counts as
@@ -122,27 +126,29 @@ impl PeerHealthTable {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if pulse.asks || pulse.answers {
             if pulse.answers
-                && let Some(took_ms) = self.watch.on_answer(id, now)
+                && let Some(took_ms) = self.master_watch.on_probe_answered(id, now)
             {
-                peer.pulses.iter_mut().for_each(|pulses| pulses.on_answer(took_ms, now));
-                self.round_trip.note(took_ms, now);
+                peer.keepalive_timing
+                    .iter_mut()
+                    .for_each(|pulses| pulses.on_probe_answered(took_ms, now));
+                self.master_round_trip.record_measurement(took_ms, now);
             }
             return self.on_heard(id, now);
         }
-        peer.pulses
+        peer.keepalive_timing
             .get_or_insert_with(|| KeepaliveTiming::new(now))
             .on_pulse(pulse.after_ms.into(), now);
-        peer.overdue = false;
-        self.watch.on_sign(id, now);
+        peer.is_overdue = false;
+        self.master_watch.on_sign_of_life(id, now);
     }
 
     /// How long masters have lately taken to answer this node, in milliseconds.
     pub fn round_trip_ms(&self, now: Now) -> u64 {
-        self.round_trip.ms(now)
+        self.master_round_trip.current_ms(now)
     }
 
-    pub fn on_busy(&mut self, id: NodeId) {
-        self.watch.on_busy(id);
+    pub fn on_client_traffic(&mut self, id: NodeId) {
+        self.master_watch.on_client_traffic(id);
     }
 
     /// Checks whether the master must be asked or is overdue. `master` is None unless it is another node.
@@ -154,30 +160,41 @@ impl PeerHealthTable {
         timing: &Timing,
         now: Now,
     ) -> Option<WatchAction> {
-        self.watch.set_master(master, now);
-        let peer = self.peers.get_mut(&master?).filter(|peer| is_cheap && !peer.overdue)?;
-        let activity = peer.pulses.as_ref()?.for_watch(peer.heard, timing)?;
-        let finding = self.watch.look(activity, timing.silence_ms, now)?;
-        peer.overdue = finding != WatchAction::Ask;
+        self.master_watch.set_master(master, now);
+        let peer = self.peers.get_mut(&master?).filter(|peer| is_cheap && !peer.is_overdue)?;
+        let activity = peer.keepalive_timing.as_ref()?.peer_activity(peer.last_heard, timing)?;
+        let finding =
+            self.master_watch.probe_or_declare_overdue(activity, timing.silence_ms, now)?;
+        peer.is_overdue = finding != WatchAction::Ask;
         Some(finding)
     }
 
-    /// When `check_master_silence` must be called, in microseconds of the monotonic clock.
-    pub fn watch_due_us(&self) -> Option<u64> {
-        self.watch.due_us()
+    /// When `watch_master` must be called, in microseconds of the monotonic clock.
+    pub fn master_check_due_us(&self) -> Option<u64> {
+        self.master_watch.next_check_us()
     }
 
     /// Handles this node's timer, which has fired `late_ms` late. Returns the peers that have become overdue, each with
     /// its limit in milliseconds.
-    pub fn on_tick(&mut self, late_ms: u64, timing: &Timing, now: Now) -> Vec<(NodeId, u64)> {
-        self.own_delays.note(late_ms, now);
+    pub fn mark_overdue_peers(
+        &mut self,
+        late_ms: u64,
+        timing: &Timing,
+        now: Now,
+    ) -> Vec<(NodeId, u64)> {
+        self.own_timer_delays.record_delay(late_ms, now);
         let mut newly_overdue = Vec::new();
-        for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.overdue) {
+        for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.is_overdue) {
             let exceeded = |pulses: &KeepaliveTiming| {
-                pulses.exceeded_ms(peer.heard, &self.own_delays, timing, now)
+                pulses.exceeded_silence_limit_ms(
+                    peer.last_heard,
+                    &self.own_timer_delays,
+                    timing,
+                    now,
+                )
             };
-            if let Some(limit_ms) = peer.pulses.as_ref().and_then(exceeded) {
-                peer.overdue = true;
+            if let Some(limit_ms) = peer.keepalive_timing.as_ref().and_then(exceeded) {
+                peer.is_overdue = true;
                 newly_overdue.push((*id, limit_ms));
             }
         }
@@ -186,12 +203,12 @@ impl PeerHealthTable {
 
     /// Whether the peer has been silent for longer than its pulses allow. It may still count as alive.
     pub fn is_overdue(&self, id: NodeId) -> bool {
-        self.peers.get(&id).is_some_and(|peer| peer.overdue)
+        self.peers.get(&id).is_some_and(|peer| peer.is_overdue)
     }
 
     /// Checks a heartbeat that has arrived. Returns false if it may be a late heartbeat of an exited process, which
     /// must not replace that of the running process. A process that keeps sending is accepted, since it has not exited.
-    pub fn admits(
+    pub fn screen_heartbeat(
         &mut self,
         id: NodeId,
         beat: &Beat,
@@ -200,32 +217,33 @@ impl PeerHealthTable {
         now: Now,
     ) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return true };
-        peer.processes.on_arrived(beat.boot, now);
-        let is_other =
-            |(known, _): &&(Beat, Now)| known.boot != beat.boot && peer.refused.is_none();
+        peer.restart_tracker.on_heartbeat_arrived(beat.boot, now);
+        let is_other = |(known, _): &&(Beat, Now)| {
+            known.boot != beat.boot && peer.connection_refused_at.is_none()
+        };
         let Some((known, _)) = peer.beat.as_ref().filter(is_other) else { return true };
         let may_be_older = if state.master() == Some((id, BootId(known.boot))) {
-            !succeeds_master(beat, state.epoch())
+            !is_from_later_process(beat, state.epoch())
         } else {
-            beat.promised < known.promise_durable || peer.processes.was_replaced(beat.boot)
+            beat.promised < known.promise_durable || peer.restart_tracker.was_replaced(beat.boot)
         };
         !may_be_older
-            || peer.processes.keeps_sending(beat.boot, timing)
+            || peer.restart_tracker.keeps_sending(beat.boot, timing)
             || mutant!(LateBeatBelieved)
     }
 
     /// Whether this heartbeat shows that the master of `epoch`, which had another boot, runs as a new process.
     pub fn shows_restart(&self, id: NodeId, beat: &Beat, epoch: Epoch, timing: &Timing) -> bool {
         let keeps_sending =
-            |peer: &PeerHealthRecord| peer.processes.keeps_sending(beat.boot, timing);
-        succeeds_master(beat, epoch)
+            |peer: &PeerHealthRecord| peer.restart_tracker.keeps_sending(beat.boot, timing);
+        is_from_later_process(beat, epoch)
             || self.peers.get(&id).is_some_and(keeps_sending)
             || mutant!(LateBeatBelieved)
     }
 
     pub fn on_heartbeat(&mut self, id: NodeId, beat: Beat, now: Now) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.processes.on_believed(beat.boot);
+            peer.restart_tracker.on_heartbeat_accepted(beat.boot);
             peer.beat = Some((beat, now));
         }
     }
@@ -233,55 +251,55 @@ impl PeerHealthTable {
     /// Records that the peer has durably promised `epoch`. The caller has checked that this number is plausible.
     pub fn on_promised(&mut self, id: NodeId, epoch: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.promised = peer.promised.max(epoch);
+            peer.promised_epoch = peer.promised_epoch.max(epoch);
         }
     }
 
     /// Records that the peer has `seq` durably, in the history of `epoch`'s master. The caller has checked the chain.
     pub fn on_acked(&mut self, id: NodeId, epoch: u64, seq: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.promised = peer.promised.max(epoch);
-            peer.acked = peer.acked.max((epoch, seq));
+            peer.promised_epoch = peer.promised_epoch.max(epoch);
+            peer.acked_epoch_and_seq = peer.acked_epoch_and_seq.max((epoch, seq));
         }
     }
 
-    pub fn on_up(&mut self, id: NodeId) {
+    pub fn on_connected(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.forget_ended_process();
-            peer.connected = true;
-            peer.unreachable = false;
-            peer.refused = None;
+            peer.is_connected = true;
+            peer.is_unreachable = false;
+            peer.connection_refused_at = None;
         }
     }
 
     /// Records that the connection to the peer is down or was refused. Returns true if the peer was connected, or if
     /// `refused` differs from the last attempt.
-    pub fn on_down(&mut self, id: NodeId, refused: bool, now: Now) -> bool {
+    pub fn on_disconnected(&mut self, id: NodeId, refused: bool, now: Now) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return false };
-        let has_changed = peer.connected || peer.refused.is_some() != refused;
-        peer.connected = false;
-        peer.unreachable = true;
-        peer.pulses = None;
-        peer.refused = refused.then_some(now);
+        let has_changed = peer.is_connected || peer.connection_refused_at.is_some() != refused;
+        peer.is_connected = false;
+        peer.is_unreachable = true;
+        peer.keepalive_timing = None;
+        peer.connection_refused_at = refused.then_some(now);
         has_changed
     }
 
     /// Records that the peer's port has accepted an unusable connection. Returns true if the peer was connected, or
     /// counted as refusing connections.
-    pub fn on_unusable(&mut self, id: NodeId, now: Now) -> bool {
+    pub fn on_unusable_connection(&mut self, id: NodeId, now: Now) -> bool {
         self.peers.get_mut(&id).into_iter().for_each(PeerHealthRecord::forget_ended_process);
-        let has_changed = self.on_down(id, false, now);
+        let has_changed = self.on_disconnected(id, false, now);
         if let Some(peer) = self.peers.get_mut(&id) {
-            peer.unreachable = false;
+            peer.is_unreachable = false;
         }
         has_changed
     }
 
     pub fn peer_status(&self, id: NodeId, silence_ms: u64, now: Now) -> PeerLiveness {
         match self.peers.get(&id) {
-            Some(peer) if peer.refused.is_some() => PeerLiveness::Refused,
-            Some(peer) if now.since_ms(peer.heard) >= silence_ms => {
-                PeerLiveness::Silent { ms: now.since_ms(peer.heard) }
+            Some(peer) if peer.connection_refused_at.is_some() => PeerLiveness::Refused,
+            Some(peer) if now.since_ms(peer.last_heard) >= silence_ms => {
+                PeerLiveness::Silent { ms: now.since_ms(peer.last_heard) }
             }
             _ => PeerLiveness::Alive,
         }
@@ -291,33 +309,33 @@ impl PeerHealthTable {
     pub fn views(&self, now: Now) -> Vec<PeerView> {
         let view = |(id, peer): (&NodeId, &PeerHealthRecord)| PeerView {
             node: id.0,
-            refused: peer.refused.is_some(),
-            silent_ms: now.since_ms(peer.heard),
-            promised: peer.promised,
-            acked_epoch: peer.acked.0,
-            acked_seq: peer.acked.1,
+            refused: peer.connection_refused_at.is_some(),
+            silent_ms: now.since_ms(peer.last_heard),
+            promised: peer.promised_epoch,
+            acked_epoch: peer.acked_epoch_and_seq.0,
+            acked_seq: peer.acked_epoch_and_seq.1,
             disk_uuid: Bytes::new(),
-            overdue: peer.overdue,
+            overdue: peer.is_overdue,
         };
         self.peers.iter().map(view).collect()
     }
 
     /// What the last heartbeat of `observer` says about `whom`; `None` if it is too old.
-    fn view_of(&self, observer: NodeId, whom: NodeId, now: Now) -> Option<&PeerView> {
+    fn reported_view_of(&self, observer: NodeId, whom: NodeId, now: Now) -> Option<&PeerView> {
         let (beat, at) = self.peers.get(&observer)?.beat.as_ref()?;
         let is_fresh = now.since_ms(*at) <= VIEW_VALID_MS;
         if is_fresh { beat.views.iter().find(|view| view.node == whom.0) } else { None }
     }
 
     /// How `whom` looks to `observer`, by the observer's last heartbeat; `None` if that is too old.
-    fn status_of(
+    fn liveness_seen_by(
         &self,
         observer: NodeId,
         whom: NodeId,
         silence_ms: u64,
         now: Now,
     ) -> Option<PeerLiveness> {
-        let view = self.view_of(observer, whom, now)?;
+        let view = self.reported_view_of(observer, whom, now)?;
         Some(match view {
             PeerView { refused: true, .. } => PeerLiveness::Refused,
             _ if view.silent_ms >= silence_ms => PeerLiveness::Silent { ms: view.silent_ms },
@@ -325,14 +343,14 @@ impl PeerHealthTable {
         })
     }
 
-    pub fn is_mutual(&self, me: NodeId, peer: NodeId, silence_ms: u64, now: Now) -> bool {
-        let deaf = self.count(me, me, &[peer], silence_ms, now).silent > 0;
+    pub fn hear_each_other(&self, me: NodeId, peer: NodeId, silence_ms: u64, now: Now) -> bool {
+        let deaf = self.count_votes(me, me, &[peer], silence_ms, now).silent_count > 0;
         self.peer_status(peer, silence_ms, now) == PeerLiveness::Alive && !deaf
     }
 
     /// Whether `others` can elect a Raft leader among themselves. Only those that take part count, and they must hear
     /// each other.
-    pub fn elect_among(
+    pub fn can_elect_leader_among(
         &self,
         others: &[NodeId],
         majority: usize,
@@ -341,10 +359,10 @@ impl PeerHealthTable {
     ) -> bool {
         let votes = |id: NodeId| {
             self.peer_status(id, silence_ms, now) == PeerLiveness::Alive
-                && self.beat(id).is_some_and(|beat| beat.takes_part)
+                && self.heartbeat(id).is_some_and(|beat| beat.takes_part)
         };
         let hears = |id: NodeId, of: NodeId| {
-            self.status_of(id, of, silence_ms, now) == Some(PeerLiveness::Alive)
+            self.liveness_seen_by(id, of, silence_ms, now) == Some(PeerLiveness::Alive)
         };
         let voters: Vec<NodeId> = others.iter().copied().filter(|id| votes(*id)).collect();
         let heard = |id: NodeId| voters.iter().filter(|of| **of != id && hears(id, **of)).count();
@@ -352,7 +370,7 @@ impl PeerHealthTable {
     }
 
     /// How `voters`, which include this node `me`, see `whom`.
-    pub fn count(
+    pub fn count_votes(
         &self,
         me: NodeId,
         whom: NodeId,
@@ -365,20 +383,20 @@ impl PeerHealthTable {
             let liveness = if voter == me {
                 Some(self.peer_status(whom, silence_ms, now))
             } else {
-                self.status_of(voter, whom, silence_ms, now)
+                self.liveness_seen_by(voter, whom, silence_ms, now)
             };
             match liveness {
                 Some(PeerLiveness::Refused) => votes.refused += 1,
                 Some(PeerLiveness::Silent { ms }) => {
-                    votes.silent += 1;
-                    votes.silent_ms = votes.silent_ms.max(ms);
+                    votes.silent_count += 1;
+                    votes.longest_silence_ms = votes.longest_silence_ms.max(ms);
                 }
                 Some(PeerLiveness::Alive) if voter == me => {
-                    votes.overdue += usize::from(self.is_overdue(whom));
+                    votes.overdue_count += usize::from(self.is_overdue(whom));
                 }
                 Some(PeerLiveness::Alive) => {
-                    let view = self.view_of(voter, whom, now);
-                    votes.overdue += usize::from(view.is_some_and(|view| view.overdue));
+                    let view = self.reported_view_of(voter, whom, now);
+                    votes.overdue_count += usize::from(view.is_some_and(|view| view.overdue));
                 }
                 None => {}
             }
@@ -391,10 +409,10 @@ impl PeerHealthTable {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FailureVotes {
     pub refused: usize,
-    pub silent: usize,
-    pub silent_ms: u64,
+    pub silent_count: usize,
+    pub longest_silence_ms: u64,
     /// Number of voters for which the node is overdue, but not yet silent for `silence_ms`.
-    pub overdue: usize,
+    pub overdue_count: usize,
 }
 
 #[cfg(test)]
@@ -417,14 +435,14 @@ mod tests {
     #[test]
     fn failure_votes_are_counted_and_old_ones_are_not() {
         let mut health = PeerHealthTable::new([NodeId(2), NodeId(3)], at(0));
-        health.on_up(NodeId(3));
-        assert!(health.on_down(NodeId(3), true, at(0)));
-        assert!(!health.on_down(NodeId(3), true, at(0)), "no news");
-        let alone = health.count(NodeId(1), NodeId(3), &IDS, 500, at(10));
-        assert_eq!((alone.refused, alone.silent), (1, 0));
+        health.on_connected(NodeId(3));
+        assert!(health.on_disconnected(NodeId(3), true, at(0)));
+        assert!(!health.on_disconnected(NodeId(3), true, at(0)), "no news");
+        let alone = health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(10));
+        assert_eq!((alone.refused, alone.silent_count), (1, 0));
         health.on_heartbeat(NodeId(2), beat_about(3, true, 10), at(10));
-        assert_eq!(health.count(NodeId(1), NodeId(3), &IDS, 500, at(20)).refused, 2);
-        assert_eq!(health.count(NodeId(1), NodeId(3), &IDS, 500, at(1200)).refused, 1);
+        assert_eq!(health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(20)).refused, 2);
+        assert_eq!(health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(1200)).refused, 1);
     }
 
     /// (Regression: for some milliseconds a restarted node was in step because its last process had been.)
@@ -433,22 +451,23 @@ mod tests {
         let mut health = PeerHealthTable::new([NodeId(2), NodeId(3)], at(0));
         for id in [NodeId(2), NodeId(3)] {
             health.on_heartbeat(id, Beat::default(), at(10));
-            health.on_down(id, true, at(20));
+            health.on_disconnected(id, true, at(20));
         }
         // A heartbeat of the new process can arrive before the connection to it is open.
         health.on_heartbeat(NodeId(3), Beat::default(), at(25));
-        health.on_up(NodeId(2));
-        health.on_up(NodeId(3));
-        assert!(health.beat(NodeId(2)).is_none() && health.beat(NodeId(3)).is_some());
+        health.on_connected(NodeId(2));
+        health.on_connected(NodeId(3));
+        assert!(health.heartbeat(NodeId(2)).is_none() && health.heartbeat(NodeId(3)).is_some());
         // A lost connection alone says nothing about the process.
-        health.on_down(NodeId(3), false, at(30));
-        health.on_up(NodeId(3));
-        assert!(health.beat(NodeId(3)).is_some());
+        health.on_disconnected(NodeId(3), false, at(30));
+        health.on_connected(NodeId(3));
+        assert!(health.heartbeat(NodeId(3)).is_some());
     }
 
     /// Whether a heartbeat of node 2 is believed.
     fn arrives(health: &mut PeerHealthTable, state: &State, beat: &Beat, ms: u64) -> bool {
-        let is_believed = health.admits(NodeId(2), beat, state, &Timing::default(), at(ms));
+        let is_believed =
+            health.screen_heartbeat(NodeId(2), beat, state, &Timing::default(), at(ms));
         if is_believed {
             health.on_heartbeat(NodeId(2), beat.clone(), at(ms));
         }
@@ -493,8 +512,8 @@ mod tests {
     fn silence_is_seen_and_any_word_ends_it() {
         let mut health = PeerHealthTable::new([NodeId(2), NodeId(3)], at(0));
         health.on_heartbeat(NodeId(2), beat_about(3, false, 700), at(690));
-        let votes = health.count(NodeId(1), NodeId(3), &IDS, 500, at(700));
-        assert_eq!((votes.silent, votes.silent_ms), (2, 700));
+        let votes = health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(700));
+        assert_eq!((votes.silent_count, votes.longest_silence_ms), (2, 700));
         health.on_heard(NodeId(3), at(701));
         assert_eq!(health.peer_status(NodeId(3), 500, at(702)), PeerLiveness::Alive);
     }

@@ -14,7 +14,7 @@ pub(super) struct ElectionRateLimiter(BTreeMap<NodeId, (u64, Epoch, Now)>);
 impl ElectionRateLimiter {
     /// Whether the leader may ask for an election for `node` now; if so, records that it does. Within one epoch the
     /// leader may ask again, since a proposal can be lost.
-    pub(super) fn take(
+    pub(super) fn try_permit_election(
         &mut self,
         node: NodeId,
         boot: u64,

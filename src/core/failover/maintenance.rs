@@ -10,7 +10,7 @@ use packmaster_proto::control::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::controller::{Controller, ControllerAction, ControllerView, name};
+use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use super::hold_down::ElectionRateLimiter;
 use super::progress::lacks_little;
 use crate::control::{AUTOMATIC, NO_SUCCESSOR, Refusal};
@@ -20,20 +20,20 @@ use crate::types::{NodeId, Now};
 /// What the leader remembers of planned work.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct MaintenanceTimers {
-    expiry: RetryTimer,
-    handed_over: ElectionRateLimiter,
+    expiry_proposal_timer: RetryTimer,
+    drain_handover_limiter: ElectionRateLimiter,
     /// The master's newest transaction, and since when it is the newest.
-    newest: Option<(u64, Now)>,
+    master_seq_unchanged_since: Option<(u64, Now)>,
 }
 
 /// Checks that another node can take over the work of `node` now.
-pub fn may_drain(view: &ControllerView<'_>, node: NodeId) -> Result<(), Refusal> {
+pub fn check_drain_allowed(view: &ControllerView<'_>, node: NodeId) -> Result<(), Refusal> {
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
-    if is_master && view.best_in_step(node, |id| view.is_in_service(id)).is_none() {
+    if is_master && view.best_in_sync(node, |id| view.is_in_service(id)).is_none() {
         return Err(format!(
             "{NO_SUCCESSOR} from {} now: a node must be in sync, and neither drained nor paused. See \
              `packmaster ctl status`",
-            name(view, node)
+            member_name(view, node)
         )
         .into());
     }
@@ -41,13 +41,13 @@ pub fn may_drain(view: &ControllerView<'_>, node: NodeId) -> Result<(), Refusal>
 }
 
 impl Controller {
-    pub(super) fn end_expired(
+    pub(super) fn end_expired_maintenance(
         &mut self,
         view: &ControllerView<'_>,
         out: &mut Vec<ControllerAction>,
     ) {
-        if let Some(kind) = expired_pause(view).or_else(|| needless_schedule(view))
-            && self.planned.expiry.take(PROPOSE_AGAIN_MS, view.now)
+        if let Some(kind) = expired_pause(view).or_else(|| command_to_cancel_schedule(view))
+            && self.maintenance_timers.expiry_proposal_timer.take_if_due(PROPOSE_AGAIN_MS, view.now)
         {
             out.push(ControllerAction::Propose(kind));
         }
@@ -61,10 +61,12 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) {
-        if let Some(fence) =
-            self.planned.scheduled(view, master).or_else(|| self.planned.drained(view, master))
+        if let Some(fence) = self
+            .maintenance_timers
+            .scheduled(view, master)
+            .or_else(|| self.maintenance_timers.drained(view, master))
         {
-            self.fence(view, FenceCommand { reason: Reason::Promote.into(), ..fence }, out);
+            self.propose_fence(view, FenceCommand { reason: Reason::Promote.into(), ..fence }, out);
         }
     }
 }
@@ -73,27 +75,29 @@ impl MaintenanceTimers {
     fn drained(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<FenceCommand> {
         let by = view.state.maintenance().drained.get(&master.0)?;
         let transfer_target = view
-            .best_in_step(master, |id| view.is_in_service(id) && lacks_little(view, id, master))?;
+            .best_in_sync(master, |id| view.is_in_service(id) && lacks_little(view, id, master))?;
         // A new drain need not wait because of an earlier one.
         let drain = view.state.pause_changed();
-        self.handed_over.take(master, drain, DRAIN_AGAIN_MS, view).then(|| FenceCommand {
-            target: transfer_target.0,
-            asked_by: format!("{by} (drain)"),
-            why: format!("{} is drained", name(view, master)),
-            ..FenceCommand::default()
-        })
+        self.drain_handover_limiter.try_permit_election(master, drain, DRAIN_AGAIN_MS, view).then(
+            || FenceCommand {
+                target: transfer_target.0,
+                asked_by: format!("{by} (drain)"),
+                why: format!("{} is drained", member_name(view, master)),
+                ..FenceCommand::default()
+            },
+        )
     }
 
     fn scheduled(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<FenceCommand> {
         let promote = view.state.maintenance().promote.as_ref()?;
         let is_due = match promote.at_wall_us {
-            0 => self.is_idle(view, master),
-            at => view.now.wall_us >= at && !is_missed(promote, view.now),
+            0 => self.track_master_idleness(view, master),
+            at => view.now.wall_us >= at && !is_schedule_missed(promote, view.now),
         };
         let fits = |id: NodeId| is_due && id.0 == promote.target && lacks_little(view, id, master);
-        let target = view.best_in_step(master, fits)?;
+        let target = view.best_in_sync(master, fits)?;
         let why = match promote.reason.as_str() {
-            "" => format!("{} was asked for", name(view, target)),
+            "" => format!("{} was asked for", member_name(view, target)),
             reason => reason.to_owned(),
         };
         Some(FenceCommand {
@@ -106,10 +110,10 @@ impl MaintenanceTimers {
     }
 
     /// Whether the master has written nothing for `IDLE_MS`, and no pack is running that an election would cancel.
-    fn is_idle(&mut self, view: &ControllerView<'_>, master: NodeId) -> bool {
-        let Some(seq) = view.beat(master).map(|beat| beat.written_seq) else { return false };
-        self.newest.take_if(|(newest, _)| *newest != seq);
-        let (_, since) = self.newest.get_or_insert((seq, view.now));
+    fn track_master_idleness(&mut self, view: &ControllerView<'_>, master: NodeId) -> bool {
+        let Some(seq) = view.heartbeat(master).map(|beat| beat.written_seq) else { return false };
+        self.master_seq_unchanged_since.take_if(|(newest, _)| *newest != seq);
+        let (_, since) = self.master_seq_unchanged_since.get_or_insert((seq, view.now));
         view.now.since_ms(*since) >= IDLE_MS && view.state.pack().is_none()
     }
 }
@@ -129,17 +133,17 @@ fn expired_pause(view: &ControllerView<'_>) -> Option<Kind> {
     Some(Kind::NodePause(NodePause { node: *node, pause: Some(resume()) }))
 }
 
-fn needless_schedule(view: &ControllerView<'_>) -> Option<Kind> {
+fn command_to_cancel_schedule(view: &ControllerView<'_>) -> Option<Kind> {
     let promote = view.state.maintenance().promote.as_ref()?;
     let target = NodeId(promote.target);
     let is_master =
         view.state.is_open() && view.state.master().is_some_and(|(master, _)| master == target);
     let reason = if is_master && view.now.wall_us >= promote.at_wall_us {
-        format!("{} is master already", name(view, target))
-    } else if is_missed(promote, view.now) {
+        format!("{} is master already", member_name(view, target))
+    } else if is_schedule_missed(promote, view.now) {
         format!(
             "{} could not take over within {} minutes of the scheduled time",
-            name(view, target),
+            member_name(view, target),
             SCHEDULE_MISSED_MS / 60_000
         )
     } else {
@@ -150,7 +154,7 @@ fn needless_schedule(view: &ControllerView<'_>) -> Option<Kind> {
     Some(Kind::PromoteSchedule(PromoteSchedule { reason, asked_by, after, ..Default::default() }))
 }
 
-fn is_missed(promote: &ScheduledPromote, now: Now) -> bool {
+fn is_schedule_missed(promote: &ScheduledPromote, now: Now) -> bool {
     promote.at_wall_us != 0
         && now.wall_us.saturating_sub(promote.at_wall_us) > SCHEDULE_MISSED_MS * 1000
 }

@@ -6,13 +6,13 @@
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 
-use super::controller::{Controller, ControllerAction, ControllerView, name};
+use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use super::progress::lacks_little;
 use super::stalls;
 use crate::control::{AUTOMATIC, Member, Role};
 use crate::delays::VOTER_AGAIN_MS;
 use crate::policy::eligible;
-use crate::policy::quorums::{have_stored, reports_needed};
+use crate::policy::quorums::{is_commit_index_stored, reports_needed};
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
@@ -22,7 +22,7 @@ const BAD_BLOCK_BYTES: u64 = 4096;
 impl Controller {
     /// In a cluster with a witness: lets a master that cannot reach a majority continue with half of its voters. The
     /// others come back like new members. Returns true if it made a decision.
-    pub(super) fn drop_absent(
+    pub(super) fn drop_absent_voters(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,
@@ -43,14 +43,15 @@ impl Controller {
         if absent.iter().any(|slave| stalls::is_fault_unclear(view, master, *slave)) {
             return false;
         }
-        let absent = Vec::from_iter(absent.into_iter().map(|id| name(view, id))).join(" and ");
-        let why = format!("{} gets no acknowledgements from {absent}", name(view, master));
-        self.change_voters(view, present, master, why, out);
+        let absent =
+            Vec::from_iter(absent.into_iter().map(|id| member_name(view, id))).join(" and ");
+        let why = format!("{} gets no acknowledgements from {absent}", member_name(view, master));
+        self.fence_to_change_voters(view, present, master, why, out);
         true
     }
 
     /// Proposes the next step of a pending change of the members. Returns true if it made a decision.
-    pub(super) fn change_members(
+    pub(super) fn advance_member_change(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,
@@ -63,9 +64,9 @@ impl Controller {
         let before = out.len();
         for member in view.state.members() {
             if view.state.is_leaving(member.id) || member.role == Role::Learner {
-                self.let_leave(view, member, master, out)
+                self.advance_member_removal(view, member, master, out)
             } else {
-                self.let_vote(view, member, master, out)
+                self.advance_member_to_voter(view, member, master, out)
             }
             if out.len() > before {
                 return true;
@@ -74,7 +75,7 @@ impl Controller {
         false
     }
 
-    fn let_vote(
+    fn advance_member_to_voter(
         &mut self,
         view: &ControllerView<'_>,
         member: &Member,
@@ -91,25 +92,32 @@ impl Controller {
         }
         // A member that has not caught up would delay decisions and commits.
         let Some(beat) = view.live_heartbeat(id) else { return };
-        let is_absent = view.beat(master).is_some_and(|beat| beat.absent.contains(&id.0));
+        let is_absent = view.heartbeat(master).is_some_and(|beat| beat.absent.contains(&id.0));
         let has_data = beat.in_step && !is_absent && lacks_little(view, id, master);
-        let has_data = has_data && !is_before_damage(view, id, master);
+        let has_data = has_data && !needs_masters_damaged_data(view, id, master);
         let has_log = beat.takes_part && beat.raft_applied >= state.members_changed();
         if !has_log || !(has_data || is_witness) {
             return;
         }
         if !is_raft_voter {
-            return self.step(view, id, MemberRole::RaftVoter, out);
+            return self.propose_member_step(view, id, MemberRole::RaftVoter, out);
         }
-        if state.may_shrink() && !self.admitted.take(id, beat.boot, VOTER_AGAIN_MS, view) {
+        if state.may_shrink()
+            && !self.voter_readmission_limiter.try_permit_election(
+                id,
+                beat.boot,
+                VOTER_AGAIN_MS,
+                view,
+            )
+        {
             return;
         }
         let voters = state.voters().into_iter().chain([id]).collect();
-        let why = format!("{} has all data and becomes a voter", name(view, id));
-        self.change_voters(view, voters, master, why, out);
+        let why = format!("{} has all data and becomes a voter", member_name(view, id));
+        self.fence_to_change_voters(view, voters, master, why, out);
     }
 
-    fn let_leave(
+    fn advance_member_removal(
         &mut self,
         view: &ControllerView<'_>,
         member: &Member,
@@ -120,34 +128,35 @@ impl Controller {
         let id = member.id;
         if state.voters().contains(&id) {
             let transfer_target =
-                if id == master { view.best_in_step(master, |_| true) } else { Some(master) };
+                if id == master { view.best_in_sync(master, |_| true) } else { Some(master) };
             let Some(transfer_target) = transfer_target else { return };
             let voters = state.voters().into_iter().filter(|voter| *voter != id).collect();
             let why = if state.is_leaving(id) {
-                format!("{} leaves the cluster", name(view, id))
+                format!("{} leaves the cluster", member_name(view, id))
             } else {
-                format!("{} becomes a learner", name(view, id))
+                format!("{} becomes a learner", member_name(view, id))
             };
-            self.change_voters(view, voters, transfer_target, why, out);
+            self.fence_to_change_voters(view, voters, transfer_target, why, out);
         } else if id == view.me {
             // This node may have been elected Raft leader once more after it ceased to be a Raft voter.
             let successor =
                 state.raft_voters().into_iter().find(|other| *other != id && view.is_alive(*other));
             out.extend(successor.map(ControllerAction::LeadRaft));
         } else if state.raft_voters().contains(&id) {
-            self.step(view, id, MemberRole::RaftLearner, out);
+            self.propose_member_step(view, id, MemberRole::RaftLearner, out);
         } else if state.is_leaving(id) {
             // The node exits once it has learned that it is removed, and that the voters have stored this.
             let knows =
-                view.beat(id).is_none_or(|beat| beat.raft_applied >= state.members_changed());
+                view.heartbeat(id).is_none_or(|beat| beat.raft_applied >= state.members_changed());
             let beats = state.raft_voters().into_iter().filter_map(|id| view.live_heartbeat(id));
-            if knows && have_stored(beats, state.members_changed()) || !view.is_alive(id) {
-                self.step(view, id, MemberRole::NoMember, out);
+            if knows && is_commit_index_stored(beats, state.members_changed()) || !view.is_alive(id)
+            {
+                self.propose_member_step(view, id, MemberRole::NoMember, out);
             }
         }
     }
 
-    fn step(
+    fn propose_member_step(
         &mut self,
         view: &ControllerView<'_>,
         node: NodeId,
@@ -160,7 +169,7 @@ impl Controller {
     }
 
     /// Fences to change the data voters. The new voters count from the next epoch on, which `master` begins.
-    fn change_voters(
+    fn fence_to_change_voters(
         &mut self,
         view: &ControllerView<'_>,
         voters: Vec<NodeId>,
@@ -176,14 +185,14 @@ impl Controller {
             voters: voters.iter().map(|id| id.0).collect(),
             ..FenceCommand::default()
         };
-        self.fence(view, fence, out);
+        self.propose_fence(view, fence, out);
     }
 }
 
 /// Whether damage keeps the master from sending what the node is missing. As a voter, the node would stop all commits.
-fn is_before_damage(view: &ControllerView<'_>, id: NodeId, master: NodeId) -> bool {
-    let end = |id| Some(view.beat(id)?.position.as_ref()?.tip.as_ref()?.offset);
-    let bad = view.beat(master).and_then(eligible::damage);
+fn needs_masters_damaged_data(view: &ControllerView<'_>, id: NodeId, master: NodeId) -> bool {
+    let end = |id| Some(view.heartbeat(id)?.position.as_ref()?.tip.as_ref()?.offset);
+    let bad = view.heartbeat(master).and_then(eligible::damage);
     bad.is_some_and(|bad| {
         end(id) < Some(bad.offset.saturating_add(BAD_BLOCK_BYTES)).min(end(master))
     })

@@ -17,7 +17,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{DamageContent, PackCancel, PackProgress, PackStart, Reason};
 use serde::{Deserialize, Serialize};
 
-use super::controller::{Controller, ControllerAction, ControllerView, name};
+use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use crate::control::{
     AUTOMATIC, ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, PackObstacle, Refusal, Role,
     Settings, TOO_FEW_IN_SYNC, is_automatic,
@@ -30,113 +30,123 @@ use crate::types::{NodeId, Now, PackId};
 /// What this leader remembers about packs.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct PackScheduler {
-    running: ActivePackSchedule,
+    active_pack: ActivePackSchedule,
     /// The end of the last pack, and when this leader first saw it.
-    rested: Option<(LastPackEnd, Now)>,
-    waits: String,
+    last_pack_end: Option<(LastPackEnd, Now)>,
+    last_reported_obstacle: String,
     /// Since when there has been damage that a pack would remove.
-    damaged: Option<Now>,
+    removable_damage_since: Option<Now>,
 }
 
 /// What the leader remembers about the pack in progress.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct ActivePackSchedule {
-    of: Option<PackId>,
-    turns: BTreeMap<NodeId, NodeBuildProgress>,
-    majority_ready: Option<Now>,
+    pack_id: Option<PackId>,
+    build_progress_by_node: BTreeMap<NodeId, NodeBuildProgress>,
+    majority_ready_since: Option<Now>,
     /// Since when no remaining node has been able to build, although too few nodes are ready.
-    nobody_left: Option<Now>,
+    no_builder_left_since: Option<Now>,
     /// Since when the master, whose base was outvoted, has had no node to hand over to.
-    no_transfer_target: Option<Now>,
+    no_transfer_target_since: Option<Now>,
     /// Since when the master has been told to hold commits for the handover.
-    hands_over: Option<Now>,
-    hold_told: RetryTimer,
+    handover_started_at: Option<Now>,
+    hold_commits_timer: RetryTimer,
 }
 
 /// One node's turn to build the base: when the leader last told it to build, and its last progress.
 #[derive(Debug, Serialize, Deserialize)]
 struct NodeBuildProgress {
-    told: RetryTimer,
+    build_order_timer: RetryTimer,
     /// The last progress of the node, and when it was made.
-    at: (String, u64),
-    since: Now,
+    phase_and_done_bytes: (String, u64),
+    last_progress_time: Now,
 }
 
 impl ActivePackSchedule {
     /// The node that becomes master of the new generation instead of the present master, if the setting asks for a
     /// handover or the master cannot build. None if a handover was tried for too long.
-    fn transfer_target(&self, view: &ControllerView<'_>, pack: &Pack) -> Option<NodeId> {
-        let tried_ms = self.hands_over.map_or(0, |since| view.now.since_ms(since));
+    fn handover_target(&self, view: &ControllerView<'_>, pack: &Pack) -> Option<NodeId> {
+        let tried_ms = self.handover_started_at.map_or(0, |since| view.now.since_ms(since));
         let (master, _) = view.state.master()?;
         let hands_over = Settings::of(view.state).hand_over || pack.is_outvoted(master);
         if !hands_over || tried_ms >= 3 * view.straggler_ms() {
             return None;
         }
         let stays = view.state.maintenance().is_paused(master);
-        view.best_in_step(master, |id| pack.ready.contains(&id) && view.is_in_service(id) && !stays)
+        view.best_in_sync(master, |id| pack.ready.contains(&id) && view.is_in_service(id) && !stays)
     }
 
-    fn note_progress(&mut self, view: &ControllerView<'_>, pack: &Pack) {
-        for (node, turn) in &mut self.turns {
-            let at = progress(view, pack, *node);
-            if turn.at != at {
-                turn.at = at;
-                turn.since = view.now;
+    fn update_build_progress(&mut self, view: &ControllerView<'_>, pack: &Pack) {
+        for (node, turn) in &mut self.build_progress_by_node {
+            let at = build_phase_and_bytes(view, pack, *node);
+            if turn.phase_and_done_bytes != at {
+                turn.phase_and_done_bytes = at;
+                turn.last_progress_time = view.now;
             }
         }
     }
 
     /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
     fn makes_progress(&self, view: &ControllerView<'_>, node: NodeId) -> bool {
-        self.turns.get(&node).is_none_or(|turn| view.now.since_ms(turn.since) < view.straggler_ms())
+        self.build_progress_by_node
+            .get(&node)
+            .is_none_or(|turn| view.now.since_ms(turn.last_progress_time) < view.straggler_ms())
     }
 }
 
 impl Controller {
-    pub(super) fn packing(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
+    pub(super) fn poll_packs(
+        &mut self,
+        view: &ControllerView<'_>,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let rested = view.state.rested();
-        if self.packs.rested.is_none_or(|(known, _)| known != rested) {
-            self.packs.rested = Some((rested, view.now));
+        if self.pack_scheduler.last_pack_end.is_none_or(|(known, _)| known != rested) {
+            self.pack_scheduler.last_pack_end = Some((rested, view.now));
         }
         // Another pack of the same generation may have begun since the last call. Nothing of the old one counts for it.
-        let of = view.state.pack().map(|pack| pack.id);
-        if self.packs.running.of != of {
-            self.packs.running = ActivePackSchedule { of, ..ActivePackSchedule::default() };
+        let pack_id = view.state.pack().map(|pack| pack.id);
+        if self.pack_scheduler.active_pack.pack_id != pack_id {
+            self.pack_scheduler.active_pack =
+                ActivePackSchedule { pack_id, ..ActivePackSchedule::default() };
         }
-        let since = self.packs.damaged.unwrap_or(view.now);
-        self.packs.damaged = removes_damage(view).then_some(since);
+        let since = self.pack_scheduler.removable_damage_since.unwrap_or(view.now);
+        self.pack_scheduler.removable_damage_since =
+            would_pack_remove_damage(view).then_some(since);
         let Some(pack) = view.state.pack() else {
-            if self.pack_for_space(view, out) {
+            if self.start_pack_if_space_is_low(view, out) {
                 return;
             }
             match view.state.pack_again() {
-                Some(again) => self.pack_again(view, &again.asked_by, out),
+                Some(again) => self.restart_interrupted_pack(view, &again.asked_by, out),
                 None => self.automatic_pack(view, out),
             }
             return;
         };
-        self.packs.running.note_progress(view, pack);
-        if pack.seal.is_none() || self.given_up(view, pack, out) || self.switching(view, pack, out)
+        self.pack_scheduler.active_pack.update_build_progress(view, pack);
+        if pack.mark_result.is_none()
+            || self.cancel_hopeless_pack(view, pack, out)
+            || self.switch_generation_if_ready(view, pack, out)
         {
             return;
         }
-        self.give_turns(view, pack, out);
+        self.schedule_base_builds(view, pack, out);
     }
 
     // ---- a pack in progress ----
 
     /// Cancels a pack that cannot succeed. Returns true if it did.
-    fn given_up(
+    fn cancel_hopeless_pack(
         &mut self,
         view: &ControllerView<'_>,
         pack: &Pack,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let why = too_many_failed(view, pack)
-            .or_else(|| all_differ(view, pack))
+        let why = why_too_many_builds_failed(view, pack)
+            .or_else(|| why_no_base_is_trusted(view, pack))
             .or_else(|| why_restore_is_impossible(view, pack))
             .or_else(|| self.no_transfer_target(view, pack))
-            .or_else(|| self.nobody_left(view, pack));
+            .or_else(|| self.why_no_builder_is_left(view, pack));
         let Some(why) = why else { return false };
         let generation = pack.generation.0;
         let cancel = PackCancel { pack: pack.id.0, generation, why, asked_by: AUTOMATIC.into() };
@@ -147,25 +157,27 @@ impl Controller {
     /// The reason to cancel a pack of which too few nodes are ready, while each other node has failed or does not take
     /// part. None until this has lasted as long as the leader waits for slow nodes. The pack must not stay: as long as
     /// it exists, commits that refer to its dead objects are refused.
-    fn nobody_left(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
+    fn why_no_builder_is_left(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let voters = view.state.voters();
         let (ready, others): (Vec<NodeId>, Vec<NodeId>) =
             voters.iter().partition(|id| pack.ready.contains(id));
         let is_quarantined =
-            |id: NodeId| view.beat(id).is_some_and(|beat| beat.quarantined.is_some());
-        let can_build = |id: &NodeId| waits(view, pack, *id) && !is_quarantined(*id);
+            |id: NodeId| view.heartbeat(id).is_some_and(|beat| beat.quarantined.is_some());
+        let can_build = |id: &NodeId| still_has_to_build(view, pack, *id) && !is_quarantined(*id);
         if ready.len() >= majority(voters.len()) || others.iter().any(can_build) {
-            self.packs.running.nobody_left = None;
+            self.pack_scheduler.active_pack.no_builder_left_since = None;
             return None;
         }
-        let since = *self.packs.running.nobody_left.get_or_insert(view.now);
+        let since = *self.pack_scheduler.active_pack.no_builder_left_since.get_or_insert(view.now);
         if view.now.since_ms(since) < view.straggler_ms() {
             return None;
         }
-        let causes = others.iter().map(|&id| match failure(view, pack, id) {
-            Some(why) => format!("{}: {why}", name(view, id)),
-            None if pack.is_held_back(id) => format!("{} built another base", name(view, id)),
-            None => format!("{} does not take part", name(view, id)),
+        let causes = others.iter().map(|&id| match build_failure(view, pack, id) {
+            Some(why) => format!("{}: {why}", member_name(view, id)),
+            None if pack.has_disputed_base(id) => {
+                format!("{} built another base", member_name(view, id))
+            }
+            None => format!("{} does not take part", member_name(view, id)),
         });
         Some(format!(
             "{} of {} nodes have built the new generation, and no other node can build it ({})",
@@ -179,14 +191,14 @@ impl Controller {
     /// for as long as the leader waits for slow nodes.
     fn no_transfer_target(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let (master, _) = view.state.master()?;
-        let running = &mut self.packs.running;
-        if !pack.is_outvoted(master) || running.transfer_target(view, pack).is_some() {
-            running.no_transfer_target = None;
+        let running = &mut self.pack_scheduler.active_pack;
+        if !pack.is_outvoted(master) || running.handover_target(view, pack).is_some() {
+            running.no_transfer_target_since = None;
             return None;
         }
-        let since = *running.no_transfer_target.get_or_insert(view.now);
+        let since = *running.no_transfer_target_since.get_or_insert(view.now);
         (view.now.since_ms(since) >= view.straggler_ms()).then(|| {
-            let who = name(view, master);
+            let who = member_name(view, master);
             format!("{who} is master and built another base than the others, and no node can take over from it")
         })
     }
@@ -194,7 +206,7 @@ impl Controller {
     /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
     /// the slow nodes had their time. A node that still makes progress is waited for. Returns true if the election is
     /// due, even if it still waits for the end of a pause or for the handover.
-    fn switching(
+    fn switch_generation_if_ready(
         &mut self,
         view: &ControllerView<'_>,
         pack: &Pack,
@@ -206,21 +218,21 @@ impl Controller {
         let ready = voters.iter().filter(|id| is_ready(id)).count();
         if ready < majority(voters.len()) {
             // A majority may have been ready earlier, with a base that two other nodes have outvoted since.
-            self.packs.running.majority_ready = None;
+            self.pack_scheduler.active_pack.majority_ready_since = None;
             return false;
         }
-        let since = *self.packs.running.majority_ready.get_or_insert(view.now);
+        let since = *self.pack_scheduler.active_pack.majority_ready_since.get_or_insert(view.now);
         let waited_ms = view.now.since_ms(since);
-        let running = &mut self.packs.running;
+        let running = &mut self.pack_scheduler.active_pack;
         let transfer_target =
-            if is_ready(&master) { None } else { running.transfer_target(view, pack) };
+            if is_ready(&master) { None } else { running.handover_target(view, pack) };
         if transfer_target.is_none() && !is_ready(&master) {
             return false;
         }
         let is_done = |id: &NodeId| {
             is_ready(id)
                 || pack.is_outvoted(*id)
-                || failure(view, pack, *id).is_some()
+                || build_failure(view, pack, *id).is_some()
                 || !view.is_alive(*id)
                 || (transfer_target.is_some() && *id == master)
         };
@@ -235,10 +247,10 @@ impl Controller {
         }
         if let Some(target) = transfer_target {
             let is_drained = reported_progress(view, pack, master).is_some()
-                && view.beat(master).is_some_and(|beat| beat.drained_for == target.0);
+                && view.heartbeat(master).is_some_and(|beat| beat.drained_for == target.0);
             if !is_drained {
-                running.hands_over.get_or_insert(view.now);
-                if running.hold_told.take(PACK_TURN_AGAIN_MS, view.now) {
+                running.handover_started_at.get_or_insert(view.now);
+                if running.hold_commits_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
                     out.push(pack_turn(pack, master, Some(target)));
                 }
                 return true;
@@ -247,101 +259,114 @@ impl Controller {
         let generation = pack.generation;
         let mut why = format!("{ready} of {} nodes have generation {generation}", voters.len());
         if let Some(target) = transfer_target {
-            why += &format!("; {} hands over to {}", name(view, master), name(view, target));
+            why += &format!(
+                "; {} hands over to {}",
+                member_name(view, master),
+                member_name(view, target)
+            );
         }
         let target = transfer_target.unwrap_or(master);
-        self.fence_now(view, Reason::GenerationSwitch, Some(target), AUTOMATIC, &why, out);
+        self.start_election(view, Reason::GenerationSwitch, Some(target), AUTOMATIC, &why, out);
         true
     }
 
     /// Lets as many slaves build at the same time as the setting allows, and the master when no other slave makes
     /// progress.
-    fn give_turns(
+    fn schedule_base_builds(
         &mut self,
         view: &ControllerView<'_>,
         pack: &Pack,
         out: &mut Vec<ControllerAction>,
     ) {
-        let hands_over = self.packs.running.majority_ready.is_some()
-            && self.packs.running.transfer_target(view, pack).is_some();
+        let hands_over = self.pack_scheduler.active_pack.majority_ready_since.is_some()
+            && self.pack_scheduler.active_pack.handover_target(view, pack).is_some();
         let builders = Settings::of(view.state).builders;
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();
         if view.state.restoring().is_some() {
             // Commits during a restore are discarded, so all nodes build at once. Some may also need another node's
             // base.
-            for voter in voters.into_iter().filter(|id| waits(view, pack, *id)) {
-                self.give_turn(view, pack, voter, out);
+            for voter in voters.into_iter().filter(|id| still_has_to_build(view, pack, *id)) {
+                self.order_node_to_build(view, pack, voter, out);
             }
             return;
         }
         let mut building = 0;
-        for slave in voters.into_iter().filter(|id| *id != master && waits(view, pack, *id)) {
+        for slave in
+            voters.into_iter().filter(|id| *id != master && still_has_to_build(view, pack, *id))
+        {
             if building >= builders {
                 return;
             }
-            if self.give_turn(view, pack, slave, out) {
+            if self.order_node_to_build(view, pack, slave, out) {
                 building += 1;
             }
         }
-        if building == 0 && waits(view, pack, master) && !hands_over {
-            self.give_turn(view, pack, master, out);
+        if building == 0 && still_has_to_build(view, pack, master) && !hands_over {
+            self.order_node_to_build(view, pack, master, out);
         }
     }
 
     /// Tells the node to build. Returns false if it has made no progress for too long: then it may continue, but others
     /// do not wait for it.
-    fn give_turn(
+    fn order_node_to_build(
         &mut self,
         view: &ControllerView<'_>,
         pack: &Pack,
         node: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let turn = self.packs.running.turns.entry(node).or_insert_with(|| NodeBuildProgress {
-            told: RetryTimer::default(),
-            at: progress(view, pack, node),
-            since: view.now,
-        });
-        if turn.told.take(PACK_TURN_AGAIN_MS, view.now) {
+        let turn =
+            self.pack_scheduler.active_pack.build_progress_by_node.entry(node).or_insert_with(
+                || NodeBuildProgress {
+                    build_order_timer: RetryTimer::default(),
+                    phase_and_done_bytes: build_phase_and_bytes(view, pack, node),
+                    last_progress_time: view.now,
+                },
+            );
+        if turn.build_order_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
             out.push(pack_turn(pack, node, None));
         }
-        self.packs.running.makes_progress(view, node)
+        self.pack_scheduler.active_pack.makes_progress(view, node)
     }
 
     // ---- the next pack ----
 
     /// Restarts a pack that an election cancelled. An automatic pack restarts only within the allowed pack hours.
-    fn pack_again(
+    fn restart_interrupted_pack(
         &mut self,
         view: &ControllerView<'_>,
         asked_by: &str,
         out: &mut Vec<ControllerAction>,
     ) {
         let hours = Settings::of(view.state).hours;
-        let out_of_hours = is_automatic(asked_by) && !hours.contain(view.now.wall_us);
-        let out_of_hours = out_of_hours && !self.is_urgent(view);
-        if self.has_settled(view) && !out_of_hours && preflight(view).is_ok() {
-            self.start_pack(view, asked_by.to_owned(), out);
+        let out_of_hours = is_automatic(asked_by) && !hours.contains_time(view.now.wall_us);
+        let out_of_hours = out_of_hours && !self.needs_pack_to_remove_damage(view);
+        if self.is_master_open_long_enough(view) && !out_of_hours && preflight(view).is_ok() {
+            self.propose_pack_start(view, asked_by.to_owned(), out);
         }
     }
 
     fn automatic_pack(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let settings = Settings::of(view.state);
-        let Some(cause) = self.cause(view, &settings) else {
-            self.packs.waits.clear();
+        let Some(cause) = self.automatic_pack_cause(view, &settings) else {
+            self.pack_scheduler.last_reported_obstacle.clear();
             return;
         };
         // Obstacles that go away by themselves are not reported.
         let now = view.now.wall_us;
-        let is_in_hours = settings.hours.contain(now) || self.is_urgent(view);
-        if !self.has_settled(view) || !is_in_hours || !self.has_rested(view) {
+        let is_in_hours =
+            settings.hours.contains_time(now) || self.needs_pack_to_remove_damage(view);
+        if !self.is_master_open_long_enough(view)
+            || !is_in_hours
+            || !self.is_pause_between_packs_over(view)
+        {
             return;
         }
         match preflight(view) {
-            Ok(()) => self.start_pack(view, format!("{AUTOMATIC}, {cause}"), out),
-            Err(Refusal(why)) if self.packs.waits != why => {
-                self.packs.waits.clone_from(&why);
+            Ok(()) => self.propose_pack_start(view, format!("{AUTOMATIC}, {cause}"), out),
+            Err(Refusal(why)) if self.pack_scheduler.last_reported_obstacle != why => {
+                self.pack_scheduler.last_reported_obstacle.clone_from(&why);
                 out.push(ControllerAction::PackWaits { cause, why });
             }
             Err(_) => {}
@@ -349,12 +374,16 @@ impl Controller {
     }
 
     /// The reason why an automatic pack is due now, according to the master's heartbeat.
-    fn cause(&self, view: &ControllerView<'_>, settings: &Settings) -> Option<String> {
-        if self.is_urgent(view) {
+    fn automatic_pack_cause(
+        &self,
+        view: &ControllerView<'_>,
+        settings: &Settings,
+    ) -> Option<String> {
+        if self.needs_pack_to_remove_damage(view) {
             return Some("damaged garbage that no node can repair".to_owned());
         }
         let (master, _) = view.state.master()?;
-        let beat = view.beat(master)?;
+        let beat = view.heartbeat(master)?;
         let share = disk_space::garbage_percent(beat.file_bytes, beat.garbage_bytes);
         if settings.garbage_share != 0 && share >= settings.garbage_share {
             return Some(format!("garbage share {share} % >= {} %", settings.garbage_share));
@@ -365,19 +394,20 @@ impl Controller {
     }
 
     /// Whether a pack is needed to remove damage. A node that has just returned gets a short time to repair it instead.
-    fn is_urgent(&self, view: &ControllerView<'_>) -> bool {
-        self.packs
-            .damaged
+    fn needs_pack_to_remove_damage(&self, view: &ControllerView<'_>) -> bool {
+        self.pack_scheduler
+            .removable_damage_since
             .is_some_and(|since| view.now.since_ms(since) >= view.timing.pack_again_ms)
     }
 
-    fn has_settled(&self, view: &ControllerView<'_>) -> bool {
-        self.opened.is_some_and(|(_, since)| view.now.since_ms(since) >= view.timing.pack_again_ms)
+    fn is_master_open_long_enough(&self, view: &ControllerView<'_>) -> bool {
+        self.epoch_open_since
+            .is_some_and(|(_, since)| view.now.since_ms(since) >= view.timing.pack_again_ms)
     }
 
     /// The time since the end of the last pack, which is endless before the first one.
-    fn rested_ms(&self, view: &ControllerView<'_>) -> Option<u64> {
-        let (rested, seen) = self.packs.rested?;
+    fn ms_since_last_pack(&self, view: &ControllerView<'_>) -> Option<u64> {
+        let (rested, seen) = self.pack_scheduler.last_pack_end?;
         if rested.since_wall_us == 0 {
             return Some(u64::MAX);
         }
@@ -386,15 +416,18 @@ impl Controller {
     }
 
     /// Whether enough time has passed since the last pack. The pause is longer after a failed pack.
-    fn has_rested(&self, view: &ControllerView<'_>) -> bool {
-        let Some(rested_ms) = self.rested_ms(view) else { return false };
+    fn is_pause_between_packs_over(&self, view: &ControllerView<'_>) -> bool {
+        let Some(rested_ms) = self.ms_since_last_pack(view) else { return false };
         let failed_ms = if view.state.rested().failed { view.timing.pack_failed_ms } else { 0 };
-        let distance_ms =
-            if self.is_urgent(view) { 0 } else { Settings::of(view.state).min_distance_ms };
+        let distance_ms = if self.needs_pack_to_remove_damage(view) {
+            0
+        } else {
+            Settings::of(view.state).min_distance_ms
+        };
         rested_ms >= distance_ms.max(failed_ms)
     }
 
-    fn start_pack(
+    fn propose_pack_start(
         &mut self,
         view: &ControllerView<'_>,
         asked_by: String,
@@ -412,7 +445,7 @@ fn pack_turn(pack: &Pack, node: NodeId, transfer_target: Option<NodeId>) -> Cont
 
 /// What the damaged blocks of the node's current file hold. None if it reports none.
 fn damage_of(view: &ControllerView<'_>, id: NodeId) -> Option<DamageContent> {
-    view.beat(id).and_then(eligible::damage).map(|bad| bad.content())
+    view.heartbeat(id).and_then(eligible::damage).map(|bad| bad.content())
 }
 
 fn damage_of_master(view: &ControllerView<'_>) -> Option<DamageContent> {
@@ -421,7 +454,7 @@ fn damage_of_master(view: &ControllerView<'_>) -> Option<DamageContent> {
 
 /// Whether the master has damage that holds only garbage, and a majority can build in spite of their own damage. If
 /// only other nodes are damaged, the master repairs them.
-fn removes_damage(view: &ControllerView<'_>) -> bool {
+fn would_pack_remove_damage(view: &ControllerView<'_>) -> bool {
     if damage_of_master(view) != Some(DamageContent::Garbage) {
         return false;
     }
@@ -433,10 +466,10 @@ fn removes_damage(view: &ControllerView<'_>) -> bool {
 }
 
 /// Refuses a pack of damaged files if it would wait forever for nodes whose older version cannot skip damage.
-fn check_versions(view: &ControllerView<'_>) -> Result<(), Refusal> {
+fn check_versions_skip_damage(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let voters = view.state.voters();
     let is_old = |id: &&NodeId| damage_of(view, **id) == Some(DamageContent::NotExamined);
-    let old: Vec<String> = voters.iter().filter(is_old).map(|id| name(view, *id)).collect();
+    let old: Vec<String> = voters.iter().filter(is_old).map(|id| member_name(view, *id)).collect();
     let is_lasting =
         matches!(damage_of_master(view), Some(DamageContent::Garbage | DamageContent::Needed));
     if is_lasting && voters.len() - old.len() < majority(voters.len()) {
@@ -451,14 +484,14 @@ fn check_versions(view: &ControllerView<'_>) -> Result<(), Refusal> {
 }
 
 /// The reason to cancel a pack whose build has failed on the master, or on so many nodes that no majority is left.
-fn too_many_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
+fn why_too_many_builds_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     let (master, _) = view.state.master().expect("a master is open");
     let voters = view.state.voters();
     let failed: Vec<(NodeId, &str)> =
-        voters.iter().filter_map(|id| Some((*id, failure(view, pack, *id)?))).collect();
+        voters.iter().filter_map(|id| Some((*id, build_failure(view, pack, *id)?))).collect();
     // A master whose base was outvoted hands over to a node with the right base.
     let by_master = failed.iter().any(|(id, _)| *id == master) && !pack.is_outvoted(master);
-    let causes = failed.iter().map(|(id, why)| format!("{}: {why}", name(view, *id)));
+    let causes = failed.iter().map(|(id, why)| format!("{}: {why}", member_name(view, *id)));
     (by_master || failed.len() >= majority(voters.len())).then(|| {
         format!(
             "{} of {} nodes could not build the new generation ({})",
@@ -470,14 +503,16 @@ fn too_many_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
 }
 
 /// The reason to cancel a pack when all nodes have built and no two bases are equal: none of them can be trusted.
-fn all_differ(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
+fn why_no_base_is_trusted(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     let voters = view.state.voters();
-    let built: Vec<_> = voters.iter().filter_map(|id| Some((*id, pack.builds.get(id)?))).collect();
+    let built: Vec<_> =
+        voters.iter().filter_map(|id| Some((*id, pack.built_bases.get(id)?))).collect();
     let none_twice = built.iter().all(|(_, base)| pack.votes(base) == 1);
     if built.len() < voters.len() || built.len() < 2 || !none_twice {
         return None;
     }
-    let bases = built.iter().map(|(id, base)| format!("{}: {}", name(view, *id), base.base_hash));
+    let bases =
+        built.iter().map(|(id, base)| format!("{}: {}", member_name(view, *id), base.base_hash));
     Some(format!(
         "every node built a different base ({}): disks or memory return wrong bytes, or the nodes run different \
          versions",
@@ -488,8 +523,9 @@ fn all_differ(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
 /// The reason to cancel a restore that no node can build.
 fn why_restore_is_impossible(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     let lacks = |id: NodeId| {
-        let why = PackObstacle::in_phase(&reported_progress(view, pack, id)?.phase)?.why();
-        Some(format!("{}: {why}", name(view, id)))
+        let why =
+            PackObstacle::parse_from_phase(&reported_progress(view, pack, id)?.phase)?.reason();
+        Some(format!("{}: {why}", member_name(view, id)))
     };
     let alive = view.state.voters().into_iter().filter(|id| view.is_alive(*id));
     let causes: Vec<String> = alive.map(lacks).collect::<Option<_>>()?;
@@ -503,45 +539,45 @@ fn reported_progress<'a>(
     pack: &Pack,
     id: NodeId,
 ) -> Option<&'a PackProgress> {
-    view.beat(id)?.pack.as_ref().filter(|report| report.pack == pack.id.0)
+    view.heartbeat(id)?.pack.as_ref().filter(|report| report.pack == pack.id.0)
 }
 
-fn failure<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
-    match PackObstacle::in_phase(&reported_progress(view, pack, id)?.phase)? {
+fn build_failure<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
+    match PackObstacle::parse_from_phase(&reported_progress(view, pack, id)?.phase)? {
         PackObstacle::Failed(why) => Some(why),
         PackObstacle::LacksState(_) => None,
     }
 }
 
-fn progress(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> (String, u64) {
+fn build_phase_and_bytes(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> (String, u64) {
     reported_progress(view, pack, id)
         .map_or(Default::default(), |report| (report.phase.clone(), report.done_bytes))
 }
 
 /// Whether the node can be reached and still has to build. A node that has built another base than the agreed one waits
 /// for others.
-fn waits(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
-    let has_built = pack.ready.contains(&id) || pack.is_held_back(id) || pack.is_outvoted(id);
-    !has_built && failure(view, pack, id).is_none() && view.is_alive(id)
+fn still_has_to_build(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
+    let has_built = pack.ready.contains(&id) || pack.has_disputed_base(id) || pack.is_outvoted(id);
+    !has_built && build_failure(view, pack, id).is_none() && view.is_alive(id)
 }
 
 pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
-    check_cluster(view)?;
-    check_second_copy(view)?;
-    check_in_sync(view)?;
+    check_cluster_allows_pack(view)?;
+    check_no_second_voter_awaited(view)?;
+    check_majority_in_sync(view)?;
     for id in view.state.voters() {
         let Some(beat) = view.live_heartbeat(id) else { continue };
         // A voter that a full disk has left behind counts as away, so that the others can still make space.
-        if commit_space::is_full(beat) && !beat.in_step {
+        if commit_space::is_disk_full(beat) && !beat.in_step {
             continue;
         }
-        disk_space::check(beat).map_err(|why| format!("{} {why}", name(view, id)))?;
+        disk_space::check(beat).map_err(|why| format!("{} {why}", member_name(view, id)))?;
     }
     Ok(())
 }
 
 /// Checks that a master serves, and that neither another pack nor a pause is in the way.
-fn check_cluster(view: &ControllerView<'_>) -> Result<(), Refusal> {
+fn check_cluster_allows_pack(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let state = view.state;
     if !matches!(state.phase(), ElectionPhase::Elected { opened: true, .. }) {
         return Err(format!("{NO_MASTER}; see `packmaster ctl status`").into());
@@ -567,7 +603,7 @@ fn check_cluster(view: &ControllerView<'_>) -> Result<(), Refusal> {
 
 /// Refuses a pack while the only voter waits for a second one: no other build would reveal a wrong base, and the pack
 /// would delay the second copy.
-fn check_second_copy(view: &ControllerView<'_>) -> Result<(), Refusal> {
+fn check_no_second_voter_awaited(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let state = view.state;
     let voters = state.voters();
     let is_awaited = |member: &&Member| {
@@ -588,9 +624,9 @@ fn check_second_copy(view: &ControllerView<'_>) -> Result<(), Refusal> {
 }
 
 /// Checks that a majority is in sync, and can pack its files.
-fn check_in_sync(view: &ControllerView<'_>) -> Result<(), Refusal> {
+fn check_majority_in_sync(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let voters = view.state.voters();
-    let healthy = view.voters_in_sync();
+    let healthy = view.count_voters_in_sync();
     if healthy < majority(voters.len()) {
         return Err(format!(
             "{TOO_FEW_IN_SYNC}: only {healthy} of {}; `packmaster ctl status` shows why",
@@ -598,7 +634,7 @@ fn check_in_sync(view: &ControllerView<'_>) -> Result<(), Refusal> {
         )
         .into());
     }
-    check_versions(view)
+    check_versions_skip_damage(view)
 }
 
 #[cfg(test)]

@@ -7,29 +7,35 @@ use packmaster_proto::control::{Beat, PromoteProgress};
 use serde::{Deserialize, Serialize};
 
 use super::controller::ControllerView;
-use crate::policy::eligible::{is_meant_to_lead, is_ready};
+use crate::policy::eligible::{is_fit_to_take_over, is_meant_to_lead};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Now};
 
 /// A promote fences when its target is missing at most this many bytes of the master's file on its disk.
-pub const PROMOTE_LACKS_BYTES: u64 = 1 << 20;
+pub const PROMOTE_LAG_BYTES_MAX: u64 = 1 << 20;
 /// A promote fences only when its target is also missing at most this many transactions.
-pub const PROMOTE_LACKS_TRANSACTIONS: u64 = 5000;
+pub const PROMOTE_LAG_TRANSACTIONS_MAX: u64 = 5000;
 
 /// The number of bytes that a transfer has reached, and when it last made progress.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct LastProgress {
-    bytes: u64,
-    at: Now,
+    transferred_bytes: u64,
+    time: Now,
 }
 
 impl LastProgress {
     /// Notes progress of at least `bytes_min`. Returns whether there was some in the last `patience_ms`.
-    fn note_progress(&mut self, bytes: u64, bytes_min: u64, patience_ms: u64, now: Now) -> bool {
-        if bytes >= self.bytes.saturating_add(bytes_min.max(1)) {
-            *self = LastProgress { bytes, at: now };
+    fn note_progress(
+        &mut self,
+        transferred_bytes: u64,
+        bytes_min: u64,
+        patience_ms: u64,
+        now: Now,
+    ) -> bool {
+        if transferred_bytes >= self.transferred_bytes.saturating_add(bytes_min.max(1)) {
+            *self = LastProgress { transferred_bytes, time: now };
         }
-        now.since_ms(self.at) < patience_ms
+        now.since_ms(self.time) < patience_ms
     }
 }
 
@@ -39,54 +45,63 @@ impl LastProgress {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct OpeningProgress {
     pub(super) epoch: Epoch,
-    since: Now,
-    moved: LastProgress,
+    elected_at: Now,
+    last_progress: LastProgress,
 }
 
 impl OpeningProgress {
     pub(super) fn new(epoch: Epoch, now: Now) -> OpeningProgress {
-        OpeningProgress { epoch, since: now, moved: LastProgress { bytes: 0, at: now } }
+        OpeningProgress {
+            epoch,
+            elected_at: now,
+            last_progress: LastProgress { transferred_bytes: 0, time: now },
+        }
     }
 
     /// Why another master must be elected; None if the elected master may continue.
-    pub(super) fn stuck(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<String> {
+    pub(super) fn why_master_is_stuck(
+        &mut self,
+        view: &ControllerView<'_>,
+        master: NodeId,
+    ) -> Option<String> {
         let patience_ms = view.phase_limit_ms(view.timing.open_timeout_ms);
         let bytes_min = view.timing.opening_bytes_per_s_min * view.timing.open_timeout_ms / 1000;
-        let beat = view.beat(master).filter(|beat| beat.promised == self.epoch.0);
+        let beat = view.heartbeat(master).filter(|beat| beat.promised == self.epoch.0);
         let bytes = beat.map_or(0, |beat| beat.opening_moved_bytes);
         let bytes = if !mutant!(OpenTimeoutByClock) { bytes } else { 0 };
-        if !self.moved.note_progress(bytes, bytes_min, patience_ms, view.now) {
+        if !self.last_progress.note_progress(bytes, bytes_min, patience_ms, view.now) {
             return Some(format!(
                 "is not serving, and has transferred fewer than {bytes_min} bytes in {patience_ms} ms"
             ));
         }
-        if view.now.since_ms(self.since) < patience_ms {
+        if view.now.since_ms(self.elected_at) < patience_ms {
             return None;
         }
-        let other = self.has_floor_already(view, master)?;
+        let other = self.other_node_with_floor(view, master)?;
         Some(format!(
             "is not serving after {patience_ms} ms, and {} already has the data that it is still fetching",
-            view.state.name_of(other)
+            view.state.member_name(other)
         ))
     }
 
     /// A node that could open at once, while the elected master is still fetching data.
-    fn has_floor_already(&self, view: &ControllerView<'_>, master: NodeId) -> Option<NodeId> {
+    fn other_node_with_floor(&self, view: &ControllerView<'_>, master: NodeId) -> Option<NodeId> {
         let floor = view.state.mastership()?;
-        let floor = wire::position("floor", Some(&floor.floor)).ok()?;
+        let floor = wire::decode_position("floor", Some(&floor.floor)).ok()?;
         let has_floor = |beat: &Beat| {
-            let position = wire::position("position", beat.position.as_ref());
+            let position = wire::decode_position("position", beat.position.as_ref());
             position.is_ok_and(|at| {
                 at.same_file(floor.generation, floor.base_hash)
                     && at.tip.order() >= floor.tip.order()
             })
         };
-        if view.beat(master).is_none_or(has_floor) {
+        if view.heartbeat(master).is_none_or(has_floor) {
             return None;
         }
         let could_open = |id: &NodeId| {
-            let is_fit =
-                view.live_heartbeat(*id).is_some_and(|beat| is_ready(beat) && has_floor(beat));
+            let is_fit = view
+                .live_heartbeat(*id)
+                .is_some_and(|beat| is_fit_to_take_over(beat) && has_floor(beat));
             *id != master && is_meant_to_lead(view.state, *id) && is_fit
         };
         view.state.voters().into_iter().find(could_open)
@@ -106,13 +121,13 @@ pub struct PromoteRequest {
 /// A requested promote that waits for its target to catch up with the master.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PendingPromotion {
-    pub(super) asked: PromoteRequest,
+    pub(super) request: PromoteRequest,
     /// The epoch and the time of the request. It concerns only this epoch's master.
     epoch: Epoch,
-    since: Now,
-    near: Option<LastProgress>,
-    lacks_bytes: u64,
-    called_off: Option<String>,
+    requested_at: Now,
+    catch_up_progress: Option<LastProgress>,
+    target_lag_bytes: u64,
+    cancel_reason: Option<String>,
 }
 
 /// What the leader must do for a promote now.
@@ -135,82 +150,99 @@ pub(super) enum PromoteStep {
 
 /// How much of the master's file the target is missing.
 struct PromoteTargetLag {
-    lacks_bytes: u64,
-    lacks_transactions: u64,
+    missing_bytes: u64,
+    missing_transactions: u64,
     /// The end of all data that the target has, including incomplete transactions.
-    there: u64,
+    received_end_offset: u64,
 }
 
 impl PendingPromotion {
-    pub(super) fn new(asked: PromoteRequest, epoch: Epoch, now: Now) -> PendingPromotion {
-        PendingPromotion { asked, epoch, since: now, near: None, lacks_bytes: 0, called_off: None }
+    pub(super) fn new(request: PromoteRequest, epoch: Epoch, now: Now) -> PendingPromotion {
+        PendingPromotion {
+            request,
+            epoch,
+            requested_at: now,
+            catch_up_progress: None,
+            target_lag_bytes: 0,
+            cancel_reason: None,
+        }
     }
 
-    pub(super) fn progress(&self) -> PromoteProgress {
+    pub(super) fn progress_report(&self) -> PromoteProgress {
         PromoteProgress {
-            id: self.since.mono_us,
-            target: self.asked.target.0,
-            asked_by: self.asked.asked_by.clone(),
-            lacks_bytes: self.lacks_bytes,
-            called_off: self.called_off.clone().unwrap_or_default(),
+            id: self.requested_at.mono_us,
+            target: self.request.target.0,
+            asked_by: self.request.asked_by.clone(),
+            lacks_bytes: self.target_lag_bytes,
+            called_off: self.cancel_reason.clone().unwrap_or_default(),
         }
     }
 
     /// Decides the next step of the promote. Called while `master` is open.
-    pub(super) fn step(&mut self, view: &ControllerView<'_>, master: NodeId) -> PromoteStep {
-        if self.called_off.is_some() {
+    pub(super) fn decide_next_step(
+        &mut self,
+        view: &ControllerView<'_>,
+        master: NodeId,
+    ) -> PromoteStep {
+        if self.cancel_reason.is_some() {
             return PromoteStep::Over;
         }
-        let name = view.state.name_of(self.asked.target);
+        let name = view.state.member_name(self.request.target);
         if self.epoch != view.state.epoch() && !mutant!(LatePromoteTaken) {
             let why = format!("there was another election (epoch {})", view.state.epoch());
             return self.cancel(why);
         }
-        let distance = PromoteTargetLag::of(view, self.asked.target, master);
+        let distance = PromoteTargetLag::measure(view, self.request.target, master);
         if let Some(distance) = &distance {
-            self.lacks_bytes = distance.lacks_bytes;
+            self.target_lag_bytes = distance.missing_bytes;
             if distance.is_small() {
                 return PromoteStep::Fence;
             }
         }
-        let there = distance.map_or(0, |distance| distance.there);
+        let there = distance.map_or(0, |distance| distance.received_end_offset);
         let now = view.now;
-        let is_new = self.near.is_none();
-        let near = self.near.get_or_insert(LastProgress { bytes: there, at: now });
+        let is_new = self.catch_up_progress.is_none();
+        let near = self
+            .catch_up_progress
+            .get_or_insert(LastProgress { transferred_bytes: there, time: now });
         let patience_ms = view.phase_limit_ms(view.timing.promote_patience_ms);
         let bytes_min =
             view.timing.opening_bytes_per_s_min * view.timing.promote_patience_ms / 1000;
         if !near.note_progress(there, bytes_min, patience_ms, now) {
-            let lacks_bytes = self.lacks_bytes;
+            let lacks_bytes = self.target_lag_bytes;
             let why = format!(
                 "{name} lacks {lacks_bytes} bytes of the master's file and has made no progress for {patience_ms} ms"
             );
             return self.cancel(why);
         }
         if is_new {
-            PromoteStep::BeginsToWait { lacks_bytes: self.lacks_bytes }
+            PromoteStep::BeginsToWait { lacks_bytes: self.target_lag_bytes }
         } else {
             PromoteStep::Waits
         }
     }
 
     fn cancel(&mut self, why: String) -> PromoteStep {
-        self.called_off = Some(why.clone());
+        self.cancel_reason = Some(why.clone());
         PromoteStep::Cancelled { why }
     }
 }
 
 impl PromoteTargetLag {
     fn is_small(&self) -> bool {
-        self.lacks_bytes <= PROMOTE_LACKS_BYTES
-            && self.lacks_transactions <= PROMOTE_LACKS_TRANSACTIONS
+        self.missing_bytes <= PROMOTE_LAG_BYTES_MAX
+            && self.missing_transactions <= PROMOTE_LAG_TRANSACTIONS_MAX
     }
 
     /// The target's distance from the master; None if unknown, or if the target has another generation.
-    fn of(view: &ControllerView<'_>, target: NodeId, master: NodeId) -> Option<PromoteTargetLag> {
-        let ours = view.beat(master)?;
-        let theirs = view.beat(target)?;
-        let at = |beat: &Beat| wire::position("position", beat.position.as_ref()).ok();
+    fn measure(
+        view: &ControllerView<'_>,
+        target: NodeId,
+        master: NodeId,
+    ) -> Option<PromoteTargetLag> {
+        let ours = view.heartbeat(master)?;
+        let theirs = view.heartbeat(target)?;
+        let at = |beat: &Beat| wire::decode_position("position", beat.position.as_ref()).ok();
         let from = at(theirs)?;
         let to = at(ours)?;
         if !from.same_file(to.generation, to.base_hash) {
@@ -218,16 +250,16 @@ impl PromoteTargetLag {
         }
         let there = from.tip.offset;
         Some(PromoteTargetLag {
-            lacks_bytes: ours.file_bytes.max(to.tip.offset).saturating_sub(there),
-            lacks_transactions: ours.written_seq.saturating_sub(from.tip.seq.0),
-            there: there + theirs.incoming_bytes,
+            missing_bytes: ours.file_bytes.max(to.tip.offset).saturating_sub(there),
+            missing_transactions: ours.written_seq.saturating_sub(from.tip.seq.0),
+            received_end_offset: there + theirs.incoming_bytes,
         })
     }
 }
 
 /// Whether clients would hardly notice it if an election waited for this slave, which must be in sync.
 pub(super) fn lacks_little(view: &ControllerView<'_>, slave: NodeId, master: NodeId) -> bool {
-    PromoteTargetLag::of(view, slave, master).is_none_or(|distance| distance.is_small())
+    PromoteTargetLag::measure(view, slave, master).is_none_or(|distance| distance.is_small())
 }
 
 #[cfg(test)]

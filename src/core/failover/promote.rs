@@ -2,7 +2,7 @@
 
 use super::view::ControllerView;
 use crate::control::{ElectionPhase, Refusal, Role};
-use crate::policy::eligible::{EligibilityFacts, eligible, undrained};
+use crate::policy::eligible::{EligibilityFacts, check_promotable, undrained};
 use crate::types::NodeId;
 
 /// Checks whether `target` can take over now. `ctl promote`, its dry run and the promote itself use this rule.
@@ -46,7 +46,7 @@ pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Re
             yes").into());
     }
     undrained(target, name, view.state.maintenance()).map_err(|why| format!("{name}: {why}"))?;
-    match eligible(&EligibilityFacts::of(member, view.state), beat) {
+    match check_promotable(&EligibilityFacts::of_member(member, view.state), beat) {
         Err(why) if !force => Err(format!("{name}: {why}").into()),
         _ => Ok(()),
     }

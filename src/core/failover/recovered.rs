@@ -8,14 +8,14 @@
 
 use packmaster_proto::control::Reason;
 
-use super::controller::{Controller, ControllerAction, ControllerView, name};
-use crate::control::{AUTOMATIC, RECOVER_LEVEL};
+use super::controller::{Controller, ControllerAction, ControllerView, member_name};
+use crate::control::{AUTOMATIC, RECOVER_FENCE_COMMAND_LEVEL};
 use crate::delays::RECOVER_ELECTION_EVERY_MS;
 use crate::types::NodeId;
 
 impl Controller {
     /// Fences if a recovered node waits for a new epoch. Returns true if it made a decision.
-    pub(super) fn let_recovered_count(
+    pub(super) fn fence_for_recovered_node(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,
@@ -26,7 +26,12 @@ impl Controller {
         for id in view.state.data_members().map(|member| member.id) {
             if let Some(beat) = view.live_heartbeat(id)
                 && beat.awaits_epoch == epoch
-                && self.recovered.take(id, beat.boot, RECOVER_ELECTION_EVERY_MS, view)
+                && self.recovery_election_limiter.try_permit_election(
+                    id,
+                    beat.boot,
+                    RECOVER_ELECTION_EVERY_MS,
+                    view,
+                )
             {
                 due = Some(id);
                 break;
@@ -34,18 +39,18 @@ impl Controller {
         }
         let Some(node) = due else { return false };
         // `NotOpened` has the same effect as `Recover`, and every version knows it.
-        let known = |id| view.beat(id).map(|beat| beat.command_level);
-        let reason = match view.state.member_below(RECOVER_LEVEL, known) {
+        let known = |id| view.heartbeat(id).map(|beat| beat.command_level);
+        let reason = match view.state.member_lacking_level(RECOVER_FENCE_COMMAND_LEVEL, known) {
             None => Reason::Recover,
             Some(_) => Reason::NotOpened,
         };
         let why = format!(
             "{} has recovered everything that its disk lost, as far as {} knows, and counts again from the next epoch \
              on",
-            name(view, node),
-            name(view, master)
+            member_name(view, node),
+            member_name(view, master)
         );
-        self.fence_now(view, reason, Some(master), AUTOMATIC, &why, out);
+        self.start_election(view, reason, Some(master), AUTOMATIC, &why, out);
         true
     }
 }

@@ -22,88 +22,93 @@ use super::watch::PeerActivity;
 use crate::delays::PULSE_EVERY_MS;
 use crate::types::Now;
 
-const LIMIT_MS_MIN: u64 = 4 * PULSE_EVERY_MS;
+const SILENCE_LIMIT_MS_MIN: u64 = 4 * PULSE_EVERY_MS;
 /// A pulse may be this many times as late as the worst recent delay. Stalls have a long tail.
-const MARGIN: u64 = 8;
+const WORST_DELAY_FACTOR: u64 = 8;
 
 /// The worst recent delay of something that should be regular. It is remembered for one to two periods.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct WorstDelay<const PERIOD_MS: u64 = 60_000> {
     /// In the present period, and in the one before it.
-    worst_ms: [u64; 2],
-    since: Now,
+    worst_ms_by_period: [u64; 2],
+    period_start: Now,
 }
 
 impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
-    pub fn note(&mut self, late_ms: u64, now: Now) {
-        if now.since_ms(self.since) >= PERIOD_MS {
-            self.worst_ms = [0, self.worst_ms[0]];
-            self.since = now;
+    pub fn record_delay(&mut self, late_ms: u64, now: Now) {
+        if now.since_ms(self.period_start) >= PERIOD_MS {
+            self.worst_ms_by_period = [0, self.worst_ms_by_period[0]];
+            self.period_start = now;
         }
-        self.worst_ms[0] = self.worst_ms[0].max(late_ms);
+        self.worst_ms_by_period[0] = self.worst_ms_by_period[0].max(late_ms);
     }
 
     pub fn worst_ms(&self) -> u64 {
-        if !mutant!(SilenceNeverWidens) { self.worst_ms[0].max(self.worst_ms[1]) } else { 0 }
+        if !mutant!(SilenceNeverWidens) {
+            self.worst_ms_by_period[0].max(self.worst_ms_by_period[1])
+        } else {
+            0
+        }
     }
 }
 
 /// The timing of the keepalives of one peer since this node's connection to it was last lost.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct KeepaliveTiming {
-    first: Now,
-    last: Now,
-    delays: WorstDelay,
+    first_pulse_time: Now,
+    last_pulse_time: Now,
+    pulse_delays: WorstDelay,
     /// The delays of the last seconds; None if the peer answers no question.
-    recent: Option<WorstDelay<4000>>,
+    recent_delays: Option<WorstDelay<4000>>,
 }
 
 impl KeepaliveTiming {
     /// Starts the measurement when the first pulse arrives.
     pub fn new(now: Now) -> KeepaliveTiming {
         KeepaliveTiming {
-            first: now,
-            last: now,
-            delays: WorstDelay { since: now, ..WorstDelay::default() },
-            recent: None,
+            first_pulse_time: now,
+            last_pulse_time: now,
+            pulse_delays: WorstDelay { period_start: now, ..WorstDelay::default() },
+            recent_delays: None,
         }
     }
 
     /// Records a pulse. `after_ms` is the interval that the sender intended, or 0 if it does not report that.
     pub fn on_pulse(&mut self, after_ms: u64, now: Now) {
-        self.delays.note(self.late_ms(now), now);
+        self.pulse_delays.record_delay(self.late_ms(now), now);
         if after_ms > 0 {
-            let late_ms = now.since_ms(self.last).saturating_sub(after_ms);
-            self.recent.get_or_insert_default().note(late_ms, now);
+            let late_ms = now.since_ms(self.last_pulse_time).saturating_sub(after_ms);
+            self.recent_delays.get_or_insert_default().record_delay(late_ms, now);
         }
-        self.last = now;
+        self.last_pulse_time = now;
     }
 
-    pub fn on_answer(&mut self, took_ms: u64, now: Now) {
-        self.recent.iter_mut().for_each(|recent| recent.note(took_ms, now));
+    pub fn on_probe_answered(&mut self, took_ms: u64, now: Now) {
+        self.recent_delays.iter_mut().for_each(|recent| recent.record_delay(took_ms, now));
     }
 
     /// The peer's activity for `watch`; None if `watch` does not apply. `heard`: when its last other message arrived.
-    pub fn for_watch(&self, heard: Now, timing: &Timing) -> Option<PeerActivity> {
-        let recent = self.recent.as_ref()?;
-        let last = if heard.mono_us > self.last.mono_us { heard } else { self.last };
-        let delay_ms = recent.worst_ms().max(self.late_ms(heard));
-        self.are_enough(timing).then_some(PeerActivity { last, delay_ms })
+    pub fn peer_activity(&self, heard: Now, timing: &Timing) -> Option<PeerActivity> {
+        let recent = self.recent_delays.as_ref()?;
+        let last_heard =
+            if heard.mono_us > self.last_pulse_time.mono_us { heard } else { self.last_pulse_time };
+        let worst_delay_ms = recent.worst_ms().max(self.late_ms(heard));
+        self.has_measured_long_enough(timing).then_some(PeerActivity { last_heard, worst_delay_ms })
     }
 
-    fn are_enough(&self, timing: &Timing) -> bool {
+    fn has_measured_long_enough(&self, timing: &Timing) -> bool {
         timing
             .silence_adapts_after_ms
-            .is_some_and(|calm_ms| self.last.since_ms(self.first) >= calm_ms)
+            .is_some_and(|calm_ms| self.last_pulse_time.since_ms(self.first_pulse_time) >= calm_ms)
     }
 
     fn late_ms(&self, at: Now) -> u64 {
-        at.since_ms(self.last).saturating_sub(PULSE_EVERY_MS)
+        at.since_ms(self.last_pulse_time).saturating_sub(PULSE_EVERY_MS)
     }
 
     /// The limit in milliseconds, if the peer has been silent for longer. `heard`: when its last other message arrived.
     /// `own`: the delays of this node's timer. While this node stalls, all others seem silent.
-    pub fn exceeded_ms(
+    pub fn exceeded_silence_limit_ms(
         &self,
         heard: Now,
         own: &WorstDelay,
@@ -111,10 +116,10 @@ impl KeepaliveTiming {
         now: Now,
     ) -> Option<u64> {
         // A pulse that other messages have overtaken is late, even if it never arrives.
-        let worst_ms = self.delays.worst_ms().max(own.worst_ms()).max(self.late_ms(heard));
-        let limit_ms = (PULSE_EVERY_MS + MARGIN * worst_ms).max(LIMIT_MS_MIN);
-        let applies = self.are_enough(timing) && limit_ms < timing.silence_ms;
-        let silent_ms = now.since_ms(heard).min(now.since_ms(self.last));
+        let worst_ms = self.pulse_delays.worst_ms().max(own.worst_ms()).max(self.late_ms(heard));
+        let limit_ms = (PULSE_EVERY_MS + WORST_DELAY_FACTOR * worst_ms).max(SILENCE_LIMIT_MS_MIN);
+        let applies = self.has_measured_long_enough(timing) && limit_ms < timing.silence_ms;
+        let silent_ms = now.since_ms(heard).min(now.since_ms(self.last_pulse_time));
         (applies && silent_ms >= limit_ms).then_some(limit_ms)
     }
 }
@@ -138,9 +143,12 @@ mod tests {
 
     /// After how much silence the peer is overdue, if ever.
     fn limit_ms(pulses: &KeepaliveTiming, own: &WorstDelay, timing: &Timing) -> Option<u64> {
-        let last_ms = pulses.last.mono_us / 1000;
-        (0..2000)
-            .find(|ms| pulses.exceeded_ms(pulses.last, own, timing, at(last_ms + ms)).is_some())
+        let last_ms = pulses.last_pulse_time.mono_us / 1000;
+        (0..2000).find(|ms| {
+            pulses
+                .exceeded_silence_limit_ms(pulses.last_pulse_time, own, timing, at(last_ms + ms))
+                .is_some()
+        })
     }
 
     #[test]
@@ -160,7 +168,7 @@ mod tests {
     #[test]
     fn a_node_that_stalls_itself_blames_no_other() {
         let mut own = WorstDelay::default();
-        own.note(180, at(10_200));
+        own.record_delay(180, at(10_200));
         assert_eq!(limit_ms(&pulses(10, 0), &own, &Timing::default()), None);
     }
 
@@ -173,7 +181,7 @@ mod tests {
     #[test]
     fn a_busy_core_is_not_overdue_nor_one_whose_pulses_are_held_up() {
         let (pulses, own, timing) = (pulses(10, 0), WorstDelay::default(), Timing::default());
-        assert_eq!(pulses.exceeded_ms(at(9600), &own, &timing, at(10_040)), None);
-        assert_eq!(pulses.exceeded_ms(at(11_000), &own, &timing, at(11_400)), None);
+        assert_eq!(pulses.exceeded_silence_limit_ms(at(9600), &own, &timing, at(10_040)), None);
+        assert_eq!(pulses.exceeded_silence_limit_ms(at(11_000), &own, &timing, at(11_400)), None);
     }
 }

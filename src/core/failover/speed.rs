@@ -15,7 +15,7 @@ use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
 /// The fixed time limits allow for shorter syncs and round trips, so those are not reported.
-const REPORTED_MS_MIN: u64 = 15;
+const REPORTED_LATENCY_MS_MIN: u64 = 15;
 /// A sync that has taken this long may never end.
 const HANGING_SYNC_MS: u64 = 2 * SYNC_MS_MAX;
 /// An older measurement says nothing about the present.
@@ -36,7 +36,7 @@ impl Steps {
     /// The disk task with the most syncs, which is to cut a file back.
     pub const DISK_TASK: Steps = Steps { syncs: 5, round_trips: 0 };
     /// One phase of an election or a pack, with its Raft command.
-    pub const PHASE: Steps = Steps { syncs: 8, round_trips: 4 };
+    pub const ELECTION_OR_PACK_PHASE: Steps = Steps { syncs: 8, round_trips: 4 };
 }
 
 /// The time of a sync and of a round trip for the fastest majority of the running voters, in milliseconds.
@@ -49,7 +49,7 @@ pub struct ClusterSpeed {
 impl ClusterSpeed {
     /// Like `of_fastest_majority`, for the voters in `state`. A witness makes no commit faster, so beside one the speed
     /// of the working data nodes counts too. Otherwise a slow slave would be dropped, and could then not take over.
-    pub fn in_cluster(
+    pub fn of_current_voters(
         (me, own): (NodeId, NodeSpeed),
         state: &State,
         health: &PeerHealthTable,
@@ -57,22 +57,26 @@ impl ClusterSpeed {
         now: Now,
     ) -> ClusterSpeed {
         let mut voters = state.raft_voters();
-        let of_all = ClusterSpeed::of((me, own), &voters, health, silence_ms, now);
+        let of_all = ClusterSpeed::of_fastest_majority((me, own), &voters, health, silence_ms, now);
         if !state.may_shrink() {
             return of_all;
         }
         voters.retain(|id| {
-            let speed =
-                if *id == me { Some(own) } else { health.beat(*id).and_then(|beat| beat.speed) };
+            let speed = if *id == me {
+                Some(own)
+            } else {
+                health.heartbeat(*id).and_then(|beat| beat.speed)
+            };
             !state.is_witness(*id) && speed.is_none_or(|speed| speed.sync_ms < HANGING_SYNC_MS)
         });
-        let of_data = ClusterSpeed::of((me, own), &voters, health, silence_ms, now);
+        let of_data =
+            ClusterSpeed::of_fastest_majority((me, own), &voters, health, silence_ms, now);
         ClusterSpeed { sync_ms: of_all.sync_ms.max(of_data.sync_ms), ..of_all }
     }
 
     /// `own` is the speed of this node, `me`. A voter counts as running if its last heartbeat is at most `silence_ms`
     /// old.
-    pub fn of(
+    pub fn of_fastest_majority(
         (me, own): (NodeId, NodeSpeed),
         voters: &[NodeId],
         health: &PeerHealthTable,
@@ -102,14 +106,14 @@ impl ClusterSpeed {
     }
 
     /// The time that these steps take at this speed, in milliseconds.
-    pub fn ms_for(self, steps: Steps) -> u64 {
+    pub fn duration_ms_of(self, steps: Steps) -> u64 {
         steps.syncs * self.sync_ms + steps.round_trips * self.round_trip_ms
     }
 }
 
 /// What a node reports in its heartbeats. None if its disk and its links are fast.
-pub fn reported(sync_ms: u64, round_trip_ms: u64) -> Option<NodeSpeed> {
-    let is_fast = sync_ms.max(round_trip_ms) < REPORTED_MS_MIN;
+pub fn speed_report_if_slow(sync_ms: u64, round_trip_ms: u64) -> Option<NodeSpeed> {
+    let is_fast = sync_ms.max(round_trip_ms) < REPORTED_LATENCY_MS_MIN;
     (!is_fast).then_some(NodeSpeed { sync_ms, round_trip_ms })
 }
 
@@ -117,18 +121,18 @@ pub fn reported(sync_ms: u64, round_trip_ms: u64) -> Option<NodeSpeed> {
 /// measurement.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct RecentDuration {
-    ms: u64,
-    measured: Now,
+    smoothed_ms: u64,
+    measured_at: Now,
 }
 
 impl RecentDuration {
-    pub fn note(&mut self, ms: u64, now: Now) {
-        self.ms = ms.min(SYNC_MS_MAX).max(self.ms(now) / 2);
-        self.measured = now;
+    pub fn record_measurement(&mut self, ms: u64, now: Now) {
+        self.smoothed_ms = ms.min(SYNC_MS_MAX).max(self.current_ms(now) / 2);
+        self.measured_at = now;
     }
 
-    pub fn ms(&self, now: Now) -> u64 {
-        if now.since_ms(self.measured) < MEASUREMENT_AGE_MS_MAX { self.ms } else { 0 }
+    pub fn current_ms(&self, now: Now) -> u64 {
+        if now.since_ms(self.measured_at) < MEASUREMENT_AGE_MS_MAX { self.smoothed_ms } else { 0 }
     }
 }
 
@@ -149,11 +153,12 @@ mod tests {
         let mut health = PeerHealthTable::new(VOTERS, at(0));
         for (id, sync_ms) in VOTERS[1..].iter().zip(others) {
             let heard = if sync_ms.is_some() { at(1000) } else { at(0) };
-            let speed = reported(sync_ms.unwrap_or(0), 0);
+            let speed = speed_report_if_slow(sync_ms.unwrap_or(0), 0);
             health.on_heartbeat(*id, Beat { speed, ..Beat::default() }, heard);
         }
-        let own = (VOTERS[0], reported(own_sync_ms, 0).unwrap_or_default());
-        ClusterSpeed::of(own, &VOTERS, &health, 500, at(1000)).ms_for(Steps::DISK_TASK)
+        let own = (VOTERS[0], speed_report_if_slow(own_sync_ms, 0).unwrap_or_default());
+        ClusterSpeed::of_fastest_majority(own, &VOTERS, &health, 500, at(1000))
+            .duration_ms_of(Steps::DISK_TASK)
     }
 
     #[test]
@@ -168,10 +173,10 @@ mod tests {
     fn a_duration_rises_at_once_and_falls_by_halves_or_with_age() {
         let mut duration = RecentDuration::default();
         let noted = [800, 1, 1, 900].map(|ms| {
-            duration.note(ms, at(1));
-            duration.ms(at(1))
+            duration.record_measurement(ms, at(1));
+            duration.current_ms(at(1))
         });
         assert_eq!(noted, [800, 400, 200, 900]);
-        assert_eq!(duration.ms(at(1 + MEASUREMENT_AGE_MS_MAX)), 0);
+        assert_eq!(duration.current_ms(at(1 + MEASUREMENT_AGE_MS_MAX)), 0);
     }
 }

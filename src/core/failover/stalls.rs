@@ -7,10 +7,10 @@
 use packmaster_proto::control::Reason;
 use serde::{Deserialize, Serialize};
 
-use super::controller::{Controller, ControllerAction, ControllerView, name};
+use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use super::flow::StallTimeouts;
 use crate::control::{AUTOMATIC, PendingElection, Settings};
-use crate::policy::eligible::{EligibilityFacts, eligible};
+use crate::policy::eligible::{EligibilityFacts, check_promotable};
 use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::{Durability, majority};
 use crate::types::{Epoch, NodeId, Now};
@@ -18,32 +18,35 @@ use crate::types::{Epoch, NodeId, Now};
 /// The pause before each further election, as long as elections do not help. The last pause repeats.
 const BACKOFF_MS: [u64; 5] = [0, 15_000, 60_000, 120_000, 300_000];
 /// An election has helped if its master has exchanged data with a majority for this long. A later stall is a new fault.
-const HELPED_MS: u64 = 2000;
+const BACKOFF_RESET_AFTER_MS: u64 = 2000;
 
 /// What the Raft leader remembers about stalls.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct StallFailoverState {
     /// The elections since the last one that helped: their count, the epoch that the newest of them ended, and its
     /// time.
-    elections: Option<(usize, Epoch, Now)>,
+    unhelpful_elections: Option<(usize, Epoch, Now)>,
     /// Since when the master of this epoch has worked beyond doubt.
-    works_since: Option<(Epoch, Now)>,
-    cut_off_since: Option<Now>,
-    acknowledged: (u64, Now),
+    master_healthy_since: Option<(Epoch, Now)>,
+    master_cut_off_since: Option<Now>,
+    acknowledged_seq_since: (u64, Now),
 }
 
 impl StallFailoverState {
-    fn note_master(&mut self, works: bool, epoch: Epoch, now: Now) {
-        let since = self.works_since.filter(|(of, _)| *of == epoch).map_or(now, |(_, since)| since);
-        self.works_since = works.then_some((epoch, since));
-        if works && now.since_ms(since) >= HELPED_MS {
-            self.elections = None;
+    fn record_master_health(&mut self, works: bool, epoch: Epoch, now: Now) {
+        let since = self
+            .master_healthy_since
+            .filter(|(of, _)| *of == epoch)
+            .map_or(now, |(_, since)| since);
+        self.master_healthy_since = works.then_some((epoch, since));
+        if works && now.since_ms(since) >= BACKOFF_RESET_AFTER_MS {
+            self.unhelpful_elections = None;
         }
     }
 
     /// Whether the leader may ask for an election now. Within one epoch it may ask again, since a proposal can be lost.
-    fn take_election(&mut self, epoch: Epoch, now: Now) -> bool {
-        let before = match self.elections {
+    fn try_permit_election(&mut self, epoch: Epoch, now: Now) -> bool {
+        let before = match self.unhelpful_elections {
             Some((_, ended, _)) if ended == epoch => return true,
             Some((count, _, at))
                 if now.since_ms(at) < BACKOFF_MS[count.min(BACKOFF_MS.len()) - 1] =>
@@ -52,7 +55,7 @@ impl StallFailoverState {
             }
             elections => elections.map_or(0, |(count, ..)| count),
         };
-        self.elections = Some((before + 1, epoch, now));
+        self.unhelpful_elections = Some((before + 1, epoch, now));
         true
     }
 }
@@ -61,48 +64,48 @@ impl Controller {
     /// Fences if the master is cut off and another voter could work. Returns true if it decided to fence. Returns false
     /// while such elections are rate-limited. With durability `local`, the master is kept until it stops acknowledging
     /// while clients wait.
-    pub(super) fn replace_stalled(
+    pub(super) fn replace_stalled_master(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let Some(limits) = StallTimeouts::of(view.timing) else { return false };
-        let stalls = &mut self.stalls;
-        let acknowledged = view.beat(master).map_or(0, |beat| beat.acknowledged_seq);
-        if acknowledged != stalls.acknowledged.0 {
-            stalls.acknowledged = (acknowledged, view.now);
+        let stalls = &mut self.stall_failover;
+        let acknowledged = view.heartbeat(master).map_or(0, |beat| beat.acknowledged_seq);
+        if acknowledged != stalls.acknowledged_seq_since.0 {
+            stalls.acknowledged_seq_since = (acknowledged, view.now);
         }
-        let links = view.links();
-        let quorum = view.needed_voters();
+        let links = view.connectivity();
+        let quorum = view.quorum_voters();
         let works = links.reached_by(master, &quorum) >= majority(quorum.len());
-        stalls.note_master(works, view.state.epoch(), view.now);
-        stalls.cut_off_since =
-            view.is_cut_off(master).then(|| stalls.cut_off_since.unwrap_or(view.now));
-        let Some(since) = stalls.cut_off_since else { return false };
+        stalls.record_master_health(works, view.state.epoch(), view.now);
+        stalls.master_cut_off_since =
+            view.is_cut_off(master).then(|| stalls.master_cut_off_since.unwrap_or(view.now));
+        let Some(since) = stalls.master_cut_off_since else { return false };
         // With durability `local`, an election loses what the master has acknowledged alone.
         let has_stopped = || {
-            (links.beat)(master).is_some()
-                && view.now.since_ms(stalls.acknowledged.1) >= limits.stalled_ms
-                && view.state.members().any(|member| links.clients_wait(member.id))
+            (links.heartbeat_of)(master).is_some()
+                && view.now.since_ms(stalls.acknowledged_seq_since.1) >= limits.stalled_ms
+                && view.state.members().any(|member| links.has_waiting_clients(member.id))
         };
         let is_spared = is_local(view) && !has_stopped() && !mutant!(LocalMasterReplaced);
         if is_spared
-            || !can_others_work(view, master)
-            || !stalls.take_election(view.state.epoch(), view.now)
+            || !can_other_voter_take_over(view, master)
+            || !stalls.try_permit_election(view.state.epoch(), view.now)
         {
             return false;
         }
         let stalled_peers =
             view.state.raft_voters().into_iter().filter(|voter| links.is_stalled(master, *voter));
         let stalled_peers =
-            Vec::from_iter(stalled_peers.map(|voter| name(view, voter))).join(" or ");
-        let who = name(view, master);
+            Vec::from_iter(stalled_peers.map(|voter| member_name(view, voter))).join(" or ");
+        let who = member_name(view, master);
         let why =
             format!("{who} sends heartbeats, but no data flows between it and {stalled_peers}");
-        self.outage =
+        self.outage_start =
             Some(Now { mono_us: since.mono_us.saturating_sub(limits.stalled_ms * 1000), ..since });
-        self.fence_now(view, Reason::MasterSilent, None, AUTOMATIC, &why, out);
+        self.start_election(view, Reason::MasterSilent, None, AUTOMATIC, &why, out);
         true
     }
 }
@@ -112,18 +115,19 @@ fn is_local(view: &ControllerView<'_>) -> bool {
 }
 
 /// Whether some other voter could be elected, and would exchange data with enough voters.
-fn can_others_work(view: &ControllerView<'_>, master: NodeId) -> bool {
-    let links = view.links();
+fn can_other_voter_take_over(view: &ControllerView<'_>, master: NodeId) -> bool {
+    let links = view.connectivity();
     let voters = view.state.voters();
-    let quorum = view.needed_voters();
+    let quorum = view.quorum_voters();
     let needed = reports_needed(voters.len(), view.state.may_shrink());
-    let takes_part =
-        |id: &NodeId| *id != master && (links.beat)(*id).is_some_and(|beat| beat.takes_part);
+    let takes_part = |id: &NodeId| {
+        *id != master && (links.heartbeat_of)(*id).is_some_and(|beat| beat.takes_part)
+    };
     let others = |all: &[NodeId]| Vec::from_iter(all.iter().copied().filter(takes_part));
     let can_lead = |id: NodeId| {
-        let member = view.state.member(id).zip(view.beat(id));
+        let member = view.state.member(id).zip(view.heartbeat(id));
         member.is_some_and(|(member, beat)| {
-            eligible(&EligibilityFacts::of(member, view.state), beat).is_ok()
+            check_promotable(&EligibilityFacts::of_member(member, view.state), beat).is_ok()
         })
     };
     let can_work = |id: NodeId| {
@@ -136,7 +140,7 @@ fn can_others_work(view: &ControllerView<'_>, master: NodeId) -> bool {
 }
 
 /// The voters whose reports this election does without: those that are cut off, if enough others are left.
-pub(super) fn left_out(view: &ControllerView<'_>, fence: &PendingElection) -> Vec<NodeId> {
+pub(super) fn ignored_voters(view: &ControllerView<'_>, fence: &PendingElection) -> Vec<NodeId> {
     // With durability `local`, only the old master may have all that was acknowledged.
     let old_master = view.state.mastership().map(|elected| elected.master);
     let is_needed = |id: NodeId| {
@@ -154,13 +158,13 @@ pub(super) fn left_out(view: &ControllerView<'_>, fence: &PendingElection) -> Ve
 /// Whether, in a cluster with a witness, the master must not drop this slave yet. If data does not flow between the
 /// two, the master may be the one that is cut off, which only its link to the witness shows.
 pub(super) fn is_fault_unclear(view: &ControllerView<'_>, master: NodeId, slave: NodeId) -> bool {
-    let links = view.links();
+    let links = view.connectivity();
     let voters = view.state.voters();
     let mut witnesses = view.state.raft_voters().into_iter().filter(|id| !voters.contains(id));
-    let may_be_replaced = witnesses.any(|witness| links.is_suspected(master, witness))
+    let may_be_replaced = witnesses.any(|witness| links.is_stall_suspected(master, witness))
         && !view.state.maintenance().is_paused(master)
-        && can_others_work(view, master);
-    links.is_suspected(master, slave) && (!links.is_stalled(master, slave) || may_be_replaced)
+        && can_other_voter_take_over(view, master);
+    links.is_stall_suspected(master, slave) && (!links.is_stalled(master, slave) || may_be_replaced)
 }
 
 #[cfg(test)]
@@ -171,8 +175,8 @@ mod tests {
     fn elections_that_do_not_help_become_rare() {
         let (mut stalls, mut epoch) = (StallFailoverState::default(), 1);
         let elections = (0..1000).filter(|second| {
-            let is_held =
-                stalls.take_election(Epoch(epoch), Now { mono_us: second * 1_000_000, wall_us: 0 });
+            let is_held = stalls
+                .try_permit_election(Epoch(epoch), Now { mono_us: second * 1_000_000, wall_us: 0 });
             epoch += u64::from(is_held);
             is_held
         });
@@ -184,9 +188,9 @@ mod tests {
         let at = |second: u64| Now { mono_us: second * 1_000_000, wall_us: 0 };
         let mut stalls = StallFailoverState::default();
         for epoch in 1..10 {
-            stalls.note_master(true, Epoch(epoch), at(6 * epoch));
-            stalls.note_master(true, Epoch(epoch), at(6 * epoch + 2));
-            assert!(stalls.take_election(Epoch(epoch), at(6 * epoch + 5)));
+            stalls.record_master_health(true, Epoch(epoch), at(6 * epoch));
+            stalls.record_master_health(true, Epoch(epoch), at(6 * epoch + 2));
+            assert!(stalls.try_permit_election(Epoch(epoch), at(6 * epoch + 5)));
         }
     }
 }

@@ -54,12 +54,12 @@ pub struct Timing {
 
 impl Timing {
     /// The limit for the master's silence during a pack that was interrupted before. None: the usual limits apply.
-    pub(crate) fn patient_silence_ms(&self, state: &State) -> Option<u64> {
+    pub(crate) fn silence_limit_during_pack_ms(&self, state: &State) -> Option<u64> {
         if state.pack().is_none() || self.stall_ms.is_none() || mutant!(PackWithoutPatience) {
             return None;
         }
         let interruptions = patience::interruptions(state.history().map(|entry| &*entry.what));
-        Some(patience::patience_ms(interruptions)?.max(self.silence_ms))
+        Some(patience::master_silence_limit_ms(interruptions)?.max(self.silence_ms))
     }
 }
 

@@ -7,7 +7,7 @@ use super::speed::{ClusterSpeed, Steps};
 use super::timing::Timing;
 use crate::control::State;
 use crate::policy::commit_space;
-use crate::policy::eligible::{CandidateRank, is_meant_to_lead, is_ready};
+use crate::policy::eligible::{CandidateRank, is_fit_to_take_over, is_meant_to_lead};
 use crate::policy::links::MemberConnectivity;
 use crate::types::{NodeId, Now};
 
@@ -23,8 +23,8 @@ pub struct ControllerView<'a> {
 
 impl ControllerView<'_> {
     /// The newest heartbeat, however old. This node's own is always there.
-    pub fn beat(&self, id: NodeId) -> Option<&Beat> {
-        if id == self.me { Some(self.own_heartbeat) } else { self.health.beat(id) }
+    pub fn heartbeat(&self, id: NodeId) -> Option<&Beat> {
+        if id == self.me { Some(self.own_heartbeat) } else { self.health.heartbeat(id) }
     }
 
     pub(super) fn peer_status(&self, id: NodeId) -> PeerLiveness {
@@ -37,51 +37,54 @@ impl ControllerView<'_> {
 
     /// Whether the node answers at present, and has sent a heartbeat.
     pub fn is_alive(&self, id: NodeId) -> bool {
-        self.peer_status(id) == PeerLiveness::Alive && self.beat(id).is_some()
+        self.peer_status(id) == PeerLiveness::Alive && self.heartbeat(id).is_some()
     }
 
     /// The newest heartbeat of a node that answers at present.
     pub fn live_heartbeat(&self, id: NodeId) -> Option<&Beat> {
-        if self.is_alive(id) { self.beat(id) } else { None }
+        if self.is_alive(id) { self.heartbeat(id) } else { None }
     }
 
     /// A time limit for one phase of an election or a pack: `fixed_ms`, and the time of its syncs and round trips.
     pub(super) fn phase_limit_ms(&self, fixed_ms: u64) -> u64 {
         let own = (self.me, self.own_heartbeat.speed.unwrap_or_default());
         let silence_ms = self.timing.silence_ms;
-        let speed = ClusterSpeed::in_cluster(own, self.state, self.health, silence_ms, self.now);
-        fixed_ms + speed.ms_for(Steps::PHASE)
+        let speed =
+            ClusterSpeed::of_current_voters(own, self.state, self.health, silence_ms, self.now);
+        fixed_ms + speed.duration_ms_of(Steps::ELECTION_OR_PACK_PHASE)
     }
 
     pub(super) fn straggler_ms(&self) -> u64 {
         self.phase_limit_ms(self.timing.straggler_ms)
     }
 
-    pub(crate) fn voters_in_sync(&self) -> usize {
+    pub(crate) fn count_voters_in_sync(&self) -> usize {
         let is_in_sync = |id: &NodeId| self.live_heartbeat(*id).is_some_and(|beat| beat.in_step);
         self.state.voters().into_iter().filter(is_in_sync).count()
     }
 
-    pub(super) fn links<'a>(&'a self) -> MemberConnectivity<impl Fn(NodeId) -> Option<&'a Beat>> {
-        let silence_ms = self.timing.silence_ms;
-        let beat = move |id| {
+    pub(super) fn connectivity<'a>(
+        &'a self,
+    ) -> MemberConnectivity<impl Fn(NodeId) -> Option<&'a Beat>> {
+        let silence_limit_ms = self.timing.silence_ms;
+        let heartbeat_of = move |id| {
             if id == self.me {
                 Some(self.own_heartbeat)
             } else {
-                self.health.recent_heartbeat(id, silence_ms, self.now)
+                self.health.recent_heartbeat(id, silence_limit_ms, self.now)
             }
         };
-        MemberConnectivity { beat, silence_ms }
+        MemberConnectivity { heartbeat_of, silence_limit_ms }
     }
 
     /// The voters of which a master needs a majority in the long run. With a witness it can do without a slave.
-    pub(super) fn needed_voters(&self) -> Vec<NodeId> {
+    pub(super) fn quorum_voters(&self) -> Vec<NodeId> {
         if self.state.may_shrink() { self.state.raft_voters() } else { self.state.voters() }
     }
 
     /// Whether stalled links would keep this node from working as master.
     pub(super) fn is_cut_off(&self, id: NodeId) -> bool {
-        self.links().is_cut_off(id, &self.needed_voters())
+        self.connectivity().is_cut_off(id, &self.quorum_voters())
     }
 
     /// Whether the node is neither drained nor paused.
@@ -92,24 +95,32 @@ impl ControllerView<'_> {
 
     /// The transfer target, which takes over from a master that continues until then: the best of the voters that are
     /// in sync and may be master.
-    pub(super) fn best_in_step(
+    pub(super) fn best_in_sync(
         &self,
         master: NodeId,
         fit: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        self.best_follower(master, |id, beat| is_ready(beat) && fit(id))
+        self.best_successor_where(master, |id, beat| is_fit_to_take_over(beat) && fit(id))
     }
 
-    /// Like `best_in_sync_successor`, among the voters whose files can grow to `end_offset`. If there is no better one,
+    /// Like `best_in_sync`, among the voters whose files can grow to `end_offset`. If there is no better one,
     /// a voter with a nearly full disk is accepted.
-    pub(super) fn best_with_space(&self, master: NodeId, end_offset: u64) -> Option<NodeId> {
-        let has_space = |beat: &Beat| commit_space::can_grow_to(beat, end_offset);
-        let works = |beat: &Beat| commit_space::works_apart_from_space(beat) && !beat.leaving;
-        self.best_follower(master, |_, beat| is_ready(beat) && has_space(beat))
-            .or_else(|| self.best_follower(master, |_, beat| works(beat) && has_space(beat)))
+    pub(super) fn best_successor_with_space(
+        &self,
+        master: NodeId,
+        end_offset: u64,
+    ) -> Option<NodeId> {
+        let has_space = |beat: &Beat| commit_space::can_file_grow_to(beat, end_offset);
+        let works = |beat: &Beat| commit_space::is_healthy_except_for_space(beat) && !beat.leaving;
+        self.best_successor_where(master, |_, beat| is_fit_to_take_over(beat) && has_space(beat))
+            .or_else(|| self.best_successor_where(master, |_, beat| works(beat) && has_space(beat)))
     }
 
-    fn best_follower(&self, master: NodeId, fit: impl Fn(NodeId, &Beat) -> bool) -> Option<NodeId> {
+    fn best_successor_where(
+        &self,
+        master: NodeId,
+        fit: impl Fn(NodeId, &Beat) -> bool,
+    ) -> Option<NodeId> {
         let can_take_over = |id: &NodeId| {
             let is_fit = self.live_heartbeat(*id).is_some_and(|beat| {
                 let is_undamaged = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
@@ -121,7 +132,7 @@ impl ControllerView<'_> {
         let candidate = |node: NodeId| {
             let priority = self.state.member(node).map_or(0, |member| member.priority);
             CandidateRank { node, priority, ..CandidateRank::default() }
-                .during(self.state.maintenance())
+                .with_maintenance(self.state.maintenance())
         };
         let ready = self.state.voters().into_iter().filter(can_take_over);
         ready.map(candidate).max().map(|best| best.node)

@@ -16,7 +16,7 @@ use packmaster_proto::control::{PeerMessage, Seen};
 use packmaster_proto::proxy::{LinkMessage, link_message};
 use serde::{Deserialize, Serialize};
 
-use self::heartbeat::{full_heartbeat, own_heartbeat, status_heartbeat};
+use self::heartbeat::{basic_heartbeat, heartbeat_for_own_status, heartbeat_with_report};
 use super::handlers::clients::DurusClientHandler;
 use super::handlers::file_check::FilePresenceChecker;
 use super::handlers::generations::{self, GenerationHandler};
@@ -26,7 +26,7 @@ use super::handlers::proxies::ConnectedProxies;
 use super::handlers::reconstruct::FileReconstructor;
 use super::handlers::repair::BlockRepair;
 use super::handlers::role::master::Master;
-use super::handlers::role::master::missed::is_read_for_slave;
+use super::handlers::role::master::missed::is_prefetch_for_slave;
 use super::handlers::role::{Role, confirm};
 use super::handlers::scrub::ScrubScheduler;
 use super::handlers::{admin, copies, heartbeats};
@@ -45,59 +45,60 @@ use crate::types::{Generation, LinkId, NodeId, Now};
 use crate::work::{self, StepCostCounters};
 
 /// Greatest number of polls of each handler in one step. Remaining work is left to the next step, so that steps end.
-const PASSES_MAX: usize = 8;
+const POLL_PASSES_MAX: usize = 8;
 
 /// The polls of one pass: first those for the replicated state, then data, then clients, and last the messages to other
 /// nodes.
-const POLLS: [fn(&mut Core); 24] = [
-    |core| local_file::poll_durable(&mut core.cx),
+const HANDLER_POLLS: [fn(&mut Core); 24] = [
+    |core| local_file::emit_durable_event_if_due(&mut core.cx),
     Core::poll_raft,
-    |core| voter::poll_rollback_check(&mut core.cx),
-    |core| voter::poll_new_disk(&mut core.cx),
-    |core| voter::poll_barrier(&mut core.cx),
-    |core| voter::poll_rejoins(&mut core.cx),
-    |core| voter::poll_outdated(&mut core.cx),
-    |core| members::poll_removed(&mut core.cx),
+    |core| voter::end_rollback_check_if_proved(&mut core.cx),
+    |core| voter::found_cluster_if_all_are_new(&mut core.cx),
+    |core| voter::propose_barrier_if_promise_lost(&mut core.cx),
+    |core| voter::help_rejoining_members(&mut core.cx),
+    |core| voter::mark_outdated_disk_for_rejoin(&mut core.cx),
+    |core| members::exit_if_removed(&mut core.cx),
     |core| members::poll_connections(&mut core.cx),
     |core| {
-        if !core.reconstruction.needs_old_file(&core.cx) {
+        if !core.reconstruction.must_rebase_wait(&core.cx) {
             core.generations.poll_rebase(&mut core.cx);
         }
     },
-    |core| core.generations.poll_pack(core.role.mastership(), &mut core.cx),
-    |core| core.generations.poll_generations(&mut core.cx),
-    |core| core.scrub.poll_scrub(core.generations.is_moving(), &mut core.cx),
+    |core| core.generations.poll_pack(core.role.mastership_info(), &mut core.cx),
+    |core| core.generations.poll_old_files_and_space(&mut core.cx),
+    |core| core.scrub.poll_scrub(core.generations.is_rebasing_or_fetching(), &mut core.cx),
     |core| {
         let is_fetching = core.generations.is_fetching_tail();
         core.with_master(|master, cx| master.poll(is_fetching, cx));
     },
     |core| core.clients.poll_requests(&mut core.cx),
     |core| {
-        let files = |extent, cx: &Context| core.generations.given(extent, cx);
-        core.copies.poll_lists(&files, &mut core.cx);
+        let files = |extent, cx: &Context| core.generations.offered_files(extent, cx);
+        core.copy_server.poll_list_requests(&files, &mut core.cx);
     },
     |core| {
-        let root_blocker = core.role.as_master().and_then(Master::root_blocker);
-        core.proxies.poll_expiry(root_blocker, &mut core.cx);
+        let root_blocker = core.role.as_master().and_then(Master::proxy_blocking_root_creation);
+        core.proxies.expire_silent_proxies(root_blocker, &mut core.cx);
     },
-    |core| local_file::poll_losses(&mut core.cx),
+    |core| local_file::report_lost_tails(&mut core.cx),
     |core| {
-        if core.admin.has_open() {
-            let own = full_heartbeat(core);
-            core.admin.poll_admin(&own, &mut core.cx);
+        if core.admin.has_pending_requests() {
+            let own = heartbeat_with_report(core);
+            core.admin.poll_pending_requests(&own, &mut core.cx);
         }
     },
-    Core::poll_leader,
+    Core::poll_controller,
     |core| {
-        if let Some(slave) = core.role.slave() {
-            slave.give_up_tail(&mut core.cx);
+        if let Some(slave) = core.role.as_slave_mut() {
+            slave.discard_damaged_tail(&mut core.cx);
         }
     },
     |core| core.reconstruction.poll_reconstruction(&mut core.cx),
     |core| core.repair.poll_repair(&mut core.cx),
     |core| {
-        let scrub = ScrubFindings::new(core.scrub.is_owed(), core.scrub.fatal());
-        core.indexer.poll_index(scrub, core.generations.is_moving(), &mut core.cx);
+        let scrub =
+            ScrubFindings::new(core.scrub.has_unverified_prefix(), core.scrub.exit_reason());
+        core.indexer.poll_index(scrub, core.generations.is_rebasing_or_fetching(), &mut core.cx);
     },
 ];
 
@@ -107,7 +108,7 @@ pub struct Core {
     pub(super) cx: Context,
     /// Work remains from the last step, so the next step is due at once.
     pub(super) has_more_work: bool,
-    pub(super) work: StepCostCounters,
+    pub(super) last_step_cost: StepCostCounters,
     pub(super) role: Role,
     pub(super) clients: DurusClientHandler,
     pub(super) proxies: ConnectedProxies,
@@ -117,16 +118,16 @@ pub struct Core {
     pub(super) scrub: ScrubScheduler,
     pub(super) indexer: Indexer,
     pub(super) file_checker: FilePresenceChecker,
-    pub(super) leader: ControllerRunner,
+    pub(super) controller_runner: ControllerRunner,
     pub(super) heartbeats: heartbeats::HeartbeatSender,
     pub(super) admin: admin::AdminRequestHandler,
-    pub(super) copies: copies::FileCopyServer,
+    pub(super) copy_server: copies::FileCopyServer,
 }
 
 impl Core {
     /// Sets the last time that the previous process accepted as plausible. Call this before the first step.
     pub fn remember_believed_time(&mut self, believed_us: u64) {
-        self.cx.clock.remember_believed(believed_us);
+        self.cx.clock.set_last_run_trusted_us(believed_us);
     }
 
     /// Whether the core's serialized form would contain everything that a replay needs.
@@ -134,7 +135,7 @@ impl Core {
         self.cx.raft.driver().is_at_rest()
     }
 
-    pub(crate) fn log_to(&mut self, log: slog::Logger) {
+    pub(crate) fn set_logger(&mut self, log: slog::Logger) {
         self.cx.log = log;
     }
 
@@ -151,32 +152,32 @@ impl Core {
         poll: PollTiming,
         out: &mut Vec<Action>,
     ) {
-        self.work = StepCostCounters::default();
-        if self.cx.is_exited() {
+        self.last_step_cost = StepCostCounters::default();
+        if self.cx.has_exited() {
             return;
         }
         // Drops the work that this thread has counted since the last step.
         work::take();
-        mem::swap(&mut self.cx.out, out);
-        time::advance(now, &mut self.cx);
+        mem::swap(&mut self.cx.actions, out);
+        time::set_step_time(now, &mut self.cx);
         self.cx.file.shelf().keep_reads(true);
         self.on_input(input);
-        self.on_events();
+        self.deliver_events();
         match poll {
-            PollTiming::Now => self.poll(),
+            PollTiming::Now => self.poll_all_handlers(),
             PollTiming::Later => self.has_more_work = true,
         }
         self.cx.file.shelf().keep_reads(false);
-        if let Some(end) = self.cx.ends() {
-            if self.cx.stopping.stopped().is_some() {
+        if let Some(end) = self.cx.take_exit_action() {
+            if self.cx.shutdown.disk_failure_text().is_some() {
                 // The other nodes show the reason until the next process of this node reports, and replace a master at
                 // once.
                 self.send_heartbeats();
             }
-            self.cx.out.push(end);
+            self.cx.actions.push(end);
         }
-        mem::swap(&mut self.cx.out, out);
-        self.work = work::take();
+        mem::swap(&mut self.cx.actions, out);
+        self.last_step_cost = work::take();
     }
 
     fn on_input(&mut self, input: Input) {
@@ -189,54 +190,54 @@ impl Core {
             Input::Peer { from, from_disk, message } => self.on_peer(from, from_disk, message),
             Input::PeerUp { peer } => self.on_peer_up(peer),
             Input::PeerDown { peer, refused } => {
-                let is_news = cx.peers.health_mut().on_down(peer, refused, cx.now);
+                let is_news = cx.peers.health_mut().on_disconnected(peer, refused, cx.now);
                 self.on_peer_down(peer, refused, is_news);
             }
             Input::PeerUnusable { peer } => {
-                let is_news = cx.peers.health_mut().on_unusable(peer, cx.now);
+                let is_news = cx.peers.health_mut().on_unusable_connection(peer, cx.now);
                 self.on_peer_down(peer, false, is_news);
             }
-            Input::PeerOdd { peer, kind, what } => consensus::on_peer_odd(peer, kind, &what, cx),
-            Input::Certificate(report) => peers::on_certificate(report, cx),
-            Input::Enrolment(report) => peers::on_enrolment(report, cx),
+            Input::PeerOdd { peer, kind, what } => consensus::on_peer_oddity(peer, kind, &what, cx),
+            Input::Certificate(report) => peers::on_certificate_report(report, cx),
+            Input::Enrolment(report) => peers::on_enrolment_report(report, cx),
             Input::Newcomer { member, last_node } => members::on_newcomer(member, last_node, cx),
             Input::Moved { node, disk, peer, certified } => {
                 members::on_moved(node, disk, peer, certified, cx)
             }
             Input::MembersTold { members, last_node } => {
-                members::on_members_told(members, last_node, cx)
+                members::on_members_reported(members, last_node, cx)
             }
             Input::ClientOpened { .. }
             | Input::ClientData { .. }
             | Input::ClientDrained { .. }
             | Input::ClientFinished { .. }
-            | Input::ClientClosed { .. } => self.clients.on_client(input, cx),
-            Input::LinkOpened { link, peer, .. } => self.proxies.on_opened(link, peer, cx),
-            Input::Link { link, message } => self.on_link(link, *message),
-            Input::LinkClosed { link } => self.proxies.on_closed(link),
-            Input::Prefetched { conn, read } if self.proxies.has_asked(conn) => {
+            | Input::ClientClosed { .. } => self.clients.on_client_input(input, cx),
+            Input::LinkOpened { link, peer, .. } => self.proxies.on_link_opened(link, peer, cx),
+            Input::Link { link, message } => self.on_proxy_link_message(link, *message),
+            Input::LinkClosed { link } => self.proxies.on_link_closed(link),
+            Input::Prefetched { conn, read } if self.proxies.is_proxy_disk_read(conn) => {
                 self.proxies.on_prefetched(conn, read, cx)
             }
-            Input::Prefetched { conn, .. } if is_read_for_slave(conn) => {
+            Input::Prefetched { conn, .. } if is_prefetch_for_slave(conn) => {
                 self.with_master(|master, _| master.on_prefetched(conn))
             }
             Input::Prefetched { conn, read } => self.clients.on_prefetched(conn, read, cx),
-            Input::Admin { request, message } => self.on_request(request, message),
+            Input::Admin { request, message } => self.on_admin_request(request, message),
             Input::DiskDone { task, result } => self.on_disk_done(task, result),
             Input::RaftDone { number, result } => consensus::on_raft_done(number, result, cx),
-            Input::RaftLooked { result } => self.file_checker.on_raft_checked(result, cx),
+            Input::RaftLooked { result } => self.file_checker.on_raft_log_checked(result, cx),
             Input::JobProgress { job, permille, moved } => {
                 self.generations.on_job_progress(job, permille, moved, cx);
                 self.scrub.on_scrub_progress(job, permille);
             }
             Input::JobDone { job, result } => self.on_job_done(job, result),
             Input::Hold(_) => {}
-            Input::Stop => stop::on_stop(cx),
+            Input::Stop => stop::on_stop_requested(cx),
         }
     }
 
     fn with_master(&mut self, work: impl FnOnce(&mut Master, &mut Context)) {
-        if let Some(master) = self.role.master() {
+        if let Some(master) = self.role.as_master_mut() {
             work(master, &mut self.cx);
         }
     }
@@ -246,24 +247,24 @@ impl Core {
         &mut self,
         handle: impl FnOnce(&mut Master, &mut Context) -> HandlerResult,
     ) -> HandlerResult {
-        self.role.master().map_or(Ok(()), |master| handle(master, &mut self.cx))
+        self.role.as_master_mut().map_or(Ok(()), |master| handle(master, &mut self.cx))
     }
 
-    fn on_link(&mut self, link: LinkId, message: LinkMessage) {
+    fn on_proxy_link_message(&mut self, link: LinkId, message: LinkMessage) {
         if let Some(link_message::Kind::Confirm(question)) = &message.kind {
             let reply = self.role.confirm_to_proxy(question, message.incarnation, &mut self.cx);
             let reply = link_message::Kind::ConfirmReply(reply);
-            return self.cx.out.push(Action::on_link(link, 0, reply));
+            return self.cx.actions.push(Action::send_on_link(link, 0, reply));
         }
         if let Some((name, ping)) = self.proxies.as_ping(link, &message) {
-            self.clients.count_proxy(link, name, ping, &self.cx);
+            self.clients.add_proxy_activity(link, name, ping, &self.cx);
         }
         self.proxies.on_message(link, message, &mut self.cx);
     }
 
     /// The work of the last step.
     pub fn work(&self) -> StepCostCounters {
-        self.work
+        self.last_step_cost
     }
 
     /// When the core needs a `Tick`, in microseconds of the monotonic clock.
@@ -278,7 +279,7 @@ impl Core {
 
     /// The state that an administrator's request acts on, as this node knows it now.
     pub fn seen(&self, message: &AdminRequest) -> Seen {
-        admin::seen(message, &self.cx)
+        admin::state_seen_by_request(message, &self.cx)
     }
 
     /// The generation of the current file.
@@ -286,107 +287,116 @@ impl Core {
         self.cx.file.generation()
     }
 
-    fn poll(&mut self) {
+    fn poll_all_handlers(&mut self) {
         // Each pass can make the next one possible.
-        for _ in 0..PASSES_MAX {
-            for poll in POLLS {
+        for _ in 0..POLL_PASSES_MAX {
+            for poll in HANDLER_POLLS {
                 poll(self);
-                self.on_events();
+                self.deliver_events();
             }
-            let has_delivered = self.poll_loopback();
-            let has_proposed = self.cx.raft.take_proposed();
+            let has_delivered = self.deliver_loopback_messages();
+            let has_proposed = self.cx.raft.take_new_proposal_flag();
             self.has_more_work = has_proposed || has_delivered;
             if !self.has_more_work {
                 break;
             }
         }
-        self.proxies.poll(self.clients.is_serving(), self.clients.is_counting(), &mut self.cx);
-        self.cx.file.forget_stale_incoming();
+        self.proxies.poll(
+            self.clients.is_serving(),
+            self.clients.is_sampling_activity(),
+            &mut self.cx,
+        );
+        self.cx.file.discard_stale_pieces();
         self.with_master(Master::note_opening_progress);
-        local_file::measure_space(0, &mut self.cx);
-        self.role.poll_awaited_space(&mut self.cx);
+        local_file::measure_disk_space_if_due(0, &mut self.cx);
+        self.role.resume_appends_if_space(&mut self.cx);
         self.file_checker.poll_file_check(&mut self.cx);
-        if self.heartbeats.poll(&mut self.cx) {
+        if self.heartbeats.prepare_if_due(&mut self.cx) {
             self.send_heartbeats();
         }
-        stop::poll_stop(&mut self.cx);
+        stop::hand_over_and_exit_if_stopping(&mut self.cx);
         // No event is left for the next step.
-        self.on_events();
-        local_file::assert_frontiers(&self.cx);
+        self.deliver_events();
+        local_file::assert_positions_within_file(&self.cx);
     }
 
-    fn poll_leader(&mut self) {
-        if self.leader.is_due(&mut self.cx) {
-            let own = own_heartbeat(self);
-            self.leader.decide(&own, &mut self.cx);
+    fn poll_controller(&mut self) {
+        if self.controller_runner.take_due_run(&mut self.cx) {
+            let own = basic_heartbeat(self);
+            self.controller_runner.run_controller(&own, &mut self.cx);
         }
     }
 
-    pub(super) fn on_events(&mut self) {
+    pub(super) fn deliver_events(&mut self) {
         while let Some(event) = self.cx.next_event() {
             let cx = &mut self.cx;
             match event {
-                Event::TakesPart => self.adopt_phase(None),
+                Event::TakesPart => self.act_on_election_phase(None),
                 Event::Fenced => {
-                    self.generations.drop_floor_fetch();
-                    self.clients.hold_if_ahead(cx);
+                    self.generations.cancel_floor_fetch();
+                    self.clients.hold_clients_if_uncommitted(cx);
                 }
                 Event::Durable => {
-                    self.role.on_durable(cx);
-                    local_file::note_synced(cx);
-                    self.generations.continue_tail(cx);
+                    self.role.on_own_file_durable(cx);
+                    local_file::write_sync_marker_if_due(cx);
+                    self.generations.resume_tail_fetch_after_write(cx);
                 }
                 Event::Committed => self.apply_committed(),
-                Event::Open => self.with_master(Master::open),
+                Event::Open => self.with_master(Master::open_epoch),
                 Event::LacksFloor(floor, holder) => self.generations.fetch_floor(floor, holder, cx),
                 Event::Cut(seq) => {
-                    self.clients.on_cut(seq, cx);
-                    self.generations.on_cut(cx);
+                    self.clients.on_file_truncated(seq, cx);
+                    self.generations.on_file_truncated(cx);
                 }
                 Event::CutDone => {
-                    self.role.on_cut_back(cx);
-                    self.generations.continue_tail(cx);
+                    self.role.on_cut_back_done(cx);
+                    self.generations.resume_tail_fetch_after_write(cx);
                 }
                 Event::Rebased(rebased) => self.on_rebased(*rebased),
-                Event::NextComplete => self.on_next_complete(),
+                Event::NextComplete => self.on_next_file_complete(),
                 Event::Repaired => {
                     self.clients.resume_repaired_sessions(cx);
-                    self.generations.continue_tail(cx);
-                    self.role.report_to_leader(cx);
-                    cx.heartbeat_soon();
+                    self.generations.resume_tail_fetch_after_write(cx);
+                    self.role.report_position_if_fenced(cx);
+                    cx.request_heartbeat();
                 }
-                Event::VerifyAgain => self.scrub.verify_again(),
-                Event::Reported(from, report) => self.leader.on_report(from, *report),
-                Event::PromoteAsked(request, epoch) => self.leader.ask_promote(request, epoch, cx),
+                Event::VerifyAgain => self.scrub.request_new_pass(),
+                Event::Reported(from, report) => self.controller_runner.on_report(from, *report),
+                Event::PromoteAsked(request, epoch) => {
+                    self.controller_runner.request_promotion(request, epoch, cx)
+                }
                 Event::HoldCommits(slave) => {
-                    self.with_master(|master, cx| master.hold_commits(slave, cx))
+                    self.with_master(|master, cx| master.hold_commits_for_handover(slave, cx))
                 }
                 Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
-                Event::EndHold => self.with_master(|master, _| master.end_hold()),
+                Event::EndHold => self.with_master(|master, _| master.end_handover_hold()),
             }
         }
     }
 
-    fn on_request(&mut self, request: u64, message: AdminRequest) {
+    fn on_admin_request(&mut self, request: u64, message: AdminRequest) {
         let cx = &mut self.cx;
         let reply = match handler_of(&message) {
-            AdminHandlerKind::Scrub => {
-                admin::reply(message.id, self.scrub.ask_scrub(self.generations.is_rebasing(), cx))
+            AdminHandlerKind::Scrub => admin::reply(
+                message.id,
+                self.scrub.on_verify_request(self.generations.is_rebasing(), cx),
+            ),
+            AdminHandlerKind::WayBack => {
+                admin::reply(message.id, Ok(way_back::release_pre_restore_files(cx)))
             }
-            AdminHandlerKind::WayBack => admin::reply(message.id, Ok(way_back::release(cx))),
             AdminHandlerKind::Archive => {
                 archive::answer(&message, cx).expect("the request is about the archive")
             }
             AdminHandlerKind::Top { for_ms } => {
-                return self.clients.ask_top(request, message.id, for_ms, cx);
+                return self.clients.on_top_request(request, message.id, for_ms, cx);
             }
             AdminHandlerKind::Copies => {
-                let files = |extent, cx: &Context| self.generations.given(extent, cx);
-                let handled = self.copies.on_copying(request, &message, &files, cx);
+                let files = |extent, cx: &Context| self.generations.offered_files(extent, cx);
+                let handled = self.copy_server.on_copy_request(request, &message, &files, cx);
                 return handled.expect("the request is about files");
             }
             AdminHandlerKind::AnyNode | AdminHandlerKind::Leader => {
-                let own = status_heartbeat(self);
+                let own = heartbeat_for_own_status(self);
                 return self.admin.on_admin(request, message, &own, &mut self.cx);
             }
             AdminHandlerKind::Session
@@ -403,7 +413,7 @@ impl Core {
 
     pub(super) fn on_disk_done(&mut self, task: u64, result: Result<DiskTaskResult, DiskError>) {
         let cx = &mut self.cx;
-        let Some(purpose) = local_file::end_task(task, cx) else { return };
+        let Some(purpose) = local_file::finish_disk_task(task, cx) else { return };
         let done = match result {
             Ok(done) => done,
             Err(_) if mutant!(FailedSyncIgnored) => DiskTaskResult::Nothing,
@@ -411,24 +421,28 @@ impl Core {
             Err(error) => return stop::on_disk_failed(&error, cx),
         };
         match purpose {
-            DiskTaskPurpose::Append { generation, tip } => cx.file.on_appended(generation, tip),
+            DiskTaskPurpose::Append { generation, tip } => {
+                cx.file.on_append_durable(generation, tip)
+            }
             DiskTaskPurpose::AppendNext { generation, tip } => {
-                cx.file.on_next_appended(generation, tip)
+                cx.file.on_next_file_append_durable(generation, tip)
             }
             DiskTaskPurpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
             DiskTaskPurpose::CutBack => cx.emit(Event::CutDone),
-            DiskTaskPurpose::Flip => cx.heartbeat_soon(),
-            DiskTaskPurpose::BaseNamed => self.generations.on_base_named(task, cx),
-            DiskTaskPurpose::BaseFile { fetch } => self.generations.on_base_file(fetch, done, cx),
+            DiskTaskPurpose::Flip => cx.request_heartbeat(),
+            DiskTaskPurpose::BaseNamed => self.generations.on_base_renamed(task, cx),
+            DiskTaskPurpose::BaseFile { fetch } => {
+                self.generations.on_base_file_created(fetch, done, cx)
+            }
             DiskTaskPurpose::BaseBlock { fetch, block } => {
                 self.generations.on_block_written(fetch, block, cx)
             }
             DiskTaskPurpose::Recovered => self.role.on_recovered(cx),
-            DiskTaskPurpose::Rejoined => voter::on_rejoining_ended(cx),
-            DiskTaskPurpose::Founded => voter::on_founded(cx),
-            DiskTaskPurpose::Outdated => voter::on_outdated_marked(cx),
+            DiskTaskPurpose::Rejoined => voter::on_rejoining_marker_removed(cx),
+            DiskTaskPurpose::Founded => voter::on_first_promise_durable(cx),
+            DiskTaskPurpose::Outdated => voter::restart_to_rejoin(cx),
             DiskTaskPurpose::Repair => self.repair.on_blocks_written(task, done, cx),
-            DiskTaskPurpose::Reconstruct => self.reconstruction.on_written(task, done, cx),
+            DiskTaskPurpose::Reconstruct => self.reconstruction.on_patches_written(task, done, cx),
             DiskTaskPurpose::Names => {
                 if let DiskTaskResult::Looked(looked) = done {
                     self.file_checker.on_checked(looked, cx);
@@ -440,31 +454,31 @@ impl Core {
 
     pub(super) fn on_job_done(&mut self, job: u64, result: Result<JobOutcome, JobError>) {
         let cx = &mut self.cx;
-        let Some(done) = jobs::check_job(job, result, cx) else { return };
+        let Some(done) = jobs::handle_common_job_errors(job, result, cx) else { return };
         match cx.jobs.end_job(job) {
             Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
-            Some(JobPurpose::Repair) => self.repair.on_repair_job(job, done.result, cx),
-            Some(JobPurpose::Examine) => self.repair.on_examined(done, cx),
+            Some(JobPurpose::Repair) => self.repair.on_verify_job_done(job, done.result, cx),
+            Some(JobPurpose::Examine) => self.repair.on_examination_done(done, cx),
             Some(JobPurpose::ServeBlocks) => self.repair.on_blocks_read(job, done.result, cx),
-            Some(JobPurpose::Reconstruct) => self.reconstruction.on_job(job, done.result, cx),
-            Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
-            Some(JobPurpose::Index) => self.indexer.on_job(done, cx),
-            Some(JobPurpose::Copy) => self.copies.on_copy_job(job, done.result, cx),
-            None => generations::discard(done, cx),
+            Some(JobPurpose::Reconstruct) => self.reconstruction.on_job_done(job, done.result, cx),
+            Some(JobPurpose::Scrub) => self.scrub.on_job_done(done, cx),
+            Some(JobPurpose::Index) => self.indexer.on_job_done(done, cx),
+            Some(JobPurpose::Copy) => self.copy_server.on_read_job_done(job, done.result, cx),
+            None => generations::discard_job_result(done, cx),
         }
     }
 
     // ---- other nodes ----
 
     fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], message: PeerMessage) {
-        match members::admit(from, from_disk, message, &mut self.cx) {
-            Ok(message) => self.route(from, message),
-            Err(IgnoreReason::OtherDisk) => self.heartbeats.complain_about_disk(from, &self.cx),
+        match members::admit_peer_message(from, from_disk, message, &mut self.cx) {
+            Ok(message) => self.route_peer_message(from, message),
+            Err(IgnoreReason::OtherDisk) => self.heartbeats.log_unknown_disk(from, &self.cx),
             Err(IgnoreReason::NoMember | IgnoreReason::InSuccessor) => {}
         }
     }
 
-    fn route(&mut self, from: NodeId, message: PeerMessage) {
+    fn route_peer_message(&mut self, from: NodeId, message: PeerMessage) {
         let Some(kind) = message.kind else { return };
         let cx = &mut self.cx;
         let outcome = match kind {
@@ -474,10 +488,10 @@ impl Core {
             Kind::FenceRequest(request) => self.role.on_fence_request(from, request, cx),
             Kind::FenceReport(report) => voter::on_fence_report(from, report, cx),
             Kind::Propose(propose) => consensus::on_propose(from, propose, cx),
-            Kind::Rejoined(rejoined) => voter::on_rejoined(from, rejoined, cx),
+            Kind::Rejoined(rejoined) => voter::on_rejoin_snapshot(from, rejoined, cx),
             Kind::PackTurn(turn) => self.generations.on_pack_turn(turn, cx),
             Kind::AdminForward(forward) => {
-                let own = full_heartbeat(self);
+                let own = heartbeat_with_report(self);
                 self.admin.on_admin_forward(from, forward, &own, &mut self.cx)
             }
             Kind::AdminForwardReply(reply) => self.admin.on_admin_forward_reply(reply, cx),
@@ -485,12 +499,13 @@ impl Core {
             Kind::AppendReply(reply) => {
                 self.route_to_master(|master, cx| master.on_append_reply(from, reply, cx))
             }
-            Kind::CommonPoint(common) => {
-                self.role.slave().map_or(Ok(()), |slave| slave.on_common_point(from, common, cx))
-            }
+            Kind::CommonPoint(common) => self
+                .role
+                .as_slave_mut()
+                .map_or(Ok(()), |slave| slave.on_common_point(from, common, cx)),
             Kind::Probe(probe) => self.generations.on_probe(from, probe, cx),
-            Kind::ProbeReply(reply) if copies::is_own_id(reply.id) => {
-                self.copies.on_probe_reply(from, &reply);
+            Kind::ProbeReply(reply) if copies::is_confirmation_id(reply.id) => {
+                self.copy_server.on_probe_reply(from, &reply);
                 Ok(())
             }
             Kind::ProbeReply(reply) => self.generations.on_probe_reply(from, reply, cx),
@@ -499,8 +514,8 @@ impl Core {
             Kind::BlockListRequest(request) => {
                 self.generations.on_block_list_request(from, request, cx)
             }
-            Kind::BlockList(list) if self.repair.on_repair_list(from, &list, cx) => Ok(()),
-            Kind::BlockList(list) => self.generations.on_block_list(from, list, cx),
+            Kind::BlockList(list) if self.repair.on_block_hash_list_part(from, &list, cx) => Ok(()),
+            Kind::BlockList(list) => self.generations.on_block_list_part(from, list, cx),
             Kind::RepairRequest(request) => self.repair.on_repair_request(from, request, cx),
             Kind::RepairReply(reply) => self.repair.on_repair_reply(from, reply, cx),
             Kind::CompareRequest(request) => {
@@ -517,73 +532,73 @@ impl Core {
             }
             Kind::RegisterReply(reply) => self.clients.on_register_reply(from, reply, cx),
             Kind::ClientRequest(request) => {
-                requests::request(request).map_err(BadMessage::from).and_then(|request| {
+                requests::decode_request(request).map_err(BadMessage::from).and_then(|request| {
                     self.route_to_master(|master, cx| master.on_client_request(from, request, cx))
                 })
             }
-            Kind::ClientReply(reply) => requests::reply(reply)
-                .map(|reply| self.on_reply(from, reply))
+            Kind::ClientReply(reply) => requests::decode_reply(reply)
+                .map(|reply| self.route_master_reply(from, reply))
                 .map_err(BadMessage::from),
         };
-        self.cx.note_refused(from, outcome);
+        self.cx.log_if_message_refused(from, outcome);
     }
 
-    fn on_reply(&mut self, from: NodeId, reply: requests::ReplyEnvelope) {
-        self.cx.peers.flow_mut().on_answer();
+    fn route_master_reply(&mut self, from: NodeId, reply: requests::ReplyEnvelope) {
+        self.cx.peers.stall_detector_mut().on_master_answer();
         if reply.boot != self.cx.setup.boot {
-            self.proxies.on_reply(from, reply, &mut self.cx);
-        } else if copies::is_own_id(reply.id) {
-            self.copies.on_reply(from, &reply, &mut self.cx);
+            self.proxies.forward_master_reply(from, reply, &mut self.cx);
+        } else if copies::is_confirmation_id(reply.id) {
+            self.copy_server.on_master_reply(from, &reply, &mut self.cx);
         } else {
-            self.clients.on_client_reply(from, reply, &mut self.cx);
+            self.clients.on_master_reply(from, reply, &mut self.cx);
         }
     }
 
-    fn poll_loopback(&mut self) -> bool {
+    fn deliver_loopback_messages(&mut self) -> bool {
         let mut has_delivered = false;
         while let Some(message) = self.cx.next_loopback() {
             has_delivered = true;
             let me = self.cx.setup.id;
             match message {
-                LoopbackMessage::Message(message) => self.route(me, message),
+                LoopbackMessage::Message(message) => self.route_peer_message(me, message),
                 LoopbackMessage::Request(request) => {
                     let done = self
                         .route_to_master(|master, cx| master.on_client_request(me, request, cx));
-                    self.cx.note_refused(me, done);
+                    self.cx.log_if_message_refused(me, done);
                 }
-                LoopbackMessage::Reply(reply) => self.on_reply(me, reply),
+                LoopbackMessage::Reply(reply) => self.route_master_reply(me, reply),
             }
-            self.on_events();
+            self.deliver_events();
         }
         has_delivered
     }
 
     fn on_peer_up(&mut self, peer: NodeId) {
-        self.cx.peers.health_mut().on_up(peer);
+        self.cx.peers.health_mut().on_connected(peer);
         self.heartbeats.on_peer_up(peer);
-        self.cx.heartbeat_soon();
-        self.generations.fetch_connection(peer, true);
+        self.cx.request_heartbeat();
+        self.generations.on_fetch_connection_changed(peer, true);
         self.repair.repair_connection(peer, true, &mut self.cx);
         self.with_master(|master, cx| master.on_peer_up(peer, cx));
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {
         self.heartbeats.on_peer_down(peer, refused);
-        self.generations.fetch_connection(peer, false);
+        self.generations.on_fetch_connection_changed(peer, false);
         self.repair.repair_connection(peer, false, &mut self.cx);
         if is_news {
             self.cx.raft.driver_mut().report_unreachable(peer);
-            self.cx.heartbeat_soon();
+            self.cx.request_heartbeat();
         }
     }
 
     fn send_heartbeats(&mut self) {
-        let beat = if self.heartbeats.reports(&self.cx) {
-            full_heartbeat(self)
+        let beat = if self.heartbeats.is_report_due(&self.cx) {
+            heartbeat_with_report(self)
         } else {
-            own_heartbeat(self)
+            basic_heartbeat(self)
         };
-        self.heartbeats.send(&beat, &mut self.cx);
+        self.heartbeats.send_to_all_peers(&beat, &mut self.cx);
     }
 }
 

@@ -56,7 +56,7 @@ use crate::node::handlers::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
 use crate::node::state::{
-    Consensus, Context, LocalFile, Peers, Setup, UnreportedCutTails, Voter, cut_before,
+    Consensus, Context, LocalFile, Peers, Setup, UnreportedCutTails, Voter, read_earlier_losses,
 };
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError};
 use crate::shelf::{self, IncrementalSha1, Shelf, ShelfError};
@@ -68,8 +68,8 @@ use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::StepCostCounters;
 
 /// How many of the newest transactions the start reads again, to recognise repeated commits.
-const REMEMBER_SEQS: u64 = 50_000;
-const REMEMBER_BYTES: u64 = 256 << 20;
+const REREAD_TRANSACTIONS_MAX: u64 = 50_000;
+const REREAD_BYTES_MAX: u64 = 256 << 20;
 
 mod by_index;
 mod data_file;
@@ -160,40 +160,48 @@ pub fn start_with(
     let disk = setup.disk.clone();
     // This must be read before anything is written.
     let ended = synced::read(&*disk)?.filter(|note| note.clean);
-    synced::not_clean(&*disk)?;
+    synced::clear_clean_exit(&*disk)?;
     let (raft_log, mut votes) = votes::open_raft_log(&setup, &log)?;
-    let promised = votes::read_promise(&*disk, &mut votes.lost)?;
-    remove_unfinished(&*disk)?;
-    crate::storage::file_check::clear(&*disk, &now.wall_us.to_string())?;
-    let OpenedDataFile { mut shelf, checker, reconstructed } =
-        open_data(&setup, &votes, promised, verified, hashing, now, &log)?;
-    write_again(&*disk, &shelf, ended, &log)?;
-    disk_space::begin(&*disk)?;
-    let losses = UnreportedCutTails::new(cut_before(&*disk, setup.id)?);
-    let voter = standing::voter(&*disk, &votes, promised, &shelf, reconstructed, now, &log)?;
-    let founders: Vec<NodeId> = votes.founders.iter().map(|member| member.id).collect();
+    let promised = votes::read_promise(&*disk, &mut votes.missing_files)?;
+    remove_unfinished_bases(&*disk)?;
+    crate::storage::file_check::remove_unfinished_copies(&*disk, &now.wall_us.to_string())?;
+    let OpenedDataFile { mut shelf, commit_checker: checker, reconstructed_tip } =
+        open_data_file(&setup, &votes, promised, verified, hashing, now, &log)?;
+    rewrite_unsynced_data(&*disk, &shelf, ended, &log)?;
+    disk_space::create_or_clear_record(&*disk)?;
+    let unreported_cut_tails = UnreportedCutTails::new(read_earlier_losses(&*disk, setup.id)?);
+    let voter =
+        standing::create_voter(&*disk, &votes, promised, &shelf, reconstructed_tip, now, &log)?;
+    let founders: Vec<NodeId> = votes.founding_members.iter().map(|member| member.id).collect();
     let rank = founders.iter().position(|id| *id == setup.id).expect("checked by members()");
     // The election timeout is different on every node, so that two nodes rarely campaign at the same time.
     let election_ticks = setup.timing.raft_election_ticks as usize + 3 * rank;
-    let raft = Driver::new(setup.id, &founders, votes.recovered, election_ticks, &log)?;
-    let checker = at(shelf.name(), checker.map_or_else(|| remember(&shelf), Ok))?;
+    let raft = Driver::new(setup.id, &founders, votes.raft_log_content, election_ticks, &log)?;
+    let checker =
+        in_file(shelf.name(), checker.map_or_else(|| rebuild_commit_checker(&shelf), Ok))?;
     shelf.cache_records(setup.record_cache_bytes);
     slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %shelf.tip(), "promised" => promised.0);
-    let parts =
-        StateFromDisk { shelf, checker, raft, control: State::new(votes.founders), voter, losses };
-    Ok((assemble(setup, parts, now, log)?, raft_log))
+    let parts = StateFromDisk {
+        shelf,
+        checker,
+        raft,
+        control: State::new(votes.founding_members),
+        voter,
+        unreported_cut_tails,
+    };
+    Ok((assemble_core(setup, parts, now, log)?, raft_log))
 }
 
 struct OpenedDataFile {
     shelf: Shelf,
     /// Known if the file was opened by its saved index.
-    checker: Option<CommitChecker>,
+    commit_checker: Option<CommitChecker>,
     /// The end of the file, if it was reconstructed from damaged copies.
-    reconstructed: Option<Tip>,
+    reconstructed_tip: Option<Tip>,
 }
 
 /// Opens the current data file: `verified` if that is still it, or else by its saved index, or else by reading it all.
-fn open_data(
+fn open_data_file(
     setup: &Setup,
     votes: &RecoveredVotingState,
     promised: Epoch,
@@ -203,28 +211,37 @@ fn open_data(
     log: &slog::Logger,
 ) -> Result<OpenedDataFile, StartError> {
     let disk = &setup.disk;
-    let others = votes.others;
+    let others = votes.has_other_members;
     let was_used = setup.born
-        || (votes.rejoins && !votes.is_new)
+        || (votes.must_rejoin && !votes.is_new_disk)
         || promised > Epoch(0)
-        || !votes.recovered.is_blank();
+        || !votes.raft_log_content.is_blank();
     if !was_used {
-        data_file::link_imported(&**disk)?;
+        data_file::link_imported_file(&**disk)?;
     }
-    let (shelf, checker) = match verified {
-        Some(shelf) if data_file::is_current(&**disk, &shelf)? => (Some(shelf), None),
-        _ => by_index::open(setup, now, log)?.unzip(),
+    let (shelf, commit_checker) = match verified {
+        Some(shelf) if data_file::is_linked_and_unchanged(&**disk, &shelf)? => (Some(shelf), None),
+        _ => by_index::open_by_saved_index(setup, now, log)?.unzip(),
     };
     let shelf = match shelf {
         Some(shelf) => shelf,
-        None => data_file::open_current(disk, promised, log, now, others, was_used, hashing)?,
+        None => data_file::open_current_file(disk, promised, log, now, others, was_used, hashing)?,
     };
-    let (shelf, reconstructed) = put_back::put_back(&**disk, shelf, log, || {
-        // The names of orphan files contain the time, and must differ from those that the first open has used.
-        let now = Now { wall_us: now.wall_us + 1, ..now };
-        data_file::open_current(disk, promised, log, now, others, true, Box::new(Sha1::new()))
-    })?;
-    Ok(OpenedDataFile { shelf, checker, reconstructed })
+    let (shelf, reconstructed_tip) =
+        put_back::install_reconstructed_file(&**disk, shelf, log, || {
+            // The names of orphan files contain the time, and must differ from those that the first open has used.
+            let now = Now { wall_us: now.wall_us + 1, ..now };
+            data_file::open_current_file(
+                disk,
+                promised,
+                log,
+                now,
+                others,
+                true,
+                Box::new(Sha1::new()),
+            )
+        })?;
+    Ok(OpenedDataFile { shelf, commit_checker, reconstructed_tip })
 }
 
 struct StateFromDisk {
@@ -233,30 +250,30 @@ struct StateFromDisk {
     raft: Driver,
     control: State,
     voter: Voter,
-    losses: UnreportedCutTails,
+    unreported_cut_tails: UnreportedCutTails,
 }
 
-fn assemble(
+fn assemble_core(
     setup: Setup,
     parts: StateFromDisk,
     now: Now,
     log: slog::Logger,
 ) -> Result<Core, StartError> {
-    let StateFromDisk { shelf, checker, raft, control, voter, losses } = parts;
+    let StateFromDisk { shelf, checker, raft, control, voter, unreported_cut_tails } = parts;
     let peers =
         Peers::new(control.members().map(|member| member.id).filter(|id| *id != setup.id), now);
     let is_verified = !shelf.has_doubts() && shelf.opened_by().is_none();
     let scrub = match shelf.opened_by() {
-        Some(index) => scrub::ScrubScheduler::owing(index.tip.seq),
-        None if is_verified => scrub::ScrubScheduler::verified_at(now),
-        None => scrub::ScrubScheduler::waiting(),
+        Some(index) => scrub::ScrubScheduler::after_unverified_start(index.tip.seq),
+        None if is_verified => scrub::ScrubScheduler::after_verified_start(now),
+        None => scrub::ScrubScheduler::after_damaged_start(),
     };
     let mut file = LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us));
-    if setup.disk.exists(reserve::NAME)? {
-        file.use_reserve();
+    if setup.disk.exists(reserve::FILE_NAME)? {
+        file.enable_space_checks();
     }
     Ok(Core {
-        work: StepCostCounters::default(),
+        last_step_cost: StepCostCounters::default(),
         role: Role::None,
         clients: DurusClientHandler::new(&setup, file.shelf()),
         generations: GenerationHandler::default(),
@@ -264,13 +281,13 @@ fn assemble(
         reconstruction: reconstruct::FileReconstructor::new(set_aside::read(&*setup.disk)?),
         scrub,
         indexer: indexer::Indexer::new(file.shelf()),
-        file_checker: file_check::FilePresenceChecker::begin_at(now),
+        file_checker: file_check::FilePresenceChecker::new(now),
         has_more_work: false,
-        leader: ControllerRunner::default(),
+        controller_runner: ControllerRunner::default(),
         heartbeats: heartbeats::HeartbeatSender::default(),
         admin: admin::AdminRequestHandler::default(),
         proxies: Default::default(),
-        copies: copies::FileCopyServer::default(),
+        copy_server: copies::FileCopyServer::default(),
         cx: Context {
             log,
             now,
@@ -280,18 +297,18 @@ fn assemble(
             voter,
             peers,
             file,
-            acknowledged: Default::default(),
-            losses,
+            acknowledged_position: Default::default(),
+            unreported_cut_tails,
             damage: Default::default(),
             members: Default::default(),
             tasks: Default::default(),
             archive: Default::default(),
-            releases: Default::default(),
+            pre_restore_release: Default::default(),
             clock: Default::default(),
-            stopping: Default::default(),
-            out: Vec::new(),
+            shutdown: Default::default(),
+            actions: Vec::new(),
             jobs: Default::default(),
-            own: Default::default(),
+            pending_work: Default::default(),
             setup,
         },
     })
@@ -300,12 +317,16 @@ fn assemble(
 /// Takes the file of a core that has exited, if the file is exactly as the start verified it and no job can still be
 /// using it. That is the case when a node finds at its start that its disk is an older copy.
 pub fn untouched_file(core: Core) -> Option<Shelf> {
-    if core.cx.jobs.has_begun_none() { core.cx.file.into_untouched() } else { None }
+    if core.cx.jobs.has_never_started_a_job() {
+        core.cx.file.into_shelf_if_untouched()
+    } else {
+        None
+    }
 }
 
 /// Rewrites and syncs what may not be on the disk, so that the whole file counts as durable. `ended`: the sync marker
 /// of the previous process, if everything was durable when it exited.
-fn write_again(
+fn rewrite_unsynced_data(
     disk: &dyn Disk,
     shelf: &Shelf,
     ended: Option<SyncedPosition>,
@@ -318,7 +339,7 @@ fn write_again(
         // This only matters if the file was replaced while the node was stopped.
         file.sync()?;
     } else {
-        let from = synced::noted(disk, generation)?.min(end);
+        let from = synced::recorded_offset(disk, generation)?.min(end);
         if !shelf.is_blank() {
             // A file that was put here by hand has no sync marker, although nothing has crashed.
             if from == 0 {
@@ -329,22 +350,22 @@ fn write_again(
                     "from_offset" => from, "bytes" => end - from);
             }
         }
-        again::write_again(&*file, from, end)?;
+        again::rewrite_and_sync_range(&*file, from, end)?;
     }
-    again::link_again(disk, CURRENT)?;
+    again::rewrite_link_and_sync_dir(disk, CURRENT)?;
     synced::begin(disk, generation, end)?;
     disk.sync_dir()
 }
 
 /// Removes bases that the previous process was building. This is durable with the next sync of the directory.
-fn remove_unfinished(disk: &dyn Disk) -> Result<(), DiskError> {
+fn remove_unfinished_bases(disk: &dyn Disk) -> Result<(), DiskError> {
     for name in disk.list()?.iter().filter(|name| generations::is_building(name)) {
         disk.remove(name)?;
     }
     Ok(())
 }
 
-fn members(setup: &Setup) -> Result<Vec<Member>, StartError> {
+fn parse_configured_members(setup: &Setup) -> Result<Vec<Member>, StartError> {
     if !setup.members.iter().any(|member| member.id == setup.id.0) {
         return Err(StartError::Setup(format!("node {} is not among the members", setup.id)));
     }
@@ -372,17 +393,17 @@ fn members(setup: &Setup) -> Result<Vec<Member>, StartError> {
     Ok(members)
 }
 
-fn at<T>(name: &str, result: Result<T, ShelfError>) -> Result<T, StartError> {
+fn in_file<T>(name: &str, result: Result<T, ShelfError>) -> Result<T, StartError> {
     result.map_err(|error| StartError::Shelf { name: name.into(), error })
 }
 
 /// Creates the commit checker, with the newest transactions of the file.
-fn remember(shelf: &Shelf) -> Result<CommitChecker, ShelfError> {
+fn rebuild_commit_checker(shelf: &Shelf) -> Result<CommitChecker, ShelfError> {
     let tip = shelf.tip();
-    let mut from = Seq(shelf.cut().0.max(tip.seq.0.saturating_sub(REMEMBER_SEQS)));
+    let mut from = Seq(shelf.cut().0.max(tip.seq.0.saturating_sub(REREAD_TRANSACTIONS_MAX)));
     let begins = |seq| shelf.tip_at(seq).map(|found| found.expect("between the seal and the tip"));
     let mut at = begins(from)?;
-    while tip.offset - at.offset > REMEMBER_BYTES {
+    while tip.offset - at.offset > REREAD_BYTES_MAX {
         from = Seq(from.0 + (tip.seq.0 - from.0).div_ceil(2));
         at = begins(from)?;
     }
@@ -401,7 +422,7 @@ fn remember(shelf: &Shelf) -> Result<CommitChecker, ShelfError> {
             let parsed = shelf::parse(tx).map_err(|why| corrupt(why.to_string()))?;
             from = parsed.meta.seq;
             // The index does not say whether an object existed before this transaction.
-            checker.appended(&parsed, tx, &|_| true);
+            checker.on_transaction_appended(&parsed, tx, &|_| true);
             offset += tx.len() as u64;
         }
     }

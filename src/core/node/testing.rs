@@ -7,7 +7,7 @@ use packmaster_proto::control::{
     Elect, FenceCommand, GenerationRecord, Member, PeerMessage, Reason, command,
 };
 
-use crate::control::legacy::decided_on;
+use crate::control::legacy::complete_legacy_command;
 use crate::control::{self, ApplyOutcome};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
@@ -31,11 +31,11 @@ pub(super) fn first_of(nodes: u64, disk: Arc<dyn Disk>, now: Now) -> Core {
         drop(RaftLog::open(disk.clone()).expect("a good disk"));
     }
     let mut core = start(setup_of(nodes, disk, false), now).expect("a good disk").0;
-    if core.cx.voter.is_new() {
+    if core.cx.voter.has_new_disk() {
         // The other members are new, too.
         promise::write(&*core.cx.setup.disk, Epoch(0)).expect("a good disk");
-        voter::on_founded(&mut core.cx);
-        core.on_events();
+        voter::on_first_promise_durable(&mut core.cx);
+        core.deliver_events();
     }
     core
 }
@@ -72,8 +72,8 @@ pub(super) fn open_master(epoch: u64, now: Now) -> Core {
 }
 
 pub(super) fn make_open_master(core: &mut Core, epoch: u64) {
-    core.cx.voter.promise(Epoch(epoch));
-    let (floor, voters) = (core.cx.file.position(), [1, 2, 3].map(NodeId).to_vec());
+    core.cx.voter.set_promised_epoch(Epoch(epoch));
+    let (floor, voters) = (core.cx.file.durable_position(), [1, 2, 3].map(NodeId).to_vec());
     let mut master = Master::new(NodeId(1), Epoch(epoch), voters, floor, NodeId(1), core.cx.now);
     master.set_open();
     core.role = Role::Master(Box::new(master));
@@ -89,7 +89,7 @@ pub(super) fn says(core: &mut Core, now: Now, from: u64, kind: Kind) -> Vec<Acti
 
 /// Applies a command to the replicated state.
 pub(super) fn decide(core: &mut Core, kind: command::Kind) {
-    let kind = decided_on(&core.cx.control, kind);
+    let kind = complete_legacy_command(&core.cx.control, kind);
     let command = control::command(core.cx.control.epoch(), 1, NodeId(1), kind);
     let applied = core.cx.control.apply(core.cx.control.applied() + 1, &command);
     assert_eq!(applied, ApplyOutcome::Changed);
@@ -110,7 +110,7 @@ pub(super) fn elect_second(core: &mut Core, epoch: u64, generation: GenerationRe
         boot: 22,
         voters: vec![1, 2, 3],
         generation: Some(generation),
-        floor: Some(wire::put_position(&core.cx.file.position())),
+        floor: Some(wire::encode_position(&core.cx.file.durable_position())),
         floor_holder: 2,
         ..Elect::default()
     };
@@ -151,6 +151,6 @@ pub(super) fn carry_out(core: &mut Core, now: Now, actions: Vec<Action>) -> Vec<
 
 /// Delivers the events of the functions that a test has called, and returns the resulting actions.
 pub(super) fn asked_for(core: &mut Core) -> Vec<Action> {
-    core.on_events();
-    std::mem::take(&mut core.cx.out)
+    core.deliver_events();
+    std::mem::take(&mut core.cx.actions)
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES, between};
+use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES, scale_progress};
 use crate::storage::{Disk, DiskError, DiskFile};
 use crate::types::BlockRoot;
 use crate::work;
@@ -24,7 +24,7 @@ pub const BLOCK_BYTES: u64 = 1 << 20;
 /// Length of a block's hash in bytes.
 pub const HASH_LEN: usize = 20;
 /// Limit for the number of blocks in a valid list; at the usual size, they hold 4 PiB.
-const BLOCKS_MAX: u64 = 1 << 32;
+const BLOCK_COUNT_MAX: u64 = 1 << 32;
 
 type Hash = [u8; HASH_LEN];
 
@@ -76,7 +76,7 @@ impl BaseBlockHashes {
 
     /// Whether `bytes` are those of this block.
     pub fn proves(&self, block: u64, bytes: &[u8]) -> bool {
-        work::hashed(bytes.len());
+        work::count_hashed_bytes(bytes.len());
         bytes.len() as u64 == self.len(block)
             && self.hashes[block as usize] == <Hash>::from(Sha1::digest(bytes))
     }
@@ -101,15 +101,20 @@ impl BaseBlockHashes {
 pub struct BlockHasher {
     block_bytes: u64,
     done: u64,
-    sha: Sha1,
-    hashes: Vec<Hash>,
+    current_block_hasher: Sha1,
+    finished_block_hashes: Vec<Hash>,
 }
 
 impl BlockHasher {
     /// Begins at the start of a base. Panics if `block_bytes` is 0.
     pub fn new(block_bytes: u64) -> BlockHasher {
         assert!(block_bytes > 0, "blocks without bytes");
-        BlockHasher { block_bytes, done: 0, sha: Sha1::new(), hashes: Vec::new() }
+        BlockHasher {
+            block_bytes,
+            done: 0,
+            current_block_hasher: Sha1::new(),
+            finished_block_hashes: Vec::new(),
+        }
     }
 
     /// Hashes the next bytes, which need not end at a block's boundary.
@@ -117,10 +122,10 @@ impl BlockHasher {
         while !bytes.is_empty() {
             let room = self.block_bytes - self.done % self.block_bytes;
             let (now, later) = bytes.split_at(bytes.len().min(room as usize));
-            self.sha.update(now);
+            self.current_block_hasher.update(now);
             self.done += now.len() as u64;
             if now.len() as u64 == room {
-                self.hashes.push(self.sha.finalize_reset().into());
+                self.finished_block_hashes.push(self.current_block_hasher.finalize_reset().into());
             }
             bytes = later;
         }
@@ -129,9 +134,9 @@ impl BlockHasher {
     /// Ends the list. Remaining bytes become a short last block.
     pub fn finish(mut self) -> BaseBlockHashes {
         if !self.done.is_multiple_of(self.block_bytes) {
-            self.hashes.push(self.sha.finalize().into());
+            self.finished_block_hashes.push(self.current_block_hasher.finalize().into());
         }
-        let BlockHasher { block_bytes, done, hashes, .. } = self;
+        let BlockHasher { block_bytes, done, finished_block_hashes: hashes, .. } = self;
         BaseBlockHashes { base_len: done, block_bytes, hashes }
     }
 }
@@ -152,41 +157,41 @@ pub(crate) struct PartialHashList {
     base_len: u64,
     block_bytes: u64,
     count: u64,
-    hashes: Vec<Hash>,
+    received_hashes: Vec<Hash>,
 }
 
 impl PartialHashList {
     pub fn new(base_len: u64, block_bytes: u64) -> Result<PartialHashList, HashListPartError> {
         let count = base_len.checked_div(block_bytes).map_or(0, |_| base_len.div_ceil(block_bytes));
         match count {
-            0 | BLOCKS_MAX.. => Err(HashListPartError::Count { base_len, block_bytes }),
-            _ => Ok(PartialHashList { base_len, block_bytes, count, hashes: Vec::new() }),
+            0 | BLOCK_COUNT_MAX.. => Err(HashListPartError::Count { base_len, block_bytes }),
+            _ => Ok(PartialHashList { base_len, block_bytes, count, received_hashes: Vec::new() }),
         }
     }
 
-    pub fn next(&self) -> u64 {
-        self.hashes.len() as u64
+    pub fn next_missing(&self) -> u64 {
+        self.received_hashes.len() as u64
     }
 
     /// Adds the part that begins with block `first`. True when the list is complete.
-    pub fn take(
+    pub fn add_hashes(
         &mut self,
         base_len: u64,
         first: u64,
         hashes: &[u8],
     ) -> Result<bool, HashListPartError> {
         let (parts, rest) = hashes.as_chunks::<HASH_LEN>();
-        let fits = base_len == self.base_len && first == self.next() && rest.is_empty();
-        if !fits || parts.is_empty() || self.next() + parts.len() as u64 > self.count {
+        let fits = base_len == self.base_len && first == self.next_missing() && rest.is_empty();
+        if !fits || parts.is_empty() || self.next_missing() + parts.len() as u64 > self.count {
             return Err(HashListPartError::Unfit { bytes: hashes.len(), first });
         }
-        self.hashes.extend_from_slice(parts);
-        Ok(self.next() == self.count)
+        self.received_hashes.extend_from_slice(parts);
+        Ok(self.next_missing() == self.count)
     }
 
     /// Returns the complete list. To be called when `take` has returned true.
-    pub fn whole(self) -> BaseBlockHashes {
-        let PartialHashList { base_len, block_bytes, hashes, .. } = self;
+    pub fn into_complete_list(self) -> BaseBlockHashes {
+        let PartialHashList { base_len, block_bytes, received_hashes: hashes, .. } = self;
         BaseBlockHashes { base_len, block_bytes, hashes }
     }
 }
@@ -195,24 +200,24 @@ impl PartialHashList {
 
 /// The job that computes the block hashes of the first `base_len` bytes of a file.
 pub struct HashBlocksJob {
-    name: String,
+    file_name: String,
     base_len: u64,
     file: Option<Arc<dyn DiskFile>>,
     hasher: BlockHasher,
 }
 
 impl HashBlocksJob {
-    pub(crate) fn new(name: String, base_len: u64, block_bytes: u64) -> HashBlocksJob {
-        HashBlocksJob { name, base_len, file: None, hasher: BlockHasher::new(block_bytes) }
+    pub(crate) fn new(file_name: String, base_len: u64, block_bytes: u64) -> HashBlocksJob {
+        HashBlocksJob { file_name, base_len, file: None, hasher: BlockHasher::new(block_bytes) }
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
-        let file = opened(&mut self.file, disk, &self.name)?;
+        let file = open_once(&mut self.file, disk, &self.file_name)?;
         let mut piece = vec![0; STEP_BYTES.min(self.base_len - self.hasher.done) as usize];
         file.read_at(self.hasher.done, &mut piece)?;
         self.hasher.push(&piece);
         if self.hasher.done < self.base_len {
-            let permille = between(0, 1000, self.hasher.done, self.base_len);
+            let permille = scale_progress(0, 1000, self.hasher.done, self.base_len);
             return Ok(JobStepResult::More { permille });
         }
         let hasher = std::mem::replace(&mut self.hasher, BlockHasher::new(1));
@@ -232,24 +237,24 @@ pub struct CopyCheckResult {
 /// Compares a copy with the list, and writes valid blocks again. The copy may have gaps and incomplete blocks, or end
 /// early.
 pub struct CheckCopyJob {
-    name: String,
-    blocks: Arc<BaseBlockHashes>,
+    file_name: String,
+    expected_hashes: Arc<BaseBlockHashes>,
     file: Option<Arc<dyn DiskFile>>,
-    have: Vec<bool>,
+    is_block_valid: Vec<bool>,
 }
 
 impl CheckCopyJob {
     /// Prepares to compare the file `name` with the hashes in `blocks`.
-    pub fn new(name: String, blocks: Arc<BaseBlockHashes>) -> CheckCopyJob {
-        CheckCopyJob { name, blocks, file: None, have: Vec::new() }
+    pub fn new(file_name: String, expected_hashes: Arc<BaseBlockHashes>) -> CheckCopyJob {
+        CheckCopyJob { file_name, expected_hashes, file: None, is_block_valid: Vec::new() }
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
-        let file = opened(&mut self.file, disk, &self.name)?;
-        let blocks = &self.blocks;
+        let file = open_once(&mut self.file, disk, &self.file_name)?;
+        let blocks = &self.expected_hashes;
         let mut read = 0;
-        while (self.have.len() as u64) < blocks.count() && read < STEP_BYTES {
-            let block = self.have.len() as u64;
+        while (self.is_block_valid.len() as u64) < blocks.count() && read < STEP_BYTES {
+            let block = self.is_block_valid.len() as u64;
             let mut bytes = vec![0; blocks.len(block) as usize];
             // An unreadable block counts as missing, like one that was never written.
             let is_readable = file.read_at(blocks.offset(block), &mut bytes).is_ok();
@@ -259,15 +264,17 @@ impl CheckCopyJob {
             if is_valid && !mutant!(BelievedFromCache) {
                 file.write_at(blocks.offset(block), &bytes)?;
             }
-            self.have.push(is_valid);
+            self.is_block_valid.push(is_valid);
             read += bytes.len() as u64;
         }
-        let done = self.have.len() as u64;
+        let done = self.is_block_valid.len() as u64;
         if done < blocks.count() {
-            return Ok(JobStepResult::More { permille: between(0, 1000, done, blocks.count()) });
+            return Ok(JobStepResult::More {
+                permille: scale_progress(0, 1000, done, blocks.count()),
+            });
         }
         file.sync()?;
-        let have = std::mem::take(&mut self.have);
+        let have = std::mem::take(&mut self.is_block_valid);
         Ok(JobStepResult::Done(JobOutcome::Checked(CopyCheckResult { file, have })))
     }
 }
@@ -275,7 +282,7 @@ impl CheckCopyJob {
 /// Reads bytes for another node.
 #[derive(Serialize, Deserialize)]
 pub struct ReadBlockJob {
-    pub(crate) name: String,
+    pub(crate) file_name: String,
     pub(crate) offset: u64,
     pub(crate) len: u64,
 }
@@ -283,12 +290,12 @@ pub struct ReadBlockJob {
 impl ReadBlockJob {
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let mut bytes = vec![0; self.len as usize];
-        disk.open(&self.name)?.read_at(self.offset, &mut bytes)?;
+        disk.open(&self.file_name)?.read_at(self.offset, &mut bytes)?;
         Ok(JobStepResult::Done(JobOutcome::Read(bytes.into())))
     }
 }
 
-fn opened(
+fn open_once(
     file: &mut Option<Arc<dyn DiskFile>>,
     disk: &dyn Disk,
     name: &str,
@@ -354,15 +361,15 @@ mod tests {
     fn a_list_can_be_transferred_in_parts() {
         let whole = list(&base(95), 10);
         let mut parts = PartialHashList::new(95, 10).unwrap();
-        assert_eq!(parts.take(95, 0, &whole.part(0, 4)), Ok(false));
+        assert_eq!(parts.add_hashes(95, 0, &whole.part(0, 4)), Ok(false));
         // The same part again, a gap, another base, too many hashes, an incomplete hash.
-        assert!(parts.take(95, 0, &whole.part(0, 4)).is_err());
-        assert!(parts.take(95, 5, &whole.part(5, 4)).is_err());
-        assert!(parts.take(94, 4, &whole.part(4, 4)).is_err());
-        assert!(parts.take(95, 4, &[0; 20 * 7]).is_err());
-        assert!(parts.take(95, 4, &[0; 30]).is_err());
-        assert_eq!(parts.take(95, parts.next(), &whole.part(4, 100)), Ok(true));
-        assert_eq!(parts.whole(), whole);
+        assert!(parts.add_hashes(95, 0, &whole.part(0, 4)).is_err());
+        assert!(parts.add_hashes(95, 5, &whole.part(5, 4)).is_err());
+        assert!(parts.add_hashes(94, 4, &whole.part(4, 4)).is_err());
+        assert!(parts.add_hashes(95, 4, &[0; 20 * 7]).is_err());
+        assert!(parts.add_hashes(95, 4, &[0; 30]).is_err());
+        assert_eq!(parts.add_hashes(95, parts.next_missing(), &whole.part(4, 100)), Ok(true));
+        assert_eq!(parts.into_complete_list(), whole);
         for (base_len, block_bytes) in [(0, 10), (10, 0), (u64::MAX, 1)] {
             assert!(PartialHashList::new(base_len, block_bytes).is_err());
         }

@@ -17,8 +17,8 @@ use super::blocks::BlockHasher;
 use super::output::PackOutputWriter;
 use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk};
 use super::{
-    FinishedBase, JobError, JobOutcome, JobStepResult, MarkJob, MarkResult, STEP_BYTES,
-    STEP_OBJECTS, between,
+    FinishedBase, JobError, JobOutcome, JobStepResult, MarkJob, MarkResult, OBJECTS_PER_STEP_MAX,
+    STEP_BYTES, scale_progress,
 };
 use crate::shelf::{
     self, DamageMap, OffsetMapLayout, OidMap, PREFIX, Reader, SlotValueGenerator, TxMeta,
@@ -28,19 +28,19 @@ use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
 
 /// Greatest number of slots in an offset map: 16 to 32 GiB.
 const MAP_SLOTS_MAX: u64 = 1 << 32;
-const LENGTH_AT: u64 = 8;
-const RECORDS_AT: u64 = 16;
+const BASE_LENGTH_OFFSET: u64 = 8;
+const FIRST_RECORD_OFFSET: u64 = 16;
 
 /// The job that writes the base of `generation` at (P, F) into the file `to`.
 pub struct BuildBaseJob {
     generation: Generation,
-    to: String,
+    output_name: String,
     /// Size of the blocks to hash, in bytes; None: they are not hashed.
-    block_bytes: Option<u64>,
-    read: u64,
+    hash_block_bytes: Option<u64>,
+    bytes_read_before_writing: u64,
     /// False for a plain file of stock Durus.
     has_seal: bool,
-    past: Option<RestoreBuildParams>,
+    restore_params: Option<RestoreBuildParams>,
     stage: BuildStage,
 }
 
@@ -82,20 +82,20 @@ enum BuildStage {
 
 /// Hashes of the base while it is read back.
 struct BaseReadBackHasher {
-    whole: Sha1,
-    blocks: Option<BlockHasher>,
+    file_hasher: Sha1,
+    block_hasher: Option<BlockHasher>,
     /// The value that `whole` must have, as computed by the second pass of a restore.
-    wanted: Option<Chain>,
+    expected_hash: Option<Chain>,
 }
 
 /// A base while it is written: the source of its records, the output file, and the new offsets.
 struct BaseWriter {
     history: Box<IndexBuildingScan>,
-    records: IndexedRecordReader,
+    record_reader: IndexedRecordReader,
     /// None: only objects that the root reaches are kept.
-    kept: Option<RoaringTreemap>,
-    removed: RoaringTreemap,
-    out: PackOutputWriter,
+    kept_oids: Option<RoaringTreemap>,
+    removed_oids: RoaringTreemap,
+    output: PackOutputWriter,
     index: OidMap,
 }
 
@@ -113,7 +113,7 @@ impl BuildBaseJob {
         past: RestoreBuildParams,
         to: String,
     ) -> BuildBaseJob {
-        BuildBaseJob { generation, past: Some(past), ..BuildBaseJob::whole(file, to) }
+        BuildBaseJob { generation, restore_params: Some(past), ..BuildBaseJob::whole(file, to) }
     }
 
     /// Makes the build skip damaged blocks. The damage map must be valid at P.
@@ -128,7 +128,7 @@ impl BuildBaseJob {
 
     /// Also hashes the blocks of the base.
     pub fn with_blocks(self, block_bytes: u64) -> BuildBaseJob {
-        BuildBaseJob { block_bytes: Some(block_bytes), ..self }
+        BuildBaseJob { hash_block_bytes: Some(block_bytes), ..self }
     }
 
     /// Builds the base from all of `file`, to which nothing is written. It may be a plain file of stock Durus. The new
@@ -137,15 +137,15 @@ impl BuildBaseJob {
         BuildBaseJob::starting_with(BuildStage::Start(file), to)
     }
 
-    fn starting_with(stage: BuildStage, to: String) -> BuildBaseJob {
+    fn starting_with(stage: BuildStage, output_name: String) -> BuildBaseJob {
         let generation = Generation(0);
         BuildBaseJob {
             generation,
-            to,
-            block_bytes: None,
-            read: 0,
+            output_name,
+            hash_block_bytes: None,
+            bytes_read_before_writing: 0,
             has_seal: true,
-            past: None,
+            restore_params: None,
             stage,
         }
     }
@@ -156,106 +156,113 @@ impl BuildBaseJob {
         BuildBaseJob { has_seal: false, ..BuildBaseJob::whole(file, to) }
     }
 
-    pub(super) fn moved(&self) -> u64 {
+    pub(super) fn bytes_read_and_written(&self) -> u64 {
         match &self.stage {
             BuildStage::Start(_) | BuildStage::Over => 0,
-            BuildStage::Read(history) => history.position().0,
-            BuildStage::Mark(mark) => mark.moved(),
+            BuildStage::Read(history) => history.read_and_total_bytes().0,
+            BuildStage::Mark(mark) => mark.bytes_read(),
             BuildStage::Walk(base, _)
             | BuildStage::Rest(base, _)
-            | BuildStage::Map { base, .. } => self.read + base.moved(),
-            BuildStage::Hash { base, at, .. } => self.read + base.moved() + at,
+            | BuildStage::Map { base, .. } => self.bytes_read_before_writing + base.moved(),
+            BuildStage::Hash { base, at, .. } => self.bytes_read_before_writing + base.moved() + at,
         }
     }
 
-    pub(super) fn abandon(self, disk: &dyn Disk) {
-        let _ = disk.remove(&self.to);
+    pub(super) fn remove_output_file(self, disk: &dyn Disk) {
+        let _ = disk.remove(&self.output_name);
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let permille = match std::mem::replace(&mut self.stage, BuildStage::Over) {
             BuildStage::Start(file) => {
-                let until = self.past.and_then(|past| past.state).map(|(seq, _)| seq);
+                let until = self.restore_params.and_then(|past| past.state).map(|(seq, _)| seq);
                 let mut history = IndexBuildingScan::new(disk, &file, until)?;
-                history.takes_foreign = self.past.is_some() && until.is_none();
+                history.accepts_unchained_tail = self.restore_params.is_some() && until.is_none();
                 self.stage = BuildStage::Read(Box::new(history));
                 0
             }
-            BuildStage::Read(history) => self.read(history, disk)?,
-            BuildStage::Mark(mark) => self.mark(mark, disk)?,
-            BuildStage::Walk(base, walk) => self.walk(base, walk)?,
-            BuildStage::Rest(base, rest) => self.rest(base, rest)?,
+            BuildStage::Read(history) => self.step_reading_source(history, disk)?,
+            BuildStage::Mark(mark) => self.step_marking(mark, disk)?,
+            BuildStage::Walk(base, walk) => self.write_reachable_objects(base, walk)?,
+            BuildStage::Rest(base, rest) => self.write_other_kept_objects(base, rest)?,
             BuildStage::Map { base, slot_values, shape, slot } => {
-                self.map(base, slot_values, shape, slot)?
+                self.write_offset_map_slots(base, slot_values, shape, slot)?
             }
             BuildStage::Hash { base, hash, reader, at } => {
-                match self.hash(base, hash, reader, at, disk)? {
+                match self.hash_written_file(base, hash, reader, at, disk)? {
                     Ok(built) => return Ok(JobStepResult::Done(JobOutcome::Built(built))),
                     Err(permille) => permille,
                 }
             }
             BuildStage::Over => panic!("a build that is over was stepped again"),
         };
-        Ok(JobStepResult::More { permille: self.of_all_passes(permille) })
+        Ok(JobStepResult::More { permille: self.overall_permille(permille) })
     }
 
     /// The progress of a pass runs from 500 to 900 permille. The two passes of a restore get half of that each.
-    fn of_all_passes(&self, permille: u32) -> u32 {
+    fn overall_permille(&self, permille: u32) -> u32 {
         match &self.stage {
             BuildStage::Walk(base, _)
             | BuildStage::Rest(base, _)
             | BuildStage::Map { base, .. }
-                if self.past.is_some() =>
+                if self.restore_params.is_some() =>
             {
-                let from = if base.out.is_second_pass() { 700 } else { 500 };
+                let from = if base.output.is_second_pass() { 700 } else { 500 };
                 from + (permille - 500) / 2
             }
             _ => permille,
         }
     }
 
-    fn read(
+    fn step_reading_source(
         &mut self,
         mut history: Box<IndexBuildingScan>,
         disk: &dyn Disk,
     ) -> Result<u32, JobError> {
         if !history.step()? {
-            let (part, whole) = history.position();
+            let (part, whole) = history.read_and_total_bytes();
             self.stage = BuildStage::Read(history);
-            return Ok(between(0, 500, part, whole));
+            return Ok(scale_progress(0, 500, part, whole));
         }
-        if !history.index.contains(Oid::ROOT) {
+        if !history.record_offsets.contains(Oid::ROOT) {
             return Err(JobError::NoRoot { p: history.tip().0.seq });
         }
-        if let Some((wanted, chain)) = self.past.and_then(|past| past.state)
+        if let Some((wanted, chain)) = self.restore_params.and_then(|past| past.state)
             && history.tip().0.chain != chain
         {
             return Err(JobError::NoSuchSeq { name: history.file.name().to_owned(), wanted });
         }
-        self.read = history.position().0;
-        let mut base = BaseWriter::begin(history, None, RoaringTreemap::new(), disk, &self.to)?;
-        if self.past.is_none() {
+        self.bytes_read_before_writing = history.read_and_total_bytes().0;
+        let mut base =
+            BaseWriter::create(history, None, RoaringTreemap::new(), disk, &self.output_name)?;
+        if self.restore_params.is_none() {
             self.generation = base.history.generation().next();
             // No commits wait for this disk, so the operating system can decide when to write.
-            base.out.sync_every = u64::MAX;
+            base.output.sync_interval_bytes = u64::MAX;
         }
-        self.begin_walk(base);
+        self.begin_walk_from_root(base);
         Ok(500)
     }
 
-    fn begin_walk(&mut self, base: BaseWriter) {
+    fn begin_walk_from_root(&mut self, base: BaseWriter) {
         let mut walk = ReachabilityWalk::default();
-        walk.add(Oid::ROOT, &base.history.index);
+        walk.enqueue_if_unseen(Oid::ROOT, &base.history.record_offsets);
         self.stage = BuildStage::Walk(Box::new(base), walk);
     }
 
-    fn mark(&mut self, mut mark: MarkJob, disk: &dyn Disk) -> Result<u32, JobError> {
+    fn step_marking(&mut self, mut mark: MarkJob, disk: &dyn Disk) -> Result<u32, JobError> {
         match mark.step(disk)? {
             JobStepResult::Done(JobOutcome::Marked(marked)) => {
-                let MarkResult { kept, dead, history, .. } = marked;
+                let MarkResult { kept, dead, source_scan: history, .. } = marked;
                 let history = history.expect("this job has made the mark");
-                self.read = mark.moved();
-                self.begin_walk(BaseWriter::begin(history, Some(kept), dead, disk, &self.to)?);
+                self.bytes_read_before_writing = mark.bytes_read();
+                self.begin_walk_from_root(BaseWriter::create(
+                    history,
+                    Some(kept),
+                    dead,
+                    disk,
+                    &self.output_name,
+                )?);
                 Ok(500)
             }
             JobStepResult::More { permille } => {
@@ -266,69 +273,70 @@ impl BuildBaseJob {
         }
     }
 
-    fn walk(
+    fn write_reachable_objects(
         &mut self,
         mut base: Box<BaseWriter>,
         mut walk: ReachabilityWalk,
     ) -> Result<u32, JobError> {
         let mut objects = 0;
         let mut bytes = 0;
-        while objects < STEP_OBJECTS && bytes < STEP_BYTES {
-            let next = walk.next(&base.history.index, &mut base.records)?;
+        while objects < OBJECTS_PER_STEP_MAX && bytes < STEP_BYTES {
+            let next =
+                walk.visit_next_object(&base.history.record_offsets, &mut base.record_reader)?;
             let Some((oid, raw)) = next else {
-                let rest = base.rest_after(&walk.seen);
+                let rest = base.remaining_kept_oids(&walk.seen_oids);
                 self.stage = BuildStage::Rest(base, Box::new(rest.into_iter()));
                 return Ok(800);
             };
-            base.index.insert(oid, base.out.end());
-            base.out.push(raw)?;
+            base.index.insert(oid, base.output.end());
+            base.output.push(raw)?;
             objects += 1;
             bytes += raw.len() as u64;
         }
-        let permille = base.progress();
+        let permille = base.progress_permille();
         self.stage = BuildStage::Walk(base, walk);
         Ok(permille)
     }
 
-    fn rest(
+    fn write_other_kept_objects(
         &mut self,
         mut base: Box<BaseWriter>,
         mut rest: Box<roaring::treemap::IntoIter>,
     ) -> Result<u32, JobError> {
         let mut objects = 0;
         let mut bytes = 0;
-        while objects < STEP_OBJECTS && bytes < STEP_BYTES {
+        while objects < OBJECTS_PER_STEP_MAX && bytes < STEP_BYTES {
             let Some(oid) = rest.next().map(Oid) else {
-                self.begin_map(base)?;
+                self.begin_offset_map(base)?;
                 return Ok(800);
             };
-            let offset = base.history.index.get(oid).expect("a kept object exists");
-            let raw = base.records.raw(oid, offset)?;
-            base.index.insert(oid, base.out.end());
-            base.out.push(raw)?;
+            let offset = base.history.record_offsets.get(oid).expect("a kept object exists");
+            let raw = base.record_reader.raw(oid, offset)?;
+            base.index.insert(oid, base.output.end());
+            base.output.push(raw)?;
             objects += 1;
             bytes += raw.len() as u64;
         }
-        let permille = base.progress();
+        let permille = base.progress_permille();
         self.stage = BuildStage::Rest(base, rest);
         Ok(permille)
     }
 
-    fn begin_map(&mut self, mut base: Box<BaseWriter>) -> Result<(), JobError> {
-        let start = base.out.end();
+    fn begin_offset_map(&mut self, mut base: Box<BaseWriter>) -> Result<(), JobError> {
+        let start = base.output.end();
         let last = base.index.last();
         let shape = OffsetMapLayout::new(start, last).filter(|shape| shape.slots <= MAP_SLOTS_MAX);
         let Some(shape) = shape else {
             let name = base.history.file.name().to_owned();
             return Err(JobError::MapTooLarge { name, oid: last.unwrap_or_default() });
         };
-        base.out.push(&shape.head())?;
+        base.output.push(&shape.head())?;
         self.stage =
             BuildStage::Map { base, slot_values: SlotValueGenerator::new(shape), shape, slot: 0 };
         Ok(())
     }
 
-    fn map(
+    fn write_offset_map_slots(
         &mut self,
         mut base: Box<BaseWriter>,
         mut slot_values: SlotValueGenerator,
@@ -337,38 +345,38 @@ impl BuildBaseJob {
     ) -> Result<u32, JobError> {
         let until = shape.slots.min(slot + STEP_BYTES / shape.width);
         while slot < until {
-            slot_values.push(slot, base.index.get(Oid(slot)), base.out.room()?);
+            slot_values.push(slot, base.index.get(Oid(slot)), base.output.buffer_with_space()?);
             slot += 1;
         }
         if slot < shape.slots {
             self.stage = BuildStage::Map { base, slot_values, shape, slot };
-            return Ok(between(800, 900, slot, shape.slots));
+            return Ok(scale_progress(800, 900, slot, shape.slots));
         }
-        base.out.flush()?;
-        assert_eq!(base.out.end(), shape.end(), "the offset map is not as long as it says");
-        let length = shape.start - RECORDS_AT;
-        let wanted = base.out.end_second_pass();
-        if wanted.is_none() {
-            base.out.file.write_at(LENGTH_AT, &length.to_be_bytes())?;
-            if self.past.is_some() && !mutant!(RestoreBuiltOnce) {
-                self.read += base.records.read;
+        base.output.flush()?;
+        assert_eq!(base.output.end(), shape.end(), "the offset map is not as long as it says");
+        let length = shape.start - FIRST_RECORD_OFFSET;
+        let expected_hash = base.output.end_second_pass();
+        if expected_hash.is_none() {
+            base.output.file.write_at(BASE_LENGTH_OFFSET, &length.to_be_bytes())?;
+            if self.restore_params.is_some() && !mutant!(RestoreBuiltOnce) {
+                self.bytes_read_before_writing += base.record_reader.bytes_read;
                 base.begin_second_pass(length)?;
-                self.begin_walk(*base);
+                self.begin_walk_from_root(*base);
                 return Ok(500);
             }
         }
-        let reader = Reader::new(base.out.file.clone(), base.out.end());
+        let reader = Reader::new(base.output.file.clone(), base.output.end());
         let hash = BaseReadBackHasher {
-            whole: Sha1::new(),
-            blocks: self.block_bytes.map(BlockHasher::new),
-            wanted,
+            file_hasher: Sha1::new(),
+            block_hasher: self.hash_block_bytes.map(BlockHasher::new),
+            expected_hash,
         };
         self.stage = BuildStage::Hash { base, hash, reader, at: 0 };
         Ok(900)
     }
 
     /// Hashes the next piece of the file. Returns the finished base, or else the progress in permille.
-    fn hash(
+    fn hash_written_file(
         &mut self,
         base: Box<BaseWriter>,
         mut hash: BaseReadBackHasher,
@@ -378,74 +386,88 @@ impl BuildBaseJob {
     ) -> Result<Result<FinishedBase, u32>, JobError> {
         let piece = STEP_BYTES.min(reader.end() - at);
         let bytes = reader.bytes(at, piece as usize)?;
-        hash.whole.update(bytes);
-        if let Some(blocks) = &mut hash.blocks {
+        hash.file_hasher.update(bytes);
+        if let Some(blocks) = &mut hash.block_hasher {
             blocks.push(bytes);
         }
         let at = at + piece;
         if at < reader.end() {
-            let permille = between(900, 1000, at, reader.end());
+            let permille = scale_progress(900, 1000, at, reader.end());
             self.stage = BuildStage::Hash { base, hash, reader, at };
             return Ok(Err(permille));
         }
-        let before = Chain(hash.whole.finalize().into());
-        if hash.wanted.is_some_and(|wanted| wanted != before) {
+        let before = Chain(hash.file_hasher.finalize().into());
+        if hash.expected_hash.is_some_and(|wanted| wanted != before) {
             return Err(JobError::BuildsDiffer);
         }
         let generation = self.has_seal.then_some(self.generation);
-        Ok(Ok(base.finish(before, hash.blocks, generation, self.past, disk)?))
+        Ok(Ok(base.seal_and_sync(
+            before,
+            hash.block_hasher,
+            generation,
+            self.restore_params,
+            disk,
+        )?))
     }
 }
 
 impl BaseWriter {
-    fn begin(
+    fn create(
         history: Box<IndexBuildingScan>,
-        kept: Option<RoaringTreemap>,
-        removed: RoaringTreemap,
+        kept_oids: Option<RoaringTreemap>,
+        removed_oids: RoaringTreemap,
         disk: &dyn Disk,
         to: &str,
     ) -> Result<BaseWriter, JobError> {
         let mut out = PackOutputWriter::new(disk.create(to)?);
         out.push(PREFIX)?;
         out.push(&[0; 8])?;
-        let records = history.records();
-        Ok(BaseWriter { history, records, kept, removed, out, index: OidMap::new() })
+        let record_reader = history.record_reader();
+        Ok(BaseWriter {
+            history,
+            record_reader,
+            kept_oids,
+            removed_oids,
+            output: out,
+            index: OidMap::new(),
+        })
     }
 
     /// Begins the second pass. It shares the source's index with the first, but each read checks the record's oid.
     fn begin_second_pass(&mut self, length: u64) -> Result<(), JobError> {
-        self.records = self.history.records();
+        self.record_reader = self.history.record_reader();
         self.index = OidMap::new();
-        self.out.begin_second_pass();
-        self.out.push(PREFIX)?;
-        Ok(self.out.push(&length.to_be_bytes())?)
+        self.output.begin_second_pass();
+        self.output.push(PREFIX)?;
+        Ok(self.output.push(&length.to_be_bytes())?)
     }
 
     /// The objects to write after those that the walk has `seen`.
-    fn rest_after(&mut self, seen: &RoaringTreemap) -> RoaringTreemap {
-        match &self.kept {
+    fn remaining_kept_oids(&mut self, seen: &RoaringTreemap) -> RoaringTreemap {
+        match &self.kept_oids {
             Some(kept) => {
                 assert!(seen.is_subset(kept), "the root reaches an object that is not kept");
                 kept - seen
             }
             None => {
-                self.removed = self.history.index.oids() - seen;
+                self.removed_oids = self.history.record_offsets.oids() - seen;
                 RoaringTreemap::new()
             }
         }
     }
 
     fn moved(&self) -> u64 {
-        self.records.read + self.out.written()
+        self.record_reader.bytes_read + self.output.output_file_bytes()
     }
 
-    fn progress(&self) -> u32 {
-        let kept = self.kept.as_ref().map_or(self.history.index.len(), RoaringTreemap::len);
-        between(500, 800, self.index.len(), kept)
+    fn progress_permille(&self) -> u32 {
+        let kept =
+            self.kept_oids.as_ref().map_or(self.history.record_offsets.len(), RoaringTreemap::len);
+        scale_progress(500, 800, self.index.len(), kept)
     }
 
     /// Appends the seal of this generation, if there is one, and makes the file durable.
-    fn finish(
+    fn seal_and_sync(
         mut self,
         before: Chain,
         mut blocks: Option<BlockHasher>,
@@ -462,25 +484,25 @@ impl BaseWriter {
             let commit_id = past.map_or(CommitId::NONE, mark);
             let meta = TxMeta { commit_id, ..shelf::seal_meta(generation, cut, time_us) };
             let seal = shelf::build(&before, &meta, &[]);
-            self.out.push(&seal.bytes)?;
+            self.output.push(&seal.bytes)?;
             if let Some(blocks) = &mut blocks {
                 blocks.push(&seal.bytes);
             }
             chain = seal.chain;
         }
-        self.out.flush()?;
+        self.output.flush()?;
         if !mutant!(BaseUnsynced) {
-            self.out.file.sync()?;
+            self.output.file.sync()?;
         }
         disk.sync_dir()?;
-        let offset = self.out.end();
+        let offset = self.output.end();
         Ok(FinishedBase {
             generation: generation.unwrap_or_default(),
             base_hash: chain,
             base_len: offset,
             blocks: blocks.map(|blocks| Arc::new(blocks.finish())),
             tip: Tip { epoch: cut.epoch, seq: cut.seq, offset, chain },
-            removed: self.removed,
+            removed: self.removed_oids,
         })
     }
 }

@@ -10,21 +10,21 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::JobError;
-use super::walk::{IndexedRecordReader, ReachabilityWalk, for_each_record, place};
+use super::walk::{IndexedRecordReader, ReachabilityWalk, for_each_record, index_record_offsets};
 use crate::shelf::{Moment, OffsetMap, OidMap, Scan, ScanResumePoint, ScanStepResult, refs};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Oid;
 
-const WRITE_BYTES: usize = 1 << 20;
-const RECORDS_AT: u64 = 16;
-const STEP_BYTES: u64 = 4 << 20;
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
+const FIRST_RECORD_OFFSET: u64 = 16;
+const READ_BYTES_PER_STEP: u64 = 4 << 20;
 
 /// The objects of a file as of its end or an earlier seq.
 pub struct ObjectLocations {
     file: Arc<dyn DiskFile>,
-    index: OidMap,
-    records: IndexedRecordReader,
-    reached: ScanResumePoint,
+    record_offsets: OidMap,
+    record_reader: IndexedRecordReader,
+    scan_end: ScanResumePoint,
 }
 
 /// The result of arranging a base.
@@ -51,63 +51,72 @@ impl ObjectLocations {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<ObjectLocations, JobError> {
         let file = scan.file();
-        let mut index = OidMap::new();
-        while let ScanStepResult::More =
-            scan.step(STEP_BYTES, &mut |found| place(&mut index, &found))?
-        {
+        let mut record_offsets = OidMap::new();
+        while let ScanStepResult::More = scan.step(READ_BYTES_PER_STEP, &mut |found| {
+            index_record_offsets(&mut record_offsets, &found)
+        })? {
             progress(scan.position().0, scan.position().1);
         }
-        let reached = scan.reached().unwrap_or_default();
-        let records = IndexedRecordReader::new(file.clone(), reached.end);
-        Ok(ObjectLocations { file, index, records, reached })
+        let scan_end = scan.reached().unwrap_or_default();
+        let record_reader = IndexedRecordReader::new(file.clone(), scan_end.end);
+        Ok(ObjectLocations { file, record_offsets, record_reader, scan_end })
     }
 
     /// The end of the last transaction that was read.
     pub fn reached(&self) -> &ScanResumePoint {
-        &self.reached
+        &self.scan_end
     }
 
     /// All objects, ascending.
     pub fn oids(&self) -> impl Iterator<Item = Oid> + '_ {
-        self.index.iter().map(|(oid, _)| oid)
+        self.record_offsets.iter().map(|(oid, _)| oid)
     }
 
     /// Where the record of an object begins in the file.
+    pub fn record_offset(&self, oid: Oid) -> Option<u64> {
+        self.record_offsets.get(oid)
+    }
+
+    #[doc(hidden)]
     pub fn place(&self, oid: Oid) -> Option<u64> {
-        self.index.get(oid)
+        self.record_offset(oid)
     }
 
     /// The record of an object, which begins with its oid.
     pub fn record(&mut self, oid: Oid) -> Result<Option<&[u8]>, JobError> {
-        match self.index.get(oid) {
-            Some(at) => Ok(Some(&self.records.raw(oid, at)?[16..])),
+        match self.record_offsets.get(oid) {
+            Some(at) => Ok(Some(&self.record_reader.raw(oid, at)?[16..])),
             None => Ok(None),
         }
     }
 
     /// Writes the records of a base at the offsets that its offset map gives.
-    pub fn lay_out(&mut self, map: &OffsetMap, to: &dyn DiskFile) -> Result<BaseLayout, JobError> {
-        let start = map.shape().start;
+    pub fn lay_out(
+        &mut self,
+        map: &OffsetMap,
+        target_file: &dyn DiskFile,
+    ) -> Result<BaseLayout, JobError> {
+        let start = map.map_layout().start;
         let places = map.places()?;
         let mut layout = BaseLayout { gaps: Vec::new(), unknown: None };
-        let mut out = ContiguousWriteBuffer { to, at: 0, bytes: Vec::new() };
-        let mut end = RECORDS_AT;
+        let mut out = ContiguousWriteBuffer { target_file, start_offset: 0, bytes: Vec::new() };
+        let mut end = FIRST_RECORD_OFFSET;
         for (nth, (offset, oid)) in places.iter().enumerate() {
-            layout.gap(end, *offset);
+            layout.add_gap(end, *offset);
             end = places.get(nth + 1).map_or(start, |(next, _)| *next);
-            match self.index.get(*oid) {
+            match self.record_offsets.get(*oid) {
                 None => layout.unknown = layout.unknown.or(Some(*oid)),
                 Some(at) => {
-                    let raw = self.records.raw(*oid, at)?;
+                    let raw = self.record_reader.raw(*oid, at)?;
                     if raw.len() as u64 == end - offset {
                         out.push(*offset, raw)?;
                         continue;
                     }
                 }
             }
-            layout.gap(*offset, end);
+            layout.add_gap(*offset, end);
         }
-        layout.gap(end, start);
+        layout.add_gap(end, start);
         out.flush()?;
         Ok(layout)
     }
@@ -119,13 +128,13 @@ impl ObjectLocations {
         let mut newer_records = IndexedRecordReader::new(newer.clone(), scan.position().1);
         loop {
             let mut found = Vec::new();
-            let progress = scan.step(STEP_BYTES, &mut |item| {
+            let progress = scan.step(READ_BYTES_PER_STEP, &mut |item| {
                 for_each_record(&item, |oid, offset| found.push((oid, offset)));
             })?;
             for (oid, offset) in found {
-                if let Some(at) = self.index.get(oid)
+                if let Some(at) = self.record_offsets.get(oid)
                     && unmatched.contains(oid.0)
-                    && self.records.raw(oid, at)? == newer_records.raw(oid, offset)?
+                    && self.record_reader.raw(oid, at)? == newer_records.raw(oid, offset)?
                 {
                     unmatched.remove(oid.0);
                 }
@@ -139,19 +148,20 @@ impl ObjectLocations {
     /// Follows all references from the root, and returns the visited objects. `dangling` is called for each reference
     /// to a missing object, with the referring object and the missing oid.
     pub fn walk(&self, dangling: &mut dyn FnMut(Oid, Oid)) -> Result<RoaringTreemap, JobError> {
-        let mut records = IndexedRecordReader::new(self.file.clone(), self.records.end());
+        let mut records =
+            IndexedRecordReader::new(self.file.clone(), self.record_reader.readable_end());
         let mut walk = ReachabilityWalk::default();
-        walk.add(Oid::ROOT, &self.index);
-        while let Some((oid, raw)) = walk.next(&self.index, &mut records)? {
+        walk.enqueue_if_unseen(Oid::ROOT, &self.record_offsets);
+        while let Some((oid, raw)) = walk.visit_next_object(&self.record_offsets, &mut records)? {
             let refs = refs(&raw[16..]).into_iter().flatten();
-            refs.filter(|to| !self.index.contains(*to)).for_each(|to| dangling(oid, to));
+            refs.filter(|to| !self.record_offsets.contains(*to)).for_each(|to| dangling(oid, to));
         }
-        Ok(walk.seen)
+        Ok(walk.seen_oids)
     }
 }
 
 impl BaseLayout {
-    fn gap(&mut self, from: u64, to: u64) {
+    fn add_gap(&mut self, from: u64, to: u64) {
         match self.gaps.last_mut() {
             _ if from >= to => {}
             Some(last) if last.end == from => last.end = to,
@@ -162,16 +172,18 @@ impl BaseLayout {
 
 /// Consecutive bytes to write.
 struct ContiguousWriteBuffer<'a> {
-    to: &'a dyn DiskFile,
-    at: u64,
+    target_file: &'a dyn DiskFile,
+    start_offset: u64,
     bytes: Vec<u8>,
 }
 
 impl ContiguousWriteBuffer<'_> {
     fn push(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        if offset != self.at + self.bytes.len() as u64 || self.bytes.len() >= WRITE_BYTES {
+        if offset != self.start_offset + self.bytes.len() as u64
+            || self.bytes.len() >= WRITE_BUFFER_BYTES
+        {
             self.flush()?;
-            self.at = offset;
+            self.start_offset = offset;
         }
         self.bytes.extend_from_slice(bytes);
         Ok(())
@@ -179,7 +191,7 @@ impl ContiguousWriteBuffer<'_> {
 
     fn flush(&mut self) -> Result<(), DiskError> {
         if !self.bytes.is_empty() {
-            self.to.write_at(self.at, &self.bytes)?;
+            self.target_file.write_at(self.start_offset, &self.bytes)?;
             self.bytes.clear();
         }
         Ok(())

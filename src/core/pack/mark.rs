@@ -10,7 +10,9 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::walk::{IndexBuildingScan, IndexedRecordReader, ReachabilityWalk};
-use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES, STEP_OBJECTS, between};
+use super::{
+    JobError, JobOutcome, JobStepResult, OBJECTS_PER_STEP_MAX, STEP_BYTES, scale_progress,
+};
 use crate::shelf::DamageMap;
 use crate::storage::Disk;
 use crate::types::{Oid, Seq};
@@ -30,23 +32,23 @@ pub struct MarkResult {
     pub kept_bytes: u64,
     /// The file as read so far, which only jobs use. None in a replay, which runs no jobs.
     #[serde(skip)]
-    pub(super) history: Option<Box<IndexBuildingScan>>,
+    pub(super) source_scan: Option<Box<IndexBuildingScan>>,
     /// The objects that the root reaches as of P. The next field is the length of their records.
-    reached: RoaringTreemap,
-    reached_bytes: u64,
+    reachable_oids: RoaringTreemap,
+    reachable_bytes: u64,
 }
 
 /// The job that computes a [`MarkResult`].
 pub struct MarkJob {
-    file: String,
-    p: Seq,
-    f: Seq,
+    file_name: String,
+    root_walk_seq: Seq,
+    cut_seq: Seq,
     /// Length of the records that were visited from the root, and then from the objects that changed since P.
     reached_bytes: u64,
     touched_bytes: u64,
-    skipped: u64,
-    walked: u64,
-    moved: u64,
+    earlier_mark_read_bytes: u64,
+    finished_walks_read_bytes: u64,
+    total_read_bytes: u64,
     damage_map: Option<Arc<DamageMap>>,
     stage: MarkStage,
 }
@@ -68,25 +70,30 @@ enum MarkStage {
 impl MarkJob {
     /// A mark with P = F.
     pub fn new(file: String, p: Seq) -> MarkJob {
-        MarkJob::begin(file, p, p, MarkStage::Start)
+        MarkJob::starting_with(file, p, p, MarkStage::Start)
     }
 
     /// A mark at (P, F).
     pub fn between(file: String, p: Seq, f: Seq) -> MarkJob {
         assert!(p <= f, "a mark from {p} to {f}");
-        MarkJob::begin(file, p, f, MarkStage::Start)
+        MarkJob::starting_with(file, p, f, MarkStage::Start)
     }
 
-    fn begin(file: String, p: Seq, f: Seq, stage: MarkStage) -> MarkJob {
+    fn starting_with(
+        file_name: String,
+        root_walk_seq: Seq,
+        cut_seq: Seq,
+        stage: MarkStage,
+    ) -> MarkJob {
         MarkJob {
-            file,
-            p,
-            f,
+            file_name,
+            root_walk_seq,
+            cut_seq,
             reached_bytes: 0,
             touched_bytes: 0,
-            skipped: 0,
-            walked: 0,
-            moved: 0,
+            earlier_mark_read_bytes: 0,
+            finished_walks_read_bytes: 0,
+            total_read_bytes: 0,
             damage_map: None,
             stage,
         }
@@ -100,34 +107,45 @@ impl MarkJob {
     /// Extends a mark to a later F. `file` must be the same as for the first mark.
     pub fn extend(file: String, marked: MarkResult, f: Seq) -> MarkJob {
         assert!(marked.f <= f, "a mark at {} cannot be extended to {f}", marked.f);
-        let Some(history) = marked.history else { return MarkJob::new(file, f) };
-        let reached_bytes = marked.reached_bytes;
-        let skipped = history.position().0;
-        let stage = MarkStage::ReadOn(history, marked.reached);
-        MarkJob { reached_bytes, skipped, ..MarkJob::begin(file, marked.p, f, stage) }
+        let Some(history) = marked.source_scan else { return MarkJob::new(file, f) };
+        let reached_bytes = marked.reachable_bytes;
+        let earlier_mark_read_bytes = history.read_and_total_bytes().0;
+        let stage = MarkStage::ReadOn(history, marked.reachable_oids);
+        MarkJob {
+            reached_bytes,
+            earlier_mark_read_bytes,
+            ..MarkJob::starting_with(file, marked.p, f, stage)
+        }
     }
 
-    pub(super) fn moved(&self) -> u64 {
-        self.moved
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.total_read_bytes
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let permille = match std::mem::replace(&mut self.stage, MarkStage::Over) {
             MarkStage::Start => {
                 let history = match self.damage_map.take() {
-                    Some(damage_map) => {
-                        IndexBuildingScan::skipping_damage(disk, &self.file, self.p, damage_map)?
+                    Some(damage_map) => IndexBuildingScan::skipping_damage(
+                        disk,
+                        &self.file_name,
+                        self.root_walk_seq,
+                        damage_map,
+                    )?,
+                    None => {
+                        IndexBuildingScan::new(disk, &self.file_name, Some(self.root_walk_seq))?
                     }
-                    None => IndexBuildingScan::new(disk, &self.file, Some(self.p))?,
                 };
                 self.stage = MarkStage::Read(Box::new(history));
                 0
             }
             MarkStage::Read(history) => self.read(history)?,
-            MarkStage::Reach(history, walk, records) => self.reach(history, walk, records)?,
-            MarkStage::ReadOn(history, reached) => self.continue_reading(history, reached)?,
+            MarkStage::Reach(history, walk, records) => {
+                self.walk_from_root(history, walk, records)?
+            }
+            MarkStage::ReadOn(history, reached) => self.read_up_to_cut(history, reached)?,
             MarkStage::Close(history, reached, walk, records) => {
-                match self.close(history, reached, walk, records)? {
+                match self.walk_from_touched_objects(history, reached, walk, records)? {
                     Some(marked) => return Ok(JobStepResult::Done(JobOutcome::Marked(marked))),
                     None => 950,
                 }
@@ -139,88 +157,101 @@ impl MarkJob {
 
     fn read(&mut self, mut history: Box<IndexBuildingScan>) -> Result<u32, JobError> {
         let reached = history.step()?;
-        let (part, whole) = history.position();
-        self.moved = part;
+        let (part, whole) = history.read_and_total_bytes();
+        self.total_read_bytes = part;
         if !reached {
             self.stage = MarkStage::Read(history);
-            return Ok(between(0, 400, part, whole));
+            return Ok(scale_progress(0, 400, part, whole));
         }
-        if !history.index.contains(Oid::ROOT) {
-            return Err(JobError::NoRoot { p: self.p });
+        if !history.record_offsets.contains(Oid::ROOT) {
+            return Err(JobError::NoRoot { p: self.root_walk_seq });
         }
         let mut walk = ReachabilityWalk::default();
-        walk.add(Oid::ROOT, &history.index);
-        let records = history.records();
+        walk.enqueue_if_unseen(Oid::ROOT, &history.record_offsets);
+        let records = history.record_reader();
         self.stage = MarkStage::Reach(history, walk, records);
         Ok(400)
     }
 
-    fn reach(
+    fn walk_from_root(
         &mut self,
         history: Box<IndexBuildingScan>,
         mut walk: ReachabilityWalk,
         mut records: IndexedRecordReader,
     ) -> Result<u32, JobError> {
-        let is_finished = walk_some(&history, &mut walk, &mut records, &mut self.reached_bytes)?;
-        self.count(&history, &records);
+        let is_finished =
+            walk_one_step(&history, &mut walk, &mut records, &mut self.reached_bytes)?;
+        self.update_read_bytes(&history, &records);
         if is_finished {
-            self.walked += records.read;
-            self.stage = MarkStage::ReadOn(history, walk.seen);
+            self.finished_walks_read_bytes += records.bytes_read;
+            self.stage = MarkStage::ReadOn(history, walk.seen_oids);
             return Ok(800);
         }
-        let (part, whole) = walk.progress(&history.index);
+        let (part, whole) = walk.visited_and_total_count(&history.record_offsets);
         self.stage = MarkStage::Reach(history, walk, records);
-        Ok(between(400, 800, part, whole))
+        Ok(scale_progress(400, 800, part, whole))
     }
 
-    fn continue_reading(
+    fn read_up_to_cut(
         &mut self,
         mut history: Box<IndexBuildingScan>,
         reached: RoaringTreemap,
     ) -> Result<u32, JobError> {
-        history.aim(self.f)?;
+        history.extend_to_seq(self.cut_seq)?;
         if !history.step()? {
             self.stage = MarkStage::ReadOn(history, reached);
             return Ok(850);
         }
-        let mut walk = ReachabilityWalk::beyond(reached.clone());
-        for oid in history.touched.iter().flatten() {
-            walk.add(Oid(oid), &history.index);
+        let mut walk = ReachabilityWalk::skipping_oids(reached.clone());
+        for oid in history.touched_oids.iter().flatten() {
+            walk.enqueue_if_unseen(Oid(oid), &history.record_offsets);
         }
-        let records = history.records();
+        let records = history.record_reader();
         self.stage = MarkStage::Close(history, reached, walk, records);
         Ok(900)
     }
 
-    fn close(
+    fn walk_from_touched_objects(
         &mut self,
         history: Box<IndexBuildingScan>,
-        reached: RoaringTreemap,
+        reachable_oids: RoaringTreemap,
         mut walk: ReachabilityWalk,
         mut records: IndexedRecordReader,
     ) -> Result<Option<MarkResult>, JobError> {
-        let is_finished = walk_some(&history, &mut walk, &mut records, &mut self.touched_bytes)?;
-        self.count(&history, &records);
+        let is_finished =
+            walk_one_step(&history, &mut walk, &mut records, &mut self.touched_bytes)?;
+        self.update_read_bytes(&history, &records);
         if !is_finished {
-            self.stage = MarkStage::Close(history, reached, walk, records);
+            self.stage = MarkStage::Close(history, reachable_oids, walk, records);
             return Ok(None);
         }
-        let kept = walk.seen;
-        let dead = history.index.oids() - &kept;
-        let reached_bytes = self.reached_bytes;
-        let kept_bytes = reached_bytes + self.touched_bytes;
-        let MarkJob { p, f, .. } = *self;
+        let kept = walk.seen_oids;
+        let dead = history.record_offsets.oids() - &kept;
+        let reachable_bytes = self.reached_bytes;
+        let kept_bytes = reachable_bytes + self.touched_bytes;
+        let MarkJob { root_walk_seq: p, cut_seq: f, .. } = *self;
         let history = Some(history);
-        Ok(Some(MarkResult { p, f, kept, dead, kept_bytes, history, reached, reached_bytes }))
+        Ok(Some(MarkResult {
+            p,
+            f,
+            kept,
+            dead,
+            kept_bytes,
+            source_scan: history,
+            reachable_oids,
+            reachable_bytes,
+        }))
     }
 
-    fn count(&mut self, history: &IndexBuildingScan, records: &IndexedRecordReader) {
-        self.moved = history.position().0 - self.skipped + self.walked + records.read;
+    fn update_read_bytes(&mut self, history: &IndexBuildingScan, records: &IndexedRecordReader) {
+        self.total_read_bytes = history.read_and_total_bytes().0 - self.earlier_mark_read_bytes
+            + self.finished_walks_read_bytes
+            + records.bytes_read;
     }
 }
 
 /// Performs one bounded part of a walk. Returns true when the walk is over.
-fn walk_some(
+fn walk_one_step(
     history: &IndexBuildingScan,
     walk: &mut ReachabilityWalk,
     records: &mut IndexedRecordReader,
@@ -228,8 +259,10 @@ fn walk_some(
 ) -> Result<bool, JobError> {
     let mut objects = 0;
     let mut bytes = 0;
-    while objects < STEP_OBJECTS && bytes < STEP_BYTES {
-        let Some((_, raw)) = walk.next(&history.index, records)? else { return Ok(true) };
+    while objects < OBJECTS_PER_STEP_MAX && bytes < STEP_BYTES {
+        let Some((_, raw)) = walk.visit_next_object(&history.record_offsets, records)? else {
+            return Ok(true);
+        };
         objects += 1;
         bytes += raw.len() as u64;
         *visited_bytes += raw.len() as u64;

@@ -39,14 +39,14 @@ pub use verify_blocks::{BlockVerdict, BlockVerifier, HashCheckPlan};
 
 use crate::shelf::{
     DamageReportingError, FileChainVerifier, IndexWriter, NewlySavedIndex, OpenedShelf, ShelfError,
-    ShelfLoader, VerifySummary, blocks_of, reconstruct,
+    ShelfLoader, VerifySummary, blocks_covering, reconstruct,
 };
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
 
 /// Bytes that a step reads or writes, approximately. A node offers the processor to other threads after each step.
 const STEP_BYTES: u64 = 128 << 10;
-const STEP_OBJECTS: u32 = 1000;
+const OBJECTS_PER_STEP_MAX: u32 = 1000;
 
 /// Long work on files, to be called in steps until it is done. A caller that stops before that, or after an error, must
 /// call `abandon`, because an unfinished file should not use space on a disk that may be full.
@@ -145,7 +145,7 @@ pub struct FinishedBase {
 impl DamageReportingError for JobError {
     fn blocks(&self) -> Vec<u64> {
         match self {
-            JobError::Changed { offset, .. } => blocks_of(*offset, offset + 1).collect(),
+            JobError::Changed { offset, .. } => blocks_covering(*offset, offset + 1).collect(),
             JobError::Shelf(error) => error.blocks(),
             JobError::Disk(error) => error.blocks(),
             _ => Vec::new(),
@@ -246,7 +246,7 @@ impl Job {
             }
             Job::Opening(loader) => Ok(match loader.step(STEP_BYTES)? {
                 Some(opened) => JobStepResult::Done(JobOutcome::Opened(Box::new(opened))),
-                None => JobStepResult::More { permille: loader.permille() },
+                None => JobStepResult::More { permille: loader.progress_permille() },
             }),
             Job::List(list) => list.step(disk),
             Job::Check(check) => check.step(disk),
@@ -278,11 +278,11 @@ impl Job {
     /// Bytes read and written so far.
     pub fn moved(&self) -> u64 {
         match self {
-            Job::Mark(mark) => mark.moved(),
-            Job::Build(build) => build.moved(),
-            Job::Opening(loader) => loader.read_bytes(),
+            Job::Mark(mark) => mark.bytes_read(),
+            Job::Build(build) => build.bytes_read_and_written(),
+            Job::Opening(loader) => loader.bytes_read(),
             Job::Verify { verify, .. } => verify.moved(),
-            Job::Judge(judge) => judge.moved(),
+            Job::Judge(judge) => judge.bytes_read(),
             Job::Index(indexing) => indexing.moved(),
             _ => 0,
         }
@@ -291,7 +291,7 @@ impl Job {
     /// Removes the unfinished file, if possible. Otherwise the next start finds it.
     pub fn abandon(self, disk: &dyn Disk) {
         if let Job::Build(build) = self {
-            build.abandon(disk);
+            build.remove_output_file(disk);
         }
     }
 
@@ -306,7 +306,7 @@ impl Job {
 }
 
 /// The fraction `part / whole`, scaled to the range from `from` to `to`.
-fn between(from: u32, to: u32, part: u64, whole: u64) -> u32 {
+fn scale_progress(from: u32, to: u32, part: u64, whole: u64) -> u32 {
     let share = (part.min(whole) as f64) / (whole.max(1) as f64);
     from + (f64::from(to - from) * share) as u32
 }

@@ -7,49 +7,49 @@ use sha1::{Digest, Sha1};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Chain;
 
-const WRITE_BYTES: u64 = 1 << 20;
+const WRITE_BUFFER_BYTES: u64 = 1 << 20;
 /// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for this much I/O.
-const SYNC_EVERY: u64 = 256 << 10;
+const SYNC_INTERVAL_BYTES: u64 = 256 << 10;
 
 /// A file that is written from its beginning to its end.
 pub(super) struct PackOutputWriter {
     pub file: Arc<dyn DiskFile>,
-    at: u64,
+    buffer_start_offset: u64,
     buf: Vec<u8>,
-    unsynced: u64,
-    pub sync_every: u64,
+    unsynced_bytes: u64,
+    pub sync_interval_bytes: u64,
     /// During the second pass of a restore: the hash of its bytes, and the end of the file.
-    second_pass: Option<(Sha1, u64)>,
+    second_pass_hash_and_end: Option<(Sha1, u64)>,
 }
 
 impl PackOutputWriter {
     pub fn new(file: Arc<dyn DiskFile>) -> PackOutputWriter {
         PackOutputWriter {
             file,
-            at: 0,
+            buffer_start_offset: 0,
             buf: Vec::new(),
-            unsynced: 0,
-            sync_every: SYNC_EVERY,
-            second_pass: None,
+            unsynced_bytes: 0,
+            sync_interval_bytes: SYNC_INTERVAL_BYTES,
+            second_pass_hash_and_end: None,
         }
     }
 
     pub fn end(&self) -> u64 {
-        self.at + self.buf.len() as u64
+        self.buffer_start_offset + self.buf.len() as u64
     }
 
-    pub fn written(&self) -> u64 {
-        self.second_pass.as_ref().map_or(self.end(), |(_, end)| *end)
+    pub fn output_file_bytes(&self) -> u64 {
+        self.second_pass_hash_and_end.as_ref().map_or(self.end(), |(_, end)| *end)
     }
 
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
-        self.room()?.extend_from_slice(bytes);
+        self.buffer_with_space()?.extend_from_slice(bytes);
         Ok(())
     }
 
     /// The buffer to append to, flushed first if it is full.
-    pub fn room(&mut self) -> Result<&mut Vec<u8>, DiskError> {
-        if self.buf.len() as u64 >= WRITE_BYTES.min(self.sync_every) {
+    pub fn buffer_with_space(&mut self) -> Result<&mut Vec<u8>, DiskError> {
+        if self.buf.len() as u64 >= WRITE_BUFFER_BYTES.min(self.sync_interval_bytes) {
             self.flush()?;
         }
         Ok(&mut self.buf)
@@ -58,36 +58,37 @@ impl PackOutputWriter {
     /// Writes out the buffer. Records were checked when read, and the checksums for reading them back come from the
     /// written bytes. Corruption in between is found by another node's build, or by the second pass of a restore.
     pub fn flush(&mut self) -> Result<(), DiskError> {
-        match &mut self.second_pass {
+        match &mut self.second_pass_hash_and_end {
             Some((hash, _)) => hash.update(&self.buf),
             None => {
-                self.file.write_at(self.at, &self.buf)?;
-                self.unsynced += self.buf.len() as u64;
+                self.file.write_at(self.buffer_start_offset, &self.buf)?;
+                self.unsynced_bytes += self.buf.len() as u64;
             }
         }
-        self.at = self.end();
+        self.buffer_start_offset = self.end();
         self.buf.clear();
         // A single sync at the end would occupy the disk for seconds, and delay the syncs of commits.
-        if self.unsynced >= self.sync_every {
+        if self.unsynced_bytes >= self.sync_interval_bytes {
             self.file.sync()?;
-            self.unsynced = 0;
+            self.unsynced_bytes = 0;
         }
         Ok(())
     }
 
     /// After a flush: begins again at offset 0, and only hashes what follows.
     pub fn begin_second_pass(&mut self) {
-        self.second_pass = Some((Sha1::new(), std::mem::take(&mut self.at)));
+        self.second_pass_hash_and_end =
+            Some((Sha1::new(), std::mem::take(&mut self.buffer_start_offset)));
     }
 
     pub fn is_second_pass(&self) -> bool {
-        self.second_pass.is_some()
+        self.second_pass_hash_and_end.is_some()
     }
 
     /// After a flush: returns the hash of the second pass, if there was one. Writing continues at the end of the file.
     pub fn end_second_pass(&mut self) -> Option<Chain> {
-        let (hash, end) = self.second_pass.take()?;
-        self.at = end;
+        let (hash, end) = self.second_pass_hash_and_end.take()?;
+        self.buffer_start_offset = end;
         Some(Chain(hash.finalize().into()))
     }
 }

@@ -3,32 +3,36 @@
 //! Before each step of a job, the caller asks how long to wait. A node waits on the job's thread, the simulator in its
 //! event queue. Only a little unused time is saved up, so that a job that was idle cannot occupy the disk afterwards.
 
-const SAVED_US_MAX: u64 = 200_000;
+const IDLE_CREDIT_US_MAX: u64 = 200_000;
 
 /// The rate limiter of one job: counts the job's bytes since a starting time.
 #[derive(Default)]
 pub struct JobRateLimiter {
-    rate: u64,
+    bytes_per_second: u64,
     since_us: u64,
-    moved_before: u64,
+    bytes_at_window_start: u64,
 }
 
 impl JobRateLimiter {
     /// How long to wait before the next step, in microseconds. `moved`: bytes read and written so far. `rate`: bytes
     /// per second, 0 for unlimited.
     pub fn wait_us(&mut self, now_us: u64, moved: u64, rate: u64) -> u64 {
-        if rate != self.rate {
-            *self = JobRateLimiter { rate, since_us: now_us, moved_before: moved };
+        if rate != self.bytes_per_second {
+            *self = JobRateLimiter {
+                bytes_per_second: rate,
+                since_us: now_us,
+                bytes_at_window_start: moved,
+            };
         }
         if rate == 0 {
             return 0;
         }
-        let took_us =
-            u128::from(moved.saturating_sub(self.moved_before)) * 1_000_000 / u128::from(rate);
+        let took_us = u128::from(moved.saturating_sub(self.bytes_at_window_start)) * 1_000_000
+            / u128::from(rate);
         let due_us = self.since_us.saturating_add(u64::try_from(took_us).unwrap_or(u64::MAX));
-        if now_us > due_us.saturating_add(SAVED_US_MAX) {
-            self.since_us = now_us - SAVED_US_MAX;
-            self.moved_before = moved;
+        if now_us > due_us.saturating_add(IDLE_CREDIT_US_MAX) {
+            self.since_us = now_us - IDLE_CREDIT_US_MAX;
+            self.bytes_at_window_start = moved;
         }
         due_us.saturating_sub(now_us)
     }
@@ -55,6 +59,6 @@ mod tests {
         pace.wait_us(0, 0, 1000);
         assert_eq!(pace.wait_us(60_000_000, 100, 1000), 0);
         let wait_us = pace.wait_us(60_000_000, 1100, 1000);
-        assert_eq!(wait_us, 1_000_000 - SAVED_US_MAX);
+        assert_eq!(wait_us, 1_000_000 - IDLE_CREDIT_US_MAX);
     }
 }

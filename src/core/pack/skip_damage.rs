@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::walk::place;
+use super::walk::index_record_offsets;
 use super::{JobError, STEP_BYTES};
 use crate::shelf::{
     self, DamageMap, DamagedTxRange, OidMap, PREFIX, Reader, Scan, ScanResumePoint, ScanStepResult,
-    ShelfError, blocks_of, u64_at,
+    ShelfError, blocks_covering, read_be_u64_at,
 };
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::view::{ReadOnlyFileAdapter, ReadableFile};
@@ -26,10 +26,10 @@ use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::{Chain, Epoch, Oid, Tip};
 
 /// Greatest number of damaged blocks. They are kept in memory: 64 MiB.
-const BLOCKS_MAX: usize = 16 << 10;
-const STEP_PLACES: usize = 8 << 10;
+const DAMAGED_BLOCKS_MAX: usize = 16 << 10;
+const OFFSETS_PER_STEP: usize = 8 << 10;
 /// Placeholder offset in the index for an object of the base whose slot in the offset map is lost.
-const NOWHERE: u64 = 1;
+const LOST_RECORD_OFFSET: u64 = 1;
 
 /// The byte ranges of a file that are damaged, or cannot be distinguished from damaged ones.
 #[derive(Clone, Default)]
@@ -40,20 +40,21 @@ pub(super) struct UnverifiableByteRanges {
 
 impl UnverifiableByteRanges {
     /// Whether any byte of the record that begins at `offset` and has at least `len` bytes is lost.
-    pub fn touches(&self, offset: u64, len: u64) -> bool {
+    pub fn overlaps_record(&self, offset: u64, len: u64) -> bool {
         let first = self.ranges.partition_point(|range| range.end <= offset);
-        offset == NOWHERE || self.ranges.get(first).is_some_and(|range| range.start < offset + len)
+        offset == LOST_RECORD_OFFSET
+            || self.ranges.get(first).is_some_and(|range| range.start < offset + len)
     }
 }
 
-/// The part of a job that reads up to `DamageMap::last`.
+/// The part of a job that reads up to `DamageMap::tip_after_damage`.
 pub(super) struct DamageSkippingScan {
     damage_map: Arc<DamageMap>,
     /// A view of the file that returns the damaged blocks without verifying their checksums.
     file: Arc<dyn DiskFile>,
     stage: DamageScanStage,
-    lost: UnverifiableByteRanges,
-    at: u64,
+    unverifiable_ranges: UnverifiableByteRanges,
+    furthest_offset: u64,
 }
 
 /// The stage that a [`DamageSkippingScan`] is in, with the working state of that stage.
@@ -91,62 +92,75 @@ impl DamageSkippingScan {
         file: Arc<dyn DiskFile>,
         damage_map: Arc<DamageMap>,
     ) -> Result<DamageSkippingScan, JobError> {
-        if damage_map.blocks.len() > BLOCKS_MAX {
+        if damage_map.blocks.len() > DAMAGED_BLOCKS_MAX {
             let name = file.name().to_owned();
             let blocks = damage_map.blocks.len() as u64;
             return Err(JobError::TooDamaged { name, blocks });
         }
         let mut blocks = BTreeMap::new();
         for block in &damage_map.blocks {
-            let len = CHECK_BLOCK.min(damage_map.len.saturating_sub(*block));
+            let len = CHECK_BLOCK.min(damage_map.file_len.saturating_sub(*block));
             blocks.insert(*block, read_unchecked(&*file, *block, len as usize)?);
         }
-        let file: Arc<dyn DiskFile> =
-            Arc::new(ReadOnlyFileAdapter(DamageSnapshotFile { file, blocks, len: damage_map.len }));
+        let file: Arc<dyn DiskFile> = Arc::new(ReadOnlyFileAdapter(DamageSnapshotFile {
+            file,
+            damaged_block_bytes: blocks,
+            original_len: damage_map.file_len,
+        }));
         let stage =
-            DamageScanStage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base.offset)));
-        let lost = UnverifiableByteRanges::default();
-        Ok(DamageSkippingScan { damage_map, file, stage, lost, at: 0 })
+            DamageScanStage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base_tip.offset)));
+        let unverifiable_ranges = UnverifiableByteRanges::default();
+        Ok(DamageSkippingScan { damage_map, file, stage, unverifiable_ranges, furthest_offset: 0 })
     }
 
     /// The scan that continues after the damage. Its file must only be read where nothing is lost.
-    pub fn onward(&self) -> Result<Scan, JobError> {
-        Ok(self.scan_from(self.damage_map.last(), self.damage_map.time_us, self.file.len()?))
+    pub fn scan_after_damage(&self) -> Result<Scan, JobError> {
+        Ok(self.scan_from(
+            self.damage_map.tip_after_damage(),
+            self.damage_map.time_after_damage_us,
+            self.file.len()?,
+        ))
     }
 
     pub fn position(&self) -> u64 {
-        self.at
+        self.furthest_offset
     }
 
     /// Reads one part. Returns the lost ranges once all parts are read.
     pub fn step(&mut self, index: &mut OidMap) -> Result<Option<UnverifiableByteRanges>, JobError> {
         self.stage = match std::mem::replace(&mut self.stage, DamageScanStage::Over) {
-            DamageScanStage::Base(scan) => self.base(scan, index)?,
-            DamageScanStage::BaseRecords { reader, at } => self.base_records(reader, at, index)?,
-            DamageScanStage::Map { block } => self.map(block, index)?,
-            DamageScanStage::Stretch { gap, scan } => self.stretch(gap, scan, index)?,
-            DamageScanStage::Gap { gap, valid } => self.gap(gap, valid)?,
-            DamageScanStage::Places { done } => self.places(done, index),
-            DamageScanStage::Over => return Ok(Some(std::mem::take(&mut self.lost))),
+            DamageScanStage::Base(scan) => self.scan_base(scan, index)?,
+            DamageScanStage::BaseRecords { reader, at } => {
+                self.index_unverified_base(reader, at, index)?
+            }
+            DamageScanStage::Map { block } => self.index_offset_map_block(block, index)?,
+            DamageScanStage::Stretch { gap, scan } => {
+                self.scan_undamaged_stretch(gap, scan, index)?
+            }
+            DamageScanStage::Gap { gap, valid } => self.verify_damaged_transactions(gap, valid)?,
+            DamageScanStage::Places { done } => self.index_damaged_records(done, index),
+            DamageScanStage::Over => {
+                return Ok(Some(std::mem::take(&mut self.unverifiable_ranges)));
+            }
         };
         Ok(None)
     }
 
     fn scan_from(&self, tip: Tip, time_us: u64, end: u64) -> Scan {
         let reached = ScanResumePoint::after(self.damage_map.seal, tip, time_us);
-        Scan::going_on(self.file.clone(), end, &reached)
+        Scan::resume_from(self.file.clone(), end, &reached)
     }
 
     /// Performs one step of a scan that must end with `chain`. Returns whether the scan has ended.
-    fn scan_to(
+    fn step_scan_towards_chain(
         &mut self,
         scan: &mut Scan,
         chain: Chain,
         index: &mut OidMap,
     ) -> Result<bool, ShelfError> {
-        let progress = scan.step(STEP_BYTES, &mut |found| place(index, &found))?;
+        let progress = scan.step(STEP_BYTES, &mut |found| index_record_offsets(index, &found))?;
         let (at, end) = scan.position();
-        self.at = self.at.max(at);
+        self.furthest_offset = self.furthest_offset.max(at);
         if matches!(progress, ScanStepResult::More) {
             return Ok(false);
         }
@@ -157,24 +171,24 @@ impl DamageSkippingScan {
         }
     }
 
-    fn base(
+    fn scan_base(
         &mut self,
         mut scan: Box<Scan>,
         index: &mut OidMap,
     ) -> Result<DamageScanStage, JobError> {
-        match self.scan_to(&mut scan, self.damage_map.base.chain, index) {
+        match self.step_scan_towards_chain(&mut scan, self.damage_map.base_tip.chain, index) {
             Ok(false) => Ok(DamageScanStage::Base(scan)),
-            Ok(true) => Ok(self.towards(0)),
-            Err(error) if !self.damage_map.is_in_base() => Err(error.into()),
+            Ok(true) => Ok(self.stage_before_gap(0)),
+            Err(error) if !self.damage_map.has_damage_in_base() => Err(error.into()),
             // A damaged length can lead past the end of the base.
             Err(ShelfError::Io(error)) if !matches!(error, DiskError::Short { .. }) => {
                 Err(error.into())
             }
             Err(_) => {
                 *index = OidMap::new();
-                self.lose(0..self.damage_map.base.offset);
-                let map_at = self.damage_map.map.shape().start;
-                if self.lost.touches(0, map_at) {
+                self.mark_unverifiable(0..self.damage_map.base_tip.offset);
+                let map_at = self.damage_map.offset_map.map_layout().start;
+                if self.unverifiable_ranges.overlaps_record(0, map_at) {
                     return Ok(DamageScanStage::Map { block: 0 });
                 }
                 let reader = Reader::new(self.file.clone(), map_at);
@@ -183,7 +197,7 @@ impl DamageSkippingScan {
         }
     }
 
-    fn base_records(
+    fn index_unverified_base(
         &self,
         mut reader: Reader,
         mut at: u64,
@@ -192,111 +206,117 @@ impl DamageSkippingScan {
         let until = reader.end().min(at + STEP_BYTES);
         while at < until {
             let head = reader.bytes(at, 16)?;
-            let [len, oid] = [0, 8].map(|field| u64_at(head, field).unwrap_or_default());
+            let [len, oid] = [0, 8].map(|field| read_be_u64_at(head, field).unwrap_or_default());
             index.insert(Oid(oid), at);
             at = (at + 8).saturating_add(len);
         }
         Ok(if at < reader.end() {
             DamageScanStage::BaseRecords { reader, at }
         } else {
-            self.towards(0)
+            self.stage_before_gap(0)
         })
     }
 
-    fn map(&self, block: u64, index: &mut OidMap) -> Result<DamageScanStage, JobError> {
-        let Some(oids) = self.damage_map.map.oids_of_block(block) else {
-            return Ok(self.towards(0));
+    fn index_offset_map_block(
+        &self,
+        block: u64,
+        index: &mut OidMap,
+    ) -> Result<DamageScanStage, JobError> {
+        let Some(oids) = self.damage_map.offset_map.oids_of_block(block) else {
+            return Ok(self.stage_before_gap(0));
         };
-        let slots = self.damage_map.map.read_block(&*self.file, block)?;
+        let slots = self.damage_map.offset_map.read_slot_block(&*self.file, block)?;
         for (nth, oid) in
             oids.enumerate().filter(|(_, oid)| self.damage_map.base_oids.contains(*oid))
         {
-            index.insert(Oid(oid), slots.as_ref().map_or(NOWHERE, |slots| slots[nth]));
+            index.insert(Oid(oid), slots.as_ref().map_or(LOST_RECORD_OFFSET, |slots| slots[nth]));
         }
         Ok(DamageScanStage::Map { block: block + 1 })
     }
 
     /// The stage that scans up to `gap`, from the end of the base or of the previous gap.
-    fn towards(&self, gap: usize) -> DamageScanStage {
-        let DamageMap { base, gaps, .. } = &*self.damage_map;
-        let Some(next) = gaps.get(gap) else { return DamageScanStage::Places { done: 0 } };
-        let tip = gaps[..gap].last().map_or(*base, |before| before.after);
+    fn stage_before_gap(&self, gap: usize) -> DamageScanStage {
+        let DamageMap { base_tip, damaged_tx_ranges, .. } = &*self.damage_map;
+        let Some(next) = damaged_tx_ranges.get(gap) else {
+            return DamageScanStage::Places { done: 0 };
+        };
+        let tip = damaged_tx_ranges[..gap].last().map_or(*base_tip, |before| before.end_tip);
         DamageScanStage::Stretch { gap, scan: Box::new(self.scan_from(tip, 0, next.from)) }
     }
 
-    fn stretch(
+    fn scan_undamaged_stretch(
         &mut self,
         gap: usize,
         mut scan: Box<Scan>,
         index: &mut OidMap,
     ) -> Result<DamageScanStage, JobError> {
-        let DamagedTxRange { from, chains, .. } = &self.damage_map.gaps[gap];
-        Ok(if self.scan_to(&mut scan, chains[from], index)? {
+        let DamagedTxRange { from, known_chains, .. } = &self.damage_map.damaged_tx_ranges[gap];
+        Ok(if self.step_scan_towards_chain(&mut scan, known_chains[from], index)? {
             DamageScanStage::Gap { gap, valid: Vec::new() }
         } else {
             DamageScanStage::Stretch { gap, scan }
         })
     }
 
-    fn gap(
+    fn verify_damaged_transactions(
         &mut self,
         nth: usize,
         mut valid: Vec<Option<Epoch>>,
     ) -> Result<DamageScanStage, JobError> {
         let damage_map = self.damage_map.clone();
-        let gap = &damage_map.gaps[nth];
-        if valid.len() < gap.ends.len() {
+        let gap = &damage_map.damaged_tx_ranges[nth];
+        if valid.len() < gap.tx_end_offsets.len() {
             valid.push(self.epoch_if_valid(gap, valid.len())?);
-            self.at = self.at.max(gap.ends[valid.len() - 1]);
+            self.furthest_offset = self.furthest_offset.max(gap.tx_end_offsets[valid.len() - 1]);
             return Ok(DamageScanStage::Gap { gap: nth, valid });
         }
-        let mut epoch = gap.after.epoch;
+        let mut epoch = gap.end_tip.epoch;
         let mut unproved = Vec::new();
         for (tx, found) in valid.into_iter().enumerate().rev() {
-            let range = range_of(gap, tx);
+            let range = transaction_byte_range(gap, tx);
             match found {
-                Some(found) if found == epoch || gap.chains.contains_key(&range.end) => {
+                Some(found) if found == epoch || gap.known_chains.contains_key(&range.end) => {
                     epoch = found;
                 }
                 _ => unproved.push(range),
             }
         }
-        unproved.into_iter().rev().for_each(|range| self.lose(range));
-        Ok(self.towards(nth + 1))
+        unproved.into_iter().rev().for_each(|range| self.mark_unverifiable(range));
+        Ok(self.stage_before_gap(nth + 1))
     }
 
     /// The epoch of a transaction of the gap, if it has the right seq and matches its chain.
     fn epoch_if_valid(&self, gap: &DamagedTxRange, nth: usize) -> Result<Option<Epoch>, DiskError> {
-        let range = range_of(gap, nth);
+        let range = transaction_byte_range(gap, nth);
         let mut before = Chain::default();
-        match gap.chains.get(&range.start) {
+        match gap.known_chains.get(&range.start) {
             Some(known) => before = *known,
             None => self.file.read_at(range.start - Chain::LEN as u64, &mut before.0)?,
         }
         let mut bytes = vec![0; (range.end - range.start) as usize];
         self.file.read_at(range.start, &mut bytes)?;
-        let seq = gap.after.seq.0 + 1 + nth as u64 - gap.ends.len() as u64;
+        let seq = gap.end_tip.seq.0 + 1 + nth as u64 - gap.tx_end_offsets.len() as u64;
         let tx = shelf::verify(&before, &bytes).ok().filter(|tx| {
             (tx.len, tx.meta.seq.0) == (bytes.len() as u64, seq)
-                && gap.chains.get(&range.end).is_none_or(|known| *known == tx.chain)
+                && gap.known_chains.get(&range.end).is_none_or(|known| *known == tx.chain)
         });
         Ok(tx.map(|tx| tx.meta.epoch))
     }
 
     /// Records as lost those bytes of the unverified `range` that are in damaged blocks.
-    fn lose(&mut self, range: Range<u64>) {
-        let damaged =
-            blocks_of(range.start, range.end).filter(|at| self.damage_map.blocks.contains(at));
+    fn mark_unverifiable(&mut self, range: Range<u64>) {
+        let damaged = blocks_covering(range.start, range.end)
+            .filter(|at| self.damage_map.blocks.contains(at));
         let parts = damaged.map(|at| at.max(range.start)..range.end.min(at + CHECK_BLOCK));
-        self.lost.ranges.extend(parts);
+        self.unverifiable_ranges.ranges.extend(parts);
     }
 
-    fn places(&self, done: usize, index: &mut OidMap) -> DamageScanStage {
-        let rest = &self.damage_map.places[done..];
+    fn index_damaged_records(&self, done: usize, index: &mut OidMap) -> DamageScanStage {
+        let rest = &self.damage_map.damaged_record_offsets[done..];
         if rest.is_empty() || mutant!(HiddenVersionSkipped) {
             return DamageScanStage::Over;
         }
-        let some = &rest[..rest.len().min(STEP_PLACES)];
+        let some = &rest[..rest.len().min(OFFSETS_PER_STEP)];
         for (oid, offset) in some {
             if index.get(*oid) < Some(*offset) {
                 index.insert(*oid, *offset);
@@ -306,16 +326,16 @@ impl DamageSkippingScan {
     }
 }
 
-fn range_of(gap: &DamagedTxRange, nth: usize) -> Range<u64> {
-    gap.ends[..nth].last().copied().unwrap_or(gap.from)..gap.ends[nth]
+fn transaction_byte_range(gap: &DamagedTxRange, nth: usize) -> Range<u64> {
+    gap.tx_end_offsets[..nth].last().copied().unwrap_or(gap.from)..gap.tx_end_offsets[nth]
 }
 
 /// A checksummed file whose damaged blocks were read once, unchecked, and kept, so the bytes used are the bytes hashed.
 struct DamageSnapshotFile {
     file: Arc<dyn DiskFile>,
-    blocks: BTreeMap<u64, Vec<u8>>,
+    damaged_block_bytes: BTreeMap<u64, Vec<u8>>,
     /// The file had this length, even if the disk has lost its end.
-    len: u64,
+    original_len: u64,
 }
 
 impl ReadableFile for DamageSnapshotFile {
@@ -324,14 +344,14 @@ impl ReadableFile for DamageSnapshotFile {
     }
 
     fn size(&self) -> Result<u64, DiskError> {
-        Ok(self.file.len()?.max(self.len))
+        Ok(self.file.len()?.max(self.original_len))
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let mut at = offset;
         let end = offset + buf.len() as u64;
         let part = |from: u64, to: u64| (from - offset) as usize..(to - offset) as usize;
-        for (block, bytes) in self.blocks.range(offset - offset % CHECK_BLOCK..end) {
+        for (block, bytes) in self.damaged_block_bytes.range(offset - offset % CHECK_BLOCK..end) {
             let from = at.max(*block);
             let to = end.min(block + bytes.len() as u64);
             if from >= to {

@@ -17,12 +17,12 @@ use sha1::{Digest, Sha1};
 
 use super::blocks::BaseBlockHashes;
 use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES};
-use crate::shelf::{TransactionSpan, blocks_of};
+use crate::shelf::{TransactionSpan, blocks_covering};
 use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::Chain;
 
-const READ: u64 = 64 << 10;
+const READ_CHUNK_BYTES: u64 = 64 << 10;
 
 /// One step of a check. The steps use a common value, the *current chain*.
 #[derive(Clone, Serialize, Deserialize)]
@@ -45,19 +45,19 @@ enum HashCheckStep {
 /// it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct HashCheckPlan {
-    items: VecDeque<HashCheckStep>,
+    steps: VecDeque<HashCheckStep>,
 }
 
 impl HashCheckPlan {
     /// Adds the transactions of a span.
     pub fn span(&mut self, span: &TransactionSpan) {
-        self.items.push_back(HashCheckStep::Begin(span.before));
+        self.steps.push_back(HashCheckStep::Begin(span.before));
         let mut from = span.from;
         for end in &span.ends {
-            self.items.push_back(HashCheckStep::Transaction { from, to: *end });
+            self.steps.push_back(HashCheckStep::Transaction { from, to: *end });
             from = *end;
         }
-        self.items.push_back(HashCheckStep::End(span.after.chain));
+        self.steps.push_back(HashCheckStep::End(span.after.chain));
     }
 
     /// Adds the blocks of the base that overlap the 4 KiB blocks at these offsets.
@@ -69,14 +69,14 @@ impl HashCheckPlan {
         };
         let all: BTreeSet<u64> = starts.flat_map(of).collect();
         let item = |block| HashCheckStep::Block { blocks: blocks.clone(), block };
-        self.items.extend(all.into_iter().map(item));
+        self.steps.extend(all.into_iter().map(item));
     }
 
     /// Adds the whole base, with the chain of its seal.
     pub fn base(&mut self, seal_begin: u64, base_end: u64, base_hash: Chain) {
-        self.items.push_back(HashCheckStep::Whole { from: 0, to: seal_begin });
-        self.items.push_back(HashCheckStep::Transaction { from: seal_begin, to: base_end });
-        self.items.push_back(HashCheckStep::End(base_hash));
+        self.steps.push_back(HashCheckStep::Whole { from: 0, to: seal_begin });
+        self.steps.push_back(HashCheckStep::Transaction { from: seal_begin, to: base_end });
+        self.steps.push_back(HashCheckStep::End(base_hash));
     }
 
     /// The ranges of bytes that are covered, in order.
@@ -91,7 +91,7 @@ impl HashCheckPlan {
             }
             HashCheckStep::Begin(_) | HashCheckStep::End(_) => None,
         };
-        self.items.iter().filter_map(range).collect()
+        self.steps.iter().filter_map(range).collect()
     }
 }
 
@@ -110,20 +110,20 @@ pub struct BlockVerdict {
 
 /// The job that checks bytes against agreed hashes.
 pub struct BlockVerifier {
-    name: String,
+    file_name: String,
     file: Option<Arc<dyn DiskFile>>,
-    items: VecDeque<HashCheckStep>,
+    remaining_steps: VecDeque<HashCheckStep>,
     /// The suspect blocks: offset and length. They are read at the beginning.
-    ours: BTreeMap<u64, u64>,
+    suspect_block_lengths: BTreeMap<u64, u64>,
     /// Bytes that replace blocks of the file, by offset.
-    patches: BTreeMap<u64, Bytes>,
-    rot: BTreeSet<u64>,
-    wrong: bool,
-    chain: Chain,
+    replacement_blocks: BTreeMap<u64, Bytes>,
+    other_damaged_blocks: BTreeSet<u64>,
+    has_hash_mismatch: bool,
+    current_chain: Chain,
     /// For the present step: the hash so far, and the offset up to which the bytes are hashed.
-    hash: Sha1,
-    at: Option<u64>,
-    moved: u64,
+    step_hasher: Sha1,
+    hashed_up_to_offset: Option<u64>,
+    total_read_bytes: u64,
 }
 
 impl BlockVerifier {
@@ -134,63 +134,68 @@ impl BlockVerifier {
         plan: HashCheckPlan,
         doubtful: BTreeMap<u64, u64>,
     ) -> BlockVerifier {
-        BlockVerifier { ours: doubtful, ..BlockVerifier::of_theirs(name, plan, BTreeMap::new()) }
+        BlockVerifier {
+            suspect_block_lengths: doubtful,
+            ..BlockVerifier::of_theirs(name, plan, BTreeMap::new())
+        }
     }
 
     /// Checks the file with these blocks in place of its own.
     pub fn of_theirs(
-        name: String,
+        file_name: String,
         plan: HashCheckPlan,
-        patches: BTreeMap<u64, Bytes>,
+        replacement_blocks: BTreeMap<u64, Bytes>,
     ) -> BlockVerifier {
         BlockVerifier {
-            name,
+            file_name,
             file: None,
-            items: plan.items,
-            ours: BTreeMap::new(),
-            patches,
-            rot: BTreeSet::new(),
-            wrong: false,
-            chain: Chain::default(),
-            hash: Sha1::new(),
-            at: None,
-            moved: 0,
+            remaining_steps: plan.steps,
+            suspect_block_lengths: BTreeMap::new(),
+            replacement_blocks,
+            other_damaged_blocks: BTreeSet::new(),
+            has_hash_mismatch: false,
+            current_chain: Chain::default(),
+            step_hasher: Sha1::new(),
+            hashed_up_to_offset: None,
+            total_read_bytes: 0,
         }
     }
 
-    pub(super) fn moved(&self) -> u64 {
-        self.moved
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.total_read_bytes
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let file = match &self.file {
             Some(file) => file.clone(),
             None => {
-                let file = self.file.insert(disk.open(&self.name)?).clone();
-                for (offset, len) in &self.ours {
+                let file = self.file.insert(disk.open(&self.file_name)?).clone();
+                for (offset, len) in &self.suspect_block_lengths {
                     let bytes = read_unchecked(&*file, *offset, *len as usize)?;
-                    self.patches.insert(*offset, bytes.into());
+                    self.replacement_blocks.insert(*offset, bytes.into());
                 }
                 file
             }
         };
-        let until = self.moved + STEP_BYTES;
-        while self.moved < until {
-            let Some(item) = self.items.front().cloned() else { return Ok(self.done(&*file)) };
-            match self.see_to(&item, &*file)? {
+        let until = self.total_read_bytes + STEP_BYTES;
+        while self.total_read_bytes < until {
+            let Some(item) = self.remaining_steps.front().cloned() else {
+                return Ok(self.done(&*file));
+            };
+            match self.run_check_step(&item, &*file)? {
                 HashCheckOutcome::Part => {}
                 HashCheckOutcome::Right => {
-                    self.items.pop_front();
-                    self.at = None;
-                    self.hash = Sha1::new();
+                    self.remaining_steps.pop_front();
+                    self.hashed_up_to_offset = None;
+                    self.step_hasher = Sha1::new();
                 }
-                HashCheckOutcome::Wrong => self.look_only(),
+                HashCheckOutcome::Wrong => self.fail_and_only_find_damage(),
             }
         }
         Ok(JobStepResult::More { permille: 0 })
     }
 
-    fn see_to(
+    fn run_check_step(
         &mut self,
         item: &HashCheckStep,
         file: &dyn DiskFile,
@@ -198,52 +203,52 @@ impl BlockVerifier {
         let outcome = |right| if right { HashCheckOutcome::Right } else { HashCheckOutcome::Wrong };
         Ok(match item {
             HashCheckStep::Begin(chain) => {
-                self.chain = *chain;
+                self.current_chain = *chain;
                 HashCheckOutcome::Right
             }
-            HashCheckStep::End(chain) => outcome(self.chain == *chain),
+            HashCheckStep::End(chain) => outcome(self.current_chain == *chain),
             HashCheckStep::Whole { from, to } => {
                 if !self.continue_hashing(*from, *to, file)? {
                     return Ok(HashCheckOutcome::Part);
                 }
-                self.chain = self.hashed();
+                self.current_chain = self.finish_hash();
                 HashCheckOutcome::Right
             }
             HashCheckStep::Transaction { from, to } => {
                 // The length is before the hashed bytes, and the chain after them.
                 let begin = from + 8;
                 let end = to - Chain::LEN as u64;
-                if self.at.is_none() {
-                    let length = self.read(*from, 8, file)?;
+                if self.hashed_up_to_offset.is_none() {
+                    let length = self.read_with_replacements(*from, 8, file)?;
                     if length != (to - begin).to_be_bytes() {
                         return Ok(HashCheckOutcome::Wrong);
                     }
-                    self.hash.update(self.chain.0);
+                    self.step_hasher.update(self.current_chain.0);
                 }
                 if !self.continue_hashing(begin, end, file)? {
                     return Ok(HashCheckOutcome::Part);
                 }
-                let stored = self.read(end, Chain::LEN as u64, file)?;
-                self.chain = self.hashed();
-                outcome(stored[..] == self.chain.0)
+                let stored = self.read_with_replacements(end, Chain::LEN as u64, file)?;
+                self.current_chain = self.finish_hash();
+                outcome(stored[..] == self.current_chain.0)
             }
             HashCheckStep::Block { blocks, block } => {
                 let from = blocks.offset(*block);
-                let bytes = self.read(from, blocks.len(*block), file)?;
+                let bytes = self.read_with_replacements(from, blocks.len(*block), file)?;
                 outcome(blocks.proves(*block, &bytes))
             }
             HashCheckStep::Look { from, to } => {
-                let at = self.at.unwrap_or(*from);
-                let len = READ.min(to - at);
-                self.read(at, len, file)?;
-                self.at = Some(at + len);
+                let at = self.hashed_up_to_offset.unwrap_or(*from);
+                let len = READ_CHUNK_BYTES.min(to - at);
+                self.read_with_replacements(at, len, file)?;
+                self.hashed_up_to_offset = Some(at + len);
                 if at + len == *to { HashCheckOutcome::Right } else { HashCheckOutcome::Part }
             }
         })
     }
 
-    fn hashed(&mut self) -> Chain {
-        Chain(self.hash.finalize_reset().into())
+    fn finish_hash(&mut self) -> Chain {
+        Chain(self.step_hasher.finalize_reset().into())
     }
 
     /// Hashes the next bytes of the range. True when all are hashed.
@@ -253,36 +258,41 @@ impl BlockVerifier {
         to: u64,
         file: &dyn DiskFile,
     ) -> Result<bool, DiskError> {
-        let at = *self.at.get_or_insert(from);
-        let piece = self.read(at, READ.min(to - at), file)?;
-        self.hash.update(&piece);
+        let at = *self.hashed_up_to_offset.get_or_insert(from);
+        let piece = self.read_with_replacements(at, READ_CHUNK_BYTES.min(to - at), file)?;
+        self.step_hasher.update(&piece);
         let at = at + piece.len() as u64;
-        self.at = Some(at);
+        self.hashed_up_to_offset = Some(at);
         Ok(at == to)
     }
 
-    fn read(&mut self, from: u64, len: u64, file: &dyn DiskFile) -> Result<Vec<u8>, DiskError> {
-        self.moved += len;
+    fn read_with_replacements(
+        &mut self,
+        from: u64,
+        len: u64,
+        file: &dyn DiskFile,
+    ) -> Result<Vec<u8>, DiskError> {
+        self.total_read_bytes += len;
         let mut bytes = vec![0; len as usize];
         match file.read_at(from, &mut bytes) {
             Ok(()) => {}
             Err(error @ DiskError::Io { .. }) => return Err(error),
-            Err(_) => self.find_rot(from, from + len, &mut bytes, file)?,
+            Err(_) => self.read_and_find_damaged_blocks(from, from + len, &mut bytes, file)?,
         }
-        apply_patches(&self.patches, from, &mut bytes);
+        apply_patches(&self.replacement_blocks, from, &mut bytes);
         Ok(bytes)
     }
 
     /// Reads block by block. Blocks with a wrong checksum are read once, unchecked, and kept.
-    fn find_rot(
+    fn read_and_find_damaged_blocks(
         &mut self,
         from: u64,
         to: u64,
         bytes: &mut [u8],
         file: &dyn DiskFile,
     ) -> Result<(), DiskError> {
-        for block in blocks_of(from, to) {
-            if self.patches.contains_key(&block) {
+        for block in blocks_covering(from, to) {
+            if self.replacement_blocks.contains_key(&block) {
                 continue;
             }
             let begin = from.max(block);
@@ -294,8 +304,8 @@ impl BlockVerifier {
                 Err(_) => {
                     let len = CHECK_BLOCK.min(file.len()?.max(end) - block);
                     let unchecked = read_unchecked(file, block, len as usize)?;
-                    self.patches.insert(block, unchecked.into());
-                    self.rot.insert(block);
+                    self.replacement_blocks.insert(block, unchecked.into());
+                    self.other_damaged_blocks.insert(block);
                 }
             }
         }
@@ -303,21 +313,25 @@ impl BlockVerifier {
     }
 
     /// Marks the check as failed, and reads the remaining ranges only to find other damaged blocks.
-    fn look_only(&mut self) {
-        let rest = HashCheckPlan { items: std::mem::take(&mut self.items) }.ranges();
-        self.items = rest.into_iter().map(|(from, to)| HashCheckStep::Look { from, to }).collect();
-        self.wrong = true;
-        self.at = None;
+    fn fail_and_only_find_damage(&mut self) {
+        let rest = HashCheckPlan { steps: std::mem::take(&mut self.remaining_steps) }.ranges();
+        self.remaining_steps =
+            rest.into_iter().map(|(from, to)| HashCheckStep::Look { from, to }).collect();
+        self.has_hash_mismatch = true;
+        self.hashed_up_to_offset = None;
     }
 
     fn done(&mut self, file: &dyn DiskFile) -> JobStepResult {
-        let right = !self.wrong;
-        let mut verdict =
-            BlockVerdict { right, rot: std::mem::take(&mut self.rot), ..BlockVerdict::default() };
+        let right = !self.has_hash_mismatch;
+        let mut verdict = BlockVerdict {
+            right,
+            rot: std::mem::take(&mut self.other_damaged_blocks),
+            ..BlockVerdict::default()
+        };
         if right {
             // Only the suspect blocks get new checksums: the hashes may not cover other damaged blocks completely.
-            for offset in self.ours.keys() {
-                let bytes = &self.patches[offset];
+            for offset in self.suspect_block_lengths.keys() {
+                let bytes = &self.replacement_blocks[offset];
                 file.vouch(*offset, bytes);
                 let mut read_back = vec![0; bytes.len()];
                 if file.read_at(*offset, &mut read_back).is_ok() && read_back == bytes[..] {

@@ -9,33 +9,33 @@ use roaring::RoaringTreemap;
 use super::skip_damage::{DamageSkippingScan, UnverifiableByteRanges};
 use super::{JobError, STEP_BYTES};
 use crate::shelf::{
-    self, DamageMap, OidMap, Scan, ScanItem, ScanStepResult, ShelfError, TornTail, u64_at,
+    self, DamageMap, OidMap, Scan, ScanItem, ScanStepResult, ShelfError, TornTail, read_be_u64_at,
 };
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Oid, Seq, Tip};
 
 /// Bytes read at a time. The next object of a walk is usually near the last one in the file.
-const BLOCK: u64 = 16 << 10;
+const CACHE_BLOCK_BYTES: u64 = 16 << 10;
 /// Number of cached blocks (8 MiB). The low bits of a block's number select its slot.
-const BLOCKS: usize = 512;
+const CACHE_BLOCK_COUNT: usize = 512;
 /// A buffer that grew beyond this for a large record is freed after it.
-const LONG_KEEP_MAX: usize = 1 << 20;
+const RETAINED_BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// A file that is read and verified from its beginning up to some seq.
 pub(super) struct IndexBuildingScan {
     pub file: Arc<dyn DiskFile>,
     scan: Scan,
     /// The offsets of all objects, as of the end of what was read.
-    pub index: OidMap,
-    /// After the first call of `aim`: all oids that were stored or referred to since.
-    pub touched: Option<RoaringTreemap>,
+    pub record_offsets: OidMap,
+    /// After the first call of `extend_to_seq`: all oids that were stored or referred to since.
+    pub touched_oids: Option<RoaringTreemap>,
     /// The last seq to read. None: read the whole file, which must not be growing, and may be a plain Durus file.
-    wanted: Option<Seq>,
+    last_seq_to_read: Option<Seq>,
     /// Whether transactions that stock Durus wrote after the last seal count too.
-    pub takes_foreign: bool,
+    pub accepts_unchained_tail: bool,
     /// For a damaged file: reads the part before the start of `scan`, and skips the damaged blocks.
     damage_scan: Option<DamageSkippingScan>,
-    lost: UnverifiableByteRanges,
+    unverifiable_ranges: UnverifiableByteRanges,
 }
 
 impl IndexBuildingScan {
@@ -47,9 +47,9 @@ impl IndexBuildingScan {
         let file = disk.open(name)?;
         let scan = match until {
             Some(_) => Scan::new(file.clone(), until)?,
-            None => Scan::still(file.clone())?,
+            None => Scan::of_unchanging_file(file.clone())?,
         };
-        Ok(IndexBuildingScan::of(scan, until, None))
+        Ok(IndexBuildingScan::from_scan(scan, until, None))
     }
 
     /// Like `new`, for a file with damage before `until`.
@@ -60,34 +60,34 @@ impl IndexBuildingScan {
         damage_map: Arc<DamageMap>,
     ) -> Result<IndexBuildingScan, JobError> {
         let damage_scan = DamageSkippingScan::new(disk.open(name)?, damage_map)?;
-        let mut scan = damage_scan.onward()?;
+        let mut scan = damage_scan.scan_after_damage()?;
         scan.go_on(Some(until))?;
-        Ok(IndexBuildingScan::of(scan, Some(until), Some(damage_scan)))
+        Ok(IndexBuildingScan::from_scan(scan, Some(until), Some(damage_scan)))
     }
 
-    fn of(
+    fn from_scan(
         scan: Scan,
-        wanted: Option<Seq>,
+        last_seq_to_read: Option<Seq>,
         damage_scan: Option<DamageSkippingScan>,
     ) -> IndexBuildingScan {
         IndexBuildingScan {
             file: scan.file(),
             scan,
-            index: OidMap::new(),
-            touched: None,
-            wanted,
-            takes_foreign: false,
+            record_offsets: OidMap::new(),
+            touched_oids: None,
+            last_seq_to_read,
+            accepts_unchained_tail: false,
             damage_scan,
-            lost: UnverifiableByteRanges::default(),
+            unverifiable_ranges: UnverifiableByteRanges::default(),
         }
     }
 
     /// Extends the read to `until`, using the file's present length, and records all oids stored or referred to.
-    pub fn aim(&mut self, until: Seq) -> Result<(), JobError> {
-        if self.touched.is_none() || self.wanted != Some(until) {
-            self.touched.get_or_insert_default();
-            self.wanted = Some(until);
-            self.scan.go_on(self.wanted)?;
+    pub fn extend_to_seq(&mut self, until: Seq) -> Result<(), JobError> {
+        if self.touched_oids.is_none() || self.last_seq_to_read != Some(until) {
+            self.touched_oids.get_or_insert_default();
+            self.last_seq_to_read = Some(until);
+            self.scan.go_on(self.last_seq_to_read)?;
         }
         Ok(())
     }
@@ -101,7 +101,7 @@ impl IndexBuildingScan {
         self.scan.sealed().map_or(Generation(0), |(info, _)| info.generation)
     }
 
-    pub fn position(&self) -> (u64, u64) {
+    pub fn read_and_total_bytes(&self) -> (u64, u64) {
         let (at, end) = self.scan.position();
         (self.damage_scan.as_ref().map_or(at, DamageSkippingScan::position), end)
     }
@@ -109,15 +109,15 @@ impl IndexBuildingScan {
     /// Reads one part. True when the wanted seq is reached.
     pub fn step(&mut self) -> Result<bool, JobError> {
         if let Some(damage_scan) = &mut self.damage_scan {
-            if let Some(lost) = damage_scan.step(&mut self.index)? {
+            if let Some(lost) = damage_scan.step(&mut self.record_offsets)? {
                 self.damage_scan = None;
-                self.lost = lost;
+                self.unverifiable_ranges = lost;
             }
             return Ok(false);
         }
-        let IndexBuildingScan { scan, index, touched, .. } = self;
+        let IndexBuildingScan { scan, record_offsets, touched_oids: touched, .. } = self;
         let progress = scan.step(STEP_BYTES, &mut |found| {
-            place(index, &found);
+            index_record_offsets(record_offsets, &found);
             if let (ScanItem::Chained { bytes, records, .. }, Some(touched)) =
                 (&found, &mut *touched)
             {
@@ -135,19 +135,19 @@ impl IndexBuildingScan {
             ScanStepResult::Stopped => {}
             ScanStepResult::End(end) => {
                 if let Some(offset) = end.foreign
-                    && !self.takes_foreign
+                    && !self.accepts_unchained_tail
                 {
                     return Err(ShelfError::ForeignTail { name: name(), offset }.into());
                 }
-                if let (None, Some(TornTail { offset, len })) = (self.wanted, end.torn) {
+                if let (None, Some(TornTail { offset, len })) = (self.last_seq_to_read, end.torn) {
                     return Err(ShelfError::Torn { name: name(), offset, len }.into());
                 }
-                if self.wanted.is_some() && self.scan.sealed().is_none() {
+                if self.last_seq_to_read.is_some() && self.scan.sealed().is_none() {
                     return Err(ShelfError::Plain { name: name() }.into());
                 }
             }
         }
-        match self.wanted {
+        match self.last_seq_to_read {
             Some(wanted) if self.tip().0.seq != wanted => {
                 Err(JobError::NoSuchSeq { name: name(), wanted })
             }
@@ -155,15 +155,15 @@ impl IndexBuildingScan {
         }
     }
 
-    pub fn records(&self) -> IndexedRecordReader {
+    pub fn record_reader(&self) -> IndexedRecordReader {
         IndexedRecordReader {
-            lost: self.lost.clone(),
-            ..IndexedRecordReader::new(self.file.clone(), self.position().0)
+            unverifiable_ranges: self.unverifiable_ranges.clone(),
+            ..IndexedRecordReader::new(self.file.clone(), self.read_and_total_bytes().0)
         }
     }
 }
 
-pub(super) fn place(index: &mut OidMap, found: &ScanItem<'_>) {
+pub(super) fn index_record_offsets(index: &mut OidMap, found: &ScanItem<'_>) {
     for_each_record(found, |oid, offset| _ = index.insert(oid, offset));
 }
 
@@ -181,42 +181,53 @@ pub(super) fn for_each_record(found: &ScanItem<'_>, mut visit: impl FnMut(Oid, u
 /// Reads records at the offsets that an index gives.
 pub(super) struct IndexedRecordReader {
     file: Arc<dyn DiskFile>,
-    end: u64,
+    end_offset: u64,
     blocks: Vec<CachedFileBlock>,
-    long: Vec<u8>,
-    lost: UnverifiableByteRanges,
-    pub read: u64,
+    long_record_buffer: Vec<u8>,
+    unverifiable_ranges: UnverifiableByteRanges,
+    pub bytes_read: u64,
 }
 
 /// A block of the file in the cache of `IndexedRecordReader`.
 #[derive(Clone, Default)]
 struct CachedFileBlock {
-    number: u64,
+    block_number: u64,
     /// Empty if no block is here yet.
     bytes: Vec<u8>,
 }
 
 impl IndexedRecordReader {
     /// Creates a reader for the first `end` bytes of a file.
-    pub fn new(file: Arc<dyn DiskFile>, end: u64) -> IndexedRecordReader {
-        let blocks = vec![CachedFileBlock::default(); BLOCKS];
-        let lost = UnverifiableByteRanges::default();
-        IndexedRecordReader { file, end, blocks, long: Vec::new(), lost, read: 0 }
+    pub fn new(file: Arc<dyn DiskFile>, end_offset: u64) -> IndexedRecordReader {
+        let blocks = vec![CachedFileBlock::default(); CACHE_BLOCK_COUNT];
+        let unverifiable_ranges = UnverifiableByteRanges::default();
+        IndexedRecordReader {
+            file,
+            end_offset,
+            blocks,
+            long_record_buffer: Vec::new(),
+            unverifiable_ranges,
+            bytes_read: 0,
+        }
     }
 
-    pub fn end(&self) -> u64 {
-        self.end
+    pub fn readable_end(&self) -> u64 {
+        self.end_offset
     }
 
     /// The record of `oid` as it is in the file, from its length field on.
     pub fn raw(&mut self, oid: Oid, offset: u64) -> Result<&[u8], JobError> {
-        self.check_not_lost(oid, offset, 8)?;
-        let nth = if offset < self.end { Some(self.block(offset / BLOCK)?) } else { None };
+        self.check_not_damaged(oid, offset, 8)?;
+        let nth = if offset < self.end_offset {
+            Some(self.load_block_into_cache(offset / CACHE_BLOCK_BYTES)?)
+        } else {
+            None
+        };
         let changed = || JobError::Changed { name: self.file.name().to_owned(), oid, offset };
         let nth = nth.ok_or_else(changed)?;
-        let room = self.end - offset;
-        let at = (offset % BLOCK) as usize;
-        let len = match u64_at(&self.blocks[nth].bytes, at) {
+        let room = self.end_offset - offset;
+        let at = (offset % CACHE_BLOCK_BYTES) as usize;
+        let len = match read_be_u64_at(&self.blocks[nth].bytes, at) {
             Some(len) => len,
             None if room >= 8 => {
                 let mut head = [0; 8];
@@ -226,45 +237,45 @@ impl IndexedRecordReader {
             None => return Err(changed()),
         };
         let whole = len.checked_add(8).filter(|whole| *whole <= room).ok_or_else(changed)?;
-        self.check_not_lost(oid, offset, whole)?;
+        self.check_not_damaged(oid, offset, whole)?;
         let raw = match self.blocks[nth].bytes.get(at..).filter(|rest| rest.len() as u64 >= whole) {
             Some(rest) => &rest[..whole as usize],
             None => {
-                if self.long.capacity() > LONG_KEEP_MAX {
-                    self.long = Vec::new();
+                if self.long_record_buffer.capacity() > RETAINED_BUFFER_BYTES_MAX {
+                    self.long_record_buffer = Vec::new();
                 }
-                self.long.resize(whole as usize, 0);
-                self.file.read_at(offset, &mut self.long)?;
-                self.read += whole;
-                &self.long[..]
+                self.long_record_buffer.resize(whole as usize, 0);
+                self.file.read_at(offset, &mut self.long_record_buffer)?;
+                self.bytes_read += whole;
+                &self.long_record_buffer[..]
             }
         };
         let sound = raw.len() >= 16
-            && u64_at(raw, 8) == Some(oid.0)
+            && read_be_u64_at(raw, 8) == Some(oid.0)
             && shelf::check_record(oid, &raw[16..]).is_ok();
         if sound { Ok(raw) } else { Err(changed()) }
     }
 
-    fn check_not_lost(&self, oid: Oid, offset: u64, len: u64) -> Result<(), JobError> {
-        if self.lost.touches(offset, len) {
+    fn check_not_damaged(&self, oid: Oid, offset: u64, len: u64) -> Result<(), JobError> {
+        if self.unverifiable_ranges.overlaps_record(offset, len) {
             return Err(JobError::Lost { name: self.file.name().to_owned(), oid });
         }
         Ok(())
     }
 
     /// The index of the block in `blocks`, after reading it if necessary.
-    fn block(&mut self, number: u64) -> Result<usize, JobError> {
-        let nth = number as usize % BLOCKS;
+    fn load_block_into_cache(&mut self, number: u64) -> Result<usize, JobError> {
+        let nth = number as usize % CACHE_BLOCK_COUNT;
         let block = &mut self.blocks[nth];
-        if block.number != number || block.bytes.is_empty() {
-            let start = number * BLOCK;
-            block.number = number;
-            block.bytes.resize(BLOCK.min(self.end - start) as usize, 0);
+        if block.block_number != number || block.bytes.is_empty() {
+            let start = number * CACHE_BLOCK_BYTES;
+            block.block_number = number;
+            block.bytes.resize(CACHE_BLOCK_BYTES.min(self.end_offset - start) as usize, 0);
             if let Err(error) = self.file.read_at(start, &mut block.bytes) {
                 block.bytes.clear();
                 return Err(error.into());
             }
-            self.read += block.bytes.len() as u64;
+            self.bytes_read += block.bytes.len() as u64;
         }
         Ok(nth)
     }
@@ -273,41 +284,41 @@ impl IndexedRecordReader {
 /// Follows references, and always visits the smallest known oid first.
 #[derive(Default)]
 pub(super) struct ReachabilityWalk {
-    waiting: OidQueue,
+    oids_to_visit: OidQueue,
     /// All existing objects that were visited or will be.
-    pub seen: RoaringTreemap,
+    pub seen_oids: RoaringTreemap,
 }
 
 impl ReachabilityWalk {
-    pub fn beyond(seen: RoaringTreemap) -> ReachabilityWalk {
-        ReachabilityWalk { waiting: OidQueue::default(), seen }
+    pub fn skipping_oids(seen_oids: RoaringTreemap) -> ReachabilityWalk {
+        ReachabilityWalk { oids_to_visit: OidQueue::default(), seen_oids }
     }
 
     /// Adds `oid` to the objects to visit, unless it was seen or does not exist.
-    pub fn add(&mut self, oid: Oid, index: &OidMap) {
-        if index.contains(oid) && self.seen.insert(oid.0) {
-            self.waiting.push(oid.0);
+    pub fn enqueue_if_unseen(&mut self, oid: Oid, index: &OidMap) {
+        if index.contains(oid) && self.seen_oids.insert(oid.0) {
+            self.oids_to_visit.push(oid.0);
         }
     }
 
     /// Visits the next object. Returns its oid and its record as it is in the file.
-    pub fn next<'a>(
+    pub fn visit_next_object<'a>(
         &mut self,
         index: &OidMap,
         records: &'a mut IndexedRecordReader,
     ) -> Result<Option<(Oid, &'a [u8])>, JobError> {
-        let Some(oid) = self.waiting.pop() else { return Ok(None) };
+        let Some(oid) = self.oids_to_visit.pop() else { return Ok(None) };
         let oid = Oid(oid);
         let offset = index.get(oid).expect("only existing objects are added");
         let raw = records.raw(oid, offset)?;
         for reference in shelf::refs(&raw[16..]).into_iter().flatten() {
-            self.add(reference, index);
+            self.enqueue_if_unseen(reference, index);
         }
         Ok(Some((oid, raw)))
     }
 
-    pub fn progress(&self, index: &OidMap) -> (u64, u64) {
-        (self.seen.len() - self.waiting.len(), index.len())
+    pub fn visited_and_total_count(&self, index: &OidMap) -> (u64, u64) {
+        (self.seen_oids.len() - self.oids_to_visit.len(), index.len())
     }
 }
 
@@ -316,30 +327,30 @@ impl ReachabilityWalk {
 /// An object is usually older than those that it refers to. So most numbers arrive in ascending order and need no heap.
 #[derive(Default)]
 struct OidQueue {
-    rising: VecDeque<u64>,
+    ascending_oids: VecDeque<u64>,
     /// Numbers that arrived when `rising` contained a greater one.
-    others: BinaryHeap<Reverse<u64>>,
+    out_of_order_oids: BinaryHeap<Reverse<u64>>,
 }
 
 impl OidQueue {
     fn push(&mut self, number: u64) {
-        match self.rising.back() {
-            Some(last) if *last > number => self.others.push(Reverse(number)),
-            _ => self.rising.push_back(number),
+        match self.ascending_oids.back() {
+            Some(last) if *last > number => self.out_of_order_oids.push(Reverse(number)),
+            _ => self.ascending_oids.push_back(number),
         }
     }
 
     fn pop(&mut self) -> Option<u64> {
-        match (self.rising.front(), self.others.peek()) {
+        match (self.ascending_oids.front(), self.out_of_order_oids.peek()) {
             (Some(rising), Some(Reverse(other))) if other < rising => {}
             (None, _) => {}
-            _ => return self.rising.pop_front(),
+            _ => return self.ascending_oids.pop_front(),
         }
-        self.others.pop().map(|Reverse(number)| number)
+        self.out_of_order_oids.pop().map(|Reverse(number)| number)
     }
 
     fn len(&self) -> u64 {
-        (self.rising.len() + self.others.len()) as u64
+        (self.ascending_oids.len() + self.out_of_order_oids.len()) as u64
     }
 }
 

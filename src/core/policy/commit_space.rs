@@ -29,7 +29,7 @@ pub enum Admission {
 }
 
 /// Decides about a commit. `fits_on_master` and `others` describe the voters of the epoch.
-pub fn admission(
+pub fn decide_admission(
     fits_on_master: bool,
     others: &[VoterSpace],
     durability: Durability,
@@ -50,14 +50,14 @@ pub fn admission(
 }
 
 /// Whether the node has space to extend its file to `end_offset`. A node before 0.5.0 does not say, and is assumed to.
-pub fn can_grow_to(beat: &Beat, end_offset: u64) -> bool {
+pub fn can_file_grow_to(beat: &Beat, end_offset: u64) -> bool {
     beat.space.is_none_or(|space| {
         !space.is_full && end_offset <= beat.file_bytes.saturating_add(space.commit_bytes)
     })
 }
 
 /// Whether the node's disk has no space for commits.
-pub fn is_full(beat: &Beat) -> bool {
+pub fn is_disk_full(beat: &Beat) -> bool {
     beat.space.is_some_and(|space| space.is_full)
 }
 
@@ -67,7 +67,7 @@ pub fn is_only_nearly_full(beat: &Beat) -> bool {
         .is_some_and(|space| space.is_only_failure && !space.is_full && space.wanted_bytes == 0)
 }
 
-pub fn works_apart_from_space(beat: &Beat) -> bool {
+pub fn is_healthy_except_for_space(beat: &Beat) -> bool {
     beat.failing.is_empty() || beat.space.is_some_and(|space| space.is_only_failure)
 }
 
@@ -95,16 +95,16 @@ mod tests {
             (false, &[], Majority, Refuse),
         ];
         for (fits, others, durability, expected) in cases {
-            let found = admission(fits, others, durability, false);
+            let found = decide_admission(fits, others, durability, false);
             assert_eq!(found, expected, "{fits} {others:?} {durability:?}");
         }
     }
 
     #[test]
     fn beside_a_witness_one_disk_is_enough_after_an_election() {
-        assert_eq!(admission(true, &[Short], Majority, true), Wait);
-        assert_eq!(admission(false, &[Enough], Majority, true), Wait);
-        assert_eq!(admission(false, &[Short], Majority, true), Refuse);
-        assert_eq!(admission(true, &[Short], Majority, false), Refuse);
+        assert_eq!(decide_admission(true, &[Short], Majority, true), Wait);
+        assert_eq!(decide_admission(false, &[Enough], Majority, true), Wait);
+        assert_eq!(decide_admission(false, &[Short], Majority, true), Refuse);
+        assert_eq!(decide_admission(true, &[Short], Majority, false), Refuse);
     }
 }

@@ -1,6 +1,6 @@
 //! Decides which nodes may become master, and which of several does.
 //!
-//! **Who may.** [`is_allowed_to_be_master`] is what administrators have set, and [`is_fit_to_take_over`] is the node's
+//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_fit_to_take_over`] is the node's
 //! condition according to its heartbeat. An election checks the former, and takes the condition from the node's report,
 //! which is newer (`failover::election::VoterPositionReport`). [`check_electable`] checks the same for `ctl promote`
 //! and the status, and gives the reason.
@@ -16,7 +16,7 @@
 //! 6. the present master;
 //! 7. the lower node number.
 //!
-//! **Passed over.** Drained and paused nodes are the last resort: [`best_candidate`] leaves them out while another
+//! **Passed over.** Drained and paused nodes are the last resort: [`best`] leaves them out while another
 //! candidate works. Their reports still count, so the elected node fetches what only they have.
 
 use std::cmp::{Ordering, Reverse};
@@ -69,20 +69,22 @@ pub type AgreedFile = Option<(Generation, Option<Chain>)>;
 #[derive(Clone, Copy)]
 pub struct EligibilityFacts {
     pub role: Role,
-    pub is_counted: bool,
+    pub is_settled_voter: bool,
     pub may_be_master: bool,
-    pub is_alone: bool,
-    pub file: AgreedFile,
+    pub is_only_member: bool,
+    pub agreed_file: AgreedFile,
 }
 
 impl EligibilityFacts {
-    pub fn of(member: &Member, state: &State) -> EligibilityFacts {
+    pub fn of_member(member: &Member, state: &State) -> EligibilityFacts {
         EligibilityFacts {
             role: member.role,
-            is_counted: state.voters().contains(&member.id),
+            is_settled_voter: state.voters().contains(&member.id),
             may_be_master: member.may_be_master,
-            is_alone: state.members().count() == 1,
-            file: state.generation().map(|current| (current.number, Some(current.base_hash))),
+            is_only_member: state.members().count() == 1,
+            agreed_file: state
+                .generation()
+                .map(|current| (current.number, Some(current.base_hash))),
         }
     }
 }
@@ -93,7 +95,7 @@ pub fn is_meant_to_lead(state: &State, id: NodeId) -> bool {
 }
 
 /// Whether the node reports nothing that would keep it from taking over.
-pub fn is_ready(beat: &Beat) -> bool {
+pub fn is_fit_to_take_over(beat: &Beat) -> bool {
     beat.quarantined.is_none() && beat.failing.is_empty() && !beat.leaving
 }
 
@@ -101,8 +103,8 @@ pub fn is_ready(beat: &Beat) -> bool {
 ///
 /// `beat` is its newest heartbeat; the caller checks first that it is recent enough. A node that only lags is eligible,
 /// since it fetches what it lacks before it opens.
-pub fn eligible(member: &EligibilityFacts, beat: &Beat) -> Result<(), IneligibleReason> {
-    electable(member, beat)?;
+pub fn check_promotable(member: &EligibilityFacts, beat: &Beat) -> Result<(), IneligibleReason> {
+    check_electable(member, beat)?;
     if beat.failing.is_empty() {
         Ok(())
     } else {
@@ -125,11 +127,11 @@ pub fn undrained(
 
 /// Whether an election can choose `member`. In contrast to [`check_promotable`], a node that reports a failure can be
 /// elected, if no better one has its position.
-pub fn electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), IneligibleReason> {
+pub fn check_electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), IneligibleReason> {
     match member.role {
         Role::Witness => return Err(IneligibleReason::Witness),
         Role::Learner => return Err(IneligibleReason::Learner),
-        Role::Voter if !member.is_counted => return Err(IneligibleReason::NotCounted),
+        Role::Voter if !member.is_settled_voter => return Err(IneligibleReason::NotCounted),
         Role::Voter if !member.may_be_master => return Err(IneligibleReason::Barred),
         Role::Voter => {}
     }
@@ -141,7 +143,7 @@ pub fn electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), Ineligibl
             IneligibleReason::Quarantined(why)
         });
     }
-    if !member.is_alone
+    if !member.is_only_member
         && let Some(&BadBlocks { blocks, offset, .. }) = harmful_damage(beat)
     {
         return Err(IneligibleReason::Damaged { blocks, offset });
@@ -149,12 +151,12 @@ pub fn electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), Ineligibl
     if beat.leaving {
         return Err(IneligibleReason::Leaving);
     }
-    right_file(beat, member.file)
+    check_has_agreed_file(beat, member.agreed_file)
 }
 
 /// Whether the node's report counts for the majority that an election needs.
 pub fn counts(beat: &Beat, file: AgreedFile) -> bool {
-    beat.quarantined.is_none() && right_file(beat, file).is_ok()
+    beat.quarantined.is_none() && check_has_agreed_file(beat, file).is_ok()
 }
 
 /// Unrepaired damage in the node's current file.
@@ -163,13 +165,13 @@ pub fn damage(beat: &Beat) -> Option<&BadBlocks> {
     beat.rot.iter().flat_map(|rot| &rot.bad).find(|bad| bad.generation == current)
 }
 
-/// Like `unrepaired_damage`, unless the damaged blocks are verified to hold only garbage. Elections ignore such damage.
+/// Like `damage`, unless the damaged blocks are verified to hold only garbage. Elections ignore such damage.
 pub fn harmful_damage(beat: &Beat) -> Option<&BadBlocks> {
     damage(beat).filter(|bad| bad.content() != DamageContent::Garbage)
 }
 
 /// Checks that the node has the agreed generation and base. Otherwise its position is not comparable: it must rebase.
-fn right_file(beat: &Beat, file: AgreedFile) -> Result<(), IneligibleReason> {
+fn check_has_agreed_file(beat: &Beat, file: AgreedFile) -> Result<(), IneligibleReason> {
     let Some(position) = &beat.position else {
         return Err(IneligibleReason::NoPosition);
     };
@@ -187,7 +189,7 @@ fn right_file(beat: &Beat, file: AgreedFile) -> Result<(), IneligibleReason> {
 /// Whether an election for `reason` compares this node's position. It does not for the requested node in a planned
 /// change, nor for a node without a failure when the master reports one. Such a node can still fetch the last
 /// transactions, so it is compared as if it had the greatest position.
-pub fn position_counts(reason: Reason, requested: bool, failing: bool) -> bool {
+pub fn is_position_compared(reason: Reason, requested: bool, failing: bool) -> bool {
     match reason {
         Reason::Promote | Reason::Members => !requested,
         Reason::MasterFailing => failing,
@@ -200,27 +202,27 @@ pub fn position_counts(reason: Reason, requested: bool, failing: bool) -> bool {
 pub struct CandidateRank {
     pub node: NodeId,
     /// Epoch and seq of its position. Only this matters for safety.
-    pub order: (Epoch, Seq),
+    pub epoch_and_seq: (Epoch, Seq),
     /// The node reports a failure, such as a full disk.
-    pub failing: bool,
+    pub is_failing: bool,
     /// The node is drained or paused (see [`CandidateRank::with_maintenance`]).
     pub passed_over: bool,
     /// The fence names this node.
     pub requested: bool,
     pub priority: i64,
-    pub master: bool,
+    pub is_master: bool,
 }
 
 impl Ord for CandidateRank {
     fn cmp(&self, other: &CandidateRank) -> Ordering {
         let key = |candidate: &CandidateRank| {
             (
-                candidate.order,
-                !candidate.failing,
+                candidate.epoch_and_seq,
+                !candidate.is_failing,
                 !candidate.passed_over,
                 candidate.requested,
                 candidate.priority,
-                candidate.master,
+                candidate.is_master,
                 Reverse(candidate.node),
             )
         };
@@ -240,30 +242,30 @@ pub fn best(candidates: &[CandidateRank], reason: Reason) -> Option<&CandidateRa
     // everything, and after a master that never began to serve, clients have waited long enough.
     let may_fetch = !matches!(reason, Reason::GenerationSwitch | Reason::NotOpened);
     let has_choice = may_fetch
-        && candidates.iter().any(|candidate| !candidate.passed_over && !candidate.failing);
+        && candidates.iter().any(|candidate| !candidate.passed_over && !candidate.is_failing);
     candidates.iter().filter(|candidate| !(has_choice && candidate.passed_over)).max()
 }
 
 impl CandidateRank {
-    /// Fills in `is_drained_or_paused`. A paused node may stay master, and may be promoted.
-    pub fn during(self, maintenance: &Maintenance) -> CandidateRank {
-        let stays_slave = maintenance.is_paused(self.node) && !self.master && !self.requested;
+    /// Fills in `passed_over`. A paused node may stay master, and may be promoted.
+    pub fn with_maintenance(self, maintenance: &Maintenance) -> CandidateRank {
+        let stays_slave = maintenance.is_paused(self.node) && !self.is_master && !self.requested;
         CandidateRank { passed_over: stays_slave || maintenance.is_drained(self.node), ..self }
     }
 
-    pub fn loses_because(&self, winner: &CandidateRank, winner_name: &str) -> String {
+    pub fn why_ranked_below(&self, winner: &CandidateRank, winner_name: &str) -> String {
         if self.passed_over && !winner.passed_over {
             "it is drained or paused, and elected only if no other node can be".to_owned()
-        } else if self.order != winner.order {
-            let behind = winner.order.1.0.saturating_sub(self.order.1.0);
-            if self.order.0 != winner.order.0 {
-                format!("{winner_name} has data of a later epoch ({})", winner.order.0)
+        } else if self.epoch_and_seq != winner.epoch_and_seq {
+            let behind = winner.epoch_and_seq.1.0.saturating_sub(self.epoch_and_seq.1.0);
+            if self.epoch_and_seq.0 != winner.epoch_and_seq.0 {
+                format!("{winner_name} has data of a later epoch ({})", winner.epoch_and_seq.0)
             } else if behind == 1 {
                 format!("it is 1 transaction behind {winner_name}")
             } else {
                 format!("it is {behind} transactions behind {winner_name}")
             }
-        } else if self.failing && !winner.failing {
+        } else if self.is_failing && !winner.is_failing {
             format!("it reports a failure, and {winner_name} does not")
         } else if winner.requested {
             format!("{winner_name} was asked for")
@@ -272,7 +274,7 @@ impl CandidateRank {
                 "same position, but {winner_name} has priority {} and it has {}",
                 winner.priority, self.priority
             )
-        } else if winner.master {
+        } else if winner.is_master {
             format!("same position and priority, and {winner_name} is the present master")
         } else {
             format!("same position and priority; {winner_name} comes first by number")
@@ -288,13 +290,13 @@ mod tests {
     use super::*;
 
     fn member() -> EligibilityFacts {
-        let file = Some((Generation(2), Some(Chain([7; 20]))));
+        let agreed_file = Some((Generation(2), Some(Chain([7; 20]))));
         EligibilityFacts {
             role: Role::Voter,
-            is_counted: true,
+            is_settled_voter: true,
             may_be_master: true,
-            is_alone: false,
-            file,
+            is_only_member: false,
+            agreed_file,
         }
     }
 
@@ -305,12 +307,12 @@ mod tests {
     }
 
     fn why_not(member: &EligibilityFacts, beat: &Beat) -> String {
-        eligible(member, beat).unwrap_err().to_string()
+        check_promotable(member, beat).unwrap_err().to_string()
     }
 
     #[test]
     fn a_clean_voter_in_the_current_generation_is_eligible() {
-        assert_eq!(eligible(&member(), &beat()), Ok(()));
+        assert_eq!(check_promotable(&member(), &beat()), Ok(()));
     }
 
     #[test]
@@ -327,7 +329,7 @@ mod tests {
         assert_eq!(why_not(&member(), &quarantined), "it is quarantined: bad chain at 9");
         let failing = Beat { failing: "disk full".into(), ..beat() };
         assert_eq!(why_not(&member(), &failing), "it is failing: disk full");
-        assert_eq!(electable(&member(), &failing), Ok(()), "if no better one is left");
+        assert_eq!(check_electable(&member(), &failing), Ok(()), "if no better one is left");
         let leaving = Beat { leaving: true, ..beat() };
         assert_eq!(why_not(&member(), &leaving), "it is shutting down");
     }
@@ -348,12 +350,15 @@ mod tests {
 
     #[test]
     fn before_the_first_election_any_file_is_accepted() {
-        assert_eq!(eligible(&EligibilityFacts { file: None, ..member() }, &beat()), Ok(()));
+        assert_eq!(
+            check_promotable(&EligibilityFacts { agreed_file: None, ..member() }, &beat()),
+            Ok(())
+        );
     }
 
     fn candidate(node: u64, order: (u64, u64)) -> CandidateRank {
         let (node, order) = (NodeId(node), (Epoch(order.0), Seq(order.1)));
-        CandidateRank { node, order, ..Default::default() }
+        CandidateRank { node, epoch_and_seq: order, ..Default::default() }
     }
 
     fn winner(candidates: &[CandidateRank]) -> u64 {
@@ -362,30 +367,34 @@ mod tests {
 
     #[test]
     fn the_first_difference_decides() {
-        let behind =
-            CandidateRank { requested: true, priority: 9, master: true, ..candidate(1, (3, 10)) };
+        let behind = CandidateRank {
+            requested: true,
+            priority: 9,
+            is_master: true,
+            ..candidate(1, (3, 10))
+        };
         let ahead = candidate(2, (3, 11));
         let later_epoch = candidate(3, (4, 1));
         assert_eq!(winner(&[behind, ahead]), 2);
         assert_eq!(winner(&[behind, ahead, later_epoch]), 3);
-        assert!(behind.loses_because(&ahead, "n2").starts_with("it is 1 transaction behind n2"));
-        assert!(ahead.loses_because(&later_epoch, "n3").contains("later epoch (4)"));
+        assert!(behind.why_ranked_below(&ahead, "n2").starts_with("it is 1 transaction behind n2"));
+        assert!(ahead.why_ranked_below(&later_epoch, "n3").contains("later epoch (4)"));
 
         let plain = candidate(1, (3, 10));
         let wished = CandidateRank { requested: true, ..candidate(2, (3, 10)) };
         let preferred = CandidateRank { priority: 5, ..candidate(3, (3, 10)) };
-        let master = CandidateRank { master: true, ..candidate(4, (3, 10)) };
+        let master = CandidateRank { is_master: true, ..candidate(4, (3, 10)) };
         assert_eq!(winner(&[plain, master]), 4);
         assert_eq!(winner(&[plain, master, preferred]), 3);
         assert_eq!(winner(&[plain, master, preferred, wished]), 2);
         assert_eq!(winner(&[candidate(5, (3, 10)), plain]), 1);
-        let failing = CandidateRank { failing: true, requested: true, ..candidate(6, (3, 10)) };
+        let failing = CandidateRank { is_failing: true, requested: true, ..candidate(6, (3, 10)) };
         assert_eq!(winner(&[failing, candidate(7, (3, 10))]), 7);
         assert_eq!(winner(&[failing, candidate(7, (3, 9))]), 6);
-        assert!(failing.loses_because(&plain, "n1").starts_with("it reports a failure"));
-        assert!(plain.loses_because(&wished, "n2").contains("asked for"));
-        assert!(plain.loses_because(&preferred, "n3").contains("priority 5"));
-        assert!(plain.loses_because(&master, "n4").contains("present master"));
-        assert!(candidate(5, (3, 10)).loses_because(&plain, "n1").contains("by number"));
+        assert!(failing.why_ranked_below(&plain, "n1").starts_with("it reports a failure"));
+        assert!(plain.why_ranked_below(&wished, "n2").contains("asked for"));
+        assert!(plain.why_ranked_below(&preferred, "n3").contains("priority 5"));
+        assert!(plain.why_ranked_below(&master, "n4").contains("present master"));
+        assert!(candidate(5, (3, 10)).why_ranked_below(&plain, "n1").contains("by number"));
     }
 }

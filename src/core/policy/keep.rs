@@ -35,14 +35,14 @@ pub struct MemberGeneration {
     pub name: String,
     /// The generation that the member last reported; None if it was not seen since this node started.
     pub generation: Option<u64>,
-    pub answers: bool,
+    pub is_reachable: bool,
 }
 
 impl MemberGeneration {
     /// The archive as a pseudo-member: it needs old files like a member that does not answer.
-    pub fn archive(report: Option<&ArchiveReport>) -> MemberGeneration {
+    pub fn for_archive(report: Option<&ArchiveReport>) -> MemberGeneration {
         let generation = report.map(|report| report.generation);
-        MemberGeneration { name: "the archive".into(), generation, answers: false }
+        MemberGeneration { name: "the archive".into(), generation, is_reachable: false }
     }
 }
 
@@ -52,11 +52,11 @@ pub struct RetentionInputs<'a> {
     /// From this node's configuration.
     pub keep_generations: u64,
     pub members: &'a [MemberGeneration],
-    pub since_wall_us: &'a BTreeMap<u64, u64>,
+    pub generation_start_wall_us: &'a BTreeMap<u64, u64>,
     pub now_wall_us: u64,
     /// Ages are measured up to this time, which is earlier than the present while the clock is suspect.
-    pub ages_wall_us: u64,
-    pub ways_back: &'a [PreRestoreFiles],
+    pub wall_us_for_ages: u64,
+    pub pre_restore_files: &'a [PreRestoreFiles],
 }
 
 /// Why a file of an older generation is kept.
@@ -96,7 +96,9 @@ pub fn why_kept(
         is_full |= rules.settings.keep_bytes != 0 && bytes_if_kept > rules.settings.keep_bytes;
         let needs = |member: &&MemberGeneration| {
             if is_full {
-                generations == 1 && member.answers && member.generation == Some(file.generation)
+                generations == 1
+                    && member.is_reachable
+                    && member.generation == Some(file.generation)
             } else {
                 member.generation.is_none_or(|of| of <= file.generation)
             }
@@ -106,27 +108,31 @@ pub fn why_kept(
         why[nth] = match () {
             () if !needed_by.is_empty() => Some(KeepReason::Needed(needed_by)),
             () if is_full => None,
-            () if generations <= rules.count() => Some(KeepReason::Number),
-            () if rules.is_young(file.generation, rules.now_wall_us) => Some(KeepReason::Age),
-            () if rules.is_young(file.generation, rules.ages_wall_us) => Some(KeepReason::Clock),
+            () if generations <= rules.generations_to_keep() => Some(KeepReason::Number),
+            () if rules.is_within_keep_age(file.generation, rules.now_wall_us) => {
+                Some(KeepReason::Age)
+            }
+            () if rules.is_within_keep_age(file.generation, rules.wall_us_for_ages) => {
+                Some(KeepReason::Clock)
+            }
             () => None,
         };
         if why[nth].is_some() {
             bytes = bytes_if_kept;
         }
         let way_back =
-            rules.ways_back.iter().rfind(|way| way.generations.contains(&file.generation));
+            rules.pre_restore_files.iter().rfind(|way| way.generations.contains(&file.generation));
         if let Some(way) = way_back
             && !matches!(why[nth], Some(KeepReason::Needed(_)))
         {
-            why[nth] = Some(KeepReason::Restore { until_wall_us: way.until_wall_us });
+            why[nth] = Some(KeepReason::Restore { until_wall_us: way.keep_until_wall_us });
         }
     }
     why
 }
 
 /// The class of a file that is kept for the reason `why`. `archive` is None if the cluster has no archive.
-pub fn class_of(
+pub fn retention_class_of(
     generation: u64,
     why: Option<&KeepReason>,
     archive: Option<&MemberGeneration>,
@@ -158,13 +164,13 @@ pub fn release_text(class: RetentionClass) -> &'static str {
 }
 
 impl RetentionInputs<'_> {
-    fn count(&self) -> u64 {
+    fn generations_to_keep(&self) -> u64 {
         self.settings.keep_generations.unwrap_or(self.keep_generations)
     }
 
     /// Whether the generation was replaced less than `keep.age` before this time.
-    fn is_young(&self, generation: u64, wall_us: u64) -> bool {
-        let replaced = self.since_wall_us.range(generation + 1..).next();
+    fn is_within_keep_age(&self, generation: u64, wall_us: u64) -> bool {
+        let replaced = self.generation_start_wall_us.range(generation + 1..).next();
         replaced
             .is_some_and(|(_, since)| wall_us.saturating_sub(*since) < self.settings.keep_age_us)
     }
@@ -183,20 +189,20 @@ mod tests {
     ) -> Vec<Option<KeepReason>> {
         let texts = settings.iter().map(|(name, text)| (name.to_string(), text.to_string()));
         let settings = Settings::from_texts(&texts.collect());
-        let other = |&(name, generation, answers): &(&str, _, _)| MemberGeneration {
+        let other = |&(name, generation, is_reachable): &(&str, _, _)| MemberGeneration {
             name: name.to_owned(),
             generation,
-            answers,
+            is_reachable,
         };
         let members: Vec<_> = members.iter().map(other).collect();
         let rules = RetentionInputs {
             settings: &settings,
             keep_generations: 1,
             members: &members,
-            since_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
+            generation_start_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
             now_wall_us: 6 * DAY_US,
-            ages_wall_us: 6 * DAY_US,
-            ways_back: &[],
+            wall_us_for_ages: 6 * DAY_US,
+            pre_restore_files: &[],
         };
         let files: Vec<OldGenerationSize> =
             (1..=4).map(|generation| OldGenerationSize { generation, bytes: 10 }).collect();
@@ -228,10 +234,14 @@ mod tests {
             settings: &Settings::from_texts(&texts.into()),
             keep_generations: 1,
             members: &[],
-            since_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
+            generation_start_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
             now_wall_us: 400 * DAY_US,
-            ages_wall_us: 6 * DAY_US,
-            ways_back: &[PreRestoreFiles { restore: 2, generations: 1..=1, until_wall_us: 7 }],
+            wall_us_for_ages: 6 * DAY_US,
+            pre_restore_files: &[PreRestoreFiles {
+                restore_generation: 2,
+                generations: 1..=1,
+                keep_until_wall_us: 7,
+            }],
         };
         let files =
             Vec::from_iter((1..=4).map(|generation| OldGenerationSize { generation, bytes: 10 }));
@@ -254,9 +264,12 @@ mod tests {
     #[test]
     fn a_file_belongs_to_the_last_class_that_needs_it() {
         let needed = KeepReason::Needed(vec!["n3".to_owned()]);
-        let archive = MemberGeneration { generation: Some(3), ..MemberGeneration::archive(None) };
-        let ways_back = [PreRestoreFiles { restore: 5, generations: 4..=4, until_wall_us: 7 }];
-        let class = |generation, why| class_of(generation, Some(why), Some(&archive), &ways_back);
+        let archive =
+            MemberGeneration { generation: Some(3), ..MemberGeneration::for_archive(None) };
+        let ways_back =
+            [PreRestoreFiles { restore_generation: 5, generations: 4..=4, keep_until_wall_us: 7 }];
+        let class =
+            |generation, why| retention_class_of(generation, Some(why), Some(&archive), &ways_back);
         let classes =
             [class(1, &KeepReason::Age), class(2, &needed), class(3, &needed), class(4, &needed)];
         use RetentionClass::*;
@@ -289,10 +302,10 @@ mod tests {
             settings: &settings,
             keep_generations: 1,
             members: &[],
-            since_wall_us: &BTreeMap::new(),
+            generation_start_wall_us: &BTreeMap::new(),
             now_wall_us: 6 * DAY_US,
-            ages_wall_us: 6 * DAY_US,
-            ways_back: &[],
+            wall_us_for_ages: 6 * DAY_US,
+            pre_restore_files: &[],
         };
         let kept = |bytes: [u64; 3]| {
             let files = bytes

@@ -7,19 +7,19 @@ use crate::types::NodeId;
 
 /// The links between all members, as one node knows them.
 pub struct MemberConnectivity<F> {
-    pub beat: F,
-    pub silence_ms: u64,
+    pub heartbeat_of: F,
+    pub silence_limit_ms: u64,
 }
 
 impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
-    fn either_reports(
+    fn does_either_end_report(
         &self,
         one: NodeId,
         other: NodeId,
         list: fn(&FlowReport) -> &Vec<u64>,
     ) -> bool {
         [(one, other), (other, one)].into_iter().any(|(by, of)| {
-            (self.beat)(by)
+            (self.heartbeat_of)(by)
                 .and_then(|beat| beat.flow.as_ref())
                 .is_some_and(|flow| list(flow).contains(&of.0))
         })
@@ -27,20 +27,20 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
 
     /// Whether heartbeats pass between the two nodes, but data does not, in one direction or in both.
     pub fn is_stalled(&self, one: NodeId, other: NodeId) -> bool {
-        self.either_reports(one, other, |flow| &flow.stalled)
+        self.does_either_end_report(one, other, |flow| &flow.stalled)
     }
 
     /// Whether either node reports that the link between them is stalled or may soon count as stalled.
-    pub fn is_suspected(&self, one: NodeId, other: NodeId) -> bool {
-        self.either_reports(one, other, |flow| &flow.suspected)
+    pub fn is_stall_suspected(&self, one: NodeId, other: NodeId) -> bool {
+        self.does_either_end_report(one, other, |flow| &flow.suspected)
     }
 
     /// Whether the two nodes hear each other. If only one of them reports, that report decides.
     fn is_connected(&self, one: NodeId, other: NodeId) -> bool {
         let hears = |by: NodeId, of: NodeId| {
-            let views = &(self.beat)(by)?.views;
+            let views = &(self.heartbeat_of)(by)?.views;
             let mut heard =
-                views.iter().filter(|view| !view.refused && view.silent_ms < self.silence_ms);
+                views.iter().filter(|view| !view.refused && view.silent_ms < self.silence_limit_ms);
             Some(heard.any(|view| view.node == of.0))
         };
         let reports = [hears(one, other), hears(other, one)];
@@ -50,7 +50,7 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
     /// How many of `voters` exchange data with `node` over links that are not suspected, counting the node itself.
     pub fn reached_by(&self, node: NodeId, voters: &[NodeId]) -> usize {
         let works =
-            |other: NodeId| self.is_connected(node, other) && !self.is_suspected(node, other);
+            |other: NodeId| self.is_connected(node, other) && !self.is_stall_suspected(node, other);
         voters.iter().filter(|other| **other == node || works(**other)).count()
     }
 
@@ -63,13 +63,15 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
     }
 
     /// Whether the master has left the requests of this node unanswered for a while.
-    pub fn clients_wait(&self, node: NodeId) -> bool {
-        (self.beat)(node).and_then(|beat| beat.flow.as_ref()).is_some_and(|flow| flow.clients_wait)
+    pub fn has_waiting_clients(&self, node: NodeId) -> bool {
+        (self.heartbeat_of)(node)
+            .and_then(|beat| beat.flow.as_ref())
+            .is_some_and(|flow| flow.clients_wait)
     }
 
     /// Whether stalled links keep the master from serving. `is_local`: with durability `local` it acknowledges commits
     /// alone.
-    pub fn stop_master(&self, master: NodeId, voters: &[NodeId], is_local: bool) -> bool {
-        self.is_cut_off(master, voters) && (!is_local || self.clients_wait(master))
+    pub fn blocks_master(&self, master: NodeId, voters: &[NodeId], is_local: bool) -> bool {
+        self.is_cut_off(master, voters) && (!is_local || self.has_waiting_clients(master))
     }
 }

@@ -6,7 +6,7 @@
 use crate::control::DecisionKind;
 
 /// From this many interruptions on, patience has not helped, and an administrator must act.
-pub const INTERRUPTIONS_ALARMING: usize = 4;
+pub const PACK_INTERRUPTIONS_ALARM_AT: usize = 4;
 
 /// How often elections have interrupted the pack that is in progress or about to start again. `history` has the `what`
 /// of each decision, oldest first.
@@ -18,7 +18,7 @@ pub fn interruptions<'a>(history: impl DoubleEndedIterator<Item = &'a str>) -> u
 }
 
 /// The least time to wait for a silent master during the pack, in milliseconds. None: the usual timeout applies.
-pub fn patience_ms(interruptions: usize) -> Option<u64> {
+pub fn master_silence_limit_ms(interruptions: usize) -> Option<u64> {
     match interruptions {
         0 | 1 => None,
         2 => Some(2000),

@@ -13,7 +13,7 @@ use crate::replication::quorum::majority;
 
 /// Whether the senders of these heartbeats would still know after a crash that Raft has committed `index`. At least
 /// one must have stored it, and so must all others that take part and can write.
-pub fn have_stored<'a>(beats: impl Iterator<Item = &'a Beat>, index: u64) -> bool {
+pub fn is_commit_index_stored<'a>(beats: impl Iterator<Item = &'a Beat>, index: u64) -> bool {
     let has_stored = |beat: &&Beat| beat.raft_applied >= index && !beat.raft_commit_unstored;
     let (have, lack): (Vec<&Beat>, Vec<&Beat>) = beats.partition(has_stored);
     !have.is_empty() && lack.iter().all(|beat| !beat.takes_part || !beat.failing.is_empty())
@@ -27,20 +27,20 @@ pub fn reports_needed(voters: usize, may_shrink: bool) -> usize {
 /// The number of voters, and how many of them work.
 #[derive(Clone, Copy, Debug)]
 pub struct VoterCounts {
-    pub all: usize,
+    pub total: usize,
     pub working: usize,
 }
 
 impl VoterCounts {
     pub fn count<T>(all: &[T], works: impl Fn(&T) -> bool) -> VoterCounts {
-        VoterCounts { all: all.len(), working: all.iter().filter(|voter| works(voter)).count() }
+        VoterCounts { total: all.len(), working: all.iter().filter(|voter| works(voter)).count() }
     }
 }
 
 /// How many more nodes may fail at once without stopping commits; None if too many have failed already.
-pub fn survives(raft: VoterCounts, data: VoterCounts, may_shrink: bool) -> Option<usize> {
-    let in_raft = raft.working.checked_sub(majority(raft.all))?;
-    let with_data = data.working.checked_sub(reports_needed(data.all, may_shrink).max(1))?;
+pub fn tolerated_failures(raft: VoterCounts, data: VoterCounts, may_shrink: bool) -> Option<usize> {
+    let in_raft = raft.working.checked_sub(majority(raft.total))?;
+    let with_data = data.working.checked_sub(reports_needed(data.total, may_shrink).max(1))?;
     Some(in_raft.min(with_data))
 }
 
@@ -57,12 +57,12 @@ mod tests {
 
     #[test]
     fn both_sets_of_voters_limit_the_failures() {
-        let of = |working, all| VoterCounts { all, working };
-        assert_eq!(survives(of(3, 3), of(2, 2), true), Some(1), "two and a witness");
-        assert_eq!(survives(of(2, 3), of(2, 2), true), Some(0), "the witness is down");
-        assert_eq!(survives(of(3, 3), of(1, 1), true), Some(0), "no second copy");
-        assert_eq!(survives(of(2, 2), of(2, 2), false), Some(0));
-        assert_eq!(survives(of(5, 5), of(4, 4), true), Some(2));
-        assert_eq!(survives(of(1, 2), of(1, 1), false), None);
+        let of = |working, total| VoterCounts { total, working };
+        assert_eq!(tolerated_failures(of(3, 3), of(2, 2), true), Some(1), "two and a witness");
+        assert_eq!(tolerated_failures(of(2, 3), of(2, 2), true), Some(0), "the witness is down");
+        assert_eq!(tolerated_failures(of(3, 3), of(1, 1), true), Some(0), "no second copy");
+        assert_eq!(tolerated_failures(of(2, 2), of(2, 2), false), Some(0));
+        assert_eq!(tolerated_failures(of(5, 5), of(4, 4), true), Some(2));
+        assert_eq!(tolerated_failures(of(1, 2), of(1, 1), false), None);
     }
 }

@@ -13,85 +13,92 @@ use std::collections::VecDeque;
 
 use roaring::RoaringTreemap;
 
-use crate::durus::OIDS_AT_ONCE;
+use crate::durus::OIDS_PER_WORK_SHARE;
 use crate::shelf;
 use crate::types::Oid;
 
 /// Limits for the number of records whose references are remembered, and for the references of each.
-const PARENTS_MAX: usize = 64;
+const REMEMBERED_PARENTS_MAX: usize = 64;
 const REFERENCES_MAX: usize = 128 << 10;
 /// The set of older references starts over after this many, which need at most about 8 MB.
 const OLDER_REFERENCES_MAX: usize = 4 << 20;
 /// Fetching fewer records ahead than this is not worthwhile.
-const BATCH_MIN: usize = 4;
+const FETCH_AHEAD_RECORDS_MIN: usize = 4;
 /// A miss looks at this many references for objects that are not cached.
-const CANDIDATES_MAX: usize = 4 * OIDS_AT_ONCE;
+const CANDIDATES_MAX: usize = 4 * OIDS_PER_WORK_SHARE;
 
 /// The cost of one record. The unit of the budget is what one miss earns.
 const RECORD_COST: i64 = 8;
 const BYTES_PER_COST: usize = 256;
 const USE_EARNS: i64 = 8 * RECORD_COST;
-const BUDGET_AT_FIRST: i64 = 32 * RECORD_COST;
+const INITIAL_BUDGET: i64 = 32 * RECORD_COST;
 const BUDGET_MAX: i64 = 1024 * RECORD_COST;
 
 /// Chooses the objects to fetch ahead, from the references of recent records.
 pub struct FetchAheadPlanner {
     /// The references of recent records, newest first. Lookups rely on the ascending order in which Durus writes them.
-    parents: VecDeque<Vec<Oid>>,
+    recent_reference_lists: VecDeque<Vec<Oid>>,
     /// The references of older records, and how many were added.
-    older: RoaringTreemap,
-    older_added: usize,
+    older_references: RoaringTreemap,
+    older_reference_count: usize,
     budget: i64,
 }
 
 impl Default for FetchAheadPlanner {
     fn default() -> FetchAheadPlanner {
         FetchAheadPlanner {
-            parents: VecDeque::new(),
-            older: RoaringTreemap::new(),
-            older_added: 0,
-            budget: BUDGET_AT_FIRST,
+            recent_reference_lists: VecDeque::new(),
+            older_references: RoaringTreemap::new(),
+            older_reference_count: 0,
+            budget: INITIAL_BUDGET,
         }
     }
 }
 
 impl FetchAheadPlanner {
     /// Notes the first use of a record by a client since it came from a node.
-    pub fn on_used(&mut self, record: &[u8], was_ahead: bool) {
+    pub fn on_record_first_used(&mut self, record: &[u8], was_ahead: bool) {
         self.budget = (self.budget + if was_ahead { USE_EARNS } else { 1 }).min(BUDGET_MAX);
         let references =
             Vec::from_iter(shelf::refs(record).into_iter().flatten().take(REFERENCES_MAX));
-        if references.len() > BATCH_MIN {
-            self.parents.push_front(references);
+        if references.len() > FETCH_AHEAD_RECORDS_MIN {
+            self.recent_reference_lists.push_front(references);
         }
-        if self.parents.len() > PARENTS_MAX
-            && let Some(oldest) = self.parents.pop_back()
+        if self.recent_reference_lists.len() > REMEMBERED_PARENTS_MAX
+            && let Some(oldest) = self.recent_reference_lists.pop_back()
         {
-            self.add_older(&oldest);
+            self.add_older_references(&oldest);
         }
     }
 
-    fn add_older(&mut self, references: &[Oid]) {
-        if self.older_added > OLDER_REFERENCES_MAX {
-            self.older.clear();
-            self.older_added = 0;
+    fn add_older_references(&mut self, references: &[Oid]) {
+        if self.older_reference_count > OLDER_REFERENCES_MAX {
+            self.older_references.clear();
+            self.older_reference_count = 0;
         }
-        self.older_added += references.len();
-        self.older.extend(references.iter().map(|oid| oid.0));
+        self.older_reference_count += references.len();
+        self.older_references.extend(references.iter().map(|oid| oid.0));
     }
 
     /// Charges the budget for the size of a record that was fetched ahead.
-    pub fn on_fetched(&mut self, record: &[u8]) {
+    pub fn charge_for_fetched_record(&mut self, record: &[u8]) {
         self.budget = (self.budget - (record.len() / BYTES_PER_COST) as i64).max(-BUDGET_MAX);
     }
 
     /// The objects to fetch together with `oid`.
-    pub fn siblings(&mut self, oid: Oid, is_cached: impl Fn(Oid) -> bool) -> Vec<Oid> {
-        let count = usize::try_from(self.budget / RECORD_COST).unwrap_or(0).min(OIDS_AT_ONCE - 1);
-        if count < BATCH_MIN {
+    pub fn choose_oids_to_fetch_with(
+        &mut self,
+        oid: Oid,
+        is_cached: impl Fn(Oid) -> bool,
+    ) -> Vec<Oid> {
+        let count =
+            usize::try_from(self.budget / RECORD_COST).unwrap_or(0).min(OIDS_PER_WORK_SHARE - 1);
+        if count < FETCH_AHEAD_RECORDS_MIN {
             return Vec::new();
         }
-        let candidates = self.of_recent_parent(oid).unwrap_or_else(|| self.of_older_parents(oid));
+        let candidates = self
+            .siblings_in_recent_parent(oid)
+            .unwrap_or_else(|| self.following_older_references(oid));
         let siblings =
             Vec::from_iter(candidates.into_iter().filter(|oid| !is_cached(*oid)).take(count));
         self.budget -= siblings.len() as i64 * RECORD_COST;
@@ -99,23 +106,23 @@ impl FetchAheadPlanner {
     }
 
     /// The other references of a recent record that refers to `oid`, beginning after it.
-    fn of_recent_parent(&mut self, oid: Oid) -> Option<Vec<Oid>> {
+    fn siblings_in_recent_parent(&mut self, oid: Oid) -> Option<Vec<Oid>> {
         let place =
             |(nth, parent): (usize, &Vec<Oid>)| Some((nth, parent.binary_search(&oid).ok()?));
-        let (nth, at) = self.parents.iter().enumerate().find_map(place)?;
-        let parent = self.parents.remove(nth)?;
+        let (nth, at) = self.recent_reference_lists.iter().enumerate().find_map(place)?;
+        let parent = self.recent_reference_lists.remove(nth)?;
         let others = parent[at + 1..].iter().chain(&parent[..at]);
         let others = Vec::from_iter(others.copied().take(CANDIDATES_MAX));
-        self.parents.push_front(parent);
+        self.recent_reference_lists.push_front(parent);
         Some(others)
     }
 
     /// The references of older records that follow `oid`, if it is one of them.
-    fn of_older_parents(&self, oid: Oid) -> Vec<Oid> {
-        if !self.older.contains(oid.0) {
+    fn following_older_references(&self, oid: Oid) -> Vec<Oid> {
+        if !self.older_references.contains(oid.0) {
             return Vec::new();
         }
-        let mut following = self.older.iter();
+        let mut following = self.older_references.iter();
         following.advance_to(oid.0);
         following.skip(1).take(CANDIDATES_MAX).map(Oid).collect()
     }
@@ -134,15 +141,19 @@ mod tests {
             (FetchAheadPlanner::default(), BTreeSet::new(), 0);
         for first in (0..1000u64).map(|parent| parent * 20) {
             let references = (first..first + 20).flat_map(u64::to_be_bytes);
-            ahead.on_used(&Vec::from_iter([0; 12].into_iter().chain(references)), false);
+            ahead.on_record_first_used(
+                &Vec::from_iter([0; 12].into_iter().chain(references)),
+                false,
+            );
             for oid in children.clone().map(|nth| Oid(first + nth)) {
                 let was_ahead = cached.remove(&oid);
                 if !was_ahead {
                     requests += 1;
-                    let siblings = ahead.siblings(oid, |oid| cached.contains(&oid));
+                    let siblings =
+                        ahead.choose_oids_to_fetch_with(oid, |oid| cached.contains(&oid));
                     cached.extend(siblings);
                 }
-                ahead.on_used(&[0; 12], was_ahead);
+                ahead.on_record_first_used(&[0; 12], was_ahead);
             }
         }
         (requests, cached.len())
@@ -154,16 +165,19 @@ mod tests {
             (FetchAheadPlanner::default(), BTreeSet::new(), 0);
         for first in (0..20_000u64).step_by(20) {
             let references = (first..first + 20).flat_map(u64::to_be_bytes);
-            ahead.on_used(&Vec::from_iter([0; 12].into_iter().chain(references)), false);
+            ahead.on_record_first_used(
+                &Vec::from_iter([0; 12].into_iter().chain(references)),
+                false,
+            );
         }
         for oid in (0..20_000).map(Oid) {
             let was_ahead = cached.contains(&oid);
             if !was_ahead {
                 requests += 1;
-                let siblings = ahead.siblings(oid, |oid| cached.contains(&oid));
+                let siblings = ahead.choose_oids_to_fetch_with(oid, |oid| cached.contains(&oid));
                 cached.extend(siblings);
             }
-            ahead.on_used(&[0; 12], was_ahead);
+            ahead.on_record_first_used(&[0; 12], was_ahead);
         }
         assert!(requests < 200, "{requests}");
     }

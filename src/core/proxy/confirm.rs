@@ -14,25 +14,25 @@ use crate::durus::MasterAnswer;
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::types::{LinkId, Now, Seq};
 
-/// The time allowed for the answers: this multiple of the longest round trip, plus `PATIENCE_US` microseconds.
-const PATIENCE_ROUND_TRIPS: u64 = 3;
-const PATIENCE_US: u64 = 5000;
+/// The time allowed for the answers: this multiple of the longest round trip, plus `TIMEOUT_EXTRA_US` microseconds.
+const TIMEOUT_ROUND_TRIPS: u64 = 3;
+const TIMEOUT_EXTRA_US: u64 = 5000;
 /// Rounds overlap, so that a sync need not wait for the end of the round before it. More rounds than one in this many
 /// microseconds would cost the nodes more time than they save.
-const ROUND_EVERY_US: u64 = 150;
-const ROUNDS_MAX: u64 = 16;
+const ROUND_INTERVAL_US_MIN: u64 = 150;
+const CONCURRENT_ROUNDS_MAX: u64 = 16;
 
 /// Confirms syncs by asking the master and other voters directly.
 #[derive(Default)]
 pub struct SyncConfirmer {
-    number: u64,
+    last_round_number: u64,
     /// The rounds whose syncs are not answered yet, by number.
     rounds: BTreeMap<u64, SyncConfirmRound>,
     /// The links on which an answer is late.
-    late: BTreeSet<LinkId>,
+    late_links: BTreeSet<LinkId>,
     /// The voters of the last complete round. Only a deliberate bug for tests (`mutants`) reads this.
-    earlier_voters: Vec<Voter>,
-    pub completed: u64,
+    previous_round_voters: Vec<Voter>,
+    pub completed_round_count: u64,
 }
 
 /// The confirmation of one sync by a majority of the voters.
@@ -41,9 +41,9 @@ struct SyncConfirmRound {
     request: RequestEnvelope,
     stage: SyncRoundStage,
     /// The links that have not answered in this round yet.
-    asked: Vec<LinkId>,
+    awaited_links: Vec<LinkId>,
     confirmed_by: Vec<Voter>,
-    position: Option<MasterPosition>,
+    master_position: Option<MasterPosition>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -60,21 +60,21 @@ enum SyncRoundStage {
 impl SyncConfirmRound {
     /// The master's position, if a majority of its voters has confirmed its epoch.
     fn confirmed_position(&self) -> Option<Seq> {
-        let position = self.position.as_ref()?;
+        let position = self.master_position.as_ref()?;
         let count =
             position.voters.iter().filter(|voter| self.confirmed_by.contains(voter)).count();
         let is_enough = count >= position.majority as usize || mutant!(ProxyTakesMinority);
         is_enough.then_some(Seq(position.committed_seq))
     }
 
-    fn due_us(&self) -> Option<u64> {
+    fn timeout_due_us(&self) -> Option<u64> {
         let SyncRoundStage::Asking { due_us } = self.stage else { return None };
         Some(due_us)
     }
 
     fn stop_waiting_for(&mut self, link: LinkId) {
-        self.asked.retain(|other| *other != link);
-        if self.asked.is_empty() && matches!(self.stage, SyncRoundStage::Asking { .. }) {
+        self.awaited_links.retain(|other| *other != link);
+        if self.awaited_links.is_empty() && matches!(self.stage, SyncRoundStage::Asking { .. }) {
             self.stage = SyncRoundStage::Asking { due_us: 0 };
         }
     }
@@ -94,71 +94,73 @@ impl SyncConfirmer {
             round.stage = SyncRoundStage::Forwarded;
             return None;
         }
-        candidates.retain(|node| !self.late.contains(&node.link));
+        candidates.retain(|node| !self.late_links.contains(&node.link));
         let master = candidates.first().filter(|node| node.state.is_master)?;
         let chosen = candidates.get(..master.state.majority.max(1) as usize)?;
         let longest_us = chosen.iter().map(|node| node.round_trip_us).max()?;
         let links = Vec::from_iter(chosen.iter().map(|node| node.link));
-        self.number += 1;
-        let due_us = now.mono_us + PATIENCE_ROUND_TRIPS * longest_us + PATIENCE_US;
+        self.last_round_number += 1;
+        let due_us = now.mono_us + TIMEOUT_ROUND_TRIPS * longest_us + TIMEOUT_EXTRA_US;
         let round = SyncConfirmRound {
             request: request.clone(),
             stage: SyncRoundStage::Asking { due_us },
-            asked: links.clone(),
-            confirmed_by: std::mem::take(&mut self.earlier_voters),
-            position: None,
+            awaited_links: links.clone(),
+            confirmed_by: std::mem::take(&mut self.previous_round_voters),
+            master_position: None,
         };
-        self.rounds.insert(self.number, round);
-        Some((self.number, links))
+        self.rounds.insert(self.last_round_number, round);
+        Some((self.last_round_number, links))
     }
 
     /// Returns the answer to the sync if this reply completes it.
     pub fn on_reply(&mut self, link: LinkId, reply: ConfirmReply) -> Option<ReplyEnvelope> {
-        self.late.remove(&link);
-        let round =
-            self.rounds.get_mut(&reply.round).filter(|round| round.asked.contains(&link))?;
+        self.late_links.remove(&link);
+        let round = self
+            .rounds
+            .get_mut(&reply.round)
+            .filter(|round| round.awaited_links.contains(&link))?;
         round.stop_waiting_for(link);
         round.confirmed_by.extend(reply.voter);
-        round.position = reply.master.or(round.position.take());
+        round.master_position = reply.master.or(round.master_position.take());
         let answer = MasterAnswer::Synced(round.confirmed_position()?);
         round.stage = SyncRoundStage::Complete;
-        round.asked.clear();
+        round.awaited_links.clear();
         if mutant!(ProxyTakesOldRound) {
-            self.earlier_voters.clone_from(&round.confirmed_by);
+            self.previous_round_voters.clone_from(&round.confirmed_by);
         }
-        self.completed += 1;
+        self.completed_round_count += 1;
         let RequestEnvelope { epoch, boot, id, .. } = round.request;
         Some(ReplyEnvelope { epoch, boot, id, answer })
     }
 
-    pub fn on_closed(&mut self, link: LinkId) {
-        self.late.remove(&link);
+    pub fn on_link_closed(&mut self, link: LinkId) {
+        self.late_links.remove(&link);
         self.rounds.values_mut().for_each(|round| round.stop_waiting_for(link));
     }
 
     /// Ends the rounds whose syncs are no longer wanted, by their request ids.
-    pub fn retain(&mut self, is_wanted: impl Fn(u64) -> bool) {
+    pub fn retain_wanted_rounds(&mut self, is_wanted: impl Fn(u64) -> bool) {
         self.rounds.retain(|_, round| is_wanted(round.request.id));
     }
 
     /// A sync that must go to the followed node now.
-    pub fn take_overdue(&mut self, now: Now) -> Option<RequestEnvelope> {
+    pub fn take_overdue_sync(&mut self, now: Now) -> Option<RequestEnvelope> {
         let is_overdue = |round: &&mut SyncConfirmRound| {
-            round.due_us().is_some_and(|due_us| due_us <= now.mono_us)
+            round.timeout_due_us().is_some_and(|due_us| due_us <= now.mono_us)
         };
         let round = self.rounds.values_mut().find(is_overdue)?;
         round.stage = SyncRoundStage::Forwarded;
-        self.late.extend(&round.asked);
+        self.late_links.extend(&round.awaited_links);
         Some(round.request.clone())
     }
 
-    /// When `take_overdue` must be called, in microseconds of the monotonic clock.
-    pub fn due_us(&self) -> Option<u64> {
-        self.rounds.values().filter_map(SyncConfirmRound::due_us).min()
+    /// When `take_overdue_sync` must be called, in microseconds of the monotonic clock.
+    pub fn next_timeout_us(&self) -> Option<u64> {
+        self.rounds.values().filter_map(SyncConfirmRound::timeout_due_us).min()
     }
 
     /// Whether a round handles this request, so that the followed node has not received it and owes no answer.
-    pub fn handles(&self, id: u64) -> bool {
+    pub fn is_confirming_request(&self, id: u64) -> bool {
         self.rounds
             .values()
             .any(|round| round.request.id == id && round.stage != SyncRoundStage::Forwarded)
@@ -166,8 +168,8 @@ impl SyncConfirmer {
 }
 
 /// How many rounds may be in flight at the same time, given the round trip to the master.
-pub fn rounds_max(round_trip_us: u64) -> usize {
-    (round_trip_us / ROUND_EVERY_US).clamp(1, ROUNDS_MAX) as usize
+pub fn concurrent_rounds_max(round_trip_us: u64) -> usize {
+    (round_trip_us / ROUND_INTERVAL_US_MIN).clamp(1, CONCURRENT_ROUNDS_MAX) as usize
 }
 
 #[cfg(test)]

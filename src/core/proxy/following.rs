@@ -8,7 +8,7 @@ use packmaster_proto::{proxy as pb, replication};
 use super::cache::FeedPosition;
 use super::nodes::{ChosenNode, OutstandingProxyRequests};
 use super::{Proxy, ProxyLifecycle, ProxyRegistration, confirm};
-use crate::durus::{BLOCK_SESSION, CloseReason, MasterAnswer, RequestToMaster};
+use crate::durus::{BLOCK_SESSION_ID, CloseReason, MasterAnswer, RequestToMaster};
 use crate::failover::watch::WatchAction;
 use crate::node::Action;
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
@@ -33,159 +33,165 @@ enum LinkError {
 impl Proxy {
     pub(super) fn on_message(&mut self, link: LinkId, message: LinkMessage) {
         if let Some(Kind::Busy(_)) = message.kind {
-            return self.nodes.on_busy(link, self.now);
+            return self.nodes.on_keepalive(link, self.now);
         }
-        self.nodes.on_heard(link, self.now);
-        let is_followed = self.nodes.followed() == Some(link);
+        self.nodes.on_message_received(link, self.now);
+        let is_followed = self.nodes.followed_link() == Some(link);
         match message.kind {
             Some(Kind::Pong(pong)) => {
                 self.nodes.on_pong(link, pong, self.now);
-                if self.nodes.is_counting() {
-                    self.enrollment.sessions.begin_count();
+                if self.nodes.wants_activity_statistics() {
+                    self.enrollment.sessions.start_counting_activity();
                 }
-                self.choose_node();
-                for former_member in self.nodes.learn(self.now) {
-                    self.close_unwanted(former_member);
+                self.choose_node_to_follow();
+                for former_member in self.nodes.adopt_reported_members(self.now) {
+                    self.close_unwanted_link(former_member);
                 }
             }
             Some(Kind::ConfirmReply(reply)) => {
-                if let Some(answer) = self.confirmations.on_reply(link, reply) {
-                    self.on_reply(answer);
+                if let Some(answer) = self.sync_confirmer.on_reply(link, reply) {
+                    self.on_master_reply(answer);
                 }
             }
-            None if is_followed => self.nodes.progress.on_partial(),
+            None if is_followed => self.nodes.awaited_answers.on_partial_message(),
             Some(kind) if is_followed && message.incarnation == self.incarnation => {
-                if let Err(why) = self.on_followed(kind) {
-                    self.close(link, &why);
+                if let Err(why) = self.on_followed_node_message(kind) {
+                    self.close_link(link, &why);
                 }
             }
             _ => {}
         }
     }
 
-    fn on_followed(&mut self, kind: Kind) -> Result<(), LinkError> {
+    fn on_followed_node_message(&mut self, kind: Kind) -> Result<(), LinkError> {
         match kind {
             Kind::Feed(feed) => self.on_feed(feed)?,
-            Kind::Loaded(loaded) if self.enrollment.loads.fits(&loaded) => self.on_loaded(loaded),
+            Kind::Loaded(loaded) if self.enrollment.loads.has_all_pieces_before(&loaded) => {
+                self.on_load_reply(loaded)
+            }
             Kind::Piece(piece) => {
-                let fits = self.enrollment.loads.on_piece(&piece);
+                let fits = self.enrollment.loads.on_record_piece(&piece);
                 if !fits {
                     return Err(LinkError::Unexpected);
                 }
-                self.nodes.progress.on_loaded();
+                self.nodes.awaited_answers.on_loaded();
             }
-            Kind::RegisterReply(reply) if self.trial.is_some() => self.on_trial_reply(&reply),
+            Kind::RegisterReply(reply) if self.trial.is_some() => {
+                self.on_epoch_reset_probe_reply(&reply)
+            }
             Kind::RegisterReply(reply) => self.on_register_reply(reply),
             Kind::Reply(reply) => {
-                self.nodes.progress.on_answer();
-                self.on_reply(requests::reply(reply)?);
+                self.nodes.awaited_answers.on_answer();
+                self.on_master_reply(requests::decode_reply(reply)?);
             }
             _ => return Err(LinkError::Unexpected),
         }
         Ok(())
     }
 
-    fn close(&mut self, link: LinkId, why: &LinkError) {
-        self.out.push(Action::LinkClose { link, reason: why.to_string() });
-        self.on_closed(link);
+    fn close_link(&mut self, link: LinkId, why: &LinkError) {
+        self.actions.push(Action::LinkClose { link, reason: why.to_string() });
+        self.on_link_closed(link);
     }
 
-    pub(super) fn on_closed(&mut self, link: LinkId) {
-        self.confirmations.on_closed(link);
-        self.nodes.on_closed(link);
-        self.choose_node();
+    pub(super) fn on_link_closed(&mut self, link: LinkId) {
+        self.sync_confirmer.on_link_closed(link);
+        self.nodes.on_link_closed(link);
+        self.choose_node_to_follow();
     }
 
-    pub(super) fn close_unwanted(&mut self, link: LinkId) {
-        self.close(link, &LinkError::Unwanted);
+    pub(super) fn close_unwanted_link(&mut self, link: LinkId) {
+        self.close_link(link, &LinkError::Unwanted);
     }
 
     pub(super) fn send(&mut self, link: LinkId, kind: Kind) {
-        self.out.push(Action::on_link(link, self.incarnation, kind));
+        self.actions.push(Action::send_on_link(link, self.incarnation, kind));
     }
 
     // ---- the choice of the node ----
 
     pub(super) fn ping(&mut self, link: LinkId) {
         let mut ping = pb::Ping { sent_us: self.now.mono_us, ..pb::Ping::default() };
-        if self.nodes.followed() == Some(link) {
+        if self.nodes.followed_link() == Some(link) {
             let ProxyRegistration { sessions, loads, .. } = &mut self.enrollment;
             ping.follows = true;
             ping.takes_busy = true;
             ping.clients = sessions.len() as u64;
-            ping.oldest_seq = sessions.oldest_readable(self.now).0;
-            ping.loaded_bytes = loads.report();
+            ping.oldest_seq = sessions.oldest_readable_seq(self.now).0;
+            ping.loaded_bytes = loads.acknowledge_received_bytes();
             (ping.recent_commits, ping.recent_conflicts) = sessions.recent_outcomes(self.now);
-            ping.counted = sessions.report_count(self.nodes.is_counting());
+            ping.counted = sessions.take_activity_report(self.nodes.wants_activity_statistics());
         }
-        if self.nodes.is_stray(self.now) {
+        if self.nodes.reaches_only_other_cluster(self.now) {
             ping.stray.clone_from(&self.setup.name);
         }
         self.send(link, Kind::Ping(ping));
     }
 
-    pub(super) fn check_nodes(&mut self) {
-        while let Some(link) = self.nodes.dead_link(self.now) {
-            self.close(link, &LinkError::Silent);
+    pub(super) fn check_links_and_progress(&mut self) {
+        while let Some(link) = self.nodes.find_silent_link(self.now) {
+            self.close_link(link, &LinkError::Silent);
         }
         let ProxyRegistration { requests, loads, sessions, .. } = &self.enrollment;
         let bytes = |(_, ask): (_, &RequestToMaster)| {
             if let RequestToMaster::Commit(commit) = ask { commit.bytes() } else { 0 }
         };
-        let forwarded =
-            requests.iter().map(|(id, _)| id).find(|id| !self.confirmations.handles(*id));
+        let forwarded = requests
+            .iter()
+            .map(|(id, _)| id)
+            .find(|id| !self.sync_confirmer.is_confirming_request(*id));
         let pending = OutstandingProxyRequests {
             is_registered: self.nodes.epoch().is_some_and(|epoch| requests.is_registered(epoch)),
-            oldest: [forwarded, loads.oldest()],
-            is_oldest_stored: forwarded.is_some_and(|id| sessions.is_stored(id)),
-            commit_bytes: requests.iter().map(bytes).sum(),
-            seq: sessions.newest_visible_seq(),
+            oldest_request_and_load_ids: [forwarded, loads.oldest_load_id()],
+            is_oldest_commit_stored: forwarded.is_some_and(|id| sessions.is_commit_stored(id)),
+            pending_commit_bytes: requests.iter().map(bytes).sum(),
+            feed_seq: sessions.newest_visible_seq(),
         };
-        self.nodes.check_progress(&pending, self.now);
-        self.choose_node();
-        self.poll_trial();
+        self.nodes.avoid_followed_if_stuck(&pending, self.now);
+        self.choose_node_to_follow();
+        self.poll_epoch_reset_probe();
     }
 
     /// Probes the followed node if it is silent while clients wait, and changes the node if no answer comes.
-    pub(super) fn watch_node(&mut self) {
+    pub(super) fn probe_followed_node(&mut self) {
         let ProxyRegistration { requests, loads, .. } = &self.enrollment;
-        let clients_wait = !requests.is_empty() || loads.oldest().is_some();
-        match self.nodes.watch(clients_wait, self.now).zip(self.nodes.followed()) {
+        let clients_wait = !requests.is_empty() || loads.oldest_load_id().is_some();
+        match self.nodes.poll_watchdog(clients_wait, self.now).zip(self.nodes.followed_link()) {
             Some((WatchAction::Ask, link)) => self.ping(link),
-            Some((WatchAction::Overdue { .. }, _)) => self.choose_node(),
+            Some((WatchAction::Overdue { .. }, _)) => self.choose_node_to_follow(),
             None => {}
         }
     }
 
-    pub(super) fn choose_node(&mut self) {
-        if !self.inherited.is_empty() {
+    pub(super) fn choose_node_to_follow(&mut self) {
+        if !self.inherited_client_input.is_empty() {
             return;
         }
-        if let Some(ChosenNode { name, why }) = self.nodes.choose(self.now) {
+        if let Some(ChosenNode { name, why }) = self.nodes.choose_node_to_follow(self.now) {
             slog::info!(self.setup.log, "following a node";
                 "node" => name, "why" => why, "clients" => self.enrollment.sessions.len());
-            self.resume();
+            self.start_new_incarnation();
         }
     }
 
-    pub(super) fn resume(&mut self) {
+    pub(super) fn start_new_incarnation(&mut self) {
         self.incarnation += 1;
         self.trial = None;
-        self.enrollment.early.clear();
-        self.enrollment.requests.start_over();
-        self.enrollment.loads.start_over();
-        self.confirmations.retain(|_| false);
+        self.enrollment.replies_ahead_of_feed.clear();
+        self.enrollment.requests.mark_all_as_unsent();
+        self.enrollment.loads.requeue_sent_loads();
+        self.sync_confirmer.retain_wanted_rounds(|_| false);
         self.require_strict_syncs();
-        self.follow();
+        self.send_follow_request();
     }
 
     fn require_strict_syncs(&mut self) {
-        self.local_reads.reset();
+        self.staleness_tracker.reset();
         self.enrollment.sessions.require_strict_syncs();
     }
 
-    fn follow(&mut self) {
-        let Some(link) = self.nodes.followed() else { return };
+    fn send_follow_request(&mut self) {
+        let Some(link) = self.nodes.followed_link() else { return };
         let ProxyRegistration { id, index, position, .. } = &self.enrollment;
         let FeedPosition { seq, generation, chain, commit_id, proved_from, .. } =
             position.unwrap_or_default();
@@ -207,56 +213,59 @@ impl Proxy {
 
     // ---- to the node ----
 
-    pub(super) fn send_due(&mut self) {
-        self.confirmations.retain(|id| self.enrollment.sessions.outstanding(id));
+    pub(super) fn send_due_loads_and_requests(&mut self) {
+        self.sync_confirmer
+            .retain_wanted_rounds(|id| self.enrollment.sessions.is_request_outstanding(id));
         // Without a node to send it to, the sync is repeated later like any request.
-        let overdue = self.confirmations.take_overdue(self.now);
+        let overdue = self.sync_confirmer.take_overdue_sync(self.now);
         if self.trial.is_some() {
             return;
         }
-        let Some(link) = self.nodes.followed() else { return };
+        let Some(link) = self.nodes.followed_link() else { return };
         if let Some(sync) = overdue {
-            self.forward(link, sync);
+            self.forward_to_master(link, sync);
         }
-        while let Some(load) = self.enrollment.loads.take_due(&self.enrollment.sessions) {
+        while let Some(load) = self.enrollment.loads.take_next_to_send(&self.enrollment.sessions) {
             self.send(link, Kind::Load(load));
         }
-        if self.enrollment.loads.must_report() {
+        if self.enrollment.loads.is_acknowledgement_due() {
             self.ping(link);
         }
         let Some(epoch) = self.nodes.epoch() else { return };
         let ProxyRegistration { id, requests, sessions, .. } = &mut self.enrollment;
         if !requests.is_registered(epoch) {
-            if requests.registers(epoch, sessions, self.now) {
-                self.send(link, Kind::Register(self.registration(epoch)));
+            if requests.take_registration_due(epoch, sessions, self.now) {
+                self.send(link, Kind::Register(self.build_register_message(epoch)));
             }
-        } else if requests.has_due(self.now) {
+        } else if requests.may_have_due_requests(self.now) {
             let boot = *id;
             let incarnation = self.incarnation;
             for (id, ask) in
                 requests.take_due(epoch, true, self.setup.sent_again_bytes_max, sessions, self.now)
             {
                 let request = RequestEnvelope { epoch, boot, incarnation, id, ask };
-                if request.ask != RequestToMaster::Sync || !self.ask_voters(&request) {
-                    self.forward(link, request);
+                if request.ask != RequestToMaster::Sync || !self.start_sync_confirmation(&request) {
+                    self.forward_to_master(link, request);
                 }
             }
         }
     }
 
     /// Sends a request to the master, through the followed node.
-    fn forward(&mut self, link: LinkId, request: RequestEnvelope) {
-        self.forwarded_syncs += u64::from(request.ask == RequestToMaster::Sync);
-        self.send(link, Kind::Request(requests::put_request(request)));
+    fn forward_to_master(&mut self, link: LinkId, request: RequestEnvelope) {
+        self.forwarded_sync_count += u64::from(request.ask == RequestToMaster::Sync);
+        self.send(link, Kind::Request(requests::encode_request(request)));
     }
 
     /// Asks the master and other voters to confirm a sync. Returns false if the sync must go to the followed node
     /// instead: the sync is a repetition, or the master or a majority cannot be asked directly.
-    fn ask_voters(&mut self, sync: &RequestEnvelope) -> bool {
-        let candidates = self.nodes.candidates(sync.epoch, self.now);
+    fn start_sync_confirmation(&mut self, sync: &RequestEnvelope) -> bool {
+        let candidates = self.nodes.sync_confirm_candidates(sync.epoch, self.now);
         let round_trip_us = candidates.first().map_or(0, |master| master.round_trip_us);
-        self.enrollment.sessions.set_rounds_max(confirm::rounds_max(round_trip_us));
-        let Some((round, links)) = self.confirmations.begin(sync, candidates, self.now) else {
+        self.enrollment
+            .sessions
+            .set_concurrent_syncs_max(confirm::concurrent_rounds_max(round_trip_us));
+        let Some((round, links)) = self.sync_confirmer.begin(sync, candidates, self.now) else {
             return false;
         };
         let question = pb::Confirm { epoch: sync.epoch.0, round, proxy: sync.boot.0 };
@@ -264,16 +273,16 @@ impl Proxy {
         true
     }
 
-    fn registration(&self, epoch: Epoch) -> Register {
-        let ProxyRegistration { id, index, sessions, block, .. } = &self.enrollment;
-        let leaves = matches!(self.stage, ProxyLifecycle::Leaving(_));
-        let pools = block.pools(sessions.pools()).into_iter();
+    fn build_register_message(&self, epoch: Epoch) -> Register {
+        let ProxyRegistration { id, index, sessions, oid_pool, .. } = &self.enrollment;
+        let leaves = matches!(self.lifecycle, ProxyLifecycle::Leaving(_));
+        let pools = oid_pool.pools(sessions.unused_oids_by_session()).into_iter();
         Register {
             epoch: epoch.0,
             boot: id.0,
             pools: pools.map(|(session, oids)| wire::put_pool(session, oids)).collect(),
-            told_generation: sessions.told_generation().0,
-            still_cached: sessions.still_cached().map(requests::put_still_cached),
+            told_generation: sessions.generation_known_to_clients().0,
+            still_cached: sessions.removed_oids_still_cached().map(requests::put_still_cached),
             proxy: Some(replication::Enrollment {
                 incarnation: self.incarnation,
                 enrolled: *index,
@@ -295,61 +304,64 @@ impl Proxy {
         {
             return;
         }
-        self.nodes.progress.on_answer();
+        self.nodes.awaited_answers.on_answer();
         if reply.enrolled == 0 {
-            return self.on_forgotten();
+            return self.on_enrollment_ended();
         }
         self.enrollment.index = reply.enrolled;
         if index == 0 {
-            self.follow();
+            self.send_follow_request();
         }
         self.enrollment.requests.on_registered(epoch);
         let mut revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
-        let revived = revoked.iter().filter(|(session, _)| *session == BLOCK_SESSION);
+        let revived = revoked.iter().filter(|(session, _)| *session == BLOCK_SESSION_ID);
         let revived = Vec::from_iter(revived.flat_map(|(_, oids)| oids).copied());
-        revoked.extend(self.enrollment.block.on_revived(&revived));
+        revoked.extend(self.enrollment.oid_pool.remove_revived_oids(&revived));
         self.with_view(None, |sessions, _, _, actions| sessions.revoke(&revoked, actions));
     }
 
-    pub(super) fn on_forgotten(&mut self) {
-        if matches!(self.stage, ProxyLifecycle::Leaving(_)) {
-            return self.end("asked to stop");
+    pub(super) fn on_enrollment_ended(&mut self) {
+        if matches!(self.lifecycle, ProxyLifecycle::Leaving(_)) {
+            return self.exit_with_reason("asked to stop");
         }
         slog::warn!(self.setup.log, "disconnecting all clients"; "why" => %CloseReason::ProxyForgotten,
             "clients" => self.enrollment.sessions.len());
         self.with_view(None, |sessions, _, _, actions| {
             sessions.end_all(&CloseReason::ProxyForgotten, actions)
         });
-        self.enrollment = ProxyRegistration::new(self.enrollment.next_id(), &self.setup);
-        if let Some(max_ms) = self.snapshot_ms_max {
+        self.enrollment = ProxyRegistration::new(self.enrollment.next_proxy_id(), &self.setup);
+        if let Some(max_ms) = self.snapshot_age_ms_max {
             self.allow_snapshot_reads(max_ms);
         }
         self.cache.clear();
-        self.resume();
+        self.start_new_incarnation();
     }
 
-    fn on_reply(&mut self, reply: ReplyEnvelope) {
-        let ProxyRegistration { requests, sessions, block, early, .. } = &mut self.enrollment;
-        if !requests.awaits(reply.epoch, reply.id) {
+    fn on_master_reply(&mut self, reply: ReplyEnvelope) {
+        let ProxyRegistration { requests, sessions, oid_pool, replies_ahead_of_feed, .. } =
+            &mut self.enrollment;
+        if !requests.is_answer_awaited(reply.epoch, reply.id) {
             return;
         }
         if let MasterAnswer::Synced(seq) | MasterAnswer::Committed(seq) | MasterAnswer::Root(seq) =
             reply.answer
             && seq > sessions.newest_visible_seq()
         {
-            early.insert(reply.id, (seq, reply));
+            replies_ahead_of_feed.insert(reply.id, (seq, reply));
             return;
         }
         let ReplyEnvelope { epoch, id, answer, .. } = reply;
         if let MasterAnswer::Synced(_) = answer {
-            self.local_reads.on_sync_confirmed(id);
+            self.staleness_tracker.on_sync_confirmed(id);
             requests.drop_syncs_before(id);
         }
         let mut actions = Vec::new();
         match requests.on_answer(epoch, id, answer, sessions, &mut actions) {
-            Some(MasterAnswer::Oids(oids)) if block.has_asked(id) => block.on_granted(&oids),
+            Some(MasterAnswer::Oids(oids)) if oid_pool.is_refill_request(id) => {
+                oid_pool.on_refill_granted(&oids)
+            }
             Some(answer) => self.with_view(None, |sessions, now, view, actions| {
-                sessions.on_answer(id, &answer, now, view, actions)
+                sessions.on_master_answer(id, &answer, now, view, actions)
             }),
             None => self.on_session_actions(actions),
         }
@@ -359,12 +371,12 @@ impl Proxy {
 
     fn on_feed(&mut self, feed: pb::Feed) -> Result<(), LinkError> {
         if let Some(gap) = feed.gap {
-            self.on_gap(gap)?;
+            self.on_feed_gap(gap)?;
         }
         let ProxyRegistration { position, sessions, .. } = &mut self.enrollment;
         let position = position.as_mut().ok_or(LinkError::OutOfOrder)?;
         for change in feed.changes {
-            let commit_id = wire::commit_id(&change.commit_id)?;
+            let commit_id = wire::decode_commit_id(&change.commit_id)?;
             if position.seq.0.checked_add(1) != Some(change.seq) {
                 return Err(LinkError::OutOfOrder);
             }
@@ -375,33 +387,36 @@ impl Proxy {
             if !mutant!(CacheKeepsChanged) {
                 oids.iter().for_each(|oid| self.cache.remove(*oid));
             }
-            sessions.applied(position.seq, &oids, commit_id);
+            sessions.on_transaction_visible(position.seq, &oids, commit_id);
         }
         position.chain = Chain::from_slice(&feed.chain);
-        position.acknowledged = position.acknowledged.max(Seq(feed.acknowledged_seq));
+        position.acknowledged_seq = position.acknowledged_seq.max(Seq(feed.acknowledged_seq));
         if let Some(packed) = feed.packed {
             let generation = Generation(packed.generation);
-            let removed = requests::oid_set(&packed.removed)?;
+            let removed = requests::decode_oid_set(&packed.removed)?;
             if generation <= position.generation {
                 return Err(LinkError::OutOfOrder);
             }
             position.generation = generation;
             self.cache.remove_all(&removed);
-            self.enrollment.block.on_packed();
+            self.enrollment.oid_pool.drop_free_oids_after_pack();
             self.with_view(None, |sessions, _, _, actions| {
-                sessions.removed(generation, &removed, actions)
+                sessions.on_objects_packed_away(generation, &removed, actions)
             });
         }
-        self.with_view(None, |sessions, now, view, actions| sessions.wake(now, view, actions));
-        let ProxyRegistration { early, sessions, .. } = &mut self.enrollment;
+        self.with_view(None, |sessions, now, view, actions| {
+            sessions.wake_waiters(now, view, actions)
+        });
+        let ProxyRegistration { replies_ahead_of_feed, sessions, .. } = &mut self.enrollment;
         let visible_seq = sessions.newest_visible_seq();
-        let due: Vec<_> = early.extract_if(.., |_, (seq, _)| *seq <= visible_seq).collect();
-        due.into_iter().for_each(|(_, (_, reply))| self.on_reply(reply));
+        let due: Vec<_> =
+            replies_ahead_of_feed.extract_if(.., |_, (seq, _)| *seq <= visible_seq).collect();
+        due.into_iter().for_each(|(_, (_, reply))| self.on_master_reply(reply));
         Ok(())
     }
 
     /// Jumps to the position in a `Gap` message. The proxy's very first position also arrives in such a message.
-    fn on_gap(&mut self, gap: pb::Gap) -> Result<(), LinkError> {
+    fn on_feed_gap(&mut self, gap: pb::Gap) -> Result<(), LinkError> {
         let seq = Seq(gap.seq);
         let generation = Generation(gap.generation);
         let before = self.enrollment.position.unwrap_or_default();
@@ -417,31 +432,31 @@ impl Proxy {
                 will empty their caches"; "from_seq" => before.seq.0, "to_seq" => seq.0);
         }
         if generation > before.generation {
-            self.enrollment.block.on_packed();
+            self.enrollment.oid_pool.drop_free_oids_after_pack();
         }
         self.require_strict_syncs();
         if !mutant!(CacheOutlivesGap) {
             self.cache.clear();
         }
         self.with_view(None, |sessions, _, _, actions| {
-            sessions.jumped(seq);
+            sessions.on_visible_seq_jumped(seq);
             if generation > before.generation {
-                sessions.removed(generation, &Default::default(), actions);
+                sessions.on_objects_packed_away(generation, &Default::default(), actions);
             }
         });
-        self.startup_queue.take().for_each(|input| self.on_client(input));
+        self.startup_queue.take_inputs().for_each(|input| self.on_client_input(input));
         Ok(())
     }
 
-    fn on_loaded(&mut self, loaded: pb::Loaded) {
+    fn on_load_reply(&mut self, loaded: pb::Loaded) {
         if !loaded.failed.is_empty() {
             self.nodes.avoid_followed(self.now);
         }
-        let Some((conn, arrived)) = self.enrollment.loads.on_loaded(loaded) else { return };
-        self.nodes.progress.on_loaded();
+        let Some((conn, arrived)) = self.enrollment.loads.on_load_reply(loaded) else { return };
+        self.nodes.awaited_answers.on_loaded();
         self.with_view(Some(&arrived), |sessions, now, view, actions| {
-            sessions.prefetched(conn, now, view, actions)
+            sessions.on_prefetched(conn, now, view, actions)
         });
-        self.cache.keep(&arrived);
+        self.cache.insert_loaded_records(&arrived);
     }
 }

@@ -26,7 +26,7 @@ use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid,
 /// `SavedThreads` in the encoding of postcard 1. A handover needs the same format version in both processes.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
-const HELD_BYTES_MAX: usize = 256 << 20;
+const HELD_INPUT_BYTES_MAX: usize = 256 << 20;
 
 /// Why a handover has failed. The sessions then stay with the old process.
 #[derive(Debug, thiserror::Error)]
@@ -47,29 +47,29 @@ pub enum HandoverError {
 /// The inputs that the proxy holds back during a handover.
 #[derive(Default)]
 pub(super) struct HeldInputs {
-    since: Now,
+    held_since: Now,
     inputs: Vec<Input>,
     bytes: usize,
-    is_answered: bool,
+    is_handover_requested: bool,
 }
 
 /// The state that a proxy passes on to its next process.
 #[derive(Serialize, Deserialize)]
 struct SavedProxy {
     id: BootId,
-    enrolled: u64,
+    enrollment_index: u64,
     incarnation: u64,
-    origin: Bytes,
+    cluster_origin: Bytes,
     epoch: Epoch,
-    seq: Seq,
+    feed_seq: Seq,
     /// 0: there is no position, and `unread_client_input` has the clients that wait for one.
     generation: Generation,
     has_root: bool,
-    free: Vec<Oid>,
-    lent: Vec<(u64, RoaringTreemap)>,
+    free_oids: Vec<Oid>,
+    lent_oids_by_session: Vec<(u64, RoaringTreemap)>,
     sessions: SavedSessions,
     /// What the client of each session has sent during the hold. The end of its input will be read again.
-    sent: BTreeMap<ConnId, Vec<u8>>,
+    unread_client_input: BTreeMap<ConnId, Vec<u8>>,
 }
 
 /// Further state, which is encoded after `SavedProxy`. Version 0.2.0 neither writes nor reads it.
@@ -77,11 +77,11 @@ struct SavedProxy {
 struct SavedProxyExtension {
     chain: Option<Chain>,
     commit_id: Option<CommitId>,
-    proved_from: Seq,
-    learned: Vec<String>,
-    waits: SavedWaitingCommands,
+    verified_from_seq: Seq,
+    learned_addresses: Vec<String>,
+    waiting_commands: SavedWaitingCommands,
     /// Unanswered requests that no session waits for: the id, and the session that has ended, or none for a pack.
-    notices: Vec<(u64, Option<u64>)>,
+    pending_notifications: Vec<(u64, Option<u64>)>,
 }
 
 /// Reads a part that older versions do not write, and returns the bytes after it.
@@ -95,13 +95,13 @@ fn take_optional<T: Default + DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8
 impl Proxy {
     /// Returns the state for [`Proxy::restore`], and its connections. To be called right after `Action::StartAgain`.
     pub fn save(&mut self) -> Result<(Vec<u8>, Vec<ConnId>), HandoverError> {
-        if self.stage != ProxyLifecycle::Serving {
+        if self.lifecycle != ProxyLifecycle::Serving {
             return Err(HandoverError::NotServing);
         }
         if !self.can_be_saved() {
             return Err(HandoverError::Busy);
         }
-        let sent = self.unread_input();
+        let unread_client_input = self.unread_input_by_client();
         let own = &mut self.enrollment;
         let FeedPosition { seq, generation, has_root, chain, commit_id, proved_from, .. } =
             own.position.unwrap_or_default();
@@ -110,45 +110,51 @@ impl Proxy {
             RequestToMaster::Pack => Some((id, None)),
             _ => None,
         });
-        let learned = self.nodes.learned();
-        let waits = own.sessions.save_waits();
+        let learned_addresses = self.nodes.learned_addresses();
+        let waiting_commands = own.sessions.save_waiting_commands();
         let notices = notices.collect();
-        let extension =
-            SavedProxyExtension { chain, commit_id, proved_from, learned, waits, notices };
-        let (free, lent) = own.block.save();
-        let (origin, epoch) = self.nodes.cluster();
+        let extension = SavedProxyExtension {
+            chain,
+            commit_id,
+            verified_from_seq: proved_from,
+            learned_addresses,
+            waiting_commands,
+            pending_notifications: notices,
+        };
+        let (free_oids, lent_oids_by_session) = own.oid_pool.save();
+        let (cluster_origin, epoch) = self.nodes.cluster_origin_and_epoch();
         let references = own.sessions.save_references();
         let threads = own.sessions.save_threads();
         let saved = SavedProxy {
             id: own.id,
-            enrolled: own.index,
+            enrollment_index: own.index,
             incarnation: self.incarnation,
-            origin,
+            cluster_origin,
             epoch,
-            seq,
+            feed_seq: seq,
             generation,
             has_root,
-            free,
-            lent,
+            free_oids,
+            lent_oids_by_session,
             sessions: own.sessions.save(),
-            sent,
+            unread_client_input,
         };
         let bytes = postcard::to_extend(&(&saved, extension, references, threads), Vec::new());
-        Ok((bytes.expect("writing to memory"), saved.sent.into_keys().collect()))
+        Ok((bytes.expect("writing to memory"), saved.unread_client_input.into_keys().collect()))
     }
 
     /// Fails unless version 0.2.0, which cannot take over waiting clients, can continue from what [`Proxy::save`]
     /// returns.
     pub fn check_at_rest(&self) -> Result<(), HandoverError> {
         self.enrollment.position.ok_or(HandoverError::NotServing)?;
-        self.is_at_rest().then_some(()).ok_or(HandoverError::Busy)
+        self.has_no_pending_work().then_some(()).ok_or(HandoverError::Busy)
     }
 
     /// Every client, with the bytes that it has sent and that no session has received yet.
-    fn unread_input(&self) -> BTreeMap<ConnId, Vec<u8>> {
+    fn unread_input_by_client(&self) -> BTreeMap<ConnId, Vec<u8>> {
         let mut sent: BTreeMap<_, Vec<u8>> =
-            self.enrollment.sessions.conns().map(|conn| (conn, Vec::new())).collect();
-        let held = self.hold.iter().flat_map(|hold| &hold.inputs);
+            self.enrollment.sessions.open_connections().map(|conn| (conn, Vec::new())).collect();
+        let held = self.held_inputs.iter().flat_map(|hold| &hold.inputs);
         for input in self.startup_queue.iter().chain(held) {
             match input {
                 Input::ClientOpened { conn, .. } => _ = sent.insert(*conn, Vec::new()),
@@ -166,57 +172,78 @@ impl Proxy {
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
         let (saved, rest): (SavedProxy, _) =
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
-        let (SavedProxyExtension { chain, commit_id, proved_from, learned, waits, notices }, rest) =
-            take_optional(rest)?;
+        let (
+            SavedProxyExtension {
+                chain,
+                commit_id,
+                verified_from_seq: proved_from,
+                learned_addresses,
+                waiting_commands,
+                pending_notifications,
+            },
+            rest,
+        ) = take_optional(rest)?;
         let (references, rest): (SavedReferences, _) = take_optional(rest)?;
         let (threads, _): (SavedThreads, _) = take_optional(rest)?;
-        let SavedProxy { id, seq, generation, has_root, .. } = saved;
+        let SavedProxy { id, feed_seq: seq, generation, has_root, .. } = saved;
         let mut proxy = Proxy::new(Setup { id, ..setup });
         proxy.incarnation = saved.incarnation;
-        proxy.inherited = saved.sent;
-        if !saved.origin.is_empty() {
-            proxy.nodes.add_learned(learned);
+        proxy.inherited_client_input = saved.unread_client_input;
+        if !saved.cluster_origin.is_empty() {
+            proxy.nodes.add_learned_nodes(learned_addresses);
         }
-        proxy.nodes.stay_in(saved.origin, saved.epoch);
+        proxy.nodes.set_cluster_origin_and_epoch(saved.cluster_origin, saved.epoch);
         let own = &mut proxy.enrollment;
-        let acknowledged = Seq(0);
-        let position =
-            FeedPosition { seq, generation, acknowledged, has_root, chain, commit_id, proved_from };
-        own.index = saved.enrolled;
+        let acknowledged_seq = Seq(0);
+        let position = FeedPosition {
+            seq,
+            generation,
+            acknowledged_seq,
+            has_root,
+            chain,
+            commit_id,
+            proved_from,
+        };
+        own.index = saved.enrollment_index;
         own.position = (generation > Generation(0)).then_some(position);
-        own.block.restore(saved.free, saved.lent);
+        own.oid_pool.restore(saved.free_oids, saved.lent_oids_by_session);
         own.sessions.restore(saved.sessions);
         own.sessions.restore_references(references);
         own.sessions.restore_threads(threads);
-        for (id, ended) in notices {
+        for (id, ended) in pending_notifications {
             let free_session = ended.map(|session| RequestToMaster::FreeSession { session });
             own.requests.add(id, free_session.unwrap_or(RequestToMaster::Pack));
         }
-        proxy.with_view(None, |sessions, _, _, actions| sessions.restore_waits(waits, actions));
+        proxy.with_view(None, |sessions, _, _, actions| {
+            sessions.restore_waits(waiting_commands, actions)
+        });
         Ok(proxy)
     }
 
-    pub(super) fn on_hold(&mut self, on: bool) {
+    pub(super) fn set_input_hold(&mut self, on: bool) {
         if on {
-            self.hold.get_or_insert(HeldInputs { since: self.now, ..HeldInputs::default() });
-        } else if let Some(hold) = self.hold.take() {
-            hold.inputs.into_iter().for_each(|input| self.on_client(input));
+            self.held_inputs
+                .get_or_insert(HeldInputs { held_since: self.now, ..HeldInputs::default() });
+        } else if let Some(hold) = self.held_inputs.take() {
+            hold.inputs.into_iter().for_each(|input| self.on_client_input(input));
         }
     }
 
     /// Returns a client's input, or None if the input is held or only announces a restored session.
-    pub(super) fn unless_handed_over(&mut self, input: Input) -> Option<Input> {
-        match (&input, &mut self.hold) {
+    pub(super) fn intercept_handover_input(&mut self, input: Input) -> Option<Input> {
+        match (&input, &mut self.held_inputs) {
             (Input::ClientData { bytes, .. }, Some(hold)) => {
                 hold.bytes += bytes.len();
                 hold.inputs.push(input);
             }
             (Input::ClientFinished { .. }, Some(hold)) => hold.inputs.push(input),
-            (Input::ClientOpened { conn, access }, _) if self.inherited.contains_key(conn) => {
-                self.reopen(*conn, *access)
+            (Input::ClientOpened { conn, access }, _)
+                if self.inherited_client_input.contains_key(conn) =>
+            {
+                self.resume_inherited_client(*conn, *access)
             }
             (Input::ClientClosed { conn }, _) => {
-                self.inherited.remove(conn);
+                self.inherited_client_input.remove(conn);
                 return Some(input);
             }
             _ => return Some(input),
@@ -224,54 +251,54 @@ impl Proxy {
         None
     }
 
-    fn reopen(&mut self, conn: ConnId, access: ListenerPolicy) {
-        let sent = self.inherited.remove(&conn).unwrap_or_default();
+    fn resume_inherited_client(&mut self, conn: ConnId, access: ListenerPolicy) {
+        let sent = self.inherited_client_input.remove(&conn).unwrap_or_default();
         if self.enrollment.position.is_none() {
-            self.on_client(Input::ClientOpened { conn, access });
+            self.on_client_input(Input::ClientOpened { conn, access });
             if !sent.is_empty() {
-                self.on_client(Input::ClientData { conn, bytes: sent.into() });
+                self.on_client_input(Input::ClientData { conn, bytes: sent.into() });
             }
             return;
         }
         if self.enrollment.sessions.is_open(conn) {
             self.with_view(None, |sessions, now, view, actions| {
-                sessions.reopened(conn, access, &sent, now, view, actions)
+                sessions.resume_restored_session(conn, access, &sent, now, view, actions)
             })
         } else {
             // A new session would not know what the client has in its cache.
             let reason = "its session has ended".into();
-            self.out.push(Action::ClientClose { conn, reason, limit: None })
+            self.actions.push(Action::ClientClose { conn, reason, limit: None })
         }
     }
 
     fn can_be_saved(&self) -> bool {
-        self.inherited.is_empty() && self.enrollment.sessions.can_be_saved()
+        self.inherited_client_input.is_empty() && self.enrollment.sessions.can_be_saved()
     }
 
-    fn is_at_rest(&self) -> bool {
-        self.inherited.is_empty()
+    fn has_no_pending_work(&self) -> bool {
+        self.inherited_client_input.is_empty()
             && self.enrollment.requests.is_empty()
-            && self.enrollment.sessions.are_at_rest()
+            && self.enrollment.sessions.are_all_idle()
     }
 
-    pub(super) fn is_hold_over(&self) -> bool {
+    pub(super) fn is_handover_due(&self) -> bool {
         let is_over = |hold: &HeldInputs| {
-            hold.bytes > HELD_BYTES_MAX
-                || self.now.since_ms(hold.since) >= HANDOVER_PATIENCE_MS
-                || self.is_at_rest()
-                || !self.nodes.is_fit(self.now) && self.can_be_saved()
+            hold.bytes > HELD_INPUT_BYTES_MAX
+                || self.now.since_ms(hold.held_since) >= HANDOVER_PATIENCE_MS
+                || self.has_no_pending_work()
+                || !self.nodes.is_followed_node_usable(self.now) && self.can_be_saved()
         };
-        self.hold.as_ref().is_some_and(|hold| !hold.is_answered && is_over(hold))
+        self.held_inputs.as_ref().is_some_and(|hold| !hold.is_handover_requested && is_over(hold))
     }
 
     /// Requests the handover when the hold is over. Called at the end of a tick, which is the last input of a round:
     /// the shell carries out no action after this one.
-    pub(super) fn poll_hold(&mut self) {
-        if self.is_hold_over()
-            && let Some(hold) = &mut self.hold
+    pub(super) fn request_handover_if_due(&mut self) {
+        if self.is_handover_due()
+            && let Some(hold) = &mut self.held_inputs
         {
-            hold.is_answered = true;
-            self.out.push(Action::StartAgain { reason: "handover".into() });
+            hold.is_handover_requested = true;
+            self.actions.push(Action::StartAgain { reason: "handover".into() });
         }
     }
 }
@@ -334,7 +361,10 @@ mod tests {
         });
         assert_eq!(Vec::from_iter(answers), b"I\0\0\0\x01\0\0\0\0\0\0\0\x04");
         assert_eq!(
-            (proxy.enrollment.sessions.pools(), proxy.enrollment.sessions.new_id()),
+            (
+                proxy.enrollment.sessions.unused_oids_by_session(),
+                proxy.enrollment.sessions.next_request_id()
+            ),
             (vec![(3, vec![Oid(8)])], 71)
         );
     }

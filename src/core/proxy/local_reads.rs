@@ -14,7 +14,7 @@ pub struct StalenessTracker {
     /// The present time, on a clock that also runs while the host is suspended.
     now_us: u64,
     /// The start times of the syncs that are being confirmed, by request id.
-    pending: BTreeMap<u64, u64>,
+    pending_sync_start_us: BTreeMap<u64, u64>,
     /// When the last confirmed sync began.
     confirmed_us: Option<u64>,
 }
@@ -33,22 +33,22 @@ impl StalenessTracker {
     }
 
     pub fn on_sync_begun(&mut self, id: u64) {
-        self.pending.insert(id, self.now_us);
+        self.pending_sync_start_us.insert(id, self.now_us);
     }
 
     /// The request is answered, and the feed has reached the position in the answer.
     pub fn on_sync_confirmed(&mut self, id: u64) {
-        self.confirmed_us = self.pending.get(&id).copied().or(self.confirmed_us);
-        self.pending.retain(|pending, _| *pending > id);
+        self.confirmed_us = self.pending_sync_start_us.get(&id).copied().or(self.confirmed_us);
+        self.pending_sync_start_us.retain(|pending, _| *pending > id);
     }
 
     /// The feed has a gap, or comes from another node: no sync that has begun so far counts.
     pub fn reset(&mut self) {
-        self.pending.clear();
+        self.pending_sync_start_us.clear();
         self.confirmed_us = None;
     }
 
-    pub fn are_allowed(&self) -> bool {
+    pub fn allows_local_reads(&self) -> bool {
         self.max_staleness_us.zip(self.confirmed_us).is_some_and(|(limit_us, began_us)| {
             self.now_us.saturating_sub(began_us) <= limit_us || mutant!(LocalReadsForEver)
         })
@@ -64,12 +64,12 @@ mod tests {
         let mut reads = StalenessTracker::new(100);
         reads.set_time(1000);
         reads.on_sync_begun(1);
-        assert!(!reads.are_allowed());
+        assert!(!reads.allows_local_reads());
         reads.set_time(1100);
         reads.on_sync_confirmed(1);
-        assert!(reads.are_allowed());
+        assert!(reads.allows_local_reads());
         reads.set_time(1101);
-        assert!(!reads.are_allowed());
+        assert!(!reads.allows_local_reads());
     }
 
     #[test]
@@ -78,11 +78,11 @@ mod tests {
         reads.on_sync_begun(1);
         reads.reset();
         reads.on_sync_confirmed(1);
-        assert!(!reads.are_allowed());
+        assert!(!reads.allows_local_reads());
 
         let mut strict = StalenessTracker::default();
         strict.on_sync_begun(1);
         strict.on_sync_confirmed(1);
-        assert!(!strict.are_allowed());
+        assert!(!strict.allows_local_reads());
     }
 }

@@ -19,7 +19,7 @@
 //! epochs.
 //!
 //! Only syncs bypass the followed node: the proxy asks the master and other voters directly (`confirm`), or answers
-//! from its feed if its configuration allows that (`local_reads`).
+//! from its feed if its configuration allows that (`staleness_tracker`).
 //!
 //! Nothing here decides whether a commit is stored, and safety depends on no timeout.
 
@@ -88,29 +88,29 @@ pub struct Setup {
 pub struct Proxy {
     setup: Setup,
     now: Now,
-    out: Vec<Action>,
+    actions: Vec<Action>,
     nodes: NodeSelector,
     incarnation: u64,
     enrollment: ProxyRegistration,
     trial: Option<reset::EpochResetProbe>,
     /// A node refuses this proxy because their clusters have different names.
-    is_refused: bool,
+    is_refused_by_other_cluster: bool,
     cache: ProxyRecordCache,
-    confirmations: SyncConfirmer,
-    forwarded_syncs: u64,
-    local_reads: StalenessTracker,
+    sync_confirmer: SyncConfirmer,
+    forwarded_sync_count: u64,
+    staleness_tracker: StalenessTracker,
     /// See [`Proxy::allow_snapshot_reads`].
-    snapshot_ms_max: Option<u64>,
+    snapshot_age_ms_max: Option<u64>,
     /// Clients wait here until the proxy has a position.
     startup_queue: StartupQueue,
-    pinged: RetryTimer,
-    check_due_us: u64,
-    stage: ProxyLifecycle,
+    ping_timer: RetryTimer,
+    next_periodic_check_us: u64,
+    lifecycle: ProxyLifecycle,
     /// See [`Proxy::insist_on_leaving`].
     insists_on_leaving: bool,
-    hold: Option<handover::HeldInputs>,
+    held_inputs: Option<handover::HeldInputs>,
     /// Clients of the previous process that are not announced yet, with their input. No node is followed until all are.
-    inherited: BTreeMap<ConnId, Vec<u8>>,
+    inherited_client_input: BTreeMap<ConnId, Vec<u8>>,
 }
 
 /// Everything that ends when the cluster forgets the proxy.
@@ -123,9 +123,9 @@ struct ProxyRegistration {
     requests: PendingMasterRequests,
     /// Answers that name a transaction after the position, by request. They wait for the feed, since only the feed's
     /// position can be verified.
-    early: BTreeMap<u64, (Seq, ReplyEnvelope)>,
+    replies_ahead_of_feed: BTreeMap<u64, (Seq, ReplyEnvelope)>,
     loads: PendingLoads,
-    block: ProxyOidPool,
+    oid_pool: ProxyOidPool,
 }
 
 /// Whether the proxy is serving, or how far its shutdown has come.
@@ -147,13 +147,13 @@ impl ProxyRegistration {
             position: None,
             sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0)),
             requests: PendingMasterRequests::default(),
-            early: BTreeMap::new(),
+            replies_ahead_of_feed: BTreeMap::new(),
             loads: PendingLoads::default(),
-            block: ProxyOidPool::new(setup.block_oids),
+            oid_pool: ProxyOidPool::new(setup.block_oids),
         }
     }
 
-    fn next_id(&self) -> BootId {
+    fn next_proxy_id(&self) -> BootId {
         BootId(self.id.0.wrapping_add(2))
     }
 }
@@ -163,24 +163,24 @@ impl Proxy {
     pub fn new(setup: Setup) -> Proxy {
         Proxy {
             now: Now::default(),
-            out: Vec::new(),
+            actions: Vec::new(),
             nodes: NodeSelector::new(&setup.nodes, setup.id.0),
             incarnation: 0,
             enrollment: ProxyRegistration::new(setup.id.for_proxy(), &setup),
             trial: None,
-            is_refused: false,
+            is_refused_by_other_cluster: false,
             cache: ProxyRecordCache::new(setup.cache_bytes_max, setup.fetches_ahead),
-            confirmations: SyncConfirmer::default(),
-            forwarded_syncs: 0,
-            local_reads: StalenessTracker::default(),
-            snapshot_ms_max: None,
+            sync_confirmer: SyncConfirmer::default(),
+            forwarded_sync_count: 0,
+            staleness_tracker: StalenessTracker::default(),
+            snapshot_age_ms_max: None,
             startup_queue: StartupQueue::default(),
-            pinged: RetryTimer::default(),
-            check_due_us: 0,
-            stage: ProxyLifecycle::Serving,
+            ping_timer: RetryTimer::default(),
+            next_periodic_check_us: 0,
+            lifecycle: ProxyLifecycle::Serving,
             insists_on_leaving: false,
-            hold: None,
-            inherited: BTreeMap::new(),
+            held_inputs: None,
+            inherited_client_input: BTreeMap::new(),
             setup,
         }
     }
@@ -188,19 +188,19 @@ impl Proxy {
     /// Passes in the cluster's origin and the nodes that an earlier process learned (`Action::Connect`). Call before
     /// `step`.
     pub fn remember(&mut self, origin: Bytes, addresses: Vec<String>) {
-        self.nodes.remember(origin, addresses);
+        self.nodes.prefer_previous_cluster(origin, addresses);
     }
 
     /// Lets the proxy answer a sync from its feed if a confirmed sync began at most this long ago.
     /// [`Proxy::set_boot_time_us`] must then be called before each step.
     pub fn allow_local_reads(&mut self, max_staleness_us: u64) {
-        self.local_reads = StalenessTracker::new(max_staleness_us);
+        self.staleness_tracker = StalenessTracker::new(max_staleness_us);
     }
 
     /// Lets a load of a changed object return the version that it had when the client's transaction began, if that was
     /// less than `max_ms` ago.
     pub fn allow_snapshot_reads(&mut self, max_ms: u64) {
-        self.snapshot_ms_max = Some(max_ms);
+        self.snapshot_age_ms_max = Some(max_ms);
         self.enrollment.sessions.allow_snapshot_reads(max_ms);
     }
 
@@ -212,130 +212,150 @@ impl Proxy {
 
     /// Sets the present time on a monotonic clock that also runs while the host is suspended.
     pub fn set_boot_time_us(&mut self, now_us: u64) {
-        self.local_reads.set_time(now_us);
+        self.staleness_tracker.set_time(now_us);
     }
 
     /// Sets whether a node refuses this proxy because their clusters have different names. No link is opened then.
     pub fn set_refused_by_other_cluster(&mut self, is_refused: bool) {
-        self.is_refused = is_refused;
+        self.is_refused_by_other_cluster = is_refused;
     }
 
     /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the
     /// [`FullStatus`].
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
-        if self.stage == ProxyLifecycle::Ended {
+        if self.lifecycle == ProxyLifecycle::Ended {
             return;
         }
         self.now = now;
-        std::mem::swap(&mut self.out, out);
+        std::mem::swap(&mut self.actions, out);
         let is_tick = matches!(input, Input::Tick);
         match input {
             Input::Tick => self.on_tick(),
             Input::LinkOpened { link, peer, is_local } => {
-                if self.nodes.on_opened(link, &peer, is_local, now) {
+                if self.nodes.on_link_opened(link, &peer, is_local, now) {
                     self.ping(link);
                 } else {
-                    self.close_unwanted(link);
+                    self.close_unwanted_link(link);
                 }
             }
             Input::Link { link, message } => self.on_message(link, *message),
-            Input::LinkClosed { link } => self.on_closed(link),
+            Input::LinkClosed { link } => self.on_link_closed(link),
             Input::ClientOpened { .. }
             | Input::ClientData { .. }
             | Input::ClientDrained { .. }
             | Input::ClientFinished { .. }
-            | Input::ClientClosed { .. } => self.on_client(input),
+            | Input::ClientClosed { .. } => self.on_client_input(input),
             Input::Admin { request, message } => {
                 let reply = data_reply(message.id, &self.full_status());
-                self.out.push(Action::AdminReply { request, reply });
+                self.actions.push(Action::AdminReply { request, reply });
             }
-            Input::Hold(on) => self.on_hold(on),
+            Input::Hold(on) => self.set_input_hold(on),
             Input::Stop => self.on_stop(),
             _ => {}
         }
         self.poll_stop();
-        self.give_oids();
-        self.watch_node();
-        self.send_due();
-        if let Some((origin, learned)) = self.nodes.take_news() {
+        self.serve_oid_requests();
+        self.probe_followed_node();
+        self.send_due_loads_and_requests();
+        if let Some((origin, learned)) = self.nodes.take_changed_learned_nodes() {
             let members = learned.into_iter().map(|peer| Member { peer, ..Member::default() });
-            self.out.push(Action::Connect { members: members.collect(), origin, last_node: 0 });
+            self.actions.push(Action::Connect { members: members.collect(), origin, last_node: 0 });
         }
         if is_tick {
-            self.poll_hold();
+            self.request_handover_if_due();
         }
-        std::mem::swap(&mut self.out, out);
+        std::mem::swap(&mut self.actions, out);
     }
 
     /// When the proxy needs a `Tick`, in microseconds of the monotonic clock.
     pub fn deadline(&self) -> u64 {
         let sessions = &self.enrollment.sessions;
-        let at_once = (sessions.has_queued_work() || sessions.needs_wake() || self.is_hold_over())
-            .then_some(0);
+        let at_once =
+            (sessions.has_queued_work() || sessions.needs_wake() || self.is_handover_due())
+                .then_some(0);
         let due = [
             at_once,
             sessions.deadline(),
-            self.nodes.due_us(),
-            self.nodes.watch_due_us(),
-            self.confirmations.due_us(),
+            self.nodes.switch_due_us(),
+            self.nodes.watchdog_due_us(),
+            self.sync_confirmer.next_timeout_us(),
         ]
         .into_iter()
         .flatten();
-        due.fold(self.check_due_us, u64::min).max(self.now.mono_us)
+        due.fold(self.next_periodic_check_us, u64::min).max(self.now.mono_us)
     }
 
     fn on_tick(&mut self) {
         self.with_view(None, |sessions, now, view, actions| {
             sessions.tick(now, actions);
-            sessions.wake(now, view, actions);
+            sessions.wake_waiters(now, view, actions);
             sessions.run_queued_work(now, view, actions);
         });
-        let is_change_due = self.nodes.due_us().is_some_and(|due_us| self.now.mono_us >= due_us);
-        if self.now.mono_us >= self.check_due_us || is_change_due {
-            self.check_due_us = self.now.mono_us + LOAD_AGAIN_MS * 1000;
-            self.startup_queue.tick(&self.setup.limits, self.now, &mut self.out);
-            self.enrollment.loads.ask_again();
-            self.check_nodes();
-            self.check_stray();
+        let is_change_due =
+            self.nodes.switch_due_us().is_some_and(|due_us| self.now.mono_us >= due_us);
+        if self.now.mono_us >= self.next_periodic_check_us || is_change_due {
+            self.next_periodic_check_us = self.now.mono_us + LOAD_AGAIN_MS * 1000;
+            self.startup_queue.close_timed_out_clients(
+                &self.setup.limits,
+                self.now,
+                &mut self.actions,
+            );
+            self.enrollment.loads.requeue_postponed();
+            self.check_links_and_progress();
+            self.disconnect_if_other_cluster();
         }
-        if self.pinged.take(PING_EVERY_MS, self.now) {
-            self.nodes.links().into_iter().for_each(|link| self.ping(link));
+        if self.ping_timer.take_if_due(PING_EVERY_MS, self.now) {
+            self.nodes.open_links().into_iter().for_each(|link| self.ping(link));
         }
     }
 
     /// Disconnects all clients if only another cluster is reachable. The Durus protocol has no other way to report
     /// errors.
-    fn check_stray(&mut self) {
-        self.nodes.check_stray(self.is_refused, self.now);
-        if !self.nodes.is_stray(self.now) || !self.inherited.is_empty() {
+    fn disconnect_if_other_cluster(&mut self) {
+        self.nodes.update_other_cluster_timer(self.is_refused_by_other_cluster, self.now);
+        if !self.nodes.reaches_only_other_cluster(self.now)
+            || !self.inherited_client_input.is_empty()
+        {
             return;
         }
         self.with_view(None, |sessions, _, _, actions| {
             sessions.end_all(&CloseReason::ProxyInOtherCluster, actions)
         });
-        self.startup_queue.take().for_each(|input| self.on_client(input));
+        self.startup_queue.take_inputs().for_each(|input| self.on_client_input(input));
     }
 
-    fn on_client(&mut self, input: Input) {
-        let Some(input) = self.unless_handed_over(input) else { return };
+    fn on_client_input(&mut self, input: Input) {
+        let Some(input) = self.intercept_handover_input(input) else { return };
         if let Input::ClientOpened { conn, .. } = input
-            && self.nodes.is_stray(self.now)
+            && self.nodes.reaches_only_other_cluster(self.now)
         {
             let reason = CloseReason::ProxyInOtherCluster.to_string();
-            return self.out.push(Action::ClientClose { conn, reason, limit: None });
+            return self.actions.push(Action::ClientClose { conn, reason, limit: None });
         }
-        if self.nodes.is_stray(self.now) && self.enrollment.position.is_none() {
+        if self.nodes.reaches_only_other_cluster(self.now) && self.enrollment.position.is_none() {
             return;
         }
-        if self.enrollment.position.is_none() || matches!(self.stage, ProxyLifecycle::Leaving(_)) {
-            return self.startup_queue.put(input, 0, &self.setup.limits, self.now, &mut self.out);
+        if self.enrollment.position.is_none()
+            || matches!(self.lifecycle, ProxyLifecycle::Leaving(_))
+        {
+            return self.startup_queue.enqueue(
+                input,
+                0,
+                &self.setup.limits,
+                self.now,
+                &mut self.actions,
+            );
         }
         self.with_view(None, |sessions, now, view, actions| match input {
-            Input::ClientOpened { conn, access } => sessions.opened(conn, access, now, actions),
-            Input::ClientData { conn, bytes } => sessions.data(conn, &bytes, now, view, actions),
-            Input::ClientDrained { conn } => sessions.drained(conn, now, actions),
-            Input::ClientFinished { conn } => sessions.finished(conn, actions),
-            Input::ClientClosed { conn } => sessions.closed(conn, actions),
+            Input::ClientOpened { conn, access } => {
+                sessions.on_client_connected(conn, access, now, actions)
+            }
+            Input::ClientData { conn, bytes } => {
+                sessions.on_client_data(conn, &bytes, now, view, actions)
+            }
+            Input::ClientDrained { conn } => sessions.on_output_drained(conn, now, actions),
+            Input::ClientFinished { conn } => sessions.on_client_input_ended(conn, actions),
+            Input::ClientClosed { conn } => sessions.on_connection_closed(conn, actions),
             _ => unreachable!("only inputs from clients come here"),
         });
     }
@@ -343,12 +363,13 @@ impl Proxy {
     /// Calls the sessions, and carries out their actions. Does nothing without a position, since there are no sessions.
     fn with_view(
         &mut self,
-        arrived: Option<&LoadAnswer>,
+        load_answer: Option<&LoadAnswer>,
         call: impl FnOnce(&mut Sessions, Now, &SessionCacheView<'_>, &mut Vec<SessionAction>),
     ) {
         let Some(position) = self.enrollment.position else { return };
-        let allows_local_sync = self.local_reads.are_allowed();
-        let view = SessionCacheView { position, cache: &self.cache, arrived, allows_local_sync };
+        let allows_local_sync = self.staleness_tracker.allows_local_reads();
+        let view =
+            SessionCacheView { position, cache: &self.cache, load_answer, allows_local_sync };
         let mut actions = Vec::new();
         call(&mut self.enrollment.sessions, self.now, &view, &mut actions);
         self.on_session_actions(actions);
@@ -356,37 +377,41 @@ impl Proxy {
 
     fn on_session_actions(&mut self, actions: Vec<SessionAction>) {
         for action in actions {
-            let ProxyRegistration { requests, loads, block, position, .. } = &mut self.enrollment;
-            match Action::for_client(action) {
-                Ok(action) => self.out.push(action),
+            let ProxyRegistration { requests, loads, oid_pool, position, .. } =
+                &mut self.enrollment;
+            match Action::from_session_action(action) {
+                Ok(action) => self.actions.push(action),
                 Err(SessionAction::Prefetch { conn, mut oids, as_of, are_optional }) => {
                     // The first oid is requested even if it is cached: the session then needs an earlier version.
                     let first = oids.first().copied();
                     let only = if oids.len() == 1 { first } else { None };
                     let is_present = position.is_some_and(|position| position.seq == as_of);
-                    if is_present || self.snapshot_ms_max.is_none() {
+                    if is_present || self.snapshot_age_ms_max.is_none() {
                         oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
                     }
                     if are_optional {
-                        loads.add_optional(conn, oids, as_of);
+                        loads.add_read_ahead_load(conn, oids, as_of);
                     } else {
-                        oids.extend(only.into_iter().flat_map(|oid| self.cache.siblings(oid)));
+                        oids.extend(
+                            only.into_iter()
+                                .flat_map(|oid| self.cache.oids_to_fetch_ahead_with(oid)),
+                        );
                         loads.add(conn, oids, as_of, only.is_some());
                     }
                 }
                 Err(SessionAction::Ask { id, ask }) => {
                     match ask {
-                        RequestToMaster::Sync => self.local_reads.on_sync_begun(id),
-                        RequestToMaster::Commit(_) => self.nodes.on_commit(self.now),
+                        RequestToMaster::Sync => self.staleness_tracker.on_sync_begun(id),
+                        RequestToMaster::Commit(_) => self.nodes.on_client_commit(self.now),
                         _ => {}
                     }
                     let has_root = position.is_some_and(|position| position.has_root);
-                    if let Some(ask) = block.on_ask(id, ask, has_root) {
+                    if let Some(ask) = oid_pool.intercept_master_request(id, ask, has_root) {
                         requests.add(id, ask);
                     }
                 }
                 Err(SessionAction::Release { id, session, asked }) => {
-                    requests.release(id, session, asked)
+                    requests.add_turn_release(id, session, asked)
                 }
                 Err(SessionAction::Quit { .. }) => self.on_stop(),
                 Err(other) => unreachable!("{other:?} is for the client"),
@@ -395,35 +420,35 @@ impl Proxy {
     }
 
     /// Answers a bounded number of requests for oids, since a client may have pipelined any number of them.
-    fn give_oids(&mut self) {
-        for _ in 0..self.enrollment.block.waiting() {
-            let Some((id, oids)) = self.enrollment.block.give() else { break };
+    fn serve_oid_requests(&mut self) {
+        for _ in 0..self.enrollment.oid_pool.waiting_request_count() {
+            let Some((id, oids)) = self.enrollment.oid_pool.serve_next_request() else { break };
             self.with_view(None, |sessions, now, view, actions| {
-                sessions.oids(id, &oids, now, view, actions)
+                sessions.on_oids_granted(id, &oids, now, view, actions)
             });
         }
-        let ProxyRegistration { block, sessions, requests, .. } = &mut self.enrollment;
-        if let Some((id, ask)) = block.refill(|| sessions.new_id()) {
+        let ProxyRegistration { oid_pool, sessions, requests, .. } = &mut self.enrollment;
+        if let Some((id, ask)) = oid_pool.refill(|| sessions.next_request_id()) {
             requests.add(id, ask);
         }
-        if block.can_give() {
-            self.check_due_us = 0;
+        if oid_pool.can_give() {
+            self.next_periodic_check_us = 0;
         }
     }
 
     fn on_stop(&mut self) {
-        if self.stage == ProxyLifecycle::Serving {
-            self.stage = ProxyLifecycle::Draining(self.now);
+        if self.lifecycle == ProxyLifecycle::Serving {
+            self.lifecycle = ProxyLifecycle::Draining(self.now);
         }
     }
 
     fn poll_stop(&mut self) {
-        match self.stage {
+        match self.lifecycle {
             ProxyLifecycle::Draining(since) => {
                 let over_ms = self.now.since_ms(since).checked_sub(self.setup.drain_ms);
                 if over_ms.is_some() {
                     self.with_view(None, |sessions, _, _, actions| {
-                        sessions.send_away(&CloseReason::ProxyStops, actions)
+                        sessions.close_idle_sessions(&CloseReason::ProxyStops, actions)
                     });
                 }
                 if self.insists_on_leaving && over_ms >= Some(STOP_PATIENCE_MS) {
@@ -431,29 +456,31 @@ impl Proxy {
                         sessions.end_all(&CloseReason::ProxyStops, actions)
                     });
                 }
-                let may_reach_master = self.nodes.is_fit(self.now)
-                    || self.insists_on_leaving && !self.nodes.links().is_empty();
+                let may_reach_master = self.nodes.is_followed_node_usable(self.now)
+                    || self.insists_on_leaving && !self.nodes.open_links().is_empty();
                 if self.enrollment.index == 0
                     || self.enrollment.sessions.is_empty() && !may_reach_master
                 {
-                    self.end("asked to stop");
+                    self.exit_with_reason("asked to stop");
                 } else if self.enrollment.sessions.is_empty() {
-                    self.stage = ProxyLifecycle::Leaving(self.now);
+                    self.lifecycle = ProxyLifecycle::Leaving(self.now);
                     self.enrollment.requests = PendingMasterRequests::default();
                 } else if over_ms >= Some(STOP_PATIENCE_MS) {
-                    self.end("asked to stop; some clients were still in the middle of a command");
+                    self.exit_with_reason(
+                        "asked to stop; some clients were still in the middle of a command",
+                    );
                 }
             }
             ProxyLifecycle::Leaving(since) if self.now.since_ms(since) >= STOP_PATIENCE_MS => {
-                self.end("asked to stop; the cluster will notice that later");
+                self.exit_with_reason("asked to stop; the cluster will notice that later");
             }
             _ => {}
         }
     }
 
-    fn end(&mut self, reason: &str) {
-        self.stage = ProxyLifecycle::Ended;
-        self.out.push(Action::Exit { reason: reason.to_owned(), failed: false });
+    fn exit_with_reason(&mut self, reason: &str) {
+        self.lifecycle = ProxyLifecycle::Ended;
+        self.actions.push(Action::Exit { reason: reason.to_owned(), failed: false });
     }
 }
 

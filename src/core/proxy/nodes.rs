@@ -12,11 +12,11 @@ use bytes::Bytes;
 use packmaster_proto::proxy::{Member, NodeState, Pong};
 
 use self::watch::FollowedNodeWatchdog;
-use super::status::READY;
+use super::status::READY_STATE;
 use super::{NO_MAJORITY, NodeStatus};
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
-    OLDER_EPOCH_MS, WRITING_MS,
+    OLDER_EPOCH_MS, PROXY_PREFERS_MASTER_MS,
 };
 use crate::failover::watch::WatchAction;
 use crate::types::{Epoch, LinkId, Now, Seq};
@@ -24,42 +24,42 @@ use crate::types::{Epoch, LinkId, Now, Seq};
 /// A node is near if its round trip takes at most twice the shortest one plus this, in microseconds.
 const NEAR_US: u64 = 500;
 /// A node gets more time while it has to move commits: a millisecond for this many bytes.
-const BYTES_PER_MS: u64 = 20 << 10;
+const COMMIT_BYTES_PER_EXTRA_MS: u64 = 20 << 10;
 /// The time limits double with each change of the node that does not help, at most this many times.
-const STUCK_DOUBLINGS_MAX: u32 = 6;
-const SILENT_DOUBLINGS_MAX: u32 = 2;
+const STUCK_TIMEOUT_DOUBLINGS_MAX: u32 = 6;
+const SILENT_TIMEOUT_DOUBLINGS_MAX: u32 = 2;
 /// A proxy is not ready if it has waited this long for data from any node, plus a millisecond for each KiB of pending
 /// commits.
-const STARVED_MS: u64 = 5000;
+const NO_DATA_TIMEOUT_MS: u64 = 5000;
 /// A longer time that a node reports for a commit is not believed.
-const COMMIT_MS_MAX: u64 = 15_000;
+const REPORTED_COMMIT_MS_MAX: u64 = 15_000;
 
 /// Chooses the node to follow among all nodes that the proxy knows.
 #[derive(Default)]
 pub struct NodeSelector {
-    all: Vec<KnownNode>,
+    known_nodes: Vec<KnownNode>,
     /// Spreads proxies over equally good nodes.
-    spread: u64,
+    tie_break_seed: u64,
     followed: Option<usize>,
     /// The origin of the first node that was followed. Clients must never end up in another database.
     origin: Bytes,
     /// `cluster_origin` was remembered from an earlier process, and no node has reported the same origin yet.
-    is_remembered: bool,
+    is_origin_unconfirmed: bool,
     /// When a configured node first answered while the proxy had not chosen its cluster yet.
-    other_since: Option<Now>,
+    first_cluster_answer_time: Option<Now>,
     /// Since when only nodes of another cluster are reached.
     stray_since: Option<Now>,
-    has_news: bool,
+    have_learned_nodes_changed: bool,
     /// The newest epoch that a node has reported.
-    epoch: Epoch,
+    newest_epoch: Epoch,
     /// Since when the followed node has the master of an older epoch.
-    older_since: Option<Now>,
+    older_epoch_since: Option<Now>,
     /// Since when another node is better, and for how many milliseconds that must last.
-    worse: Option<(Now, u64)>,
-    last_commit: Option<Now>,
-    watch: FollowedNodeWatchdog,
-    pub progress: AwaitedAnswerTimes,
-    pub changes: u64,
+    pending_switch_timer: Option<(Now, u64)>,
+    last_commit_time: Option<Now>,
+    watchdog: FollowedNodeWatchdog,
+    pub awaited_answers: AwaitedAnswerTimes,
+    pub node_switch_count: u64,
 }
 
 /// A node that is configured, or that the proxy has learned of from other nodes.
@@ -69,17 +69,17 @@ struct KnownNode {
     /// The node is not in the configured list: the proxy has learned of it from another node.
     is_learned: bool,
     /// The members, as this node has last reported them.
-    members: Vec<Member>,
+    reported_members: Vec<Member>,
     link: Option<NodeConnection>,
     /// The node's newest pong, which may have arrived on an earlier link.
-    pong: Pong,
+    last_pong: Pong,
     avoided_until_us: u64,
 }
 
 struct NodeConnection {
     id: LinkId,
     is_local: bool,
-    heard: Now,
+    last_heard_time: Now,
     /// None before the first answer.
     round_trip_us: Option<u64>,
 }
@@ -101,7 +101,7 @@ enum NodeSuitability {
 impl NodeSuitability {
     fn text(self) -> &'static str {
         match self {
-            NodeSuitability::Fit => READY,
+            NodeSuitability::Fit => READY_STATE,
             NodeSuitability::Drained => "drained",
             NodeSuitability::Avoided(_) => "was slow or failed",
             NodeSuitability::NoMaster => "has no master",
@@ -117,85 +117,100 @@ impl NodeSuitability {
 pub struct OutstandingProxyRequests {
     pub is_registered: bool,
     /// The ids of the oldest request and the oldest load.
-    pub oldest: [Option<u64>; 2],
+    pub oldest_request_and_load_ids: [Option<u64>; 2],
     /// The oldest request is a commit that the feed has brought. With durability `all` it may wait for a voter.
-    pub is_oldest_stored: bool,
-    pub commit_bytes: u64,
-    pub seq: Seq,
+    pub is_oldest_commit_stored: bool,
+    pub pending_commit_bytes: u64,
+    pub feed_seq: Seq,
 }
 
 /// Since when the followed node owes an answer of the master, a record, or a transaction that another node has.
 #[derive(Default)]
 pub struct AwaitedAnswerTimes {
-    answer: Option<Now>,
+    answer_awaited_since: Option<Now>,
     record: Option<Now>,
-    feed: Option<(Seq, Now)>,
-    oldest: [Option<u64>; 2],
+    awaited_feed_seq_since: Option<(Seq, Now)>,
+    oldest_request_and_load_ids: [Option<u64>; 2],
     /// Changes of the node since the oldest request or load was answered.
-    in_vain: u32,
-    extra_ms: u64,
+    fruitless_switch_count: u32,
+    large_commit_allowance_ms: u64,
     /// The time that the cluster's slow disks and links may add to an answer, as its nodes report it.
-    commit_ms: u64,
+    reported_commit_ms: u64,
     /// Since when the oldest request, the oldest load and the feed have not advanced, through whichever node.
-    unchanged: [Option<(u64, Now)>; 3],
-    is_starved: bool,
+    no_progress_since: [Option<(u64, Now)>; 3],
+    is_data_overdue: bool,
 }
 
 impl AwaitedAnswerTimes {
     pub fn on_answer(&mut self) {
-        self.answer = None;
+        self.answer_awaited_since = None;
     }
 
     pub fn on_loaded(&mut self) {
         self.record = None;
-        self.unchanged[1] = None;
+        self.no_progress_since[1] = None;
     }
 
     /// A part of a long message has arrived, and everything else waits behind it.
-    pub fn on_partial(&mut self) {
-        self.restart();
-        self.unchanged = Default::default();
+    pub fn on_partial_message(&mut self) {
+        self.reset_timers();
+        self.no_progress_since = Default::default();
     }
 
     /// Whether nodes answer pings, but the data that clients wait for does not arrive.
-    pub fn is_starved(&self) -> bool {
-        self.is_starved
+    pub fn is_data_overdue(&self) -> bool {
+        self.is_data_overdue
     }
 
     fn check_starved(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) {
-        let [request, load] = pending.oldest;
-        let request = if pending.is_oldest_stored { None } else { request };
-        let awaited = [request, load, (pending.seq < newest).then_some(pending.seq.0)];
-        for (unchanged, awaited) in self.unchanged.iter_mut().zip(awaited) {
+        let [request, load] = pending.oldest_request_and_load_ids;
+        let request = if pending.is_oldest_commit_stored { None } else { request };
+        let awaited = [request, load, (pending.feed_seq < newest).then_some(pending.feed_seq.0)];
+        for (unchanged, awaited) in self.no_progress_since.iter_mut().zip(awaited) {
             *unchanged = awaited
                 .map(|id| unchanged.filter(|(before, _)| *before == id).unwrap_or((id, now)));
         }
-        let limit_ms = STARVED_MS + (pending.commit_bytes >> 10) + self.commit_ms;
-        self.is_starved =
-            self.unchanged.iter().flatten().any(|(_, since)| now.since_ms(*since) >= limit_ms);
+        let limit_ms =
+            NO_DATA_TIMEOUT_MS + (pending.pending_commit_bytes >> 10) + self.reported_commit_ms;
+        self.is_data_overdue = self
+            .no_progress_since
+            .iter()
+            .flatten()
+            .any(|(_, since)| now.since_ms(*since) >= limit_ms);
     }
 
-    pub fn restart(&mut self) {
-        self.answer = None;
+    pub fn reset_timers(&mut self) {
+        self.answer_awaited_since = None;
         self.record = None;
-        self.feed = None;
+        self.awaited_feed_seq_since = None;
     }
 
     fn is_stuck(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) -> bool {
-        let before = std::mem::replace(&mut self.oldest, pending.oldest);
-        if before.iter().zip(pending.oldest).all(|(before, now)| now.is_none() || *before != now) {
-            self.in_vain = 0;
+        let before = std::mem::replace(
+            &mut self.oldest_request_and_load_ids,
+            pending.oldest_request_and_load_ids,
+        );
+        if before
+            .iter()
+            .zip(pending.oldest_request_and_load_ids)
+            .all(|(before, now)| now.is_none() || *before != now)
+        {
+            self.fruitless_switch_count = 0;
         }
-        self.extra_ms = pending.commit_bytes / BYTES_PER_MS;
-        let [request, load] = pending.oldest;
+        self.large_commit_allowance_ms = pending.pending_commit_bytes / COMMIT_BYTES_PER_EXTRA_MS;
+        let [request, load] = pending.oldest_request_and_load_ids;
         let awaits_answer = request.is_some() || !pending.is_registered;
-        self.answer = awaits_answer.then(|| self.answer.unwrap_or(now));
+        self.answer_awaited_since = awaits_answer.then(|| self.answer_awaited_since.unwrap_or(now));
         self.record = load.is_some().then(|| self.record.unwrap_or(now));
-        let mut owed = [self.feed, Some((newest, now))].into_iter().flatten();
-        self.feed = owed.find(|(seq, _)| *seq > pending.seq);
-        let limit_ms = (NODE_STUCK_MS + self.extra_ms + self.commit_ms)
-            << self.in_vain.min(STUCK_DOUBLINGS_MAX);
-        let waits = [self.answer, self.record, self.feed.map(|(_, since)| since)];
+        let mut owed = [self.awaited_feed_seq_since, Some((newest, now))].into_iter().flatten();
+        self.awaited_feed_seq_since = owed.find(|(seq, _)| *seq > pending.feed_seq);
+        let limit_ms = (NODE_STUCK_MS + self.large_commit_allowance_ms + self.reported_commit_ms)
+            << self.fruitless_switch_count.min(STUCK_TIMEOUT_DOUBLINGS_MAX);
+        let waits = [
+            self.answer_awaited_since,
+            self.record,
+            self.awaited_feed_seq_since.map(|(_, since)| since),
+        ];
         waits.into_iter().flatten().any(|since| now.since_ms(since) >= limit_ms)
     }
 }
@@ -215,7 +230,7 @@ pub struct ChosenNode {
 
 impl KnownNode {
     fn state(&self) -> NodeState {
-        self.pong.state.unwrap_or_default()
+        self.last_pong.state.unwrap_or_default()
     }
 
     fn round_trip_us(&self) -> Option<u64> {
@@ -224,115 +239,128 @@ impl KnownNode {
 }
 
 impl NodeSelector {
-    pub fn new(addresses: &[String], spread: u64) -> NodeSelector {
+    pub fn new(addresses: &[String], tie_break_seed: u64) -> NodeSelector {
         let all = addresses
             .iter()
             .map(|address| KnownNode { address: address.clone(), ..KnownNode::default() });
-        NodeSelector { all: all.collect(), spread, ..NodeSelector::default() }
+        NodeSelector { known_nodes: all.collect(), tie_break_seed, ..NodeSelector::default() }
     }
 
     /// The origin, which is empty before the first contact, and the newest epoch.
-    pub fn cluster(&self) -> (Bytes, Epoch) {
-        (if self.is_remembered { Bytes::new() } else { self.origin.clone() }, self.epoch)
+    pub fn cluster_origin_and_epoch(&self) -> (Bytes, Epoch) {
+        (
+            if self.is_origin_unconfirmed { Bytes::new() } else { self.origin.clone() },
+            self.newest_epoch,
+        )
     }
 
-    pub fn stay_in(&mut self, origin: Bytes, epoch: Epoch) {
+    pub fn set_cluster_origin_and_epoch(&mut self, origin: Bytes, epoch: Epoch) {
         self.origin = origin;
-        self.epoch = epoch;
+        self.newest_epoch = epoch;
     }
 
     /// Returns to `epoch` after the cluster was rolled back. Also forgets the nodes' reports of later epochs, which may
     /// remain from links that have not been noticed as closed yet.
-    pub fn go_back_to(&mut self, epoch: Epoch) {
-        self.epoch = epoch;
-        for node in &mut self.all {
-            node.pong.state.take_if(|state| state.epoch > epoch.0);
+    pub fn roll_back_to_epoch(&mut self, epoch: Epoch) {
+        self.newest_epoch = epoch;
+        for node in &mut self.known_nodes {
+            node.last_pong.state.take_if(|state| state.epoch > epoch.0);
         }
     }
 
     /// The epoch of the followed node's master, if that has been older than the newest one for a while.
-    pub fn older_epoch(&mut self, now: Now) -> Option<Epoch> {
-        let followed = self.followed.map(|at| &self.all[at]);
+    pub fn poll_outdated_master_epoch(&mut self, now: Now) -> Option<Epoch> {
+        let followed = self.followed.map(|at| &self.known_nodes[at]);
         let state = followed
-            .filter(|node| self.health(node, now) == NodeSuitability::NoMaster)
+            .filter(|node| self.suitability(node, now) == NodeSuitability::NoMaster)
             .map(KnownNode::state);
         let older = state.filter(|state| state.hears_master).map(|state| Epoch(state.epoch));
-        self.older_since = older.and(self.older_since.or(Some(now)));
-        if now.since_ms(self.older_since?) >= OLDER_EPOCH_MS { older } else { None }
+        self.older_epoch_since = older.and(self.older_epoch_since.or(Some(now)));
+        if now.since_ms(self.older_epoch_since?) >= OLDER_EPOCH_MS { older } else { None }
     }
 
     /// Records a new link. Returns false if the link is not wanted, because its node was removed in the meantime.
-    pub fn on_opened(&mut self, id: LinkId, address: &str, is_local: bool, now: Now) -> bool {
-        let node = self.all.iter_mut().find(|node| node.address == address && node.link.is_none());
+    pub fn on_link_opened(&mut self, id: LinkId, address: &str, is_local: bool, now: Now) -> bool {
+        let node =
+            self.known_nodes.iter_mut().find(|node| node.address == address && node.link.is_none());
         let Some(node) = node else { return false };
-        node.link = Some(NodeConnection { id, is_local, heard: now, round_trip_us: None });
-        node.members.clear();
+        node.link =
+            Some(NodeConnection { id, is_local, last_heard_time: now, round_trip_us: None });
+        node.reported_members.clear();
         true
     }
 
     /// Records that a link was closed. `choose_node_to_follow` must be called next.
-    pub fn on_closed(&mut self, link: LinkId) {
-        if let Some(node) = self.at(link) {
+    pub fn on_link_closed(&mut self, link: LinkId) {
+        if let Some(node) = self.node_of_link_mut(link) {
             node.link = None;
         }
     }
 
     /// Handles a pulse, which shows that the node's process runs. Its core may still hang, so `last_heard_time` is not
     /// updated.
-    pub fn on_busy(&mut self, link: LinkId, now: Now) {
-        self.watch.on_sign(link, now);
+    pub fn on_keepalive(&mut self, link: LinkId, now: Now) {
+        self.watchdog.on_sign_of_life(link, now);
     }
 
-    pub fn on_heard(&mut self, link: LinkId, now: Now) {
-        self.watch.on_sign(link, now);
-        if let Some(KnownNode { link: Some(link), .. }) = self.at(link) {
-            link.heard = now;
+    pub fn on_message_received(&mut self, link: LinkId, now: Now) {
+        self.watchdog.on_sign_of_life(link, now);
+        if let Some(KnownNode { link: Some(link), .. }) = self.node_of_link_mut(link) {
+            link.last_heard_time = now;
         }
     }
 
     pub fn on_pong(&mut self, link: LinkId, mut new: Pong, now: Now) {
         if new.sent_us > 0 {
-            self.watch.on_answer(link, now.mono_us.saturating_sub(new.sent_us) / 1000, now);
+            self.watchdog.on_answer(link, now.mono_us.saturating_sub(new.sent_us) / 1000, now);
         }
-        let Some(KnownNode { link: Some(link), pong, members, .. }) = self.at(link) else { return };
+        let Some(KnownNode { link: Some(link), last_pong, reported_members, .. }) =
+            self.node_of_link_mut(link)
+        else {
+            return;
+        };
         if !new.members.is_empty() {
-            *members = std::mem::take(&mut new.members);
+            *reported_members = std::mem::take(&mut new.members);
         }
         if new.sent_us > 0 {
             // The estimate of the round trip rises only slowly, so that a busy node is not taken for a distant one.
             let most = link.round_trip_us.map_or(u64::MAX, |last_us| last_us + last_us / 16 + 1);
             link.round_trip_us = Some(now.mono_us.saturating_sub(new.sent_us).min(most));
         }
-        *pong = new;
+        *last_pong = new;
     }
 
-    fn at(&mut self, link: LinkId) -> Option<&mut KnownNode> {
-        self.all.iter_mut().find(|node| node.link.as_ref().is_some_and(|open| open.id == link))
+    fn node_of_link_mut(&mut self, link: LinkId) -> Option<&mut KnownNode> {
+        self.known_nodes
+            .iter_mut()
+            .find(|node| node.link.as_ref().is_some_and(|open| open.id == link))
     }
 
-    pub fn links(&self) -> Vec<LinkId> {
-        self.all.iter().flat_map(|node| &node.link).map(|link| link.id).collect()
+    pub fn open_links(&self) -> Vec<LinkId> {
+        self.known_nodes.iter().flat_map(|node| &node.link).map(|link| link.id).collect()
     }
 
-    pub fn dead_link(&self, now: Now) -> Option<LinkId> {
-        let mut links = self.all.iter().flat_map(|node| &node.link);
-        links.find(|link| now.since_ms(link.heard) >= LINK_SILENT_MS).map(|link| link.id)
+    pub fn find_silent_link(&self, now: Now) -> Option<LinkId> {
+        let mut links = self.known_nodes.iter().flat_map(|node| &node.link);
+        links.find(|link| now.since_ms(link.last_heard_time) >= LINK_SILENT_MS).map(|link| link.id)
     }
 
-    pub fn followed(&self) -> Option<LinkId> {
-        Some(self.all[self.followed?].link.as_ref()?.id)
+    pub fn followed_link(&self) -> Option<LinkId> {
+        Some(self.known_nodes[self.followed?].link.as_ref()?.id)
     }
 
-    /// The epoch whose master can be asked through the followed node. Only `go_back_to` lowers it.
+    /// The epoch whose master can be asked through the followed node. Only `roll_back_to_epoch` lowers it.
     pub fn epoch(&self) -> Option<Epoch> {
-        Some(Epoch(self.all[self.followed?].state().epoch))
-            .filter(|epoch| *epoch == self.epoch && epoch.0 > 0)
+        Some(Epoch(self.known_nodes[self.followed?].state().epoch))
+            .filter(|epoch| *epoch == self.newest_epoch && epoch.0 > 0)
     }
 
     /// The voters that say that they would confirm `epoch`: first the master, then the nearest ones.
-    pub fn candidates(&self, epoch: Epoch, now: Now) -> Vec<ConfirmCandidate> {
-        let working =
-            self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::Silent);
+    pub fn sync_confirm_candidates(&self, epoch: Epoch, now: Now) -> Vec<ConfirmCandidate> {
+        let working = self
+            .known_nodes
+            .iter()
+            .filter(|node| self.suitability(node, now) < NodeSuitability::Silent);
         let candidate = |node: &KnownNode| {
             let link = node.link.as_ref()?;
             let state = node.state();
@@ -345,41 +373,46 @@ impl NodeSelector {
         candidates
     }
 
-    pub fn on_commit(&mut self, now: Now) {
-        self.last_commit = Some(now);
+    pub fn on_client_commit(&mut self, now: Now) {
+        self.last_commit_time = Some(now);
     }
 
     /// Whether the followed node asks for statistics of the clients' activity, on behalf of an administrator.
-    pub fn is_counting(&self) -> bool {
-        self.followed.is_some_and(|at| self.all[at].state().counts)
+    pub fn wants_activity_statistics(&self) -> bool {
+        self.followed.is_some_and(|at| self.known_nodes[at].state().counts)
     }
 
     /// Whether the followed node says that it serves and hears the master.
-    pub fn is_fit(&self, now: Now) -> bool {
-        self.followed.is_some_and(|at| self.health(&self.all[at], now) < NodeSuitability::NoMaster)
+    pub fn is_followed_node_usable(&self, now: Now) -> bool {
+        self.followed.is_some_and(|at| {
+            self.suitability(&self.known_nodes[at], now) < NodeSuitability::NoMaster
+        })
     }
 
     /// Whether the followed node says that its master hears no majority of the voters.
     pub fn lacks_majority(&self) -> bool {
-        self.followed.is_some_and(|at| self.all[at].pong.lacks_majority)
+        self.followed.is_some_and(|at| self.known_nodes[at].last_pong.lacks_majority)
     }
 
-    fn health(&self, node: &KnownNode, now: Now) -> NodeSuitability {
+    fn suitability(&self, node: &KnownNode, now: Now) -> NodeSuitability {
         let Some(link) = node.link.as_ref().filter(|link| link.round_trip_us.is_some()) else {
             return NodeSuitability::NotConnected;
         };
-        let silent_ms = (NODE_SILENT_MS << self.progress.in_vain.min(SILENT_DOUBLINGS_MAX))
-            + self.progress.extra_ms;
-        let origin = &node.pong.origin;
+        let silent_ms = (NODE_SILENT_MS
+            << self.awaited_answers.fruitless_switch_count.min(SILENT_TIMEOUT_DOUBLINGS_MAX))
+            + self.awaited_answers.large_commit_allowance_ms;
+        let origin = &node.last_pong.origin;
         let is_other_cluster =
             !self.origin.is_empty() && !origin.is_empty() && *origin != self.origin;
-        let unheard_ms = now.since_ms(link.heard).max(node.pong.unheard_ms);
+        let unheard_ms = now.since_ms(link.last_heard_time).max(node.last_pong.unheard_ms);
         match node.state() {
             _ if is_other_cluster => NodeSuitability::OtherCluster,
             _ if unheard_ms >= silent_ms => NodeSuitability::Silent,
-            _ if self.watch.is_overdue(link.id) => NodeSuitability::Silent,
+            _ if self.watchdog.is_overdue(link.id) => NodeSuitability::Silent,
             state if !state.serves => NodeSuitability::NotServing,
-            state if !state.hears_master || state.epoch < self.epoch.0 => NodeSuitability::NoMaster,
+            state if !state.hears_master || state.epoch < self.newest_epoch.0 => {
+                NodeSuitability::NoMaster
+            }
             _ if now.mono_us < node.avoided_until_us => {
                 NodeSuitability::Avoided(node.avoided_until_us)
             }
@@ -389,86 +422,99 @@ impl NodeSelector {
     }
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
-    pub fn check_progress(&mut self, pending: &OutstandingProxyRequests, now: Now) {
-        let working =
-            self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::NoMaster);
-        let newest = Seq(working.map(|node| node.pong.seq).max().unwrap_or(0));
+    pub fn avoid_followed_if_stuck(&mut self, pending: &OutstandingProxyRequests, now: Now) {
+        let working = self
+            .known_nodes
+            .iter()
+            .filter(|node| self.suitability(node, now) < NodeSuitability::NoMaster);
+        let newest = Seq(working.map(|node| node.last_pong.seq).max().unwrap_or(0));
         // A silent node counts too: its link may hang, but the transactions that it has announced still exist.
-        let announced =
-            self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::OtherCluster);
+        let announced = self
+            .known_nodes
+            .iter()
+            .filter(|node| self.suitability(node, now) < NodeSuitability::OtherCluster);
         let announced = announced
-            .filter(|node| node.state().epoch == self.epoch.0)
-            .map(|node| node.pong.seq)
+            .filter(|node| node.state().epoch == self.newest_epoch.0)
+            .map(|node| node.last_pong.seq)
             .max();
-        let commit_ms = self.followed.map_or(0, |at| self.all[at].pong.commit_ms);
-        self.progress.commit_ms = commit_ms.min(COMMIT_MS_MAX);
-        self.progress.check_starved(pending, Seq(announced.unwrap_or(0)), now);
-        if !self.is_fit(now) {
-            self.progress.restart();
+        let commit_ms = self.followed.map_or(0, |at| self.known_nodes[at].last_pong.commit_ms);
+        self.awaited_answers.reported_commit_ms = commit_ms.min(REPORTED_COMMIT_MS_MAX);
+        self.awaited_answers.check_starved(pending, Seq(announced.unwrap_or(0)), now);
+        if !self.is_followed_node_usable(now) {
+            self.awaited_answers.reset_timers();
         }
-        if self.progress.is_stuck(pending, newest, now) {
+        if self.awaited_answers.is_stuck(pending, newest, now) {
             self.avoid_followed(now);
         }
     }
 
     pub fn avoid_followed(&mut self, now: Now) {
         if let Some(at) = self.followed {
-            self.all[at].avoided_until_us = now.mono_us + NODE_AVOIDED_MS * 1000;
-            self.progress.restart();
+            self.known_nodes[at].avoided_until_us = now.mono_us + NODE_AVOIDED_MS * 1000;
+            self.awaited_answers.reset_timers();
         }
     }
 
     /// Checks whether the followed node still answers; to be called after every input. If the result is
     /// `WatchAction::Ask`, the caller must ping that node. After any other action, it must call
     /// `choose_node_to_follow`.
-    pub fn watch(&mut self, clients_wait: bool, now: Now) -> Option<WatchAction> {
-        let sends_busy = self.followed.is_some_and(|at| self.all[at].pong.sends_busy);
+    pub fn poll_watchdog(&mut self, clients_wait: bool, now: Now) -> Option<WatchAction> {
+        let sends_busy = self.followed.is_some_and(|at| self.known_nodes[at].last_pong.sends_busy);
         // If the last change of the node has not helped, the quick check is off, and only the longer timeouts apply.
-        let is_urgent = clients_wait && self.progress.in_vain == 0;
-        let watched = if sends_busy { self.followed() } else { None };
-        self.watch.look(watched, is_urgent, now)
+        let is_urgent = clients_wait && self.awaited_answers.fruitless_switch_count == 0;
+        let watched = if sends_busy { self.followed_link() } else { None };
+        self.watchdog.poll_followed_node(watched, is_urgent, now)
     }
 
     /// When `poll_watchdog` must be called, in microseconds of the monotonic clock.
-    pub fn watch_due_us(&self) -> Option<u64> {
-        self.watch.due_us()
+    pub fn watchdog_due_us(&self) -> Option<u64> {
+        self.watchdog.next_poll_us()
     }
 
     /// When `choose_node_to_follow` will change the node unless something happens, in microseconds of the monotonic
     /// clock.
-    pub fn due_us(&self) -> Option<u64> {
-        self.worse.map(|(since, ms)| since.mono_us + ms * 1000)
+    pub fn switch_due_us(&self) -> Option<u64> {
+        self.pending_switch_timer.map(|(since, ms)| since.mono_us + ms * 1000)
     }
 
     /// Chooses the node to follow. Returns the node only if the proxy must follow another link from now on.
-    pub fn choose(&mut self, now: Now) -> Option<ChosenNode> {
+    pub fn choose_node_to_follow(&mut self, now: Now) -> Option<ChosenNode> {
         self.choose_cluster(now);
-        let ours =
-            self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::OtherCluster);
-        self.epoch = ours.map(|node| Epoch(node.state().epoch)).fold(self.epoch, Epoch::max);
-        let fit = self.all.iter().filter(|node| self.health(node, now) == NodeSuitability::Fit);
+        let ours = self
+            .known_nodes
+            .iter()
+            .filter(|node| self.suitability(node, now) < NodeSuitability::OtherCluster);
+        self.newest_epoch =
+            ours.map(|node| Epoch(node.state().epoch)).fold(self.newest_epoch, Epoch::max);
+        let fit = self
+            .known_nodes
+            .iter()
+            .filter(|node| self.suitability(node, now) == NodeSuitability::Fit);
         let near_us =
             fit.filter_map(KnownNode::round_trip_us).min().map(|least_us| 2 * least_us + NEAR_US);
-        let is_writing = self.last_commit.is_some_and(|at| now.since_ms(at) < WRITING_MS);
+        let is_writing =
+            self.last_commit_time.is_some_and(|at| now.since_ms(at) < PROXY_PREFERS_MASTER_MS);
         let rank = |at: usize| {
-            let node = &self.all[at];
+            let node = &self.known_nodes[at];
             let is_remote = node.link.as_ref().is_none_or(|link| !link.is_local);
             (
-                self.health(node, now),
+                self.suitability(node, now),
                 !node.state().hears_master,
                 is_remote,
                 is_remote && node.round_trip_us() > near_us,
                 node.state().is_master != is_writing,
             )
         };
-        let count = self.all.len();
+        let count = self.known_nodes.len();
         let best = (0..count)
-            .min_by_key(|at| (rank(*at), (*at + self.spread as usize % count) % count))?;
+            .min_by_key(|at| (rank(*at), (*at + self.tie_break_seed as usize % count) % count))?;
         let wanted = rank(best);
         let present = self.followed.map(rank);
         // A master that has missed a whole election is cut off from the others.
-        let is_replaced = self.followed.map(|at| &self.all[at]).is_some_and(|node| {
-            node.pong.sends_busy && node.state().is_master && node.state().epoch < self.epoch.0
+        let is_replaced = self.followed.map(|at| &self.known_nodes[at]).is_some_and(|node| {
+            node.last_pong.sends_busy
+                && node.state().is_master
+                && node.state().epoch < self.newest_epoch.0
         });
         let wait_ms = match present {
             _ if wanted.0 >= NodeSuitability::OtherCluster => {
@@ -482,15 +528,16 @@ impl NodeSelector {
             }
             _ => Some(0),
         };
-        self.worse =
-            wait_ms.map(|ms| self.worse.filter(|(_, before)| *before == ms).unwrap_or((now, ms)));
-        self.worse.take_if(|(since, ms)| now.since_ms(*since) >= *ms)?;
-        Some(self.follow(best, now))
+        self.pending_switch_timer = wait_ms.map(|ms| {
+            self.pending_switch_timer.filter(|(_, before)| *before == ms).unwrap_or((now, ms))
+        });
+        self.pending_switch_timer.take_if(|(since, ms)| now.since_ms(*since) >= *ms)?;
+        Some(self.switch_to_node(best, now))
     }
 
-    fn follow(&mut self, at: usize, now: Now) -> ChosenNode {
-        let before = self.followed.replace(at).map(|old| &self.all[old]);
-        let before = before.map(|node| (&node.pong.name, self.health(node, now)));
+    fn switch_to_node(&mut self, at: usize, now: Now) -> ChosenNode {
+        let before = self.followed.replace(at).map(|old| &self.known_nodes[old]);
+        let before = before.map(|node| (&node.last_pong.name, self.suitability(node, now)));
         let why = match before {
             None => "it has answered first".to_owned(),
             Some((name, NodeSuitability::Fit)) => {
@@ -499,28 +546,29 @@ impl NodeSelector {
             Some((name, health)) => format!("{name}: {}", health.text()),
         };
         if let Some((_, NodeSuitability::Silent | NodeSuitability::Avoided(_))) = before {
-            self.progress.in_vain += 1;
+            self.awaited_answers.fruitless_switch_count += 1;
         }
-        self.progress.restart();
-        self.changes += 1;
-        ChosenNode { name: self.all[at].pong.name.clone(), why }
+        self.awaited_answers.reset_timers();
+        self.node_switch_count += 1;
+        ChosenNode { name: self.known_nodes[at].last_pong.name.clone(), why }
     }
 
-    pub fn status(&self, now: Now) -> Vec<NodeStatus> {
+    pub fn node_statuses(&self, now: Now) -> Vec<NodeStatus> {
         let status = |(at, node): (usize, &KnownNode)| NodeStatus {
             address: node.address.clone(),
             learned: node.is_learned,
-            name: Some(node.pong.name.clone()).filter(|name| !name.is_empty()),
-            state: match self.health(node, now) {
-                NodeSuitability::Fit if node.pong.lacks_majority => NO_MAJORITY.to_owned(),
+            name: Some(node.last_pong.name.clone()).filter(|name| !name.is_empty()),
+            state: match self.suitability(node, now) {
+                NodeSuitability::Fit if node.last_pong.lacks_majority => NO_MAJORITY.to_owned(),
                 health => health.text().to_owned(),
             },
             followed: self.followed == Some(at),
-            master: self.health(node, now) < NodeSuitability::NoMaster && node.state().is_master,
+            master: self.suitability(node, now) < NodeSuitability::NoMaster
+                && node.state().is_master,
             round_trip_us: node.round_trip_us(),
             error: None,
         };
-        self.all.iter().enumerate().map(status).collect()
+        self.known_nodes.iter().enumerate().map(status).collect()
     }
 }
 

@@ -15,52 +15,56 @@ use crate::types::{Epoch, LinkId};
 
 /// The enrollment request to the master of an older epoch. Meanwhile the proxy sends nothing for its sessions.
 pub(super) struct EpochResetProbe {
-    epoch: Epoch,
-    sent: RetryTimer,
+    probed_epoch: Epoch,
+    resend_timer: RetryTimer,
 }
 
 impl Proxy {
     /// Begins, repeats or ends the probe for a reset.
-    pub(super) fn poll_trial(&mut self) {
-        let older = self.nodes.older_epoch(self.now);
-        let older = if matches!(self.stage, ProxyLifecycle::Leaving(_)) { None } else { older };
-        if self.trial.as_ref().is_some_and(|trial| Some(trial.epoch) != older) {
-            return self.resume();
+    pub(super) fn poll_epoch_reset_probe(&mut self) {
+        let older = self.nodes.poll_outdated_master_epoch(self.now);
+        let older = if matches!(self.lifecycle, ProxyLifecycle::Leaving(_)) { None } else { older };
+        if self.trial.as_ref().is_some_and(|trial| Some(trial.probed_epoch) != older) {
+            return self.start_new_incarnation();
         }
-        let Some((epoch, link)) = older.zip(self.nodes.followed()) else { return };
-        let id = self.enrollment.next_id().0;
+        let Some((probed_epoch, link)) = older.zip(self.nodes.followed_link()) else { return };
+        let id = self.enrollment.next_proxy_id().0;
         if self.trial.is_none() {
             self.incarnation += 1;
             let follow = Follow { proxy: id, name: self.setup.name.clone(), ..Follow::default() };
             self.send(link, Kind::Follow(follow));
         }
-        let trial =
-            self.trial.get_or_insert(EpochResetProbe { epoch, sent: RetryTimer::default() });
-        if trial.sent.take(ASK_AGAIN_MS, self.now) {
-            self.register_without_sessions(link, epoch, id, 0);
+        let trial = self
+            .trial
+            .get_or_insert(EpochResetProbe { probed_epoch, resend_timer: RetryTimer::default() });
+        if trial.resend_timer.take_if_due(ASK_AGAIN_MS, self.now) {
+            self.register_without_sessions(link, probed_epoch, id, 0);
         }
     }
 
-    pub(super) fn on_trial_reply(&mut self, reply: &RegisterReply) {
+    pub(super) fn on_epoch_reset_probe_reply(&mut self, reply: &RegisterReply) {
         let is_answer = |trial: &mut EpochResetProbe| {
-            (reply.epoch, reply.boot) == (trial.epoch.0, self.enrollment.next_id().0)
+            (reply.epoch, reply.boot) == (trial.probed_epoch.0, self.enrollment.next_proxy_id().0)
                 && reply.enrolled != 0
         };
-        let Some(EpochResetProbe { epoch, .. }) = self.trial.take_if(is_answer) else { return };
+        let Some(EpochResetProbe { probed_epoch: epoch, .. }) = self.trial.take_if(is_answer)
+        else {
+            return;
+        };
         slog::warn!(self.setup.log, "the cluster was put back to an earlier epoch"; "epoch" => epoch.0,
-            "before" => self.nodes.cluster().1.0);
+            "before" => self.nodes.cluster_origin_and_epoch().1.0);
         // Otherwise the cluster would wait for the old enrollment until it expires.
         let id = self.enrollment.id.0;
         let enrolled = self.enrollment.index;
         if enrolled != 0
-            && let Some(link) = self.nodes.followed()
+            && let Some(link) = self.nodes.followed_link()
         {
             self.incarnation += 1;
             self.send(link, Kind::Follow(Follow { proxy: id, ..Follow::default() }));
             self.register_without_sessions(link, epoch, id, enrolled);
         }
-        self.nodes.go_back_to(epoch);
-        self.on_forgotten();
+        self.nodes.roll_back_to_epoch(epoch);
+        self.on_enrollment_ended();
     }
 
     /// Begins an enrollment, or ends the one with the index `enrolled`.

@@ -9,7 +9,7 @@ use super::{Proxy, ProxyLifecycle};
 #[doc(hidden)]
 pub const NO_MAJORITY: &str = "has no majority";
 /// The `state` of a node that the proxy can follow.
-pub(super) const READY: &str = "ready";
+pub(super) const READY_STATE: &str = "ready";
 
 /// What a proxy knows about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -104,7 +104,7 @@ pub struct NodeStatus {
 impl NodeStatus {
     /// Whether the proxy can follow this node.
     pub fn is_ready(&self) -> bool {
-        self.state == READY
+        self.state == READY_STATE
     }
 
     /// Whether the node has a master, which has no majority of the voters.
@@ -117,11 +117,11 @@ impl Proxy {
     /// The status with the statistics of syncs, as of the last step.
     pub fn full_status(&self) -> FullStatus {
         let syncs = SyncStatus {
-            max_staleness_us: self.local_reads.max_staleness_us(),
-            snapshot_reads_ms: self.snapshot_ms_max,
-            local: self.enrollment.sessions.local_syncs(),
-            direct: self.confirmations.completed,
-            forwarded: self.forwarded_syncs,
+            max_staleness_us: self.staleness_tracker.max_staleness_us(),
+            snapshot_reads_ms: self.snapshot_age_ms_max,
+            local: self.enrollment.sessions.local_sync_count(),
+            direct: self.sync_confirmer.completed_round_count,
+            forwarded: self.forwarded_sync_count,
         };
         FullStatus { status: self.status(), syncs }
     }
@@ -131,11 +131,11 @@ impl Proxy {
         let own = &self.enrollment;
         let is_registered =
             self.nodes.epoch().is_some_and(|epoch| own.requests.is_registered(epoch));
-        if !self.nodes.is_fit(self.now) {
+        if !self.nodes.is_followed_node_usable(self.now) {
             Some(Cause::NoMaster)
         } else if self.nodes.lacks_majority() {
             Some(Cause::NoMajority)
-        } else if self.nodes.progress.is_starved() {
+        } else if self.nodes.awaited_answers.is_data_overdue() {
             Some(Cause::NoData)
         } else if !is_registered || own.position.is_none() {
             Some(Cause::NoMaster)
@@ -147,18 +147,18 @@ impl Proxy {
     /// The status as of the last step.
     pub fn status(&self) -> Status {
         let own = &self.enrollment;
-        let draining = self.stage != ProxyLifecycle::Serving;
+        let draining = self.lifecycle != ProxyLifecycle::Serving;
         Status {
             name: self.setup.name.clone(),
-            origin: format!("{:x}", self.nodes.cluster().0),
+            origin: format!("{:x}", self.nodes.cluster_origin_and_epoch().0),
             ready: self.trouble().is_none() && !draining,
             draining,
-            other_cluster: self.nodes.is_stray(self.now),
+            other_cluster: self.nodes.reaches_only_other_cluster(self.now),
             clients: own.sessions.len() as u64,
             seq: own.position.map(|position| position.seq.0),
-            node_changes: self.nodes.changes,
+            node_changes: self.nodes.node_switch_count,
             cache: self.cache.status(),
-            nodes: self.nodes.status(self.now),
+            nodes: self.nodes.node_statuses(self.now),
         }
     }
 }

@@ -50,7 +50,7 @@ pub enum MessageError {
 }
 
 /// The message types that peers send each other. All other types of raft-rs are local, or not used here.
-fn peer_type(number: u32) -> Result<MessageType, MessageError> {
+fn parse_peer_message_type(number: u32) -> Result<MessageType, MessageError> {
     let types = [
         MessageType::MsgAppend,
         MessageType::MsgAppendResponse,
@@ -159,8 +159,8 @@ pub(crate) fn snapshot_from_raft(snapshot: &eraftpb::Snapshot) -> RaftSnapshot {
 
 /// Converts a peer's message for raft-rs. Fails if its type, numbers or snapshot are impossible.
 pub fn message_to_raft(message: &RaftMessage) -> Result<eraftpb::Message, MessageError> {
-    let msg_type = peer_type(message.msg_type)?;
-    check_numbers(message)?;
+    let msg_type = parse_peer_message_type(message.msg_type)?;
+    check_terms_and_indexes(message)?;
     let entries = message.entries.iter().map(entry_to_raft).collect::<Vec<_>>();
     let mut converted = eraftpb::Message {
         msg_type,
@@ -194,7 +194,7 @@ pub fn message_to_raft(message: &RaftMessage) -> Result<eraftpb::Message, Messag
     Ok(converted)
 }
 
-fn check_numbers(message: &RaftMessage) -> Result<(), MessageError> {
+fn check_terms_and_indexes(message: &RaftMessage) -> Result<(), MessageError> {
     // Term 0 marks raft-rs's local messages, whose terms it does not check.
     if message.term == 0 {
         return Err(MessageError::Absurd("term 0"));

@@ -55,7 +55,7 @@ const UNCOMMITTED_SIZE_MAX: u64 = 16 << 20;
 /// Limit for one command, in bytes.
 const COMMAND_SIZE_MAX: usize = 1 << 20;
 /// The type of a leader's heartbeat in a `RaftMessage`.
-pub const HEARTBEAT: u32 = MessageType::MsgHeartbeat as u32;
+pub const HEARTBEAT_MESSAGE_TYPE: u32 = MessageType::MsgHeartbeat as u32;
 const HEARTBEAT_TICKS: usize = 1;
 
 /// The start of the error text for a membership change that may succeed shortly. `ctl` recognises it, also from 0.2.0.
@@ -96,19 +96,19 @@ fn leader_text(leader: &Option<NodeId>) -> String {
     leader.map_or("unknown".into(), |leader| format!("node {leader}"))
 }
 
-/// What the caller must do, in this order: apply `restore`, apply `committed`, persist, send.
+/// What the caller must do, in this order: apply `snapshot_to_restore`, apply `committed_commands`, persist, send.
 #[derive(Debug, Default, PartialEq)]
 pub struct RaftOutput {
     /// May be sent at once, in this order.
     pub messages: Vec<RaftMessage>,
     /// The caller makes this record durable and then calls `Driver::persisted` with the number. Never an empty record,
     /// and never two at a time.
-    pub persist: Option<(u64, RaftRecord)>,
+    pub record_to_persist: Option<(u64, RaftRecord)>,
     /// A snapshot that replaces everything applied so far. It is durable here.
-    pub restore: Option<Bytes>,
+    pub snapshot_to_restore: Option<Bytes>,
     /// Index and data of committed commands, in order. They are durable here. Indexes may have gaps, for raft-rs's own
     /// entries.
-    pub committed: Vec<(u64, Bytes)>,
+    pub committed_commands: Vec<(u64, Bytes)>,
 }
 
 impl RaftOutput {
@@ -122,13 +122,13 @@ impl RaftOutput {
 struct PersistBatch {
     record: RaftRecord,
     /// The record contains more than a new commit index, so messages must wait for it.
-    must: bool,
+    must_sync_before_sending: bool,
     /// Number of the last ready in the record; 0: none.
-    ready: u64,
+    last_ready_number: u64,
     /// Index of the leader's snapshot in the record; 0: none.
-    installs: u64,
+    leader_snapshot_index: u64,
     /// Messages that are sent when the record is durable.
-    held: Vec<Message>,
+    held_messages: Vec<Message>,
 }
 
 impl PersistBatch {
@@ -139,7 +139,7 @@ impl PersistBatch {
 
     /// Whether it has nothing to store but a new commit index.
     fn is_commit_only(&self) -> bool {
-        !self.must && self.record.snapshot.is_none()
+        !self.must_sync_before_sending && self.record.snapshot.is_none()
     }
 }
 
@@ -149,26 +149,26 @@ pub struct Driver {
     /// The voters and the learners, as of the last applied entry.
     members: ConfState,
     /// The greatest id that was ever given to a member, as far as this node knows.
-    last_member: NodeId,
-    node: RawNode<MemLog>,
+    greatest_member_id: NodeId,
+    raw_node: RawNode<MemLog>,
     /// The next record, which is not being written yet.
-    pending: PersistBatch,
+    next_batch: PersistBatch,
     /// The record that is being written, with its number.
-    outstanding: Option<(u64, PersistBatch)>,
+    batch_being_written: Option<(u64, PersistBatch)>,
     /// Number of the last record that `poll` returned.
-    records: u64,
-    applied: u64,
+    last_record_number: u64,
+    applied_index: u64,
     /// Output that was produced outside `poll`.
     out: RaftOutput,
     /// A new commit index gets no record of its own.
-    commit_waits: bool,
+    defers_commit_index_write: bool,
 }
 
 impl Driver {
     /// Starts from a recovered log. `founders` are the first members, which are the same on every node; they count
     /// until the log says otherwise. A node starts an election after `election_ticks` ticks without a leader: at least
     /// 2, and different on each node, so that elections do not collide without randomness. The first `poll` returns the
-    /// recovered snapshot as `restore`, and the entries after it that are known to be committed.
+    /// recovered snapshot as `snapshot_to_restore`, and the entries after it that are known to be committed.
     pub fn new(
         id: NodeId,
         founders: &[NodeId],
@@ -185,35 +185,35 @@ impl Driver {
                     .ok_or_else(|| DriverError::Start("the log's snapshot has no members".into()))?
             }
         };
-        let applied = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
-        let restore = snapshot.as_ref().map(|snapshot| snapshot.data.clone());
+        let applied_index = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        let snapshot_to_restore = snapshot.as_ref().map(|snapshot| snapshot.data.clone());
         let log = MemLog::new(
             convert::hard_state_to_raft(&hard_state),
             members.clone(),
             snapshot.as_ref().map(convert::snapshot_to_raft).unwrap_or_default(),
             entries.iter().map(convert::entry_to_raft).collect(),
         );
-        let config = config(id.0, applied, election_ticks);
+        let config = raft_config(id.0, applied_index, election_ticks);
         let node = RawNode::new(&config, log, &logger.new(o!("module" => "raft")));
         let node = node.map_err(|error| DriverError::Start(error.to_string()))?;
         Ok(Driver {
             id: id.0,
-            last_member: greatest(&members),
+            greatest_member_id: greatest_member_id(&members),
             members,
-            node,
-            pending: PersistBatch::default(),
-            outstanding: None,
-            records: 0,
-            applied,
-            out: RaftOutput { restore, ..Default::default() },
-            commit_waits: false,
+            raw_node: node,
+            next_batch: PersistBatch::default(),
+            batch_being_written: None,
+            last_record_number: 0,
+            applied_index,
+            out: RaftOutput { snapshot_to_restore, ..Default::default() },
+            defers_commit_index_write: false,
         })
     }
 
     /// Sets the members that Raft uses from now on. To be called when the command that has changed them is applied, and
     /// not before. A leader that is no longer a voter becomes a follower.
     pub fn set_members(&mut self, voters: &[NodeId], learners: &[NodeId], last_member: NodeId) {
-        self.last_member = last_member;
+        self.greatest_member_id = last_member;
         let members = convert::conf_state(voters, learners);
         let before = std::mem::replace(&mut self.members, members);
         let now = &self.members;
@@ -227,10 +227,12 @@ impl Driver {
             .chain(remove.map(|id| (*id, ConfChangeType::RemoveNode)));
         for (node_id, change_type) in changes.collect::<Vec<_>>() {
             let change = ConfChange { node_id, change_type, ..Default::default() };
-            self.node.apply_conf_change(&change).expect("one member, and at least one voter stays");
+            self.raw_node
+                .apply_conf_change(&change)
+                .expect("one member, and at least one voter stays");
         }
         if self.is_leader() && !self.members.voters.contains(&self.id) {
-            self.node.raft.become_follower(self.node.raft.term, 0);
+            self.raw_node.raft.become_follower(self.raw_node.raft.term, 0);
         }
     }
 
@@ -242,34 +244,41 @@ impl Driver {
     /// Tells Raft that one tick has passed.
     pub fn tick(&mut self) {
         if self.is_leader() || self.may_campaign() {
-            self.node.tick();
+            self.raw_node.tick();
         }
     }
 
     /// A node must apply everything that it knows to be committed before it campaigns: it may be a change of the
     /// voters. See also `installing`.
     fn may_campaign(&self) -> bool {
-        !self.installing() && self.node.raft.raft_log.committed <= self.applied
+        !self.installing() && self.raw_node.raft.raft_log.committed <= self.applied_index
     }
 
     /// Whether a leader's snapshot is in memory but not durable yet. raft-rs would panic if an election started now,
     /// because it would look for entries that the snapshot has replaced.
     pub fn installing(&self) -> bool {
-        let outstanding = self.outstanding.as_ref().is_some_and(|(_, batch)| batch.installs != 0);
-        outstanding || self.pending.installs != 0
+        let outstanding = self
+            .batch_being_written
+            .as_ref()
+            .is_some_and(|(_, batch)| batch.leader_snapshot_index != 0);
+        outstanding || self.next_batch.leader_snapshot_index != 0
     }
 
     /// Takes a message from a peer. The caller has verified the sender.
     pub fn step(&mut self, message: &RaftMessage) -> Result<(), DriverError> {
-        self.step_believing(message, false)
+        self.check_and_step_message(message, false)
     }
 
     /// Takes a message that was refused as `Claimed`, after its claim was confirmed.
     pub fn step_claimed(&mut self, message: &RaftMessage) -> Result<(), DriverError> {
-        self.step_believing(message, true)
+        self.check_and_step_message(message, true)
     }
 
-    fn step_believing(&mut self, message: &RaftMessage, claimed: bool) -> Result<(), DriverError> {
+    fn check_and_step_message(
+        &mut self,
+        message: &RaftMessage,
+        claimed: bool,
+    ) -> Result<(), DriverError> {
         let from = message.from;
         let refused = |why| DriverError::Refused { from, why };
         if message.to != self.id {
@@ -281,19 +290,19 @@ impl Driver {
         // only the members in its configuration, which may lack the leader whatever its id is.
         let is_member = self.members.voters.contains(&from)
             || self.members.learners.contains(&from)
-            || from > self.last_member.0
+            || from > self.greatest_member_id.0
             || (claimed && self.last_index() == 0);
         if from == self.id || !is_member {
             return Err(refused("it is not one of the other members".to_owned()));
         }
-        self.check_numbers(message, claimed)?;
+        self.check_numbers_plausible(message, claimed)?;
         let message = convert::message_to_raft(message);
         let message = message.map_err(|why| refused(why.to_string()))?;
-        self.check(&message)?;
+        self.refuse_panicking_message(&message)?;
         if message.msg_type == MessageType::MsgTimeoutNow && !self.may_campaign() {
             return Ok(());
         }
-        self.node.step(message).map_err(|error| refused(error.to_string()))
+        self.raw_node.step(message).map_err(|error| refused(error.to_string()))
     }
 
     /// Whether the message asks for a vote, or tells this node to start an election.
@@ -312,31 +321,31 @@ impl Driver {
         if self.has_just_won() {
             // raft-rs sends a follower nothing more until it has answered the term's first append. That append has not
             // been sent yet, so it is dropped here, and raft-rs builds it again with this command in it.
-            let raft = &mut self.node.raft;
+            let raft = &mut self.raw_node.raft;
             raft.msgs.retain(|message| message.msg_type != MessageType::MsgAppend);
             raft.mut_prs().iter_mut().for_each(|(_, follower)| follower.resume());
         }
-        self.node.propose(Vec::new(), command).map_err(|_| DriverError::Dropped)
+        self.raw_node.propose(Vec::new(), command).map_err(|_| DriverError::Dropped)
     }
 
     /// Whether this node has become leader since the last `poll`, and has proposed nothing. A command that is proposed
     /// now shares the message and the record of the empty entry that begins the term.
     pub fn has_just_won(&self) -> bool {
-        let unwritten = self.node.raft.raft_log.unstable_entries();
+        let unwritten = self.raw_node.raft.raft_log.unstable_entries();
         self.is_leader() && unwritten.last().is_some_and(|entry| entry.data.is_empty())
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.node.raft.state == StateRole::Leader
+        self.raw_node.raft.state == StateRole::Leader
     }
 
     /// The leader that this node follows, which can be itself.
     pub fn leader(&self) -> Option<NodeId> {
-        Some(NodeId(self.node.raft.leader_id)).filter(|leader| leader.0 != 0)
+        Some(NodeId(self.raw_node.raft.leader_id)).filter(|leader| leader.0 != 0)
     }
 
     pub(crate) fn term(&self) -> u64 {
-        self.node.raft.term
+        self.raw_node.raft.term
     }
 
     /// Whether this node has never voted nor stored an entry, as far as its log knows.
@@ -346,45 +355,45 @@ impl Driver {
 
     /// Index of the last entry that `poll` has returned.
     pub fn applied(&self) -> u64 {
-        self.applied
+        self.applied_index
     }
 
     pub(crate) fn last_index(&self) -> u64 {
-        self.node.raft.raft_log.last_index()
+        self.raw_node.raft.raft_log.last_index()
     }
 
     /// Whether this node is leader and has applied its whole log. If it is the only voter, no decision is missing then.
     pub fn is_up_to_date(&self) -> bool {
-        self.is_leader() && self.applied == self.last_index()
+        self.is_leader() && self.applied_index == self.last_index()
     }
 
     /// The term of the last applied entry. A command that was proposed in an earlier term and has not been applied by
     /// now never will be.
     pub fn applied_term(&self) -> u64 {
-        self.node.raft.raft_log.term(self.applied).unwrap_or(0)
+        self.raw_node.raft.raft_log.term(self.applied_index).unwrap_or(0)
     }
 
     /// Called when the leader is known to be dead, so that this node stops refusing votes on the ground that it has a
     /// leader. Does nothing on the leader.
     pub fn forget_leader(&mut self) {
         if !self.is_leader() && self.leader().is_some() {
-            self.node.raft.become_follower(self.node.raft.term, 0);
+            self.raw_node.raft.become_follower(self.raw_node.raft.term, 0);
         }
     }
 
     /// Starts an election now, with pre-votes first. Does nothing on the leader, on a node that is not a voter, or
     /// while committed entries are not applied.
     pub fn campaign(&mut self) {
-        if self.may_campaign() && self.node.raft.promotable() {
+        if self.may_campaign() && self.raw_node.raft.promotable() {
             // `campaign` fails only if raft-rs rejects a message, which cannot happen for this local request.
-            let _ = self.node.campaign();
+            let _ = self.raw_node.campaign();
         }
     }
 
     /// Whether the message is the pre-vote of a candidate that should win over this node: it has a newer log, or an
     /// equal one and a lower id.
     pub(crate) fn is_from_better_candidate(&self, message: &RaftMessage) -> bool {
-        let log = &self.node.raft.raft_log;
+        let log = &self.raw_node.raft.raft_log;
         let theirs = (message.log_term, message.index, Reverse(message.from));
         message.msg_type == MessageType::MsgRequestPreVote as u32
             && message.term > self.term()
@@ -393,15 +402,15 @@ impl Driver {
 
     /// Stops asking for pre-votes.
     pub(crate) fn withdraw_candidacy(&mut self) {
-        if self.node.raft.state == StateRole::PreCandidate {
-            self.node.raft.become_follower(self.node.raft.term, 0);
+        if self.raw_node.raft.state == StateRole::PreCandidate {
+            self.raw_node.raft.become_follower(self.raw_node.raft.term, 0);
         }
     }
 
     /// The commands in the log that `poll` has not returned yet.
     pub(crate) fn unapplied_commands(&self) -> Vec<Bytes> {
-        let log = &self.node.raft.raft_log;
-        let entries = log.entries(self.applied + 1, None, GetEntriesContext::empty(false));
+        let log = &self.raw_node.raft.raft_log;
+        let entries = log.entries(self.applied_index + 1, None, GetEntriesContext::empty(false));
         entries.unwrap_or_default().into_iter().map(|entry| entry.data).collect()
     }
 
@@ -409,76 +418,81 @@ impl Driver {
     /// has succeeded or failed.
     pub fn transfer_leader(&mut self, to: NodeId) {
         if self.is_leader() {
-            self.node.transfer_leader(to.0);
+            self.raw_node.transfer_leader(to.0);
         }
     }
 
     /// Tells Raft that the last messages to `node` have probably not arrived.
     pub fn report_unreachable(&mut self, node: NodeId) {
-        self.node.report_unreachable(node.0);
+        self.raw_node.report_unreachable(node.0);
     }
 
     /// While `waits` is true, a new commit index is written only together with a vote, an entry or a snapshot.
     pub fn let_commit_wait(&mut self, waits: bool) {
-        self.commit_waits = waits;
+        self.defers_commit_index_write = waits;
     }
 
     /// Whether there is something to store that `poll` has not returned yet.
     pub fn has_unwritten(&self) -> bool {
-        !self.pending.is_empty()
+        !self.next_batch.is_empty()
     }
 
     /// Whether the commit index on the disk may be lower than what was applied.
     pub fn is_commit_unstored(&self) -> bool {
-        let mut batches = self.outstanding.iter().map(|(_, batch)| batch).chain([&self.pending]);
+        let mut batches =
+            self.batch_being_written.iter().map(|(_, batch)| batch).chain([&self.next_batch]);
         batches.any(|batch| batch.record.hard_state.is_some())
     }
 
     /// Returns everything that may be done now. Empty if there is nothing new.
     pub fn poll(&mut self) -> RaftOutput {
-        while self.node.has_ready() {
-            self.take_ready();
+        while self.raw_node.has_ready() {
+            self.process_next_ready();
         }
         // Whether the commit index waits may depend on the commands that the caller is about to apply.
-        let waits = self.commit_waits || !self.out.committed.is_empty();
-        let is_due = self.has_unwritten() && !(waits && self.pending.is_commit_only());
-        if self.outstanding.is_none() && is_due {
-            let batch = mem::take(&mut self.pending);
-            self.records += 1;
-            self.out.persist = Some((self.records, batch.record.clone()));
-            self.outstanding = Some((self.records, batch));
+        let waits = self.defers_commit_index_write || !self.out.committed_commands.is_empty();
+        let is_due = self.has_unwritten() && !(waits && self.next_batch.is_commit_only());
+        if self.batch_being_written.is_none() && is_due {
+            let batch = mem::take(&mut self.next_batch);
+            self.last_record_number += 1;
+            self.out.record_to_persist = Some((self.last_record_number, batch.record.clone()));
+            self.batch_being_written = Some((self.last_record_number, batch));
         }
         mem::take(&mut self.out)
     }
 
     /// Notes that the record with this number is durable.
     pub fn persisted(&mut self, number: u64) {
-        let Some((expected, batch)) = self.outstanding.take() else {
+        let Some((expected, batch)) = self.batch_being_written.take() else {
             panic!("record {number} is durable, but none is at the disk");
         };
         assert_eq!(number, expected, "one record at a time");
-        self.settle(batch.ready, batch.installs, batch.held);
-        if !self.pending.must && self.pending.ready != 0 {
+        self.on_readies_durable(
+            batch.last_ready_number,
+            batch.leader_snapshot_index,
+            batch.held_messages,
+        );
+        if !self.next_batch.must_sync_before_sending && self.next_batch.last_ready_number != 0 {
             // Readies that came in the meantime and need no record of their own.
-            let ready = mem::take(&mut self.pending.ready);
-            let held = mem::take(&mut self.pending.held);
-            self.settle(ready, 0, held);
+            let ready = mem::take(&mut self.next_batch.last_ready_number);
+            let held = mem::take(&mut self.next_batch.held_messages);
+            self.on_readies_durable(ready, 0, held);
         }
     }
 
     /// Stores a snapshot of everything applied up to an index, and drops the entries up to there. Does nothing if there
     /// is a newer one. The snapshot becomes durable with the next record.
     pub fn compact(&mut self, index: u64, snapshot: Vec<u8>) {
-        assert!(index <= self.applied, "compact to {index}, applied {}", self.applied);
-        let log = self.node.store();
+        assert!(index <= self.applied_index, "compact to {index}, applied {}", self.applied_index);
+        let log = self.raw_node.store();
         if index <= log.snapshot_index() {
             return;
         }
         let term = log.term(index).expect("applied, and after the last snapshot");
         let snapshot = self.build_snapshot(index, term, snapshot);
-        self.pending.record.snapshot = Some(convert::snapshot_from_raft(&snapshot));
-        self.pending.record.entries.retain(|entry| entry.index > index);
-        self.node.mut_store().compact(snapshot);
+        self.next_batch.record.snapshot = Some(convert::snapshot_from_raft(&snapshot));
+        self.next_batch.record.entries.retain(|entry| entry.index > index);
+        self.raw_node.mut_store().compact(snapshot);
     }
 
     fn build_snapshot(&self, index: u64, term: u64, data: Vec<u8>) -> Snapshot {
@@ -489,7 +503,7 @@ impl Driver {
 
     /// A message with everything applied so far, for a member that has lost its log. `data`: the state at `applied`.
     pub fn snapshot_for(&self, to: NodeId, data: Vec<u8>) -> RaftMessage {
-        let snapshot = self.build_snapshot(self.applied, self.applied_term(), data);
+        let snapshot = self.build_snapshot(self.applied_index, self.applied_term(), data);
         let message = Message {
             msg_type: MessageType::MsgSnapshot,
             from: self.id,
@@ -501,51 +515,55 @@ impl Driver {
         convert::message_from_raft(&message)
     }
 
-    fn take_ready(&mut self) {
-        let mut ready = self.node.ready();
+    fn process_next_ready(&mut self) {
+        let mut ready = self.raw_node.ready();
         let number = ready.number();
         let mut messages = ready.take_messages();
         let mut held = ready.take_persisted_messages();
-        messages.extend(held.extract_if(.., |message| promises_nothing(message)));
+        messages.extend(held.extract_if(.., |message| may_send_before_durable(message)));
         let committed = ready.take_committed_entries();
-        self.keep(&ready);
-        self.node.advance_append_async(ready);
+        self.add_ready_to_log_and_batch(&ready);
+        self.raw_node.advance_append_async(ready);
 
-        self.release(messages);
-        self.pending.held.extend(held);
-        self.pending.ready = number;
+        self.queue_messages_for_sending(messages);
+        self.next_batch.held_messages.extend(held);
+        self.next_batch.last_ready_number = number;
         for entry in committed {
-            self.applied = entry.index;
+            self.applied_index = entry.index;
             if !entry.data.is_empty() {
-                self.out.committed.push((entry.index, entry.data));
+                self.out.committed_commands.push((entry.index, entry.data));
             }
         }
-        self.node.advance_apply_to(self.applied);
+        self.raw_node.advance_apply_to(self.applied_index);
 
-        let waits = self.outstanding.as_ref().is_some_and(|(_, batch)| batch.must);
-        let free = !waits && !self.pending.must;
+        let waits = self
+            .batch_being_written
+            .as_ref()
+            .is_some_and(|(_, batch)| batch.must_sync_before_sending);
+        let free = !waits && !self.next_batch.must_sync_before_sending;
         if free || mutant!(RaftSendsEarly) {
-            let held = mem::take(&mut self.pending.held);
-            self.pending.ready = 0;
-            self.settle(number, 0, held);
+            let held = mem::take(&mut self.next_batch.held_messages);
+            self.next_batch.last_ready_number = 0;
+            self.on_readies_durable(number, 0, held);
         }
     }
 
     /// Puts what a ready wants to store into memory and into the next record.
-    fn keep(&mut self, ready: &Ready) {
-        let PersistBatch { record, must, installs, .. } = &mut self.pending;
-        *must |= ready.must_sync();
+    fn add_ready_to_log_and_batch(&mut self, ready: &Ready) {
+        let PersistBatch { record, must_sync_before_sending, leader_snapshot_index, .. } =
+            &mut self.next_batch;
+        *must_sync_before_sending |= ready.must_sync();
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot();
             record.entries.clear();
             record.snapshot = Some(convert::snapshot_from_raft(snapshot));
-            *installs = snapshot.get_metadata().index;
-            self.node.mut_store().install(snapshot.clone());
+            *leader_snapshot_index = snapshot.get_metadata().index;
+            self.raw_node.mut_store().install_snapshot(snapshot.clone());
         }
         if let Some(first) = ready.entries().first() {
             record.entries.retain(|entry| entry.index < first.index);
             record.entries.extend(ready.entries().iter().map(convert::entry_from_raft));
-            self.node.mut_store().append(ready.entries());
+            self.raw_node.mut_store().append(ready.entries());
         }
         if let Some(hard_state) = ready.hs() {
             record.hard_state = Some(convert::hard_state_from_raft(hard_state));
@@ -553,41 +571,41 @@ impl Driver {
     }
 
     /// Notes that all readies up to this number are durable, and releases what has waited for them.
-    fn settle(&mut self, ready: u64, installed: u64, held: Vec<Message>) {
+    fn on_readies_durable(&mut self, ready: u64, installed: u64, held: Vec<Message>) {
         if ready != 0 {
-            self.node.on_persist_ready(ready);
+            self.raw_node.on_persist_ready(ready);
         }
         if installed != 0 {
-            let log = self.node.store();
+            let log = self.raw_node.store();
             // If a newer snapshot arrived in the meantime, that one will be returned instead.
             if log.snapshot_index() == installed {
                 let snapshot = log.snapshot(0, 0).expect("just looked at");
                 let data = snapshot.data;
                 let members = snapshot.metadata.unwrap().conf_state;
                 // The snapshot includes these commands.
-                self.out.committed.clear();
-                self.out.restore = Some(data);
+                self.out.committed_commands.clear();
+                self.out.snapshot_to_restore = Some(data);
                 self.members = members.unwrap();
-                self.applied = installed;
-                self.node.advance_apply_to(installed);
+                self.applied_index = installed;
+                self.raw_node.advance_apply_to(installed);
             }
         }
-        self.release(held);
+        self.queue_messages_for_sending(held);
     }
 
-    fn release(&mut self, messages: Vec<Message>) {
+    fn queue_messages_for_sending(&mut self, messages: Vec<Message>) {
         for message in messages {
             if message.msg_type == MessageType::MsgSnapshot {
                 // Without this call raft-rs sends nothing further to that node. If the snapshot is lost, the answer to
                 // the next message shows it.
-                self.node.report_snapshot(message.to, SnapshotStatus::Finish);
+                self.raw_node.report_snapshot(message.to, SnapshotStatus::Finish);
             }
             self.out.messages.push(convert::message_from_raft(&message));
         }
     }
 }
 
-fn promises_nothing(message: &Message) -> bool {
+fn may_send_before_durable(message: &Message) -> bool {
     use MessageType::{MsgHeartbeatResponse, MsgRequestPreVote, MsgRequestPreVoteResponse};
     matches!(message.msg_type, MsgHeartbeatResponse | MsgRequestPreVote | MsgRequestPreVoteResponse)
         && !mutant!(HeartbeatAwaitsDisk)
@@ -600,11 +618,11 @@ pub fn asks_for_vote(message: &RaftMessage) -> bool {
         .any(|kind| *kind as u32 == message.msg_type)
 }
 
-fn greatest(members: &ConfState) -> NodeId {
+fn greatest_member_id(members: &ConfState) -> NodeId {
     NodeId(members.voters.iter().chain(&members.learners).copied().max().unwrap_or(0))
 }
 
-fn config(id: u64, applied: u64, election_ticks: usize) -> Config {
+fn raft_config(id: u64, applied: u64, election_ticks: usize) -> Config {
     Config {
         id,
         applied,

@@ -28,7 +28,7 @@
 
 const MAGIC: &[u8; 8] = b"PMRAFT1\n";
 /// Length of the file header in bytes.
-pub const FILE_HEADER: usize = 20;
+pub const FILE_HEADER_BYTES: usize = 20;
 /// Length of a record before its payload, in bytes.
 pub const RECORD_HEADER: usize = 28;
 
@@ -40,7 +40,7 @@ pub struct UnreadableRecord {
     pub why: &'static str,
 }
 
-pub(crate) fn file_header(generation: u64) -> Vec<u8> {
+pub(crate) fn encode_file_header(generation: u64) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend(generation.to_be_bytes());
     let crc = crc32c::crc32c(&bytes);
@@ -49,8 +49,8 @@ pub(crate) fn file_header(generation: u64) -> Vec<u8> {
 }
 
 /// The generation in a file's header; None if the header is incomplete or invalid.
-pub fn generation_of(file: &[u8]) -> Option<u64> {
-    let header = file.get(..FILE_HEADER)?;
+pub fn parse_header_generation(file: &[u8]) -> Option<u64> {
+    let header = file.get(..FILE_HEADER_BYTES)?;
     let (covered, crc) = header.split_at(16);
     let good = covered.starts_with(MAGIC) && crc32c::crc32c(covered) == u32_at(crc, 0);
     good.then(|| u64_at(covered, 8))
@@ -121,31 +121,36 @@ pub struct MergedLogRecords<'a> {
     /// Seq of the last record.
     pub last_seq: u64,
     /// Offset after the last record.
-    pub end: usize,
+    pub end_offset: usize,
     /// Both files contain exactly these records: no damage and no torn record.
-    pub whole: bool,
+    pub both_intact: bool,
 }
 
 /// Reads both copies at the same offsets and takes each record from the copy where it is valid. A missing copy is an
 /// empty slice.
-pub fn read_copies<'a>(
+pub fn merge_log_copies<'a>(
     a: &'a [u8],
     b: &'a [u8],
     generation: u64,
 ) -> Result<MergedLogRecords<'a>, UnreadableRecord> {
-    let mut contents =
-        MergedLogRecords { payloads: Vec::new(), last_seq: 0, end: FILE_HEADER, whole: true };
-    contents.whole = [a, b].iter().all(|file| generation_of(file) == Some(generation));
+    let mut contents = MergedLogRecords {
+        payloads: Vec::new(),
+        last_seq: 0,
+        end_offset: FILE_HEADER_BYTES,
+        both_intact: true,
+    };
+    contents.both_intact =
+        [a, b].iter().all(|file| parse_header_generation(file) == Some(generation));
     loop {
         let wanted = |seq| {
             let next = contents.last_seq.checked_add(1);
             contents.payloads.is_empty() || Some(seq) == next
         };
-        let pair = [a, b].map(|file| match record_at(file, contents.end, generation) {
+        let pair = [a, b].map(|file| match record_at(file, contents.end_offset, generation) {
             RecordAtOffset::Good { seq, .. } if !wanted(seq) => RecordAtOffset::Bad,
             at => at,
         });
-        contents.whole &= matches!(
+        contents.both_intact &= matches!(
             pair,
             [RecordAtOffset::Good { .. }, RecordAtOffset::Good { .. }]
                 | [RecordAtOffset::Absent, RecordAtOffset::Absent]
@@ -155,31 +160,37 @@ pub fn read_copies<'a>(
             | [_, RecordAtOffset::Good { seq, payload, end }] => {
                 contents.payloads.push(payload);
                 contents.last_seq = seq;
-                contents.end = end;
+                contents.end_offset = end;
             }
             [_, RecordAtOffset::Bad] => {
-                return Err(damage(&contents, "both copies are damaged here"));
+                return Err(unreadable_record_error(&contents, "both copies are damaged here"));
             }
             [_, _] => break,
         }
     }
     if contents.payloads.is_empty() {
-        return Err(damage(&contents, "the first record is missing in both copies"));
+        return Err(unreadable_record_error(
+            &contents,
+            "the first record is missing in both copies",
+        ));
     }
     if [a, b].iter().any(|file| has_record_after_end(file, &contents, generation)) {
-        return Err(damage(&contents, "both copies are damaged here, and valid records follow"));
+        return Err(unreadable_record_error(
+            &contents,
+            "both copies are damaged here, and valid records follow",
+        ));
     }
     Ok(contents)
 }
 
-fn damage(contents: &MergedLogRecords<'_>, why: &'static str) -> UnreadableRecord {
-    UnreadableRecord { offset: contents.end as u64, why }
+fn unreadable_record_error(contents: &MergedLogRecords<'_>, why: &'static str) -> UnreadableRecord {
+    UnreadableRecord { offset: contents.end_offset as u64, why }
 }
 
 /// Whether a later record follows the end. Where a length is damaged, the next offset is unknown, so all offsets are
 /// tried.
 fn has_record_after_end(file: &[u8], contents: &MergedLogRecords<'_>, generation: u64) -> bool {
-    (contents.end + 1..file.len()).any(|offset| match record_at(file, offset, generation) {
+    (contents.end_offset + 1..file.len()).any(|offset| match record_at(file, offset, generation) {
         RecordAtOffset::Good { seq, .. } => seq > contents.last_seq,
         RecordAtOffset::Absent | RecordAtOffset::Incomplete | RecordAtOffset::Bad => false,
     })
@@ -191,7 +202,7 @@ mod tests {
 
     #[test]
     fn known_bytes() {
-        assert_eq!(file_header(3), b"PMRAFT1\n\0\0\0\0\0\0\0\x03\x7b\xb0\x47\x3e");
+        assert_eq!(encode_file_header(3), b"PMRAFT1\n\0\0\0\0\0\0\0\x03\x7b\xb0\x47\x3e");
         let record = encode_record(3, 7, b"abc");
         assert_eq!(record[..4], [0, 0, 0, 3]);
         assert_eq!(record[4..12], 3u64.to_be_bytes());
@@ -201,7 +212,7 @@ mod tests {
     }
 
     fn file(records: &[(u64, &[u8])]) -> Vec<u8> {
-        let mut bytes = file_header(1);
+        let mut bytes = encode_file_header(1);
         for (seq, payload) in records {
             bytes.extend(encode_record(1, *seq, payload));
         }
@@ -211,12 +222,12 @@ mod tests {
     #[test]
     fn repeated_and_missing_records_are_detected() {
         let repeated = file(&[(4, b"a"), (5, b"b"), (5, b"c")]);
-        let why = read_copies(&repeated, &repeated, 1).unwrap_err().why;
+        let why = merge_log_copies(&repeated, &repeated, 1).unwrap_err().why;
         assert_eq!(why, "both copies are damaged here");
         let good = file(&[(4, b"a"), (5, b"b"), (6, b"c")]);
-        let read = read_copies(&repeated, &good, 1).unwrap();
+        let read = merge_log_copies(&repeated, &good, 1).unwrap();
         assert_eq!(read.payloads, [b"a", b"b", b"c"]);
-        assert!(!read.whole);
+        assert!(!read.both_intact);
     }
 
     #[test]
@@ -224,10 +235,10 @@ mod tests {
         let mut a = file(&[(1, b"one"), (2, b"two"), (3, b"three")]);
         let b = file(&[(1, b"one")]);
         a[b.len()] ^= 1;
-        let damage = read_copies(&a, &b, 1).unwrap_err();
+        let damage = merge_log_copies(&a, &b, 1).unwrap_err();
         assert_eq!(damage.offset, b.len() as u64);
         // Without a valid record after it, this is the result of a crash.
         a.truncate(b.len() + RECORD_HEADER + 3);
-        assert_eq!(read_copies(&a, &b, 1).unwrap().payloads, [b"one"]);
+        assert_eq!(merge_log_copies(&a, &b, 1).unwrap().payloads, [b"one"]);
     }
 }

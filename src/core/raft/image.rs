@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use packmaster_proto::control::{RaftEntry, RaftHardState, RaftRecord, RaftSnapshot};
 
 /// Greater indexes and terms are refused, since Raft increments both.
-const NUMBER_MAX: u64 = 1 << 62;
+const TERM_AND_INDEX_MAX: u64 = 1 << 62;
 
 /// A record that cannot follow the earlier ones.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +48,7 @@ impl LogImage {
     }
 
     /// The term of an entry in the log or of the snapshot's last entry; None for other indexes.
-    fn term(&self, index: u64) -> Option<u64> {
+    fn term_at_index(&self, index: u64) -> Option<u64> {
         if index == self.snapshot_index() {
             return Some(self.snapshot.as_ref().map_or(0, |snapshot| snapshot.term));
         }
@@ -59,13 +59,13 @@ impl LogImage {
     /// Applies a record. After an error the image is unusable.
     pub fn apply(&mut self, record: &RaftRecord) -> Result<(), ImageError> {
         if let Some(snapshot) = &record.snapshot {
-            self.take_snapshot(snapshot)?;
+            self.apply_snapshot(snapshot)?;
         }
         if !record.entries.is_empty() {
-            self.take_entries(&record.entries)?;
+            self.apply_entries(&record.entries)?;
         }
         if let Some(hard_state) = &record.hard_state {
-            if hard_state.term >= NUMBER_MAX {
+            if hard_state.term >= TERM_AND_INDEX_MAX {
                 return Err(ImageError::Bounds(hard_state.term));
             }
             if hard_state.term < self.hard_state.term {
@@ -87,15 +87,15 @@ impl LogImage {
     }
 
     /// Raft's rule: entries after the snapshot stay only if the log has the snapshot's last entry.
-    fn take_snapshot(&mut self, snapshot: &RaftSnapshot) -> Result<(), ImageError> {
+    fn apply_snapshot(&mut self, snapshot: &RaftSnapshot) -> Result<(), ImageError> {
         let present = self.snapshot_index();
-        if snapshot.index.max(snapshot.term) >= NUMBER_MAX {
+        if snapshot.index.max(snapshot.term) >= TERM_AND_INDEX_MAX {
             return Err(ImageError::Bounds(snapshot.index.max(snapshot.term)));
         }
         if snapshot.index < present {
             return Err(ImageError::OldSnapshot { found: snapshot.index, present });
         }
-        if self.term(snapshot.index) == Some(snapshot.term) {
+        if self.term_at_index(snapshot.index) == Some(snapshot.term) {
             let covered = usize::try_from(snapshot.index - present).expect("entries are in memory");
             self.entries.drain(..covered);
         } else {
@@ -105,12 +105,12 @@ impl LogImage {
         Ok(())
     }
 
-    fn take_entries(&mut self, entries: &[RaftEntry]) -> Result<(), ImageError> {
+    fn apply_entries(&mut self, entries: &[RaftEntry]) -> Result<(), ImageError> {
         let first = self.snapshot_index() + 1;
         let last = self.last_index();
         let found = entries[0].index;
         let greatest = entries.iter().map(|entry| entry.index.max(entry.term)).max().unwrap_or(0);
-        if greatest >= NUMBER_MAX {
+        if greatest >= TERM_AND_INDEX_MAX {
             return Err(ImageError::Bounds(greatest));
         }
         // Committed entries are never replaced. The commit index does not include a snapshot in the same record yet.
@@ -118,7 +118,7 @@ impl LogImage {
             return Err(ImageError::Gap { found, first, last });
         }
         self.entries.truncate(usize::try_from(found - first).expect("entries are in memory"));
-        let mut previous = self.term(found - 1).expect("just truncated to there");
+        let mut previous = self.term_at_index(found - 1).expect("just truncated to there");
         for (entry, index) in entries.iter().zip(found..) {
             if entry.index != index {
                 return Err(ImageError::Gap { found: entry.index, first, last: index - 1 });

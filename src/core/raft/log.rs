@@ -20,21 +20,21 @@ use super::image::LogImage;
 use crate::storage::{Disk, DiskError, DiskFile, again, disk_space, reserve, whole};
 
 /// Greater generations and seqs are refused, whatever their checksums say.
-const NUMBER_MAX: u64 = 1 << 62;
+const GENERATION_AND_SEQ_MAX: u64 = 1 << 62;
 /// The two copies, in the order in which they are written.
-const NAMES: [&str; 2] = ["raft-a.log", "raft-b.log"];
+const FILE_NAMES: [&str; 2] = ["raft-a.log", "raft-b.log"];
 /// The copies are synced one after the other.
-pub(crate) const SYNCS_PER_RECORD: u64 = NAMES.len() as u64;
+pub(crate) const SYNCS_PER_RECORD: u64 = FILE_NAMES.len() as u64;
 const TEMPORARY: [&str; 2] = ["raft-a.tmp", "raft-b.tmp"];
 /// The names under which damaged copies are kept when the log is created anew.
-const ASIDE: [&str; 2] = ["raft-a.lost", "raft-b.lost"];
+const DAMAGED_FILE_NAMES: [&str; 2] = ["raft-a.lost", "raft-b.lost"];
 /// Files up to this length in bytes are not rewritten.
-const REWRITE_ABOVE: u64 = 1 << 20;
+const REWRITE_ABOVE_BYTES: u64 = 1 << 20;
 /// A file is rewritten when it has grown by this factor since the last rewrite.
-const REWRITE_FACTOR: u64 = 4;
-/// Number of calls of `keep_names` after which both copies are read back. With two calls per second this takes ten
+const REWRITE_GROWTH_FACTOR: u64 = 4;
+/// Number of calls of `repair_files_if_needed` after which both copies are read back. With two calls per second this takes ten
 /// minutes.
-const LOOKS_PER_READ: u32 = 1200;
+const FILE_CHECKS_PER_READ_BACK: u32 = 1200;
 
 /// Why the Raft log cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -102,29 +102,29 @@ pub struct RaftLog {
     /// Length of both files in bytes.
     end: u64,
     /// Length of both files after the last rewrite, in bytes.
-    end_rewritten: u64,
+    file_bytes_after_rewrite: u64,
     image: LogImage,
-    failed: bool,
-    /// Number of calls of `keep_names`.
-    looks: u32,
+    has_write_failed: bool,
+    /// Number of calls of `repair_files_if_needed`.
+    file_check_count: u32,
 }
 
 impl RaftLog {
     /// Whether any file of a log exists. Both exist before the first record is acknowledged.
     pub fn exists(disk: &dyn Disk) -> Result<bool, DiskError> {
-        NAMES.iter().try_fold(false, |any, name| Ok(any | disk.exists(name)?))
+        FILE_NAMES.iter().try_fold(false, |any, name| Ok(any | disk.exists(name)?))
     }
 
     /// Reads a log that no node uses, without changing anything. `prefix` is put before the usual file names. None if
     /// there is no log.
     pub fn look(disk: &dyn Disk, prefix: &str) -> Result<Option<OpenedLogContent>, RaftLogError> {
-        let [a, b] = NAMES.map(|name| read(disk, &format!("{prefix}{name}")));
+        let [a, b] = FILE_NAMES.map(|name| read(disk, &format!("{prefix}{name}")));
         let a = a?;
         let b = b?;
         if a.is_none() && b.is_none() {
             return Ok(None);
         }
-        let LogImage { hard_state, snapshot, entries } = find(&a, &b)?.image;
+        let LogImage { hard_state, snapshot, entries } = select_log_from_copies(&a, &b)?.image;
         let entries = entries.into();
         Ok(Some(OpenedLogContent { hard_state, entries, snapshot, fresh: false, repaired: None }))
     }
@@ -133,16 +133,16 @@ impl RaftLog {
     /// puts them back.
     pub fn lost(disk: Arc<dyn Disk>) -> (RaftLog, OpenedLogContent) {
         let empty = RaftLog::from_files(disk, Vec::new(), LogImage::default(), 0, 0, 0);
-        let log = RaftLog { failed: true, ..empty };
+        let log = RaftLog { has_write_failed: true, ..empty };
         (log, OpenedLogContent { fresh: true, ..Default::default() })
     }
 
     /// Creates a new log in place of a lost one. With `keep`, what is left of the lost one is kept for administrators.
-    pub fn anew(
+    pub fn replace_lost_log(
         disk: Arc<dyn Disk>,
         keep: bool,
     ) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {
-        for (name, aside) in NAMES.iter().zip(ASIDE) {
+        for (name, aside) in FILE_NAMES.iter().zip(DAMAGED_FILE_NAMES) {
             match (disk.exists(name)?, keep) {
                 (true, true) => disk.rename(name, aside)?,
                 (true, false) => disk.remove(name)?,
@@ -153,26 +153,35 @@ impl RaftLog {
         RaftLog::open(disk)
     }
 
+    #[doc(hidden)]
+    pub fn anew(
+        disk: Arc<dyn Disk>,
+        keep: bool,
+    ) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {
+        Self::replace_lost_log(disk, keep)
+    }
+
     /// Reads the log, repairs what one valid copy allows, and creates a new log if there is none.
     pub fn open(disk: Arc<dyn Disk>) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {
-        let [a, b] = [read(&*disk, NAMES[0])?, read(&*disk, NAMES[1])?];
+        let [a, b] = [read(&*disk, FILE_NAMES[0])?, read(&*disk, FILE_NAMES[1])?];
         let left_over = TEMPORARY.iter().try_fold(false, |any, name| Ok(any | disk.exists(name)?));
         let left_over: bool = left_over.map_err(RaftLogError::Disk)?;
         if a.is_none() && b.is_none() {
-            let log = RaftLog::rewritten(disk, LogImage::default(), 1, 1)?;
+            let log = RaftLog::write_new_files(disk, LogImage::default(), 1, 1)?;
             return Ok((log, OpenedLogContent { fresh: true, ..Default::default() }));
         }
-        let SelectedLog { generation, contents, image, newest } = find(&a, &b)?;
+        let SelectedLog { generation, contents, image, newest_header_generation } =
+            select_log_from_copies(&a, &b)?;
         let mut repaired = None;
-        let log = if contents.whole && !left_over {
-            let end = contents.end as u64;
-            let files = vec![disk.open(NAMES[0])?, disk.open(NAMES[1])?];
+        let log = if contents.both_intact && !left_over {
+            let end = contents.end_offset as u64;
+            let files = vec![disk.open(FILE_NAMES[0])?, disk.open(FILE_NAMES[1])?];
             // An earlier process may have left records that were never synced, or whose sync failed. This process will
             // act on them, so they are written again. Both copies are equal.
             for (file, bytes) in files.iter().zip([&a, &b]) {
                 match bytes {
                     Some(bytes) if !mutant!(RaftBelievedFromCache) => {
-                        again::write_whole(&**file, &bytes[..contents.end])?
+                        again::rewrite_and_sync_small_file(&**file, &bytes[..contents.end_offset])?
                     }
                     _ => file.sync()?,
                 }
@@ -180,8 +189,13 @@ impl RaftLog {
             disk.sync_dir()?;
             RaftLog::from_files(disk, files, image.clone(), generation, contents.last_seq, end)
         } else {
-            repaired = Some(describe(&a, &b, &contents, left_over));
-            RaftLog::rewritten(disk, image.clone(), newest + 1, contents.last_seq + 1)?
+            repaired = Some(describe_repair(&a, &b, &contents, left_over));
+            RaftLog::write_new_files(
+                disk,
+                image.clone(),
+                newest_header_generation + 1,
+                contents.last_seq + 1,
+            )?
         };
         let LogImage { hard_state, snapshot, entries } = image;
         let entries = entries.into();
@@ -190,55 +204,64 @@ impl RaftLog {
 
     /// Appends a record durably. After an error, every later append fails.
     pub fn append(&mut self, record: &RaftRecord) -> Result<(), RaftLogError> {
-        if self.failed {
+        if self.has_write_failed {
             return Err(RaftLogError::Failed);
         }
         if let Err(error) = self.image.apply(record) {
             panic!("a record that does not fit the Raft log: {error}; record {record:?}");
         }
-        let large = self.end > REWRITE_ABOVE.max(REWRITE_FACTOR * self.end_rewritten);
-        let done =
-            if record.snapshot.is_some() || large { self.rewrite() } else { self.extend(record) };
-        self.failed = done.is_err();
-        Ok(done.map_err(|error| disk_space::missed(&*self.disk, error, 2 * self.end))?)
+        let large = self.end
+            > REWRITE_ABOVE_BYTES.max(REWRITE_GROWTH_FACTOR * self.file_bytes_after_rewrite);
+        let done = if record.snapshot.is_some() || large {
+            self.rewrite()
+        } else {
+            self.append_to_both_copies(record)
+        };
+        self.has_write_failed = done.is_err();
+        Ok(done.map_err(|error| disk_space::note_if_full(&*self.disk, error, 2 * self.end))?)
     }
 
     /// Rewrites both copies if one of them has lost its name while this process runs, or if another file has that name;
-    /// returns true then. Every `LOOKS_PER_READ` calls it also reads them and rewrites them if either is damaged.
+    /// returns true then. Every `FILE_CHECKS_PER_READ_BACK` calls it also reads them and rewrites them if either is damaged.
     /// Otherwise the second copy could be damaged as well before the next start reads them. After an error, every later
     /// append fails.
-    pub fn keep_names(&mut self) -> Result<bool, RaftLogError> {
-        if self.failed {
+    pub fn repair_files_if_needed(&mut self) -> Result<bool, RaftLogError> {
+        if self.has_write_failed {
             return Ok(false);
         }
         let named =
-            self.files.iter().zip(NAMES).try_fold(true, |all, (file, name)| {
+            self.files.iter().zip(FILE_NAMES).try_fold(true, |all, (file, name)| {
                 Ok::<_, DiskError>(all && file.is_named(name)?)
             })?;
-        self.looks += 1;
-        let is_read = self.looks.is_multiple_of(LOOKS_PER_READ);
+        self.file_check_count += 1;
+        let is_read = self.file_check_count.is_multiple_of(FILE_CHECKS_PER_READ_BACK);
         if named && !(is_read && self.is_damaged()) {
             return Ok(false);
         }
         let done = self.rewrite();
-        self.failed = done.is_err();
-        done.map_err(|error| disk_space::missed(&*self.disk, error, 2 * self.end))?;
+        self.has_write_failed = done.is_err();
+        done.map_err(|error| disk_space::note_if_full(&*self.disk, error, 2 * self.end))?;
         Ok(true)
+    }
+
+    #[doc(hidden)]
+    pub fn keep_names(&mut self) -> Result<bool, RaftLogError> {
+        self.repair_files_if_needed()
     }
 
     /// Whether either copy is missing anything that was appended.
     fn is_damaged(&self) -> bool {
-        let [Ok(a), Ok(b)] = NAMES.map(|name| read(&*self.disk, name)) else { return true };
-        !find(&a, &b)
-            .is_ok_and(|copy| copy.contents.whole && copy.contents.last_seq == self.last_seq)
+        let [Ok(a), Ok(b)] = FILE_NAMES.map(|name| read(&*self.disk, name)) else { return true };
+        !select_log_from_copies(&a, &b)
+            .is_ok_and(|copy| copy.contents.both_intact && copy.contents.last_seq == self.last_seq)
     }
 
-    fn extend(&mut self, record: &RaftRecord) -> Result<(), DiskError> {
+    fn append_to_both_copies(&mut self, record: &RaftRecord) -> Result<(), DiskError> {
         let bytes =
             format::encode_record(self.generation, self.last_seq + 1, &record.encode_to_vec());
         // This order distinguishes a torn write from corruption (see `format`).
         for file in &self.files {
-            reserve::spend(&*self.disk, || file.write_at(self.end, &bytes))?;
+            reserve::retry_with_reserve(&*self.disk, || file.write_at(self.end, &bytes))?;
             if !mutant!(RaftUnsynced) {
                 file.sync()?;
             }
@@ -251,32 +274,32 @@ impl RaftLog {
     fn rewrite(&mut self) -> Result<(), DiskError> {
         let disk = Arc::clone(&self.disk);
         let image = std::mem::take(&mut self.image);
-        *self = RaftLog::rewritten(disk, image, self.generation + 1, self.last_seq + 1)?;
+        *self = RaftLog::write_new_files(disk, image, self.generation + 1, self.last_seq + 1)?;
         Ok(())
     }
 
     /// Replaces both files by new ones that contain only the image.
-    fn rewritten(
+    fn write_new_files(
         disk: Arc<dyn Disk>,
         image: LogImage,
         generation: u64,
         seq: u64,
     ) -> Result<RaftLog, DiskError> {
-        let mut bytes = format::file_header(generation);
+        let mut bytes = format::encode_file_header(generation);
         let payload = image.to_record().encode_to_vec();
         bytes.extend(format::encode_record(generation, seq, &payload));
         // Each attempt writes the same bytes and replaces what is left of earlier ones.
-        let files = whole::while_removed(|| {
+        let files = whole::retry_if_removed(|| {
             for name in TEMPORARY {
-                let file = reserve::spend(&*disk, || disk.create(name))?;
-                reserve::spend(&*disk, || file.write_at(0, &bytes))?;
+                let file = reserve::retry_with_reserve(&*disk, || disk.create(name))?;
+                reserve::retry_with_reserve(&*disk, || file.write_at(0, &bytes))?;
                 file.sync()?;
             }
-            for (temporary, name) in TEMPORARY.iter().zip(NAMES) {
+            for (temporary, name) in TEMPORARY.iter().zip(FILE_NAMES) {
                 disk.rename(temporary, name)?;
                 disk.sync_dir()?;
             }
-            NAMES.iter().map(|name| disk.open(name)).collect()
+            FILE_NAMES.iter().map(|name| disk.open(name)).collect()
         })?;
         Ok(RaftLog::from_files(disk, files, image, generation, seq, bytes.len() as u64))
     }
@@ -295,10 +318,10 @@ impl RaftLog {
             generation,
             last_seq,
             end,
-            end_rewritten: end,
+            file_bytes_after_rewrite: end,
             image,
-            failed: false,
-            looks: 0,
+            has_write_failed: false,
+            file_check_count: 0,
         }
     }
 }
@@ -315,35 +338,35 @@ fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, DiskError> {
     Ok(Some(bytes))
 }
 
-/// The log that `find` has selected from the two files.
+/// The log that `select_log_from_copies` has selected from the two files.
 struct SelectedLog<'a> {
     generation: u64,
     contents: MergedLogRecords<'a>,
     image: LogImage,
     /// The greatest generation in either file's header.
-    newest: u64,
+    newest_header_generation: u64,
 }
 
 /// Decides which file of which generation is the log.
-fn find<'a>(
+fn select_log_from_copies<'a>(
     a: &'a Option<Vec<u8>>,
     b: &'a Option<Vec<u8>>,
 ) -> Result<SelectedLog<'a>, RaftLogError> {
     let [a, b] = [a, b].map(|file| file.as_deref().unwrap_or_default());
-    let stated = [a, b].map(format::generation_of);
+    let stated = [a, b].map(format::parse_header_generation);
     let Some(newest) = stated.into_iter().flatten().max() else {
         let why = "neither file has a readable header".into();
         return Err(RaftLogError::Corrupt { offset: 0, why });
     };
     let from = |a, b, generation| {
-        let contents = format::read_copies(a, b, generation)?;
+        let contents = format::merge_log_copies(a, b, generation)?;
         // Later generations and seqs are counted up from these.
-        if newest.max(contents.last_seq) >= NUMBER_MAX {
+        if newest.max(contents.last_seq) >= GENERATION_AND_SEQ_MAX {
             let why = "its generation or seq is impossibly large".into();
             return Err(RaftLogError::Corrupt { offset: 0, why });
         }
-        let image = replay(&contents)?;
-        Ok(SelectedLog { generation, contents, image, newest })
+        let image = replay_records(&contents)?;
+        Ok(SelectedLog { generation, contents, image, newest_header_generation: newest })
     };
     match stated {
         // A crash between the two renames: a is the rewritten log, b the old one.
@@ -353,11 +376,11 @@ fn find<'a>(
     }
 }
 
-fn replay(contents: &MergedLogRecords<'_>) -> Result<LogImage, RaftLogError> {
+fn replay_records(contents: &MergedLogRecords<'_>) -> Result<LogImage, RaftLogError> {
     let mut image = LogImage::default();
     for (number, payload) in contents.payloads.iter().enumerate() {
         let corrupt = |why: String| RaftLogError::Corrupt {
-            offset: contents.end as u64,
+            offset: contents.end_offset as u64,
             why: format!("record {number} has a valid checksum, but {why}"),
         };
         let record = RaftRecord::decode(*payload).map_err(|error| corrupt(error.to_string()))?;
@@ -366,7 +389,7 @@ fn replay(contents: &MergedLogRecords<'_>) -> Result<LogImage, RaftLogError> {
     Ok(image)
 }
 
-fn describe(
+fn describe_repair(
     a: &Option<Vec<u8>>,
     b: &Option<Vec<u8>>,
     contents: &MergedLogRecords<'_>,
@@ -380,8 +403,11 @@ fn describe(
     let a = state(a);
     let b = state(b);
     let records = contents.payloads.len();
-    let end = contents.end;
-    format!("{}: {a}, {}: {b}{unfinished}; {records} records to byte {end}", NAMES[0], NAMES[1])
+    let end = contents.end_offset;
+    format!(
+        "{}: {a}, {}: {b}{unfinished}; {records} records to byte {end}",
+        FILE_NAMES[0], FILE_NAMES[1]
+    )
 }
 
 #[cfg(test)]

@@ -28,16 +28,16 @@ impl MemLog {
         self.snapshot.get_metadata().index
     }
 
-    pub(super) fn content(&self) -> (&Snapshot, &[Entry]) {
+    pub(super) fn snapshot_and_entries(&self) -> (&Snapshot, &[Entry]) {
         (&self.snapshot, &self.entries)
     }
 
-    fn last(&self) -> u64 {
+    fn last_entry_index(&self) -> u64 {
         self.snapshot_index() + self.entries.len() as u64
     }
 
     /// Position of an index in `entries`. The index must be after the snapshot.
-    fn at(&self, index: u64) -> usize {
+    fn position_of_index(&self, index: u64) -> usize {
         usize::try_from(index - self.snapshot_index() - 1).expect("entries are in memory")
     }
 
@@ -45,15 +45,15 @@ impl MemLog {
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let snapshot = self.snapshot_index();
-        let last = self.last();
+        let last = self.last_entry_index();
         let fits = first.index > snapshot && first.index <= last + 1;
         assert!(fits, "entry {} onto snapshot {snapshot}, last {last}", first.index);
-        self.entries.truncate(self.at(first.index));
+        self.entries.truncate(self.position_of_index(first.index));
         self.entries.extend_from_slice(entries);
     }
 
     /// Replaces everything by a leader's snapshot.
-    pub fn install(&mut self, snapshot: Snapshot) {
+    pub fn install_snapshot(&mut self, snapshot: Snapshot) {
         self.entries.clear();
         self.snapshot = snapshot;
     }
@@ -62,9 +62,9 @@ impl MemLog {
     pub fn compact(&mut self, snapshot: Snapshot) {
         let index = snapshot.get_metadata().index;
         let present = self.snapshot_index();
-        let last = self.last();
+        let last = self.last_entry_index();
         assert!(index > present && index <= last, "snapshot {index} in {present} to {last}");
-        self.entries.drain(..=self.at(index));
+        self.entries.drain(..=self.position_of_index(index));
         self.snapshot = snapshot;
     }
 }
@@ -84,9 +84,10 @@ impl Storage for MemLog {
         if low <= self.snapshot_index() {
             return Err(Error::Store(StorageError::Compacted));
         }
-        let last = self.last();
+        let last = self.last_entry_index();
         assert!(high <= last + 1, "entries up to {high} of a log up to {last}");
-        let mut entries = self.entries[self.at(low)..self.at(high)].to_vec();
+        let mut entries =
+            self.entries[self.position_of_index(low)..self.position_of_index(high)].to_vec();
         raft::util::limit_size(&mut entries, max_size.into());
         Ok(entries)
     }
@@ -98,7 +99,7 @@ impl Storage for MemLog {
         if index < self.snapshot_index() {
             return Err(Error::Store(StorageError::Compacted));
         }
-        let entry = self.entries.get(self.at(index));
+        let entry = self.entries.get(self.position_of_index(index));
         entry.map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
@@ -107,7 +108,7 @@ impl Storage for MemLog {
     }
 
     fn last_index(&self) -> Result<u64> {
-        Ok(self.last())
+        Ok(self.last_entry_index())
     }
 
     fn snapshot(&self, request_index: u64, _to: u64) -> Result<Snapshot> {

@@ -37,6 +37,6 @@ mod mem;
 pub(crate) mod test_disk;
 
 pub use driver::{BUSY, Driver, asks_for_vote};
-pub(crate) use driver::{DriverError, HEARTBEAT, RaftOutput};
+pub(crate) use driver::{DriverError, HEARTBEAT_MESSAGE_TYPE, RaftOutput};
 pub(crate) use log::SYNCS_PER_RECORD;
 pub use log::{OpenedLogContent, RaftLog, RaftLogError};

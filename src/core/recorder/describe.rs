@@ -14,17 +14,17 @@ use crate::node::{Action, Input};
 use crate::storage::task::DiskTask;
 
 /// For longer data, a checksum covers only the length and this many final bytes, where a transaction has its chain.
-const SUMMED_BYTES_MAX: usize = 64;
+const CHECKSUMMED_TAIL_BYTES: usize = 64;
 /// For a longer message, a checksum covers only the length.
-const ENCODED_BYTES_MAX: usize = 4096;
+const CHECKSUMMED_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The checksum of a step's actions; never 0. It ignores the order of Raft messages, which comes from a hash map.
-pub fn checksum(actions: &[Action], scratch: &mut Vec<u8>) -> u32 {
+pub fn checksum_actions(actions: &[Action], scratch: &mut Vec<u8>) -> u32 {
     let mut of_raft = 0u32;
     scratch.clear();
     for action in actions {
         let at = scratch.len();
-        summed(action, scratch);
+        append_checksum_input(action, scratch);
         if let Action::Send { message: PeerMessage { kind: Some(Kind::Raft(_)) }, .. } = action {
             of_raft = of_raft.wrapping_add(crc32c(&scratch[at..]));
             scratch.truncate(at);
@@ -33,16 +33,16 @@ pub fn checksum(actions: &[Action], scratch: &mut Vec<u8>) -> u32 {
     (crc32c(scratch) ^ of_raft).max(1)
 }
 
-fn summed(output: &Action, to: &mut Vec<u8>) {
+fn append_checksum_input(output: &Action, to: &mut Vec<u8>) {
     fn data(numbers: &[u64], bytes: &[u8], to: &mut Vec<u8>) {
         to.extend(numbers.iter().flat_map(|number| number.to_be_bytes()));
         to.extend((bytes.len() as u64).to_be_bytes());
-        to.extend(&bytes[bytes.len().saturating_sub(SUMMED_BYTES_MAX)..]);
+        to.extend(&bytes[bytes.len().saturating_sub(CHECKSUMMED_TAIL_BYTES)..]);
     }
     fn encoded(number: u64, message: &impl Message, to: &mut Vec<u8>) {
         let len = message.encoded_len();
         data(&[number, len as u64], &[], to);
-        if len <= ENCODED_BYTES_MAX {
+        if len <= CHECKSUMMED_MESSAGE_BYTES_MAX {
             message.encode_raw(to);
         }
     }
@@ -50,12 +50,12 @@ fn summed(output: &Action, to: &mut Vec<u8>) {
         // Encoding the messages of commits a second time would cost too much.
         Action::Send { to: node, message } => match &message.kind {
             Some(Kind::Append(append)) => data(
-                &[node.0, append.epoch, seq(&append.prev), seq(&append.commit)],
+                &[node.0, append.epoch, tip_seq(&append.prev), tip_seq(&append.commit)],
                 &append.transactions,
                 to,
             ),
             Some(Kind::AppendReply(reply)) => {
-                data(&[node.0, reply.epoch, seq(&reply.durable), reply.matched.into()], &[], to)
+                data(&[node.0, reply.epoch, tip_seq(&reply.durable), reply.matched.into()], &[], to)
             }
             Some(Kind::ClientRequest(request)) => {
                 data(&[node.0, request.epoch, request.id], &[], to)
@@ -71,11 +71,11 @@ fn summed(output: &Action, to: &mut Vec<u8>) {
         Action::LinkSend { link, message } => {
             data(&[link.0, message.encoded_len() as u64], &[], to)
         }
-        rare => to.extend(action(rare).as_bytes()),
+        rare => to.extend(describe_action(rare).as_bytes()),
     }
 }
 
-pub fn is_routine(input: &Input) -> bool {
+pub fn is_routine_input(input: &Input) -> bool {
     !matches!(
         input,
         Input::PeerUp { .. }
@@ -102,7 +102,7 @@ pub fn is_routine_action(action: &Action) -> bool {
     }
 }
 
-pub fn input(input: &Input) -> String {
+pub fn describe_input(input: &Input) -> String {
     match input {
         Input::Tick => "a timer is due".into(),
         Input::Peer { from, message: received, .. } => {
@@ -127,7 +127,7 @@ pub fn input(input: &Input) -> String {
         Input::ClientClosed { conn } => format!("client {conn} is gone"),
         Input::Prefetched { conn, .. } => format!("objects for client {conn} were read"),
         Input::Admin { request, message } => {
-            format!("request {request} of {}: {}", message.asked_by, variant(&message.verb))
+            format!("request {request} of {}: {}", message.asked_by, variant_name(&message.verb))
         }
         Input::DiskDone { task, result } => format!("disk task {task} {}", ended(result)),
         Input::RaftDone { number, result } => format!("Raft record {number} {}", ended(result)),
@@ -135,14 +135,16 @@ pub fn input(input: &Input) -> String {
         Input::JobProgress { job, permille, .. } => format!("job {job} is at {} %", permille / 10),
         Input::JobDone { job, result } => format!("job {job} {}", ended(result)),
         Input::LinkOpened { link, peer, .. } => format!("proxy {link} connects: {peer}"),
-        Input::Link { link, message } => format!("from proxy {link}: {}", variant(&message.kind)),
+        Input::Link { link, message } => {
+            format!("from proxy {link}: {}", variant_name(&message.kind))
+        }
         Input::LinkClosed { link } => format!("proxy {link} is gone"),
         Input::Hold(on) => format!("hold: {on}"),
         Input::Stop => "asked to stop".into(),
     }
 }
 
-pub fn action(action: &Action) -> String {
+pub fn describe_action(action: &Action) -> String {
     match action {
         Action::Send { to, message: sent } => format!("to node {to}: {}", message(sent)),
         Action::Connect { members, .. } => format!("connect to {} members", members.len()),
@@ -159,7 +161,7 @@ pub fn action(action: &Action) -> String {
             format!("Raft record {number}{}", commands(&record.entries))
         }
         Action::LinkSend { link, message } => {
-            format!("to proxy {link}: {}", variant(&message.kind))
+            format!("to proxy {link}: {}", variant_name(&message.kind))
         }
         Action::LinkClose { link, reason } => format!("close proxy {link}: {reason}"),
         Action::RaftLook => "check the files of the Raft log".into(),
@@ -204,37 +206,37 @@ fn message(message: &PeerMessage) -> String {
             format!("heartbeat, epoch {}, seq {}", heartbeat.promised, heartbeat.written_seq)
         }
         Some(Kind::Raft(raft_message)) => {
-            let kind = variant(&MessageType::from_i32(raft_message.msg_type as i32));
+            let kind = variant_name(&MessageType::from_i32(raft_message.msg_type as i32));
             format!("Raft {kind}, term {}{}", raft_message.term, commands(&raft_message.entries))
         }
         Some(Kind::Append(append)) => format!(
             "append in epoch {} after seq {}, committed {}: {}",
             append.epoch,
-            seq(&append.prev),
-            seq(&append.commit),
+            tip_seq(&append.prev),
+            tip_seq(&append.commit),
             data(&append.transactions)
         ),
         Some(Kind::AppendReply(reply)) => format!(
             "durable up to seq {} in epoch {}, matches: {}",
-            seq(&reply.durable),
+            tip_seq(&reply.durable),
             reply.epoch,
             reply.matched
         ),
         Some(Kind::FenceReport(report)) => {
-            let seq = report.position.as_ref().map_or(0, |position| seq(&position.tip));
+            let seq = report.position.as_ref().map_or(0, |position| tip_seq(&position.tip));
             format!("promise of epoch {}, at seq {seq}", report.epoch)
         }
         Some(Kind::ClientRequest(request)) => {
-            format!("request {}: {}", request.id, variant(&request.ask))
+            format!("request {}: {}", request.id, variant_name(&request.ask))
         }
         Some(Kind::ClientReply(reply)) => {
-            format!("answer {}: {}", reply.id, variant(&reply.answer))
+            format!("answer {}: {}", reply.id, variant_name(&reply.answer))
         }
-        other => format!("{}, {}", variant(other), data(&message.encode_to_vec())),
+        other => format!("{}, {}", variant_name(other), data(&message.encode_to_vec())),
     }
 }
 
-fn seq(tip: &Option<Tip>) -> u64 {
+fn tip_seq(tip: &Option<Tip>) -> u64 {
     tip.as_ref().map_or(0, |tip| tip.seq)
 }
 
@@ -243,12 +245,12 @@ fn commands(entries: &[RaftEntry]) -> String {
         |entry: &RaftEntry| Command::decode(&entry.data[..]).ok().and_then(|command| command.kind);
     entries
         .iter()
-        .map(|entry| format!(", {} at index {}", variant(&command(entry)), entry.index))
+        .map(|entry| format!(", {} at index {}", variant_name(&command(entry)), entry.index))
         .collect()
 }
 
 /// The name of a variant, without its content.
-fn variant(value: &Option<impl Debug>) -> String {
+fn variant_name(value: &Option<impl Debug>) -> String {
     let text = value.as_ref().map_or("nothing".into(), |inner| format!("{inner:?}"));
     text.chars().take_while(char::is_ascii_alphanumeric).collect()
 }

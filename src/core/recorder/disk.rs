@@ -12,29 +12,29 @@ use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 /// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the
 /// core.
 pub fn recorded(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
-    Arc::new(RecordedHandle { name: String::new(), real: Some(disk) })
+    Arc::new(RecordedHandle { name: String::new(), real_handle: Some(disk) })
 }
 
 /// A disk or a file whose answers are recorded. In a replay, `real` is None.
 struct RecordedHandle<T: ?Sized> {
     name: String,
-    real: Option<Arc<T>>,
+    real_handle: Option<Arc<T>>,
 }
 
 impl<T: ?Sized> RecordedHandle<T> {
     fn real_handle(&self) -> &T {
-        self.real.as_deref().expect("a replay reads only from the recording")
+        self.real_handle.as_deref().expect("a replay reads only from the recording")
     }
 }
 
-fn file(real: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-    Arc::new(RecordedHandle { name: real.name().to_owned(), real: Some(real) })
+fn wrap_recorded_file(real: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
+    Arc::new(RecordedHandle { name: real.name().to_owned(), real_handle: Some(real) })
 }
 
 macro_rules! recorded {
     ($($method:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)?;)*) => {$(
         fn $method(&self, $($arg: $kind),*) $(-> $result)? {
-            replay_log::read(|| self.real_handle().$method($($arg),*))
+            replay_log::record_or_replay(|| self.real_handle().$method($($arg),*))
         }
     )*};
 }
@@ -52,11 +52,11 @@ impl Disk for RecordedHandle<dyn Disk> {
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        replay_log::read(|| self.real_handle().open(name).map(file))
+        replay_log::record_or_replay(|| self.real_handle().open(name).map(wrap_recorded_file))
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        replay_log::read(|| self.real_handle().create(name).map(file))
+        replay_log::record_or_replay(|| self.real_handle().create(name).map(wrap_recorded_file))
     }
 
     fn under(&self) -> Option<&dyn Disk> {
@@ -89,18 +89,18 @@ impl DiskFile for RecordedHandle<dyn DiskFile> {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        replay_log::read(|| self.real_handle().read_at(offset, buf))
-            .map(|()| replay_log::filled(buf))
+        replay_log::record_or_replay(|| self.real_handle().read_at(offset, buf))
+            .map(|()| replay_log::record_or_replay_buffer(buf))
     }
 
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        replay_log::read(|| self.real_handle().read_cached(offset, buf))
-            .map(|()| replay_log::filled(buf))
+        replay_log::record_or_replay(|| self.real_handle().read_cached(offset, buf))
+            .map(|()| replay_log::record_or_replay_buffer(buf))
     }
 
     fn read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        replay_log::read(|| self.real_handle().read_unchecked(offset, buf))
-            .map(|()| replay_log::filled(buf))
+        replay_log::record_or_replay(|| self.real_handle().read_unchecked(offset, buf))
+            .map(|()| replay_log::record_or_replay_buffer(buf))
     }
 
     /// Not recorded: this reads the whole file, so no step calls it.
@@ -119,7 +119,7 @@ impl<'de> Deserialize<'de> for Box<dyn DiskFile> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         Ok(Box::new(RecordedHandle::<dyn DiskFile> {
             name: String::deserialize(from)?,
-            real: None,
+            real_handle: None,
         }))
     }
 }
@@ -133,6 +133,6 @@ impl Serialize for dyn Disk {
 impl<'de> Deserialize<'de> for Box<dyn Disk> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         <()>::deserialize(from)?;
-        Ok(Box::new(RecordedHandle::<dyn Disk> { name: String::new(), real: None }))
+        Ok(Box::new(RecordedHandle::<dyn Disk> { name: String::new(), real_handle: None }))
     }
 }

@@ -32,17 +32,17 @@ use crate::types::Now;
 
 const MAGIC: &[u8; 8] = b"PMFLIGHT";
 /// Least time between the beginnings of two segments.
-const SEGMENT_EVERY_US: u64 = 100_000;
+const SEGMENT_INTERVAL_US_MIN: u64 = 100_000;
 /// If a segment overflows within this time, most steps are lost anyway, and the next one begins only after a longer
 /// pause.
-const FLOOD_WITHIN_US: u64 = SEGMENT_EVERY_US / 4;
+const FLOOD_DETECTION_WINDOW_US: u64 = SEGMENT_INTERVAL_US_MIN / 4;
 const FLOOD_PAUSE_US: u64 = 400_000;
 /// At least this many bytes after the last step are touched in advance (`prepare`).
-const PREPARED_BYTES: usize = 4096;
+const PRETOUCHED_BYTES: usize = 4096;
 /// Rate limit for encoding the state, even if it does not fit. Otherwise a large state could take all the core's time.
-const STATE_BYTES_PER_US: u64 = 2;
+const STATE_ENCODING_BYTES_PER_US: u64 = 2;
 /// Stands in for the checksum of a step that has not ended.
-const PANICKED: u32 = 0;
+const PANICKED_STEP_CHECKSUM: u32 = 0;
 
 /// Where a recording is from.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -62,18 +62,18 @@ pub struct Recorder {
     /// Complete segments, the oldest first.
     segments: VecDeque<Bytes>,
     /// The segment that takes the next step; None in a gap.
-    open: Option<ReplayLog>,
+    open_segment: Option<ReplayLog>,
     /// Where the running step begins in its segment, which the thread's `replay_log` holds during the step.
-    step_at: Option<usize>,
+    running_step_offset: Option<usize>,
     next_segment_us: u64,
     /// When the newest segment began.
-    began_us: u64,
+    segment_start_us: u64,
     /// The memory of the open segment is prepared up to this length.
-    prepared: usize,
-    steps: u64,
+    pretouched_len: usize,
+    step_count: u64,
     /// The memory of a segment that has left the ring.
     spare: Vec<u8>,
-    scratch: Vec<u8>,
+    checksum_buffer: Vec<u8>,
 }
 
 impl Recorder {
@@ -91,9 +91,11 @@ impl Recorder {
         poll: PollTiming,
         out: &mut Vec<Action>,
     ) {
-        self.steps += 1;
-        let is_due =
-            self.open.as_ref().is_none_or(|segment| segment.bytes.len() >= self.bytes_max / 8);
+        self.step_count += 1;
+        let is_due = self
+            .open_segment
+            .as_ref()
+            .is_none_or(|segment| segment.bytes.len() >= self.bytes_max / 8);
         if is_due
             && self.bytes_max > 0
             && now.mono_us >= self.next_segment_us
@@ -101,19 +103,19 @@ impl Recorder {
         {
             self.begin_segment(core, now);
         }
-        let Some(mut open) = self.open.take() else {
+        let Some(mut open) = self.open_segment.take() else {
             return core.step_in_round(now, input, poll, out);
         };
-        self.step_at = Some(begin_frame(&mut open));
-        open.put(&(now, &input, poll));
-        replay_log::record(open);
+        self.running_step_offset = Some(begin_frame(&mut open));
+        open.append_value(&(now, &input, poll));
+        replay_log::start_recording(open);
         let earlier = out.len();
         core.step_in_round(now, input, poll, out);
-        let sum = describe::checksum(&out[earlier..], &mut self.scratch);
+        let sum = describe::checksum_actions(&out[earlier..], &mut self.checksum_buffer);
         self.end_step(sum);
         // A single large step, such as a large commit, does not count as a flood: the segment that it ends is short.
-        if self.open.is_none()
-            && now.mono_us < self.began_us + FLOOD_WITHIN_US
+        if self.open_segment.is_none()
+            && now.mono_us < self.segment_start_us + FLOOD_DETECTION_WINDOW_US
             && self.segments.back().is_some_and(|segment| segment.len() >= self.bytes_max / 8)
         {
             self.next_segment_us = self.next_segment_us.max(now.mono_us + FLOOD_PAUSE_US);
@@ -123,11 +125,11 @@ impl Recorder {
     /// Touches the memory for the next steps; to be called while nobody waits for the core. The ring is larger than the
     /// processor's caches, so this takes their cache misses and page faults in advance.
     pub fn prepare(&mut self) {
-        let Some(ReplayLog { bytes, .. }) = &mut self.open else { return };
+        let Some(ReplayLog { bytes, .. }) = &mut self.open_segment else { return };
         let len = bytes.len();
-        if self.prepared < len + PREPARED_BYTES {
-            self.prepared = len + 2 * PREPARED_BYTES;
-            bytes.resize(self.prepared.min(bytes.capacity()), 0);
+        if self.pretouched_len < len + PRETOUCHED_BYTES {
+            self.pretouched_len = len + 2 * PRETOUCHED_BYTES;
+            bytes.resize(self.pretouched_len.min(bytes.capacity()), 0);
             bytes.truncate(len);
         }
     }
@@ -135,28 +137,28 @@ impl Recorder {
     /// The parts of everything that is kept, for [`file()`]. Nothing is copied. After a panic in a step, this must be
     /// called on the same thread, and the recording ends with that step.
     pub fn recording(&mut self, head: &RecordingHeader) -> Vec<Bytes> {
-        self.end_step(PANICKED);
+        self.end_step(PANICKED_STEP_CHECKSUM);
         self.end_segment();
         self.next_segment_us = 0;
         let mut first = ReplayLog::new(MAGIC.to_vec(), usize::MAX);
         let at = begin_frame(&mut first);
-        first.put(head);
+        first.append_value(head);
         end_frame(&mut first, at);
         [first.bytes.into()].into_iter().chain(self.segments.iter().cloned()).collect()
     }
 
     /// The capacity that suffices for a segment that ends as soon as it is due, so that its memory can be reused as it
     /// is.
-    fn usual_bytes(&self) -> usize {
+    fn usual_segment_capacity(&self) -> usize {
         self.bytes_max / 7
     }
 
     fn end_step(&mut self, sum: u32) {
-        let Some(at) = self.step_at.take() else { return };
-        let open = self.open.insert(replay_log::end_recording());
+        let Some(at) = self.running_step_offset.take() else { return };
+        let open = self.open_segment.insert(replay_log::end_recording());
         open.bytes.extend(sum.to_be_bytes());
         end_frame(open, at);
-        if open.is_spoilt {
+        if open.is_incomplete {
             open.bytes.truncate(at);
             self.end_segment();
         }
@@ -164,24 +166,24 @@ impl Recorder {
 
     fn begin_segment(&mut self, core: &Core, now: Now) {
         self.end_segment();
-        self.began_us = now.mono_us;
-        self.prepared = 0;
+        self.segment_start_us = now.mono_us;
+        self.pretouched_len = 0;
         self.spare.clear();
-        self.spare.reserve_exact(self.usual_bytes());
+        self.spare.reserve_exact(self.usual_segment_capacity());
         let mut open = ReplayLog::new(std::mem::take(&mut self.spare), self.bytes_max / 4);
         begin_frame(&mut open);
         let at = begin_frame(&mut open);
-        open.put(&(self.steps, core));
+        open.append_value(&(self.step_count, core));
         end_frame(&mut open, at);
-        self.next_segment_us =
-            now.mono_us + SEGMENT_EVERY_US.max(open.bytes.len() as u64 / STATE_BYTES_PER_US);
-        if open.is_spoilt { self.spare = open.bytes } else { self.open = Some(open) }
+        self.next_segment_us = now.mono_us
+            + SEGMENT_INTERVAL_US_MIN.max(open.bytes.len() as u64 / STATE_ENCODING_BYTES_PER_US);
+        if open.is_incomplete { self.spare = open.bytes } else { self.open_segment = Some(open) }
     }
 
     fn end_segment(&mut self) {
-        let Some(mut open) = self.open.take() else { return };
+        let Some(mut open) = self.open_segment.take() else { return };
         end_frame(&mut open, 0);
-        open.bytes.shrink_to(self.usual_bytes().min(2 * open.bytes.len()));
+        open.bytes.shrink_to(self.usual_segment_capacity().min(2 * open.bytes.len()));
         self.segments.push_back(open.bytes.into());
         while self.segments.iter().map(Bytes::len).sum::<usize>() > self.bytes_max / 4 * 3 {
             self.spare =

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::{Buf, Bytes};
 use slog::Logger;
 
-use super::{MAGIC, PANICKED, RecordingHeader, describe};
+use super::{MAGIC, PANICKED_STEP_CHECKSUM, RecordingHeader, describe};
 use crate::node::{Core, Input, PollTiming};
 use crate::replay_log::{self, DivergencePanic};
 use crate::types::Now;
@@ -92,10 +92,10 @@ impl Recording {
             return Err(ReplayError::Damaged);
         }
         file.advance(MAGIC.len());
-        let head = replay_log::take(&mut frame(&mut file)?)?;
+        let head = replay_log::decode_next(&mut take_frame(&mut file)?)?;
         let mut segments = Vec::new();
         while !file.is_empty() {
-            segments.push(frame(&mut file)?);
+            segments.push(take_frame(&mut file)?);
         }
         Ok(Recording { head, segments })
     }
@@ -109,10 +109,11 @@ impl Recording {
     ) -> Result<Replayed, ReplayError> {
         let mut done = Replayed::default();
         for mut segment in self.segments.iter().cloned() {
-            let (mut number, mut core): (u64, Core) = replay_log::take(&mut frame(&mut segment)?)?;
-            core.log_to(log.clone());
+            let (mut number, mut core): (u64, Core) =
+                replay_log::decode_next(&mut take_frame(&mut segment)?)?;
+            core.set_logger(log.clone());
             while !segment.is_empty() {
-                let (outcome, description) = step(&mut core, frame(&mut segment)?)?;
+                let (outcome, description) = step(&mut core, take_frame(&mut segment)?)?;
                 if done.steps == 0 {
                     done.first = number;
                     done.last = number;
@@ -132,11 +133,11 @@ impl Recording {
 
 fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription), ReplayError> {
     let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
-    let (now, input, poll): (Now, Input, PollTiming) = replay_log::take(&mut bytes)?;
-    let input_text = describe::input(&input);
-    let is_routine = describe::is_routine(&input);
+    let (now, input, poll): (Now, Input, PollTiming) = replay_log::decode_next(&mut bytes)?;
+    let input_text = describe::describe_input(&input);
+    let is_routine = describe::is_routine_input(&input);
     let mut out = Vec::new();
-    replay_log::replay(bytes);
+    replay_log::start_replay(bytes);
     let ran = catch_unwind(AssertUnwindSafe(|| core.step_in_round(now, input, poll, &mut out)));
     let has_read_all = replay_log::end_replay();
     let outcome = match ran {
@@ -144,20 +145,22 @@ fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription),
             let text = panic.downcast_ref::<&str>().map(|message| message.to_string());
             Outcome::Panicked(text.or_else(|| panic.downcast_ref().cloned()).unwrap_or_default())
         }
-        _ if sum == PANICKED => Outcome::Survived,
-        Ok(()) if has_read_all && sum == describe::checksum(&out, &mut Vec::new()) => Outcome::Same,
+        _ if sum == PANICKED_STEP_CHECKSUM => Outcome::Survived,
+        Ok(()) if has_read_all && sum == describe::checksum_actions(&out, &mut Vec::new()) => {
+            Outcome::Same
+        }
         _ => Outcome::Diverged,
     };
     let is_routine =
         is_routine && outcome == Outcome::Same && out.iter().all(describe::is_routine_action);
-    let actions = out.iter().map(describe::action).collect();
+    let actions = out.iter().map(describe::describe_action).collect();
     Ok((
         outcome,
         StepDescription { number: 0, now, gap: 0, input: input_text, actions, is_routine },
     ))
 }
 
-fn frame(bytes: &mut Bytes) -> Result<Bytes, ReplayError> {
+fn take_frame(bytes: &mut Bytes) -> Result<Bytes, ReplayError> {
     let len = bytes.try_get_u32().ok().map(|len| len as usize).filter(|len| *len <= bytes.len());
     Ok(bytes.split_to(len.ok_or(ReplayError::Damaged)?))
 }

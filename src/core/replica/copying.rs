@@ -2,7 +2,7 @@
 //! the source.
 //!
 //! A scan reads it like any other file. So the bytes are verified in the same pass in which they are copied. New bytes
-//! are kept in memory until `settle` says that their transactions are complete, and are then written at once. Therefore
+//! are kept in memory until `write_copy_up_to` says that their transactions are complete, and are then written at once. Therefore
 //! the replica never contains a part of a transaction when another program opens it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,14 +13,14 @@ use crate::storage::{DiskError, DiskFile};
 
 /// Greatest number of bytes that wait in memory, apart from those of a single read. Further bytes are not kept, and are
 /// read from the source again.
-const PENDING_MAX: usize = 64 << 20;
+const PENDING_BYTES_MAX: usize = 64 << 20;
 
 /// A file of the source while it is copied.
 pub(super) struct FileCopy {
     source: SharedSource,
     offered: FileOffer,
-    copy: Arc<dyn DiskFile>,
-    state: Mutex<FileCopyProgress>,
+    local_file: Arc<dyn DiskFile>,
+    progress: Mutex<FileCopyProgress>,
 }
 
 /// How far the copy has come.
@@ -29,7 +29,7 @@ struct FileCopyProgress {
     written: u64,
     /// The bytes after `written`, as far as they were read.
     pending: Vec<u8>,
-    moved: u64,
+    fetched_bytes: u64,
 }
 
 impl FileCopy {
@@ -37,36 +37,37 @@ impl FileCopy {
     pub fn new(
         source: &SharedSource,
         offered: &FileOffer,
-        copy: Arc<dyn DiskFile>,
+        local_file: Arc<dyn DiskFile>,
         written: u64,
     ) -> FileCopy {
-        let state = Mutex::new(FileCopyProgress { written, pending: Vec::new(), moved: 0 });
-        FileCopy { source: source.clone(), offered: offered.clone(), copy, state }
+        let progress =
+            Mutex::new(FileCopyProgress { written, pending: Vec::new(), fetched_bytes: 0 });
+        FileCopy { source: source.clone(), offered: offered.clone(), local_file, progress }
     }
 
-    pub fn as_file(self: &Arc<FileCopy>) -> Arc<dyn DiskFile> {
+    pub fn as_read_only_file(self: &Arc<FileCopy>) -> Arc<dyn DiskFile> {
         Arc::new(ReadOnlyFileAdapter(self.clone()))
     }
 
     /// No code panics while it holds this lock, so the content of a poisoned lock is valid.
-    fn state(&self) -> MutexGuard<'_, FileCopyProgress> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_progress(&self) -> MutexGuard<'_, FileCopyProgress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn moved(&self) -> u64 {
-        self.state().moved
+    pub fn bytes_fetched(&self) -> u64 {
+        self.lock_progress().fetched_bytes
     }
 
     /// Writes all bytes before `upto` into the copy, in one write if they are in memory. Not durable before `sync`.
-    pub fn settle(&self, upto: u64) -> Result<(), DiskError> {
-        let mut state = self.state();
+    pub fn write_copy_up_to(&self, upto: u64) -> Result<(), DiskError> {
+        let mut state = self.lock_progress();
         while state.written < upto {
             if state.pending.is_empty() {
-                let len = (upto - state.written).min(PENDING_MAX as u64);
-                self.fetch(&mut state, len as usize)?;
+                let len = (upto - state.written).min(PENDING_BYTES_MAX as u64);
+                self.fetch_into_pending(&mut state, len as usize)?;
             }
             let len = (state.pending.len() as u64).min(upto - state.written) as usize;
-            self.copy.write_at(state.written, &state.pending[..len])?;
+            self.local_file.write_at(state.written, &state.pending[..len])?;
             state.pending.drain(..len);
             state.written += len as u64;
         }
@@ -74,19 +75,23 @@ impl FileCopy {
     }
 
     /// Reads the next `len` bytes from the source into memory.
-    fn fetch(&self, state: &mut FileCopyProgress, len: usize) -> Result<(), DiskError> {
+    fn fetch_into_pending(
+        &self,
+        state: &mut FileCopyProgress,
+        len: usize,
+    ) -> Result<(), DiskError> {
         let pending_len = state.pending.len();
         let offset = state.written + state.pending.len() as u64;
         state.pending.resize(pending_len + len, 0);
-        let read = self.ask(offset, &mut state.pending[pending_len..]);
+        let read = self.read_from_source(offset, &mut state.pending[pending_len..]);
         match read {
-            Ok(()) => state.moved += len as u64,
+            Ok(()) => state.fetched_bytes += len as u64,
             Err(_) => state.pending.truncate(pending_len),
         }
         read
     }
 
-    fn ask(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+    fn read_from_source(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let read = locked(&self.source).read(self.offered.id, offset, buf, self.offered.len);
         read.map_err(|error: SourceError| DiskError::Io {
             verb: "read",
@@ -106,7 +111,7 @@ impl ReadableFile for Arc<FileCopy> {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let mut state = self.state();
+        let mut state = self.lock_progress();
         let wanted = buf.len() as u64;
         let end = offset.saturating_add(wanted);
         if end > self.offered.len {
@@ -115,22 +120,22 @@ impl ReadableFile for Arc<FileCopy> {
         let in_copy = state.written.saturating_sub(offset).min(wanted) as usize;
         let (old, new) = buf.split_at_mut(in_copy);
         if !old.is_empty() {
-            self.copy.read_at(offset, old)?;
+            self.local_file.read_at(offset, old)?;
         }
         if new.is_empty() {
             return Ok(());
         }
         let known = state.written + state.pending.len() as u64;
-        if end > known && offset <= known && state.pending.len() < PENDING_MAX {
-            self.fetch(&mut state, (end - known) as usize)?;
+        if end > known && offset <= known && state.pending.len() < PENDING_BYTES_MAX {
+            self.fetch_into_pending(&mut state, (end - known) as usize)?;
         }
         let from = (offset + in_copy as u64 - state.written) as usize;
         match state.pending.get(from..from + new.len()) {
             Some(bytes) => new.copy_from_slice(bytes),
             // Far beyond the bytes in memory: the scan is searching the rest of the file.
             None => {
-                state.moved += new.len() as u64;
-                self.ask(offset + in_copy as u64, new)?;
+                state.fetched_bytes += new.len() as u64;
+                self.read_from_source(offset + in_copy as u64, new)?;
             }
         }
         Ok(())

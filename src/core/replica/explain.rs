@@ -14,25 +14,25 @@ use crate::types::{Chain, Seq, Tip};
 
 /// Sizes in bytes of the pieces that are compared by their hashes: first the whole file in large pieces, and then the
 /// first piece that differs in smaller ones.
-const PIECES: [u64; 3] = [1 << 20, 1 << 12, 1 << 6];
+const COMPARE_PIECE_SIZES: [u64; 3] = [1 << 20, 1 << 12, 1 << 6];
 
 /// What two files have in common.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct CommonPrefix {
     /// The end of the last common transaction, and its seq; None if even the base differs.
-    common: Option<(u64, Option<Seq>)>,
-    pub ours: u64,
-    pub is_source_whole: bool,
+    last_common_end: Option<(u64, Option<Seq>)>,
+    pub replica_only_tx_count: u64,
+    pub replica_has_all_of_source: bool,
 }
 
 impl fmt::Display for CommonPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.common {
+        match self.last_common_end {
             Some((_, Some(seq))) => write!(f, "They are the same up to seq {seq}")?,
             Some((offset, None)) => write!(f, "They are the same up to offset {offset}")?,
             None => write!(f, "They have nothing in common at their beginning")?,
         }
-        match self.ours {
+        match self.replica_only_tx_count {
             0 => Ok(()),
             1 => write!(f, "; after that there is 1 transaction that only the replica has"),
             more => {
@@ -48,7 +48,7 @@ struct TransactionEnd {
     tip: Option<Tip>,
 }
 
-fn ends(
+fn transaction_ends(
     file: &Arc<dyn DiskFile>,
     reached: &ScanResumePoint,
 ) -> Result<Vec<TransactionEnd>, ReplicaError> {
@@ -68,39 +68,41 @@ fn ends(
 }
 
 /// The tips after all chained transactions of a replica. Empty if stock Durus has appended to it.
-pub(super) fn tips(
+pub(super) fn chained_tips(
     file: &Arc<dyn DiskFile>,
     reached: &ScanResumePoint,
 ) -> Result<Vec<Tip>, ReplicaError> {
     match reached.chain() {
-        Some(_) => Ok(ends(file, reached)?.into_iter().filter_map(|end| end.tip).collect()),
+        Some(_) => {
+            Ok(transaction_ends(file, reached)?.into_iter().filter_map(|end| end.tip).collect())
+        }
         None => Ok(Vec::new()),
     }
 }
 
 /// Finds what a replica has in common with a source file of which it is not a prefix.
-pub(super) fn parting(
+pub(super) fn find_common_prefix(
     source: &SharedSource,
     offer: &FileOffer,
-    ReplicaState { file, reached, .. }: &ReplicaState,
+    ReplicaState { file, verified_end, .. }: &ReplicaState,
 ) -> Result<CommonPrefix, ReplicaError> {
-    let ends = ends(file, reached)?;
-    let common = match common_bytes(source, offer, file, reached.end)? {
+    let ends = transaction_ends(file, verified_end)?;
+    let common = match common_prefix_len(source, offer, file, verified_end.end)? {
         Some(bytes) => ends.partition_point(|end| end.offset <= bytes),
-        None => common_chain(source, offer, &ends)?,
+        None => count_common_transactions(source, offer, &ends)?,
     };
-    let ours = (ends.len() - common) as u64;
+    let replica_only_tx_count = (ends.len() - common) as u64;
     let Some(last) = common.checked_sub(1).map(|last| &ends[last]) else {
-        return Ok(CommonPrefix { ours, ..CommonPrefix::default() });
+        return Ok(CommonPrefix { replica_only_tx_count, ..CommonPrefix::default() });
     };
-    let is_source_whole = !has_transaction_at(source, offer, last.offset)?;
+    let replica_has_all_of_source = !has_transaction_at(source, offer, last.offset)?;
     let common = Some((last.offset, last.tip.map(|tip| tip.seq)));
-    Ok(CommonPrefix { common, ours, is_source_whole })
+    Ok(CommonPrefix { last_common_end: common, replica_only_tx_count, replica_has_all_of_source })
 }
 
 /// The number of equal bytes at the beginning; None if the source cannot compute hashes. The first difference is found
 /// with hashes of smaller and smaller pieces, so that very little is read from the source.
-fn common_bytes(
+fn common_prefix_len(
     source: &SharedSource,
     offer: &FileOffer,
     file: &Arc<dyn DiskFile>,
@@ -108,7 +110,7 @@ fn common_bytes(
 ) -> Result<Option<u64>, ReplicaError> {
     let mut from = 0;
     let mut to = end.min(offer.len);
-    for piece in PIECES {
+    for piece in COMPARE_PIECE_SIZES {
         let Some(theirs) = locked(source).hashes(offer.id, from..to, piece)? else {
             return Ok(None);
         };
@@ -130,7 +132,7 @@ fn common_bytes(
     Ok(Some(from + same as u64))
 }
 
-fn common_chain(
+fn count_common_transactions(
     source: &SharedSource,
     offer: &FileOffer,
     ends: &[TransactionEnd],

@@ -11,7 +11,7 @@ use crate::shelf::{Moment, Scan};
 use crate::types::{Seq, Tip};
 
 /// A cluster's first transaction follows its first election within this time.
-const OPENED_WITHIN_US: u64 = 1_000_000;
+const FIRST_TX_DELAY_US_MAX: u64 = 1_000_000;
 
 /// Whether a file of the source is a later generation of the replica's database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,14 +24,14 @@ pub(super) enum Ancestry {
 }
 
 /// Decides whether `offer` is a later generation of the replica's database. `tips` are those of the replica.
-pub(super) fn ancestry(
+pub(super) fn determine_ancestry(
     source: &SharedSource,
     state: &ReplicaState,
     tips: &[Tip],
     offer: &FileOffer,
 ) -> Result<Ancestry, ReplicaError> {
     let Some(reported) = locked(source).provenance() else { return Ok(Ancestry::Unknown) };
-    let Some(((ours, tip), first)) = state.reached.sealed.zip(tips.first()) else {
+    let Some(((ours, tip), first)) = state.verified_end.sealed.zip(tips.first()) else {
         return Ok(Ancestry::Unknown);
     };
     let Some((theirs, meta, _)) = offered_seal(source, offer)? else {
@@ -46,20 +46,20 @@ pub(super) fn ancestry(
         .filter(|next| next.cut <= tip.seq)
         .map(|next| has_base(next.cut_chain));
     let is_contradicted = same_base == Some(false) || same_cut == Some(false);
-    if !is_later || is_contradicted || is_rolled_back(state, &reported) {
+    if !is_later || is_contradicted || has_cluster_rolled_back(state, &reported) {
         return Ok(Ancestry::Unknown);
     }
     // Many clusters have the same first base. The time of their first election tells them apart.
     let is_own_base = match known(ours.generation.0).filter(|base| has_base(base.base_hash)) {
         Some(base) if base.cut.0 == 0 && state.origin.is_none() => {
-            let mut scan = Scan::up_to(state.file.clone(), state.reached.end)
+            let mut scan = Scan::up_to(state.file.clone(), state.verified_end.end)
                 .skipping_base()
                 .at_moment(Some(Moment::Seq(first.seq.next())));
             scan.finish(&mut |_| {})?;
             let prefix = format!("{}/", reported.cluster);
-            state.of.as_ref().is_some_and(|identity| identity.starts_with(&prefix))
+            state.source_identity.as_ref().is_some_and(|identity| identity.starts_with(&prefix))
                 && base.since_us > 0
-                && scan.time_us().abs_diff(base.since_us) <= OPENED_WITHIN_US
+                && scan.time_us().abs_diff(base.since_us) <= FIRST_TX_DELAY_US_MAX
         }
         base => base.is_some(),
     };
@@ -71,16 +71,16 @@ pub(super) fn ancestry(
 }
 
 /// Whether the replica's cluster has discarded commits on purpose since the replica's last transaction.
-pub(super) fn is_rolled_back(state: &ReplicaState, reported: &Provenance) -> bool {
+pub(super) fn has_cluster_rolled_back(state: &ReplicaState, reported: &Provenance) -> bool {
     let is_own = state.origin.is_some() && state.origin == reported.origin;
-    let epoch = state.reached.sealed.map(|(_, tip)| tip.epoch);
+    let epoch = state.verified_end.sealed.map(|(_, tip)| tip.epoch);
     is_own
         && reported.confirmed
         && reported.rollback.zip(epoch).is_some_and(|(rollback, epoch)| rollback > epoch)
 }
 
 /// The cut of the generation after this file, if the source is a node that remembers it.
-pub(super) fn known_cut(
+pub(super) fn next_generation_cut(
     source: &SharedSource,
     offer: &FileOffer,
 ) -> Result<Option<Seq>, ReplicaError> {

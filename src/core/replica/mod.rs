@@ -143,14 +143,14 @@ pub enum ReplicaError {
 }
 
 /// The error of a source that was read through the trait `DiskFile`.
-fn source_error(error: &DiskError) -> Option<SourceError> {
+fn extract_source_error(error: &DiskError) -> Option<SourceError> {
     let DiskError::Io { source, .. } = error else { return None };
     source.get_ref()?.downcast_ref::<SourceError>().cloned()
 }
 
 impl From<DiskError> for ReplicaError {
     fn from(error: DiskError) -> ReplicaError {
-        source_error(&error).map_or(ReplicaError::Disk(error), ReplicaError::Source)
+        extract_source_error(&error).map_or(ReplicaError::Disk(error), ReplicaError::Source)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::shelf::{ScanResumePoint, SealInfo};
 use crate::storage::{Disk, DiskError, DiskFile, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 
-const VERSION: u32 = 1;
+const NOTE_FORMAT_VERSION: u32 = 1;
 
 /// The name of the note of the replica `replica`.
 pub fn note_name(replica: &str) -> String {
@@ -58,7 +58,7 @@ struct ChainEnd {
 
 impl ReplicaResumeNote {
     /// A note about `file`, which is durable up to `synced`.
-    pub fn of(
+    pub fn for_file(
         file: &dyn DiskFile,
         source: &str,
         synced: u64,
@@ -74,7 +74,7 @@ impl ReplicaResumeNote {
             chain: tip.chain.to_string(),
         });
         Ok(ReplicaResumeNote {
-            version: VERSION,
+            version: NOTE_FORMAT_VERSION,
             source: source.to_owned(),
             synced,
             tail: tail_hash(file, synced)?.to_string(),
@@ -98,15 +98,15 @@ impl ReplicaResumeNote {
     pub fn read(disk: &dyn Disk, replica: &str) -> Result<Option<ReplicaResumeNote>, DiskError> {
         let text = whole::read_if_exists(disk, &note_name(replica), 1 << 16)?;
         let note = text.and_then(|text| serde_json::from_slice::<ReplicaResumeNote>(&text).ok());
-        Ok(note.filter(|note| note.version == VERSION))
+        Ok(note.filter(|note| note.version == NOTE_FORMAT_VERSION))
     }
 
-    pub fn fits(&self, file: &dyn DiskFile) -> Result<bool, DiskError> {
+    pub fn matches_file(&self, file: &dyn DiskFile) -> Result<bool, DiskError> {
         Ok(self.synced <= file.len()? && tail_hash(file, self.synced)?.to_string() == self.tail)
     }
 
     /// Whether a file of the source has the bytes with which the replica ended when the note was written.
-    pub fn fits_offer(
+    pub fn matches_source_file(
         &self,
         source: &SharedSource,
         offer: &FileOffer,
@@ -121,10 +121,10 @@ impl ReplicaResumeNote {
     }
 
     /// The state of the scan; None if the copy ends inside the base, or if the note contradicts itself.
-    pub fn reached(&self) -> Option<ScanResumePoint> {
+    pub fn resume_point(&self) -> Option<ScanResumePoint> {
         let end = self.end.filter(|end| *end <= self.synced)?;
         let sealed = match &self.chained {
-            Some(chained) => Some(chained.sealed()?),
+            Some(chained) => Some(chained.to_seal_and_tip()?),
             None => None,
         };
         Some(ScanResumePoint { end, sealed, time_us: self.time_us, foreign: self.foreign })
@@ -132,7 +132,7 @@ impl ReplicaResumeNote {
 }
 
 impl ChainEnd {
-    fn sealed(&self) -> Option<(SealInfo, Tip)> {
+    fn to_seal_and_tip(&self) -> Option<(SealInfo, Tip)> {
         let info = SealInfo {
             generation: Generation(self.generation),
             cut: Seq(self.cut),

@@ -11,60 +11,65 @@ use super::{
     part_name,
 };
 use crate::admin::rfc3339;
-use crate::shelf::{Moment, Scan, ScanItem, ScanResumePoint, ScanStepResult, hash_before};
+use crate::shelf::{Moment, Scan, ScanItem, ScanResumePoint, ScanStepResult, hash_file_prefix};
 use crate::storage::{DiskError, DiskFile};
 
 /// Bytes that are verified before they are written.
-pub(super) const STEP_BYTES: u64 = 4 << 20;
+pub(super) const VERIFY_BYTES_PER_STEP: u64 = 4 << 20;
 /// An unfinished first copy is synced and recorded after this many bytes. After a power failure, at most this many
 /// are read again.
-const NOTE_BYTES: u64 = 32 << 20;
+const CHECKPOINT_INTERVAL_BYTES: u64 = 32 << 20;
 
 /// The part of a source's file to copy.
 #[derive(Default)]
 pub(super) struct CopyRange<'a> {
-    pub written: u64,
+    pub already_copied_bytes: u64,
     /// The state of the scan that has verified these bytes; None: they are not verified yet.
-    pub from: Option<ScanResumePoint>,
-    pub until: Option<Moment>,
+    pub resume_point: Option<ScanResumePoint>,
+    pub stop_at_moment: Option<Moment>,
     /// While copying, record under this name how much is durable.
-    pub notes: Option<&'a str>,
+    pub checkpoint_name: Option<&'a str>,
 }
 
 /// The result of copying from a file.
 pub(super) struct PullOutcome {
-    pub reached: ScanResumePoint,
-    pub transactions: u64,
-    pub moved: u64,
-    pub unfinished: u64,
+    pub resume_point: ScanResumePoint,
+    pub copied_tx_count: u64,
+    pub fetched_bytes: u64,
+    pub incomplete_tail_bytes: u64,
     /// The file has a transaction after the state that was asked for.
-    is_stopped: bool,
+    stopped_before_end: bool,
 }
 
 impl PullOutcome {
-    pub fn report(&self) -> Report {
-        let PullOutcome { transactions, moved, unfinished, .. } = *self;
+    pub fn to_report(&self) -> Report {
+        let PullOutcome {
+            copied_tx_count: transactions,
+            fetched_bytes: moved,
+            incomplete_tail_bytes: unfinished,
+            ..
+        } = *self;
         Report { transactions, moved, unfinished, ..Report::default() }
     }
 
     /// Why the copy is not the state at this point in time; None if it is.
-    fn lacks(&self, moment: Moment, is_newest_file: bool) -> Option<String> {
-        let Some((_, tip)) = self.reached.sealed else {
+    fn why_moment_is_missing(&self, moment: Moment, is_newest_file: bool) -> Option<String> {
+        let Some((_, tip)) = self.resume_point.sealed else {
             let why = "the source is a plain Durus file, which contains neither seqs nor times";
             return Some(why.to_owned());
         };
-        let time = rfc3339(self.reached.time_us).map(|time| format!(" of {time}"));
+        let time = rfc3339(self.resume_point.time_us).map(|time| format!(" of {time}"));
         let state = format!("seq {}{}", tip.seq, time.unwrap_or_default());
         match moment {
             Moment::Seq(seq) if seq != tip.seq && is_newest_file => {
                 Some(format!("the source has no seq {seq}: its newest state is {state}"))
             }
             Moment::Seq(seq) if seq == tip.seq => None,
-            Moment::Time(_) if self.reached.time_us == 0 => Some(format!(
+            Moment::Time(_) if self.resume_point.time_us == 0 => Some(format!(
                 "that time is before the source's first transaction: take its first state with --at-seq {}",
                 tip.seq
             )),
-            Moment::Time(_) if self.is_stopped || is_newest_file => None,
+            Moment::Time(_) if self.stopped_before_end || is_newest_file => None,
             _ => Some(format!(
                 "the source lacks that point in time: the last state before it is {state}"
             )),
@@ -73,11 +78,11 @@ impl PullOutcome {
 }
 
 impl Replica {
-    pub(super) fn part(&self) -> String {
-        part_name(&self.name)
+    pub(super) fn partial_copy_name(&self) -> String {
+        part_name(&self.file_name)
     }
 
-    pub(super) fn begin(
+    pub(super) fn make_first_copy(
         &mut self,
         source: &SharedSource,
         offers: &[FileOffer],
@@ -87,49 +92,59 @@ impl Replica {
             Some(moment) => file_at(source, offers, moment)?,
             None => &offers[0],
         };
-        let (mut state, pulled) = self.copy(source, offer, until)?;
-        if let Some(why) = until.and_then(|moment| pulled.lacks(moment, offer == &offers[0])) {
+        let (mut state, pulled) = self.copy_to_partial_file(source, offer, until)?;
+        if let Some(why) =
+            until.and_then(|moment| pulled.why_moment_is_missing(moment, offer == &offers[0]))
+        {
             drop(state);
             self.discard_part()?;
             return Err(ReplicaError::Refused(why));
         }
-        state.compared_with(source, offer);
-        self.copies += 1;
-        self.take_name(&state)?;
-        Ok(self.in_step(state, Report { way: UpdateMethod::Begun, ..pulled.report() }))
+        state.record_matching_source(source, offer);
+        self.replacement_count += 1;
+        self.rename_copy_to_replica(&state)?;
+        Ok(self.finish_round(state, Report { way: UpdateMethod::Begun, ..pulled.to_report() }))
     }
 
     /// Copies a file under the name of an unfinished replica. Continues an interrupted copy.
-    pub(super) fn copy(
+    pub(super) fn copy_to_partial_file(
         &mut self,
         source: &SharedSource,
         offer: &FileOffer,
-        until: Option<Moment>,
+        stop_at_moment: Option<Moment>,
     ) -> Result<(ReplicaState, PullOutcome), ReplicaError> {
-        let part = self.part();
-        let wanted = |written| CopyRange { written, from: None, until, notes: Some(&part) };
-        if let Some(written) = self.begun(&part, source, offer)? {
+        let part = self.partial_copy_name();
+        let wanted = |written| CopyRange {
+            already_copied_bytes: written,
+            resume_point: None,
+            stop_at_moment,
+            checkpoint_name: Some(&part),
+        };
+        if let Some(written) = self.resumable_copy_len(&part, source, offer)? {
             let file = self.disk.open(&part)?;
-            match self.pull(source, offer, &file, wanted(written)) {
+            match self.copy_transactions(source, offer, &file, wanted(written)) {
                 // The bytes of the earlier run may be damaged, or of another history.
                 Err(ReplicaError::Shelf(_)) => {}
                 Err(error) => return Err(error),
                 Ok(pulled)
-                    if pulled.reached.chain().is_none()
-                        && !is_equal(source, offer, &file, written)? => {}
+                    if pulled.resume_point.chain().is_none()
+                        && !prefix_equals_source(source, offer, &file, written)? => {}
                 Ok(pulled) => {
-                    return Ok((ReplicaState::fresh(file, pulled.reached, offer), pulled));
+                    return Ok((
+                        ReplicaState::for_new_copy(file, pulled.resume_point, offer),
+                        pulled,
+                    ));
                 }
             }
         }
         let file = self.disk.create(&part)?;
-        let pulled = self.pull(source, offer, &file, wanted(0))?;
-        Ok((ReplicaState::fresh(file, pulled.reached, offer), pulled))
+        let pulled = self.copy_transactions(source, offer, &file, wanted(0))?;
+        Ok((ReplicaState::for_new_copy(file, pulled.resume_point, offer), pulled))
     }
 
     /// Removes an unfinished copy, if there is one.
     pub fn discard_part(&self) -> Result<(), DiskError> {
-        for name in [self.part(), note_name(&self.part())] {
+        for name in [self.partial_copy_name(), note_name(&self.partial_copy_name())] {
             if self.disk.exists(&name)? {
                 self.disk.remove(&name)?;
             }
@@ -138,7 +153,7 @@ impl Replica {
     }
 
     /// The length of the usable part of an unfinished copy of this file; None if there is none.
-    fn begun(
+    fn resumable_copy_len(
         &self,
         part: &str,
         source: &SharedSource,
@@ -150,7 +165,7 @@ impl Replica {
         let file = self.disk.open(part)?;
         let Some(note) = ReplicaResumeNote::read(&*self.disk, part)? else { return Ok(None) };
         let synced = note.synced;
-        if note.source != offer.identity || synced > offer.len || !note.fits(&*file)? {
+        if note.source != offer.identity || synced > offer.len || !note.matches_file(&*file)? {
             return Ok(None);
         }
         let range = synced.saturating_sub(TAIL_BYTES)..synced;
@@ -161,44 +176,45 @@ impl Replica {
     }
 
     /// Copies all complete transactions of `offer` after `written`. They are durable when this returns.
-    pub(super) fn pull(
+    pub(super) fn copy_transactions(
         &mut self,
         source: &SharedSource,
         offer: &FileOffer,
         copy: &Arc<dyn DiskFile>,
         wanted: CopyRange<'_>,
     ) -> Result<PullOutcome, ReplicaError> {
-        let CopyRange { written, from, until, notes } = wanted;
-        let copying = Arc::new(FileCopy::new(source, offer, copy.clone(), written));
-        let mut scan = match &from {
-            Some(reached) => Scan::going_on(copying.as_file(), offer.len, reached),
-            None => Scan::up_to(copying.as_file(), offer.len)
+        let CopyRange { already_copied_bytes, resume_point, stop_at_moment, checkpoint_name } =
+            wanted;
+        let copying = Arc::new(FileCopy::new(source, offer, copy.clone(), already_copied_bytes));
+        let mut scan = match &resume_point {
+            Some(reached) => Scan::resume_from(copying.as_read_only_file(), offer.len, reached),
+            None => Scan::up_to(copying.as_read_only_file(), offer.len)
                 .expecting_chain()?
-                .hashed_by((self.hashing)()),
+                .hashed_by((self.new_hasher)()),
         }
-        .at_moment(until);
-        let mut transactions = 0;
-        let mut noted = written;
-        let (reached, is_stopped) = loop {
-            let progress = scan.step(STEP_BYTES, &mut |found| {
-                transactions +=
+        .at_moment(stop_at_moment);
+        let mut copied_tx_count = 0;
+        let mut noted = already_copied_bytes;
+        let (reached, stopped_before_end) = loop {
+            let progress = scan.step(VERIFY_BYTES_PER_STEP, &mut |found| {
+                copied_tx_count +=
                     u64::from(matches!(found, ScanItem::Plain { .. } | ScanItem::Chained { .. }));
             });
             let reached = scan.reached();
             let settled = reached.map_or(scan.position().0, |reached| reached.end);
-            copying.settle(settled)?;
-            (self.progress)(settled, offer.len);
+            copying.write_copy_up_to(settled)?;
+            (self.on_progress)(settled, offer.len);
             match (progress?, reached) {
                 (ScanStepResult::More, _) => {}
                 (ScanStepResult::Stopped, Some(reached)) => break (reached, true),
                 (ScanStepResult::End(_), Some(reached)) => break (reached, false),
                 (_, None) => unreachable!("a scan ends after the offset map"),
             }
-            if let Some(name) = notes
-                && settled >= noted + NOTE_BYTES
+            if let Some(name) = checkpoint_name
+                && settled >= noted + CHECKPOINT_INTERVAL_BYTES
             {
                 copy.sync()?;
-                ReplicaResumeNote::of(&**copy, &offer.identity, settled, None)?
+                ReplicaResumeNote::for_file(&**copy, &offer.identity, settled, None)?
                     .write(&*self.disk, name)?;
                 noted = settled;
             }
@@ -208,43 +224,55 @@ impl Replica {
             copy.truncate(reached.end)?;
         }
         copy.sync()?;
-        let unfinished = if is_stopped { 0 } else { offer.len - reached.end };
-        Ok(PullOutcome { reached, transactions, moved: copying.moved(), unfinished, is_stopped })
+        let incomplete_tail_bytes = if stopped_before_end { 0 } else { offer.len - reached.end };
+        Ok(PullOutcome {
+            resume_point: reached,
+            copied_tx_count,
+            fetched_bytes: copying.bytes_fetched(),
+            incomplete_tail_bytes,
+            stopped_before_end,
+        })
     }
 
     /// Gives the new file the replica's name. After a crash before the rename, the next run finds and uses the file.
-    pub(super) fn take_name(&mut self, state: &ReplicaState) -> Result<(), ReplicaError> {
-        let part = self.part();
+    pub(super) fn rename_copy_to_replica(
+        &mut self,
+        state: &ReplicaState,
+    ) -> Result<(), ReplicaError> {
+        let part = self.partial_copy_name();
         state.to_note()?.write(&*self.disk, &part)?;
-        self.disk.rename(&part, &self.name)?;
+        self.disk.rename(&part, &self.file_name)?;
         self.disk.sync_dir()?;
-        self.disk.rename(&note_name(&part), &note_name(&self.name))?;
+        self.disk.rename(&note_name(&part), &note_name(&self.file_name))?;
         self.disk.sync_dir()?;
-        self.watch.trust();
+        self.change_detector.mark_verified();
         Ok(())
     }
 
     /// Renames the replica to the first free name of the form `NAME.aside-N`, and returns that name.
-    pub(super) fn keep_aside(&self) -> Result<String, ReplicaError> {
+    pub(super) fn rename_replica_aside(&self) -> Result<String, ReplicaError> {
         for number in 1_u32.. {
-            let name = format!("{}.aside-{number}", self.name);
+            let name = format!("{}.aside-{number}", self.file_name);
             if !self.disk.exists(&name)? {
-                self.disk.rename(&self.name, &name)?;
+                self.disk.rename(&self.file_name, &name)?;
                 self.disk.sync_dir()?;
                 return Ok(name);
             }
         }
-        Err(ReplicaError::Refused(format!("there is no free name to keep the old {}", self.name)))
+        Err(ReplicaError::Refused(format!(
+            "there is no free name to keep the old {}",
+            self.file_name
+        )))
     }
 }
 
 /// Whether the first `end` bytes of a copy are those of the source. True if the source cannot compute hashes.
-fn is_equal(
+fn prefix_equals_source(
     source: &SharedSource,
     offer: &FileOffer,
     copy: &Arc<dyn DiskFile>,
     end: u64,
 ) -> Result<bool, ReplicaError> {
     let Some(theirs) = locked(source).hashes(offer.id, 0..end, end)? else { return Ok(true) };
-    Ok(theirs == [hash_before(copy, end)?])
+    Ok(theirs == [hash_file_prefix(copy, end)?])
 }

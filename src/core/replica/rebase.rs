@@ -24,16 +24,16 @@ use crate::pack::layout::ObjectLocations;
 use crate::shelf::{
     CHAIN_RECORD_LEN, MAP_HEAD, Moment, OffsetMap, OffsetMapLayout, PREFIX, SEAL_RECORD_LEN, Scan,
     ScanItem, ScanResumePoint, SealInfo, ShelfError, TransactionKind, TxMeta, announced_len,
-    hash_before, parse,
+    hash_file_prefix, parse,
 };
 use crate::storage::DiskFile;
 use crate::storage::view::FilePrefix;
 use crate::types::{Chain, Generation, Seq, Tip};
 
 /// Bytes that are compared by a hash, and read from the source if they differ.
-const PIECE: u64 = 256 << 10;
-const FETCH: u64 = 1 << 20;
-const SEAL_MAX: u64 = 1024;
+const COMPARE_CHUNK_BYTES: u64 = 256 << 10;
+const FETCH_CHUNK_BYTES: u64 = 1 << 20;
+const SEAL_BYTES_MAX: u64 = 1024;
 
 /// How a packed file can be verified to belong to the same database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,11 +44,11 @@ pub(super) enum SameDatabaseEvidence {
 
 /// The packed file, durable under its temporary name.
 pub(super) struct RebasedFile {
-    pub state: ReplicaState,
-    pub moved: u64,
-    pub unfinished: u64,
+    pub new_state: ReplicaState,
+    pub fetched_bytes: u64,
+    pub incomplete_tail_bytes: u64,
     /// Why the file could not be verified. It was still built, because the user gave `--rebase`.
-    pub doubt: Option<String>,
+    pub unverified_reason: Option<String>,
 }
 
 /// Fills a buffer from an offset.
@@ -56,7 +56,7 @@ type ReadAt<'a> = dyn FnMut(u64, &mut [u8]) -> Result<(), ReplicaError> + 'a;
 
 /// The offset map's shape and the seal of a file.
 struct MapShapeAndSeal {
-    map: OffsetMapLayout,
+    map_layout: OffsetMapLayout,
     seal: Option<(SealInfo, TxMeta, Chain)>,
 }
 
@@ -72,20 +72,24 @@ impl MapShapeAndSeal {
         })
     }
 
-    fn read_local(file: &Arc<dyn DiskFile>) -> Result<MapShapeAndSeal, ReplicaError> {
+    fn read_from_local_file(file: &Arc<dyn DiskFile>) -> Result<MapShapeAndSeal, ReplicaError> {
         MapShapeAndSeal::of(file.name(), file.len()?, &mut |at, bytes| Ok(file.read_at(at, bytes)?))
     }
 
     /// The transaction that gives the file's earliest state: the seal, or after a restore the first of a later epoch.
     fn first_state(&self, len: u64, read: &mut ReadAt<'_>) -> Result<Option<TxMeta>, ReplicaError> {
-        const EMPTY: usize = 8 + CHAIN_RECORD_LEN;
+        const EMPTY_TX_BYTES: usize = 8 + CHAIN_RECORD_LEN;
         let Some((_, seal, _)) = self.seal else { return Ok(None) };
-        let mut at = self.map.end() + 8 + SEAL_RECORD_LEN as u64;
+        let mut at = self.map_layout.end() + 8 + SEAL_RECORD_LEN as u64;
         let mut last = seal;
-        while seal.is_restore() && at + EMPTY as u64 <= len {
-            let mut bytes = vec![0; (len - at).min(FETCH) as usize / EMPTY * EMPTY];
+        while seal.is_restore() && at + EMPTY_TX_BYTES as u64 <= len {
+            let mut bytes = vec![
+                0;
+                (len - at).min(FETCH_CHUNK_BYTES) as usize / EMPTY_TX_BYTES
+                    * EMPTY_TX_BYTES
+            ];
             read(at, &mut bytes)?;
-            for tx in bytes.chunks(EMPTY).map_while(|bytes| parse(bytes).ok()) {
+            for tx in bytes.chunks(EMPTY_TX_BYTES).map_while(|bytes| parse(bytes).ok()) {
                 last = tx.meta;
                 if last.epoch > seal.epoch {
                     return Ok(Some(last));
@@ -124,7 +128,7 @@ impl MapShapeAndSeal {
         let mut seal = None;
         if map.end() + 8 <= len {
             let announced = announced_len(&bytes(map.end(), 8)?).unwrap_or(u64::MAX);
-            if announced <= SEAL_MAX && map.end() + announced <= len {
+            if announced <= SEAL_BYTES_MAX && map.end() + announced <= len {
                 let parsed = parse(&bytes(map.end(), announced as usize)?);
                 seal = parsed.ok().and_then(|tx| match tx.meta.kind {
                     TransactionKind::Seal(info) => Some((info, tx.meta, tx.chain)),
@@ -132,16 +136,16 @@ impl MapShapeAndSeal {
                 });
             }
         }
-        Ok(MapShapeAndSeal { map, seal })
+        Ok(MapShapeAndSeal { map_layout: map, seal })
     }
 }
 
 /// What identifies the base of a file: its generation and base hash. For a plain file, the hash of the whole base.
 pub fn base_of(file: &Arc<dyn DiskFile>) -> Result<(Option<Generation>, Chain), ReplicaError> {
-    let head = MapShapeAndSeal::read_local(file)?;
+    let head = MapShapeAndSeal::read_from_local_file(file)?;
     Ok(match head.seal {
         Some((info, _, chain)) => (Some(info.generation), chain),
-        None => (None, hash_before(file, head.map.end())?),
+        None => (None, hash_file_prefix(file, head.map_layout.end())?),
     })
 }
 
@@ -149,7 +153,7 @@ pub fn base_of(file: &Arc<dyn DiskFile>) -> Result<(Option<Generation>, Chain), 
 pub fn seal_of(
     file: &Arc<dyn DiskFile>,
 ) -> Result<Option<(SealInfo, TxMeta, Chain)>, ReplicaError> {
-    Ok(MapShapeAndSeal::read_local(file)?.seal)
+    Ok(MapShapeAndSeal::read_from_local_file(file)?.seal)
 }
 
 /// Like `seal_of`, for a file of the source.
@@ -161,7 +165,7 @@ pub(super) fn offered_seal(
 }
 
 /// Whether the seal of a file names one of these transactions.
-pub(super) fn seal_proof(
+pub(super) fn evidence_from_seal(
     source: &SharedSource,
     offer: &FileOffer,
     tips: &[Tip],
@@ -177,7 +181,7 @@ pub(super) fn seal_proof(
 }
 
 /// The last transaction of the previous generation that this file contains; None if its seal does not name one.
-pub(super) fn cut_of(
+pub(super) fn source_file_cut(
     source: &SharedSource,
     offer: &FileOffer,
 ) -> Result<Option<Moment>, ReplicaError> {
@@ -216,41 +220,43 @@ pub fn file_at<'a>(
 }
 
 impl Replica {
-    pub(super) fn rebase(
+    pub(super) fn rebase_onto_packed_file(
         &mut self,
         source: &SharedSource,
         state: &ReplicaState,
         onto: &FileOffer,
         proof: &SameDatabaseEvidence,
     ) -> Result<RebasedFile, ReplicaError> {
-        let rebased = self.build(source, state, onto, proof);
+        let rebased = self.build_packed_file(source, state, onto, proof);
         let why = match &rebased {
-            Ok(RebasedFile { doubt: Some(why), .. }) if !self.options.rebase => why.clone(),
+            Ok(RebasedFile { unverified_reason: Some(why), .. }) if !self.options.rebase => {
+                why.clone()
+            }
             Err(ReplicaError::Diverged(why)) => why.clone(),
             _ => return rebased,
         };
         drop(rebased);
-        self.disk.remove(&self.part())?;
+        self.disk.remove(&self.partial_copy_name())?;
         Err(ReplicaError::Diverged(why))
     }
 
-    fn build(
+    fn build_packed_file(
         &mut self,
         source: &SharedSource,
         state: &ReplicaState,
         onto: &FileOffer,
         proof: &SameDatabaseEvidence,
     ) -> Result<RebasedFile, ReplicaError> {
-        let MapShapeAndSeal { map, .. } = MapShapeAndSeal::read(source, onto)?;
+        let MapShapeAndSeal { map_layout: map, .. } = MapShapeAndSeal::read(source, onto)?;
         let until = match proof {
             SameDatabaseEvidence::Seal(info) => Some(Moment::Seq(info.cut)),
             SameDatabaseEvidence::Objects => None,
         };
-        let old = FilePrefix::of(state.file.clone(), state.reached.end);
+        let old = FilePrefix::of(state.file.clone(), state.verified_end.end);
         let mut objects = ObjectLocations::of(old, until, &mut |_, _| {})?;
-        let file = self.disk.create(&self.part())?;
-        let mut moved = fetch(source, onto, &*file, 0..16)?;
-        moved += fetch(source, onto, &*file, map.start..map.end())?;
+        let file = self.disk.create(&self.partial_copy_name())?;
+        let mut moved = copy_range_from_source(source, onto, &*file, 0..16)?;
+        moved += copy_range_from_source(source, onto, &*file, map.start..map.end())?;
         let order = OffsetMap::open(&file, map.start)?;
         let order = order.ok_or_else(|| SourceError::Lost(format!("{} has changed", onto.name)))?;
         let layout = objects.lay_out(&order, &*file)?;
@@ -260,43 +266,51 @@ impl Replica {
         {
             return Err(ReplicaError::Diverged(format!(
                 "{} was packed and has objects that {} never had, such as {oid}",
-                onto.name, self.name
+                onto.name, self.file_name
             )));
         }
         for gap in layout.gaps {
-            moved += fetch(source, onto, &*file, gap)?;
+            moved += copy_range_from_source(source, onto, &*file, gap)?;
         }
         if *proof == SameDatabaseEvidence::Objects {
-            moved += equalize(source, onto, &file, map.end())?;
+            moved += fetch_differing_chunks(source, onto, &file, map.end())?;
         }
-        let laid_out = || CopyRange { written: map.end(), ..CopyRange::default() };
-        let pulled = match self.pull(source, onto, &file, laid_out()) {
+        let laid_out = || CopyRange { already_copied_bytes: map.end(), ..CopyRange::default() };
+        let pulled = match self.copy_transactions(source, onto, &file, laid_out()) {
             Err(ReplicaError::Shelf(ShelfError::Corrupt { .. })) => {
-                moved += equalize(source, onto, &file, map.end())?;
-                self.pull(source, onto, &file, laid_out())?
+                moved += fetch_differing_chunks(source, onto, &file, map.end())?;
+                self.copy_transactions(source, onto, &file, laid_out())?
             }
             pulled => pulled?,
         };
-        let doubt = match proof {
+        let unverified_reason = match proof {
             SameDatabaseEvidence::Seal(info) => {
-                lost_after(info.cut, state, &file, &pulled.reached)?
-                    .map(|seq| format!("{} lacks seq {seq} of {}", onto.name, self.name))
+                first_lost_seq_after_cut(info.cut, state, &file, &pulled.resume_point)?
+                    .map(|seq| format!("{} lacks seq {seq} of {}", onto.name, self.file_name))
             }
             SameDatabaseEvidence::Objects => {
-                let new = FilePrefix::of(file.clone(), pulled.reached.end);
+                let new = FilePrefix::of(file.clone(), pulled.resume_point.end);
                 objects.lost_in(&new)?.map(|oid| {
-                    format!("{} does not have object {oid} as it is in {}", onto.name, self.name)
+                    format!(
+                        "{} does not have object {oid} as it is in {}",
+                        onto.name, self.file_name
+                    )
                 })
             }
         };
-        let state = ReplicaState::fresh(file, pulled.reached, onto);
-        let moved = moved + pulled.moved;
-        Ok(RebasedFile { state, moved, unfinished: pulled.unfinished, doubt })
+        let state = ReplicaState::for_new_copy(file, pulled.resume_point, onto);
+        let moved = moved + pulled.fetched_bytes;
+        Ok(RebasedFile {
+            new_state: state,
+            fetched_bytes: moved,
+            incomplete_tail_bytes: pulled.incomplete_tail_bytes,
+            unverified_reason,
+        })
     }
 }
 
 /// Copies a range from the source. Returns its length.
-fn fetch(
+fn copy_range_from_source(
     source: &SharedSource,
     offer: &FileOffer,
     to: &dyn DiskFile,
@@ -304,7 +318,7 @@ fn fetch(
 ) -> Result<u64, ReplicaError> {
     let mut at = range.start;
     while at < range.end {
-        let mut piece = vec![0; (range.end - at).min(FETCH) as usize];
+        let mut piece = vec![0; (range.end - at).min(FETCH_CHUNK_BYTES) as usize];
         locked(source).read(offer.id, at, &mut piece, range.end)?;
         to.write_at(at, &piece)?;
         at += piece.len() as u64;
@@ -313,23 +327,23 @@ fn fetch(
 }
 
 /// Copies the parts of the first `end` bytes that differ. Returns their length.
-fn equalize(
+fn fetch_differing_chunks(
     source: &SharedSource,
     offer: &FileOffer,
     file: &Arc<dyn DiskFile>,
     end: u64,
 ) -> Result<u64, ReplicaError> {
-    let Some(theirs) = locked(source).hashes(offer.id, 0..end, PIECE)? else {
-        return fetch(source, offer, &**file, 0..end);
+    let Some(theirs) = locked(source).hashes(offer.id, 0..end, COMPARE_CHUNK_BYTES)? else {
+        return copy_range_from_source(source, offer, &**file, 0..end);
     };
     let mut moved = 0;
     let mut at = 0;
     for hash in theirs {
-        let mut ours = vec![0; (end - at).min(PIECE) as usize];
+        let mut ours = vec![0; (end - at).min(COMPARE_CHUNK_BYTES) as usize];
         file.read_at(at, &mut ours)?;
         let next = at + ours.len() as u64;
         if Chain(Sha1::digest(&ours).into()) != hash {
-            moved += fetch(source, offer, &**file, at..next)?;
+            moved += copy_range_from_source(source, offer, &**file, at..next)?;
         }
         at = next;
     }
@@ -337,24 +351,24 @@ fn equalize(
 }
 
 /// The first transaction after the cut that is in the replica, but missing or different in the new file.
-fn lost_after(
+fn first_lost_seq_after_cut(
     cut: Seq,
     state: &ReplicaState,
     new: &Arc<dyn DiskFile>,
     reached: &ScanResumePoint,
 ) -> Result<Option<Seq>, ReplicaError> {
-    let Some((_, tip)) = state.reached.sealed.filter(|(_, tip)| tip.seq > cut) else {
+    let Some((_, tip)) = state.verified_end.sealed.filter(|(_, tip)| tip.seq > cut) else {
         return Ok(None);
     };
     // A restore discards the objects of these transactions, and keeps their chain records.
     let with_objects = !seal_of(new)?.is_some_and(|(_, seal, _)| seal.is_restore());
-    let ours = contents(&state.file, state.reached.end, cut, tip.seq, with_objects)?;
-    let theirs = contents(new, reached.end, cut, tip.seq, with_objects)?;
+    let ours = hash_transactions(&state.file, state.verified_end.end, cut, tip.seq, with_objects)?;
+    let theirs = hash_transactions(new, reached.end, cut, tip.seq, with_objects)?;
     Ok(ours.into_iter().find(|(seq, hash)| theirs.get(seq) != Some(hash)).map(|(seq, _)| seq))
 }
 
 /// SHA-1 of each transaction after `after` and up to `upto`, without its chain.
-fn contents(
+fn hash_transactions(
     file: &Arc<dyn DiskFile>,
     end: u64,
     after: Seq,

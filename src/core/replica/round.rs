@@ -8,15 +8,15 @@ use super::explain;
 use super::lineage::{self, Ancestry};
 use super::note::tail_hash;
 use super::pull::CopyRange;
-use super::rebase::{RebasedFile, SameDatabaseEvidence, cut_of, seal_proof};
+use super::rebase::{RebasedFile, SameDatabaseEvidence, evidence_from_seal, source_file_cut};
 use super::state::{ReplicaFile, ReplicaState};
 use super::watch::ReplicaChangeDetector;
 use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
-use crate::shelf::{IncrementalSha1, Moment, Shelf, TornTail, hash_before, trailing_zeros};
+use crate::shelf::{IncrementalSha1, Moment, Shelf, TornTail, hash_file_prefix, trailing_zeros};
 use crate::storage::Disk;
 use crate::types::Chain;
 
-const PIECE: u64 = 1 << 20;
+const COMPARE_CHUNK_BYTES: u64 = 1 << 20;
 
 /// What the user of `packmaster replicate` has chosen for a round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -76,17 +76,17 @@ pub struct Report {
 /// A replica and its disk.
 pub struct Replica {
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) name: String,
+    pub(super) file_name: String,
     pub(super) options: Options,
-    pub(super) state: Option<ReplicaState>,
-    pub(super) progress: Box<dyn FnMut(u64, u64) + Send>,
-    pub(super) hashing: fn() -> Box<dyn IncrementalSha1>,
-    pub(super) watch: ReplicaChangeDetector,
+    pub(super) open_state: Option<ReplicaState>,
+    pub(super) on_progress: Box<dyn FnMut(u64, u64) + Send>,
+    pub(super) new_hasher: fn() -> Box<dyn IncrementalSha1>,
+    pub(super) change_detector: ReplicaChangeDetector,
     /// How often the replica has been created or replaced by this object.
-    pub(super) copies: u64,
-    retire: Box<dyn FnMut(ReplicaFile) + Send>,
+    pub(super) replacement_count: u64,
+    on_file_replaced: Box<dyn FnMut(ReplicaFile) + Send>,
     /// Something unusual that a round has found and dealt with.
-    pub(super) remark: Option<String>,
+    pub(super) pending_remark: Option<String>,
 }
 
 /// The name of a new replica until it is complete.
@@ -100,36 +100,36 @@ impl Replica {
         disk: Arc<dyn Disk>,
         name: &str,
         options: Options,
-        progress: Box<dyn FnMut(u64, u64) + Send>,
+        on_progress: Box<dyn FnMut(u64, u64) + Send>,
     ) -> Replica {
-        let hashing = || Box::new(Sha1::new()) as Box<dyn IncrementalSha1>;
+        let new_hasher = || Box::new(Sha1::new()) as Box<dyn IncrementalSha1>;
         Replica {
             disk,
-            name: name.to_owned(),
+            file_name: name.to_owned(),
             options,
-            state: None,
-            progress,
-            hashing,
-            watch: ReplicaChangeDetector::default(),
-            copies: 0,
-            retire: Box::new(|_| {}),
-            remark: None,
+            open_state: None,
+            on_progress,
+            new_hasher,
+            change_detector: ReplicaChangeDetector::default(),
+            replacement_count: 0,
+            on_file_replaced: Box::new(|_| {}),
+            pending_remark: None,
         }
     }
 
     /// Calls `retire` with each file of the replica just before another one takes its name.
-    pub fn retiring_to(self, retire: Box<dyn FnMut(ReplicaFile) + Send>) -> Replica {
-        Replica { retire, ..self }
+    pub fn retiring_to(self, on_file_replaced: Box<dyn FnMut(ReplicaFile) + Send>) -> Replica {
+        Replica { on_file_replaced, ..self }
     }
 
     /// A sentence for people, if rounds have found damage or a rollback since the last call.
     pub fn take_remark(&mut self) -> Option<String> {
-        self.remark.take()
+        self.pending_remark.take()
     }
 
     /// Uses `hashing` to compute the hashes of copied bytes, for example on another thread.
-    pub fn hashed_by(self, hashing: fn() -> Box<dyn IncrementalSha1>) -> Replica {
-        Replica { hashing, ..self }
+    pub fn hashed_by(self, new_hasher: fn() -> Box<dyn IncrementalSha1>) -> Replica {
+        Replica { new_hasher, ..self }
     }
 
     /// Brings the replica up to date with the present files of the source.
@@ -139,67 +139,69 @@ impl Replica {
             return Err(SourceError::Lost("the source has no file".to_owned()).into());
         }
         self.load()?;
-        let report = match self.state.take() {
-            Some(state) => self.follow(source, &offers, state),
-            None => self.begin(source, &offers),
+        let report = match self.open_state.take() {
+            Some(state) => self.update_existing_replica(source, &offers, state),
+            None => self.make_first_copy(source, &offers),
         };
-        self.watch.after_own_changes();
+        self.change_detector.record_stamp_after_own_change();
         report
     }
 
-    fn follow(
+    fn update_existing_replica(
         &mut self,
         source: &SharedSource,
         offers: &[FileOffer],
         mut state: ReplicaState,
     ) -> Result<Report, ReplicaError> {
         for (nth, offer) in offers.iter().enumerate() {
-            if state.reached.end > 0 && self.is_beginning_of(source, &state, offer)? {
-                return self.advance(source, offers, state, nth, Report::default());
+            if state.verified_end.end > 0 && self.is_prefix_of_source_file(source, &state, offer)? {
+                return self.catch_up_through_packs(source, offers, state, nth, Report::default());
             }
         }
-        if let Some(why) = state.damage_beside(source, offers)? {
-            self.remark = Some(format!("{} was damaged or changed: {why}", self.name));
-            return self.replace(source, &offers[0], &state);
+        if let Some(why) = state.damage_if_same_database(source, offers)? {
+            self.pending_remark = Some(format!("{} was damaged or changed: {why}", self.file_name));
+            return self.replace_with_fresh_copy(source, &offers[0], &state);
         }
-        if state.reached.end == 0 {
+        if state.verified_end.end == 0 {
             if self.options.rebase {
-                return self.replace(source, &offers[0], &state);
+                return self.replace_with_fresh_copy(source, &offers[0], &state);
             }
             return Err(ReplicaError::Refused(format!(
                 "{}\n{} is unchanged. With --rebase the source is copied again, and the current file is kept under \
                  another name",
                 state.damage.unwrap_or_default(),
-                self.name
+                self.file_name
             )));
         }
-        let is_shorter = offers[0].len < state.reached.end;
-        if is_shorter && explain::parting(source, &offers[0], &state)?.is_source_whole {
-            if self.options.rebase || self.is_rolled_back(source, &state) {
-                return self.replace(source, &offers[0], &state);
+        let is_shorter = offers[0].len < state.verified_end.end;
+        if is_shorter
+            && explain::find_common_prefix(source, &offers[0], &state)?.replica_has_all_of_source
+        {
+            if self.options.rebase || self.detect_and_report_rollback(source, &state) {
+                return self.replace_with_fresh_copy(source, &offers[0], &state);
             }
-            if state.was_extended(&offers[0]) {
+            if state.was_extended_externally(&offers[0]) {
                 return Err(ReplicaError::Diverged(format!(
                     "something else has added transactions to {} since the last run",
-                    self.name
+                    self.file_name
                 )));
             }
-            if state.file.len()? == state.reached.end {
+            if state.file.len()? == state.verified_end.end {
                 state.make_durable()?;
             }
-            state.offer = None;
+            state.matching_source_file = None;
             return Ok(
-                self.in_step(state, Report { way: UpdateMethod::Ahead, ..Report::default() })
+                self.finish_round(state, Report { way: UpdateMethod::Ahead, ..Report::default() })
             );
         }
         let mut report = Report::default();
-        match self.cross_pack(source, offers, &state, &mut report) {
-            Ok((moved, nth)) => self.advance(source, offers, moved, nth, report),
-            Err(ReplicaError::Diverged(_)) if self.is_rolled_back(source, &state) => {
-                self.replace(source, &offers[0], &state)
+        match self.follow_pack(source, offers, &state, &mut report) {
+            Ok((moved, nth)) => self.catch_up_through_packs(source, offers, moved, nth, report),
+            Err(ReplicaError::Diverged(_)) if self.detect_and_report_rollback(source, &state) => {
+                self.replace_with_fresh_copy(source, &offers[0], &state)
             }
             Err(ReplicaError::Diverged(why)) => {
-                let parting = explain::parting(source, &offers[0], &state)?;
+                let parting = explain::find_common_prefix(source, &offers[0], &state)?;
                 Err(ReplicaError::Diverged(format!("{why}. {parting}")))
             }
             Err(error) => Err(error),
@@ -207,13 +209,13 @@ impl Replica {
     }
 
     /// Whether the cluster has recorded that it discarded commits after the replica's last one. Leaves a remark if so.
-    fn is_rolled_back(&mut self, source: &SharedSource, state: &ReplicaState) -> bool {
+    fn detect_and_report_rollback(&mut self, source: &SharedSource, state: &ReplicaState) -> bool {
         let provenance = locked(source).provenance();
         let is_rolled_back =
-            provenance.is_some_and(|reported| lineage::is_rolled_back(state, &reported));
+            provenance.is_some_and(|reported| lineage::has_cluster_rolled_back(state, &reported));
         if is_rolled_back {
-            let name = &self.name;
-            self.remark = Some(format!(
+            let name = &self.file_name;
+            self.pending_remark = Some(format!(
                 "the cluster has discarded commits in a rescue or an accepted loss, and {name} may have had some of \
                  them"
             ));
@@ -222,35 +224,47 @@ impl Replica {
     }
 
     /// Moves the replica onto one of these files, which come from later packs. Returns its state and the file's index.
-    fn cross_pack(
+    fn follow_pack(
         &mut self,
         source: &SharedSource,
         offers: &[FileOffer],
         state: &ReplicaState,
         report: &mut Report,
     ) -> Result<(ReplicaState, usize), ReplicaError> {
-        let tips = explain::tips(&state.file, &state.reached)?;
+        let tips = explain::chained_tips(&state.file, &state.verified_end)?;
         for (nth, offer) in offers.iter().enumerate() {
-            if let Some(proof) = seal_proof(source, offer, &tips)? {
-                return Ok((self.move_onto(source, state, offer, &proof, report)?, nth));
+            if let Some(proof) = evidence_from_seal(source, offer, &tips)? {
+                return Ok((
+                    self.switch_to_packed_file(source, state, offer, &proof, report)?,
+                    nth,
+                ));
             }
         }
         // The oldest file first, so that an archive gets as many transactions as are left.
         for (nth, offer) in offers.iter().enumerate().rev() {
-            let ancestry = lineage::ancestry(source, state, &tips, offer)?;
+            let ancestry = lineage::determine_ancestry(source, state, &tips, offer)?;
             if ancestry != Ancestry::Unknown {
-                let until = next_cut(source, offers, nth)?;
-                let (new, pulled) = self.copy(source, offer, until)?;
-                report.moved += pulled.moved;
-                return Ok((self.succeed(state, new, ancestry, report)?, nth));
+                let until = cut_of_next_generation(source, offers, nth)?;
+                let (new, pulled) = self.copy_to_partial_file(source, offer, until)?;
+                report.moved += pulled.fetched_bytes;
+                return Ok((self.install_new_file(state, new, ancestry, report)?, nth));
             }
         }
-        Ok((self.move_onto(source, state, &offers[0], &SameDatabaseEvidence::Objects, report)?, 0))
+        Ok((
+            self.switch_to_packed_file(
+                source,
+                state,
+                &offers[0],
+                &SameDatabaseEvidence::Objects,
+                report,
+            )?,
+            0,
+        ))
     }
 
     /// Updates a replica that is a prefix of `offers[nth]`. The files before that one in the list were created by later
     /// packs, which are followed one by one.
-    fn advance(
+    fn catch_up_through_packs(
         &mut self,
         source: &SharedSource,
         offers: &[FileOffer],
@@ -259,52 +273,57 @@ impl Replica {
         mut report: Report,
     ) -> Result<Report, ReplicaError> {
         loop {
-            let until = next_cut(source, offers, nth)?;
-            self.append(source, &offers[nth], &mut state, until, &mut report)?;
+            let until = cut_of_next_generation(source, offers, nth)?;
+            self.append_from_source(source, &offers[nth], &mut state, until, &mut report)?;
             if nth == 0 {
-                state.compared_with(source, &offers[0]);
-                return Ok(self.in_step(state, report));
+                state.record_matching_source(source, &offers[0]);
+                return Ok(self.finish_round(state, report));
             }
             // One pack at a time: the next file may be verifiable only by transactions of the file that was just
             // copied.
-            (state, _) = self.cross_pack(source, &offers[nth - 1..nth], &state, &mut report)?;
+            (state, _) = self.follow_pack(source, &offers[nth - 1..nth], &state, &mut report)?;
             nth -= 1;
         }
     }
 
-    fn append(
+    fn append_from_source(
         &mut self,
         source: &SharedSource,
         offer: &FileOffer,
         state: &mut ReplicaState,
-        until: Option<Moment>,
+        stop_at_moment: Option<Moment>,
         report: &mut Report,
     ) -> Result<(), ReplicaError> {
-        let cut = self.clear_rest(source, offer, state)?;
+        let cut = self.cut_incomplete_tail(source, offer, state)?;
         if let Some(why) = state.damage.take() {
-            self.remark = Some(format!("{} was damaged or changed: {why}", self.name));
+            self.pending_remark = Some(format!("{} was damaged or changed: {why}", self.file_name));
         }
         report.cut = cut.or(report.cut.take());
         state.make_durable()?;
-        state.of = Some(offer.identity.clone());
-        let before = state.reached;
+        state.source_identity = Some(offer.identity.clone());
+        let before = state.verified_end;
         if offer.len > before.end {
-            let wanted = CopyRange { written: before.end, from: Some(before), until, notes: None };
-            let pulled = self.pull(source, offer, &state.file, wanted)?;
-            state.reached = pulled.reached;
-            state.synced = pulled.reached.end;
-            report.transactions += pulled.transactions;
-            report.moved += pulled.moved;
-            report.unfinished = pulled.unfinished;
+            let wanted = CopyRange {
+                already_copied_bytes: before.end,
+                resume_point: Some(before),
+                stop_at_moment,
+                checkpoint_name: None,
+            };
+            let pulled = self.copy_transactions(source, offer, &state.file, wanted)?;
+            state.verified_end = pulled.resume_point;
+            state.synced = pulled.resume_point.end;
+            report.transactions += pulled.copied_tx_count;
+            report.moved += pulled.fetched_bytes;
+            report.unfinished = pulled.incomplete_tail_bytes;
         }
-        if report.way == UpdateMethod::InStep && state.reached.end > before.end {
+        if report.way == UpdateMethod::InStep && state.verified_end.end > before.end {
             report.way = UpdateMethod::Appended;
         }
         Ok(())
     }
 
     /// Follows a pack of the source: a new file gets the replica's name.
-    fn move_onto(
+    fn switch_to_packed_file(
         &mut self,
         source: &SharedSource,
         state: &ReplicaState,
@@ -312,30 +331,31 @@ impl Replica {
         proof: &SameDatabaseEvidence,
         report: &mut Report,
     ) -> Result<ReplicaState, ReplicaError> {
-        let RebasedFile { state: new, moved, unfinished, doubt } =
-            self.rebase(source, state, onto, proof)?;
-        report.moved += moved;
-        report.unfinished = unfinished;
-        let ancestry = if doubt.is_none() { Ancestry::Proved } else { Ancestry::Unknown };
-        self.succeed(state, new, ancestry, report)
+        let RebasedFile { new_state: new, fetched_bytes, incomplete_tail_bytes, unverified_reason } =
+            self.rebase_onto_packed_file(source, state, onto, proof)?;
+        report.moved += fetched_bytes;
+        report.unfinished = incomplete_tail_bytes;
+        let ancestry =
+            if unverified_reason.is_none() { Ancestry::Proved } else { Ancestry::Unknown };
+        self.install_new_file(state, new, ancestry, report)
     }
 
     /// Copies a file of the source, and keeps the present replica under another name.
-    fn replace(
+    fn replace_with_fresh_copy(
         &mut self,
         source: &SharedSource,
         offer: &FileOffer,
         state: &ReplicaState,
     ) -> Result<Report, ReplicaError> {
-        let (new, pulled) = self.copy(source, offer, None)?;
-        let mut report = pulled.report();
-        let mut new = self.succeed(state, new, Ancestry::Unknown, &mut report)?;
-        new.compared_with(source, offer);
-        Ok(self.in_step(new, report))
+        let (new, pulled) = self.copy_to_partial_file(source, offer, None)?;
+        let mut report = pulled.to_report();
+        let mut new = self.install_new_file(state, new, Ancestry::Unknown, &mut report)?;
+        new.record_matching_source(source, offer);
+        Ok(self.finish_round(new, report))
     }
 
     /// Gives a new, verified file the replica's name. The old one is kept unless the new one is verified to follow it.
-    fn succeed(
+    fn install_new_file(
         &mut self,
         old: &ReplicaState,
         mut new: ReplicaState,
@@ -343,52 +363,57 @@ impl Replica {
         report: &mut Report,
     ) -> Result<ReplicaState, ReplicaError> {
         if old.damage.is_none() {
-            (self.retire)(old.held(self.copies));
+            (self.on_file_replaced)(old.to_replica_file(self.replacement_count));
         }
         if ancestry == Ancestry::Unknown {
-            self.copies += 1;
+            self.replacement_count += 1;
         } else {
             new.origin = old.origin;
-            new.archived = old.archived.clone();
+            new.archived_object_name = old.archived_object_name.clone();
         }
         if ancestry != Ancestry::Proved {
-            report.way = UpdateMethod::Replaced { kept: self.keep_aside()? };
+            report.way = UpdateMethod::Replaced { kept: self.rename_replica_aside()? };
         } else if !matches!(report.way, UpdateMethod::Replaced { .. }) {
             report.way = UpdateMethod::Rebased;
         }
-        self.take_name(&new)?;
+        self.rename_copy_to_replica(&new)?;
         Ok(new)
     }
 
-    pub(super) fn in_step(&mut self, mut state: ReplicaState, report: Report) -> Report {
-        let report = Report { len: state.reached.end, newest: state.newest(), ..report };
+    pub(super) fn finish_round(&mut self, mut state: ReplicaState, report: Report) -> Report {
+        let report = Report {
+            len: state.verified_end.end,
+            newest: state.newest_seq_and_time_us(),
+            ..report
+        };
         // Once is enough; the next rounds compare only the last bytes.
         self.options.verify_all = false;
-        if state.is_changed {
-            self.watch.trust();
+        if state.maybe_changed {
+            self.change_detector.mark_verified();
         }
-        state.is_changed = false;
-        state.note = None;
-        self.state = Some(state);
+        state.maybe_changed = false;
+        state.note_found_at_open = None;
+        self.open_state = Some(state);
         report
     }
 
     // ---- comparing ----
 
-    fn is_beginning_of(
+    fn is_prefix_of_source_file(
         &self,
         source: &SharedSource,
         state: &ReplicaState,
         offer: &FileOffer,
     ) -> Result<bool, ReplicaError> {
-        let end = state.reached.end;
-        let chain = state.reached.chain();
+        let end = state.verified_end.end;
+        let chain = state.verified_end.chain();
         if offer.len < end {
             return Ok(false);
         }
         let reads_all = self.options.verify_all;
-        let is_known =
-            state.of.as_ref() == Some(&offer.identity) && !reads_all && !state.is_changed;
+        let is_known = state.source_identity.as_ref() == Some(&offer.identity)
+            && !reads_all
+            && !state.maybe_changed;
         let from = if is_known { end.saturating_sub(TAIL_BYTES) } else { 0 };
         let mut source = locked(source);
         let theirs = if chain.is_some() && !reads_all {
@@ -401,7 +426,7 @@ impl Replica {
                 let ours = if is_known {
                     tail_hash(&*state.file, end)?
                 } else {
-                    hash_before(&state.file, end)?
+                    hash_file_prefix(&state.file, end)?
                 };
                 Ok(theirs == [ours])
             }
@@ -417,13 +442,13 @@ impl Replica {
 
     /// Cuts off the bytes after the replica's last complete transaction. Saves them if the source has others there, and
     /// returns the name of the new file.
-    fn clear_rest(
+    fn cut_incomplete_tail(
         &mut self,
         source: &SharedSource,
         offer: &FileOffer,
         state: &ReplicaState,
     ) -> Result<Option<String>, ReplicaError> {
-        let from = state.reached.end;
+        let from = state.verified_end.end;
         let to = state.file.len()?;
         if from == to {
             return Ok(None);
@@ -431,7 +456,7 @@ impl Replica {
         let mut at = from;
         let both = to.min(offer.len);
         while at < both {
-            let len = (both - at).min(PIECE) as usize;
+            let len = (both - at).min(COMPARE_CHUNK_BYTES) as usize;
             let mut ours = vec![0; len];
             let mut theirs = vec![0; len];
             state.file.read_at(at, &mut ours)?;
@@ -446,23 +471,23 @@ impl Replica {
             state.file.truncate(from)?;
             return Ok(None);
         }
-        let name = format!("{}.cut-{from}", self.name);
+        let name = format!("{}.cut-{from}", self.file_name);
         let torn = TornTail { offset: from, len: to - from };
-        Shelf::cut_torn(&*self.disk, &self.name, &torn, &name)?;
+        Shelf::cut_torn(&*self.disk, &self.file_name, &torn, &name)?;
         Ok(Some(name))
     }
 }
 
 /// How far to copy `offers[nth]`: up to the cut of the next generation. Later transactions, if they were committed, are
 /// in the next generation's file.
-fn next_cut(
+fn cut_of_next_generation(
     source: &SharedSource,
     offers: &[FileOffer],
     nth: usize,
 ) -> Result<Option<Moment>, ReplicaError> {
     let Some(next) = nth.checked_sub(1) else { return Ok(None) };
-    match lineage::known_cut(source, &offers[nth])? {
+    match lineage::next_generation_cut(source, &offers[nth])? {
         Some(cut) => Ok(Some(Moment::Seq(cut))),
-        None => cut_of(source, &offers[next]),
+        None => source_file_cut(source, &offers[next]),
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::note::ReplicaResumeNote;
-use super::pull::STEP_BYTES;
+use super::pull::VERIFY_BYTES_PER_STEP;
 use super::watch::ReplicaScrubPass;
 use super::{FileOffer, Origin, Replica, ReplicaError, SharedSource, locked};
 use crate::shelf::{Scan, ScanItem, ScanResumePoint, ScanStepResult, ShelfError};
-use crate::storage::again::write_again;
+use crate::storage::again::rewrite_and_sync_range;
 use crate::storage::{DiskError, DiskFile};
 
 /// A file that is or was the replica, for the writer of an archive.
@@ -30,116 +30,126 @@ pub struct ReplicaFile {
 pub(super) struct ReplicaState {
     pub file: Arc<dyn DiskFile>,
     /// How far the replica is verified. `end` is 0 if the file cannot be read at all.
-    pub reached: ScanResumePoint,
+    pub verified_end: ScanResumePoint,
     /// The identity of the source's file with which the replica was last compared.
-    pub of: Option<String>,
+    pub source_identity: Option<String>,
     /// That source file, if the last round has found the replica to be a prefix of it.
-    pub offer: Option<FileOffer>,
+    pub matching_source_file: Option<FileOffer>,
     pub origin: Option<Origin>,
-    pub archived: Option<String>,
+    pub archived_object_name: Option<String>,
     /// The replica is certainly durable up to this offset.
     pub synced: u64,
     /// Something else may have written to the replica, and it has not been compared with its source since.
-    pub is_changed: bool,
+    pub maybe_changed: bool,
     /// Why a part of the replica that was complete cannot be read any more.
     pub damage: Option<String>,
     /// The note found beside the replica, even if it does not match. Dropped after the first round.
-    pub note: Option<ReplicaResumeNote>,
-    noted: Option<ReplicaResumeNote>,
-    pub pass: Option<ReplicaScrubPass>,
+    pub note_found_at_open: Option<ReplicaResumeNote>,
+    last_written_note: Option<ReplicaResumeNote>,
+    pub running_scrub: Option<ReplicaScrubPass>,
 }
 
 impl Replica {
     /// Opens the replica if it exists and is not open. Each round does this too.
     pub fn load(&mut self) -> Result<(), ReplicaError> {
-        self.watch.look();
-        self.state = match self.state.take() {
-            Some(state) if state.file.is_named(&self.name)? => Some(state),
+        self.change_detector.detect_external_change();
+        self.open_state = match self.open_state.take() {
+            Some(state) if state.file.is_named(&self.file_name)? => Some(state),
             Some(_) => {
-                self.copies += 1;
-                self.open()?
+                self.replacement_count += 1;
+                self.open_existing()?
             }
-            None => self.open()?,
+            None => self.open_existing()?,
         };
         Ok(())
     }
 
     /// The file after the last round, and the end of its last complete transaction.
     pub fn file(&self) -> Option<(Arc<dyn DiskFile>, u64)> {
-        self.state.as_ref().map(|state| (state.file.clone(), state.reached.end))
+        self.open_state.as_ref().map(|state| (state.file.clone(), state.verified_end.end))
     }
 
     /// The open replica, unless it may be damaged.
-    pub fn held(&self) -> Option<ReplicaFile> {
+    pub fn undamaged_file(&self) -> Option<ReplicaFile> {
         // Only the source can tell whether a plain file has the right bytes.
         let is_sound = |state: &&ReplicaState| {
-            state.damage.is_none() && (!state.is_changed || state.reached.chain().is_some())
+            state.damage.is_none() && (!state.maybe_changed || state.verified_end.chain().is_some())
         };
-        self.state.as_ref().filter(is_sound).map(|state| state.held(self.copies))
+        self.open_state
+            .as_ref()
+            .filter(is_sound)
+            .map(|state| state.to_replica_file(self.replacement_count))
+    }
+
+    #[doc(hidden)]
+    pub fn held(&self) -> Option<ReplicaFile> {
+        self.undamaged_file()
     }
 
     /// Sets `ReplicaFile::archived`, unless the replica has been replaced since `copy`.
     pub fn note_archived(&mut self, copy: u64, object: String) {
-        if let Some(state) = &mut self.state
-            && copy == self.copies
+        if let Some(state) = &mut self.open_state
+            && copy == self.replacement_count
         {
-            state.archived = Some(object);
+            state.archived_object_name = Some(object);
         }
     }
 
     /// Writes the note, unless it is up to date.
     pub fn keep_note(&mut self) -> Result<(), DiskError> {
-        let is_known =
-            |state: &&mut ReplicaState| state.synced == state.reached.end && state.damage.is_none();
-        let Some(state) = self.state.as_mut().filter(is_known) else { return Ok(()) };
-        let stamp = if state.is_changed { None } else { self.watch.trusted_stamp() };
-        let is_current = state.noted.as_ref().is_some_and(|noted| {
-            (noted.synced, &noted.stamp, &noted.archived) == (state.synced, &stamp, &state.archived)
+        let is_known = |state: &&mut ReplicaState| {
+            state.synced == state.verified_end.end && state.damage.is_none()
+        };
+        let Some(state) = self.open_state.as_mut().filter(is_known) else { return Ok(()) };
+        let stamp = if state.maybe_changed { None } else { self.change_detector.trusted_stamp() };
+        let is_current = state.last_written_note.as_ref().is_some_and(|noted| {
+            (noted.synced, &noted.stamp, &noted.archived)
+                == (state.synced, &stamp, &state.archived_object_name)
                 && noted.origin == state.origin.map(|origin| origin.to_string())
         });
         if !is_current {
             let mut note = state.to_note()?;
             note.stamp = stamp;
-            note.write(&*self.disk, &self.name)?;
-            state.noted = Some(note);
+            note.write(&*self.disk, &self.file_name)?;
+            state.last_written_note = Some(note);
         }
         Ok(())
     }
 
     /// Opens the existing replica; None if there is none.
-    fn open(&mut self) -> Result<Option<ReplicaState>, ReplicaError> {
-        if !self.disk.exists(&self.name)? {
+    fn open_existing(&mut self) -> Result<Option<ReplicaState>, ReplicaError> {
+        if !self.disk.exists(&self.file_name)? {
             return Ok(None);
         }
-        let file = self.disk.open(&self.name)?;
+        let file = self.disk.open(&self.file_name)?;
         let len = file.len()?;
         if len == 0 {
             return Ok(None);
         }
-        let note = ReplicaResumeNote::read(&*self.disk, &self.name)?;
+        let note = ReplicaResumeNote::read(&*self.disk, &self.file_name)?;
         let fitting = match &note {
-            Some(note) if note.fits(&*file)? => Some(note.clone()),
+            Some(note) if note.matches_file(&*file)? => Some(note.clone()),
             _ => None,
         };
         let stamp = fitting.as_ref().and_then(|note| note.stamp.as_deref());
-        let is_changed = self.watch.is_changed_since(stamp);
-        let noted = fitting.as_ref().and_then(ReplicaResumeNote::reached);
+        let maybe_changed = self.change_detector.check_stamp_at_open(stamp);
+        let noted = fitting.as_ref().and_then(ReplicaResumeNote::resume_point);
         let mut scan = match noted {
-            Some(reached) if !is_changed && !self.options.verify_all => {
-                Scan::going_on(file.clone(), len, &reached)
+            Some(reached) if !maybe_changed && !self.options.verify_all => {
+                Scan::resume_from(file.clone(), len, &reached)
             }
             _ => Scan::up_to(file.clone(), len),
         };
         let error = loop {
-            match scan.step(STEP_BYTES, &mut |_: ScanItem<'_>| {}) {
-                Ok(ScanStepResult::More) => (self.progress)(scan.position().0, len),
+            match scan.step(VERIFY_BYTES_PER_STEP, &mut |_: ScanItem<'_>| {}) {
+                Ok(ScanStepResult::More) => (self.on_progress)(scan.position().0, len),
                 Ok(_) => break None,
                 Err(error) => break Some(error),
             }
         };
         let reached = match error {
             // After a power failure, some bytes may be missing, or the disk has damaged them. The source has the right
-            // ones. The present ones are saved (`clear_rest`).
+            // ones. The present ones are saved (`cut_incomplete_tail`).
             None | Some(ShelfError::Corrupt { .. }) => scan.reached().unwrap_or_default(),
             Some(_) => ScanResumePoint::default(),
         };
@@ -150,109 +160,114 @@ impl Replica {
         });
         Ok(Some(ReplicaState {
             file,
-            reached,
-            of: fitting.as_ref().map(|note| note.source.clone()),
-            offer: None,
-            origin: fitting.as_ref().and_then(origin_of),
-            archived: fitting.as_ref().and_then(|note| note.archived.clone()),
+            verified_end: reached,
+            source_identity: fitting.as_ref().map(|note| note.source.clone()),
+            matching_source_file: None,
+            origin: fitting.as_ref().and_then(parse_note_origin),
+            archived_object_name: fitting.as_ref().and_then(|note| note.archived.clone()),
             synced: noted.map_or(0, |noted| noted.end.min(reached.end)),
-            is_changed,
+            maybe_changed,
             damage,
-            note,
-            noted: fitting,
-            pass: None,
+            note_found_at_open: note,
+            last_written_note: fitting,
+            running_scrub: None,
         }))
     }
 }
 
-fn origin_of(note: &ReplicaResumeNote) -> Option<Origin> {
+fn parse_note_origin(note: &ReplicaResumeNote) -> Option<Origin> {
     Origin::from_hex(note.origin.as_deref()?)
 }
 
 impl ReplicaState {
     /// The state of a new copy that is durable up to the end of `reached`.
-    pub fn fresh(
+    pub fn for_new_copy(
         file: Arc<dyn DiskFile>,
-        reached: ScanResumePoint,
+        verified_end: ScanResumePoint,
         offer: &FileOffer,
     ) -> ReplicaState {
         ReplicaState {
             file,
-            reached,
-            of: Some(offer.identity.clone()),
-            offer: None,
+            verified_end,
+            source_identity: Some(offer.identity.clone()),
+            matching_source_file: None,
             origin: None,
-            archived: None,
-            synced: reached.end,
-            is_changed: false,
+            archived_object_name: None,
+            synced: verified_end.end,
+            maybe_changed: false,
             damage: None,
-            note: None,
-            noted: None,
-            pass: None,
+            note_found_at_open: None,
+            last_written_note: None,
+            running_scrub: None,
         }
     }
 
-    pub fn held(&self, copy: u64) -> ReplicaFile {
-        let archived = self.archived.clone();
-        let end = self.reached.end;
+    pub fn to_replica_file(&self, copy: u64) -> ReplicaFile {
+        let archived = self.archived_object_name.clone();
+        let end = self.verified_end.end;
         ReplicaFile { file: self.file.clone(), end, origin: self.origin, copy, archived }
     }
 
     pub fn to_note(&self) -> Result<ReplicaResumeNote, DiskError> {
-        let source = self.of.as_deref().unwrap_or_default();
-        let mut note =
-            ReplicaResumeNote::of(&*self.file, source, self.reached.end, Some(&self.reached))?;
+        let source = self.source_identity.as_deref().unwrap_or_default();
+        let mut note = ReplicaResumeNote::for_file(
+            &*self.file,
+            source,
+            self.verified_end.end,
+            Some(&self.verified_end),
+        )?;
         note.origin = self.origin.map(|origin| origin.to_string());
-        note.archived = self.archived.clone();
+        note.archived = self.archived_object_name.clone();
         Ok(note)
     }
 
-    pub fn compared_with(&mut self, source: &SharedSource, offer: &FileOffer) {
-        self.offer = Some(offer.clone());
+    pub fn record_matching_source(&mut self, source: &SharedSource, offer: &FileOffer) {
+        self.matching_source_file = Some(offer.clone());
         self.origin =
             locked(source).provenance().and_then(|reported| reported.origin).or(self.origin);
     }
 
     /// For a replica that is not a prefix of any of `offers`: describes its damage, if its note shows that the source
     /// is still the same database. Otherwise None.
-    pub fn damage_beside(
+    pub fn damage_if_same_database(
         &self,
         source: &SharedSource,
         offers: &[FileOffer],
     ) -> Result<Option<String>, ReplicaError> {
-        let Some(note) = &self.note else { return Ok(None) };
-        let is_plain = self.reached.chain().is_none();
-        let may_differ = is_plain && self.is_changed && self.reached.end == note.synced;
+        let Some(note) = &self.note_found_at_open else { return Ok(None) };
+        let is_plain = self.verified_end.chain().is_none();
+        let may_differ = is_plain && self.maybe_changed && self.verified_end.end == note.synced;
         if self.damage.is_none() && !may_differ {
             return Ok(None);
         }
         let origin = locked(source).provenance().and_then(|reported| reported.origin);
-        let mut is_same = self.damage.is_some() && origin.is_some() && origin == origin_of(note);
+        let mut is_same =
+            self.damage.is_some() && origin.is_some() && origin == parse_note_origin(note);
         for offer in offers {
-            is_same = is_same || note.fits_offer(source, offer)?;
+            is_same = is_same || note.matches_source_file(source, offer)?;
         }
         let differs = || "its bytes differ from those of its source".to_owned();
         Ok(is_same.then(|| self.damage.clone().unwrap_or_else(differs)))
     }
 
     /// For a replica that is longer than `offer`: whether another program has appended the additional bytes.
-    pub fn was_extended(&self, offer: &FileOffer) -> bool {
+    pub fn was_extended_externally(&self, offer: &FileOffer) -> bool {
         let is_explained =
             |note: &ReplicaResumeNote| note.source != offer.identity || note.synced > offer.len;
-        self.is_changed && !self.note.as_ref().is_none_or(is_explained)
+        self.maybe_changed && !self.note_found_at_open.as_ref().is_none_or(is_explained)
     }
 
     /// Writes the unsynced bytes again, durably. Bytes that an earlier run has written but not synced may be only in
     /// the page cache, even if they can be read (see `storage::again`).
     pub fn make_durable(&mut self) -> Result<(), DiskError> {
-        if self.synced < self.reached.end {
-            write_again(&*self.file, self.synced, self.reached.end)?;
-            self.synced = self.reached.end;
+        if self.synced < self.verified_end.end {
+            rewrite_and_sync_range(&*self.file, self.synced, self.verified_end.end)?;
+            self.synced = self.verified_end.end;
         }
         Ok(())
     }
 
-    pub fn newest(&self) -> Option<(u64, u64)> {
-        self.reached.sealed.map(|(_, tip)| (tip.seq.0, self.reached.time_us))
+    pub fn newest_seq_and_time_us(&self) -> Option<(u64, u64)> {
+        self.verified_end.sealed.map(|(_, tip)| (tip.seq.0, self.verified_end.time_us))
     }
 }

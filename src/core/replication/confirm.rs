@@ -38,7 +38,7 @@ impl<W> ReadConfirmRounds<W> {
     pub fn is_majority_with(&self, node: NodeId) -> bool {
         let pair = BTreeSet::from([self.me, node]);
         let count = pair.into_iter().filter(|id| self.is_voter(*id)).count();
-        count >= self.majority() || mutant!(SenderIsMajority)
+        count >= self.majority_size() || mutant!(SenderIsMajority)
     }
 
     pub fn is_voter(&self, node: NodeId) -> bool {
@@ -46,20 +46,20 @@ impl<W> ReadConfirmRounds<W> {
     }
 
     /// The number of voters that must confirm a read, including the master.
-    pub fn majority(&self) -> usize {
+    pub fn majority_size(&self) -> usize {
         majority(self.voters.len())
     }
 
     /// A read has arrived. It takes part in the next round, not in the present one.
-    pub fn ask(&mut self, waiter: W) {
-        if mutant!(ReadJoinsRound) && self.pending().is_some() {
+    pub fn queue_read(&mut self, waiter: W) {
+        if mutant!(ReadJoinsRound) && self.round_in_progress().is_some() {
             return self.in_round.push(waiter);
         }
         self.next.push(waiter);
     }
 
     /// Begins a round if a read waits and no round is in progress. The caller sends the returned number to every voter.
-    pub fn begin(&mut self) -> Option<u64> {
+    pub fn begin_round_if_needed(&mut self) -> Option<u64> {
         if self.next.is_empty() || !self.in_round.is_empty() {
             return None;
         }
@@ -69,22 +69,22 @@ impl<W> ReadConfirmRounds<W> {
         Some(self.round)
     }
 
-    pub fn pending(&self) -> Option<u64> {
+    pub fn round_in_progress(&self) -> Option<u64> {
         (!self.in_round.is_empty()).then_some(self.round)
     }
 
     /// A voter has confirmed a round. Returns the reads that can be answered now.
-    pub fn confirmed(&mut self, voter: NodeId, round: u64) -> Vec<W> {
+    pub fn record_confirmation(&mut self, voter: NodeId, round: u64) -> Vec<W> {
         let is_this_round = round == self.round || mutant!(OldRoundConfirms);
         if is_this_round && self.voters.contains(&voter) {
             self.confirmed_by.insert(voter);
         }
-        self.done()
+        self.take_confirmed_reads()
     }
 
-    pub fn done(&mut self) -> Vec<W> {
+    pub fn take_confirmed_reads(&mut self) -> Vec<W> {
         let votes = self.confirmed_by.intersection(&self.voters).count();
-        let is_confirmed = votes >= self.majority() || mutant!(ConfirmSkipped);
+        let is_confirmed = votes >= self.majority_size() || mutant!(ConfirmSkipped);
         if is_confirmed { std::mem::take(&mut self.in_round) } else { Vec::new() }
     }
 }
@@ -96,23 +96,26 @@ mod tests {
     #[test]
     fn a_read_never_uses_a_round_that_began_before_it() {
         let mut confirm = ReadConfirmRounds::new(NodeId(1), [NodeId(1), NodeId(2), NodeId(3)]);
-        confirm.ask("early");
-        assert_eq!(confirm.begin(), Some(1));
-        confirm.ask("late");
-        assert_eq!(confirm.begin(), None);
-        assert_eq!(confirm.confirmed(NodeId(2), 1), ["early"]);
-        assert_eq!(confirm.begin(), Some(2));
-        assert!(confirm.confirmed(NodeId(3), 1).is_empty(), "an old answer confirms nothing");
-        assert_eq!(confirm.confirmed(NodeId(3), 2), ["late"]);
+        confirm.queue_read("early");
+        assert_eq!(confirm.begin_round_if_needed(), Some(1));
+        confirm.queue_read("late");
+        assert_eq!(confirm.begin_round_if_needed(), None);
+        assert_eq!(confirm.record_confirmation(NodeId(2), 1), ["early"]);
+        assert_eq!(confirm.begin_round_if_needed(), Some(2));
+        assert!(
+            confirm.record_confirmation(NodeId(3), 1).is_empty(),
+            "an old answer confirms nothing"
+        );
+        assert_eq!(confirm.record_confirmation(NodeId(3), 2), ["late"]);
     }
 
     #[test]
     fn a_single_master_confirms_itself_and_only_voters_count() {
         let mut confirm = ReadConfirmRounds::new(NodeId(1), [NodeId(1), NodeId(2), NodeId(3)]);
-        confirm.ask(());
-        confirm.begin();
-        assert!(confirm.done().is_empty());
-        assert!(confirm.confirmed(NodeId(9), 1).is_empty());
+        confirm.queue_read(());
+        confirm.begin_round_if_needed();
+        assert!(confirm.take_confirmed_reads().is_empty());
+        assert!(confirm.record_confirmation(NodeId(9), 1).is_empty());
         assert!(confirm.is_majority_with(NodeId(2)));
         assert!(!confirm.is_majority_with(NodeId(1)) && !confirm.is_majority_with(NodeId(9)));
         assert!(
@@ -120,8 +123,8 @@ mod tests {
                 .is_majority_with(NodeId(2))
         );
         let mut alone = ReadConfirmRounds::new(NodeId(1), [NodeId(1)]);
-        alone.ask(());
-        alone.begin();
-        assert_eq!(alone.done().len(), 1);
+        alone.queue_read(());
+        alone.begin_round_if_needed();
+        assert_eq!(alone.take_confirmed_reads().len(), 1);
     }
 }

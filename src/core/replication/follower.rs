@@ -10,7 +10,7 @@
 //! to n and nothing after it: what was sent after n is still on its way and is not sent again.
 //!
 //! Every append announces the committed position. An append without transactions is sent for that at once if the
-//! slave's clients wait for it, and otherwise only if no other append follows within `ANNOUNCE_US`.
+//! slave's clients wait for it, and otherwise only if no other append follows within `COMMIT_NOTICE_DELAY_US`.
 
 use std::collections::VecDeque;
 
@@ -18,13 +18,15 @@ use serde::{Deserialize, Serialize};
 
 use super::transfer::{TransferSettings, TransferredBytesCounter};
 use super::window::SendWindow;
-use crate::delays::{ANNOUNCE_US, PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX};
+use crate::delays::{
+    COMMIT_NOTICE_DELAY_US, PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX,
+};
 use crate::types::{Now, Seq, Tip};
 
 /// Limit for the transactions in the first probe, in bytes. Each new connection causes another first probe, so it never
 /// contains more than this connection carries in one piece. A repeated probe contains none, since the answer may only
 /// be late because something long is still being sent.
-const PROBE_BYTES: u64 = 64 << 10;
+const FIRST_PROBE_BYTES_MAX: u64 = 64 << 10;
 const BATCH_BYTES: u64 = 1 << 20;
 const PROBE_RETRY_DOUBLINGS_MAX: u32 = 4;
 
@@ -43,7 +45,7 @@ enum ReplicationMode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NextAppend {
     pub prev: Tip,
-    pub number: u64,
+    pub append_number: u64,
     pub payload: AppendPayload,
     pub want_reply: bool,
 }
@@ -63,11 +65,11 @@ pub enum AppendPayload {
 /// A slave's reply to an append that it took. All positions in it are in the master's file as well.
 #[derive(Clone, Copy, Debug)]
 pub struct AppendAck {
-    pub durable: Tip,
-    pub written: Tip,
-    pub number: u64,
-    /// The number of bytes that the slave has of the transaction after `written`.
-    pub incoming: u64,
+    pub durable_tip: Tip,
+    pub written_tip: Tip,
+    pub last_append_number: u64,
+    /// The number of bytes that the slave has of the transaction after `written_tip`.
+    pub partial_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -133,7 +135,7 @@ impl FollowerProgress {
         }
     }
 
-    pub fn acked(&self) -> Tip {
+    pub fn durable_tip(&self) -> Tip {
         self.acked
     }
 
@@ -143,17 +145,17 @@ impl FollowerProgress {
     }
 
     /// Whether the slave is being sent pieces. Then its replies must include what it has written.
-    pub fn is_sent_pieces(&self) -> bool {
+    pub fn is_sending_pieces(&self) -> bool {
         self.partial.is_some() || self.finished.is_some()
     }
 
-    pub fn moved_bytes(&self) -> u64 {
-        self.moved.bytes()
+    pub fn transferred_bytes(&self) -> u64 {
+        self.moved.total_bytes()
     }
 
     /// What to send now, if anything. The master's file ends at `tip`, and `end_of` returns the end of a transaction.
     /// The slave's clients may be waiting for the transactions up to `awaited` to be committed.
-    pub fn plan(
+    pub fn plan_next_append(
         &mut self,
         tip: Tip,
         committed: Seq,
@@ -163,12 +165,12 @@ impl FollowerProgress {
     ) -> Option<NextAppend> {
         if self.is_streaming()
             && !self.in_flight.is_empty()
-            && now.since_ms(self.progress) >= self.patience_ms()
+            && now.since_ms(self.progress) >= self.ack_timeout_ms()
         {
-            self.probe_again();
+            self.restart_probing();
         }
         let prev = self.sent;
-        let number = self.number + 1;
+        let append_number = self.number + 1;
         match self.state {
             ReplicationMode::Probing { last_probe: Some((at, tries)), .. }
                 if now.since_ms(at) < PROBE_RETRY_MS << tries =>
@@ -177,7 +179,8 @@ impl FollowerProgress {
             }
             ReplicationMode::Probing { last_probe, .. } => {
                 let next = (prev.seq < tip.seq).then(|| end_of(prev.seq.next())).flatten();
-                let bytes_max = PROBE_BYTES.min(self.window.whole_max());
+                let bytes_max =
+                    FIRST_PROBE_BYTES_MAX.min(self.window.unsplit_transaction_bytes_max());
                 let payload = match next.map(|end| end.saturating_sub(prev.offset)) {
                     None => AppendPayload::Nothing,
                     Some(len) if last_probe.is_none() && len <= bytes_max => {
@@ -186,50 +189,50 @@ impl FollowerProgress {
                     // Only names the next transaction, so that a slave with another history notices the difference.
                     Some(_) => AppendPayload::Piece { offset: 0, bytes: 0 },
                 };
-                Some(NextAppend { prev, number, payload, want_reply: true })
+                Some(NextAppend { prev, append_number, payload, want_reply: true })
             }
             ReplicationMode::Streaming => {
-                let room = self.window.bytes().saturating_sub(self.in_flight_bytes);
+                let room = self.window.size_bytes().saturating_sub(self.in_flight_bytes);
                 let behind = self.sent.seq < tip.seq && room > 0;
                 let payload = if behind {
-                    self.next_part(room, end_of(self.sent.seq.next())?)
+                    self.next_payload(room, end_of(self.sent.seq.next())?)
                 } else {
                     AppendPayload::Nothing
                 };
-                let is_due = behind || self.announces(committed, awaited, now);
-                is_due.then_some(NextAppend { prev, number, payload, want_reply: false })
+                let is_due = behind || self.poll_commit_announcement(committed, awaited, now);
+                is_due.then_some(NextAppend { prev, append_number, payload, want_reply: false })
             }
         }
     }
 
     /// Whether the committed position needs an append of its own now.
-    fn announces(&mut self, committed: Seq, awaited: Seq, now: Now) -> bool {
-        if !self.has_update(committed) {
+    fn poll_commit_announcement(&mut self, committed: Seq, awaited: Seq, now: Now) -> bool {
+        if !self.is_commit_unannounced(committed) {
             return false;
         }
-        let due_us = *self.announce_us.get_or_insert(now.mono_us + ANNOUNCE_US);
+        let due_us = *self.announce_us.get_or_insert(now.mono_us + COMMIT_NOTICE_DELAY_US);
         self.commit_sent < awaited || now.mono_us >= due_us
     }
 
-    pub fn has_update(&self, committed: Seq) -> bool {
+    pub fn is_commit_unannounced(&self, committed: Seq) -> bool {
         committed > self.commit_sent
     }
 
-    fn next_part(&self, room: u64, end: u64) -> AppendPayload {
+    fn next_payload(&self, room: u64, end: u64) -> AppendPayload {
         let len = end.saturating_sub(self.sent.offset);
         match self.partial {
-            None if len <= self.window.whole_max() => {
+            None if len <= self.window.unsplit_transaction_bytes_max() => {
                 AppendPayload::Whole { bytes_max: room.min(BATCH_BYTES), one_at_least: true }
             }
             partial => {
                 let offset = partial.map_or(0, |partial| partial.upto).min(len);
-                AppendPayload::Piece { offset, bytes: self.window.piece().min(len - offset) }
+                AppendPayload::Piece { offset, bytes: self.window.piece_bytes().min(len - offset) }
             }
         }
     }
 
     /// The caller has sent an append without a piece that ends at `upto`.
-    pub fn sent(&mut self, upto: Tip, bytes: u64, committed: Seq, now: Now) {
+    pub fn on_append_sent(&mut self, upto: Tip, bytes: u64, committed: Seq, now: Now) {
         self.count_append(committed);
         match &mut self.state {
             ReplicationMode::Probing { last_probe, .. } => {
@@ -237,7 +240,7 @@ impl FollowerProgress {
                 *last_probe = Some((now, tries.min(PROBE_RETRY_DOUBLINGS_MAX)));
             }
             ReplicationMode::Streaming if bytes > 0 => {
-                self.is_on_its_way(upto.seq, bytes, false, now);
+                self.add_in_flight_append(upto.seq, bytes, false, now);
                 self.sent = upto;
             }
             ReplicationMode::Streaming => {}
@@ -245,14 +248,14 @@ impl FollowerProgress {
     }
 
     /// The caller has sent `bytes` from `offset` on, of the transaction that ends at `end`.
-    pub fn sent_piece(&mut self, end: Tip, offset: u64, bytes: u64, committed: Seq, now: Now) {
+    pub fn on_piece_sent(&mut self, end: Tip, offset: u64, bytes: u64, committed: Seq, now: Now) {
         if !self.is_streaming() {
-            return self.sent(self.sent, 0, committed, now);
+            return self.on_append_sent(self.sent, 0, committed, now);
         }
         self.count_append(committed);
         let upto = offset + bytes;
         let is_last = self.sent.offset + upto == end.offset;
-        self.is_on_its_way(end.seq, bytes.max(1), !is_last, now);
+        self.add_in_flight_append(end.seq, bytes.max(1), !is_last, now);
         if is_last {
             self.finished = Some((self.number, end.seq));
             self.sent = end;
@@ -269,22 +272,23 @@ impl FollowerProgress {
         self.announce_us = None;
     }
 
-    fn is_on_its_way(&mut self, seq: Seq, bytes: u64, is_piece: bool, now: Now) {
+    fn add_in_flight_append(&mut self, seq: Seq, bytes: u64, is_piece: bool, now: Now) {
         if self.in_flight.is_empty() {
             self.progress = now;
-            self.window.begins(now);
+            self.window.on_sending_resumed(now);
         }
         let number = self.number;
         self.in_flight.push_back(InFlightAppend { number, seq, bytes, is_piece, sent: now });
         self.in_flight_bytes += bytes;
     }
 
-    pub fn matched(&mut self, ack: AppendAck, now: Now) {
-        self.moved.is_at(ack.durable.offset + ack.written.offset + ack.incoming);
+    pub fn on_ack(&mut self, ack: AppendAck, now: Now) {
+        self.moved
+            .record_position(ack.durable_tip.offset + ack.written_tip.offset + ack.partial_bytes);
         // Ignores a number that was never used.
-        let number = if ack.number > self.number { 0 } else { ack.number };
-        if ack.durable.seq > self.acked.seq {
-            self.acked = ack.durable;
+        let number = if ack.last_append_number > self.number { 0 } else { ack.last_append_number };
+        if ack.durable_tip.seq > self.acked.seq {
+            self.acked = ack.durable_tip;
             self.progress = now;
         }
         match self.state {
@@ -293,34 +297,34 @@ impl FollowerProgress {
             ReplicationMode::Probing { .. } => self.begin_streaming(&ack, now),
             ReplicationMode::Streaming => {}
         }
-        if ack.durable.seq > self.sent.seq {
-            self.sent = ack.durable;
+        if ack.durable_tip.seq > self.sent.seq {
+            self.sent = ack.durable_tip;
             self.partial = None;
         }
-        self.take_off(ack.durable.seq, number, now);
-        self.check_sent_pieces(&ack, number);
+        self.remove_acknowledged_appends(ack.durable_tip.seq, number, now);
+        self.check_for_lost_pieces(&ack, number);
     }
 
     fn begin_streaming(&mut self, ack: &AppendAck, now: Now) {
         self.state = ReplicationMode::Streaming;
-        self.sent = ack.written;
+        self.sent = ack.written_tip;
         self.commit_sent = Seq(0);
-        if ack.written.seq > ack.durable.seq {
+        if ack.written_tip.seq > ack.durable_tip.seq {
             // The slave has written this, so it is not sent again, but it is not acknowledged yet.
-            let bytes = ack.written.offset - ack.durable.offset;
-            self.is_on_its_way(ack.written.seq, bytes, false, now);
+            let bytes = ack.written_tip.offset - ack.durable_tip.offset;
+            self.add_in_flight_append(ack.written_tip.seq, bytes, false, now);
         }
         let since = self.number + 1;
-        self.partial =
-            (ack.incoming > 0).then_some(PiecewiseSendProgress { upto: ack.incoming, since });
+        self.partial = (ack.partial_bytes > 0)
+            .then_some(PiecewiseSendProgress { upto: ack.partial_bytes, since });
     }
 
-    fn take_off(&mut self, durable: Seq, number: u64, now: Now) {
+    fn remove_acknowledged_appends(&mut self, durable: Seq, number: u64, now: Now) {
         while let Some(first) = self.in_flight.front()
             && (first.seq <= durable || (first.is_piece && first.number <= number))
         {
             let InFlightAppend { bytes, sent, .. } = *first;
-            self.window.acknowledged(bytes, self.in_flight_bytes, sent, now);
+            self.window.resize_on_ack(bytes, self.in_flight_bytes, sent, now);
             self.in_flight_bytes -= bytes;
             self.in_flight.pop_front();
             self.progress = now;
@@ -328,39 +332,39 @@ impl FollowerProgress {
     }
 
     /// Checks the slave's progress on a transaction that is sent in pieces, and arranges to resend what was lost.
-    fn check_sent_pieces(&mut self, ack: &AppendAck, number: u64) {
+    fn check_for_lost_pieces(&mut self, ack: &AppendAck, number: u64) {
         if let Some((last, seq)) = self.finished
             && number >= last
         {
             self.finished = None;
-            if ack.written.seq < seq {
+            if ack.written_tip.seq < seq {
                 // The slave could not verify the transaction, or a piece was lost.
-                return self.probe_again();
+                return self.restart_probing();
             }
         }
         let Some(partial) = self.partial else { return };
-        if ack.written.seq != self.sent.seq {
+        if ack.written_tip.seq != self.sent.seq {
             return;
         }
         let on_its_way =
             self.in_flight.iter().filter(|append| append.is_piece && append.number > number);
         let on_its_way: u64 = on_its_way.map(|append| append.bytes).sum();
         let should_have = partial.upto.saturating_sub(on_its_way);
-        if ack.incoming > partial.upto {
-            self.partial = Some(PiecewiseSendProgress { upto: ack.incoming, ..partial });
-        } else if ack.incoming < should_have && number >= partial.since {
+        if ack.partial_bytes > partial.upto {
+            self.partial = Some(PiecewiseSendProgress { upto: ack.partial_bytes, ..partial });
+        } else if ack.partial_bytes < should_have && number >= partial.since {
             // Pieces after a gap are useless to the slave.
             self.in_flight.retain(|append| !append.is_piece);
             self.in_flight_bytes = self.in_flight.iter().map(|append| append.bytes).sum();
             let since = self.number + 1;
-            self.partial = Some(PiecewiseSendProgress { upto: ack.incoming, since });
+            self.partial = Some(PiecewiseSendProgress { upto: ack.partial_bytes, since });
         }
     }
 
     /// Handles the slave's refusal of append `number` (0: unknown) by probing from `common`, which is in both files.
     /// Returns false, and changes nothing, if that probe is about to be sent or the refused append is older than the
     /// present probing.
-    pub fn mismatched(&mut self, common: Tip, number: u64) -> bool {
+    pub fn on_append_refused(&mut self, common: Tip, number: u64) -> bool {
         match self.state {
             ReplicationMode::Probing { last_probe: None, .. } if self.sent == common => {
                 return false;
@@ -374,28 +378,28 @@ impl FollowerProgress {
             ReplicationMode::Probing { last_probe, .. } if self.sent == common => last_probe,
             _ => None,
         };
-        self.moved.begins_again();
+        self.moved.reset_position();
         self.probe_from(common, last_probe);
         true
     }
 
     /// The slave itself reports that it takes appends from here, so the next probe is not delayed.
-    pub fn restart_from(&mut self, common: Tip) {
+    pub fn probe_at_once_from(&mut self, common: Tip) {
         self.probe_from(common, None);
     }
 
     /// Handles a new connection to the slave. A probe that was sent a moment ago is not repeated; otherwise a lossy
     /// network would get ever more messages.
-    pub fn on_connection(&mut self, now: Now) {
+    pub fn on_reconnected(&mut self, now: Now) {
         match self.state {
             ReplicationMode::Probing { last_probe: Some((at, _)), .. }
                 if now.since_ms(at) < PROBE_PAUSE_MS => {}
-            _ => self.probe_again(),
+            _ => self.restart_probing(),
         }
     }
 
     /// Returns to probing, since it is unknown which of the appends in flight have arrived.
-    fn probe_again(&mut self) {
+    fn restart_probing(&mut self) {
         let from = if self.acked.seq > Seq(0) { self.acked } else { self.sent };
         self.probe_from(from, None);
     }
@@ -414,12 +418,12 @@ impl FollowerProgress {
     }
 
     /// How long to wait for an acknowledgement. The data on its way needs time as well.
-    fn patience_ms(&self) -> u64 {
-        let on_its_way_ms = self.in_flight_bytes * 1000 / self.window.pacing().rate_min.max(1);
-        (STALL_MS + 2 * self.window.last_ms() + on_its_way_ms).min(STALL_MS_MAX)
+    fn ack_timeout_ms(&self) -> u64 {
+        let on_its_way_ms = self.in_flight_bytes * 1000 / self.window.settings().rate_min.max(1);
+        (STALL_MS + 2 * self.window.last_ack_delay_ms() + on_its_way_ms).min(STALL_MS_MAX)
     }
 
-    /// The latest time to call `plan` again, in microseconds of the monotonic clock. None while streaming with nothing
+    /// The latest time to call `plan_next_append` again, in microseconds of the monotonic clock. None while streaming with nothing
     /// in flight and nothing to announce.
     pub fn deadline_us(&self) -> Option<u64> {
         match self.state {
@@ -427,7 +431,7 @@ impl FollowerProgress {
                 last_probe.map_or(0, |(at, tries)| at.mono_us + (PROBE_RETRY_MS << tries) * 1000),
             ),
             ReplicationMode::Streaming => {
-                let stalls_us = self.progress.mono_us + self.patience_ms() * 1000;
+                let stalls_us = self.progress.mono_us + self.ack_timeout_ms() * 1000;
                 let stalls_us = (!self.in_flight.is_empty()).then_some(stalls_us);
                 stalls_us.into_iter().chain(self.announce_us).min()
             }

@@ -7,18 +7,18 @@
 
 use crate::types::{Seq, Tip};
 
-pub const POINTS_MAX: usize = 32;
+pub const POINTS_PER_MESSAGE_MAX: usize = 32;
 /// The ends of this many of the newest transactions are all sent. Older ones are only sampled.
-const DENSE: u64 = 8;
+const UNSAMPLED_NEWEST_SEQS: u64 = 8;
 
 /// The seqs to send first, newest first, for a file that reaches from `seal` to `tip`.
-pub fn coarse(seal: Seq, tip: Seq) -> Vec<Seq> {
+pub fn coarse_sample_seqs(seal: Seq, tip: Seq) -> Vec<Seq> {
     let mut seqs = Vec::new();
     let mut at = tip.0;
     let mut stride = 1;
-    while at > seal.0 && seqs.len() + 1 < POINTS_MAX {
+    while at > seal.0 && seqs.len() + 1 < POINTS_PER_MESSAGE_MAX {
         seqs.push(Seq(at));
-        if tip.0 - at >= DENSE {
+        if tip.0 - at >= UNSAMPLED_NEWEST_SEQS {
             stride *= 2;
         }
         at = at.saturating_sub(stride);
@@ -30,9 +30,9 @@ pub fn coarse(seal: Seq, tip: Seq) -> Vec<Seq> {
 /// The seqs to send between a match and the mismatch above it, newest first. The mismatch itself is the first, and the
 /// match the last. The other node checks each message on its own: if all points between them match, it needs the
 /// mismatch to say where to cut.
-pub fn fine(matched: Seq, mismatch: Seq) -> Vec<Seq> {
+pub fn sample_seqs_between(matched: Seq, mismatch: Seq) -> Vec<Seq> {
     let between = mismatch.0.saturating_sub(matched.0 + 1);
-    let count = between.min(POINTS_MAX as u64 - 2);
+    let count = between.min(POINTS_PER_MESSAGE_MAX as u64 - 2);
     let mut seqs = vec![mismatch];
     seqs.extend((1..=count).rev().map(|i| Seq(matched.0 + (i * between).div_ceil(count))));
     seqs.push(matched);
@@ -47,7 +47,7 @@ pub struct NewestMatchingPoint {
 }
 
 /// Returns the first of `points`, which are ordered newest first, that is in the file; `None` if none is.
-pub fn newest_match<E>(
+pub fn find_newest_common_point<E>(
     points: &[Tip],
     mut is_mine: impl FnMut(&Tip) -> Result<bool, E>,
 ) -> Result<Option<NewestMatchingPoint>, E> {
@@ -73,11 +73,14 @@ mod tests {
 
     /// Two histories separate after `fork`. Counts the messages until exactly this is found.
     fn rounds_to_find(seal: u64, tip: u64, fork: u64) -> (Seq, u32) {
-        let mut shown = coarse(Seq(seal), Seq(tip));
+        let mut shown = coarse_sample_seqs(Seq(seal), Seq(tip));
         for round in 1.. {
             let points: Vec<Tip> = shown.iter().map(|seq| point(*seq, fork)).collect();
-            assert!(points.len() <= POINTS_MAX && points.is_sorted_by(|a, b| a.seq > b.seq));
-            let found = newest_match(&points, |tip| Ok::<_, ()>(tip.chain == Chain::ZERO));
+            assert!(
+                points.len() <= POINTS_PER_MESSAGE_MAX && points.is_sorted_by(|a, b| a.seq > b.seq)
+            );
+            let found =
+                find_newest_common_point(&points, |tip| Ok::<_, ()>(tip.chain == Chain::ZERO));
             let found = found.unwrap().expect("the seal is common");
             let mismatch = found.newer_mismatch.map_or(Seq(tip + 1), |tip| tip.seq);
             if mismatch == found.point.seq.next() {
@@ -85,7 +88,7 @@ mod tests {
             }
             let mismatch =
                 found.newer_mismatch.expect("the tip was shown, and something above the match").seq;
-            shown = fine(found.point.seq, mismatch);
+            shown = sample_seqs_between(found.point.seq, mismatch);
         }
         unreachable!()
     }

@@ -96,7 +96,7 @@ impl QuorumAckTracker {
 
     /// Records that `voter` has everything up to `seq` durably, with the master's chain, in this epoch. Returns false
     /// if the node is not a voter, or has already acknowledged that much.
-    pub fn acked(&mut self, voter: NodeId, seq: Seq) -> bool {
+    pub fn record_ack(&mut self, voter: NodeId, seq: Seq) -> bool {
         match self.acked.get_mut(&voter) {
             Some(known) if *known < Some(seq) => {
                 *known = Some(seq);
@@ -107,39 +107,41 @@ impl QuorumAckTracker {
     }
 
     /// What this voter has durably; None before its first acknowledgement in this epoch.
-    pub fn of(&self, voter: NodeId) -> Option<Seq> {
+    pub fn durable_seq_of(&self, voter: NodeId) -> Option<Seq> {
         self.acked.get(&voter).copied().flatten()
     }
 
     /// The newest committed transaction, once this epoch has committed anything.
-    pub fn committed(&self) -> Option<Seq> {
+    pub fn committed_seq(&self) -> Option<Seq> {
         let needed = majority(self.acked.len()) - usize::from(mutant!(CommitBelowMajority));
-        self.have(needed).filter(|seq| self.is_own(*seq))
+        self.newest_seq_held_by(needed).filter(|seq| self.is_of_current_epoch(*seq))
     }
 
     /// The newest transaction whose client may be told that it is stored. None before the epoch has committed its
     /// start. It can be older than the committed one (`All`) or newer (`Local`).
-    pub fn acknowledged(&self, durability: Durability, master: NodeId) -> Option<Seq> {
-        let committed = self.committed()?;
+    pub fn acknowledged_seq(&self, durability: Durability, master: NodeId) -> Option<Seq> {
+        let committed = self.committed_seq()?;
         match durability {
             Durability::Majority => Some(committed),
             Durability::All if mutant!(AllIsMajority) => Some(committed),
-            Durability::All => self.have(self.acked.len()).filter(|seq| self.is_own(*seq)),
-            Durability::Local => self.of(master).max(Some(committed)),
+            Durability::All => self
+                .newest_seq_held_by(self.acked.len())
+                .filter(|seq| self.is_of_current_epoch(*seq)),
+            Durability::Local => self.durable_seq_of(master).max(Some(committed)),
         }
     }
 
-    pub fn lacking(&self, seq: Seq) -> impl Iterator<Item = NodeId> {
+    pub fn voters_lacking(&self, seq: Seq) -> impl Iterator<Item = NodeId> {
         self.acked.iter().filter(move |(_, acked)| **acked < Some(seq)).map(|(voter, _)| *voter)
     }
 
-    fn have(&self, voters: usize) -> Option<Seq> {
+    fn newest_seq_held_by(&self, voters: usize) -> Option<Seq> {
         let mut acked: Vec<Option<Seq>> = self.acked.values().copied().collect();
         acked.sort_unstable();
         acked.get(acked.len().checked_sub(voters)?).copied().flatten()
     }
 
-    fn is_own(&self, seq: Seq) -> bool {
+    fn is_of_current_epoch(&self, seq: Seq) -> bool {
         seq >= self.start || mutant!(CommitByCounting)
     }
 }
@@ -155,31 +157,31 @@ mod tests {
     #[test]
     fn two_of_three_commit() {
         let mut quorum = three();
-        quorum.acked(NodeId(1), Seq(12));
-        assert_eq!(quorum.committed(), None);
-        quorum.acked(NodeId(3), Seq(11));
-        assert_eq!(quorum.committed(), Some(Seq(11)));
+        quorum.record_ack(NodeId(1), Seq(12));
+        assert_eq!(quorum.committed_seq(), None);
+        quorum.record_ack(NodeId(3), Seq(11));
+        assert_eq!(quorum.committed_seq(), Some(Seq(11)));
     }
 
     #[test]
     fn the_acknowledged_position_follows_the_setting_once_the_epoch_is_open() {
         let marks = |quorum: &QuorumAckTracker| {
             let all = [Durability::Majority, Durability::All, Durability::Local];
-            all.map(|durability| quorum.acknowledged(durability, NodeId(1)).map(|seq| seq.0))
+            all.map(|durability| quorum.acknowledged_seq(durability, NodeId(1)).map(|seq| seq.0))
         };
         let mut quorum = three();
-        quorum.acked(NodeId(1), Seq(12));
+        quorum.record_ack(NodeId(1), Seq(12));
         assert_eq!(marks(&quorum), [None; 3], "the start is on one disk");
-        quorum.acked(NodeId(3), Seq(11));
+        quorum.record_ack(NodeId(3), Seq(11));
         assert_eq!(marks(&quorum), [Some(11), None, Some(12)]);
-        quorum.acked(NodeId(2), Seq(9));
+        quorum.record_ack(NodeId(2), Seq(9));
         assert_eq!(marks(&quorum), [Some(11), None, Some(12)], "9 is of an earlier epoch");
-        assert_eq!(quorum.lacking(Seq(11)).collect::<Vec<_>>(), [NodeId(2)]);
-        quorum.acked(NodeId(2), Seq(10));
+        assert_eq!(quorum.voters_lacking(Seq(11)).collect::<Vec<_>>(), [NodeId(2)]);
+        quorum.record_ack(NodeId(2), Seq(10));
         assert_eq!(marks(&quorum), [Some(11), Some(10), Some(12)]);
         // The other voters have it, but the master's own disk is slow.
-        quorum.acked(NodeId(2), Seq(14));
-        quorum.acked(NodeId(3), Seq(14));
+        quorum.record_ack(NodeId(2), Seq(14));
+        quorum.record_ack(NodeId(3), Seq(14));
         assert_eq!(marks(&quorum), [Some(14), Some(12), Some(14)]);
     }
 
@@ -188,11 +190,11 @@ mod tests {
         for voters in [1, 2] {
             let mut quorum = QuorumAckTracker::new((1..=voters).map(NodeId), Seq(10));
             for voter in 1..=voters {
-                quorum.acked(NodeId(voter), Seq(9 + voter));
-                let all = quorum.acknowledged(Durability::All, NodeId(1));
-                assert_eq!(all, quorum.acknowledged(Durability::Majority, NodeId(1)));
+                quorum.record_ack(NodeId(voter), Seq(9 + voter));
+                let all = quorum.acknowledged_seq(Durability::All, NodeId(1));
+                assert_eq!(all, quorum.acknowledged_seq(Durability::Majority, NodeId(1)));
             }
-            assert_eq!(quorum.committed(), Some(Seq(10)));
+            assert_eq!(quorum.committed_seq(), Some(Seq(10)));
         }
     }
 
@@ -200,26 +202,26 @@ mod tests {
     fn copies_of_an_earlier_epoch_do_not_commit_it() {
         let mut quorum = three();
         for voter in 1..=3 {
-            quorum.acked(NodeId(voter), Seq(9));
+            quorum.record_ack(NodeId(voter), Seq(9));
         }
-        assert_eq!(quorum.committed(), None);
-        assert_eq!(quorum.acknowledged(Durability::Local, NodeId(1)), None);
+        assert_eq!(quorum.committed_seq(), None);
+        assert_eq!(quorum.acknowledged_seq(Durability::Local, NodeId(1)), None);
     }
 
     #[test]
     fn only_voters_and_progress_count() {
         let mut quorum = three();
-        assert!(!quorum.acked(NodeId(4), Seq(99)));
-        assert!(quorum.acked(NodeId(1), Seq(11)));
-        assert!(!quorum.acked(NodeId(1), Seq(10)));
-        assert_eq!(quorum.of(NodeId(1)), Some(Seq(11)));
+        assert!(!quorum.record_ack(NodeId(4), Seq(99)));
+        assert!(quorum.record_ack(NodeId(1), Seq(11)));
+        assert!(!quorum.record_ack(NodeId(1), Seq(10)));
+        assert_eq!(quorum.durable_seq_of(NodeId(1)), Some(Seq(11)));
     }
 
     #[test]
     fn a_single_voter_commits_the_same_way() {
         let mut quorum = QuorumAckTracker::new([NodeId(1)], Seq(1));
-        assert_eq!(quorum.committed(), None);
-        quorum.acked(NodeId(1), Seq(1));
-        assert_eq!(quorum.committed(), Some(Seq(1)));
+        assert_eq!(quorum.committed_seq(), None);
+        quorum.record_ack(NodeId(1), Seq(1));
+        assert_eq!(quorum.committed_seq(), Some(Seq(1)));
     }
 }

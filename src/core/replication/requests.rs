@@ -37,12 +37,12 @@ pub struct ReplyEnvelope {
     pub answer: MasterAnswer,
 }
 
-pub(crate) fn put_request(request: RequestEnvelope) -> pb::ClientRequest {
+pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
     let RequestEnvelope { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask {
         RequestToMaster::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
         RequestToMaster::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
-        RequestToMaster::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
+        RequestToMaster::Commit(commit) => PbAsk::Commit(encode_commit(&commit)),
         RequestToMaster::CommitAgain { commit_id, copy } => {
             let commit_id = Bytes::copy_from_slice(&commit_id.0);
             PbAsk::Commit(pb::Commit { commit_id, again: true, copy, ..pb::Commit::default() })
@@ -52,7 +52,7 @@ pub(crate) fn put_request(request: RequestEnvelope) -> pb::ClientRequest {
         }
         RequestToMaster::Turn(turn) => PbAsk::Reserve(pb::Reserve {
             session: turn.session,
-            touched: put_touched(turn.objects.as_ref()),
+            touched: encode_touched_oids(turn.objects.as_ref()),
             has_touched: turn.objects.is_some(),
             hold_ms: turn.hold_ms,
             is_for_commit: turn.kind == TurnKind::Commit,
@@ -74,7 +74,7 @@ pub(crate) fn put_request(request: RequestEnvelope) -> pb::ClientRequest {
     pb::ClientRequest { epoch: epoch.0, boot: boot.0, incarnation, id, ask: Some(ask) }
 }
 
-fn put_commit(commit: &ForwardedCommit) -> pb::Commit {
+fn encode_commit(commit: &ForwardedCommit) -> pb::Commit {
     let record =
         |(oid, record): &(Oid, Bytes)| pb::ObjectRecord { oid: oid.0, record: record.clone() };
     pb::Commit {
@@ -85,7 +85,7 @@ fn put_commit(commit: &ForwardedCommit) -> pb::Commit {
         ahead_seq: commit.ahead.map_or(0, |(_, seq)| seq.0),
         records: commit.records.iter().map(record).collect(),
         has_touched: commit.touched.is_some(),
-        touched: put_touched(commit.touched.as_ref()),
+        touched: encode_touched_oids(commit.touched.as_ref()),
         again: false,
         copy: 0,
         claimed: commit.claimed.iter().map(|oid| oid.0).collect(),
@@ -93,48 +93,48 @@ fn put_commit(commit: &ForwardedCommit) -> pb::Commit {
     }
 }
 
-fn put_touched(touched: Option<&RoaringTreemap>) -> Bytes {
-    touched.map(put_oid_set).unwrap_or_default()
+fn encode_touched_oids(touched: Option<&RoaringTreemap>) -> Bytes {
+    touched.map(encode_oid_set).unwrap_or_default()
 }
 
-fn touched(has: bool, bytes: &[u8]) -> Result<Option<RoaringTreemap>, WireError> {
-    has.then(|| oid_set(bytes)).transpose()
+fn decode_touched_oids(has: bool, bytes: &[u8]) -> Result<Option<RoaringTreemap>, WireError> {
+    has.then(|| decode_oid_set(bytes)).transpose()
 }
 
-pub(crate) fn put_oid_set(oids: &RoaringTreemap) -> Bytes {
+pub(crate) fn encode_oid_set(oids: &RoaringTreemap) -> Bytes {
     let mut bytes = Vec::with_capacity(oids.serialized_size());
     oids.serialize_into(&mut bytes).expect("writing to memory");
     bytes.into()
 }
 
-pub(crate) fn oid_set(bytes: &[u8]) -> Result<RoaringTreemap, WireError> {
+pub(crate) fn decode_oid_set(bytes: &[u8]) -> Result<RoaringTreemap, WireError> {
     RoaringTreemap::deserialize_from(bytes).map_err(|error| WireError::Oids(error.to_string()))
 }
 
 pub(crate) fn put_still_cached(cached: &RemovedOidsStillCached) -> pb::StillCached {
-    pb::StillCached { generation: cached.generation.0, oids: put_oid_set(&cached.oids) }
+    pb::StillCached { generation: cached.generation.0, oids: encode_oid_set(&cached.oids) }
 }
 
 pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<RemovedOidsStillCached, WireError> {
     Ok(RemovedOidsStillCached {
         generation: Generation(cached.generation),
-        oids: oid_set(&cached.oids)?,
+        oids: decode_oid_set(&cached.oids)?,
     })
 }
 
-pub fn request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError> {
+pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError> {
     let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
         PbAsk::Sync(pb::Sync { sender_confirms: false }) => RequestToMaster::Sync,
         PbAsk::Sync(pb::Sync { sender_confirms: true }) => RequestToMaster::ConfirmedSync,
         PbAsk::Commit(commit) if commit.again => RequestToMaster::CommitAgain {
-            commit_id: wire::commit_id(&commit.commit_id)?,
+            commit_id: wire::decode_commit_id(&commit.commit_id)?,
             copy: commit.copy,
         },
-        PbAsk::Commit(commit) => RequestToMaster::Commit(Arc::new(get_commit(commit)?)),
+        PbAsk::Commit(commit) => RequestToMaster::Commit(Arc::new(decode_commit(commit)?)),
         PbAsk::NewOids(wanted) => {
             RequestToMaster::NewOids { session: wanted.session, count: wanted.count }
         }
-        PbAsk::Reserve(turn) => RequestToMaster::Turn(get_turn(&turn)?),
+        PbAsk::Reserve(turn) => RequestToMaster::Turn(decode_turn_request(&turn)?),
         PbAsk::Release(turn) => RequestToMaster::Release { session: turn.session },
         PbAsk::FirstRoot(wanted) => RequestToMaster::FirstRoot { session: wanted.session },
         PbAsk::FreeSession(gone) => RequestToMaster::FreeSession { session: gone.session },
@@ -153,42 +153,42 @@ pub fn request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError>
     })
 }
 
-fn get_turn(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
+fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
     // Before 0.5.0, a commit turn was one without a length.
     let is_for_commit = turn.is_for_commit || turn.hold_ms == 0;
     Ok(TurnRequest {
         session: turn.session,
         kind: if is_for_commit { TurnKind::Commit } else { TurnKind::Attempt },
         hold_ms: turn.hold_ms,
-        objects: touched(turn.has_touched, &turn.touched)?,
+        objects: decode_touched_oids(turn.has_touched, &turn.touched)?,
         changes_after: turn.changes_after.map(Seq),
         thread: turn.thread.map(ClientThread),
     })
 }
 
-fn get_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
+fn decode_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
     let records =
         commit.records.into_iter().map(|object| (Oid(object.oid), object.record)).collect();
     let ahead =
         (commit.ahead_seq != 0).then_some((Epoch(commit.ahead_epoch), Seq(commit.ahead_seq)));
     Ok(ForwardedCommit {
-        commit_id: wire::commit_id(&commit.commit_id)?,
+        commit_id: wire::decode_commit_id(&commit.commit_id)?,
         session: commit.session,
         base: Seq(commit.base_seq),
         ahead,
         records: Arc::new(records),
-        touched: touched(commit.has_touched, &commit.touched)?,
+        touched: decode_touched_oids(commit.has_touched, &commit.touched)?,
         claimed: commit.claimed.into_iter().map(Oid).collect(),
         thread: commit.thread.map(ClientThread),
     })
 }
 
-pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
+pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
     let ReplyEnvelope { epoch, boot, id, answer } = reply;
     let copy = if let MasterAnswer::SendRecords { copy } = answer { copy } else { 0 };
     let tail = match &answer {
         MasterAnswer::Turn(TurnGrant { tail: Some(tail), .. }) => {
-            Some(pb::Tail { epoch: tail.epoch.0, oids: put_oid_set(&tail.oids) })
+            Some(pb::Tail { epoch: tail.epoch.0, oids: encode_oid_set(&tail.oids) })
         }
         _ => None,
     };
@@ -222,13 +222,13 @@ pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
     pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer), copy, tail }
 }
 
-fn get_grant(seq: Seq, tail: Option<pb::Tail>) -> Result<TurnGrant, WireError> {
+fn decode_turn_grant(seq: Seq, tail: Option<pb::Tail>) -> Result<TurnGrant, WireError> {
     let Some(tail) = tail else { return Ok(TurnGrant { seq, tail: None }) };
-    let tail = UncommittedTail { epoch: Epoch(tail.epoch), seq, oids: oid_set(&tail.oids)? };
+    let tail = UncommittedTail { epoch: Epoch(tail.epoch), seq, oids: decode_oid_set(&tail.oids)? };
     Ok(TurnGrant { seq, tail: Some(tail) })
 }
 
-pub fn reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
+pub fn decode_reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
     let oids = |numbers: Vec<u64>| numbers.into_iter().map(Oid).collect();
     let answer = match reply.answer.ok_or(WireError::Missing("the content of a reply"))? {
         PbAnswer::SyncedSeq(seq) => MasterAnswer::Synced(Seq(seq)),
@@ -240,7 +240,7 @@ pub fn reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
         PbAnswer::SendTouched(_) => MasterAnswer::SendTouched,
         PbAnswer::SendRecords(_) => MasterAnswer::SendRecords { copy: reply.copy },
         PbAnswer::Oids(grant) => MasterAnswer::Oids(oids(grant.oids)),
-        PbAnswer::ReservedSeq(seq) => MasterAnswer::Turn(get_grant(Seq(seq), reply.tail)?),
+        PbAnswer::ReservedSeq(seq) => MasterAnswer::Turn(decode_turn_grant(Seq(seq), reply.tail)?),
         PbAnswer::StillWaiting(_) => MasterAnswer::StillWaiting,
         PbAnswer::RootSeq(seq) => MasterAnswer::Root(Seq(seq)),
         PbAnswer::Refused(why) => MasterAnswer::Refused(why),
@@ -308,7 +308,7 @@ mod tests {
         let (epoch, boot) = (Epoch(1), BootId(2));
         for (id, ask) in (0..).zip(asks) {
             let sent = RequestEnvelope { epoch, boot, incarnation: id % 2, id, ask };
-            assert_eq!(request(put_request(sent.clone())), Ok(sent));
+            assert_eq!(decode_request(encode_request(sent.clone())), Ok(sent));
         }
         let answers = [
             MasterAnswer::Synced(Seq(1)),
@@ -331,20 +331,20 @@ mod tests {
         ];
         for (id, answer) in (0..).zip(answers) {
             let sent = ReplyEnvelope { epoch, boot, id, answer };
-            assert_eq!(reply(put_reply(sent.clone())), Ok(sent));
+            assert_eq!(decode_reply(encode_reply(sent.clone())), Ok(sent));
         }
     }
 
     #[test]
     fn invalid_requests_and_replies_are_refused() {
         let empty = pb::ClientRequest::default();
-        assert_eq!(request(empty), Err(WireError::Missing("the content of a request")));
+        assert_eq!(decode_request(empty), Err(WireError::Missing("the content of a request")));
         let short = pb::Commit { commit_id: vec![1; 15].into(), ..pb::Commit::default() };
         let short = pb::ClientRequest { ask: Some(PbAsk::Commit(short)), ..Default::default() };
-        assert!(matches!(request(short), Err(WireError::Length { len: 15, .. })));
+        assert!(matches!(decode_request(short), Err(WireError::Length { len: 15, .. })));
         let turn =
             pb::Reserve { touched: vec![7; 5].into(), has_touched: true, ..Default::default() };
         let garbage = pb::ClientRequest { ask: Some(PbAsk::Reserve(turn)), ..Default::default() };
-        assert!(matches!(request(garbage), Err(WireError::Oids(_))));
+        assert!(matches!(decode_request(garbage), Err(WireError::Oids(_))));
     }
 }

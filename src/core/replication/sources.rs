@@ -22,12 +22,12 @@ use crate::delays::{
 use crate::types::{NodeId, Now};
 
 /// Limits for blocks that are requested or being written: in total, and for each source.
-const UNDER_WAY_MAX: usize = 6;
-const OF_ONE_MAX: usize = 3;
+const BLOCKS_IN_FLIGHT_MAX: usize = 6;
+const REQUESTS_PER_SOURCE_MAX: usize = 3;
 /// After this many questions without an answer, a node counts as not having the base.
-const PROBES_MAX: u32 = 3;
+const UNANSWERED_PROBES_MAX: u32 = 3;
 /// A source that lacks this many blocks in succession does not have the base.
-const ABSENT_MAX: u32 = 3;
+const ABSENT_BLOCKS_IN_A_ROW_MAX: u32 = 3;
 
 /// The members that may have the base.
 #[derive(Serialize, Deserialize)]
@@ -70,14 +70,14 @@ impl BaseFetchSources {
     }
 
     /// Begins a new attempt: all members are asked again. Refusals stay in force.
-    pub fn begin_again(&mut self) {
+    pub fn reset_for_new_attempt(&mut self) {
         for source in self.peers.values_mut() {
             let FetchSourceHealth { refused_until_us, refusals, .. } = *source;
             *source = FetchSourceHealth { refused_until_us, refusals, ..FetchSourceHealth::new() };
         }
     }
 
-    pub fn probe(&mut self, now: Now) -> Vec<NodeId> {
+    pub fn take_peers_to_probe(&mut self, now: Now) -> Vec<NodeId> {
         let due = |source: &FetchSourceHealth| {
             source.has != Some(true) && source.probed.is_due(SOURCE_PROBE_AGAIN_MS, now)
         };
@@ -98,7 +98,7 @@ impl BaseFetchSources {
     }
 
     /// The connection to this peer was opened or closed. Requests may be lost, and it may be another process.
-    pub fn on_connection(&mut self, peer: NodeId, up: bool) {
+    pub fn on_connection_changed(&mut self, peer: NodeId, up: bool) {
         if let Some(source) = self.peers.get_mut(&peer) {
             source.has = source.has.filter(|has| *has && up);
             source.probed.reset();
@@ -107,7 +107,7 @@ impl BaseFetchSources {
     }
 
     /// The sources that have the base and are not refused, with the master last.
-    pub fn usable(&self, now: Now) -> Vec<NodeId> {
+    pub fn usable_sources(&self, now: Now) -> Vec<NodeId> {
         let usable = |source: &FetchSourceHealth| {
             source.has == Some(true) && source.refused_until_us <= now.mono_us
         };
@@ -118,26 +118,26 @@ impl BaseFetchSources {
     }
 
     /// Whether no member has the base, as far as they answer. A refused source may be usable again later.
-    pub fn is_hopeless(&self) -> bool {
+    pub fn all_lack_base_or_are_silent(&self) -> bool {
         self.peers.values().all(|source| match source.has {
             Some(has) => !has,
-            None => source.probes >= PROBES_MAX,
+            None => source.probes >= UNANSWERED_PROBES_MAX,
         })
     }
 
     /// Whether every member has said that it does not have the base. A missing answer does not count.
-    pub fn all_lack_it(&self) -> bool {
+    pub fn all_report_lacking_base(&self) -> bool {
         self.peers.values().all(|source| source.has == Some(false))
     }
 
-    pub fn lacks(&mut self, peer: NodeId) {
+    pub fn mark_as_lacking_base(&mut self, peer: NodeId) {
         if let Some(source) = self.peers.get_mut(&peer) {
             source.has = Some(false);
         }
     }
 
     /// The peer sent wrong data. Returns for how many milliseconds it is not asked.
-    pub fn refuse(&mut self, peer: NodeId, now: Now) -> u64 {
+    pub fn ban_for_wrong_data(&mut self, peer: NodeId, now: Now) -> u64 {
         let Some(source) = self.peers.get_mut(&peer) else { return 0 };
         let ms = (SOURCE_REFUSED_MS << source.refusals.min(10)).min(SOURCE_REFUSED_MS_MAX);
         source.refusals += 1;
@@ -145,7 +145,7 @@ impl BaseFetchSources {
         ms
     }
 
-    fn heard(&mut self, peer: NodeId, now: Now) {
+    fn record_reply_time(&mut self, peer: NodeId, now: Now) {
         if let Some(source) = self.peers.get_mut(&peer) {
             source.heard = Some(now);
             source.patience_ms = SOURCE_PATIENCE_MS;
@@ -153,14 +153,14 @@ impl BaseFetchSources {
     }
 
     /// Whether the peer has been silent for too long since it was asked at `requested_at`.
-    pub fn is_silent(&self, peer: NodeId, requested_at: Now, now: Now) -> bool {
+    pub fn has_timed_out(&self, peer: NodeId, requested_at: Now, now: Now) -> bool {
         self.peers.get(&peer).is_none_or(|source| {
             let since = source.heard.map_or(requested_at, |heard| heard.max(requested_at));
             now.since_ms(since) >= source.patience_ms
         })
     }
 
-    pub fn was_silent(&mut self, peer: NodeId) {
+    pub fn double_reply_timeout(&mut self, peer: NodeId) {
         if let Some(source) = self.peers.get_mut(&peer) {
             source.patience_ms = (2 * source.patience_ms).min(SOURCE_PATIENCE_MS_MAX);
         }
@@ -181,9 +181,9 @@ enum BlockFetchState {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BlockFetchRequest {
-    pub of: NodeId,
-    pub block: u64,
-    pub elsewhere: bool,
+    pub source: NodeId,
+    pub block_index: u64,
+    pub has_failed_elsewhere: bool,
 }
 
 /// Which blocks are here, and which are requested.
@@ -227,11 +227,11 @@ impl BlockFetchScheduler {
         now: Now,
         len: impl Fn(u64) -> u64,
     ) -> Option<BlockFetchRequest> {
-        if self.under_way.len() >= UNDER_WAY_MAX || now.mono_us < self.next_at_us {
+        if self.under_way.len() >= BLOCKS_IN_FLIGHT_MAX || now.mono_us < self.next_at_us {
             return None;
         }
-        let block = self.first_missing()?;
-        let of = self.whom(block, sources, now)?;
+        let block = self.first_missing_block()?;
+        let of = self.choose_source(block, sources, now)?;
         self.again.remove(&block);
         self.under_way.insert(block);
         self.blocks[block] = BlockFetchState::Asked { of, at: now };
@@ -239,19 +239,19 @@ impl BlockFetchScheduler {
             let from = self.next_at_us.max(now.mono_us.saturating_sub(100_000));
             self.next_at_us = from + len(block as u64) * 1_000_000 / max.max(1);
         }
-        let elsewhere = self.failed.contains_key(&block);
-        Some(BlockFetchRequest { of, block: block as u64, elsewhere })
+        let has_failed_elsewhere = self.failed.contains_key(&block);
+        Some(BlockFetchRequest { source: of, block_index: block as u64, has_failed_elsewhere })
     }
 
     /// The time at which the rate limit allows `next` to request another block. None if there is no rate limit, no
     /// block is left to request, or the greatest number of requests is under way.
-    pub fn due_us(&self) -> Option<u64> {
-        let waits = self.under_way.len() < UNDER_WAY_MAX
+    pub fn next_request_due_us(&self) -> Option<u64> {
+        let waits = self.under_way.len() < BLOCKS_IN_FLIGHT_MAX
             && self.have + self.under_way.len() < self.blocks.len();
         (waits && self.bytes_per_s_max.is_some()).then_some(self.next_at_us)
     }
 
-    fn first_missing(&mut self) -> Option<usize> {
+    fn first_missing_block(&mut self) -> Option<usize> {
         if let Some(block) = self.again.first() {
             return Some(*block);
         }
@@ -263,8 +263,13 @@ impl BlockFetchScheduler {
 
     /// The source with the fewest open requests that has not failed to provide this block, the master only if there is
     /// no other. If all have failed, all are tried again.
-    fn whom(&mut self, block: usize, sources: &BaseFetchSources, now: Now) -> Option<NodeId> {
-        let usable = sources.usable(now);
+    fn choose_source(
+        &mut self,
+        block: usize,
+        sources: &BaseFetchSources,
+        now: Now,
+    ) -> Option<NodeId> {
+        let usable = sources.usable_sources(now);
         if let Some(failed) = self.failed.get(&block)
             && usable.iter().all(|id| failed.contains(id))
         {
@@ -274,11 +279,11 @@ impl BlockFetchScheduler {
         let able = |id: &NodeId| failed.is_none_or(|peers| !peers.contains(id));
         let able: Vec<NodeId> = usable.into_iter().filter(able).collect();
         let free = able.iter().filter(|id| able.len() == 1 || Some(**id) != sources.master);
-        let (busy, of) = free.map(|id| (self.asked_of(*id), *id)).min()?;
-        (busy < OF_ONE_MAX).then_some(of)
+        let (busy, of) = free.map(|id| (self.open_request_count(*id), *id)).min()?;
+        (busy < REQUESTS_PER_SOURCE_MAX).then_some(of)
     }
 
-    fn asked_of(&self, peer: NodeId) -> usize {
+    fn open_request_count(&self, peer: NodeId) -> usize {
         let of = |block: &&usize| matches!(self.blocks[**block], BlockFetchState::Asked { of, .. } if of == peer);
         self.under_way.iter().filter(of).count()
     }
@@ -291,12 +296,12 @@ impl BlockFetchScheduler {
         block: u64,
         now: Now,
     ) -> bool {
-        sources.heard(from, now);
+        sources.record_reply_time(from, now);
         let block = self.blocks.get(block as usize);
         matches!(block, Some(BlockFetchState::Missing | BlockFetchState::Asked { .. }))
     }
 
-    pub fn proved(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
+    pub fn on_block_verified(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
         if let Some(source) = sources.peers.get_mut(&from) {
             source.absent = 0;
         }
@@ -306,7 +311,7 @@ impl BlockFetchScheduler {
         self.blocks[block] = BlockFetchState::Writing;
     }
 
-    pub fn written(&mut self, block: u64) {
+    pub fn on_block_written(&mut self, block: u64) {
         let block = block as usize;
         if self.under_way.remove(&block) {
             self.blocks[block] = BlockFetchState::Have;
@@ -316,42 +321,42 @@ impl BlockFetchScheduler {
     }
 
     /// The data that `from` sent does not match this block's hash. All its requests go to other sources.
-    pub fn bad(&mut self, from: NodeId, block: u64) {
-        self.failed_to_give(from, block);
-        self.give_back_all_of(from, true);
+    pub fn on_corrupt_block(&mut self, from: NodeId, block: u64) {
+        self.record_failed_source(from, block);
+        self.requeue_requests_to(from, true);
     }
 
-    pub fn absent(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
-        self.failed_to_give(from, block);
+    pub fn on_block_absent(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
+        self.record_failed_source(from, block);
         let Some(source) = sources.peers.get_mut(&from) else { return };
         source.absent += 1;
-        if source.absent >= ABSENT_MAX {
+        if source.absent >= ABSENT_BLOCKS_IN_A_ROW_MAX {
             source.absent = 0;
             source.has = Some(false);
-            self.give_back_all_of(from, true);
+            self.requeue_requests_to(from, true);
         }
     }
 
-    fn failed_to_give(&mut self, from: NodeId, block: u64) {
+    fn record_failed_source(&mut self, from: NodeId, block: u64) {
         let block = block as usize;
         self.failed.entry(block).or_default().insert(from);
         if matches!(self.blocks[block], BlockFetchState::Asked { of, .. } if of == from) {
-            self.give_back(block);
+            self.requeue_block(block);
         }
     }
 
-    fn give_back(&mut self, block: usize) {
+    fn requeue_block(&mut self, block: usize) {
         self.blocks[block] = BlockFetchState::Missing;
         self.under_way.remove(&block);
         self.again.insert(block);
     }
 
     /// Frees the requests to this peer for other sources. `failed` says that it could not provide the blocks.
-    pub fn give_back_all_of(&mut self, peer: NodeId, failed: bool) {
+    pub fn requeue_requests_to(&mut self, peer: NodeId, failed: bool) {
         let is_requested = |block: &usize| matches!(self.blocks[*block], BlockFetchState::Asked { of, .. } if of == peer);
         let requested: Vec<usize> = self.under_way.iter().copied().filter(is_requested).collect();
         for block in requested {
-            self.give_back(block);
+            self.requeue_block(block);
             if failed {
                 self.failed.entry(block).or_default().insert(peer);
             }
@@ -359,9 +364,13 @@ impl BlockFetchScheduler {
     }
 
     /// Frees the requests to sources that were silent for too long. Returns these sources.
-    pub fn expire(&mut self, sources: &mut BaseFetchSources, now: Now) -> Vec<NodeId> {
+    pub fn requeue_timed_out_requests(
+        &mut self,
+        sources: &mut BaseFetchSources,
+        now: Now,
+    ) -> Vec<NodeId> {
         let silent = |block: &usize| match self.blocks[*block] {
-            BlockFetchState::Asked { of, at } if sources.is_silent(of, at, now) => {
+            BlockFetchState::Asked { of, at } if sources.has_timed_out(of, at, now) => {
                 Some((*block, of))
             }
             _ => None,
@@ -369,10 +378,10 @@ impl BlockFetchScheduler {
         let expired: Vec<(usize, NodeId)> = self.under_way.iter().filter_map(silent).collect();
         let mut silent_peers = BTreeSet::new();
         for (block, of) in expired {
-            self.failed_to_give(of, block as u64);
+            self.record_failed_source(of, block as u64);
             silent_peers.insert(of);
         }
-        silent_peers.iter().for_each(|peer| sources.was_silent(*peer));
+        silent_peers.iter().for_each(|peer| sources.double_reply_timeout(*peer));
         silent_peers.into_iter().collect()
     }
 }

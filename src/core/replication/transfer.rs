@@ -15,7 +15,7 @@ use crate::work;
 
 /// A node takes no commit of more than 1 GiB (`durus::TRANSACTION_BYTES_MOST`), and in a file a transaction is only a
 /// little longer. So a longer one cannot exist.
-const BYTES_MAX: u64 = 2 << 30;
+const TRANSACTION_BYTES_MAX: u64 = 2 << 30;
 
 /// How transfers are divided and paced. The simulator uses smaller numbers than production.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -59,10 +59,10 @@ pub(crate) struct TransactionKey {
 
 impl TransactionKey {
     /// Length of the transaction in bytes; None if no such transaction can exist.
-    pub fn bytes(&self) -> Option<u64> {
+    pub fn total_bytes(&self) -> Option<u64> {
         let follows = self.prev.seq.0.checked_add(1) == Some(self.end.seq.0);
         let len = self.end.offset.checked_sub(self.prev.offset)?;
-        (follows && len > 0 && len <= BYTES_MAX).then_some(len)
+        (follows && len > 0 && len <= TRANSACTION_BYTES_MAX).then_some(len)
     }
 
     fn follows(&self, generation: Generation, base_hash: Chain, tip: &Tip) -> bool {
@@ -103,12 +103,17 @@ impl PartialTransaction {
 
 impl TransactionAssembler {
     /// For the transaction that follows this tip: its end, and how many of its bytes are here.
-    pub fn after(&self, generation: Generation, base_hash: Chain, tip: &Tip) -> Option<(Tip, u64)> {
+    pub fn progress_after_tip(
+        &self,
+        generation: Generation,
+        base_hash: Chain,
+        tip: &Tip,
+    ) -> Option<(Tip, u64)> {
         let PartialTransaction { key, bytes, .. } = self.held.as_ref()?;
         key.follows(generation, base_hash, tip).then_some((key.end, bytes.len() as u64))
     }
 
-    pub fn has(&self, key: &TransactionKey) -> u64 {
+    pub fn received_byte_count(&self, key: &TransactionKey) -> u64 {
         let held = self.held.as_ref().filter(|held| held.key == *key);
         held.map_or(0, |held| held.bytes.len() as u64)
     }
@@ -119,16 +124,17 @@ impl TransactionAssembler {
 
     /// Takes a piece that begins `offset` bytes into the transaction. Drops the data of any other transaction. A piece
     /// after a gap is ignored.
-    pub fn take(
+    pub fn add_piece(
         &mut self,
         key: &TransactionKey,
         offset: u64,
         data: &[u8],
     ) -> Result<(), PieceError> {
-        let len = key.bytes().ok_or(PieceError::NoTransaction { prev: key.prev, end: key.end })?;
+        let len =
+            key.total_bytes().ok_or(PieceError::NoTransaction { prev: key.prev, end: key.end })?;
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= len);
         let end = end.ok_or(PieceError::TooLong { bytes: data.len(), offset, len })?;
-        if self.has(key) == 0 {
+        if self.received_byte_count(key) == 0 {
             if offset > 0 || data.is_empty() {
                 return Ok(());
             }
@@ -137,38 +143,38 @@ impl TransactionAssembler {
         let PartialTransaction { bytes, chain, .. } = self.held.as_mut().expect("of this key");
         let here = bytes.len() as u64;
         if offset <= here && end > here {
-            work::copied((end - here) as usize);
+            work::count_copied_bytes((end - here) as usize);
             bytes.extend_from_slice(&data[(here - offset) as usize..]);
-            chain.go_on(bytes);
+            chain.hash_new_bytes(bytes);
         }
         Ok(())
     }
 
     /// If the transaction is complete, removes it and returns it with the chain that its bytes give after the previous
     /// transaction. The caller must still compare that with the expected chain.
-    pub fn take_whole(&mut self, key: &TransactionKey) -> Option<(Bytes, Chain)> {
-        if key.bytes() != Some(self.has(key)) {
+    pub fn take_if_complete(&mut self, key: &TransactionKey) -> Option<(Bytes, Chain)> {
+        if key.total_bytes() != Some(self.received_byte_count(key)) {
             return None;
         }
         let PartialTransaction { bytes, mut chain, .. } = self.held.take()?;
-        chain.go_on(&bytes);
+        chain.hash_new_bytes(&bytes);
         Some((bytes.into(), chain.finish()))
     }
 
-    pub fn take_out(&mut self, key: &TransactionKey) -> Vec<u8> {
+    pub fn take_received_bytes(&mut self, key: &TransactionKey) -> Vec<u8> {
         self.held.take_if(|held| held.key == *key).map_or(Vec::new(), |held| held.bytes)
     }
 
     /// Puts removed data back, possibly with more at its end.
-    pub fn put_back(&mut self, key: &TransactionKey, bytes: Vec<u8>) {
-        let len = key.bytes().filter(|len| !bytes.is_empty() && bytes.len() as u64 <= *len);
+    pub fn restore_received_bytes(&mut self, key: &TransactionKey, bytes: Vec<u8>) {
+        let len = key.total_bytes().filter(|len| !bytes.is_empty() && bytes.len() as u64 <= *len);
         if let Some(len) = len {
             self.held = Some(PartialTransaction::new(key, len, bytes));
         }
     }
 
     /// Drops the held data unless its transaction follows `tip`, the present end of the file.
-    pub fn keep_after(&mut self, generation: Generation, base_hash: Chain, tip: &Tip) {
+    pub fn discard_unless_after(&mut self, generation: Generation, base_hash: Chain, tip: &Tip) {
         self.held.take_if(|held| !held.key.follows(generation, base_hash, tip));
     }
 }
@@ -181,18 +187,18 @@ pub(crate) struct TransferredBytesCounter {
 }
 
 impl TransferredBytesCounter {
-    pub fn is_at(&mut self, place: u64) {
+    pub fn record_position(&mut self, place: u64) {
         let best = self.best.unwrap_or(place);
         self.bytes += place.saturating_sub(best);
         self.best = Some(best.max(place));
     }
 
     /// The transfer starts again from an earlier position. Data that is transferred again counts again.
-    pub fn begins_again(&mut self) {
+    pub fn reset_position(&mut self) {
         self.best = None;
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.bytes
     }
 }
@@ -213,22 +219,24 @@ mod tests {
 
     fn after(incoming: &TransactionAssembler) -> Option<u64> {
         let key = key(6);
-        incoming.after(key.generation, key.base_hash, &key.prev).map(|(_, bytes)| bytes)
+        incoming
+            .progress_after_tip(key.generation, key.base_hash, &key.prev)
+            .map(|(_, bytes)| bytes)
     }
 
     #[test]
     fn repeated_pieces_and_pieces_of_several_senders_fit_together() {
         let mut incoming = TransactionAssembler::default();
-        incoming.take(&key(6), 4, b"efgh").unwrap();
+        incoming.add_piece(&key(6), 4, b"efgh").unwrap();
         assert_eq!(after(&incoming), None, "a gap");
-        incoming.take(&key(6), 0, b"abcd").unwrap();
-        incoming.take(&key(6), 0, b"abcd").unwrap();
-        incoming.take(&key(6), 2, b"cdef").unwrap();
-        incoming.take(&key(6), 8, b"ij").unwrap();
+        incoming.add_piece(&key(6), 0, b"abcd").unwrap();
+        incoming.add_piece(&key(6), 0, b"abcd").unwrap();
+        incoming.add_piece(&key(6), 2, b"cdef").unwrap();
+        incoming.add_piece(&key(6), 8, b"ij").unwrap();
         assert_eq!(after(&incoming), Some(6), "a gap again");
-        assert!(incoming.take_whole(&key(6)).is_none());
-        incoming.take(&key(6), 6, b"ghij").unwrap();
-        let (whole, _) = incoming.take_whole(&key(6)).unwrap();
+        assert!(incoming.take_if_complete(&key(6)).is_none());
+        incoming.add_piece(&key(6), 6, b"ghij").unwrap();
+        let (whole, _) = incoming.take_if_complete(&key(6)).unwrap();
         assert_eq!(whole[..], b"abcdefghij"[..]);
         assert_eq!(after(&incoming), None);
     }
@@ -236,22 +244,29 @@ mod tests {
     #[test]
     fn another_transaction_at_the_same_position_starts_again() {
         let mut incoming = TransactionAssembler::default();
-        incoming.take(&key(6), 0, b"abcd").unwrap();
+        incoming.add_piece(&key(6), 0, b"abcd").unwrap();
         assert!(!incoming.is_free_for(&key(7)));
-        incoming.take(&key(7), 4, b"xxxx").unwrap();
-        assert_eq!((incoming.has(&key(6)), incoming.has(&key(7))), (4, 0), "nothing to put there");
-        incoming.take(&key(7), 0, b"xx").unwrap();
-        assert_eq!((incoming.has(&key(6)), incoming.has(&key(7))), (0, 2));
+        incoming.add_piece(&key(7), 4, b"xxxx").unwrap();
+        assert_eq!(
+            (incoming.received_byte_count(&key(6)), incoming.received_byte_count(&key(7))),
+            (4, 0),
+            "nothing to put there"
+        );
+        incoming.add_piece(&key(7), 0, b"xx").unwrap();
+        assert_eq!(
+            (incoming.received_byte_count(&key(6)), incoming.received_byte_count(&key(7))),
+            (0, 2)
+        );
     }
 
     #[test]
     fn data_that_does_not_follow_the_file_is_dropped() {
         let (mut incoming, key) = (TransactionAssembler::default(), key(6));
-        incoming.take(&key, 0, b"abcd").unwrap();
-        incoming.keep_after(key.generation, key.base_hash, &key.prev);
-        assert_eq!(incoming.has(&key), 4);
-        incoming.keep_after(key.generation, key.base_hash, &key.end);
-        assert_eq!(incoming.has(&key), 0);
+        incoming.add_piece(&key, 0, b"abcd").unwrap();
+        incoming.discard_unless_after(key.generation, key.base_hash, &key.prev);
+        assert_eq!(incoming.received_byte_count(&key), 4);
+        incoming.discard_unless_after(key.generation, key.base_hash, &key.end);
+        assert_eq!(incoming.received_byte_count(&key), 0);
     }
 
     #[test]
@@ -262,24 +277,24 @@ mod tests {
         let endless = TransactionKey { end: tip(6, u64::MAX, 6), ..key(6) };
         let last = TransactionKey { prev: tip(u64::MAX, 100, 5), ..key(6) };
         for key in [not_next, backwards, endless, last] {
-            assert!(incoming.take(&key, 0, b"a").is_err(), "{key:?}");
+            assert!(incoming.add_piece(&key, 0, b"a").is_err(), "{key:?}");
         }
-        assert!(incoming.take(&key(6), 8, b"abc").is_err(), "beyond its end");
-        assert!(incoming.take(&key(6), u64::MAX, b"abc").is_err());
+        assert!(incoming.add_piece(&key(6), 8, b"abc").is_err(), "beyond its end");
+        assert!(incoming.add_piece(&key(6), u64::MAX, b"abc").is_err());
         assert!(incoming.held.is_none());
     }
 
     #[test]
     fn data_that_is_transferred_twice_counts_once() {
         let mut moved = TransferredBytesCounter::default();
-        moved.is_at(100);
-        moved.is_at(130);
-        moved.is_at(100);
-        moved.is_at(135);
-        assert_eq!(moved.bytes(), 35);
-        moved.begins_again();
-        moved.is_at(50);
-        moved.is_at(60);
-        assert_eq!(moved.bytes(), 45);
+        moved.record_position(100);
+        moved.record_position(130);
+        moved.record_position(100);
+        moved.record_position(135);
+        assert_eq!(moved.total_bytes(), 35);
+        moved.reset_position();
+        moved.record_position(50);
+        moved.record_position(60);
+        assert_eq!(moved.total_bytes(), 45);
     }
 }

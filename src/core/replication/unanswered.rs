@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::ASK_AGAIN_MS;
-use crate::durus::{BLOCK_SESSION, MasterAnswer, RequestToMaster, SessionAction, Sessions};
+use crate::durus::{BLOCK_SESSION_ID, MasterAnswer, RequestToMaster, SessionAction, Sessions};
 use crate::types::{Epoch, Now};
 
 #[derive(Serialize, Deserialize)]
@@ -28,7 +28,7 @@ impl UnansweredRequest {
     /// master reads that question after the last copy, so if it does not have the commit by then, it will not get it. A
     /// new epoch is no exception: its master is often the same node, and a copy for each epoch would queue on the
     /// connection.
-    fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestToMaster {
+    fn prepare_to_send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestToMaster {
         let before = self.sent.replace((epoch, now));
         let is_repeated = before.is_some_and(|(to, _)| to == epoch || !mutant!(SentInEachEpoch));
         match &self.ask {
@@ -46,7 +46,7 @@ impl UnansweredRequest {
 
     /// Whether a `MasterAnswer::SendRecords` refers to the last copy of the commit. Several `CommitAgain` may have
     /// queued behind an earlier copy, and each gets that answer. A master of 0.1.0 does not name the copy: `copy` is 0.
-    fn is_last(&self, copy: u32) -> bool {
+    fn is_about_last_copy(&self, copy: u32) -> bool {
         (self.is_questioned && [self.copies, 0].contains(&copy)) || mutant!(SentForEachAnswer)
     }
 }
@@ -77,7 +77,7 @@ impl PendingMasterRequests {
     }
 
     /// See [`SessionAction::Release`].
-    pub fn release(&mut self, id: u64, session: u64, turn_request: u64) {
+    pub fn add_turn_release(&mut self, id: u64, session: u64, turn_request: u64) {
         self.open.remove(&turn_request);
         self.add(id, RequestToMaster::Release { session });
     }
@@ -97,7 +97,7 @@ impl PendingMasterRequests {
 
     /// The time at which a request or the registration must be repeated, in microseconds of the monotonic clock. None
     /// if no request is open, or nothing was sent yet.
-    pub fn deadline_us(&self) -> Option<u64> {
+    pub fn resend_deadline_us(&self) -> Option<u64> {
         if self.open.is_empty() {
             return None;
         }
@@ -111,7 +111,12 @@ impl PendingMasterRequests {
     }
 
     /// Whether the caller must send a registration now.
-    pub fn registers(&mut self, epoch: Epoch, sessions: &mut Sessions, now: Now) -> bool {
+    pub fn take_registration_due(
+        &mut self,
+        epoch: Epoch,
+        sessions: &mut Sessions,
+        now: Now,
+    ) -> bool {
         if self.register_sent.is_none_or(|(to, _)| to < epoch) {
             sessions.on_new_master();
         }
@@ -129,23 +134,23 @@ impl PendingMasterRequests {
         self.fresh = true;
     }
 
-    pub fn register_again(&mut self) {
+    pub fn forget_registration(&mut self) {
         self.registered = None;
         self.register_sent = None;
     }
 
     /// Registers and sends all requests again, since everything that was sent may be lost.
-    pub fn start_over(&mut self) {
-        self.register_again();
+    pub fn mark_all_as_unsent(&mut self) {
+        self.forget_registration();
         self.open.values_mut().for_each(|open| open.sent = None);
     }
 
-    pub fn wake(&mut self) {
+    pub fn mark_requests_due(&mut self) {
         self.fresh = true;
     }
 
-    pub fn has_due(&self, now: Now) -> bool {
-        self.fresh || self.deadline_us().is_some_and(|due| due <= now.mono_us)
+    pub fn may_have_due_requests(&self, now: Now) -> bool {
+        self.fresh || self.resend_deadline_us().is_some_and(|due| due <= now.mono_us)
     }
 
     /// The requests that this master has not received yet, or has not answered for too long. Commits that went to an
@@ -166,10 +171,10 @@ impl PendingMasterRequests {
                 Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
                 Some(_) => earlier_commits || !matches!(open.ask, RequestToMaster::Commit(_)),
             };
-            if !is_due || !is_wanted(*id, &open.ask, sessions) {
+            if !is_due || !is_request_still_needed(*id, &open.ask, sessions) {
                 return !is_due;
             }
-            due.push((*id, open.send(epoch, again_bytes_max, now)));
+            due.push((*id, open.prepare_to_send(epoch, again_bytes_max, now)));
             true
         });
         due
@@ -177,7 +182,7 @@ impl PendingMasterRequests {
 
     /// Whether an answer of this master counts. A newer master already knows which oids the sessions hold. So answers
     /// of older masters, which may contain oids, come too late.
-    pub fn awaits(&self, epoch: Epoch, id: u64) -> bool {
+    pub fn is_answer_awaited(&self, epoch: Epoch, id: u64) -> bool {
         let late = self.register_sent.is_some_and(|(to, _)| to > epoch);
         !late && self.open.get(&id).and_then(|open| open.sent).is_some_and(|(to, _)| to == epoch)
     }
@@ -198,11 +203,11 @@ impl PendingMasterRequests {
                 // id.
                 request.sent = None;
                 if self.is_registered(epoch) {
-                    self.register_again();
+                    self.forget_registration();
                 }
             }
             MasterAnswer::SendRecords { copy } => {
-                if request.is_last(copy) {
+                if request.is_about_last_copy(copy) {
                     request.sent = None;
                     self.fresh = true;
                 }
@@ -211,7 +216,7 @@ impl PendingMasterRequests {
                 if matches!(&request.ask, RequestToMaster::Commit(commit) if commit.touched.is_none())
                 {
                     self.open.remove(&id);
-                    sessions.send_touched(id, out);
+                    sessions.resend_commit_with_read_set(id, out);
                 }
             }
             MasterAnswer::StillWaiting => sessions.on_still_waiting(id, out),
@@ -224,16 +229,16 @@ impl PendingMasterRequests {
 /// Whether a request must still be sent. A request whose answer a session needs is dropped when the session no longer
 /// waits. (Otherwise a master that has not heard of the session's end would give it oids.) A request that only informs
 /// the master is repeated until the master has answered.
-fn is_wanted(id: u64, ask: &RequestToMaster, sessions: &Sessions) -> bool {
+fn is_request_still_needed(id: u64, ask: &RequestToMaster, sessions: &Sessions) -> bool {
     match ask {
-        RequestToMaster::NewOids { session: BLOCK_SESSION, .. } => true,
+        RequestToMaster::NewOids { session: BLOCK_SESSION_ID, .. } => true,
         RequestToMaster::Sync
         | RequestToMaster::ConfirmedSync
         | RequestToMaster::Commit(_)
         | RequestToMaster::CommitAgain { .. }
         | RequestToMaster::NewOids { .. }
         | RequestToMaster::Turn(_)
-        | RequestToMaster::FirstRoot { .. } => sessions.outstanding(id),
+        | RequestToMaster::FirstRoot { .. } => sessions.is_request_outstanding(id),
         RequestToMaster::FreeSession { .. }
         | RequestToMaster::PackSeen(_)
         | RequestToMaster::StillCached(_)

@@ -10,13 +10,13 @@ use super::transfer::TransferSettings;
 use crate::types::Now;
 
 /// The window grows while acknowledged data has waited at most this long.
-const QUEUED_SHORT_MS: u64 = 250;
+const GROW_BELOW_QUEUED_MS: u64 = 250;
 /// The window shrinks when acknowledged data has waited this long.
-const QUEUED_LONG_MS: u64 = 750;
+const SHRINK_FROM_QUEUED_MS: u64 = 750;
 /// After this time without traffic, the window shrinks to at most its initial size.
-const IDLE_MS: u64 = 1000;
+const RESET_AFTER_IDLE_MS: u64 = 1000;
 /// The fastest acknowledgement is remembered for between one and two of these periods, since routes change.
-const FASTEST_VALID_MS: u64 = 10_000;
+const FASTEST_ACK_PERIOD_MS: u64 = 10_000;
 
 /// The number of bytes that may be on their way to one slave, and the measurements that it depends on.
 #[derive(Debug, Serialize, Deserialize)]
@@ -46,53 +46,53 @@ impl SendWindow {
         }
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub fn size_bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(crate) fn pacing(&self) -> &TransferSettings {
+    pub(crate) fn settings(&self) -> &TransferSettings {
         &self.pacing
     }
 
     /// Bytes in the next piece of a long transaction. Several pieces fill the window.
-    pub fn piece(&self) -> u64 {
+    pub fn piece_bytes(&self) -> u64 {
         (self.bytes / 4).clamp(self.pacing.piece_min, self.pacing.piece_max)
     }
 
-    pub fn whole_max(&self) -> u64 {
+    pub fn unsplit_transaction_bytes_max(&self) -> u64 {
         self.bytes.min(self.pacing.piece_max)
     }
 
     /// How long the last acknowledgement took, in milliseconds; 0: none yet.
-    pub fn last_ms(&self) -> u64 {
+    pub fn last_ack_delay_ms(&self) -> u64 {
         self.last_ms
     }
 
     /// Notes that sending resumes with nothing in flight. After a long pause, this resets a grown window.
-    pub fn begins(&mut self, now: Now) {
-        if now.since_ms(self.last) >= IDLE_MS {
+    pub fn on_sending_resumed(&mut self, now: Now) {
+        if now.since_ms(self.last) >= RESET_AFTER_IDLE_MS {
             self.bytes = self.bytes.min(self.pacing.window_start);
         }
     }
 
     /// `bytes` of the `in_flight` ones were acknowledged. They were sent at `sent`.
-    pub fn acknowledged(&mut self, bytes: u64, in_flight: u64, sent: Now, now: Now) {
+    pub fn resize_on_ack(&mut self, bytes: u64, in_flight: u64, sent: Now, now: Now) {
         let took_ms = now.since_ms(sent);
         self.last_ms = took_ms;
         self.last = now;
-        if now.since_ms(self.since) >= FASTEST_VALID_MS {
+        if now.since_ms(self.since) >= FASTEST_ACK_PERIOD_MS {
             self.fastest_before_ms = self.fastest_ms;
             self.fastest_ms = took_ms;
             self.since = now;
         }
         self.fastest_ms = self.fastest_ms.min(took_ms);
         let queued_ms = took_ms - self.fastest_ms.min(self.fastest_before_ms).min(took_ms);
-        if queued_ms <= QUEUED_SHORT_MS {
+        if queued_ms <= GROW_BELOW_QUEUED_MS {
             // A window that is not used up does not show whether a larger one would be right.
             if 2 * in_flight >= self.bytes {
                 self.bytes = (self.bytes + bytes).min(self.pacing.window_max);
             }
-        } else if queued_ms >= QUEUED_LONG_MS && now.since_ms(self.shrunk) >= took_ms {
+        } else if queued_ms >= SHRINK_FROM_QUEUED_MS && now.since_ms(self.shrunk) >= took_ms {
             // Everything that is acknowledged next was sent before this change, so the window shrinks only once for all
             // of it.
             self.bytes = (self.bytes / 2).max(self.pacing.window_min);
@@ -115,18 +115,18 @@ mod tests {
         let (mut now, mut free, mut in_flight) = (0, 0, 0);
         let mut queue = std::collections::VecDeque::new();
         while now < ms {
-            while in_flight < window.bytes() {
-                let piece = window.piece();
+            while in_flight < window.size_bytes() {
+                let piece = window.piece_bytes();
                 free = free.max(now) + piece.div_ceil(bytes_per_ms);
                 queue.push_back((piece, now, free + delay_ms));
                 in_flight += piece;
             }
             let (piece, sent, arrives) = queue.pop_front().unwrap();
             now = now.max(arrives);
-            window.acknowledged(piece, in_flight, at(sent), at(now));
+            window.resize_on_ack(piece, in_flight, at(sent), at(now));
             in_flight -= piece;
         }
-        (window.bytes(), window.last_ms())
+        (window.size_bytes(), window.last_ack_delay_ms())
     }
 
     #[test]
@@ -149,20 +149,20 @@ mod tests {
     fn the_window_starts_again_after_a_pause() {
         let mut window = SendWindow::new(TransferSettings::default(), at(0));
         for _ in 0..100 {
-            window.acknowledged(1 << 20, 16 << 20, at(0), at(1));
+            window.resize_on_ack(1 << 20, 16 << 20, at(0), at(1));
         }
-        window.begins(at(2));
-        assert_eq!(window.bytes(), TransferSettings::default().window_max);
-        window.begins(at(1 + IDLE_MS));
-        assert_eq!(window.bytes(), TransferSettings::default().window_start);
+        window.on_sending_resumed(at(2));
+        assert_eq!(window.size_bytes(), TransferSettings::default().window_max);
+        window.on_sending_resumed(at(1 + RESET_AFTER_IDLE_MS));
+        assert_eq!(window.size_bytes(), TransferSettings::default().window_start);
     }
 
     #[test]
     fn a_window_that_is_not_used_up_does_not_grow() {
         let mut window = SendWindow::new(TransferSettings::default(), at(0));
         for ms in 0..1000 {
-            window.acknowledged(1000, 1000, at(ms), at(ms + 1));
+            window.resize_on_ack(1000, 1000, at(ms), at(ms + 1));
         }
-        assert_eq!(window.bytes(), TransferSettings::default().window_start);
+        assert_eq!(window.size_bytes(), TransferSettings::default().window_start);
     }
 }

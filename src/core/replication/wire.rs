@@ -36,43 +36,43 @@ impl Position {
 }
 
 /// Parses a chain. `what` names the field in the error, here and below.
-pub(crate) fn chain(what: &'static str, bytes: &[u8]) -> Result<Chain, WireError> {
+pub(crate) fn decode_chain(what: &'static str, bytes: &[u8]) -> Result<Chain, WireError> {
     Chain::from_slice(bytes).ok_or(WireError::Length { what, len: bytes.len(), wanted: Chain::LEN })
 }
 
-pub(crate) fn commit_id(bytes: &[u8]) -> Result<CommitId, WireError> {
+pub(crate) fn decode_commit_id(bytes: &[u8]) -> Result<CommitId, WireError> {
     let wrong_length = WireError::Length { what: "commit id", len: bytes.len(), wanted: 16 };
     bytes.try_into().map(CommitId).map_err(|_| wrong_length)
 }
 
-pub(crate) fn tip(what: &'static str, tip: Option<&pb::Tip>) -> Result<Tip, WireError> {
+pub(crate) fn decode_tip(what: &'static str, tip: Option<&pb::Tip>) -> Result<Tip, WireError> {
     let tip = tip.ok_or(WireError::Missing(what))?;
     Ok(Tip {
         epoch: Epoch(tip.epoch),
         seq: Seq(tip.seq),
         offset: tip.offset,
-        chain: chain(what, &tip.chain)?,
+        chain: decode_chain(what, &tip.chain)?,
     })
 }
 
 /// The end of a transaction that arrives in pieces, and how many of its bytes have arrived.
-pub(crate) fn incoming(incoming: &pb::Incoming) -> Result<(Tip, u64), WireError> {
-    Ok((tip("end of the incoming transaction", incoming.end.as_ref())?, incoming.bytes))
+pub(crate) fn decode_incoming(incoming: &pb::Incoming) -> Result<(Tip, u64), WireError> {
+    Ok((decode_tip("end of the incoming transaction", incoming.end.as_ref())?, incoming.bytes))
 }
 
-pub(crate) fn tips(what: &'static str, tips: &[pb::Tip]) -> Result<Vec<Tip>, WireError> {
-    tips.iter().map(|each| tip(what, Some(each))).collect()
+pub(crate) fn decode_tips(what: &'static str, tips: &[pb::Tip]) -> Result<Vec<Tip>, WireError> {
+    tips.iter().map(|each| decode_tip(what, Some(each))).collect()
 }
 
-pub(crate) fn position(
+pub(crate) fn decode_position(
     what: &'static str,
     at: Option<&pb::Position>,
 ) -> Result<Position, WireError> {
     let at = at.ok_or(WireError::Missing(what))?;
     Ok(Position {
         generation: Generation(at.generation),
-        base_hash: chain(what, &at.base_hash)?,
-        tip: tip(what, at.tip.as_ref())?,
+        base_hash: decode_chain(what, &at.base_hash)?,
+        tip: decode_tip(what, at.tip.as_ref())?,
     })
 }
 
@@ -85,23 +85,23 @@ pub(crate) fn put_chain(chain: Chain) -> Bytes {
 }
 
 /// Encodes a block root; empty for None.
-pub(crate) fn put_root(root: Option<BlockRoot>) -> Bytes {
+pub(crate) fn encode_block_root(root: Option<BlockRoot>) -> Bytes {
     root.map_or(Bytes::new(), |root| Bytes::copy_from_slice(&root.0))
 }
 
-pub(crate) fn put_tip(tip: &Tip) -> pb::Tip {
+pub(crate) fn encode_tip(tip: &Tip) -> pb::Tip {
     pb::Tip { epoch: tip.epoch.0, seq: tip.seq.0, offset: tip.offset, chain: put_chain(tip.chain) }
 }
 
-pub(crate) fn put_tips(tips: &[Tip]) -> Vec<pb::Tip> {
-    tips.iter().map(put_tip).collect()
+pub(crate) fn encode_tips(tips: &[Tip]) -> Vec<pb::Tip> {
+    tips.iter().map(encode_tip).collect()
 }
 
-pub(crate) fn put_position(at: &Position) -> pb::Position {
+pub(crate) fn encode_position(at: &Position) -> pb::Position {
     pb::Position {
         generation: at.generation.0,
         base_hash: put_chain(at.base_hash),
-        tip: Some(put_tip(&at.tip)),
+        tip: Some(encode_tip(&at.tip)),
     }
 }
 

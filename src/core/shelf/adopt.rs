@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use super::reader::hash_before;
-use super::store::corrupt;
+use super::reader::hash_file_prefix;
+use super::store::corruption_error;
 use super::{
     OidMap, OpenedShelf, Scan, ScanItem, ScanResult, SealInfo, ShelfError, ShelfLoader, TornTail,
     TransactionKind, TxMeta, index_file, transaction,
@@ -36,52 +36,57 @@ pub struct Adopted {
 pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
     let mut scan = Scan::new(disk.open(name)?, None)?;
     let mut summary = AdoptionScanSummary::default();
-    let end = scan.finish(&mut |found| summary.note(&found))?;
-    seal(name, &mut scan, summary, end)
+    let end = scan.finish(&mut |found| summary.record_scan_item(&found))?;
+    append_seal(name, &mut scan, summary, end)
 }
 
 /// A file that was verified in one pass, and adopted if it was plain.
 pub(crate) struct VerifiedFile {
-    pub opened: OpenedShelf,
-    pub bytes: u64,
-    sums: BlockSums,
+    pub opened_shelf: OpenedShelf,
+    pub len_before_adoption: u64,
+    block_checksums: BlockSums,
 }
 
 impl VerifiedFile {
     /// Opens the file, after adopting it if it has no seal. When this returns, all of it is durable. The errors are
     /// those of `Shelf::open`, and of `adopt` for a plain file.
-    pub fn take(disk: &dyn Disk, name: &str) -> Result<VerifiedFile, ShelfError> {
+    pub fn open_or_adopt(disk: &dyn Disk, name: &str) -> Result<VerifiedFile, ShelfError> {
         let file = disk.open(name)?;
-        let bytes = file.len()?;
-        let scan = Scan::up_to(file.clone(), bytes).keeping_sums(BlockSums::new(0));
-        let mut loader = ShelfLoader::by(name, scan);
+        let len_before_adoption = file.len()?;
+        let scan =
+            Scan::up_to(file.clone(), len_before_adoption).keeping_checksums(BlockSums::new(0));
+        let mut loader = ShelfLoader::from_scan(name, scan);
         let mut summary = AdoptionScanSummary::default();
-        let mut end = run(&mut loader, &mut summary)?;
-        if loader.scan().sealed().is_some() {
+        let mut end = scan_to_end(&mut loader, &mut summary)?;
+        if loader.scan_mut().sealed().is_some() {
             file.sync()?;
         } else {
-            seal(name, loader.scan(), summary, end)?;
-            loader.scan().go_on(None)?;
-            end = run(&mut loader, &mut AdoptionScanSummary::default())?;
+            append_seal(name, loader.scan_mut(), summary, end)?;
+            loader.scan_mut().go_on(None)?;
+            end = scan_to_end(&mut loader, &mut AdoptionScanSummary::default())?;
         }
-        Ok(VerifiedFile { opened: loader.opened(end)?, bytes, sums: loader.scan().sums().clone() })
+        Ok(VerifiedFile {
+            opened_shelf: loader.opened(end)?,
+            len_before_adoption,
+            block_checksums: loader.scan_mut().kept_checksums().clone(),
+        })
     }
 
     /// Saves the index of the whole file, unless its end is torn.
     pub fn save_index(&self, disk: &dyn Disk) -> Result<(), ShelfError> {
-        if self.opened.torn.is_none() {
-            index_file::write(disk, &self.opened.shelf, &self.sums)?;
+        if self.opened_shelf.torn.is_none() {
+            index_file::write(disk, &self.opened_shelf.shelf, &self.block_checksums)?;
         }
         Ok(())
     }
 }
 
-fn run(
+fn scan_to_end(
     loader: &mut ShelfLoader,
     summary: &mut AdoptionScanSummary,
 ) -> Result<ScanResult, ShelfError> {
     loop {
-        if let Some(end) = loader.advance(u64::MAX, |found| summary.note(found))? {
+        if let Some(end) = loader.step_scan(u64::MAX, |found| summary.record_scan_item(found))? {
             return Ok(end);
         }
     }
@@ -90,45 +95,49 @@ fn run(
 /// What an adoption needs from a scan.
 #[derive(Default)]
 struct AdoptionScanSummary {
-    base: OidMap,
-    twice: Option<Oid>,
-    plain_transactions: u64,
+    base_record_offsets: OidMap,
+    first_duplicate_oid: Option<Oid>,
+    plain_transaction_count: u64,
 }
 
 impl AdoptionScanSummary {
-    fn note(&mut self, found: &ScanItem<'_>) {
+    fn record_scan_item(&mut self, found: &ScanItem<'_>) {
         match *found {
             ScanItem::Base { oid, offset } => {
-                if self.base.insert(oid, offset).is_some() {
-                    self.twice.get_or_insert(oid);
+                if self.base_record_offsets.insert(oid, offset).is_some() {
+                    self.first_duplicate_oid.get_or_insert(oid);
                 }
             }
-            ScanItem::Plain { .. } => self.plain_transactions += 1,
-            ScanItem::Seal { .. } => self.plain_transactions = 0,
+            ScanItem::Plain { .. } => self.plain_transaction_count += 1,
+            ScanItem::Seal { .. } => self.plain_transaction_count = 0,
             ScanItem::Chained { .. } => {}
         }
     }
 }
 
 /// Appends the seal to a file whose scan has ended.
-fn seal(
+fn append_seal(
     name: &str,
     scan: &mut Scan,
     summary: AdoptionScanSummary,
     end: ScanResult,
 ) -> Result<Adopted, ShelfError> {
     let file = scan.file();
-    let AdoptionScanSummary { base, twice, plain_transactions } = summary;
+    let AdoptionScanSummary {
+        base_record_offsets,
+        first_duplicate_oid,
+        plain_transaction_count: plain_transactions,
+    } = summary;
     if let Some(TornTail { offset, len }) = end.torn {
         return Err(ShelfError::Torn { name: name.to_owned(), offset, len });
     }
     if scan.sealed().is_some() && end.foreign.is_none() {
         return Err(ShelfError::AlreadyChained { name: name.to_owned() });
     }
-    check_map(&file, scan, &base, twice)?;
+    check_offset_map(&file, scan, &base_record_offsets, first_duplicate_oid)?;
     let (at, _) = scan.position();
-    let Some(meta) = seal_after(scan) else {
-        return Err(corrupt(
+    let Some(meta) = next_seal_meta(scan) else {
+        return Err(corruption_error(
             name,
             at,
             Seq(0),
@@ -137,7 +146,7 @@ fn seal(
     };
     let before = match scan.whole_hash() {
         Some(hash) => hash,
-        None => hash_before(&file, at)?,
+        None => hash_file_prefix(&file, at)?,
     };
     let seal = transaction::build(&before, &meta, &[]);
     file.write_at(at, &seal.bytes)?;
@@ -148,21 +157,21 @@ fn seal(
     Ok(Adopted {
         generation: info.generation,
         tip,
-        base_objects: scan.base_records(),
+        base_objects: scan.base_records_seen(),
         plain_transactions,
     })
 }
 
 /// Compares the offset map with the records. Stock Durus finds the objects of the base only by the map.
-fn check_map(
+fn check_offset_map(
     file: &Arc<dyn DiskFile>,
     scan: &Scan,
     base: &OidMap,
     twice: Option<Oid>,
 ) -> Result<(), ShelfError> {
     let map = scan.map();
-    let start = map.as_ref().map_or(0, |map| map.shape().start);
-    let refuse = |why: &str| Err(corrupt(file.name(), start, Seq(0), why));
+    let start = map.as_ref().map_or(0, |map| map.map_layout().start);
+    let refuse = |why: &str| Err(corruption_error(file.name(), start, Seq(0), why));
     if let Some(oid) = twice {
         return refuse(&format!("the base holds oid {oid} twice"));
     }
@@ -178,7 +187,7 @@ fn check_map(
 
 /// The seal that follows the last verified transaction. In a first seal, all numbers are zero, except the generation.
 /// None if the last generation has the greatest number.
-fn seal_after(scan: &Scan) -> Option<TxMeta> {
+fn next_seal_meta(scan: &Scan) -> Option<TxMeta> {
     Some(match scan.sealed() {
         Some((info, tip)) => {
             seal_meta(Generation(info.generation.0.checked_add(1)?), tip, scan.time_us())

@@ -12,46 +12,46 @@
 use super::ShelfError;
 use super::offset_map::OffsetMap;
 use super::open::ShelfLoader;
-use super::scan::BASE_START;
+use super::scan::FIRST_RECORD_OFFSET;
 use super::store::{OpenedShelf, Shelf};
 use super::suspect_blocks::DamageReportingError;
-use super::transaction::u64_at;
+use super::transaction::read_be_u64_at;
 use crate::storage::Disk;
 use crate::storage::table_file::DataFileIdentity;
 
 /// A file with more damaged blocks is fetched again instead.
-const BLOCKS_MAX: usize = 4096;
+const DAMAGED_BLOCKS_MAX: usize = 4096;
 
 impl Shelf {
     /// Opens a file whose base does not match its hash. None if the damage cannot be located, or is in a part that must
     /// be undamaged. Then the file cannot be used.
     pub fn open_with_bad_base(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
-        match open(disk, name) {
+        match open_skipping_damaged_base(disk, name) {
             Err(ShelfError::Io(error)) if error.doubted().is_none() => Err(error.into()),
             opened => Ok(opened.unwrap_or(None)),
         }
     }
 }
 
-fn open(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
+fn open_skipping_damaged_base(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
     let file = disk.open(name)?;
-    let mut head = [0; BASE_START as usize];
+    let mut head = [0; FIRST_RECORD_OFFSET as usize];
     file.read_at(0, &mut head)?;
-    let base_end = BASE_START.saturating_add(u64_at(&head, 8).unwrap_or_default());
+    let base_end = FIRST_RECORD_OFFSET.saturating_add(read_be_u64_at(&head, 8).unwrap_or_default());
     let Some(map) = OffsetMap::open(&file, base_end)? else { return Ok(None) };
     let mut loader = ShelfLoader::skipping_base(disk, name, &map)?;
-    let OpenedShelf { shelf, torn: None } = loader.finish()? else { return Ok(None) };
+    let OpenedShelf { shelf, torn: None } = loader.load_to_end()? else { return Ok(None) };
     let of = DataFileIdentity { generation: shelf.generation(), base_hash: shelf.base_hash() };
     let end = shelf.base_end();
-    let Some(bad) = file.believe_saved(of, end, &[0..BASE_START, base_end..end])? else {
+    let Some(bad) = file.believe_saved(of, end, &[0..FIRST_RECORD_OFFSET, base_end..end])? else {
         return Ok(None);
     };
     // If no block is damaged, the table was made from a file that was damaged already.
-    if bad.is_empty() || bad.len() > BLOCKS_MAX {
+    if bad.is_empty() || bad.len() > DAMAGED_BLOCKS_MAX {
         return Ok(None);
     }
     if !mutant!(BadBaseServed) {
-        shelf.doubt(bad);
+        shelf.add_suspect_blocks(bad);
     }
     Ok(Some(shelf))
 }
@@ -95,10 +95,10 @@ mod tests {
         }
         shelf.file().sync().unwrap();
         assert_eq!(disk.save_tables(true).unwrap(), 1);
-        let places = [BASE_START, 0, shelf.base_end(), shelf.tip().offset];
+        let places = [FIRST_RECORD_OFFSET, 0, shelf.base_end(), shelf.tip().offset];
         let mut head = [0; 16];
         shelf.file().read_at(0, &mut head).unwrap();
-        let map_at = BASE_START + u64_at(&head, 8).unwrap();
+        let map_at = FIRST_RECORD_OFFSET + read_be_u64_at(&head, 8).unwrap();
         (mem, [places[0], map_at, places[2], places[3]])
     }
 

@@ -22,48 +22,48 @@ use crate::types::{Chain, Oid, Seq, Tip};
 pub(crate) struct DamageMap {
     pub blocks: BTreeSet<u64>,
     /// Length of the file when this map was made.
-    pub len: u64,
+    pub file_len: u64,
     pub seal: SealInfo,
     /// The tip after the seal.
-    pub base: Tip,
-    pub map: OffsetMap,
+    pub base_tip: Tip,
+    pub offset_map: OffsetMap,
     /// The objects of the base. Empty if the base is undamaged.
     pub base_oids: RoaringTreemap,
     /// The damaged parts after the base, ascending. They do not overlap.
-    pub gaps: Vec<DamagedTxRange>,
+    pub damaged_tx_ranges: Vec<DamagedTxRange>,
     /// Time of `last`, in microseconds since 1970-01-01 UTC.
-    pub time_us: u64,
-    /// The records in the gaps, and in a damaged base, that are the newest of their objects at `valid_from` or later.
-    pub places: Vec<(Oid, u64)>,
+    pub time_after_damage_us: u64,
+    /// The records in the gaps, and in a damaged base, that are the newest of their objects at `valid_from_offset` or later.
+    pub damaged_record_offsets: Vec<(Oid, u64)>,
     /// Only states at this offset or later can be read.
-    pub valid_from: u64,
+    pub valid_from_offset: u64,
 }
 
 /// Consecutive transactions that overlap damaged blocks.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DamagedTxRange {
     pub from: u64,
-    pub ends: Vec<u64>,
+    pub tx_end_offsets: Vec<u64>,
     /// By offset, the chains that are known from memory or from undamaged blocks. The first and the last always are.
-    pub chains: BTreeMap<u64, Chain>,
-    pub after: Tip,
+    pub known_chains: BTreeMap<u64, Chain>,
+    pub end_tip: Tip,
 }
 
 impl DamageMap {
-    pub fn last(&self) -> Tip {
-        self.gaps.last().map_or(self.base, |gap| gap.after)
+    pub fn tip_after_damage(&self) -> Tip {
+        self.damaged_tx_ranges.last().map_or(self.base_tip, |gap| gap.end_tip)
     }
 
     /// Whether a damaged block overlaps the base, the offset map or the seal.
-    pub fn is_in_base(&self) -> bool {
-        self.blocks.first().is_some_and(|block| *block < self.base.offset)
+    pub fn has_damage_in_base(&self) -> bool {
+        self.blocks.first().is_some_and(|block| *block < self.base_tip.offset)
     }
 
     /// Whether this map still describes the file with these damaged blocks. A damaged last block may have grown.
-    pub fn fits(&self, shelf: &Shelf, blocks: impl Iterator<Item = u64>) -> bool {
-        let is_closed = self.blocks.last().is_none_or(|block| block + CHECK_BLOCK <= self.len);
-        self.base.chain == shelf.base_hash()
-            && (is_closed || self.len == shelf.tip().offset)
+    pub fn still_describes(&self, shelf: &Shelf, blocks: impl Iterator<Item = u64>) -> bool {
+        let is_closed = self.blocks.last().is_none_or(|block| block + CHECK_BLOCK <= self.file_len);
+        self.base_tip.chain == shelf.base_hash()
+            && (is_closed || self.file_len == shelf.tip().offset)
             && self.blocks.iter().copied().eq(blocks)
     }
 }
@@ -73,39 +73,44 @@ impl Shelf {
     /// durable. None if `settled` is too early for that. Visits every entry of the index.
     pub(crate) fn damage_map(&self, blocks: BTreeSet<u64>, settled: Seq) -> Option<DamageMap> {
         let base = self.tip_at(self.cut()).ok()??;
-        let gaps = self.gaps(&blocks)?;
-        let last = gaps.last().map_or(base, |gap| gap.after);
+        let gaps = self.damaged_tx_ranges(&blocks)?;
+        let last = gaps.last().map_or(base, |gap| gap.end_tip);
         let index = self.index();
-        let valid_from = last.offset.max(replay_log::read(|| index.remembered_from()));
-        if self.end_of(settled)? < valid_from || self.indexed() < last.seq {
+        let valid_from_offset =
+            last.offset.max(replay_log::record_or_replay(|| index.oldest_undoable_offset()));
+        if self.end_of(settled)? < valid_from_offset || self.indexed() < last.seq {
             return None;
         }
-        let time_us = if last == self.tip() {
+        let time_after_damage_us = if last == self.tip() {
             self.last_time_us()
         } else {
             self.meta_at(last.seq).ok()??.time_us
         };
         let is_in_base = blocks.first().is_some_and(|block| *block < base.offset);
         let in_base = is_in_base.then_some(0..base.offset);
-        let in_gaps = gaps.iter().map(|gap| gap.from..gap.after.offset);
+        let in_gaps = gaps.iter().map(|gap| gap.from..gap.end_tip.offset);
         let parts: Vec<Range<u64>> = in_base.into_iter().chain(in_gaps).collect();
         let base_oids = || if is_in_base { index.base.clone() } else { RoaringTreemap::new() };
         Some(DamageMap {
             blocks,
-            len: self.tip().offset,
+            file_len: self.tip().offset,
             seal: self.seal(),
-            base,
-            map: self.offset_map().clone(),
-            base_oids: replay_log::read(base_oids),
-            gaps,
-            time_us,
-            places: self.noting_lost_page(replay_log::read(|| index.places_in(&parts))).ok()?,
-            valid_from,
+            base_tip: base,
+            offset_map: self.offset_map().clone(),
+            base_oids: replay_log::record_or_replay(base_oids),
+            damaged_tx_ranges: gaps,
+            time_after_damage_us,
+            damaged_record_offsets: self
+                .flag_unreadable_index_page(replay_log::record_or_replay(|| {
+                    index.records_in_ranges(&parts)
+                }))
+                .ok()?,
+            valid_from_offset,
         })
     }
 
     /// The runs of transactions that overlap these blocks. None if a chain cannot be read, because more is damaged.
-    fn gaps(&self, blocks: &BTreeSet<u64>) -> Option<Vec<DamagedTxRange>> {
+    fn damaged_tx_ranges(&self, blocks: &BTreeSet<u64>) -> Option<Vec<DamagedTxRange>> {
         let mut runs: Vec<Range<u64>> = Vec::new();
         for block in blocks {
             match runs.last_mut() {
@@ -115,18 +120,25 @@ impl Shelf {
         }
         let mut gaps: Vec<DamagedTxRange> = Vec::new();
         for span in runs.iter().filter_map(|run| self.span(run.start, run.end, blocks)) {
-            if gaps.last().is_none_or(|gap| gap.after.offset < span.from) {
-                let chains = BTreeMap::from([(span.from, span.before)]);
+            if gaps.last().is_none_or(|gap| gap.end_tip.offset < span.from) {
+                let known_chains = BTreeMap::from([(span.from, span.before)]);
                 let TransactionSpan { from, after, .. } = span;
-                gaps.push(DamagedTxRange { from, ends: Vec::new(), chains, after });
+                gaps.push(DamagedTxRange {
+                    from,
+                    tx_end_offsets: Vec::new(),
+                    known_chains,
+                    end_tip: after,
+                });
             }
             let gap = gaps.last_mut()?;
             let first = span.after.seq.0 + 1 - span.ends.len() as u64;
-            let known = gap.ends.last().copied().unwrap_or(gap.from);
+            let known = gap.tx_end_offsets.last().copied().unwrap_or(gap.from);
             for (seq, end) in (first..).zip(span.ends).filter(|(_, end)| *end > known) {
-                gap.ends.push(end);
-                gap.chains.extend(self.anchor(Seq(seq), blocks).map(|tip| (end, tip.chain)));
-                gap.after = span.after;
+                gap.tx_end_offsets.push(end);
+                gap.known_chains.extend(
+                    self.tip_if_chain_readable(Seq(seq), blocks).map(|tip| (end, tip.chain)),
+                );
+                gap.end_tip = span.after;
             }
         }
         (!self.has_doubts()).then_some(gaps)

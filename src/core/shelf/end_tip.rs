@@ -9,15 +9,15 @@
 use sha1::{Digest, Sha1};
 
 use super::ShelfError;
-use super::transaction::{CHAIN_RECORD_LEN, parse_chain_record, u64_at};
+use super::transaction::{CHAIN_RECORD_LEN, parse_chain_record, read_be_u64_at};
 use crate::storage::DiskFile;
 use crate::types::{Chain, Tip};
 
-const PIECE: u64 = 1 << 20;
+const READ_CHUNK_BYTES: u64 = 1 << 20;
 /// Objects may contain bytes that look like a fitting length. Each such place costs a hash of the rest of the file, so
 /// only this many are tried. A client that stores more of them on purpose can only make the result unknown.
-const TRIES_MAX: u32 = 64;
-const HEAD: u64 = 8;
+const CANDIDATE_STARTS_MAX: u32 = 64;
+const LENGTH_FIELD_BYTES: u64 = 8;
 
 /// The end of the last transaction of `file`, if it ends where the file ends and its chain is correct.
 pub fn end_tip(file: &dyn DiskFile) -> Result<Option<Tip>, ShelfError> {
@@ -30,19 +30,19 @@ pub fn end_tip(file: &dyn DiskFile) -> Result<Option<Tip>, ShelfError> {
     let mut tries = 0;
     // Backwards from the last possible place to the first that has a chain before it.
     let mut upto = record_at;
-    while upto >= Chain::LEN as u64 + HEAD {
-        let from = upto.saturating_sub(PIECE).max(Chain::LEN as u64);
+    while upto >= Chain::LEN as u64 + LENGTH_FIELD_BYTES {
+        let from = upto.saturating_sub(READ_CHUNK_BYTES).max(Chain::LEN as u64);
         let mut piece = vec![0; (upto - from) as usize];
         file.read_at(from, &mut piece)?;
-        for at in (from..=upto - HEAD).rev() {
-            if u64_at(&piece, (at - from) as usize) != Some(end - at - HEAD) {
+        for at in (from..=upto - LENGTH_FIELD_BYTES).rev() {
+            if read_be_u64_at(&piece, (at - from) as usize) != Some(end - at - LENGTH_FIELD_BYTES) {
                 continue;
             }
-            if proves(file, at, end, &chain)? {
+            if chain_matches_transaction(file, at, end, &chain)? {
                 return Ok(Some(Tip { epoch: meta.epoch, seq: meta.seq, offset: end, chain }));
             }
             tries += 1;
-            if tries == TRIES_MAX {
+            if tries == CANDIDATE_STARTS_MAX {
                 return Ok(None);
             }
         }
@@ -50,21 +50,26 @@ pub fn end_tip(file: &dyn DiskFile) -> Result<Option<Tip>, ShelfError> {
             break;
         }
         // A length field may lie across two pieces.
-        upto = from + HEAD - 1;
+        upto = from + LENGTH_FIELD_BYTES - 1;
     }
     Ok(None)
 }
 
 /// Whether `chain` is that of the transaction from `at` to `end`.
-fn proves(file: &dyn DiskFile, at: u64, end: u64, chain: &Chain) -> Result<bool, ShelfError> {
+fn chain_matches_transaction(
+    file: &dyn DiskFile,
+    at: u64,
+    end: u64,
+    chain: &Chain,
+) -> Result<bool, ShelfError> {
     let mut hash = Sha1::new();
     let mut previous = [0; Chain::LEN];
     file.read_at(at - Chain::LEN as u64, &mut previous)?;
     hash.update(previous);
-    let mut at = at + HEAD;
+    let mut at = at + LENGTH_FIELD_BYTES;
     let end = end - Chain::LEN as u64;
     while at < end {
-        let mut piece = vec![0; (end - at).min(PIECE) as usize];
+        let mut piece = vec![0; (end - at).min(READ_CHUNK_BYTES) as usize];
         file.read_at(at, &mut piece)?;
         hash.update(&piece);
         at += piece.len() as u64;
@@ -127,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_long_last_transaction_is_found_among_misleading_lengths() {
-        let (bytes, tips) = file(&vec![5; PIECE as usize * 3 / 2]);
+        let (bytes, tips) = file(&vec![5; READ_CHUNK_BYTES as usize * 3 / 2]);
         assert_eq!(end_of(&bytes), Some(tips[3]));
         // The data are numbers, each of which could be the length of the rest of the file.
         for (numbers, found) in [(20, true), (5000, false)] {
@@ -136,7 +141,7 @@ mod tests {
             let begins =
                 whole.windows(numbers * 8).rposition(|bytes| bytes.iter().all(|it| *it == 0xab));
             let begins = begins.unwrap() as u64;
-            let like = |n: u64| (end - (begins + n * 8) - HEAD).to_be_bytes();
+            let like = |n: u64| (end - (begins + n * 8) - LENGTH_FIELD_BYTES).to_be_bytes();
             let data: Vec<u8> = (0..numbers as u64).flat_map(like).collect();
             let (bytes, tips) = file(&data);
             assert_eq!(bytes.len() as u64, end);

@@ -33,8 +33,8 @@ use self::stream::{ChecksummingReader, ChecksummingWriter};
 use super::index::ObjectIndex;
 use super::offset_map::{OffsetMap, OffsetMapLayout};
 use super::open::BaseSummary;
-use super::saved_places::{OffsetPageWriter, PAGE, PageOidsAndChecksums, SavedRecordOffsets};
-use super::store::{RECENT_MAX, RecentChains, Shelf};
+use super::saved_places::{OffsetPageWriter, PAGE_BYTES, PageOidsAndChecksums, SavedRecordOffsets};
+use super::store::{RECENT_CHAIN_RECORDS_MAX, RecentChains, Shelf};
 use super::transaction::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, TransactionKind, TxMeta, parse_chain_record,
 };
@@ -44,14 +44,14 @@ use crate::types::{Chain, Tip};
 
 /// The name of the saved index in the data directory.
 pub const INDEX: &str = "index";
-pub(crate) const INDEX_UNFINISHED: &str = "index.new";
+pub(crate) const UNFINISHED_INDEX_NAME: &str = "index.new";
 /// A shorter data file gets no index: a start verifies all of it in less than 0.1 s.
 pub const INDEX_BYTES_MIN: u64 = 64 << 20;
 
 const MAGIC: &[u8; 8] = b"PMINDEX1";
 
 /// An index is not written if it would leave less space for commits, in bytes.
-const SPARED_BYTES: u64 = 64 << 20;
+const FREE_BYTES_LEFT_MIN: u64 = 64 << 20;
 
 /// Describes an index on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -69,19 +69,19 @@ pub struct NewlySavedIndex {
     pub saved: SavedIndexExtent,
     /// The saved offsets. A flight recording omits them, as it omits the in-memory index that takes them.
     #[serde(skip)]
-    pub(super) places: Option<Arc<SavedRecordOffsets>>,
+    pub(super) record_offsets: Option<Arc<SavedRecordOffsets>>,
 }
 
 /// The contents of an index.
 pub(super) struct IndexFileContents {
-    pub saved: SavedIndexExtent,
-    pub reached: ScanResumePoint,
-    pub seal: (TxMeta, Chain),
-    pub ends: Vec<u64>,
-    pub recent: RecentChains,
-    pub sums: BlockSums,
-    pub base: BaseSummary,
-    pub index: ObjectIndex,
+    pub extent: SavedIndexExtent,
+    pub resume_point: ScanResumePoint,
+    pub seal_record: (TxMeta, Chain),
+    pub tx_end_offsets: Vec<u64>,
+    pub recent_chain_records: RecentChains,
+    pub block_checksums: BlockSums,
+    pub base_summary: BaseSummary,
+    pub object_index: ObjectIndex,
 }
 
 /// Durably replaces the index by that of a shelf which was just opened. `sums` are of the bytes that were verified.
@@ -94,69 +94,73 @@ pub(super) fn write(
     assert_eq!(sums.end(), tip.offset, "the checksums are of another prefix than {tip}");
     let mut oids = shelf.index().oids_after_base();
     oids.optimize();
-    let entries = oids.len() + shelf.ends().len() as u64;
-    let needed = 24 * entries + tip.offset / 128 + SPARED_BYTES;
+    let entries = oids.len() + shelf.transaction_ends().len() as u64;
+    let needed = 24 * entries + tip.offset / 128 + FREE_BYTES_LEFT_MIN;
     let free = disk.free_bytes()?;
     if free < needed {
         return Err(DiskError::NoSpace { what: format!("write {INDEX}"), needed, free }.into());
     }
-    let file = disk.create(INDEX_UNFINISHED)?;
-    let written = encode(ChecksummingWriter::new(file.clone()), shelf, sums, &oids);
+    let index_file = disk.create(UNFINISHED_INDEX_NAME)?;
+    let written =
+        write_index_contents(ChecksummingWriter::new(index_file.clone()), shelf, sums, &oids);
     if written.is_err() {
         // If this fails, the next start removes the file.
-        let _ = disk.remove(INDEX_UNFINISHED);
+        let _ = disk.remove(UNFINISHED_INDEX_NAME);
     }
     let (start, directory, bytes) = written?;
-    disk.rename(INDEX_UNFINISHED, INDEX)?;
+    disk.rename(UNFINISHED_INDEX_NAME, INDEX)?;
     disk.sync_dir()?;
-    let places = SavedRecordOffsets { tip, oids, file, start, directory };
-    Ok(NewlySavedIndex { saved: SavedIndexExtent { tip, bytes }, places: Some(Arc::new(places)) })
+    let places = SavedRecordOffsets { covered_tip: tip, oids, index_file, start, directory };
+    Ok(NewlySavedIndex {
+        saved: SavedIndexExtent { tip, bytes },
+        record_offsets: Some(Arc::new(places)),
+    })
 }
 
 /// Returns the offset of the pages, their directory, and the length of the file.
-fn encode(
+fn write_index_contents(
     mut out: ChecksummingWriter,
     shelf: &Shelf,
     sums: &BlockSums,
     oids: &RoaringTreemap,
 ) -> Result<(u64, PageOidsAndChecksums, u64), DiskError> {
     let file = shelf.file();
-    let ends = shelf.ends();
+    let ends = shelf.transaction_ends();
     let map = shelf.offset_map();
     let index = shelf.index();
-    out.bytes(MAGIC)?;
-    out.bytes(&ending_at::<SEAL_RECORD_LEN>(&*file, ends[0])?)?;
-    out.list(ends, u64::to_be_bytes)?;
-    let recent = &ends[ends.len().saturating_sub(RECENT_MAX).max(1)..];
-    out.number(recent.len() as u64)?;
+    out.write_bytes(MAGIC)?;
+    out.write_bytes(&ending_at::<SEAL_RECORD_LEN>(&*file, ends[0])?)?;
+    out.write_list(ends, u64::to_be_bytes)?;
+    let recent = &ends[ends.len().saturating_sub(RECENT_CHAIN_RECORDS_MAX).max(1)..];
+    out.write_u64(recent.len() as u64)?;
     for end in recent {
-        out.bytes(&ending_at::<CHAIN_RECORD_LEN>(&*file, *end)?)?;
+        out.write_bytes(&ending_at::<CHAIN_RECORD_LEN>(&*file, *end)?)?;
     }
-    let (whole, rest) = sums.parts();
-    out.list(whole, u32::to_be_bytes)?;
-    out.bytes(&rest.to_be_bytes())?;
-    let OffsetMapLayout { start, width, slots } = map.shape();
-    [start, width, slots].into_iter().try_for_each(|number| out.number(number))?;
-    out.list(map.sums(), u32::to_be_bytes)?;
-    out.number(shelf.base_records())?;
-    out.number(index.garbage)?;
-    put_set(&mut out, &index.base)?;
+    let (whole, rest) = sums.whole_and_partial_checksums();
+    out.write_list(whole, u32::to_be_bytes)?;
+    out.write_bytes(&rest.to_be_bytes())?;
+    let OffsetMapLayout { start, width, slots } = map.map_layout();
+    [start, width, slots].into_iter().try_for_each(|number| out.write_u64(number))?;
+    out.write_list(map.checksums(), u32::to_be_bytes)?;
+    out.write_u64(shelf.records_in_base())?;
+    out.write_u64(index.garbage)?;
+    write_oid_set(&mut out, &index.base)?;
     match shelf.base_unused() {
-        Some(unused) => put_set(&mut out, unused)?,
-        None => put_set(&mut out, &map.unused()?)?,
+        Some(unused) => write_oid_set(&mut out, unused)?,
+        None => write_oid_set(&mut out, &map.unused()?)?,
     }
-    put_set(&mut out, oids)?;
+    write_oid_set(&mut out, oids)?;
     let start = out.position();
-    let mut pages = OffsetPageWriter::new(|page: &[u8]| out.bytes(page));
-    index.for_each(|oid, offset| pages.push(oid, offset))?;
+    let mut pages = OffsetPageWriter::new(|page: &[u8]| out.write_bytes(page));
+    index.for_each_object_offset(|oid, offset| pages.push(oid, offset))?;
     Ok((start, pages.finish()?, out.finish()?))
 }
 
-fn put_set(out: &mut ChecksummingWriter, set: &RoaringTreemap) -> Result<(), DiskError> {
+fn write_oid_set(out: &mut ChecksummingWriter, set: &RoaringTreemap) -> Result<(), DiskError> {
     let mut bytes = Vec::with_capacity(set.serialized_size());
     set.serialize_into(&mut bytes).expect("a vector takes all bytes");
-    out.number(bytes.len() as u64)?;
-    out.bytes(&bytes)
+    out.write_u64(bytes.len() as u64)?;
+    out.write_bytes(&bytes)
 }
 
 fn ending_at<const N: usize>(file: &dyn DiskFile, end: u64) -> Result<[u8; N], DiskError> {
@@ -173,8 +177,8 @@ pub(super) fn read(
 ) -> Option<IndexFileContents> {
     let index_file = disk.open(INDEX).ok()?;
     let mut from = ChecksummingReader::new(index_file.clone())?;
-    from.array().filter(|magic| magic == MAGIC)?;
-    let seal_record: [u8; SEAL_RECORD_LEN] = from.array()?;
+    from.read_array().filter(|magic| magic == MAGIC)?;
+    let seal_record: [u8; SEAL_RECORD_LEN] = from.read_array()?;
     let ends = from.list(u64::from_be_bytes)?;
     let records = from.list(|record: [u8; CHAIN_RECORD_LEN]| record)?;
     let end = *ends.last().filter(|end| **end <= end_max)?;
@@ -184,21 +188,22 @@ pub(super) fn read(
         return None;
     }
     let whole = from.list(u32::from_be_bytes)?;
-    let sums = BlockSums::from_parts(whole, u32::from_be_bytes(from.array()?), end)?;
+    let block_checksums =
+        BlockSums::from_parts(whole, u32::from_be_bytes(from.read_array()?), end)?;
     let shape =
         OffsetMapLayout { start: from.number()?, width: from.number()?, slots: from.number()? };
-    let map = OffsetMap::with_sums(file, shape, from.list(u32::from_be_bytes)?);
+    let map = OffsetMap::with_block_checksums(file, shape, from.list(u32::from_be_bytes)?);
     let base_records = from.number()?;
     let garbage = from.number()?;
-    let used = take_set(&mut from)?;
-    let unused = take_set(&mut from)?;
-    let oids = take_set(&mut from)?;
+    let used = read_oid_set(&mut from)?;
+    let unused = read_oid_set(&mut from)?;
+    let oids = read_oid_set(&mut from)?;
     let start = from.position();
     let mut directory = PageOidsAndChecksums::default();
-    while let Some(page) = from.bytes(PAGE) {
-        directory.add(page.try_into().ok()?);
+    while let Some(page) = from.read_bytes(PAGE_BYTES) {
+        directory.add_page(page.try_into().ok()?);
     }
-    let bytes = from.finish()?;
+    let bytes = from.verify_checksum_at_end()?;
 
     let seal = parse_chain_record(&seal_record).ok()?;
     let TransactionKind::Seal(info) = seal.0.kind else { return None };
@@ -206,21 +211,21 @@ pub(super) fn read(
     let recent: RecentChains = recent.collect::<Option<_>>()?;
     let (last, chain) = *recent.back().unwrap_or(&seal);
     let tip = Tip { epoch: last.epoch, seq: last.seq, offset: end, chain };
-    let places = SavedRecordOffsets { tip, oids, file: index_file, start, directory };
-    let index = ObjectIndex::restored(places, used, garbage);
+    let places = SavedRecordOffsets { covered_tip: tip, oids, index_file, start, directory };
+    let object_index = ObjectIndex::restored(places, used, garbage);
     (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| IndexFileContents {
-        saved: SavedIndexExtent { tip, bytes },
-        reached: ScanResumePoint::after(info, tip, last.time_us),
-        seal,
-        ends,
-        recent,
-        sums,
-        base: BaseSummary { map, records: base_records, unused: Some(unused) },
-        index,
+        extent: SavedIndexExtent { tip, bytes },
+        resume_point: ScanResumePoint::after(info, tip, last.time_us),
+        seal_record: seal,
+        tx_end_offsets: ends,
+        recent_chain_records: recent,
+        block_checksums,
+        base_summary: BaseSummary { map, record_count: base_records, unused_oids: Some(unused) },
+        object_index,
     })
 }
 
-fn take_set(from: &mut ChecksummingReader) -> Option<RoaringTreemap> {
+fn read_oid_set(from: &mut ChecksummingReader) -> Option<RoaringTreemap> {
     let len = usize::try_from(from.number()?).ok()?;
-    RoaringTreemap::deserialize_from(from.bytes(len)?).ok()
+    RoaringTreemap::deserialize_from(from.read_bytes(len)?).ok()
 }

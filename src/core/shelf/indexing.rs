@@ -22,34 +22,34 @@ impl Shelf {
         let prefix = file.is_checked().then(|| index_file::read(disk, &file, end));
         let Some(prefix) = prefix.flatten() else { return Ok(None) };
         if !mutant!(IndexedPrefixUnchecked) {
-            file.vouch_sums(&prefix.sums);
+            file.vouch_sums(&prefix.block_checksums);
         }
-        let scan = Scan::going_on(file, end, &prefix.reached).vouching();
-        ShelfLoader::after(name, prefix, |_| scan).finish().map(Some)
+        let scan = Scan::resume_from(file, end, &prefix.resume_point).vouching();
+        ShelfLoader::after_indexed_prefix(name, prefix, |_| scan).load_to_end().map(Some)
     }
 }
 
 /// Saves the index of a file that is in use, in steps.
 pub struct IndexWriter {
-    name: String,
-    until: Tip,
-    loader: Option<(ShelfLoader, u64)>,
+    data_file_name: String,
+    target_tip: Tip,
+    loader_and_start_offset: Option<(ShelfLoader, u64)>,
 }
 
 impl IndexWriter {
     /// Prepares to index the file `name` up to `until`, a transaction that is on the disk and will never be cut off.
-    pub fn new(name: String, until: Tip) -> IndexWriter {
-        IndexWriter { name, until, loader: None }
+    pub fn new(data_file_name: String, target_tip: Tip) -> IndexWriter {
+        IndexWriter { data_file_name, target_tip, loader_and_start_offset: None }
     }
 
     /// Bytes of the data file that were read so far.
     pub fn moved(&self) -> u64 {
-        self.loader.as_ref().map_or(0, |(loader, from)| loader.read_bytes() - from)
+        self.loader_and_start_offset.as_ref().map_or(0, |(loader, from)| loader.bytes_read() - from)
     }
 
     /// The part of the prefix that is indexed, in thousandths.
     pub fn permille(&self) -> u32 {
-        self.loader.as_ref().map_or(0, |(loader, _)| loader.permille())
+        self.loader_and_start_offset.as_ref().map_or(0, |(loader, _)| loader.progress_permille())
     }
 
     /// Reads about `budget` bytes more. The first step also reads the previous index, and the last one writes the new
@@ -59,30 +59,33 @@ impl IndexWriter {
         disk: &dyn Disk,
         budget: u64,
     ) -> Result<Option<NewlySavedIndex>, ShelfError> {
-        let (loader, _) = match &mut self.loader {
+        let (loader, _) = match &mut self.loader_and_start_offset {
             Some(begun) => begun,
             None => {
-                let loader = begin(disk, &self.name, self.until.offset)?;
-                let from = loader.read_bytes();
-                self.loader.insert((loader, from))
+                let loader = create_loader(disk, &self.data_file_name, self.target_tip.offset)?;
+                let from = loader.bytes_read();
+                self.loader_and_start_offset.insert((loader, from))
             }
         };
         let Some(OpenedShelf { shelf, .. }) = loader.step(budget)? else { return Ok(None) };
-        if shelf.tip() != self.until {
-            return Err(loader.scan().corrupt("the transaction that was there has changed"));
+        if shelf.tip() != self.target_tip {
+            return Err(loader.scan_mut().corrupt("the transaction that was there has changed"));
         }
-        index_file::write(disk, &shelf, loader.scan().sums()).map(Some)
+        index_file::write(disk, &shelf, loader.scan_mut().kept_checksums()).map(Some)
     }
 }
 
-fn begin(disk: &dyn Disk, name: &str, end: u64) -> Result<ShelfLoader, ShelfError> {
+fn create_loader(disk: &dyn Disk, name: &str, end: u64) -> Result<ShelfLoader, ShelfError> {
     let file = disk.open(name)?;
     Ok(match index_file::read(disk, &file, end) {
         Some(prefix) => {
-            let scan = Scan::going_on(file, end, &prefix.reached);
-            ShelfLoader::after(name, prefix, |sums| scan.keeping_sums(sums))
+            let scan = Scan::resume_from(file, end, &prefix.resume_point);
+            ShelfLoader::after_indexed_prefix(name, prefix, |sums| scan.keeping_checksums(sums))
         }
-        None => ShelfLoader::by(name, Scan::up_to(file, end).keeping_sums(BlockSums::new(0))),
+        None => ShelfLoader::from_scan(
+            name,
+            Scan::up_to(file, end).keeping_checksums(BlockSums::new(0)),
+        ),
     })
 }
 

@@ -56,7 +56,7 @@ pub use adopt::{Adopted, adopt};
 pub(crate) use adopt::{VerifiedFile, seal_meta};
 pub(crate) use damage_map::{DamageMap, DamagedTxRange};
 pub use end_tip::end_tip;
-pub(crate) use index_file::INDEX_UNFINISHED;
+pub(crate) use index_file::UNFINISHED_INDEX_NAME;
 pub use index_file::{INDEX, INDEX_BYTES_MIN, NewlySavedIndex, SavedIndexExtent};
 pub use indexing::IndexWriter;
 pub use moment::Moment;
@@ -65,24 +65,26 @@ pub use oid_map::OidMap;
 pub(crate) use open::ShelfLoader;
 pub use prefetch::{UncachedReadRequest, UncachedReadResult};
 pub use reader::Reader;
-pub(crate) use reader::hash_before;
+pub(crate) use reader::hash_file_prefix;
 pub use record_cache::RECORD_CACHE_BYTES;
 pub use repair::{Repaired, find_flipped_bit, repair, repair_uncut};
-pub(crate) use saved_places::is_lost_page;
+pub(crate) use saved_places::is_unreadable_index_error;
 pub use scan::{
     IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanResumePoint, ScanStepResult, TornTail,
     trailing_zeros,
 };
 use serde::{Deserialize, Serialize};
 pub use store::{OpenedShelf, Shelf};
-pub(crate) use suspect_blocks::blocks_of;
+pub(crate) use suspect_blocks::blocks_covering;
 pub use suspect_blocks::{DamageReportingError, TransactionSpan};
 pub use transaction::{
     BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, PREAMBLE, ParsedTx, SEAL_RECORD_LEN, SealInfo,
     TransactionKind, TxBuilder, TxMeta, TxRecordLocation, announced_len, build, check_chain,
     check_record, parse, parse_chain_record, rechain, refs, split_transactions, verify,
 };
-pub(crate) use transaction::{RecordError, data, u64_at, verify_made};
+pub(crate) use transaction::{
+    RecordError, read_be_u64_at, record_data, verify_with_computed_chain,
+};
 pub use verify::FileChainVerifier;
 pub(crate) use verify::VerifySummary;
 

@@ -17,7 +17,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::reader::Reader;
-use super::transaction::u64_at;
+use super::transaction::read_be_u64_at;
 use crate::storage::{DiskError, DiskFile, crc};
 use crate::types::Oid;
 
@@ -26,8 +26,8 @@ use crate::types::Oid;
 pub const MAP_HEAD: usize = 24;
 
 /// Greatest number of bytes of slots that share a checksum.
-const BLOCK: usize = 4096;
-const READ: u64 = 1 << 16;
+const CHECKSUM_BLOCK_BYTES: usize = 4096;
+const READ_CHUNK_BYTES: u64 = 1 << 16;
 
 /// Position and size of an offset map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -52,21 +52,21 @@ impl OffsetMapLayout {
         let greatest = start.checked_add(slots)?.checked_add(1)?;
         let width = 8 - u64::from(greatest.leading_zeros()) / 8;
         let shape = OffsetMapLayout { start, width, slots };
-        shape.checked_end()?;
+        shape.checked_end_offset()?;
         Some(shape)
     }
 
     /// Parses the head of the map at `start`; None if its numbers do not fit together.
     pub fn parse(start: u64, head: &[u8]) -> Option<OffsetMapLayout> {
-        let bytes = u64_at(head, 0)?;
-        let width = u64_at(head, 8)?;
-        let slots = u64_at(head, 16)?;
+        let bytes = read_be_u64_at(head, 0)?;
+        let width = read_be_u64_at(head, 8)?;
+        let slots = read_be_u64_at(head, 16)?;
         let shape = OffsetMapLayout { start, width, slots };
         let fits = (1..=8).contains(&width) && width.checked_mul(slots)?.checked_add(16)? == bytes;
-        (fits && shape.checked_end().is_some()).then_some(shape)
+        (fits && shape.checked_end_offset().is_some()).then_some(shape)
     }
 
-    fn checked_end(&self) -> Option<u64> {
+    fn checked_end_offset(&self) -> Option<u64> {
         let slots = self.width.checked_mul(self.slots)?;
         self.start.checked_add(MAP_HEAD as u64)?.checked_add(slots)
     }
@@ -87,19 +87,19 @@ impl OffsetMapLayout {
 
     /// Offset of the first slot.
     pub fn slots_start(&self) -> u64 {
-        self.slot_at(0)
+        self.slot_file_offset(0)
     }
 
-    fn slot_at(&self, slot: u64) -> u64 {
+    fn slot_file_offset(&self, slot: u64) -> u64 {
         self.start + MAP_HEAD as u64 + self.width * slot
     }
 
     /// Number of slots per checksum. No slot lies across the end of a block.
     fn slots_per_block(&self) -> u64 {
-        BLOCK as u64 / self.width
+        CHECKSUM_BLOCK_BYTES as u64 / self.width
     }
 
-    fn block_len(&self) -> usize {
+    fn checksum_block_bytes(&self) -> usize {
         (self.slots_per_block() * self.width) as usize
     }
 }
@@ -107,61 +107,67 @@ impl OffsetMapLayout {
 /// Computes the checksums (CRC32C) of a map's blocks while its slots are read once, in pieces of any size.
 pub struct MapBlockChecksummer {
     block_len: usize,
-    done: Vec<u32>,
-    crc: u32,
-    summed: usize,
+    finished_checksums: Vec<u32>,
+    current_block_crc: u32,
+    current_block_bytes: usize,
 }
 
 impl MapBlockChecksummer {
     pub fn new(shape: &OffsetMapLayout) -> MapBlockChecksummer {
-        MapBlockChecksummer { block_len: shape.block_len(), done: Vec::new(), crc: 0, summed: 0 }
+        MapBlockChecksummer {
+            block_len: shape.checksum_block_bytes(),
+            finished_checksums: Vec::new(),
+            current_block_crc: 0,
+            current_block_bytes: 0,
+        }
     }
 
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let (piece, rest) = bytes.split_at(bytes.len().min(self.block_len - self.summed));
-            self.crc = crc::append(self.crc, piece);
-            self.summed += piece.len();
-            if self.summed == self.block_len {
-                self.close_block();
+            let (piece, rest) =
+                bytes.split_at(bytes.len().min(self.block_len - self.current_block_bytes));
+            self.current_block_crc = crc::extend_checksum(self.current_block_crc, piece);
+            self.current_block_bytes += piece.len();
+            if self.current_block_bytes == self.block_len {
+                self.finish_block();
             }
             bytes = rest;
         }
     }
 
-    fn close_block(&mut self) {
-        self.done.push(std::mem::take(&mut self.crc));
-        self.summed = 0;
+    fn finish_block(&mut self) {
+        self.finished_checksums.push(std::mem::take(&mut self.current_block_crc));
+        self.current_block_bytes = 0;
     }
 
     fn finish(&self) -> Arc<[u32]> {
-        let last = (self.summed > 0).then_some(self.crc);
-        self.done.iter().copied().chain(last).collect()
+        let last = (self.current_block_bytes > 0).then_some(self.current_block_crc);
+        self.finished_checksums.iter().copied().chain(last).collect()
     }
 }
 
 /// Computes the values of all slots in order: the offset of a record, or the link to another hole.
 pub struct SlotValueGenerator {
-    shape: OffsetMapLayout,
-    last_hole: u64,
+    layout: OffsetMapLayout,
+    last_hole_slot: u64,
 }
 
 impl SlotValueGenerator {
     /// Begins at the first slot of a map with this shape.
-    pub fn new(shape: OffsetMapLayout) -> SlotValueGenerator {
-        SlotValueGenerator { shape, last_hole: shape.slots.saturating_sub(1) }
+    pub fn new(layout: OffsetMapLayout) -> SlotValueGenerator {
+        SlotValueGenerator { layout, last_hole_slot: layout.slots.saturating_sub(1) }
     }
 
     /// Appends the bytes of slot number `slot` to `out`. `offset`: the place of the record; None for a hole.
     pub fn push(&mut self, slot: u64, offset: Option<u64>, out: &mut Vec<u8>) {
-        let bytes = self.value(slot, offset).to_be_bytes();
-        out.extend_from_slice(&bytes[8 - self.shape.width as usize..]);
+        let bytes = self.next_slot_value(slot, offset).to_be_bytes();
+        out.extend_from_slice(&bytes[8 - self.layout.width as usize..]);
     }
 
-    fn value(&mut self, slot: u64, offset: Option<u64>) -> u64 {
+    fn next_slot_value(&mut self, slot: u64, offset: Option<u64>) -> u64 {
         offset.unwrap_or_else(|| {
-            let value = self.shape.start + self.last_hole;
-            self.last_hole = slot;
+            let value = self.layout.start + self.last_hole_slot;
+            self.last_hole_slot = slot;
             value
         })
     }
@@ -171,8 +177,8 @@ impl SlotValueGenerator {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct OffsetMap {
     file: Arc<dyn DiskFile>,
-    shape: OffsetMapLayout,
-    sums: Arc<[u32]>,
+    layout: OffsetMapLayout,
+    block_checksums: Arc<[u32]>,
 }
 
 impl OffsetMap {
@@ -190,7 +196,7 @@ impl OffsetMap {
         let mut reader = Reader::new(file.clone(), shape.end());
         let mut at = shape.slots_start();
         while at < shape.end() {
-            let piece = (shape.end() - at).min(READ) as usize;
+            let piece = (shape.end() - at).min(READ_CHUNK_BYTES) as usize;
             sums.update(reader.bytes(at, piece)?);
             at += piece as u64;
         }
@@ -200,127 +206,132 @@ impl OffsetMap {
     /// A map whose bytes were verified and have the checksums `sums`.
     pub fn proved(
         file: &Arc<dyn DiskFile>,
-        shape: OffsetMapLayout,
+        layout: OffsetMapLayout,
         sums: &MapBlockChecksummer,
     ) -> OffsetMap {
-        OffsetMap { file: file.clone(), shape, sums: sums.finish() }
+        OffsetMap { file: file.clone(), layout, block_checksums: sums.finish() }
     }
 
     /// Like `proved`, with checksums that `sums` has returned.
-    pub(super) fn with_sums(
+    pub(super) fn with_block_checksums(
         file: &Arc<dyn DiskFile>,
-        shape: OffsetMapLayout,
+        layout: OffsetMapLayout,
         sums: Vec<u32>,
     ) -> OffsetMap {
-        OffsetMap { file: file.clone(), shape, sums: sums.into() }
+        OffsetMap { file: file.clone(), layout, block_checksums: sums.into() }
     }
 
-    pub(super) fn sums(&self) -> &[u32] {
-        &self.sums
+    pub(super) fn checksums(&self) -> &[u32] {
+        &self.block_checksums
     }
 
-    pub(crate) fn shape(&self) -> OffsetMapLayout {
-        self.shape
+    pub(crate) fn map_layout(&self) -> OffsetMapLayout {
+        self.layout
     }
 
     /// Number of slots. Every oid in the base is less.
     pub fn len(&self) -> u64 {
-        self.shape.slots
+        self.layout.slots
     }
 
     /// Whether the map has no slots, not even holes.
     pub fn is_empty(&self) -> bool {
-        self.shape.slots == 0
+        self.layout.slots == 0
     }
 
     /// Offset of the record of `oid` in the base.
     pub fn get(&self, oid: Oid) -> Result<Option<u64>, DiskError> {
-        self.get_by(oid, |at, bytes| self.file.read_at(at, bytes))
+        self.get_with_reader(oid, |at, bytes| self.file.read_at(at, bytes))
     }
 
     /// Like `get`, but fails with `DiskError::NotCached` instead of waiting for the disk.
     pub fn get_cached(&self, oid: Oid) -> Result<Option<u64>, DiskError> {
-        self.get_by(oid, |at, bytes| self.file.read_cached(at, bytes))
+        self.get_with_reader(oid, |at, bytes| self.file.read_cached(at, bytes))
     }
 
     /// Tells the disk that the slot of `oid` will be read soon.
     pub fn will_get(&self, oid: Oid) {
-        if oid.0 < self.shape.slots {
-            self.file.will_read(self.shape.slot_at(oid.0), self.shape.width);
+        if oid.0 < self.layout.slots {
+            self.file.will_read(self.layout.slot_file_offset(oid.0), self.layout.width);
         }
     }
 
-    fn get_by(
+    fn get_with_reader(
         &self,
         oid: Oid,
         read: impl FnOnce(u64, &mut [u8]) -> Result<(), DiskError>,
     ) -> Result<Option<u64>, DiskError> {
-        if oid.0 >= self.shape.slots {
+        if oid.0 >= self.layout.slots {
             return Ok(None);
         }
-        let per_block = self.shape.slots_per_block();
+        let per_block = self.layout.slots_per_block();
         let block = oid.0 / per_block;
         let slot = (oid.0 % per_block) as usize;
-        let width = self.shape.width as usize;
+        let width = self.layout.width as usize;
         // The file checks all its blocks itself on each read, because they were verified by the seal.
         if self.file.is_checked() {
             let mut bytes = [0; 8];
             let bytes = &mut bytes[..width];
-            read(self.shape.slot_at(oid.0), bytes)?;
-            return Ok(Some(number(bytes)).filter(|value| *value < self.shape.start));
+            read(self.layout.slot_file_offset(oid.0), bytes)?;
+            return Ok(Some(decode_big_endian(bytes)).filter(|value| *value < self.layout.start));
         }
-        let mut bytes = [0; BLOCK];
-        let slots = per_block.min(self.shape.slots - block * per_block) as usize;
+        let mut bytes = [0; CHECKSUM_BLOCK_BYTES];
+        let slots = per_block.min(self.layout.slots - block * per_block) as usize;
         let bytes = &mut bytes[..slots * width];
-        let at = self.shape.slot_at(block * per_block);
+        let at = self.layout.slot_file_offset(block * per_block);
         read(at, bytes)?;
-        self.check(block, at, bytes)?;
-        let value = number(&bytes[slot * width..(slot + 1) * width]);
-        Ok(Some(value).filter(|value| *value < self.shape.start))
+        self.verify_block_checksum(block, at, bytes)?;
+        let value = decode_big_endian(&bytes[slot * width..(slot + 1) * width]);
+        Ok(Some(value).filter(|value| *value < self.layout.start))
     }
 
     /// The oids whose slots are in this block, and so share a checksum. None after the last block.
     pub(crate) fn oids_of_block(&self, block: u64) -> Option<Range<u64>> {
-        let per_block = self.shape.slots_per_block();
-        let oids = block * per_block..self.shape.slots.min((block + 1) * per_block);
+        let per_block = self.layout.slots_per_block();
+        let oids = block * per_block..self.layout.slots.min((block + 1) * per_block);
         (!oids.is_empty()).then_some(oids)
     }
 
     /// Reads the slot values of this block from `file`, which need not check its reads. None if they have changed.
-    pub(crate) fn read_block(
+    pub(crate) fn read_slot_block(
         &self,
         file: &dyn DiskFile,
         block: u64,
     ) -> Result<Option<Vec<u64>>, DiskError> {
         let Some(oids) = self.oids_of_block(block) else { return Ok(None) };
-        let at = self.shape.slot_at(oids.start);
-        let width = self.shape.width as usize;
+        let at = self.layout.slot_file_offset(oids.start);
+        let width = self.layout.width as usize;
         let mut bytes = vec![0; (oids.end - oids.start) as usize * width];
         file.read_at(at, &mut bytes)?;
-        let is_sound = self.check(block, at, &bytes).is_ok();
-        Ok(is_sound.then(|| bytes.chunks_exact(width).map(number).collect()))
+        let is_sound = self.verify_block_checksum(block, at, &bytes).is_ok();
+        Ok(is_sound.then(|| bytes.chunks_exact(width).map(decode_big_endian).collect()))
     }
 
-    fn check(&self, block: u64, at: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        match self.sums.get(block as usize) {
+    fn verify_block_checksum(
+        &self,
+        block: u64,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError> {
+        match self.block_checksums.get(block as usize) {
             Some(sum) if *sum == crc::of(bytes) => Ok(()),
-            _ => Err(DiskError::Changed { name: self.file.name().to_owned(), offset: at }),
+            _ => Err(DiskError::Changed { name: self.file.name().to_owned(), offset }),
         }
     }
 
     /// Calls `visit` with the number and the value of each slot, ascending, until it returns false.
     pub fn for_each(&self, mut visit: impl FnMut(u64, u64) -> bool) -> Result<(), DiskError> {
-        let width = self.shape.width as usize;
-        let mut reader = Reader::new(self.file.clone(), self.shape.end());
-        let per_block = self.shape.slots_per_block();
+        let width = self.layout.width as usize;
+        let mut reader = Reader::new(self.file.clone(), self.layout.end());
+        let per_block = self.layout.slots_per_block();
         let mut slot = 0;
-        for block in 0..self.shape.slots.div_ceil(per_block) {
-            let count = per_block.min(self.shape.slots - slot) as usize;
-            let at = self.shape.slot_at(slot);
+        for block in 0..self.layout.slots.div_ceil(per_block) {
+            let count = per_block.min(self.layout.slots - slot) as usize;
+            let at = self.layout.slot_file_offset(slot);
             let bytes = reader.bytes(at, count * width)?;
-            self.check(block, at, bytes)?;
+            self.verify_block_checksum(block, at, bytes)?;
             for word in bytes.chunks_exact(width) {
-                if !visit(slot, number(word)) {
+                if !visit(slot, decode_big_endian(word)) {
                     return Ok(());
                 }
                 slot += 1;
@@ -331,7 +342,7 @@ impl OffsetMap {
 
     /// The offsets of all objects of the base, ascending.
     pub fn places(&self) -> Result<Vec<(u64, Oid)>, DiskError> {
-        let start = self.shape.start;
+        let start = self.layout.start;
         let mut places = Vec::new();
         self.for_each(|slot, value| {
             if value < start {
@@ -346,7 +357,7 @@ impl OffsetMap {
     /// Calls `visit` with each oid that the base uses, ascending.
     pub fn for_each_used(&self, mut visit: impl FnMut(u64)) -> Result<(), DiskError> {
         self.for_each(|slot, value| {
-            if value < self.shape.start {
+            if value < self.layout.start {
                 visit(slot);
             }
             true
@@ -357,7 +368,7 @@ impl OffsetMap {
     pub fn unused(&self) -> Result<RoaringTreemap, DiskError> {
         let mut unused = RoaringTreemap::new();
         self.for_each(|slot, value| {
-            if value >= self.shape.start {
+            if value >= self.layout.start {
                 unused.insert(slot);
             }
             true
@@ -381,10 +392,10 @@ impl OffsetMap {
         &self,
         offset_of: impl Fn(Oid) -> Option<u64>,
     ) -> Result<Option<Oid>, DiskError> {
-        let mut slot_values = SlotValueGenerator::new(self.shape);
+        let mut slot_values = SlotValueGenerator::new(self.layout);
         let mut wrong = None;
         self.for_each(|slot, value| {
-            let expected = slot_values.value(slot, offset_of(Oid(slot)));
+            let expected = slot_values.next_slot_value(slot, offset_of(Oid(slot)));
             if expected != value {
                 wrong = Some(Oid(slot));
             }
@@ -395,7 +406,7 @@ impl OffsetMap {
 }
 
 /// A big-endian number of up to 8 bytes.
-fn number(bytes: &[u8]) -> u64 {
+fn decode_big_endian(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |n, byte| n << 8 | u64::from(*byte))
 }
 
@@ -484,13 +495,13 @@ mod tests {
         let file = disk.create("map").unwrap();
         file.write_at(5000, &bytes).unwrap();
         let map = OffsetMap::open(&file, 5000).unwrap().unwrap();
-        let shape = map.shape();
+        let shape = map.map_layout();
         assert_eq!((shape.width, shape.slots_per_block()), (2, 2048));
         for oid in [0, 1, 2047, 2048, 2999] {
             assert_eq!(map.get(Oid(oid)).unwrap(), Some(16 + oid));
         }
         assert_eq!(map.holes().unwrap(), [Oid(3000)]);
-        file.write_at(shape.slot_at(2500), &[0xff; 2]).unwrap();
+        file.write_at(shape.slot_file_offset(2500), &[0xff; 2]).unwrap();
         assert!(matches!(map.get(Oid(2500)), Err(DiskError::Changed { .. })));
         assert!(matches!(map.get(Oid(2999)), Err(DiskError::Changed { .. })), "of the same block");
         assert_eq!(map.get(Oid(2047)).unwrap(), Some(16 + 2047));
@@ -501,7 +512,7 @@ mod tests {
     fn checksums_do_not_depend_on_the_size_of_the_pieces() {
         let records: Vec<(u64, u64)> = (0..9000).map(|slot| (slot, 16 + 7 * slot)).collect();
         let bytes = write(70_000, &records);
-        let shape = open(70_000, &bytes).unwrap().shape();
+        let shape = open(70_000, &bytes).unwrap().map_layout();
         let slots = &bytes[MAP_HEAD..];
         let of = |piece: usize| {
             let mut sums = MapBlockChecksummer::new(&shape);
@@ -510,6 +521,6 @@ mod tests {
         };
         assert_eq!(of(1), of(slots.len()));
         assert_eq!(of(4095), of(slots.len()));
-        assert_eq!(of(1).len(), slots.len().div_ceil(shape.block_len()));
+        assert_eq!(of(1).len(), slots.len().div_ceil(shape.checksum_block_bytes()));
     }
 }

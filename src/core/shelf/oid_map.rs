@@ -15,23 +15,23 @@ use roaring::RoaringTreemap;
 
 use crate::types::Oid;
 
-const PAGE: usize = 256;
+const OIDS_PER_PAGE: usize = 256;
 /// A page with more objects than this is an array.
-const FEW_MAX: usize = 24;
-/// The array of pages may hold `NEAR_PAGES` pages, plus one for every `OBJECTS_PER_NEAR_PAGE` objects.
-const NEAR_PAGES: u64 = 64;
-const OBJECTS_PER_NEAR_PAGE: u64 = 16;
+const SPARSE_PAGE_OBJECTS_MAX: usize = 24;
+/// The array of pages may hold `ARRAY_PAGES_MIN` pages, plus one for every `OBJECTS_PER_ARRAY_PAGE` objects.
+const ARRAY_PAGES_MIN: u64 = 64;
+const OBJECTS_PER_ARRAY_PAGE: u64 = 16;
 
 /// A map from oids to numbers. A number is never 0, because no record is at offset 0.
 #[derive(Default, Clone)]
 pub struct OidMap {
     /// The first pages, by their number.
-    near: Vec<OidMapPage>,
+    low_pages: Vec<OidMapPage>,
     /// The pages beyond `near`, by their number.
-    far: BTreeMap<u64, OidMapPage>,
+    high_oid_pages: BTreeMap<u64, OidMapPage>,
     /// The content of the full pages: offsets by the low byte of the oid; 0 for none.
-    arrays: Vec<[u64; PAGE]>,
-    unused: Vec<usize>,
+    dense_pages: Vec<[u64; OIDS_PER_PAGE]>,
+    free_dense_page_indexes: Vec<usize>,
     len: u64,
 }
 
@@ -67,13 +67,13 @@ impl OidMap {
     /// The offset of this oid.
     pub fn get(&self, oid: Oid) -> Option<u64> {
         let number = oid.0 >> 8;
-        match self.near.get(number as usize).or_else(|| self.far.get(&number))? {
+        match self.low_pages.get(number as usize).or_else(|| self.high_oid_pages.get(&number))? {
             OidMapPage::Few(few) => {
                 let found = few.binary_search_by_key(&(oid.0 as u8), |(low, _)| *low).ok()?;
                 Some(few[found].1)
             }
             OidMapPage::Full(at) => {
-                Some(self.arrays[*at][oid.0 as u8 as usize]).filter(|offset| *offset != 0)
+                Some(self.dense_pages[*at][oid.0 as u8 as usize]).filter(|offset| *offset != 0)
             }
         }
     }
@@ -87,15 +87,16 @@ impl OidMap {
     pub fn insert(&mut self, oid: Oid, offset: u64) -> Option<u64> {
         assert!(offset != 0, "no record can be at offset 0: {oid:?}");
         let low = oid.0 as u8;
-        let page = page_for(&mut self.near, &mut self.far, self.len, oid.0 >> 8);
+        let page =
+            get_or_insert_page(&mut self.low_pages, &mut self.high_oid_pages, self.len, oid.0 >> 8);
         if let OidMapPage::Few(few) = page
-            && few.len() == FEW_MAX
+            && few.len() == SPARSE_PAGE_OBJECTS_MAX
         {
-            let at = self.unused.pop().unwrap_or_else(|| {
-                self.arrays.push([0; PAGE]);
-                self.arrays.len() - 1
+            let at = self.free_dense_page_indexes.pop().unwrap_or_else(|| {
+                self.dense_pages.push([0; OIDS_PER_PAGE]);
+                self.dense_pages.len() - 1
             });
-            few.iter().for_each(|(low, offset)| self.arrays[at][usize::from(*low)] = *offset);
+            few.iter().for_each(|(low, offset)| self.dense_pages[at][usize::from(*low)] = *offset);
             *page = OidMapPage::Full(at);
         }
         let old = match page {
@@ -107,7 +108,7 @@ impl OidMap {
                 }
             },
             OidMapPage::Full(at) => {
-                std::mem::replace(&mut self.arrays[*at][usize::from(low)], offset)
+                std::mem::replace(&mut self.dense_pages[*at][usize::from(low)], offset)
             }
         };
         self.len += u64::from(old == 0);
@@ -116,34 +117,41 @@ impl OidMap {
 
     /// All pages with their numbers, ascending.
     fn pages(&self) -> impl DoubleEndedIterator<Item = (u64, &OidMapPage)> {
-        let near = self.near.iter().enumerate().map(|(number, page)| (number as u64, page));
-        near.chain(self.far.iter().map(|(number, page)| (*number, page)))
+        let near = self.low_pages.iter().enumerate().map(|(number, page)| (number as u64, page));
+        near.chain(self.high_oid_pages.iter().map(|(number, page)| (*number, page)))
     }
 
     /// Removes an oid. Returns its offset.
     pub fn remove(&mut self, oid: Oid) -> Option<u64> {
         let low = oid.0 as u8;
         let number = oid.0 >> 8;
-        let page = self.near.get_mut(number as usize).or_else(|| self.far.get_mut(&number))?;
+        let page = self
+            .low_pages
+            .get_mut(number as usize)
+            .or_else(|| self.high_oid_pages.get_mut(&number))?;
         let old = match page {
             OidMapPage::Few(few) => {
                 let found = few.binary_search_by_key(&low, |(low, _)| *low).ok()?;
                 few.remove(found).1
             }
-            OidMapPage::Full(at) => std::mem::take(&mut self.arrays[*at][usize::from(low)]),
+            OidMapPage::Full(at) => std::mem::take(&mut self.dense_pages[*at][usize::from(low)]),
         };
         if let OidMapPage::Full(at) = *page
-            && self.arrays[at].iter().filter(|offset| **offset != 0).nth(FEW_MAX / 2).is_none()
+            && self.dense_pages[at]
+                .iter()
+                .filter(|offset| **offset != 0)
+                .nth(SPARSE_PAGE_OBJECTS_MAX / 2)
+                .is_none()
         {
-            let slots = std::mem::replace(&mut self.arrays[at], [0; PAGE]);
+            let slots = std::mem::replace(&mut self.dense_pages[at], [0; OIDS_PER_PAGE]);
             *page = OidMapPage::Few(
                 (0..=u8::MAX).zip(slots).filter(|(_, offset)| *offset != 0).collect(),
             );
-            self.unused.push(at);
+            self.free_dense_page_indexes.push(at);
         }
         if matches!(page, OidMapPage::Few(few) if few.is_empty()) {
             *page = OidMapPage::EMPTY;
-            self.far.remove(&number);
+            self.high_oid_pages.remove(&number);
         }
         self.len -= u64::from(old != 0);
         Some(old).filter(|old| *old != 0)
@@ -154,7 +162,7 @@ impl OidMap {
         self.pages().flat_map(|(high, page)| {
             let (few, full) = match page {
                 OidMapPage::Few(few) => (few.as_slice(), [].as_slice()),
-                OidMapPage::Full(at) => ([].as_slice(), self.arrays[*at].as_slice()),
+                OidMapPage::Full(at) => ([].as_slice(), self.dense_pages[*at].as_slice()),
             };
             let full = full.iter().enumerate().map(|(low, offset)| (low as u64, *offset));
             let few = few.iter().map(|(low, offset)| (u64::from(*low), *offset));
@@ -169,7 +177,7 @@ impl OidMap {
         let mut oids = RoaringTreemap::new();
         // Long runs of oids are usual, and are added much faster than their oids one by one.
         let mut add = |run: Option<(u64, u64)>| match run {
-            Some((first, last)) if last - first >= PAGE as u64 => {
+            Some((first, last)) if last - first >= OIDS_PER_PAGE as u64 => {
                 _ = oids.insert_range(first..=last);
             }
             Some((first, last)) => oids.extend(first..=last),
@@ -191,9 +199,10 @@ impl OidMap {
         self.pages().rev().find_map(|(high, page)| {
             let low = match page {
                 OidMapPage::Few(few) => few.last().map(|(low, _)| u64::from(*low)),
-                OidMapPage::Full(at) => {
-                    self.arrays[*at].iter().rposition(|offset| *offset != 0).map(|low| low as u64)
-                }
+                OidMapPage::Full(at) => self.dense_pages[*at]
+                    .iter()
+                    .rposition(|offset| *offset != 0)
+                    .map(|low| low as u64),
             };
             Some(Oid(high << 8 | low?))
         })
@@ -201,7 +210,7 @@ impl OidMap {
 }
 
 /// The page with this number in a map of `len` objects. It is added if necessary.
-fn page_for<'a>(
+fn get_or_insert_page<'a>(
     near: &'a mut Vec<OidMapPage>,
     far: &'a mut BTreeMap<u64, OidMapPage>,
     len: u64,
@@ -209,7 +218,7 @@ fn page_for<'a>(
 ) -> &'a mut OidMapPage {
     let first_far = near.len() as u64;
     if number >= first_far {
-        if number >= NEAR_PAGES + len / OBJECTS_PER_NEAR_PAGE {
+        if number >= ARRAY_PAGES_MIN + len / OBJECTS_PER_ARRAY_PAGE {
             return far.entry(number).or_insert(OidMapPage::EMPTY);
         }
         near.extend(
@@ -238,11 +247,17 @@ mod tests {
             assert_eq!(map.remove(Oid(oid)), Some(oid + 1));
         }
         assert!(map.iter().eq(kept.map(|oid| (Oid(oid), oid + 1))));
-        assert!(map.far.len() == 1 && map.pages().all(|(_, it)| matches!(it, OidMapPage::Few(_))));
+        assert!(
+            map.high_oid_pages.len() == 1
+                && map.pages().all(|(_, it)| matches!(it, OidMapPage::Few(_)))
+        );
         // Other oids get the same arrays, and find nothing of the removed ones in them.
-        let (arrays, others) = (map.arrays.len(), (4096..6144).step_by(2));
+        let (arrays, others) = (map.dense_pages.len(), (4096..6144).step_by(2));
         others.clone().for_each(|oid| assert_eq!(map.insert(Oid(oid), 5), None));
-        assert_eq!((map.arrays.len(), map.iter().count()), (arrays, others.count() + kept.len()));
+        assert_eq!(
+            (map.dense_pages.len(), map.iter().count()),
+            (arrays, others.count() + kept.len())
+        );
     }
 
     #[test]
@@ -275,10 +290,13 @@ mod tests {
         let mut map = OidMap::new();
         let early = [30_000, 70_001, 1 << 40, u64::MAX];
         early.iter().for_each(|oid| assert_eq!(map.insert(Oid(*oid), 7), None));
-        assert_eq!((map.near.len(), map.far.len()), (0, 4));
+        assert_eq!((map.low_pages.len(), map.high_oid_pages.len()), (0, 4));
         let later = (0..20_000).chain([20_001, 70_000]);
         later.clone().for_each(|oid| assert_eq!(map.insert(Oid(oid), 9), None));
-        assert_eq!((map.near.len(), map.far.len()), (70_000 / PAGE + 1, 2));
+        assert_eq!(
+            (map.low_pages.len(), map.high_oid_pages.len()),
+            (70_000 / OIDS_PER_PAGE + 1, 2)
+        );
         early.iter().for_each(|oid| assert_eq!(map.get(Oid(*oid)), Some(7)));
         let all: std::collections::BTreeSet<u64> = later.chain(early).collect();
         assert!(map.oids().iter().eq(all.iter().copied()));

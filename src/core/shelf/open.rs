@@ -7,15 +7,15 @@ use super::adopt::seal_meta;
 use super::index::ObjectIndex;
 use super::index_file::{IndexFileContents, SavedIndexExtent};
 use super::offset_map::{OffsetMap, OffsetMapLayout};
-use super::reader::hash_before;
+use super::reader::hash_file_prefix;
 use super::scan::{IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanStepResult, TornTail};
-use super::store::{LoadedShelfParts, OpenedShelf, RecentChains, Shelf, remember};
+use super::store::{LoadedShelfParts, OpenedShelf, RecentChains, Shelf, push_recent_chain_record};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::DataFileIdentity;
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
 use crate::types::{Chain, Generation, Seq, Tip};
 
-const COPY: u64 = 1 << 20;
+const COPY_CHUNK_BYTES: u64 = 1 << 20;
 
 impl Shelf {
     /// Creates a file without objects: an empty base and its seal. When it returns, the file and its name are durable.
@@ -27,7 +27,7 @@ impl Shelf {
         let file = disk.create(&unfinished)?;
         let empty_map = OffsetMapLayout::new(16, None).expect("an empty map fits");
         file.write_at(0, &[&PREFIX[..], &[0; 8], &empty_map.head()].concat())?;
-        let before = hash_before(&file, empty_map.end())?;
+        let before = hash_file_prefix(&file, empty_map.end())?;
         let seal = transaction::build(&before, &seal_meta(Generation(1), Tip::default(), 0), &[]);
         file.write_at(empty_map.end(), &seal.bytes)?;
         file.sync()?;
@@ -38,7 +38,7 @@ impl Shelf {
 
     /// Reads, verifies and indexes the whole file. `ShelfLoader` does the same in steps.
     pub fn open(disk: &dyn Disk, name: &str) -> Result<OpenedShelf, ShelfError> {
-        ShelfLoader::new(disk, name)?.finish()
+        ShelfLoader::new(disk, name)?.load_to_end()
     }
 
     /// Opens a file that may be damaged, to repair it. Returns the part before the damage, reports the rest as `torn`
@@ -67,7 +67,7 @@ impl Shelf {
                 Err(error) => return Err(error),
             }
         };
-        match loader.proved()? {
+        match loader.open_part_before_damage()? {
             Some(opened) => Ok((opened, Some(damage))),
             None => Err(damage),
         }
@@ -80,14 +80,14 @@ impl Shelf {
         torn: &TornTail,
         keep_as: &str,
     ) -> Result<(), ShelfError> {
-        Shelf::keep_torn(disk, name, torn, keep_as)?;
+        Shelf::save_torn_tail(disk, name, torn, keep_as)?;
         let file = disk.open(name)?;
         file.truncate(torn.offset)?;
         Ok(file.sync()?)
     }
 
     /// The first half of `cut_torn`: makes the durable copy.
-    pub(crate) fn keep_torn(
+    pub(crate) fn save_torn_tail(
         disk: &dyn Disk,
         name: &str,
         torn: &TornTail,
@@ -98,13 +98,13 @@ impl Shelf {
         if let Err(error) = copy_torn(&*file, torn, &*kept) {
             // The next start uses another name, so an incomplete copy would only take space.
             let _ = disk.remove(keep_as);
-            return Err(disk_space::missed(disk, error, torn.len).into());
+            return Err(disk_space::note_if_full(disk, error, torn.len).into());
         }
         Ok(disk.sync_dir()?)
     }
 
     /// Whether the file is as `create` makes it. A node has such a file while it fetches a lost one.
-    pub(crate) fn is_placeholder(&self) -> bool {
+    pub(crate) fn is_empty_placeholder(&self) -> bool {
         self.tip().seq == Seq(0) && self.is_blank()
     }
 }
@@ -112,7 +112,7 @@ impl Shelf {
 fn copy_torn(file: &dyn DiskFile, torn: &TornTail, kept: &dyn DiskFile) -> Result<(), DiskError> {
     let mut done = 0;
     while done < torn.len {
-        let mut piece = vec![0; (torn.len - done).min(COPY) as usize];
+        let mut piece = vec![0; (torn.len - done).min(COPY_CHUNK_BYTES) as usize];
         file.read_unchecked(torn.offset + done, &mut piece)?;
         kept.write_at(done, &piece)?;
         done += piece.len() as u64;
@@ -122,52 +122,77 @@ fn copy_torn(file: &dyn DiskFile, torn: &TornTail, kept: &dyn DiskFile) -> Resul
 
 /// A shelf file that is being read, verified and indexed.
 pub struct ShelfLoader {
-    name: String,
+    file_name: String,
     scan: Scan,
     index: ObjectIndex,
-    ends: Vec<u64>,
+    tx_ends: Vec<u64>,
     recent: RecentChains,
     seal: Option<(TxMeta, Chain)>,
     /// If the scan skipped a prefix: the saved index of that prefix, and what it says about the base.
-    skipped: Option<(SavedIndexExtent, BaseSummary)>,
+    skipped_prefix: Option<(SavedIndexExtent, BaseSummary)>,
 }
 
 /// What is known about a base, beside the oids that it uses.
 pub(super) struct BaseSummary {
     pub map: OffsetMap,
-    pub records: u64,
+    pub record_count: u64,
     /// The unused oids below the end of the map; None if the map could not be read.
-    pub unused: Option<RoaringTreemap>,
+    pub unused_oids: Option<RoaringTreemap>,
 }
 
 impl ShelfLoader {
     pub fn new(disk: &dyn Disk, name: &str) -> Result<ShelfLoader, ShelfError> {
-        Ok(ShelfLoader::by(name, Scan::new(disk.open(name)?, None)?.vouching()))
+        Ok(ShelfLoader::from_scan(name, Scan::new(disk.open(name)?, None)?.vouching()))
     }
 
     /// Creates a loader from a scan that is at the beginning of the file.
-    pub(super) fn by(name: &str, scan: Scan) -> ShelfLoader {
+    pub(super) fn from_scan(name: &str, scan: Scan) -> ShelfLoader {
         let name = name.to_owned();
         let index = ObjectIndex::default();
-        let ends = Vec::new();
+        let tx_ends = Vec::new();
         let recent = RecentChains::new();
-        ShelfLoader { name, scan, index, ends, recent, seal: None, skipped: None }
+        ShelfLoader {
+            file_name: name,
+            scan,
+            index,
+            tx_ends,
+            recent,
+            seal: None,
+            skipped_prefix: None,
+        }
     }
 
     /// Continues after a prefix. `scan` gets the prefix's checksums, and returns a scan that starts at the prefix's
     /// end.
-    pub(super) fn after(
+    pub(super) fn after_indexed_prefix(
         name: &str,
         prefix: IndexFileContents,
         scan: impl FnOnce(BlockSums) -> Scan,
     ) -> ShelfLoader {
-        let IndexFileContents { saved, seal, ends, recent, sums, base, index, .. } = prefix;
+        let IndexFileContents {
+            extent,
+            seal_record,
+            tx_end_offsets: ends,
+            recent_chain_records: recent,
+            block_checksums,
+            base_summary,
+            object_index: index,
+            ..
+        } = prefix;
         let name = name.to_owned();
-        let skipped = Some((saved, base));
-        ShelfLoader { name, scan: scan(sums), index, ends, recent, seal: Some(seal), skipped }
+        let skipped_prefix = Some((extent, base_summary));
+        ShelfLoader {
+            file_name: name,
+            scan: scan(block_checksums),
+            index,
+            tx_ends: ends,
+            recent,
+            seal: Some(seal_record),
+            skipped_prefix,
+        }
     }
 
-    pub(super) fn scan(&mut self) -> &mut Scan {
+    pub(super) fn scan_mut(&mut self) -> &mut Scan {
         &mut self.scan
     }
 
@@ -183,7 +208,7 @@ impl ShelfLoader {
         Ok(loader)
     }
 
-    pub fn finish(&mut self) -> Result<OpenedShelf, ShelfError> {
+    pub fn load_to_end(&mut self) -> Result<OpenedShelf, ShelfError> {
         loop {
             if let Some(opened) = self.step(u64::MAX)? {
                 return Ok(opened);
@@ -191,32 +216,32 @@ impl ShelfLoader {
         }
     }
 
-    pub fn permille(&self) -> u32 {
+    pub fn progress_permille(&self) -> u32 {
         let (part, whole) = self.scan.position();
         (part as f64 / whole.max(1) as f64 * 1000.0) as u32
     }
 
-    pub(crate) fn read_bytes(&self) -> u64 {
+    pub(crate) fn bytes_read(&self) -> u64 {
         self.scan.position().0
     }
 
     /// Reads about `budget` bytes more. Must not be called again after `Some` or an error.
     pub fn step(&mut self, budget: u64) -> Result<Option<OpenedShelf>, ShelfError> {
-        self.advance(budget, |_| {})?.map(|end| self.opened(end)).transpose()
+        self.step_scan(budget, |_| {})?.map(|end| self.opened(end)).transpose()
     }
 
     /// The first half of `step`, which also shows to `visit` what the scan finds.
-    pub(super) fn advance(
+    pub(super) fn step_scan(
         &mut self,
         budget: u64,
         mut visit: impl FnMut(&ScanItem<'_>),
     ) -> Result<Option<ScanResult>, ShelfError> {
-        let ShelfLoader { scan, index, ends, recent, seal, .. } = self;
+        let ShelfLoader { scan, index, tx_ends: ends, recent, seal, .. } = self;
         let progress = scan.step(budget, &mut |found| {
             visit(&found);
             match found {
                 ScanItem::Base { oid, .. } => _ = index.base.insert(oid.0),
-                ScanItem::Plain { offset, records, .. } => index.add(offset, records),
+                ScanItem::Plain { offset, records, .. } => index.add_transaction(offset, records),
                 ScanItem::Seal { meta, tip, .. } => {
                     *seal = Some((meta, tip.chain));
                     ends.clear();
@@ -225,8 +250,8 @@ impl ShelfLoader {
                 }
                 ScanItem::Chained { offset, records, meta, tip, .. } => {
                     ends.push(tip.offset);
-                    remember(recent, meta, tip.chain);
-                    index.add(offset, records);
+                    push_recent_chain_record(recent, meta, tip.chain);
+                    index.add_transaction(offset, records);
                 }
             }
         })?;
@@ -240,54 +265,59 @@ impl ShelfLoader {
     /// The second half of `step`, which builds the result when the scan has ended.
     pub(super) fn opened(&mut self, end: ScanResult) -> Result<OpenedShelf, ShelfError> {
         if let Some(offset) = end.foreign {
-            return Err(ShelfError::ForeignTail { name: self.name.clone(), offset });
+            return Err(ShelfError::ForeignTail { name: self.file_name.clone(), offset });
         }
-        Ok(OpenedShelf { shelf: self.shelf()?, torn: end.torn })
+        Ok(OpenedShelf { shelf: self.build_shelf()?, torn: end.torn })
     }
 
     /// After `step` has found that the file is corrupt: opens the part before the damage, and reports the rest as torn.
     /// None if that part has no seal, or if unchained transactions follow it.
-    pub fn proved(&mut self) -> Result<Option<OpenedShelf>, ShelfError> {
+    pub fn open_part_before_damage(&mut self) -> Result<Option<OpenedShelf>, ShelfError> {
         let Some((_, tip)) = self.scan.sealed() else { return Ok(None) };
         if self.scan.in_foreign() {
             return Ok(None);
         }
         let len = self.scan.position().1 - tip.offset;
         let torn = Some(TornTail { offset: tip.offset, len }).filter(|torn| torn.len > 0);
-        Ok(Some(OpenedShelf { shelf: self.shelf()?, torn }))
+        Ok(Some(OpenedShelf { shelf: self.build_shelf()?, torn }))
     }
 
-    fn shelf(&mut self) -> Result<Shelf, ShelfError> {
-        let name = self.name.clone();
+    fn build_shelf(&mut self) -> Result<Shelf, ShelfError> {
+        let name = self.file_name.clone();
         let Some(((info, tip), (seal_meta, base_hash))) = self.scan.sealed().zip(self.seal) else {
             return Err(ShelfError::Plain { name });
         };
         let file = self.scan.file();
-        file.identify(DataFileIdentity { generation: info.generation, base_hash }, self.ends[0]);
-        let (opened_by, base) = self.skipped.take().unzip();
-        let BaseSummary { map, records, unused } = base.unwrap_or_else(|| self.scanned_base());
+        file.identify(DataFileIdentity { generation: info.generation, base_hash }, self.tx_ends[0]);
+        let (index_used_at_open, base) = self.skipped_prefix.take().unzip();
+        let BaseSummary { map, record_count, unused_oids } =
+            base.unwrap_or_else(|| self.summarize_scanned_base());
         Ok(Shelf::from_parts(LoadedShelfParts {
-            name,
+            file_name: name,
             file,
-            map,
+            offset_map: map,
             seal: info,
             seal_meta,
             base_hash,
-            base_records: records,
-            base_unused: unused,
-            ends: std::mem::take(&mut self.ends),
-            recent: std::mem::take(&mut self.recent),
+            base_record_count: record_count,
+            unused_base_oids: unused_oids,
+            tx_end_offsets: std::mem::take(&mut self.tx_ends),
+            recent_chain_records: std::mem::take(&mut self.recent),
             tip,
-            time_us: self.scan.time_us(),
+            tip_time_us: self.scan.time_us(),
             index: std::mem::take(&mut self.index),
-            opened_by,
+            index_used_at_open,
         }))
     }
 
-    fn scanned_base(&self) -> BaseSummary {
+    fn summarize_scanned_base(&self) -> BaseSummary {
         let map = self.scan.map().expect("the map precedes the seal");
         // Read now, in a job or at the start, because a new master needs it while its clients wait.
-        let unused = map.unused().ok();
-        BaseSummary { map, records: self.scan.base_records().max(self.index.base.len()), unused }
+        let unused_oids = map.unused().ok();
+        BaseSummary {
+            map,
+            record_count: self.scan.base_records_seen().max(self.index.base.len()),
+            unused_oids,
+        }
     }
 }

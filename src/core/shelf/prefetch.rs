@@ -20,36 +20,36 @@ use super::ShelfError;
 use super::offset_map::OffsetMap;
 use super::saved_places::SavedRecordOffsets;
 use super::step_reads::{MayWaitForDisk, StepReadCache};
-use super::store::corrupt;
-use super::transaction::{refs, u64_at};
+use super::store::corruption_error;
+use super::transaction::{read_be_u64_at, refs};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::{Oid, Seq};
 
 /// Bytes read at once for a load. A longer record takes a second read.
-const LOAD_READ: u64 = 1024;
+const FIRST_READ_BYTES: u64 = 1024;
 /// No more records are read after this many bytes. The first one is read whatever its length is.
-const BYTES_MAX: usize = 4 << 20;
+const PREFETCH_BYTES_MAX: usize = 4 << 20;
 
 /// The description of what a prefetch must read.
 pub struct UncachedReadRequest {
-    pub(super) name: String,
+    pub(super) file_name: String,
     pub(super) file: Arc<dyn DiskFile>,
-    pub(super) map: OffsetMap,
-    pub(super) saved: Option<Arc<SavedRecordOffsets>>,
-    pub(super) range: Range<u64>,
-    pub(super) lineage: Arc<()>,
-    pub(super) limit: u64,
-    pub(super) indexed: Seq,
+    pub(super) offset_map: OffsetMap,
+    pub(super) saved_offsets: Option<Arc<SavedRecordOffsets>>,
+    pub(super) page_cache_warm_range: Range<u64>,
+    pub(super) file_version_token: Arc<()>,
+    pub(super) written_end_offset: u64,
+    pub(super) last_indexed_seq: Seq,
     /// The objects and their offsets. None: the offset must be read from the saved index or the base's offset map.
-    pub(super) wanted: Vec<(Oid, Option<u64>)>,
+    pub(super) wanted_objects: Vec<(Oid, Option<u64>)>,
 }
 
 /// The result of an [`UncachedReadRequest`].
 #[derive(Default, Serialize, Deserialize)]
 pub struct UncachedReadResult {
-    pub(super) lineage: Arc<()>,
+    pub(super) file_version_token: Arc<()>,
     /// The places of objects according to the saved index, or else the base's offset map.
-    pub(super) places: BTreeMap<Oid, Result<Option<u64>, DiskError>>,
+    pub(super) record_offsets: BTreeMap<Oid, Result<Option<u64>, DiskError>>,
     /// Records by offset and oid.
     pub(super) records: BTreeMap<(u64, Oid), Result<Bytes, ShelfError>>,
 }
@@ -58,50 +58,58 @@ impl UncachedReadRequest {
     /// Reads everything, and waits for the disk. `turn` is called before each read, and may wait. It returns how many
     /// reads the disk may have at a time. More reads at a time finish sooner, but delay the sync of a commit.
     pub fn run(self, turn: impl Fn() -> usize) -> UncachedReadResult {
-        let mut read =
-            UncachedReadResult { lineage: self.lineage.clone(), ..UncachedReadResult::default() };
-        if !self.range.is_empty() {
+        let mut read = UncachedReadResult {
+            file_version_token: self.file_version_token.clone(),
+            ..UncachedReadResult::default()
+        };
+        if !self.page_cache_warm_range.is_empty() {
             turn();
             // An error is ignored here: the read that needs the bytes will get the same error.
-            let mut bytes = vec![0; (self.range.end - self.range.start) as usize];
-            let _ = self.file.read_unchecked(self.range.start, &mut bytes);
+            let mut bytes = vec![
+                0;
+                (self.page_cache_warm_range.end - self.page_cache_warm_range.start)
+                    as usize
+            ];
+            let _ = self.file.read_unchecked(self.page_cache_warm_range.start, &mut bytes);
         }
-        let unknown = self.wanted.iter().filter(|(_, place)| place.is_none());
+        let unknown = self.wanted_objects.iter().filter(|(_, place)| place.is_none());
         let unknown: Vec<Oid> = unknown.map(|(oid, _)| *oid).collect();
-        let saved = |oid: Oid| self.saved.as_deref().filter(|saved| saved.oids.contains(oid.0));
+        let saved =
+            |oid: Oid| self.saved_offsets.as_deref().filter(|saved| saved.oids.contains(oid.0));
         let will_get = |oid: &Oid| match saved(*oid) {
-            Some(saved) => saved.will_get(*oid),
-            None => self.map.will_get(*oid),
+            Some(saved) => saved.hint_read_ahead(*oid),
+            None => self.offset_map.will_get(*oid),
         };
         let get = |oid: Oid| match saved(oid) {
-            Some(saved) => saved.get(oid, MayWaitForDisk::Yes).map(Some),
-            None => self.map.get(oid),
+            Some(saved) => saved.record_offset(oid, MayWaitForDisk::Yes).map(Some),
+            None => self.offset_map.get(oid),
         };
-        read.places = in_turn(&unknown, &turn, &will_get, |oid| (*oid, get(*oid))).collect();
+        read.record_offsets =
+            read_with_lookahead(&unknown, &turn, &will_get, |oid| (*oid, get(*oid))).collect();
         let place = |(oid, place): &(Oid, Option<u64>)| {
-            let found = || read.places.get(oid)?.as_ref().ok().copied().flatten();
+            let found = || read.record_offsets.get(oid)?.as_ref().ok().copied().flatten();
             Some((place.or_else(found)?, *oid))
         };
         // A client waits for the first record. The others are read in the order of the file.
-        let first = self.wanted.first().and_then(place);
-        let mut places: Vec<(u64, Oid)> = self.wanted.iter().filter_map(place).collect();
+        let first = self.wanted_objects.first().and_then(place);
+        let mut places: Vec<(u64, Oid)> = self.wanted_objects.iter().filter_map(place).collect();
         places.sort_unstable();
         places.dedup();
         let reads = StepReadCache::default();
-        reads.keep(true);
+        reads.reset_and_set_enabled(true);
         let mut bytes = 0;
         let others = places.into_iter().filter(|place| Some(*place) != first);
         let places: Vec<(u64, Oid)> = first.into_iter().chain(others).collect();
         let will_read = |(offset, _): &(u64, Oid)| {
-            self.file.will_read(*offset, LOAD_READ.min(self.limit - offset));
+            self.file.will_read(*offset, FIRST_READ_BYTES.min(self.written_end_offset - offset));
         };
-        let records = in_turn(&places, &turn, &will_read, |(offset, oid)| {
+        let records = read_with_lookahead(&places, &turn, &will_read, |(offset, oid)| {
             ((*offset, *oid), self.read_record(&reads, *oid, *offset))
         });
         for (place, record) in records {
             bytes += record.as_ref().map_or(0, Bytes::len);
             read.records.insert(place, record);
-            if bytes >= BYTES_MAX {
+            if bytes >= PREFETCH_BYTES_MAX {
                 break;
             }
         }
@@ -114,17 +122,25 @@ impl UncachedReadRequest {
         oid: Oid,
         offset: u64,
     ) -> Result<Bytes, ShelfError> {
-        let UncachedReadRequest { name, limit, indexed, .. } = self;
-        let place = RecordLocation { name, oid, offset, limit: *limit, indexed: *indexed };
+        let UncachedReadRequest { file_name: name, written_end_offset, last_indexed_seq, .. } =
+            self;
+        let place = RecordLocation {
+            name,
+            oid,
+            offset,
+            limit: *written_end_offset,
+            last_indexed_seq: *last_indexed_seq,
+        };
         place.read_record(|len| {
-            let read = reads.read(&*self.file, offset, len, *limit, MayWaitForDisk::Yes);
+            let read =
+                reads.read(&*self.file, offset, len, *written_end_offset, MayWaitForDisk::Yes);
             Ok(read.expect("reads are kept")?)
         })
     }
 }
 
 /// Reads one item after the other, and tells the disk of the next ones in advance, as many as `turn` permits.
-fn in_turn<T, R>(
+fn read_with_lookahead<T, R>(
     all: &[T],
     turn: &impl Fn() -> usize,
     will_read: &impl Fn(&T),
@@ -146,7 +162,7 @@ pub(super) struct RecordLocation<'a> {
     pub offset: u64,
     pub limit: u64,
     /// The last indexed transaction, for error messages.
-    pub indexed: Seq,
+    pub last_indexed_seq: Seq,
 }
 
 impl RecordLocation<'_> {
@@ -157,9 +173,10 @@ impl RecordLocation<'_> {
         read: impl Fn(u64) -> Result<Bytes, ShelfError>,
     ) -> Result<Bytes, ShelfError> {
         let RecordLocation { oid, offset, limit, .. } = *self;
-        let wrong = |why: &str| Err(corrupt(self.name, offset, self.indexed, why));
-        let mut bytes = read(LOAD_READ.min(limit - offset))?;
-        let Some((len, outer)) = u64_at(&bytes, 0).zip(u64_at(&bytes, 8)) else {
+        let wrong =
+            |why: &str| Err(corruption_error(self.name, offset, self.last_indexed_seq, why));
+        let mut bytes = read(FIRST_READ_BYTES.min(limit - offset))?;
+        let Some((len, outer)) = read_be_u64_at(&bytes, 0).zip(read_be_u64_at(&bytes, 8)) else {
             return wrong("no record where one should be");
         };
         if outer != oid.0 || len < 8 || len > limit - offset - 8 {
@@ -170,8 +187,8 @@ impl RecordLocation<'_> {
         }
         // A disk can return the data of another place without an error.
         let record = bytes.slice(16..8 + len as usize);
-        let is_consistent = u64_at(&bytes, 0) == Some(len)
-            && u64_at(&record, 0) == Some(oid.0)
+        let is_consistent = read_be_u64_at(&bytes, 0) == Some(len)
+            && read_be_u64_at(&record, 0) == Some(oid.0)
             && refs(&record).is_ok();
         if is_consistent {
             Ok(record)

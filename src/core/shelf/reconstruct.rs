@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 pub use compare::{COMPARED_BYTES_MAX, Differences};
 pub use merge::DamagedFileMerge;
-pub(crate) use mixtures::flipped_bit;
+pub(crate) use mixtures::find_single_bit_repair;
 pub use saved::{FilePatches, RESTORED};
 use serde::{Deserialize, Serialize};
 
@@ -124,11 +124,11 @@ impl ReconstructJob {
     /// Does a part of the work. Must not be called again after `Some` or an error.
     pub fn step(&mut self, disk: &dyn Disk) -> Result<Option<ReconstructOutcome>, ShelfError> {
         Ok(match self {
-            ReconstructJob::Sums(damaged, range) => {
-                Some(ReconstructOutcome::Sums(compare::sums(&*image::of(disk, damaged)?, range)?))
-            }
+            ReconstructJob::Sums(damaged, range) => Some(ReconstructOutcome::Sums(
+                compare::block_checksums(&*image::open_damaged_file(disk, damaged)?, range)?,
+            )),
             ReconstructJob::Compare { layers, range, sums } => {
-                let copy = image::join(disk, layers, None)?;
+                let copy = image::join_layers(disk, layers, None)?;
                 Some(ReconstructOutcome::Compared(compare::differences(&*copy, range, sums)?))
             }
             ReconstructJob::Merge(damaged, copies) => {
@@ -158,8 +158,8 @@ pub fn from_copies(
     copies: &[Arc<dyn DiskFile>],
 ) -> Result<MergeOutcome, ShelfError> {
     let damaged = ReconstructTarget::Kept(kept.clone());
-    let ours = image::of(disk, &damaged)?;
-    let copies = copies.iter().map(|copy| compare::all_differences(&*ours, &**copy));
+    let ours = image::open_damaged_file(disk, &damaged)?;
+    let copies = copies.iter().map(|copy| compare::diff_local_copy(&*ours, &**copy));
     let mut merge = DamagedFileMerge::new(disk, &damaged, copies.collect::<Result<_, _>>()?)?;
     loop {
         let Some(merged) = merge.step()? else { continue };

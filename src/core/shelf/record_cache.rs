@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 
 use super::oid_map::OidMap;
-use super::transaction::u64_at;
+use super::transaction::read_be_u64_at;
 use crate::types::Oid;
 
 /// The default of `limits.record_cache_bytes_max`.
@@ -28,10 +28,10 @@ const LEN_BYTES: usize = 8;
 #[derive(Default)]
 pub(super) struct RecordCache {
     /// Where the record of an object begins, counted through all buffers that this cache has ever had.
-    places: OidMap,
+    record_positions: OidMap,
     /// The buffers, oldest first.
     buffers: VecDeque<Vec<u8>>,
-    dropped: u64,
+    dropped_buffer_count: u64,
     /// The size of each buffer, a power of two.
     buffer_bytes: usize,
     buffers_max: usize,
@@ -49,8 +49,9 @@ impl RecordCache {
     }
 
     pub fn get(&self, oid: Oid) -> Option<&[u8]> {
-        let place = self.places.get(oid)?;
-        let buffer = &self.buffers[((place >> self.buffer_bytes.ilog2()) - self.dropped) as usize];
+        let place = self.record_positions.get(oid)?;
+        let buffer = &self.buffers
+            [((place >> self.buffer_bytes.ilog2()) - self.dropped_buffer_count) as usize];
         Some(record_at(buffer, place as usize & (self.buffer_bytes - 1)))
     }
 
@@ -64,42 +65,42 @@ impl RecordCache {
             let empty = if self.buffers.len() < self.buffers_max {
                 Vec::with_capacity(self.buffer_bytes)
             } else {
-                self.drop_oldest()
+                self.recycle_oldest_buffer()
             };
             self.buffers.push_back(empty);
         }
-        let begins = self.begin_of(self.buffers.len() - 1);
+        let begins = self.buffer_start_position(self.buffers.len() - 1);
         let newest = self.buffers.back_mut().expect("made above");
         newest.extend((record.len() as u64).to_be_bytes());
-        self.places.insert(oid, begins + newest.len() as u64);
+        self.record_positions.insert(oid, begins + newest.len() as u64);
         newest.extend_from_slice(record);
     }
 
     pub fn remove(&mut self, oid: Oid) {
-        self.places.remove(oid);
+        self.record_positions.remove(oid);
     }
 
     pub fn clear(&mut self) {
-        self.places = OidMap::new();
+        self.record_positions = OidMap::new();
         self.buffers = VecDeque::new();
     }
 
-    fn begin_of(&self, nth_buffer: usize) -> u64 {
-        (self.dropped + nth_buffer as u64) * self.buffer_bytes as u64
+    fn buffer_start_position(&self, nth_buffer: usize) -> u64 {
+        (self.dropped_buffer_count + nth_buffer as u64) * self.buffer_bytes as u64
     }
 
     /// Forgets the records of the oldest buffer, and returns it empty.
-    fn drop_oldest(&mut self) -> Vec<u8> {
-        let begins = self.begin_of(0);
+    fn recycle_oldest_buffer(&mut self) -> Vec<u8> {
+        let begins = self.buffer_start_position(0);
         let mut oldest = self.buffers.pop_front().expect("a full cache has buffers");
-        self.dropped += 1;
+        self.dropped_buffer_count += 1;
         let mut at = LEN_BYTES;
         while at < oldest.len() {
             let record = record_at(&oldest, at);
-            let oid = Oid(u64_at(record, 0).expect("a record begins with its oid"));
+            let oid = Oid(read_be_u64_at(record, 0).expect("a record begins with its oid"));
             // A later record of the object may be in another place.
-            if self.places.get(oid) == Some(begins + at as u64) {
-                self.places.remove(oid);
+            if self.record_positions.get(oid) == Some(begins + at as u64) {
+                self.record_positions.remove(oid);
             }
             at += record.len() + LEN_BYTES;
         }
@@ -109,7 +110,7 @@ impl RecordCache {
 }
 
 fn record_at(buffer: &[u8], at: usize) -> &[u8] {
-    let len = u64_at(buffer, at - LEN_BYTES).expect("a record follows its length");
+    let len = read_be_u64_at(buffer, at - LEN_BYTES).expect("a record follows its length");
     &buffer[at..at + len as usize]
 }
 

@@ -17,7 +17,7 @@ use sha1::{Digest, Sha1};
 use super::scan::{Scan, ScanItem, ScanResumePoint};
 use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
-use super::{ScanResult, ShelfError, TornTail, blocks_of};
+use super::{ScanResult, ShelfError, TornTail, blocks_covering};
 use crate::storage::block_repair::{
     BLOCK_LINE, BlockPatch, RepairOutcome, apply_patch, read_unchecked,
 };
@@ -26,13 +26,13 @@ use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, whole};
 use crate::types::{Chain, Tip};
 
 /// In a longer transaction no flipped bit is searched for, because each bit costs a hash of all bytes after it.
-const TURNED_BYTES_MAX: usize = 16 << 10;
+const BIT_SEARCH_TX_BYTES_MAX: usize = 16 << 10;
 /// If two damaged copies differ in at most this many blocks, all combinations of their blocks are tried.
-const CHOICES_MAX: usize = 6;
+const COMBINED_BLOCKS_MAX: usize = 6;
 /// Bytes that are hashed or compared at a time; a multiple of the block size.
-const PIECE: u64 = 1 << 20;
-const WRITE_BLOCKS: usize = 1024;
-const HEAD_BYTES_MAX: u64 = 64 << 10;
+const COMPARE_CHUNK_BYTES: u64 = 1 << 20;
+const BLOCKS_PER_WRITE: usize = 1024;
+const BACKUP_HEADER_BYTES_MAX: u64 = 64 << 10;
 
 /// The result of a successful repair.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -57,7 +57,7 @@ pub fn repair(
     name: &str,
     copy: Option<&Arc<dyn DiskFile>>,
 ) -> Result<Repaired, ShelfError> {
-    repair_with(disk, name, copy, true)
+    repair_file(disk, name, copy, true)
 }
 
 /// Like `repair`, for a stopped node's file. A torn end stays: only the node can tell whether it was acknowledged.
@@ -66,23 +66,23 @@ pub fn repair_uncut(
     name: &str,
     copy: Option<&Arc<dyn DiskFile>>,
 ) -> Result<Repaired, ShelfError> {
-    repair_with(disk, name, copy, false)
+    repair_file(disk, name, copy, false)
 }
 
-fn repair_with(
+fn repair_file(
     disk: &dyn Disk,
     name: &str,
     copy: Option<&Arc<dyn DiskFile>>,
     may_cut: bool,
 ) -> Result<Repaired, ShelfError> {
     let file = disk.open(name)?;
-    make_durable(disk, &*file, name)?;
+    rewrite_earlier_repairs(disk, &*file, name)?;
     let mut repaired = Repaired::default();
     let mut from: Option<ScanResumePoint> = None;
     loop {
         let len = file.len()?;
         let mut scan = match &from {
-            Some(reached) => Scan::going_on(file.clone(), len, reached),
+            Some(reached) => Scan::resume_from(file.clone(), len, reached),
             None => Scan::up_to(file.clone(), len),
         };
         let scanned = scan.finish(&mut |_: ScanItem<'_>| {});
@@ -93,9 +93,9 @@ fn repair_with(
         let patches = match (&scanned, &proved) {
             (Ok(ScanResult { torn: None, .. }), _) => return Ok(repaired),
             (Ok(_) | Err(ShelfError::Corrupt { .. }), Some(reached)) => {
-                transaction(&file, reached, copy)?
+                find_transaction_repair(&file, reached, copy)?
             }
-            (Ok(_) | Err(ShelfError::Corrupt { .. }), None) => base(&file, copy)?,
+            (Ok(_) | Err(ShelfError::Corrupt { .. }), None) => find_base_repair(&file, copy)?,
             _ => None,
         };
         match (patches, scanned) {
@@ -103,10 +103,10 @@ fn repair_with(
                 for (offset, bytes) in &patches {
                     repaired.written.push(*offset..offset + bytes.len() as u64);
                 }
-                write(disk, &file, name, &patches, &mut repaired.kept)?;
+                back_up_and_write_patches(disk, &file, name, &patches, &mut repaired.kept)?;
             }
             (None, Ok(ScanResult { torn: Some(torn), .. })) if may_cut => {
-                let keep_as = free_name(disk, &format!("{name}.torn-{}", torn.offset))?;
+                let keep_as = unused_file_name(disk, &format!("{name}.torn-{}", torn.offset))?;
                 Shelf::cut_torn(disk, name, &torn, &keep_as)?;
                 repaired.kept.push(keep_as);
                 repaired.cut = Some(torn);
@@ -122,7 +122,7 @@ fn repair_with(
 // ---- one transaction ----
 
 /// Finds the right bytes of the transaction that follows the verified ones.
-fn transaction(
+fn find_transaction_repair(
     file: &Arc<dyn DiskFile>,
     reached: &ScanResumePoint,
     copy: Option<&Arc<dyn DiskFile>>,
@@ -187,7 +187,7 @@ pub fn find_flipped_bit(before: &Chain, tx: &[u8]) -> Option<(usize, u8)> {
     match differing[..] {
         [] => return None,
         [(at, bits)] if bits.count_ones() == 1 => return Some((end + at, bits)),
-        _ if tx.len() > TURNED_BYTES_MAX => return None,
+        _ if tx.len() > BIT_SEARCH_TX_BYTES_MAX => return None,
         _ => {}
     }
     for at in 8..end {
@@ -206,32 +206,34 @@ pub fn find_flipped_bit(before: &Chain, tx: &[u8]) -> Option<(usize, u8)> {
 
 /// Finds the blocks of the base, offset map and seal that must be copied from `copy`. If both files are damaged, each
 /// may have blocks that the other lacks.
-fn base(
+fn find_base_repair(
     file: &Arc<dyn DiskFile>,
     copy: Option<&Arc<dyn DiskFile>>,
 ) -> Result<Option<VerifiedPatches>, ShelfError> {
     let Some(copy) = copy else { return Ok(None) };
-    let Some((seal_at, seal)) = first_seal(copy).or_else(|| first_seal(file)) else {
+    let Some((seal_at, seal)) = locate_first_seal(copy).or_else(|| locate_first_seal(file)) else {
         return Ok(None);
     };
     let mut differing = Vec::new();
-    for from in (0..seal.offset).step_by(PIECE as usize) {
-        let to = seal.offset.min(from + PIECE);
-        let ours = piece(file, from, to)?;
-        let theirs = piece(copy, from, to)?;
-        let blocks = blocks_of(from, to).filter(|block| {
+    for from in (0..seal.offset).step_by(COMPARE_CHUNK_BYTES as usize) {
+        let to = seal.offset.min(from + COMPARE_CHUNK_BYTES);
+        let ours = read_zero_padded(file, from, to)?;
+        let theirs = read_zero_padded(copy, from, to)?;
+        let blocks = blocks_covering(from, to).filter(|block| {
             let range = (block - from) as usize..(to.min(block + CHECK_BLOCK) - from) as usize;
             ours[range.clone()] != theirs[range]
         });
         differing.extend(blocks);
     }
-    for chosen in choices(&differing) {
-        let mixed = |from, to| mixed(file, copy, &chosen, from, to);
-        if !is_proved(seal_at, seal.offset, &mixed)? || !is_ours(file, copy, &differing, &seal)? {
+    for chosen in block_combinations(&differing) {
+        let mixed = |from, to| read_with_blocks_from_copy(file, copy, &chosen, from, to);
+        if !base_matches_seal(seal_at, seal.offset, &mixed)?
+            || !base_belongs_to_file(file, copy, &differing, &seal)?
+        {
             continue;
         }
         let of = |block: &u64| {
-            let bytes = piece(copy, *block, seal.offset.min(block + CHECK_BLOCK))?;
+            let bytes = read_zero_padded(copy, *block, seal.offset.min(block + CHECK_BLOCK))?;
             Ok((*block, Bytes::from(bytes)))
         };
         return chosen.iter().map(of).collect::<Result<VerifiedPatches, ShelfError>>().map(Some);
@@ -240,11 +242,11 @@ fn base(
 }
 
 /// The beginning of the first seal, and the tip after it. Checks only the structure of the file up to there.
-fn first_seal(file: &Arc<dyn DiskFile>) -> Option<(u64, Tip)> {
+fn locate_first_seal(file: &Arc<dyn DiskFile>) -> Option<(u64, Tip)> {
     let mut scan = Scan::up_to(file.clone(), file.len().ok()?).believing();
     let mut seal = None;
     while seal.is_none() {
-        let step = scan.step(PIECE, &mut |found| {
+        let step = scan.step(COMPARE_CHUNK_BYTES, &mut |found| {
             if let ScanItem::Seal { offset, tip, .. } = found {
                 seal.get_or_insert((offset, tip));
             }
@@ -257,41 +259,41 @@ fn first_seal(file: &Arc<dyn DiskFile>) -> Option<(u64, Tip)> {
 }
 
 /// The combinations to try: first all differing blocks, then all others if there are few.
-fn choices(differing: &[u64]) -> impl Iterator<Item = BTreeSet<u64>> {
+fn block_combinations(differing: &[u64]) -> impl Iterator<Item = BTreeSet<u64>> {
     let count = differing.len();
-    let last: u32 = if count <= CHOICES_MAX { (1 << count) - 1 } else { 1 };
+    let last: u32 = if count <= COMBINED_BLOCKS_MAX { (1 << count) - 1 } else { 1 };
     (1..=last).rev().map(move |mask| {
-        let is_chosen = |nth: usize| count > CHOICES_MAX || mask & (1 << nth) != 0;
+        let is_chosen = |nth: usize| count > COMBINED_BLOCKS_MAX || mask & (1 << nth) != 0;
         let chosen = differing.iter().enumerate().filter(|(nth, _)| is_chosen(*nth));
         chosen.map(|(_, block)| *block).collect()
     })
 }
 
 /// The bytes of `file`, with the chosen blocks taken from `copy`.
-fn mixed(
+fn read_with_blocks_from_copy(
     file: &Arc<dyn DiskFile>,
     copy: &Arc<dyn DiskFile>,
     chosen: &BTreeSet<u64>,
     from: u64,
     to: u64,
 ) -> Result<Vec<u8>, DiskError> {
-    let mut bytes = piece(file, from, to)?;
+    let mut bytes = read_zero_padded(file, from, to)?;
     for block in chosen.range(from - from % CHECK_BLOCK..to) {
         let start = from.max(*block);
         let end = to.min(block + CHECK_BLOCK);
-        apply_patch(start, &piece(copy, start, end)?, from, &mut bytes);
+        apply_patch(start, &read_zero_padded(copy, start, end)?, from, &mut bytes);
     }
     Ok(bytes)
 }
 
-fn is_proved(
+fn base_matches_seal(
     seal_at: u64,
     seal_end: u64,
     bytes: &dyn Fn(u64, u64) -> Result<Vec<u8>, DiskError>,
 ) -> Result<bool, DiskError> {
     let mut sha = Sha1::new();
-    for from in (0..seal_at).step_by(PIECE as usize) {
-        sha.update(bytes(from, seal_at.min(from + PIECE))?);
+    for from in (0..seal_at).step_by(COMPARE_CHUNK_BYTES as usize) {
+        sha.update(bytes(from, seal_at.min(from + COMPARE_CHUNK_BYTES))?);
     }
     let seal = bytes(seal_at, seal_end)?;
     let chain = seal.last_chunk().map(|chain| Chain(*chain)).unwrap_or_default();
@@ -301,7 +303,7 @@ fn is_proved(
 /// Whether the verified base belongs to this file, and not to another one that is also valid. It does if its seal is
 /// that of this file, if the first transaction after the seal is chained to it, or if this file is only the beginning
 /// of the copy.
-fn is_ours(
+fn base_belongs_to_file(
     file: &Arc<dyn DiskFile>,
     copy: &Arc<dyn DiskFile>,
     differing: &[u64],
@@ -311,14 +313,14 @@ fn is_ours(
     if len < seal.offset {
         let last = len - len % CHECK_BLOCK;
         return Ok(differing.iter().all(|block| *block >= last)
-            && piece(file, last, len)? == piece(copy, last, len)?);
+            && read_zero_padded(file, last, len)? == read_zero_padded(copy, last, len)?);
     }
-    let ours = piece(file, seal.offset - Chain::LEN as u64, seal.offset)?;
+    let ours = read_zero_padded(file, seal.offset - Chain::LEN as u64, seal.offset)?;
     let next = transaction_at(file, seal.offset, 0)?;
     Ok(ours == seal.chain.0 || next.is_some_and(|next| verify(&seal.chain, &next).is_ok()))
 }
 
-fn piece(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<Vec<u8>, DiskError> {
+fn read_zero_padded(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<Vec<u8>, DiskError> {
     read_unchecked(&**file, from, (to - from) as usize)
 }
 
@@ -326,11 +328,15 @@ fn piece(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<Vec<u8>, DiskEr
 
 /// Writes the blocks of earlier repairs again. After an interruption, they may be readable but only in memory (see
 /// `storage::again`). The files with the saved bytes say where they are.
-fn make_durable(disk: &dyn Disk, file: &dyn DiskFile, name: &str) -> Result<(), DiskError> {
+fn rewrite_earlier_repairs(
+    disk: &dyn Disk,
+    file: &dyn DiskFile,
+    name: &str,
+) -> Result<(), DiskError> {
     let mut names = disk.list()?;
-    names.retain(|kept| kept.starts_with(&kept_name(name)));
+    names.retain(|kept| kept.starts_with(&backup_name_prefix(name)));
     for kept in names {
-        let head = whole::read_prefix(&*disk.open(&kept)?, HEAD_BYTES_MAX)?;
+        let head = whole::read_prefix(&*disk.open(&kept)?, BACKUP_HEADER_BYTES_MAX)?;
         let text = String::from_utf8_lossy(&head);
         let header = text.split("\n\n").next().unwrap_or_default();
         for line in header.lines().filter_map(|line| line.strip_prefix(BLOCK_LINE)) {
@@ -346,11 +352,11 @@ fn make_durable(disk: &dyn Disk, file: &dyn DiskFile, name: &str) -> Result<(), 
     file.sync()
 }
 
-fn kept_name(name: &str) -> String {
+fn backup_name_prefix(name: &str) -> String {
     format!("{name}.damaged-")
 }
 
-fn write(
+fn back_up_and_write_patches(
     disk: &dyn Disk,
     file: &Arc<dyn DiskFile>,
     name: &str,
@@ -360,15 +366,16 @@ fn write(
     let mut blocks: VerifiedPatches = Vec::new();
     for (offset, bytes) in patches {
         let end = offset + bytes.len() as u64;
-        for block in blocks_of(*offset, end) {
+        for block in blocks_covering(*offset, end) {
             let len = file.len()?.max(end).min(block + CHECK_BLOCK) - block;
             let mut patched = read_unchecked(&**file, block, len as usize)?;
             apply_patch(*offset, bytes, block, &mut patched);
             blocks.push((block, patched.into()));
         }
     }
-    for blocks in blocks.chunks(WRITE_BLOCKS) {
-        let keep_as = free_name(disk, &format!("{}{}", kept_name(name), blocks[0].0))?;
+    for blocks in blocks.chunks(BLOCKS_PER_WRITE) {
+        let keep_as =
+            unused_file_name(disk, &format!("{}{}", backup_name_prefix(name), blocks[0].0))?;
         let about = format!("file {name}\n");
         let patch = BlockPatch::new(file.clone(), blocks.to_vec(), keep_as.clone(), &about);
         match perform(disk, vec![(0, DiskTask::Mend(patch))]).pop() {
@@ -385,7 +392,7 @@ fn write(
     Ok(())
 }
 
-fn free_name(disk: &dyn Disk, name: &str) -> Result<String, DiskError> {
+fn unused_file_name(disk: &dyn Disk, name: &str) -> Result<String, DiskError> {
     let mut free = name.to_owned();
     for number in 2_u32.. {
         if !disk.exists(&free)? {

@@ -11,10 +11,11 @@ use sha1::{Digest, Sha1};
 use super::ShelfError;
 use super::moment::Moment;
 use super::offset_map::{MapBlockChecksummer, OffsetMap, OffsetMapLayout};
-use super::reader::{READ, Reader, sum_before};
+use super::reader::{READ_CHUNK_BYTES, Reader, hash_and_checksum_prefix};
 use super::transaction::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, SealInfo, TransactionKind, TxError, TxMeta,
-    TxRecordLocation, check_chain, parse_chain_record, parse_into, parse_plain_into, u64_at,
+    TxRecordLocation, check_chain, parse_chain_record, parse_into, parse_plain_into,
+    read_be_u64_at,
 };
 use crate::milestones::{self, WholeFilePassKind};
 use crate::storage::{BlockSums, DiskError, DiskFile};
@@ -27,7 +28,7 @@ pub use end::{ScanResult, TornTail, trailing_zeros};
 
 /// The first bytes of a shelf file.
 pub const PREFIX: &[u8; 8] = b"SHELF-1\n";
-pub(super) const BASE_START: u64 = 16;
+pub(super) const FIRST_RECORD_OFFSET: u64 = 16;
 
 /// What a scan shows to its visitor.
 pub enum ScanItem<'a> {
@@ -100,7 +101,7 @@ impl ScanResumePoint {
 pub enum ScanStepResult {
     /// The scan needs another step.
     More,
-    /// The scan has reached `stop_after`.
+    /// The scan has reached `stop_after_seq`.
     Stopped,
     /// The scan has reached the end of the file.
     End(ScanResult),
@@ -149,35 +150,35 @@ pub struct Scan {
     file: Arc<dyn DiskFile>,
     phase: ScanPhase,
     /// Everything before this offset has been read and accepted.
-    at: u64,
-    base_end: u64,
-    base_records: u64,
-    map: Option<(OffsetMapLayout, MapBlockChecksummer)>,
+    offset: u64,
+    base_end_offset: u64,
+    base_record_count: u64,
+    offset_map_state: Option<(OffsetMapLayout, MapBlockChecksummer)>,
     /// The hash of all bytes before `at`; None after a seal, or if no seal is expected.
-    whole: Option<Box<dyn IncrementalSha1>>,
-    summing: ChecksumMode,
+    prefix_hasher: Option<Box<dyn IncrementalSha1>>,
+    checksum_mode: ChecksumMode,
     /// The base is not read, and the chain of its seal is not checked: the caller verifies them.
     skips_base: bool,
     /// No chain is checked: the caller computes all hashes.
-    believes: bool,
+    trusts_all_chains: bool,
     /// Checksums of hashed blocks that the file was not given yet. After a seal, all of them are verified.
-    sums: BlockSums,
-    sealed: Option<(SealInfo, Tip)>,
-    time_us: u64,
-    foreign: Option<u64>,
-    foreign_records: bool,
-    last_empty: Option<u64>,
-    stop_after: Option<Seq>,
+    block_checksums: BlockSums,
+    last_seal_and_tip: Option<(SealInfo, Tip)>,
+    newest_tx_time_us: u64,
+    first_unchained_offset: Option<u64>,
+    has_unchained_records: bool,
+    trailing_empty_tx_offset: Option<u64>,
+    stop_after_seq: Option<Seq>,
     /// The scan stops before the first chained transaction that is later than this.
-    moment: Option<Moment>,
-    records: Vec<TxRecordLocation>,
+    stop_at_moment: Option<Moment>,
+    current_tx_records: Vec<TxRecordLocation>,
 }
 
 impl Scan {
     /// Scans the file up to its present end.
-    pub fn new(file: Arc<dyn DiskFile>, stop_after: Option<Seq>) -> Result<Scan, ShelfError> {
+    pub fn new(file: Arc<dyn DiskFile>, stop_after_seq: Option<Seq>) -> Result<Scan, ShelfError> {
         let end = file.len()?;
-        Ok(Scan { stop_after, ..Scan::up_to(file, end) })
+        Ok(Scan { stop_after_seq, ..Scan::up_to(file, end) })
     }
 
     /// Scans the first `end` bytes of the file.
@@ -186,43 +187,48 @@ impl Scan {
             reader: Reader::new(file.clone(), end),
             file,
             phase: ScanPhase::Start,
-            at: 0,
-            base_end: 0,
-            base_records: 0,
-            map: None,
-            whole: Some(Box::new(Sha1::new())),
-            summing: ChecksumMode::Off,
+            offset: 0,
+            base_end_offset: 0,
+            base_record_count: 0,
+            offset_map_state: None,
+            prefix_hasher: Some(Box::new(Sha1::new())),
+            checksum_mode: ChecksumMode::Off,
             skips_base: false,
-            believes: false,
-            sums: BlockSums::new(0),
-            sealed: None,
-            time_us: 0,
-            foreign: None,
-            foreign_records: false,
-            last_empty: None,
-            stop_after: None,
-            moment: None,
-            records: Vec::new(),
+            trusts_all_chains: false,
+            block_checksums: BlockSums::new(0),
+            last_seal_and_tip: None,
+            newest_tx_time_us: 0,
+            first_unchained_offset: None,
+            has_unchained_records: false,
+            trailing_empty_tx_offset: None,
+            stop_after_seq: None,
+            stop_at_moment: None,
+            current_tx_records: Vec::new(),
         }
     }
 
     /// Stops before the first chained transaction that is later than `moment`.
-    pub fn at_moment(self, moment: Option<Moment>) -> Scan {
-        Scan { moment, ..self }
+    pub fn at_moment(self, stop_at_moment: Option<Moment>) -> Scan {
+        Scan { stop_at_moment, ..self }
     }
 
     /// Continues where another scan ended, in a file with the same bytes up to there.
-    pub fn going_on(file: Arc<dyn DiskFile>, end: u64, reached: &ScanResumePoint) -> Scan {
+    pub fn resume_from(file: Arc<dyn DiskFile>, end: u64, reached: &ScanResumePoint) -> Scan {
         Scan {
             phase: ScanPhase::Tail,
-            at: reached.end,
-            whole: None,
-            sealed: reached.sealed,
-            time_us: reached.time_us,
-            foreign: reached.foreign,
-            foreign_records: reached.foreign.is_some(),
+            offset: reached.end,
+            prefix_hasher: None,
+            last_seal_and_tip: reached.sealed,
+            newest_tx_time_us: reached.time_us,
+            first_unchained_offset: reached.foreign,
+            has_unchained_records: reached.foreign.is_some(),
             ..Scan::up_to(file, end)
         }
+    }
+
+    #[doc(hidden)]
+    pub fn going_on(file: Arc<dyn DiskFile>, end: u64, reached: &ScanResumePoint) -> Scan {
+        Self::resume_from(file, end, reached)
     }
 
     /// The state from which another scan can continue; None before the end of the offset map.
@@ -233,74 +239,79 @@ impl Scan {
         if !matches!(self.phase, ScanPhase::Tail) {
             return None;
         }
-        let zeros = if self.foreign_records { None } else { self.foreign };
+        let zeros = if self.has_unchained_records { None } else { self.first_unchained_offset };
         Some(ScanResumePoint {
-            end: zeros.or(self.last_empty).unwrap_or(self.at),
-            sealed: self.sealed,
-            time_us: self.time_us,
-            foreign: if self.foreign_records { self.foreign } else { None },
+            end: zeros.or(self.trailing_empty_tx_offset).unwrap_or(self.offset),
+            sealed: self.last_seal_and_tip,
+            time_us: self.newest_tx_time_us,
+            foreign: if self.has_unchained_records { self.first_unchained_offset } else { None },
         })
     }
 
     /// Gives the file the checksums of verified blocks, so that later reads of them are checked.
     pub fn vouching(self) -> Scan {
-        let summing =
+        let checksum_mode =
             if self.file.is_checked() { ChecksumMode::Vouched } else { ChecksumMode::Off };
-        Scan { summing, sums: BlockSums::new(self.at), ..self }
+        Scan { checksum_mode, block_checksums: BlockSums::new(self.offset), ..self }
     }
 
     /// Adds the checksums of verified blocks to `sums`, which end where the scan begins.
-    pub(super) fn keeping_sums(self, sums: BlockSums) -> Scan {
-        Scan { summing: ChecksumMode::Kept, sums, ..self }
+    pub(super) fn keeping_checksums(self, block_checksums: BlockSums) -> Scan {
+        Scan { checksum_mode: ChecksumMode::Kept, block_checksums, ..self }
     }
 
-    /// After `keeping_sums`, and a seal: the checksums of all verified bytes.
-    pub(super) fn sums(&self) -> &BlockSums {
-        &self.sums
+    /// After `keeping_checksums`, and a seal: the checksums of all verified bytes.
+    pub(super) fn kept_checksums(&self) -> &BlockSums {
+        &self.block_checksums
     }
 
     /// Does not read the base, and trusts the chain of the first seal. Reads the offset map.
     pub fn skipping_base(self) -> Scan {
-        Scan { skips_base: true, whole: None, ..self }
+        Scan { skips_base: true, prefix_hasher: None, ..self }
     }
 
     /// Trusts all chains in the file, for a caller that computes the hashes itself.
     pub fn believing(self) -> Scan {
-        Scan { believes: true, whole: None, ..self }
+        Scan { trusts_all_chains: true, prefix_hasher: None, ..self }
     }
 
     /// Scans a file to which nothing is written.
-    pub fn still(file: Arc<dyn DiskFile>) -> Result<Scan, ShelfError> {
+    pub fn of_unchanging_file(file: Arc<dyn DiskFile>) -> Result<Scan, ShelfError> {
         Scan::new(file, None)?.expecting_chain()
+    }
+
+    #[doc(hidden)]
+    pub fn still(file: Arc<dyn DiskFile>) -> Result<Scan, ShelfError> {
+        Self::of_unchanging_file(file)
     }
 
     /// Turns off hashing during the scan if the file does not end in a chain record: such a file has no seal, or will
     /// probably be refused. If the scan does find a seal, it reads the bytes before the seal a second time.
     pub fn expecting_chain(mut self) -> Result<Scan, ShelfError> {
-        if !ends_in_chain(&self.file, self.reader.end())? {
-            self.whole = None;
+        if !ends_with_chain_record(&self.file, self.reader.end())? {
+            self.prefix_hasher = None;
         }
         Ok(self)
     }
 
     /// Computes the hash of all bytes with `hashing`.
     pub fn hashed_by(mut self, hashing: Box<dyn IncrementalSha1>) -> Scan {
-        if self.whole.is_some() {
-            self.whole = Some(hashing);
+        if self.prefix_hasher.is_some() {
+            self.prefix_hasher = Some(hashing);
         }
         self
     }
 
     /// Continues in a file that has grown, up to a later seq.
     pub fn go_on(&mut self, stop_after: Option<Seq>) -> Result<(), ShelfError> {
-        self.stop_after = stop_after;
+        self.stop_after_seq = stop_after;
         self.reader = Reader::new(self.file.clone(), self.file.len()?);
         Ok(())
     }
 
     /// The number of accepted bytes and of all bytes.
     pub fn position(&self) -> (u64, u64) {
-        (self.at, self.reader.end())
+        (self.offset, self.reader.end())
     }
 
     /// A shared handle of the file that is being scanned.
@@ -310,33 +321,34 @@ impl Scan {
 
     /// The offset map, after all of it has been read.
     pub fn map(&self) -> Option<OffsetMap> {
-        let (shape, sums) = self.map.as_ref().filter(|(shape, _)| self.at >= shape.end())?;
+        let (shape, sums) =
+            self.offset_map_state.as_ref().filter(|(shape, _)| self.offset >= shape.end())?;
         Some(OffsetMap::proved(&self.file, *shape, sums))
     }
 
-    pub(crate) fn base_records(&self) -> u64 {
-        self.base_records
+    pub(crate) fn base_records_seen(&self) -> u64 {
+        self.base_record_count
     }
 
     /// The last seal, and the newest verified tip after it.
     pub fn sealed(&self) -> Option<(SealInfo, Tip)> {
-        self.sealed
+        self.last_seal_and_tip
     }
 
     /// Whether there are unchained transactions after the last seal.
     pub fn in_foreign(&self) -> bool {
         // Zeros alone do not count: a page that never reached the disk reads like empty transactions.
-        self.foreign.is_some() && self.foreign_records
+        self.first_unchained_offset.is_some() && self.has_unchained_records
     }
 
     /// SHA-1 of all accepted bytes of a file without a seal. None if they are not being hashed.
     pub fn whole_hash(&mut self) -> Option<Chain> {
-        self.whole.as_mut().map(|whole| whole.hash())
+        self.prefix_hasher.as_mut().map(|whole| whole.hash())
     }
 
     /// Time of the newest chained transaction, in microseconds since 1970-01-01 UTC.
     pub fn time_us(&self) -> u64 {
-        self.time_us
+        self.newest_tx_time_us
     }
 
     /// Runs to the end.
@@ -359,202 +371,209 @@ impl Scan {
         budget: u64,
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<ScanStepResult, ShelfError> {
-        let progress = self.walk(budget, visit);
+        let progress = self.read_within_budget(budget, visit);
         // Also after an error, since the part before the error is verified.
-        self.vouch();
+        self.pass_checksums_to_file();
         progress
     }
 
-    fn walk(
+    fn read_within_budget(
         &mut self,
         budget: u64,
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<ScanStepResult, ShelfError> {
-        let until = self.at.saturating_add(budget);
+        let until = self.offset.saturating_add(budget);
         loop {
             match self.phase {
-                ScanPhase::Start => self.start()?,
-                ScanPhase::Base => self.pass_base(until, visit)?,
-                ScanPhase::Map => self.pass_map(until)?,
+                ScanPhase::Start => self.read_file_header()?,
+                ScanPhase::Base => self.read_base_records(until, visit)?,
+                ScanPhase::Map => self.read_offset_map(until)?,
                 ScanPhase::Tail => {
-                    if self.stops_here()? || self.is_past()? {
+                    if self.has_reached_stop_seq()? || self.is_next_tx_after_moment()? {
                         return Ok(ScanStepResult::Stopped);
                     }
-                    if let Some(end) = self.transaction(visit)? {
+                    if let Some(end) = self.read_next_transaction(visit)? {
                         return Ok(ScanStepResult::End(end));
                     }
                 }
             }
-            if self.at >= until {
+            if self.offset >= until {
                 return Ok(ScanStepResult::More);
             }
         }
     }
 
-    fn accept(&mut self, to: u64) -> Result<(), ShelfError> {
-        milestones::passed(WholeFilePassKind::Verify, self.at, self.reader.end());
-        if let Some(whole) = &mut self.whole {
-            let mut at = self.at;
+    fn hash_and_advance_to(&mut self, to: u64) -> Result<(), ShelfError> {
+        milestones::report_pass_progress(WholeFilePassKind::Verify, self.offset, self.reader.end());
+        if let Some(whole) = &mut self.prefix_hasher {
+            let mut at = self.offset;
             while at < to {
-                let piece = (to - at).min(READ as u64) as usize;
+                let piece = (to - at).min(READ_CHUNK_BYTES as u64) as usize;
                 let bytes = self.reader.bytes(at, piece)?;
                 whole.update(bytes);
-                if self.summing != ChecksumMode::Off {
-                    self.sums.push(bytes);
+                if self.checksum_mode != ChecksumMode::Off {
+                    self.block_checksums.push(bytes);
                 }
                 at += piece as u64;
             }
         }
-        self.at = to;
+        self.offset = to;
         Ok(())
     }
 
     /// Gives the file the checksums of verified blocks. No block is verified until a seal has been read.
-    fn vouch(&mut self) {
-        if self.summing == ChecksumMode::Vouched && self.sealed.is_some() {
-            self.file.vouch_sums(&self.sums);
-            self.sums = BlockSums::new(self.sums.end());
+    fn pass_checksums_to_file(&mut self) {
+        if self.checksum_mode == ChecksumMode::Vouched && self.last_seal_and_tip.is_some() {
+            self.file.vouch_sums(&self.block_checksums);
+            self.block_checksums = BlockSums::new(self.block_checksums.end());
         }
     }
 
-    /// Whether `stop_after` is reached. Unchained transactions after that seq belong to it if a later seal has the same
+    /// Whether `stop_after_seq` is reached. Unchained transactions after that seq belong to it if a later seal has the same
     /// seq.
-    fn stops_here(&mut self) -> Result<bool, ShelfError> {
-        let is_reached =
-            self.stop_after.zip(self.sealed).is_some_and(|(seq, (_, tip))| tip.seq >= seq);
-        if !is_reached || self.foreign.is_some() {
+    fn has_reached_stop_seq(&mut self) -> Result<bool, ShelfError> {
+        let is_reached = self
+            .stop_after_seq
+            .zip(self.last_seal_and_tip)
+            .is_some_and(|(seq, (_, tip))| tip.seq >= seq);
+        if !is_reached || self.first_unchained_offset.is_some() {
             return Ok(false);
         }
-        let Some(len) = self.next_len()? else { return Ok(true) };
-        let bytes = self.reader.bytes(self.at, len)?;
-        Ok(len == 8 || parse_plain_into(bytes, &mut self.records).is_err())
+        let Some(len) = self.next_transaction_len()? else { return Ok(true) };
+        let bytes = self.reader.bytes(self.offset, len)?;
+        Ok(len == 8 || parse_plain_into(bytes, &mut self.current_tx_records).is_err())
     }
 
-    fn is_past(&mut self) -> Result<bool, ShelfError> {
-        let Some(moment) = self.moment else { return Ok(false) };
-        let Some(len) = self.next_len()? else { return Ok(false) };
-        let bytes = self.reader.bytes(self.at, len)?;
-        let parsed = parse_into(bytes, &mut self.records);
+    fn is_next_tx_after_moment(&mut self) -> Result<bool, ShelfError> {
+        let Some(moment) = self.stop_at_moment else { return Ok(false) };
+        let Some(len) = self.next_transaction_len()? else { return Ok(false) };
+        let bytes = self.reader.bytes(self.offset, len)?;
+        let parsed = parse_into(bytes, &mut self.current_tx_records);
         Ok(parsed.is_ok_and(|(meta, ..)| moment.is_before(&meta)))
     }
 
     /// Length of the transaction at `at`; None if it is not complete.
-    fn next_len(&mut self) -> Result<Option<usize>, ShelfError> {
-        let rest = self.reader.end() - self.at;
+    fn next_transaction_len(&mut self) -> Result<Option<usize>, ShelfError> {
+        let rest = self.reader.end() - self.offset;
         if rest < 8 {
             return Ok(None);
         }
-        let len = u64_at(self.reader.bytes(self.at, 8)?, 0).unwrap_or_default();
+        let len = read_be_u64_at(self.reader.bytes(self.offset, 8)?, 0).unwrap_or_default();
         let whole = len.saturating_add(8);
         Ok(if whole <= rest { usize::try_from(whole).ok() } else { None })
     }
 
     /// Reads one transaction, or finds the end of the file.
-    fn transaction(
+    fn read_next_transaction(
         &mut self,
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Option<ScanResult>, ShelfError> {
-        if self.at == self.reader.end() {
+        if self.offset == self.reader.end() {
             return self.end(None).map(Some);
         }
-        let Some(len) = self.next_len()? else {
+        let Some(len) = self.next_transaction_len()? else {
             return self.classify_end(None, "its length runs past the end of the file").map(Some);
         };
-        let offset = self.at;
+        let offset = self.offset;
         let end = offset + len as u64;
         let bytes = self.reader.bytes(offset, len)?;
-        match parse_into(bytes, &mut self.records) {
+        match parse_into(bytes, &mut self.current_tx_records) {
             Ok((meta, chain, _)) => {
                 let tip = Tip { epoch: meta.epoch, seq: meta.seq, offset: end, chain };
                 let end = match meta.kind {
                     TransactionKind::Seal(info) => {
-                        self.seal(info, meta, tip, visit).map(|()| None)?
+                        self.accept_seal(info, meta, tip, visit).map(|()| None)?
                     }
-                    _ => self.chained(meta, tip, visit)?,
+                    _ => self.accept_chained_transaction(meta, tip, visit)?,
                 };
-                self.last_empty = None;
+                self.trailing_empty_tx_offset = None;
                 Ok(end)
             }
-            Err(TxError::NotChained) => match parse_plain_into(bytes, &mut self.records) {
-                Ok(_) => self.plain(len, visit).map(|()| None),
+            Err(TxError::NotChained) => match parse_plain_into(bytes, &mut self.current_tx_records)
+            {
+                Ok(_) => self.accept_plain_transaction(len, visit).map(|()| None),
                 Err(why) => self.classify_end(Some(end), &why.to_string()).map(Some),
             },
             Err(why) => self.classify_end(Some(end), &why.to_string()).map(Some),
         }
     }
 
-    fn seal(
+    fn accept_seal(
         &mut self,
         info: SealInfo,
         meta: TxMeta,
         tip: Tip,
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<(), ShelfError> {
-        self.vouch();
-        if self.skips_base && self.sealed.is_none() {
-            self.sums = BlockSums::new(tip.offset);
-        } else if !self.believes {
-            self.check_seal(&tip)?;
+        self.pass_checksums_to_file();
+        if self.skips_base && self.last_seal_and_tip.is_none() {
+            self.block_checksums = BlockSums::new(tip.offset);
+        } else if !self.trusts_all_chains {
+            self.verify_seal_chain(&tip)?;
         }
         if meta.seq != info.cut {
             return Err(self.corrupt("a seal whose seq is not its cut"));
         }
-        if let Some((old, last)) = self.sealed {
+        if let Some((old, last)) = self.last_seal_and_tip {
             let follows = info.generation.0 == old.generation.0.saturating_add(1)
                 && (info.cut, info.previous_chain, tip.epoch) == (last.seq, last.chain, last.epoch);
-            if !follows || meta.time_us != self.time_us {
+            if !follows || meta.time_us != self.newest_tx_time_us {
                 return Err(self.corrupt("a seal that does not follow the generation before it"));
             }
         }
-        self.whole = None;
-        self.sealed = Some((info, tip));
-        self.time_us = meta.time_us;
-        self.foreign = None;
-        self.foreign_records = false;
-        let offset = std::mem::replace(&mut self.at, tip.offset);
+        self.prefix_hasher = None;
+        self.last_seal_and_tip = Some((info, tip));
+        self.newest_tx_time_us = meta.time_us;
+        self.first_unchained_offset = None;
+        self.has_unchained_records = false;
+        let offset = std::mem::replace(&mut self.offset, tip.offset);
         visit(ScanItem::Seal { offset, meta, tip });
         Ok(())
     }
 
     /// Verifies the chain of the seal, which covers all bytes before it.
-    fn check_seal(&mut self, tip: &Tip) -> Result<(), ShelfError> {
+    fn verify_seal_chain(&mut self, tip: &Tip) -> Result<(), ShelfError> {
         let before = match self.whole_hash() {
             Some(hash) => hash,
             None => {
-                let (hash, sums) = sum_before(&self.file, self.at)?;
-                self.sums = sums;
+                let (hash, sums) = hash_and_checksum_prefix(&self.file, self.offset)?;
+                self.block_checksums = sums;
                 hash
             }
         };
-        let bytes = self.reader.bytes(self.at, (tip.offset - self.at) as usize)?;
+        let bytes = self.reader.bytes(self.offset, (tip.offset - self.offset) as usize)?;
         if let Err(why) = check_chain(&before, bytes, &tip.chain) {
             // The bytes before the seal are not verified either.
-            self.sums = BlockSums::new(self.at);
+            self.block_checksums = BlockSums::new(self.offset);
             return Err(self.corrupt(&why.to_string()));
         }
-        if self.summing != ChecksumMode::Off {
-            self.sums.push(bytes);
+        if self.checksum_mode != ChecksumMode::Off {
+            self.block_checksums.push(bytes);
         }
         Ok(())
     }
 
-    fn chained(
+    fn accept_chained_transaction(
         &mut self,
         meta: TxMeta,
         tip: Tip,
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Option<ScanResult>, ShelfError> {
-        let offset = self.at;
-        let sealed = if self.foreign.is_none() { self.sealed } else { None };
+        let offset = self.offset;
+        let sealed =
+            if self.first_unchained_offset.is_none() { self.last_seal_and_tip } else { None };
         let Some((info, last)) = sealed else {
             return Err(self.corrupt("a chained transaction without a seal before it"));
         };
         let bytes = self.reader.bytes(offset, (tip.offset - offset) as usize)?;
-        let chained =
-            if self.believes { Ok(()) } else { check_chain(&last.chain, bytes, &tip.chain) };
+        let chained = if self.trusts_all_chains {
+            Ok(())
+        } else {
+            check_chain(&last.chain, bytes, &tip.chain)
+        };
         if let Err(why) = chained {
             // If the last sectors are missing, the end of the chain itself may be zeros.
-            return if self.is_hollow(tip.offset)? {
+            return if self.are_last_sectors_missing(tip.offset)? {
                 self.end(Some(offset)).map(Some)
             } else {
                 Err(self.corrupt(&why.to_string()))
@@ -564,45 +583,54 @@ impl Scan {
             let why = format!("seq {} follows seq {}", tip.seq, last.seq);
             return Err(self.corrupt(&why));
         }
-        if tip.epoch < last.epoch || meta.time_us < self.time_us {
+        if tip.epoch < last.epoch || meta.time_us < self.newest_tx_time_us {
             return Err(
                 self.corrupt("its epoch or time is lower than that of the previous transaction")
             );
         }
-        if self.summing != ChecksumMode::Off {
-            self.sums.push(bytes);
+        if self.checksum_mode != ChecksumMode::Off {
+            self.block_checksums.push(bytes);
         }
-        self.sealed = Some((info, tip));
-        self.time_us = meta.time_us;
-        self.at = tip.offset;
-        visit(ScanItem::Chained { offset, bytes, records: &self.records, meta, tip });
+        self.last_seal_and_tip = Some((info, tip));
+        self.newest_tx_time_us = meta.time_us;
+        self.offset = tip.offset;
+        visit(ScanItem::Chained { offset, bytes, records: &self.current_tx_records, meta, tip });
         Ok(None)
     }
 
-    fn plain(&mut self, len: usize, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<(), ShelfError> {
-        let offset = self.at;
-        if self.sealed.is_some() {
-            self.foreign.get_or_insert(offset);
-            self.foreign_records |= !self.records.is_empty();
+    fn accept_plain_transaction(
+        &mut self,
+        len: usize,
+        visit: &mut dyn FnMut(ScanItem<'_>),
+    ) -> Result<(), ShelfError> {
+        let offset = self.offset;
+        if self.last_seal_and_tip.is_some() {
+            self.first_unchained_offset.get_or_insert(offset);
+            self.has_unchained_records |= !self.current_tx_records.is_empty();
         }
-        self.last_empty = (len == 8).then_some(offset);
-        self.accept(offset + len as u64)?;
-        visit(ScanItem::Plain { offset, bytes: len as u64, records: &self.records });
+        self.trailing_empty_tx_offset = (len == 8).then_some(offset);
+        self.hash_and_advance_to(offset + len as u64)?;
+        visit(ScanItem::Plain { offset, bytes: len as u64, records: &self.current_tx_records });
         Ok(())
     }
 
-    fn name(&self) -> String {
+    fn file_name(&self) -> String {
         self.file.name().to_owned()
     }
 
     /// An error for damage at the present position.
     pub fn corrupt(&self, why: &str) -> ShelfError {
-        let seq = Seq(self.sealed.map_or(0, |(_, tip)| tip.seq.0.saturating_add(1)));
-        ShelfError::Corrupt { name: self.name(), offset: self.at, seq, why: why.to_owned() }
+        let seq = Seq(self.last_seal_and_tip.map_or(0, |(_, tip)| tip.seq.0.saturating_add(1)));
+        ShelfError::Corrupt {
+            name: self.file_name(),
+            offset: self.offset,
+            seq,
+            why: why.to_owned(),
+        }
     }
 }
 
-fn ends_in_chain(file: &Arc<dyn DiskFile>, end: u64) -> Result<bool, DiskError> {
+fn ends_with_chain_record(file: &Arc<dyn DiskFile>, end: u64) -> Result<bool, DiskError> {
     for len in [CHAIN_RECORD_LEN, SEAL_RECORD_LEN] {
         let Some(start) = end.checked_sub(len as u64) else { break };
         let mut record = vec![0; len];

@@ -19,7 +19,7 @@ use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Oid;
 
 /// The size of a read-ahead, used when successive loads move forward in the file.
-const AHEAD_BYTES: u64 = 32 << 10;
+const READ_AHEAD_BYTES: u64 = 32 << 10;
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,14 +43,14 @@ struct CachedRead {
 }
 
 impl CachedRead {
-    fn end(&self) -> u64 {
+    fn end_offset(&self) -> u64 {
         self.offset + self.bytes.len() as u64
     }
 }
 
 impl StepReadCache {
     /// Enables the cache at the start of a step (true), or disables it at the end (false). Both drop the cached data.
-    pub fn keep(&self, keep: bool) {
+    pub fn reset_and_set_enabled(&self, keep: bool) {
         *self.lock() = keep.then(CachedRead::default);
     }
 
@@ -60,11 +60,15 @@ impl StepReadCache {
         }
     }
 
-    pub fn place(&self, oid: Oid) -> Option<Result<Option<u64>, DiskError>> {
-        self.lock().as_mut()?.prefetched.as_mut()?.places.remove(&oid)
+    pub fn take_prefetched_offset(&self, oid: Oid) -> Option<Result<Option<u64>, DiskError>> {
+        self.lock().as_mut()?.prefetched.as_mut()?.record_offsets.remove(&oid)
     }
 
-    pub fn record(&self, oid: Oid, offset: u64) -> Option<Result<Bytes, ShelfError>> {
+    pub fn take_prefetched_record(
+        &self,
+        oid: Oid,
+        offset: u64,
+    ) -> Option<Result<Bytes, ShelfError>> {
         self.lock().as_mut()?.prefetched.as_mut()?.records.remove(&(offset, oid))
     }
 
@@ -84,9 +88,9 @@ impl StepReadCache {
     ) -> Option<Result<Bytes, DiskError>> {
         let mut kept = self.lock();
         let kept = kept.as_mut()?;
-        if offset < kept.offset || offset + len > kept.end() {
+        if offset < kept.offset || offset + len > kept.end_offset() {
             let forward = !kept.bytes.is_empty()
-                && (kept.offset..=kept.end() + CHECK_BLOCK).contains(&offset);
+                && (kept.offset..=kept.end_offset() + CHECK_BLOCK).contains(&offset);
             let start = offset - offset % CHECK_BLOCK;
             let read = |wanted: u64| {
                 let end = (offset + wanted).next_multiple_of(CHECK_BLOCK).min(limit);
@@ -97,7 +101,7 @@ impl StepReadCache {
                 };
                 read.map(|()| Bytes::from(bytes))
             };
-            let bytes = match read(if forward { len.max(AHEAD_BYTES) } else { len }) {
+            let bytes = match read(if forward { len.max(READ_AHEAD_BYTES) } else { len }) {
                 // The rest of the longer read is not needed, and may not be in memory.
                 Err(DiskError::NotCached { .. }) if forward => read(len),
                 read => read,
@@ -132,16 +136,16 @@ mod tests {
             Some(read.len() as u64)
         };
         assert_eq!(read(10, 100, 100_000), None, "not in a step");
-        reads.keep(true);
+        reads.reset_and_set_enabled(true);
         assert_eq!(read(10, 100, 100_000), Some(4086), "to the end of the block");
-        assert_eq!(read(4000, 1000, 100_000), Some(96 + AHEAD_BYTES), "forward: more");
+        assert_eq!(read(4000, 1000, 100_000), Some(96 + READ_AHEAD_BYTES), "forward: more");
         assert_eq!(read(60_000, 500, 60_500), Some(500), "elsewhere, up to the limit");
         file.write_at(60_000, &[0; 500]).unwrap();
         assert_eq!(read(60_000, 500, 60_500), Some(500), "as first read in this step");
-        reads.keep(true);
+        reads.reset_and_set_enabled(true);
         let after = reads.read(&*file, 60_000, 500, 60_500, MayWaitForDisk::Yes).unwrap().unwrap();
         assert_eq!(after[..], [0; 500], "the next step reads again");
-        reads.keep(false);
+        reads.reset_and_set_enabled(false);
         assert_eq!(read(10, 100, 100_000), None);
     }
 
@@ -151,7 +155,7 @@ mod tests {
         let file = disk.create("data").unwrap();
         file.write_at(0, &[7; 5000]).unwrap();
         let reads = StepReadCache::default();
-        reads.keep(true);
+        reads.reset_and_set_enabled(true);
         let read = |offset, len, limit| {
             reads.read(&*file, offset, len, limit, MayWaitForDisk::Yes).unwrap()
         };

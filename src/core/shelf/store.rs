@@ -25,7 +25,7 @@ use super::scan::TornTail;
 use super::step_reads::StepReadCache;
 use super::suspect_blocks::SuspectBlocks;
 use super::transaction::{
-    self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, u64_at,
+    self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, read_be_u64_at,
 };
 use super::{ShelfError, TxRecordLocation};
 use crate::replay_log;
@@ -35,15 +35,15 @@ use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
 mod load;
 mod saved;
 
-const REINDEX_READ: u64 = 1 << 20;
-pub(super) const RECENT_MAX: usize = 1024;
+const REINDEX_CHUNK_BYTES: u64 = 1 << 20;
+pub(super) const RECENT_CHAIN_RECORDS_MAX: usize = 1024;
 
 /// The chain records of the newest transactions, oldest first.
 pub(super) type RecentChains = VecDeque<(TxMeta, Chain)>;
 
-pub(super) fn remember(recent: &mut RecentChains, meta: TxMeta, chain: Chain) {
+pub(super) fn push_recent_chain_record(recent: &mut RecentChains, meta: TxMeta, chain: Chain) {
     recent.push_back((meta, chain));
-    if recent.len() > RECENT_MAX {
+    if recent.len() > RECENT_CHAIN_RECORDS_MAX {
         recent.pop_front();
     }
 }
@@ -64,40 +64,40 @@ pub enum TxOrderViolation {
 pub struct Shelf {
     name: String,
     file: Arc<dyn DiskFile>,
-    map: OffsetMap,
+    base_offset_map: OffsetMap,
     seal: SealInfo,
     seal_meta: TxMeta,
     base_hash: Chain,
-    base_records: u64,
+    base_record_count: u64,
     /// Oids below the end of the offset map that the base does not use; None if the map could not be read.
-    base_unused: Option<RoaringTreemap>,
+    unused_base_oids: Option<RoaringTreemap>,
     /// The end of each chained transaction, beginning with the seal. The transaction of seq `cut + i` ends at
     /// `ends[i]`.
     #[serde(skip)]
-    ends: Vec<u64>,
+    tx_ends: Vec<u64>,
     tip: Tip,
-    time_us: u64,
-    indexed: Seq,
+    tip_time_us: u64,
+    last_visible_seq: Seq,
     #[serde(skip)]
     index: ObjectIndex,
     /// Earlier versions of objects, while a client reads a state before `indexed`.
-    before: Option<EarlierVersions>,
+    earlier_versions: Option<EarlierVersions>,
     /// Transactions after `indexed`, oldest first.
-    unindexed: VecDeque<UnindexedTx>,
+    unindexed_transactions: VecDeque<UnindexedTx>,
     /// Appended bytes that may not be in the file yet.
-    pending: VecDeque<UnwrittenBytes>,
+    unwritten_appends: VecDeque<UnwrittenBytes>,
     /// The chain records of the newest transactions, which other nodes and clients ask about most. In memory, they
     /// stay available even if their block is damaged.
-    recent: RecentChains,
-    doubts: SuspectBlocks,
-    step_reads: StepReadCache,
+    recent_chain_records: RecentChains,
+    suspect_blocks: SuspectBlocks,
+    step_read_cache: StepReadCache,
     #[serde(skip)]
-    records: RefCell<RecordCache>,
+    record_cache: RefCell<RecordCache>,
     /// An identity token, replaced whenever the file is truncated or a saved index is adopted. Prefetched data is valid
     /// only while the token is unchanged.
-    lineage: Arc<()>,
-    has_lost_page: Cell<bool>,
-    opened_by: Option<SavedIndexExtent>,
+    file_version_token: Arc<()>,
+    has_unreadable_index_page: Cell<bool>,
+    index_used_at_open: Option<SavedIndexExtent>,
 }
 
 /// A transaction that was appended, but is not in the index yet.
@@ -123,20 +123,20 @@ impl UnwrittenBytes {
 
 /// What `ShelfLoader` has found out about a file.
 pub(super) struct LoadedShelfParts {
-    pub name: String,
+    pub file_name: String,
     pub file: Arc<dyn DiskFile>,
-    pub map: OffsetMap,
+    pub offset_map: OffsetMap,
     pub seal: SealInfo,
     pub seal_meta: TxMeta,
     pub base_hash: Chain,
-    pub base_records: u64,
-    pub base_unused: Option<RoaringTreemap>,
-    pub ends: Vec<u64>,
-    pub recent: RecentChains,
+    pub base_record_count: u64,
+    pub unused_base_oids: Option<RoaringTreemap>,
+    pub tx_end_offsets: Vec<u64>,
+    pub recent_chain_records: RecentChains,
     pub tip: Tip,
-    pub time_us: u64,
+    pub tip_time_us: u64,
     pub index: ObjectIndex,
-    pub opened_by: Option<SavedIndexExtent>,
+    pub index_used_at_open: Option<SavedIndexExtent>,
 }
 
 /// The result of `Shelf::open`.
@@ -154,46 +154,54 @@ pub struct VisibleTx {
     pub seq: Seq,
     pub meta: TxMeta,
     /// The objects that it stored, in order.
-    pub oids: Vec<Oid>,
+    pub stored_oids: Vec<Oid>,
 }
 
 impl Shelf {
     pub(super) fn from_parts(parts: LoadedShelfParts) -> Shelf {
-        let LoadedShelfParts { name, file, map, seal, seal_meta, base_hash, .. } = parts;
-        Shelf {
-            name,
+        let LoadedShelfParts {
+            file_name: name,
             file,
-            map,
+            offset_map: map,
             seal,
             seal_meta,
             base_hash,
-            base_records: parts.base_records,
-            base_unused: parts.base_unused,
-            ends: parts.ends,
+            ..
+        } = parts;
+        Shelf {
+            name,
+            file,
+            base_offset_map: map,
+            seal,
+            seal_meta,
+            base_hash,
+            base_record_count: parts.base_record_count,
+            unused_base_oids: parts.unused_base_oids,
+            tx_ends: parts.tx_end_offsets,
             tip: parts.tip,
-            time_us: parts.time_us,
-            indexed: parts.tip.seq,
+            tip_time_us: parts.tip_time_us,
+            last_visible_seq: parts.tip.seq,
             index: parts.index,
-            before: None,
-            unindexed: VecDeque::new(),
-            pending: VecDeque::new(),
-            recent: parts.recent,
-            doubts: SuspectBlocks::default(),
-            step_reads: StepReadCache::default(),
-            records: RefCell::default(),
-            lineage: Arc::default(),
-            has_lost_page: Cell::new(false),
-            opened_by: parts.opened_by,
+            earlier_versions: None,
+            unindexed_transactions: VecDeque::new(),
+            unwritten_appends: VecDeque::new(),
+            recent_chain_records: parts.recent_chain_records,
+            suspect_blocks: SuspectBlocks::default(),
+            step_read_cache: StepReadCache::default(),
+            record_cache: RefCell::default(),
+            file_version_token: Arc::default(),
+            has_unreadable_index_page: Cell::new(false),
+            index_used_at_open: parts.index_used_at_open,
         }
     }
 
     /// The saved index that was read in place of a prefix of the file. None if the whole file was read.
     pub fn opened_by(&self) -> Option<SavedIndexExtent> {
-        self.opened_by
+        self.index_used_at_open
     }
 
-    pub(super) fn base_records(&self) -> u64 {
-        self.base_records
+    pub(super) fn records_in_base(&self) -> u64 {
+        self.base_record_count
     }
 
     /// Records the new name after the file was renamed.
@@ -238,7 +246,7 @@ impl Shelf {
 
     /// Offset of the end of the seal, where the first transaction after it begins.
     pub fn base_end(&self) -> u64 {
-        replay_log::read(|| self.ends[0])
+        replay_log::record_or_replay(|| self.tx_ends[0])
     }
 
     /// The end of the newest transaction that was appended.
@@ -248,24 +256,24 @@ impl Shelf {
 
     /// Approximate number of visible bytes that a pack would drop, as far as the records show (see `index`).
     pub fn garbage_bytes(&self) -> u64 {
-        replay_log::read(|| self.index.garbage)
+        replay_log::record_or_replay(|| self.index.garbage)
     }
 
     /// The newest transaction that loads see.
     pub fn indexed(&self) -> Seq {
-        self.indexed
+        self.last_visible_seq
     }
 
     /// Time of the tip, in microseconds since 1970-01-01 UTC. The next transaction must not have an earlier time.
     pub fn last_time_us(&self) -> u64 {
-        self.time_us
+        self.tip_time_us
     }
 
     /// Whether the file contains no object at all, visible or not.
     pub fn is_blank(&self) -> bool {
-        self.base_records == 0
-            && replay_log::read(|| self.index.last().is_none())
-            && self.unindexed.iter().all(|tx| tx.records.is_empty())
+        self.base_record_count == 0
+            && replay_log::record_or_replay(|| self.index.max_oid_after_base().is_none())
+            && self.unindexed_transactions.iter().all(|tx| tx.records.is_empty())
     }
 
     /// The tip as it was after transaction `seq`; None if `seq` is not between the seal and the present tip.
@@ -273,13 +281,13 @@ impl Shelf {
         if seq == self.tip.seq {
             return Ok(Some(self.tip));
         }
-        let Some((offset, meta, chain)) = self.chain_record(seq)? else { return Ok(None) };
+        let Some((offset, meta, chain)) = self.read_chain_record(seq)? else { return Ok(None) };
         Ok(Some(Tip { epoch: meta.epoch, seq, offset, chain }))
     }
 
     /// The tip after the transaction that ends at `offset`; None if none does. The seal counts, too.
     pub fn tip_ending_at(&self, offset: u64) -> Result<Option<Tip>, ShelfError> {
-        match replay_log::read(|| self.ends.binary_search(&offset)) {
+        match replay_log::record_or_replay(|| self.tx_ends.binary_search(&offset)) {
             Ok(nth) => self.tip_at(Seq(self.seal.cut.0 + nth as u64)),
             Err(_) => Ok(None),
         }
@@ -287,62 +295,68 @@ impl Shelf {
 
     /// The metadata of transaction `seq`; None if `seq` is not between the seal and the tip.
     pub fn meta_at(&self, seq: Seq) -> Result<Option<TxMeta>, ShelfError> {
-        Ok(self.chain_record(seq)?.map(|(_, meta, _)| meta))
+        Ok(self.read_chain_record(seq)?.map(|(_, meta, _)| meta))
     }
 
     /// Whether this file contains exactly this transaction, at the same place and with the same history.
-    pub fn find(&self, tip: &Tip) -> Result<bool, ShelfError> {
+    pub fn has_tip(&self, tip: &Tip) -> Result<bool, ShelfError> {
         match self.end_of(tip.seq) {
             Some(offset) if offset == tip.offset => Ok(self.tip_at(tip.seq)? == Some(*tip)),
             _ => Ok(false),
         }
     }
 
+    #[doc(hidden)]
+    pub fn find(&self, tip: &Tip) -> Result<bool, ShelfError> {
+        self.has_tip(tip)
+    }
+
     /// The offset at which the transaction of this seq ends; None if it is not between the seal and the tip.
     pub fn end_of(&self, seq: Seq) -> Option<u64> {
         let nth = seq.0.checked_sub(self.seal.cut.0)?;
-        replay_log::read(|| self.ends.get(usize::try_from(nth).ok()?).copied())
+        replay_log::record_or_replay(|| self.tx_ends.get(usize::try_from(nth).ok()?).copied())
     }
 
-    fn chain_record(&self, seq: Seq) -> Result<Option<(u64, TxMeta, Chain)>, ShelfError> {
+    fn read_chain_record(&self, seq: Seq) -> Result<Option<(u64, TxMeta, Chain)>, ShelfError> {
         let Some(end) = self.end_of(seq) else { return Ok(None) };
         if seq == self.seal.cut {
             return Ok(Some((end, self.seal_meta, self.base_hash)));
         }
         let known = self.tip.seq.0.checked_sub(seq.0).and_then(|back| {
-            let nth = self.recent.len().checked_sub(usize::try_from(back).ok()? + 1)?;
-            self.recent.get(nth)
+            let nth =
+                self.recent_chain_records.len().checked_sub(usize::try_from(back).ok()? + 1)?;
+            self.recent_chain_records.get(nth)
         });
         if let Some((meta, chain)) = known {
             return Ok(Some((end, *meta, *chain)));
         }
         let at = end - CHAIN_RECORD_LEN as u64;
-        let (meta, chain) = parse_chain_record(&self.bytes(at, CHAIN_RECORD_LEN as u64)?)
-            .map_err(|why| self.corrupt(at, seq, &why.to_string()))?;
+        let (meta, chain) = parse_chain_record(&self.read_bytes(at, CHAIN_RECORD_LEN as u64)?)
+            .map_err(|why| self.record_corruption(at, seq, &why.to_string()))?;
         if meta.seq != seq {
-            return Err(self.corrupt(at, seq, &format!("it says seq {}", meta.seq)));
+            return Err(self.record_corruption(at, seq, &format!("it says seq {}", meta.seq)));
         }
         Ok(Some((end, meta, chain)))
     }
 
     #[cfg(test)]
-    pub(crate) fn forget_recent(&mut self) {
-        self.recent.clear();
+    pub(crate) fn clear_recent_chain_records(&mut self) {
+        self.recent_chain_records.clear();
     }
 
     #[cfg(test)]
-    pub(crate) fn forget_undo(&mut self) {
+    pub(crate) fn clear_undo_log(&mut self) {
         self.index.forget_undo();
     }
 
-    pub(super) fn is_in_memory(&self, seq: Seq) -> bool {
+    pub(super) fn is_chain_record_in_memory(&self, seq: Seq) -> bool {
         seq == self.seal.cut
             || seq == self.tip.seq
-            || self.tip.seq.0 - seq.0 < self.recent.len() as u64
+            || self.tip.seq.0 - seq.0 < self.recent_chain_records.len() as u64
     }
 
-    pub(super) fn ends(&self) -> &[u64] {
-        &self.ends
+    pub(super) fn transaction_ends(&self) -> &[u64] {
+        &self.tx_ends
     }
 
     /// The index of the objects. It must be read through `replay_log`.
@@ -351,16 +365,16 @@ impl Shelf {
     }
 
     pub(super) fn offset_map(&self) -> &OffsetMap {
-        &self.map
+        &self.base_offset_map
     }
 
-    pub(super) fn doubts(&self) -> &SuspectBlocks {
-        &self.doubts
+    pub(super) fn suspect_block_set(&self) -> &SuspectBlocks {
+        &self.suspect_blocks
     }
 
-    fn corrupt(&self, offset: u64, seq: Seq, why: &str) -> ShelfError {
-        let error = Err::<(), _>(corrupt(&self.name, offset, seq, why));
-        self.doubts.noted(error).expect_err("just made")
+    fn record_corruption(&self, offset: u64, seq: Seq, why: &str) -> ShelfError {
+        let error = Err::<(), _>(corruption_error(&self.name, offset, seq, why));
+        self.suspect_blocks.record_damage_from_result(error).expect_err("just made")
     }
 
     /// Checks whether this transaction, whose chain is correct, may follow the tip. The rules are those of a scan, and
@@ -373,8 +387,8 @@ impl Shelf {
         if self.tip.seq.0.checked_add(1) != Some(seq.0) || epoch < self.tip.epoch {
             return Err(TxOrderViolation::Seq { seq, epoch, after: self.tip });
         }
-        if time_us < self.time_us {
-            return Err(TxOrderViolation::Time { time_us, seq, after: self.time_us });
+        if time_us < self.tip_time_us {
+            return Err(TxOrderViolation::Time { time_us, seq, after: self.tip_time_us });
         }
         Ok(())
     }
@@ -388,32 +402,37 @@ impl Shelf {
         assert_eq!(tx.len, bytes.len() as u64, "bytes of another transaction: {:?}", tx.meta);
         let offset = self.tip.offset;
         self.tip = tx.tip(offset);
-        self.time_us = tx.meta.time_us;
-        self.ends.push(self.tip.offset);
-        self.pending.push_back(UnwrittenBytes { offset, bytes });
-        remember(&mut self.recent, tx.meta, tx.chain);
+        self.tip_time_us = tx.meta.time_us;
+        self.tx_ends.push(self.tip.offset);
+        self.unwritten_appends.push_back(UnwrittenBytes { offset, bytes });
+        push_recent_chain_record(&mut self.recent_chain_records, tx.meta, tx.chain);
         let records = tx.records.clone();
-        self.unindexed.push_back(UnindexedTx { offset, meta: tx.meta, records });
+        self.unindexed_transactions.push_back(UnindexedTx { offset, meta: tx.meta, records });
     }
 
     /// Records that the file contains all bytes before `offset`, and drops them from memory. The caller must ignore
     /// writes from before the last `cut_to`.
     pub fn written_to(&mut self, offset: u64) {
-        while self.pending.front().is_some_and(|first| first.end() <= offset) {
-            self.pending.pop_front();
+        while self.unwritten_appends.front().is_some_and(|first| first.end() <= offset) {
+            self.unwritten_appends.pop_front();
         }
     }
 
     /// Whole transactions from `offset` on, where one must begin: at least one, and as many as fit into `max_len`
     /// bytes. Empty at the tip.
     pub fn read_range(&self, offset: u64, max_len: u64) -> Result<Bytes, ShelfError> {
-        let Ok(first) = replay_log::read(|| self.ends.binary_search(&offset)) else {
+        let Ok(first) = replay_log::record_or_replay(|| self.tx_ends.binary_search(&offset)) else {
             return Err(ShelfError::NotBoundary { name: self.name.clone(), offset });
         };
-        let fitting =
-            replay_log::read(|| self.ends[first..].partition_point(|end| *end - offset <= max_len));
-        let last = (first + fitting.max(2) - 1).min(replay_log::read(|| self.ends.len()) - 1);
-        self.bytes_onward(offset, replay_log::read(|| self.ends[last]) - offset)
+        let fitting = replay_log::record_or_replay(|| {
+            self.tx_ends[first..].partition_point(|end| *end - offset <= max_len)
+        });
+        let last = (first + fitting.max(2) - 1)
+            .min(replay_log::record_or_replay(|| self.tx_ends.len()) - 1);
+        self.read_bytes_with_read_ahead(
+            offset,
+            replay_log::record_or_replay(|| self.tx_ends[last]) - offset,
+        )
     }
 
     /// Bytes from any offset after the base, without checking for whole transactions, up to the tip.
@@ -421,15 +440,15 @@ impl Shelf {
         if offset < self.base_end() || offset > self.tip.offset {
             return Err(ShelfError::NotBoundary { name: self.name.clone(), offset });
         }
-        self.bytes_onward(offset, len_max.min(self.tip.offset - offset))
+        self.read_bytes_with_read_ahead(offset, len_max.min(self.tip.offset - offset))
     }
 
     /// Like `bytes`, but also asks the disk to read the same amount ahead, because the caller will probably continue at
     /// the end of this range.
-    fn bytes_onward(&self, offset: u64, len: u64) -> Result<Bytes, ShelfError> {
-        let bytes = self.bytes(offset, len)?;
+    fn read_bytes_with_read_ahead(&self, offset: u64, len: u64) -> Result<Bytes, ShelfError> {
+        let bytes = self.read_bytes(offset, len)?;
         let end = offset + len;
-        let written = self.written();
+        let written = self.written_end_offset();
         if end < written {
             self.file.will_read(end, len.min(written - end));
         }
@@ -437,15 +456,16 @@ impl Shelf {
     }
 
     /// The file contains all bytes before this offset. The later ones are in memory.
-    fn written(&self) -> u64 {
-        self.pending.front().map_or(self.tip.offset, |first| first.offset)
+    fn written_end_offset(&self) -> u64 {
+        self.unwritten_appends.front().map_or(self.tip.offset, |first| first.offset)
     }
 
     /// Whether a transaction begins at `offset` and is at most `len_max` bytes long.
     pub fn has_short(&self, offset: u64, len_max: u64) -> bool {
-        let first = replay_log::read(|| self.ends.binary_search(&offset));
-        let end =
-            first.ok().and_then(|first| replay_log::read(|| self.ends.get(first + 1).copied()));
+        let first = replay_log::record_or_replay(|| self.tx_ends.binary_search(&offset));
+        let end = first.ok().and_then(|first| {
+            replay_log::record_or_replay(|| self.tx_ends.get(first + 1).copied())
+        });
         end.is_some_and(|end| end - offset <= len_max)
     }
 
@@ -453,9 +473,11 @@ impl Shelf {
     /// ones were not kept. With None, only the newest state is kept.
     pub fn keep_before(&mut self, oldest: Option<Seq>) {
         if let Some(oldest) = oldest {
-            self.before.get_or_insert_with(|| EarlierVersions::new(self.indexed)).forget(oldest);
+            self.earlier_versions
+                .get_or_insert_with(|| EarlierVersions::new(self.last_visible_seq))
+                .forget_states_before(oldest);
         } else {
-            self.before = None;
+            self.earlier_versions = None;
         }
     }
 
@@ -463,20 +485,21 @@ impl Shelf {
     pub fn index_to(&mut self, seq: Seq) -> Vec<VisibleTx> {
         assert!(seq <= self.tip.seq, "index to seq {seq} with the tip at {}", self.tip);
         let mut applied = Vec::new();
-        while let Some(tx) = self.unindexed.pop_front_if(|tx| tx.meta.seq <= seq) {
+        while let Some(tx) = self.unindexed_transactions.pop_front_if(|tx| tx.meta.seq <= seq) {
             for record in &tx.records {
-                if let Some(before) = &mut self.before {
-                    let offset = replay_log::read(|| self.index.get(record.oid));
-                    before.note(record.oid, tx.meta.seq, offset);
+                if let Some(before) = &mut self.earlier_versions {
+                    let offset =
+                        replay_log::record_or_replay(|| self.index.offset_in_memory(record.oid));
+                    before.record_replaced_offset(record.oid, tx.meta.seq, offset);
                 }
                 if !mutant!(ReplacedRecordKept) {
-                    self.records.get_mut().remove(record.oid);
+                    self.record_cache.get_mut().remove(record.oid);
                 }
             }
-            replay_log::read(|| self.index.add(tx.offset, &tx.records));
-            let oids = tx.records.iter().map(|record| record.oid).collect();
-            self.indexed = tx.meta.seq;
-            applied.push(VisibleTx { seq: tx.meta.seq, meta: tx.meta, oids });
+            replay_log::record_or_replay(|| self.index.add_transaction(tx.offset, &tx.records));
+            let stored_oids = tx.records.iter().map(|record| record.oid).collect();
+            self.last_visible_seq = tx.meta.seq;
+            applied.push(VisibleTx { seq: tx.meta.seq, meta: tx.meta, stored_oids });
         }
         applied
     }
@@ -489,63 +512,67 @@ impl Shelf {
         };
         let time_us = self.meta_at(seq)?.map_or(0, |meta| meta.time_us);
         // All reads come first, so that nothing has changed after an error.
-        let cuts_visible = self.indexed > seq;
+        let cuts_visible = self.last_visible_seq > seq;
         let must_rebuild =
-            cuts_visible && !replay_log::read(|| self.index.knows_before(tip.offset));
-        let index = if must_rebuild { Some(self.index_before(tip.offset)?) } else { None };
-        self.lineage = Arc::default();
-        self.ends.truncate((seq.0 - self.seal.cut.0) as usize + 1);
+            cuts_visible && !replay_log::record_or_replay(|| self.index.can_undo_to(tip.offset));
+        let index = if must_rebuild { Some(self.rebuild_index_up_to(tip.offset)?) } else { None };
+        self.file_version_token = Arc::default();
+        self.tx_ends.truncate((seq.0 - self.seal.cut.0) as usize + 1);
         self.tip = tip;
-        self.time_us = time_us;
-        while self.pending.back().is_some_and(|last| last.offset >= tip.offset) {
-            self.pending.pop_back();
+        self.tip_time_us = time_us;
+        while self.unwritten_appends.back().is_some_and(|last| last.offset >= tip.offset) {
+            self.unwritten_appends.pop_back();
         }
-        while self.unindexed.back().is_some_and(|last| last.meta.seq > seq) {
-            self.unindexed.pop_back();
+        while self.unindexed_transactions.back().is_some_and(|last| last.meta.seq > seq) {
+            self.unindexed_transactions.pop_back();
         }
-        while self.recent.back().is_some_and(|(meta, _)| meta.seq > seq) {
-            self.recent.pop_back();
+        while self.recent_chain_records.back().is_some_and(|(meta, _)| meta.seq > seq) {
+            self.recent_chain_records.pop_back();
         }
         if cuts_visible {
             if let Some(index) = index {
                 self.index = index;
-                self.has_lost_page.set(false);
+                self.has_unreadable_index_page.set(false);
             } else {
-                replay_log::read(|| self.index.take_back(tip.offset));
+                replay_log::record_or_replay(|| self.index.undo_transactions_from(tip.offset));
             }
-            self.indexed = seq;
-            self.before = None;
+            self.last_visible_seq = seq;
+            self.earlier_versions = None;
             if !mutant!(CutRecordKept) {
-                self.records.get_mut().clear();
+                self.record_cache.get_mut().clear();
             }
         }
         Ok(())
     }
 
-    fn index_before(&self, end: u64) -> Result<ObjectIndex, ShelfError> {
-        let mut index = self.index.anew();
+    fn rebuild_index_up_to(&self, end: u64) -> Result<ObjectIndex, ShelfError> {
+        let mut index = self.index.with_base_only();
         let mut records = Vec::new();
-        let mut at = self.map.shape().end();
+        let mut at = self.base_offset_map.map_layout().end();
         while at < end {
-            let have = REINDEX_READ.min(end - at);
-            let mut bytes = self.bytes(at, have)?;
-            let whole = u64_at(&bytes, 0).unwrap_or_default().saturating_add(8);
+            let have = REINDEX_CHUNK_BYTES.min(end - at);
+            let mut bytes = self.read_bytes(at, have)?;
+            let whole = read_be_u64_at(&bytes, 0).unwrap_or_default().saturating_add(8);
             if whole > end - at {
                 let why = "the length of a transaction has changed";
-                return Err(self.corrupt(at, self.tip.seq, why));
+                return Err(self.record_corruption(at, self.tip.seq, why));
             }
             if whole > have {
-                bytes = self.bytes(at, whole)?;
+                bytes = self.read_bytes(at, whole)?;
             }
             let mut done = 0;
             for tx in transaction::split_transactions(&bytes).map_while(Result::ok) {
                 transaction::list_records(tx, &mut records)
-                    .map_err(|why| self.corrupt(at, self.tip.seq, &why.to_string()))?;
-                index.add(at + done, &records);
+                    .map_err(|why| self.record_corruption(at, self.tip.seq, &why.to_string()))?;
+                index.add_transaction(at + done, &records);
                 done += tx.len() as u64;
             }
             if done == 0 {
-                return Err(self.corrupt(at, self.tip.seq, "no transaction where one should be"));
+                return Err(self.record_corruption(
+                    at,
+                    self.tip.seq,
+                    "no transaction where one should be",
+                ));
             }
             at += done;
         }
@@ -553,51 +580,56 @@ impl Shelf {
     }
 
     fn unindexed_oids(&self) -> impl Iterator<Item = Oid> {
-        self.unindexed.iter().flat_map(|tx| &tx.records).map(|record| record.oid)
+        self.unindexed_transactions.iter().flat_map(|tx| &tx.records).map(|record| record.oid)
     }
 
     /// The oids of all objects, visible or not.
     pub fn oids(&self) -> RoaringTreemap {
-        let mut oids = replay_log::read(|| self.index.oids());
+        let mut oids = replay_log::record_or_replay(|| self.index.all_oids());
         oids.extend(self.unindexed_oids().map(|oid| oid.0));
         oids
     }
 
     /// The first oid above all that the file uses or has a slot for.
     pub fn next_free(&self) -> Oid {
-        let used = self.unindexed_oids().chain(replay_log::read(|| self.index.last())).max();
+        let used = self
+            .unindexed_oids()
+            .chain(replay_log::record_or_replay(|| self.index.max_oid_after_base()))
+            .max();
         let above = used.map_or(0, |oid| oid.0.saturating_add(1));
-        Oid(above.max(self.map.len()))
+        Oid(above.max(self.base_offset_map.len()))
     }
 
     /// Greater than every oid in the base.
     pub fn map_end(&self) -> Oid {
-        Oid(self.map.len())
+        Oid(self.base_offset_map.len())
     }
 
     /// Oids below the end of the offset map that the base does not use. Later transactions may use them. None if the
     /// map could not be read.
     pub fn base_unused(&self) -> Option<&RoaringTreemap> {
-        self.base_unused.as_ref()
+        self.unused_base_oids.as_ref()
     }
 
     /// Unused oids below the end of the offset map, in the order in which stock Durus gives them out. Those that later
     /// transactions use are left out.
     pub fn holes(&self) -> Result<Vec<Oid>, ShelfError> {
-        let mut holes = self.doubts.noted(self.map.holes())?;
+        let mut holes =
+            self.suspect_blocks.record_damage_from_result(self.base_offset_map.holes())?;
         let used: RoaringTreemap = self.unindexed_oids().map(|oid| oid.0).collect();
         holes.retain(|oid| {
-            !replay_log::read(|| self.index.is_after_base(*oid)) && !used.contains(oid.0)
+            !replay_log::record_or_replay(|| self.index.is_stored_after_base(*oid))
+                && !used.contains(oid.0)
         });
         Ok(holes)
     }
 
     /// Bytes before the tip, from the file and from memory.
-    fn bytes(&self, offset: u64, len: u64) -> Result<Bytes, ShelfError> {
+    fn read_bytes(&self, offset: u64, len: u64) -> Result<Bytes, ShelfError> {
         let end = offset + len;
-        let pending_start = self.pending.front().map_or(u64::MAX, |first| first.offset);
-        let first = self.pending.partition_point(|tx| tx.end() <= offset);
-        if let Some(tx) = self.pending.get(first)
+        let pending_start = self.unwritten_appends.front().map_or(u64::MAX, |first| first.offset);
+        let first = self.unwritten_appends.partition_point(|tx| tx.end() <= offset);
+        if let Some(tx) = self.unwritten_appends.get(first)
             && tx.offset <= offset
             && end <= tx.end()
         {
@@ -607,9 +639,9 @@ impl Shelf {
         let mut bytes = Vec::with_capacity(len as usize);
         if in_file > 0 {
             bytes.resize(in_file, 0);
-            self.doubts.noted(self.file.read_at(offset, &mut bytes))?;
+            self.suspect_blocks.record_damage_from_result(self.file.read_at(offset, &mut bytes))?;
         }
-        for tx in self.pending.range(first..).take_while(|tx| tx.offset < end) {
+        for tx in self.unwritten_appends.range(first..).take_while(|tx| tx.offset < end) {
             let from = offset.saturating_sub(tx.offset) as usize;
             let to = (end.min(tx.end()) - tx.offset) as usize;
             bytes.extend_from_slice(&tx.bytes[from..to]);
@@ -618,7 +650,7 @@ impl Shelf {
     }
 }
 
-pub(super) fn corrupt(name: &str, offset: u64, seq: Seq, why: &str) -> ShelfError {
+pub(super) fn corruption_error(name: &str, offset: u64, seq: Seq, why: &str) -> ShelfError {
     ShelfError::Corrupt { name: name.to_owned(), offset, seq, why: why.to_owned() }
 }
 

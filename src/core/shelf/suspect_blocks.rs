@@ -21,7 +21,7 @@ use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Chain, Seq, Tip};
 
 /// If a failed read covers more blocks than this, only its first blocks, up to this number, become suspect.
-const BLOCKS_OF_A_READ_MAX: u64 = 256;
+const SUSPECT_BLOCKS_PER_READ_MAX: u64 = 256;
 
 /// Offsets of suspect blocks.
 #[derive(Default, Serialize, Deserialize)]
@@ -29,7 +29,10 @@ pub(super) struct SuspectBlocks(Mutex<BTreeSet<u64>>);
 
 impl SuspectBlocks {
     /// Records the damaged blocks as suspect if `result` is an error, and returns `result`.
-    pub fn noted<T, E: DamageReportingError>(&self, result: Result<T, E>) -> Result<T, E> {
+    pub fn record_damage_from_result<T, E: DamageReportingError>(
+        &self,
+        result: Result<T, E>,
+    ) -> Result<T, E> {
         if let Err(error) = &result {
             self.lock().extend(error.blocks());
         }
@@ -49,23 +52,25 @@ pub trait DamageReportingError {
     fn doubted(&self) -> Option<&str>;
 }
 
-fn block_of(offset: u64) -> u64 {
+fn block_start_offset(offset: u64) -> u64 {
     offset - offset % CHECK_BLOCK
 }
 
-pub fn blocks_of(from: u64, to: u64) -> impl Iterator<Item = u64> {
-    (block_of(from)..to).step_by(CHECK_BLOCK as usize)
+pub fn blocks_covering(from: u64, to: u64) -> impl Iterator<Item = u64> {
+    (block_start_offset(from)..to).step_by(CHECK_BLOCK as usize)
 }
 
 impl DamageReportingError for DiskError {
     fn blocks(&self) -> Vec<u64> {
         match self {
-            DiskError::Rot { offset, .. } => vec![block_of(*offset)],
+            DiskError::Rot { offset, .. } => vec![block_start_offset(*offset)],
             // The checksums of the offset map are for other blocks, of the same size.
-            DiskError::Changed { offset, .. } => blocks_of(*offset, offset + CHECK_BLOCK).collect(),
-            DiskError::Short { offset, wanted, .. } => {
-                blocks_of(*offset, offset + wanted).take(BLOCKS_OF_A_READ_MAX as usize).collect()
+            DiskError::Changed { offset, .. } => {
+                blocks_covering(*offset, offset + CHECK_BLOCK).collect()
             }
+            DiskError::Short { offset, wanted, .. } => blocks_covering(*offset, offset + wanted)
+                .take(SUSPECT_BLOCKS_PER_READ_MAX as usize)
+                .collect(),
             DiskError::Io { .. }
             | DiskError::Missing { .. }
             | DiskError::NotCached { .. }
@@ -90,7 +95,7 @@ impl DamageReportingError for ShelfError {
     fn blocks(&self) -> Vec<u64> {
         match self {
             ShelfError::Io(error) => error.blocks(),
-            ShelfError::Corrupt { offset, .. } => vec![block_of(*offset)],
+            ShelfError::Corrupt { offset, .. } => vec![block_start_offset(*offset)],
             _ => Vec::new(),
         }
     }
@@ -120,17 +125,17 @@ pub struct TransactionSpan {
 impl Shelf {
     /// Whether `take_doubts` would return any suspect blocks.
     pub fn has_doubts(&self) -> bool {
-        !self.doubts().lock().is_empty()
+        !self.suspect_block_set().lock().is_empty()
     }
 
     /// Adds suspect blocks that were not found by a read.
-    pub(super) fn doubt(&self, blocks: Vec<u64>) {
-        self.doubts().lock().extend(blocks);
+    pub(super) fn add_suspect_blocks(&self, blocks: Vec<u64>) {
+        self.suspect_block_set().lock().extend(blocks);
     }
 
     /// Takes the offsets of the blocks that were found damaged since the last call.
     pub fn take_doubts(&self) -> BTreeSet<u64> {
-        std::mem::take(&mut self.doubts().lock())
+        std::mem::take(&mut self.suspect_block_set().lock())
     }
 
     /// Where the seal begins. Its chain covers everything before this offset.
@@ -148,39 +153,42 @@ impl Shelf {
         }
         let cut = self.cut();
         let nth = |seq: Seq| (seq.0 - cut.0) as usize;
-        let ends = self.ends();
+        let ends = self.transaction_ends();
         // Index 0 is that of the seal.
-        let mut before = replay_log::read(|| ends.partition_point(|end| *end <= from)) - 1;
-        let known = |nth: usize| self.anchor(Seq(cut.0 + nth as u64), bad);
+        let mut before =
+            replay_log::record_or_replay(|| ends.partition_point(|end| *end <= from)) - 1;
+        let known = |nth: usize| self.tip_if_chain_readable(Seq(cut.0 + nth as u64), bad);
         let first = loop {
             match known(before) {
                 Some(tip) => break tip,
                 None => before -= 1, // ends at the seal, which is in memory
             }
         };
-        let mut last = replay_log::read(|| ends.partition_point(|end| *end < to));
+        let mut last = replay_log::record_or_replay(|| ends.partition_point(|end| *end < to));
         let after = loop {
             match known(last) {
                 Some(tip) => break tip,
                 None => last += 1, // ends at the tip, which is in memory
             }
         };
-        let ends = replay_log::read(|| ends[before + 1..=nth(after.seq)].to_vec());
+        let ends = replay_log::record_or_replay(|| ends[before + 1..=nth(after.seq)].to_vec());
         Some(TransactionSpan { from: first.offset, before: first.chain, ends, after })
     }
 
     /// The newest transaction that ends at `offset` or before and whose chain can be read.
     pub fn sound_before(&self, offset: u64, bad: &BTreeSet<u64>) -> Option<Tip> {
         let cut = self.cut();
-        let below = replay_log::read(|| self.ends().partition_point(|end| *end <= offset));
-        (0..below).rev().find_map(|nth| self.anchor(Seq(cut.0 + nth as u64), bad))
+        let below = replay_log::record_or_replay(|| {
+            self.transaction_ends().partition_point(|end| *end <= offset)
+        });
+        (0..below).rev().find_map(|nth| self.tip_if_chain_readable(Seq(cut.0 + nth as u64), bad))
     }
 
     /// The tip after transaction `seq`, if its chain is in memory or outside the suspect blocks.
-    pub(super) fn anchor(&self, seq: Seq, bad: &BTreeSet<u64>) -> Option<Tip> {
+    pub(super) fn tip_if_chain_readable(&self, seq: Seq, bad: &BTreeSet<u64>) -> Option<Tip> {
         let end = self.end_of(seq)?;
-        let mut record = blocks_of(end - CHAIN_RECORD_LEN as u64, end);
-        if !self.is_in_memory(seq) && record.any(|block| bad.contains(&block)) {
+        let mut record = blocks_covering(end - CHAIN_RECORD_LEN as u64, end);
+        if !self.is_chain_record_in_memory(seq) && record.any(|block| bad.contains(&block)) {
             return None;
         }
         self.tip_at(seq).ok().flatten()
@@ -202,7 +210,7 @@ mod tests {
         drop(shelf);
         // As with a long history: only the tip is in memory.
         let mut shelf = Shelf::open(disk, "a").unwrap().shelf;
-        shelf.forget_recent();
+        shelf.clear_recent_chain_records();
         shelf
     }
 
@@ -223,7 +231,7 @@ mod tests {
     fn damaged_neighbours_make_a_span_longer() {
         let disk = MemDisk::new();
         let shelf = shelf(&disk);
-        let all: BTreeSet<u64> = blocks_of(0, shelf.tip().offset).collect();
+        let all: BTreeSet<u64> = blocks_covering(0, shelf.tip().offset).collect();
         let span = shelf.span(4096, 8192, &all).unwrap();
         assert_eq!((span.from, span.before), (shelf.base_end(), shelf.base_hash()));
         assert_eq!(span.after, shelf.tip(), "both ends are known from memory");

@@ -21,7 +21,7 @@ use crate::work;
 pub const PREAMBLE: [u8; 40] = *b"\x80\x02cdurus.persistent\nPersistent\nq\x00.\x80\x02}q\x00.";
 
 /// Layout version of the meta data. Others are refused.
-const VERSION: u16 = 1;
+const META_FORMAT_VERSION: u16 = 1;
 const KIND_SEAL: u8 = 1;
 const KIND_COMMIT: u8 = 2;
 const KIND_EPOCH_START: u8 = 3;
@@ -72,25 +72,26 @@ pub struct TxMeta {
     pub commit_id: CommitId,
 }
 
-const RESTORED: &[u8; 8] = b"restored";
+const RESTORE_COMMIT_ID_PREFIX: &[u8; 8] = b"restored";
 
 impl TxMeta {
     /// The commit id for the seal of a restore to the state after `seq`. `seq` is 0 for a state of another history.
     pub fn restore_mark(seq: Seq) -> CommitId {
         let mut id = [0; 16];
-        id[..8].copy_from_slice(RESTORED);
+        id[..8].copy_from_slice(RESTORE_COMMIT_ID_PREFIX);
         id[8..].copy_from_slice(&seq.0.to_be_bytes());
         CommitId(id)
     }
 
     /// Whether this is the seal of a restore. Its base takes effect only with the first transaction of a later epoch.
     pub fn is_restore(&self) -> bool {
-        matches!(self.kind, TransactionKind::Seal(_)) && self.commit_id.0.starts_with(RESTORED)
+        matches!(self.kind, TransactionKind::Seal(_))
+            && self.commit_id.0.starts_with(RESTORE_COMMIT_ID_PREFIX)
     }
 
     /// For the seal of a restore, the transaction whose state was restored; 0 if that belongs to another history.
     pub fn restored_seq(&self) -> Option<Seq> {
-        let seq = Seq(u64_at(&self.commit_id.0, RESTORED.len())?);
+        let seq = Seq(read_be_u64_at(&self.commit_id.0, RESTORE_COMMIT_ID_PREFIX.len())?);
         self.is_restore().then_some(seq)
     }
 }
@@ -189,43 +190,49 @@ pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
         matches!(meta.kind, TransactionKind::Commit) || records.is_empty(),
         "only a commit holds objects: {meta:?}"
     );
-    let mut builder = TxBuilder::with_tail(prev, records, tail);
-    builder.go_on(records, usize::MAX);
+    let mut builder = TxBuilder::with_chain_record_len(prev, records, tail);
+    builder.add_records(records, usize::MAX);
     builder.finish(meta)
 }
 
 /// A transaction that is built in steps. Its meta data, which are known only when it is appended, come last.
 #[derive(Serialize, Deserialize)]
 pub struct TxBuilder {
-    prev: Chain,
+    previous_chain: Chain,
     #[serde(serialize_with = "crate::replay_log::at_once")]
     bytes: Vec<u8>,
-    chain: ChainSoFar,
+    chain_hasher: ChainSoFar,
     /// The number of the next record, and how many of its bytes are copied already.
-    next: (usize, usize),
-    tail: usize,
+    next_record_and_offset: (usize, usize),
+    chain_record_len: usize,
 }
 
 impl TxBuilder {
     /// Begins a commit that follows `prev`.
     pub fn new(prev: &Chain, records: &[(Oid, Bytes)]) -> TxBuilder {
-        TxBuilder::with_tail(prev, records, CHAIN_RECORD_LEN)
+        TxBuilder::with_chain_record_len(prev, records, CHAIN_RECORD_LEN)
     }
 
-    fn with_tail(prev: &Chain, records: &[(Oid, Bytes)], tail: usize) -> TxBuilder {
+    fn with_chain_record_len(prev: &Chain, records: &[(Oid, Bytes)], tail: usize) -> TxBuilder {
         let body: usize = records.iter().map(|(_, record)| 16 + record.len()).sum();
         let mut bytes = Vec::with_capacity(8 + body + tail);
         bytes.extend_from_slice(&((body + tail) as u64).to_be_bytes());
-        let chain = ChainSoFar::new(prev, (8 + body + tail) as u64);
-        TxBuilder { prev: *prev, bytes, chain, next: (0, 0), tail }
+        let chain_hasher = ChainSoFar::new(prev, (8 + body + tail) as u64);
+        TxBuilder {
+            previous_chain: *prev,
+            bytes,
+            chain_hasher,
+            next_record_and_offset: (0, 0),
+            chain_record_len: tail,
+        }
     }
 
     /// Adds at most about `bytes_max` bytes of `records`, which must be the same in each call. Returns true when all
     /// records are complete.
-    pub fn go_on(&mut self, records: &[(Oid, Bytes)], bytes_max: usize) -> bool {
+    pub fn add_records(&mut self, records: &[(Oid, Bytes)], bytes_max: usize) -> bool {
         let begin = self.bytes.len();
         let upto = begin.saturating_add(bytes_max);
-        let (mut nth, mut done) = self.next;
+        let (mut nth, mut done) = self.next_record_and_offset;
         while self.bytes.len() < upto
             && let Some((oid, record)) = records.get(nth)
         {
@@ -241,25 +248,30 @@ impl TxBuilder {
             self.bytes.extend_from_slice(&record[done..end]);
             (nth, done) = if end == record.len() { (nth + 1, 0) } else { (nth, end) };
         }
-        work::records(nth - self.next.0);
-        work::copied(self.bytes.len() - begin);
-        self.next = (nth, done);
-        self.chain.go_on(&self.bytes);
+        work::count_records(nth - self.next_record_and_offset.0);
+        work::count_copied_bytes(self.bytes.len() - begin);
+        self.next_record_and_offset = (nth, done);
+        self.chain_hasher.hash_new_bytes(&self.bytes);
         nth == records.len()
+    }
+
+    #[doc(hidden)]
+    pub fn go_on(&mut self, records: &[(Oid, Bytes)], bytes_max: usize) -> bool {
+        self.add_records(records, bytes_max)
     }
 
     /// Whether the chain was computed for a transaction that comes after `prev`.
     pub fn follows(&self, prev: &Chain) -> bool {
-        self.prev == *prev
+        self.previous_chain == *prev
     }
 
     /// Ends the transaction after all records were added.
     pub fn finish(mut self, meta: &TxMeta) -> BuiltTx {
-        push_chain_record(&mut self.bytes, meta, self.tail);
-        self.chain.go_on(&self.bytes);
-        let chain = self.chain.finish();
+        push_chain_record(&mut self.bytes, meta, self.chain_record_len);
+        self.chain_hasher.hash_new_bytes(&self.bytes);
+        let chain = self.chain_hasher.finish();
         self.bytes.extend_from_slice(&chain.0);
-        assert_eq!(self.bytes.len() as u64 - 8, u64_at(&self.bytes, 0).unwrap_or_default());
+        assert_eq!(self.bytes.len() as u64 - 8, read_be_u64_at(&self.bytes, 0).unwrap_or_default());
         BuiltTx { bytes: self.bytes.into(), chain }
     }
 }
@@ -276,7 +288,7 @@ fn push_chain_record(bytes: &mut Vec<u8>, meta: &TxMeta, record_len: usize) {
     bytes.extend_from_slice(&Oid::CHAIN.0.to_be_bytes());
     bytes.extend_from_slice(&((record_len - RECORD_HEAD) as u32).to_be_bytes());
     bytes.extend_from_slice(&PREAMBLE);
-    bytes.extend_from_slice(&VERSION.to_be_bytes());
+    bytes.extend_from_slice(&META_FORMAT_VERSION.to_be_bytes());
     bytes.push(kind);
     bytes.extend_from_slice(&meta.epoch.0.to_be_bytes());
     bytes.extend_from_slice(&meta.seq.0.to_be_bytes());
@@ -289,8 +301,8 @@ fn push_chain_record(bytes: &mut Vec<u8>, meta: &TxMeta, record_len: usize) {
     }
 }
 
-fn chain_of(prev: &Chain, data: &[u8]) -> Chain {
-    work::hashed(data.len());
+fn compute_chain(prev: &Chain, data: &[u8]) -> Chain {
+    work::count_hashed_bytes(data.len());
     Chain(Sha1::new_with_prefix(prev.0).chain_update(data).finalize().into())
 }
 
@@ -310,13 +322,18 @@ impl ChainSoFar {
     }
 
     /// Hashes the new part of `tx`, which holds all bytes of the transaction that have arrived so far.
-    pub fn go_on(&mut self, tx: &[u8]) {
+    pub fn hash_new_bytes(&mut self, tx: &[u8]) {
         let upto = self.unhashed.end.min(tx.len());
         if let Some(more) = tx.get(self.unhashed.start..upto) {
-            work::hashed(more.len());
+            work::count_hashed_bytes(more.len());
             self.hash.update(more);
             self.unhashed.start = upto;
         }
+    }
+
+    #[doc(hidden)]
+    pub fn go_on(&mut self, tx: &[u8]) {
+        self.hash_new_bytes(tx)
     }
 
     /// Returns the chain after all bytes were added.
@@ -340,7 +357,7 @@ pub fn verify(prev: &Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
 }
 
 /// Like `verify`, with a chain that was computed while the pieces arrived (`ChainSoFar`).
-pub fn verify_made(made: Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
+pub fn verify_with_computed_chain(made: Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
     let tx = parse(bytes)?;
     if tx.chain == made {
         Ok(tx)
@@ -353,8 +370,8 @@ pub fn verify_made(made: Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
 pub fn rechain(prev: &Chain, tx: &[u8]) -> BuiltTx {
     assert!(tx.len() >= 8 + CHAIN_RECORD_LEN, "{} bytes are no chained transaction", tx.len());
     let end = tx.len() - Chain::LEN;
-    let chain = chain_of(prev, &tx[8..end]);
-    work::copied(tx.len());
+    let chain = compute_chain(prev, &tx[8..end]);
+    work::count_copied_bytes(tx.len());
     let mut bytes = tx.to_vec();
     bytes[end..].copy_from_slice(&chain.0);
     BuiltTx { bytes: bytes.into(), chain }
@@ -367,7 +384,7 @@ pub fn split_transactions(bytes: &[u8]) -> impl Iterator<Item = Result<&[u8], Tx
         if rest.is_empty() {
             return None;
         }
-        let tx = whole_len(rest).map(|len| &rest[..len]);
+        let tx = complete_transaction_len(rest).map(|len| &rest[..len]);
         rest = tx.map_or(&[], |tx| &rest[tx.len()..]);
         Some(tx)
     })
@@ -377,7 +394,7 @@ pub fn split_transactions(bytes: &[u8]) -> impl Iterator<Item = Result<&[u8], Tx
 /// commits of clients, commits that other nodes pass on, and files.
 pub fn check_record(oid: Oid, record: &[u8]) -> Result<(), RecordError> {
     let mut refs = refs(record)?;
-    let own = Oid(u64_at(record, 0).unwrap_or_default());
+    let own = Oid(read_be_u64_at(record, 0).unwrap_or_default());
     if own != oid {
         return Err(RecordError::OtherOid(own));
     }
@@ -392,7 +409,7 @@ pub fn check_record(oid: Oid, record: &[u8]) -> Result<(), RecordError> {
 }
 
 /// The data of a pack-record: the pickles of its class and state. None if the record is too short.
-pub fn data(record: &[u8]) -> Option<&[u8]> {
+pub fn record_data(record: &[u8]) -> Option<&[u8]> {
     let (len, rest) = record.get(8..)?.split_first_chunk()?;
     rest.get(..u32::from_be_bytes(*len) as usize)
 }
@@ -414,8 +431,8 @@ pub fn parse_into(
     bytes: &[u8],
     records: &mut Vec<TxRecordLocation>,
 ) -> Result<(TxMeta, Chain, u64), TxError> {
-    let tx = &bytes[..whole_len(bytes)?];
-    walk(tx, records)?;
+    let tx = &bytes[..complete_transaction_len(bytes)?];
+    list_all_records(tx, records)?;
     let Some(last) = records.last().copied().filter(|record| record.oid == Oid::CHAIN) else {
         return Err(TxError::NotChained);
     };
@@ -434,8 +451,8 @@ pub fn parse_into(
 /// Lists the records of a transaction of stock Durus. Fails if the transaction resembles a chained transaction, because
 /// then it is a chained transaction that has been damaged.
 pub fn parse_plain_into(bytes: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<u64, TxError> {
-    let tx = &bytes[..whole_len(bytes)?];
-    walk(tx, records)?;
+    let tx = &bytes[..complete_transaction_len(bytes)?];
+    list_all_records(tx, records)?;
     for at in records.iter() {
         let record = at.record(tx);
         check_record(at.oid, record).map_err(|why| TxError::Record { oid: at.oid, why })?;
@@ -450,14 +467,14 @@ pub fn parse_plain_into(bytes: &[u8], records: &mut Vec<TxRecordLocation>) -> Re
 
 /// Lists the object records of a transaction that was checked before, chained or not.
 pub fn list_records(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<(), TxError> {
-    walk(tx, records)?;
+    list_all_records(tx, records)?;
     records.retain(|record| record.oid != Oid::CHAIN);
     Ok(())
 }
 
 /// Checks that `found` is the chain of `tx` after `prev`. Hashes the whole transaction.
 pub fn check_chain(prev: &Chain, tx: &[u8], found: &Chain) -> Result<(), TxError> {
-    let expected = chain_of(prev, &tx[8..tx.len() - Chain::LEN]);
+    let expected = compute_chain(prev, &tx[8..tx.len() - Chain::LEN]);
     if expected != *found {
         return Err(TxError::WrongChain { expected, found: *found });
     }
@@ -466,11 +483,11 @@ pub fn check_chain(prev: &Chain, tx: &[u8], found: &Chain) -> Result<(), TxError
 
 /// The length of a transaction according to its length field, including that field; None if the field is incomplete.
 pub fn announced_len(bytes: &[u8]) -> Option<u64> {
-    u64_at(bytes, 0).map(|len| len.saturating_add(8))
+    read_be_u64_at(bytes, 0).map(|len| len.saturating_add(8))
 }
 
 /// The length of the transaction at the beginning of `bytes`, which must contain all of it.
-fn whole_len(bytes: &[u8]) -> Result<usize, TxError> {
+fn complete_transaction_len(bytes: &[u8]) -> Result<usize, TxError> {
     let have = bytes.len() as u64;
     let wanted = announced_len(bytes).unwrap_or(8);
     if wanted > have {
@@ -480,20 +497,20 @@ fn whole_len(bytes: &[u8]) -> Result<usize, TxError> {
 }
 
 /// Lists all records of `tx`, including the chain record. They must fill `tx` exactly.
-fn walk(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<(), TxError> {
+fn list_all_records(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<(), TxError> {
     records.clear();
     let mut at = 8;
     while at < tx.len() {
         let bad = TxError::RecordLength { at: at as u64 };
-        let len = u64_at(tx, at).ok_or(bad)?;
-        let oid = Oid(u64_at(tx, at + 8).ok_or(bad)?);
+        let len = read_be_u64_at(tx, at).ok_or(bad)?;
+        let oid = Oid(read_be_u64_at(tx, at + 8).ok_or(bad)?);
         if len < 8 || len > (tx.len() - at - 8) as u64 {
             return Err(bad);
         }
         records.push(TxRecordLocation { oid, offset: at as u64, len });
         at += 8 + len as usize;
     }
-    work::records(records.len());
+    work::count_records(records.len());
     Ok(())
 }
 
@@ -501,21 +518,21 @@ fn walk(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<(), TxError> {
 pub fn parse_chain_record(bytes: &[u8]) -> Result<(TxMeta, Chain), TxError> {
     let bad = |why| TxError::ChainRecord(why);
     let mut rest = FixedFieldReader(bytes);
-    let len = rest.number().ok_or(bad("too short"))?;
+    let len = rest.take_u64().ok_or(bad("too short"))?;
     if len != bytes.len() as u64 - 8 {
         return Err(bad("its length does not match its place"));
     }
-    if rest.number() != Some(u64::MAX) || rest.number() != Some(u64::MAX) {
+    if rest.take_u64() != Some(u64::MAX) || rest.take_u64() != Some(u64::MAX) {
         return Err(bad("not the reserved oid"));
     }
-    let data_len = rest.take::<4>().map(u32::from_be_bytes).ok_or(bad("too short"))?;
+    let data_len = rest.take_array::<4>().map(u32::from_be_bytes).ok_or(bad("too short"))?;
     if data_len as usize != bytes.len() - RECORD_HEAD {
         return Err(bad("has references, or its data length is wrong"));
     }
-    if rest.take::<40>() != Some(PREAMBLE) {
+    if rest.take_array::<40>() != Some(PREAMBLE) {
         return Err(bad("another preamble: the file uses the reserved oid for an object"));
     }
-    if rest.take::<2>() != Some(VERSION.to_be_bytes()) {
+    if rest.take_array::<2>() != Some(META_FORMAT_VERSION.to_be_bytes()) {
         return Err(bad(
             "another format version; if a newer packmaster wrote the file, use that version",
         ));
@@ -526,16 +543,16 @@ pub fn parse_chain_record(bytes: &[u8]) -> Result<(TxMeta, Chain), TxError> {
 }
 
 fn parse_meta(rest: &mut FixedFieldReader<'_>) -> Option<TxMeta> {
-    let [kind] = rest.take::<1>()?;
-    let epoch = Epoch(rest.number()?);
-    let seq = Seq(rest.number()?);
-    let time_us = rest.number()?;
-    let commit_id = CommitId(rest.take()?);
+    let [kind] = rest.take_array::<1>()?;
+    let epoch = Epoch(rest.take_u64()?);
+    let seq = Seq(rest.take_u64()?);
+    let time_us = rest.take_u64()?;
+    let commit_id = CommitId(rest.take_array()?);
     let kind = match kind {
         KIND_SEAL => TransactionKind::Seal(SealInfo {
-            generation: Generation(rest.number()?),
-            cut: Seq(rest.number()?),
-            previous_chain: Chain(rest.take()?),
+            generation: Generation(rest.take_u64()?),
+            cut: Seq(rest.take_u64()?),
+            previous_chain: Chain(rest.take_array()?),
         }),
         KIND_COMMIT => TransactionKind::Commit,
         KIND_EPOCH_START => TransactionKind::EpochStart,
@@ -548,19 +565,19 @@ fn parse_meta(rest: &mut FixedFieldReader<'_>) -> Option<TxMeta> {
 struct FixedFieldReader<'a>(&'a [u8]);
 
 impl FixedFieldReader<'_> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+    fn take_array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (taken, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(*taken)
     }
 
-    fn number(&mut self) -> Option<u64> {
-        self.take().map(u64::from_be_bytes)
+    fn take_u64(&mut self) -> Option<u64> {
+        self.take_array().map(u64::from_be_bytes)
     }
 }
 
 /// The big-endian number at offset `at`; None if `bytes` is too short.
-pub fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
+pub fn read_be_u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 

@@ -10,8 +10,8 @@ use crate::types::{Generation, Tip};
 /// Verifies a file from its beginning up to a transaction that it contained when the verification started. Later
 /// transactions may be appended in the meantime.
 pub struct FileChainVerifier {
-    name: String,
-    until: Tip,
+    file_name: String,
+    target_tip: Tip,
     scan: Option<Scan>,
 }
 
@@ -19,13 +19,13 @@ pub struct FileChainVerifier {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VerifySummary {
     pub generation: Generation,
-    pub tip: Tip,
+    pub verified_tip: Tip,
 }
 
 impl FileChainVerifier {
     /// `until` is a transaction of the file `name` that is on the disk and will never be cut off.
-    pub fn new(name: String, until: Tip) -> FileChainVerifier {
-        FileChainVerifier { name, until, scan: None }
+    pub fn new(file_name: String, target_tip: Tip) -> FileChainVerifier {
+        FileChainVerifier { file_name, target_tip, scan: None }
     }
 
     /// Bytes read so far.
@@ -35,7 +35,7 @@ impl FileChainVerifier {
 
     /// The part of the file that has been read, in thousandths.
     pub fn permille(&self) -> u32 {
-        (self.moved() as f64 / self.until.offset.max(1) as f64 * 1000.0) as u32
+        (self.moved() as f64 / self.target_tip.offset.max(1) as f64 * 1000.0) as u32
     }
 
     /// Reads about `budget` bytes more. Must not be called again after `Some` or an error. `ShelfError::Corrupt` if the
@@ -47,13 +47,15 @@ impl FileChainVerifier {
     ) -> Result<Option<VerifySummary>, ShelfError> {
         let scan = match &mut self.scan {
             Some(scan) => scan,
-            None => self.scan.insert(Scan::up_to(disk.open(&self.name)?, self.until.offset)),
+            None => {
+                self.scan.insert(Scan::up_to(disk.open(&self.file_name)?, self.target_tip.offset))
+            }
         };
         match scan.step(budget, &mut |_: ScanItem<'_>| {})? {
             ScanStepResult::More => Ok(None),
             ScanStepResult::Stopped | ScanStepResult::End(_) => match scan.sealed() {
-                Some((seal, tip)) if tip == self.until => {
-                    Ok(Some(VerifySummary { generation: seal.generation, tip }))
+                Some((seal, verified_tip)) if verified_tip == self.target_tip => {
+                    Ok(Some(VerifySummary { generation: seal.generation, verified_tip }))
                 }
                 _ => Err(scan.corrupt("the transaction that was there has changed")),
             },
@@ -92,7 +94,7 @@ mod tests {
     #[test]
     fn a_file_is_verified_up_to_a_transaction_while_others_are_appended() {
         let (disk, mut shelf, until) = file();
-        let proved = VerifySummary { generation: Generation(1), tip: until };
+        let proved = VerifySummary { generation: Generation(1), verified_tip: until };
         assert_eq!(run(&disk, until).unwrap(), proved);
         commit(&mut shelf, &[(0, b"later still", &[])]);
         let mut torn = get(&disk, "f");

@@ -12,22 +12,23 @@
 use super::{Disk, DiskError, DiskFile, reserve};
 use crate::milestones::{self, WholeFilePassKind};
 
-const PIECE: u64 = 1 << 20;
+const REWRITE_CHUNK_BYTES: u64 = 1 << 20;
 
 /// Rewrites everything from `from` to `end`, which is the end of the file, and syncs. These bytes must have been
 /// verified by a chain before. The file checks its reads, so reading different bytes is an error. Returns the number
 /// of written bytes.
-pub fn write_again(file: &dyn DiskFile, from: u64, end: u64) -> Result<u64, DiskError> {
-    let mut bytes = vec![0; PIECE.min(end.saturating_sub(from)) as usize];
+pub fn rewrite_and_sync_range(file: &dyn DiskFile, from: u64, end: u64) -> Result<u64, DiskError> {
+    let mut bytes = vec![0; REWRITE_CHUNK_BYTES.min(end.saturating_sub(from)) as usize];
     let mut at = from;
     while at < end {
-        let piece = &mut bytes[..(PIECE - at % PIECE).min(end - at) as usize];
+        let piece =
+            &mut bytes[..(REWRITE_CHUNK_BYTES - at % REWRITE_CHUNK_BYTES).min(end - at) as usize];
         file.read_at(at, piece)?;
         if !mutant!(BelievedFromCache) {
             file.write_at(at, piece)?;
         }
         at += piece.len() as u64;
-        milestones::passed(WholeFilePassKind::WriteAgain, at - from, end - from);
+        milestones::report_pass_progress(WholeFilePassKind::WriteAgain, at - from, end - from);
     }
     file.truncate(end)?;
     file.sync()?;
@@ -35,16 +36,16 @@ pub fn write_again(file: &dyn DiskFile, from: u64, end: u64) -> Result<u64, Disk
 }
 
 /// Rewrites a whole small file with `bytes`, which the caller has read from it and checked.
-pub fn write_whole(file: &dyn DiskFile, bytes: &[u8]) -> Result<(), DiskError> {
+pub fn rewrite_and_sync_small_file(file: &dyn DiskFile, bytes: &[u8]) -> Result<(), DiskError> {
     file.write_at(0, bytes)?;
     file.truncate(bytes.len() as u64)?;
     file.sync()
 }
 
 /// Sets the link to the current file again. This also makes the other names in the data directory durable.
-pub fn link_again(disk: &dyn Disk, name: &str) -> Result<(), DiskError> {
+pub fn rewrite_link_and_sync_dir(disk: &dyn Disk, name: &str) -> Result<(), DiskError> {
     if let Some(target) = disk.read_link(name)? {
-        reserve::spend(disk, || disk.set_link(name, &target))?;
+        reserve::retry_with_reserve(disk, || disk.set_link(name, &target))?;
     }
     disk.sync_dir()
 }
@@ -62,20 +63,24 @@ mod tests {
         let under = Arc::new(MemDisk::new());
         let disk = CheckedDisk::new(under.clone());
         let file = disk.create("data.durus").unwrap();
-        let bytes: Vec<u8> = (0..2 * PIECE as usize + 77).map(|at| (at * 31 % 251) as u8).collect();
+        let bytes: Vec<u8> =
+            (0..2 * REWRITE_CHUNK_BYTES as usize + 77).map(|at| (at * 31 % 251) as u8).collect();
         file.write_at(0, &bytes).unwrap();
         let len = bytes.len() as u64;
-        for from in [0, 5, PIECE, len - 1, len] {
-            assert_eq!(write_again(&*file, from, len).unwrap(), len - from);
+        for from in [0, 5, REWRITE_CHUNK_BYTES, len - 1, len] {
+            assert_eq!(rewrite_and_sync_range(&*file, from, len).unwrap(), len - from);
         }
         let mut after = vec![0; bytes.len()];
         file.read_at(0, &mut after).unwrap();
         assert!(after == bytes);
-        let flipped = [bytes[PIECE as usize + 3] ^ 1];
-        under.open("data.durus").unwrap().write_at(PIECE + 3, &flipped).unwrap();
-        let untouched = write_again(&*file, len - 1, len);
+        let flipped = [bytes[REWRITE_CHUNK_BYTES as usize + 3] ^ 1];
+        under.open("data.durus").unwrap().write_at(REWRITE_CHUNK_BYTES + 3, &flipped).unwrap();
+        let untouched = rewrite_and_sync_range(&*file, len - 1, len);
         assert!(untouched.is_ok(), "the damaged part is not read: {untouched:?}");
-        let rotten = write_again(&*file, 0, len).unwrap_err();
-        assert!(matches!(rotten, DiskError::Rot { offset, .. } if offset == PIECE), "{rotten}");
+        let rotten = rewrite_and_sync_range(&*file, 0, len).unwrap_err();
+        assert!(
+            matches!(rotten, DiskError::Rot { offset, .. } if offset == REWRITE_CHUNK_BYTES),
+            "{rotten}"
+        );
     }
 }

@@ -44,7 +44,7 @@ impl BlockPatch {
     }
 
     /// A patch for the file `name` of a running node, which keeps the old bytes in `orphans/`.
-    pub(crate) fn of_node(
+    pub(crate) fn for_running_node(
         file: Arc<dyn DiskFile>,
         name: &str,
         generation: Generation,
@@ -76,7 +76,10 @@ pub enum RepairOutcome {
 }
 
 /// Saves the old blocks and writes the verified ones. The repair is durable when this returns `Done`.
-pub(super) fn perform(disk: &dyn Disk, patch: &BlockPatch) -> Result<RepairOutcome, DiskError> {
+pub(super) fn repair_blocks(
+    disk: &dyn Disk,
+    patch: &BlockPatch,
+) -> Result<RepairOutcome, DiskError> {
     let BlockPatch { file, blocks, keep_as, header } = patch;
     let len = file.len()?;
     let has_grown = |(offset, bytes): &(u64, Bytes)| {
@@ -86,7 +89,7 @@ pub(super) fn perform(disk: &dyn Disk, patch: &BlockPatch) -> Result<RepairOutco
     if blocks.iter().any(has_grown) {
         return Ok(RepairOutcome::Grown);
     }
-    whole::while_removed(|| keep(disk, &**file, blocks, keep_as, header))?;
+    whole::retry_if_removed(|| save_old_blocks(disk, &**file, blocks, keep_as, header))?;
     for (offset, bytes) in blocks {
         file.mend(*offset, bytes)?;
     }
@@ -100,7 +103,7 @@ pub(super) fn perform(disk: &dyn Disk, patch: &BlockPatch) -> Result<RepairOutco
     Ok(RepairOutcome::Done)
 }
 
-fn keep(
+fn save_old_blocks(
     disk: &dyn Disk,
     file: &dyn DiskFile,
     blocks: &[(u64, Bytes)],

@@ -18,17 +18,17 @@ use super::{CHECK_BLOCK, crc};
 /// Checksums of consecutive bytes, by block. They are added to a table when the bytes are verified.
 #[derive(Clone, Debug)]
 pub struct BlockSums {
-    start: u64,
+    start_offset: u64,
     end: u64,
     /// The checksum of the first block's piece, and of each complete block after it.
-    done: Vec<u32>,
-    open: u32,
+    finished_sums: Vec<u32>,
+    open_sum: u32,
 }
 
 impl BlockSums {
     /// Creates an empty set of checksums for bytes that will begin at offset `start`.
-    pub fn new(start: u64) -> BlockSums {
-        BlockSums { start, end: start, done: Vec::new(), open: 0 }
+    pub fn new(start_offset: u64) -> BlockSums {
+        BlockSums { start_offset, end: start_offset, finished_sums: Vec::new(), open_sum: 0 }
     }
 
     /// The checksums of `bytes`, which are at `offset`.
@@ -38,15 +38,15 @@ impl BlockSums {
         sums
     }
 
-    /// The checksums of a file's first `end` bytes, from what `parts` has returned. None if their number is wrong.
+    /// The checksums of a file's first `end` bytes, from what `whole_and_partial_checksums` has returned. None if their number is wrong.
     pub(crate) fn from_parts(whole: Vec<u32>, rest: u32, end: u64) -> Option<BlockSums> {
         let fits = whole.len() as u64 == end / CHECK_BLOCK;
-        fits.then_some(BlockSums { start: 0, end, done: whole, open: rest })
+        fits.then_some(BlockSums { start_offset: 0, end, finished_sums: whole, open_sum: rest })
     }
 
-    pub(crate) fn parts(&self) -> (&[u32], u32) {
-        assert_eq!(self.start, 0, "the checksums do not begin with the file");
-        (&self.done, self.open)
+    pub(crate) fn whole_and_partial_checksums(&self) -> (&[u32], u32) {
+        assert_eq!(self.start_offset, 0, "the checksums do not begin with the file");
+        (&self.finished_sums, self.open_sum)
     }
 
     /// The offset of the next byte.
@@ -56,33 +56,37 @@ impl BlockSums {
 
     /// Whether no bytes were summed.
     pub fn is_empty(&self) -> bool {
-        self.start == self.end
+        self.start_offset == self.end
     }
 
     /// Adds the next bytes.
     pub fn push(&mut self, bytes: &[u8]) {
-        for (at, bytes) in in_blocks(self.end, bytes) {
-            self.open = crc::append(self.open, bytes);
+        for (at, bytes) in split_at_block_boundaries(self.end, bytes) {
+            self.open_sum = crc::extend_checksum(self.open_sum, bytes);
             self.end = at + bytes.len() as u64;
             if self.end.is_multiple_of(CHECK_BLOCK) {
-                self.done.push(std::mem::take(&mut self.open));
+                self.finished_sums.push(std::mem::take(&mut self.open_sum));
             }
         }
     }
 
     /// Each range with its checksum. No range crosses the end of a block.
-    fn pieces(&self) -> impl Iterator<Item = (Range<u64>, u32)> + '_ {
-        let open = (!self.end.is_multiple_of(CHECK_BLOCK) && !self.is_empty()).then_some(self.open);
-        let first = self.start / CHECK_BLOCK;
-        (first..).zip(self.done.iter().copied().chain(open)).map(|(block, sum)| {
-            let from = (block * CHECK_BLOCK).max(self.start);
+    fn ranges_with_checksums(&self) -> impl Iterator<Item = (Range<u64>, u32)> + '_ {
+        let open =
+            (!self.end.is_multiple_of(CHECK_BLOCK) && !self.is_empty()).then_some(self.open_sum);
+        let first = self.start_offset / CHECK_BLOCK;
+        (first..).zip(self.finished_sums.iter().copied().chain(open)).map(|(block, sum)| {
+            let from = (block * CHECK_BLOCK).max(self.start_offset);
             (from..((block + 1) * CHECK_BLOCK).min(self.end), sum)
         })
     }
 }
 
 /// Splits bytes at the ends of blocks. Returns each part with its offset.
-pub(super) fn in_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+pub(super) fn split_at_block_boundaries(
+    offset: u64,
+    bytes: &[u8],
+) -> impl Iterator<Item = (u64, &[u8])> {
     let mut at = offset;
     let mut rest = bytes;
     std::iter::from_fn(move || {
@@ -98,26 +102,26 @@ pub(super) fn in_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64,
 /// A range within one block, and the checksum of its bytes. A piece without a checksum is spoilt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct PartialBlockChecksum {
-    pub from: u64,
-    pub to: u64,
+    pub start: u64,
+    pub end: u64,
     pub sum: Option<u32>,
 }
 
 impl PartialBlockChecksum {
-    pub fn spoilt(range: Range<u64>) -> PartialBlockChecksum {
-        PartialBlockChecksum { from: range.start, to: range.end, sum: None }
+    pub fn without_checksum(range: Range<u64>) -> PartialBlockChecksum {
+        PartialBlockChecksum { start: range.start, end: range.end, sum: None }
     }
 
     pub fn block_start(&self) -> u64 {
-        self.from / CHECK_BLOCK * CHECK_BLOCK
+        self.start / CHECK_BLOCK * CHECK_BLOCK
     }
 
     pub fn range(&self) -> Range<u64> {
-        self.from..self.to
+        self.start..self.end
     }
 
     /// Whether the bytes have this checksum. Never true for a spoilt piece.
-    pub fn is_of(&self, bytes: &[u8]) -> bool {
+    pub fn matches_bytes(&self, bytes: &[u8]) -> bool {
         self.sum == Some(crc::of(bytes))
     }
 }
@@ -126,60 +130,65 @@ impl PartialBlockChecksum {
 #[derive(Default)]
 pub(super) struct BlockChecksumTable {
     /// Checksums by block. Undefined for blocks that are not completely known.
-    sums: Vec<u32>,
+    block_checksums: Vec<u32>,
     whole: Vec<u64>,
     /// Pieces of all other blocks, by offset. No piece crosses the end of a block.
-    pieces: BTreeMap<u64, PartialBlockChecksum>,
+    partial_sums: BTreeMap<u64, PartialBlockChecksum>,
 }
 
 impl BlockChecksumTable {
     /// Adds all known pieces of `range` to `out`, ascending.
-    pub fn known(&self, range: Range<u64>, out: &mut Vec<PartialBlockChecksum>) {
-        let range = range.start..range.end.min(self.bound());
+    pub fn collect_checksums_in_range(
+        &self,
+        range: Range<u64>,
+        out: &mut Vec<PartialBlockChecksum>,
+    ) {
+        let range = range.start..range.end.min(self.offset_upper_bound());
         if range.is_empty() {
             return;
         }
         for block in range.start / CHECK_BLOCK..=(range.end - 1) / CHECK_BLOCK {
-            let from = block * CHECK_BLOCK;
-            let to = (block + 1) * CHECK_BLOCK;
+            let start = block * CHECK_BLOCK;
+            let end = (block + 1) * CHECK_BLOCK;
             match self.whole_sum(block) {
-                Some(sum) => out.push(PartialBlockChecksum { from, to, sum: Some(sum) }),
-                None if self.pieces.is_empty() => {}
+                Some(sum) => out.push(PartialBlockChecksum { start, end, sum: Some(sum) }),
+                None if self.partial_sums.is_empty() => {}
                 None => {
-                    let pieces = self.pieces.range(from..to.min(range.end)).map(|(_, piece)| piece);
-                    out.extend(pieces.filter(|piece| piece.to > range.start));
+                    let pieces =
+                        self.partial_sums.range(start..end.min(range.end)).map(|(_, piece)| piece);
+                    out.extend(pieces.filter(|piece| piece.end > range.start));
                 }
             }
         }
     }
 
     /// Checksums of completely known blocks, from `block` on and without a gap; at most `count`.
-    pub fn whole_from(&self, block: u64, count: usize) -> &[u32] {
-        let from = usize::try_from(block).unwrap_or(usize::MAX).min(self.sums.len());
-        let to = from.saturating_add(count).min(self.sums.len());
+    pub fn consecutive_checksums_from(&self, block: u64, count: usize) -> &[u32] {
+        let from = usize::try_from(block).unwrap_or(usize::MAX).min(self.block_checksums.len());
+        let to = from.saturating_add(count).min(self.block_checksums.len());
         let known = (from..to).position(|block| self.whole_sum(block as u64).is_none());
-        &self.sums[from..known.map_or(to, |gap| from + gap)]
+        &self.block_checksums[from..known.map_or(to, |gap| from + gap)]
     }
 
-    fn bound(&self) -> u64 {
-        let pieces = self.pieces.last_key_value().map_or(0, |(_, piece)| piece.to);
-        pieces.max(self.sums.len() as u64 * CHECK_BLOCK)
+    fn offset_upper_bound(&self) -> u64 {
+        let pieces = self.partial_sums.last_key_value().map_or(0, |(_, piece)| piece.end);
+        pieces.max(self.block_checksums.len() as u64 * CHECK_BLOCK)
     }
 
-    pub fn end(&self) -> u64 {
+    pub fn last_known_offset(&self) -> u64 {
         let words = self.whole.iter().enumerate().rev().find(|(_, word)| **word != 0);
         let whole = words.map_or(0, |(nth, word)| {
             (nth as u64 * 64 + u64::from(64 - word.leading_zeros())) * CHECK_BLOCK
         });
-        self.pieces.last_key_value().map_or(0, |(_, piece)| piece.to).max(whole)
+        self.partial_sums.last_key_value().map_or(0, |(_, piece)| piece.end).max(whole)
     }
 
     /// Removes all pieces that touch `range`, and adds `rests`: the parts of them outside of `range`.
-    pub fn forget(&mut self, range: Range<u64>, rests: &[PartialBlockChecksum]) {
+    pub fn forget_range(&mut self, range: Range<u64>, rests: &[PartialBlockChecksum]) {
         let mut known = Vec::new();
-        self.known(range, &mut known);
+        self.collect_checksums_in_range(range, &mut known);
         for piece in known {
-            self.remove(piece);
+            self.remove_piece(piece);
         }
         for rest in rests {
             self.insert(*rest);
@@ -188,105 +197,108 @@ impl BlockChecksumTable {
 
     /// Records that `bytes` were written at `offset`. `rests` are the remaining parts of the overwritten pieces.
     pub fn write(&mut self, offset: u64, bytes: &[u8], rests: &[PartialBlockChecksum]) {
-        self.forget(offset..offset + bytes.len() as u64, rests);
-        for (at, part) in in_blocks(offset, bytes) {
+        self.forget_range(offset..offset + bytes.len() as u64, rests);
+        for (at, part) in split_at_block_boundaries(offset, bytes) {
             let end = at + part.len() as u64;
             // If a piece ends here, this is an append. To extend its checksum is cheaper than to join two.
-            let before = self.piece_ending(at).and_then(|piece| Some((piece, piece.sum?)));
-            let (from, sum) = match before {
+            let before = self.piece_ending_at(at).and_then(|piece| Some((piece, piece.sum?)));
+            let (start, sum) = match before {
                 Some((piece, sum)) => {
-                    self.pieces.remove(&piece.from);
-                    (piece.from, crc::append(sum, part))
+                    self.partial_sums.remove(&piece.start);
+                    (piece.start, crc::extend_checksum(sum, part))
                 }
                 None => (at, crc::of(part)),
             };
-            self.insert(PartialBlockChecksum { from, to: end, sum: Some(sum) });
+            self.insert(PartialBlockChecksum { start, end, sum: Some(sum) });
         }
     }
 
     /// Adds the checksums of verified bytes. Known checksums are kept, and spoilt pieces are replaced.
-    pub fn vouch(&mut self, sums: &BlockSums) {
+    pub fn add_verified_checksums(&mut self, sums: &BlockSums) {
         let mut known = Vec::new();
-        for (Range { start: from, end: to }, sum) in sums.pieces() {
+        for (Range { start: from, end: to }, sum) in sums.ranges_with_checksums() {
             // The usual case when a file is opened: nothing is known from here on.
-            if from >= self.bound() {
-                self.insert(PartialBlockChecksum { from, to, sum: Some(sum) });
+            if from >= self.offset_upper_bound() {
+                self.insert(PartialBlockChecksum { start: from, end: to, sum: Some(sum) });
                 continue;
             }
             known.clear();
-            self.known(from..to, &mut known);
-            let inside = |piece: &PartialBlockChecksum| from <= piece.from && piece.to <= to;
+            self.collect_checksums_in_range(from..to, &mut known);
+            let inside = |piece: &PartialBlockChecksum| from <= piece.start && piece.end <= to;
             let stays = known.iter().any(|piece| {
-                piece.sum.is_some() && (!inside(piece) || (piece.from, piece.to) == (from, to))
+                piece.sum.is_some() && (!inside(piece) || (piece.start, piece.end) == (from, to))
             });
             if stays {
                 continue;
             }
             let rests: Vec<PartialBlockChecksum> =
-                known.iter().flat_map(|piece| outside(piece, from..to)).collect();
-            self.forget(from..to, &rests);
-            self.insert(PartialBlockChecksum { from, to, sum: Some(sum) });
+                known.iter().flat_map(|piece| parts_outside_range(piece, from..to)).collect();
+            self.forget_range(from..to, &rests);
+            self.insert(PartialBlockChecksum { start: from, end: to, sum: Some(sum) });
         }
     }
 
     fn whole_sum(&self, block: u64) -> Option<u32> {
         let word = self.whole.get((block / 64) as usize)?;
-        (word >> (block % 64) & 1 == 1).then(|| self.sums[block as usize])
+        (word >> (block % 64) & 1 == 1).then(|| self.block_checksums[block as usize])
     }
 
-    fn piece_ending(&self, at: u64) -> Option<PartialBlockChecksum> {
-        let (_, piece) = self.pieces.range(..at).next_back()?;
-        (piece.to == at && !at.is_multiple_of(CHECK_BLOCK)).then_some(*piece)
+    fn piece_ending_at(&self, at: u64) -> Option<PartialBlockChecksum> {
+        let (_, piece) = self.partial_sums.range(..at).next_back()?;
+        (piece.end == at && !at.is_multiple_of(CHECK_BLOCK)).then_some(*piece)
     }
 
-    fn remove(&mut self, piece: PartialBlockChecksum) {
-        if self.pieces.remove(&piece.from).is_none() {
-            let block = piece.from / CHECK_BLOCK;
+    fn remove_piece(&mut self, piece: PartialBlockChecksum) {
+        if self.partial_sums.remove(&piece.start).is_none() {
+            let block = piece.start / CHECK_BLOCK;
             self.whole[(block / 64) as usize] &= !(1 << (block % 64));
         }
     }
 
     fn insert(&mut self, mut piece: PartialBlockChecksum) {
-        if let (Some(before), Some(sum)) = (self.piece_ending(piece.from), piece.sum)
+        if let (Some(before), Some(sum)) = (self.piece_ending_at(piece.start), piece.sum)
             && let Some(first) = before.sum
         {
-            self.pieces.remove(&before.from);
-            let len = (piece.to - piece.from) as usize;
-            piece.from = before.from;
+            self.partial_sums.remove(&before.start);
+            let len = (piece.end - piece.start) as usize;
+            piece.start = before.start;
             piece.sum = Some(crc32c::crc32c_combine(first, sum, len));
         }
-        if let Some(after) = self.pieces.get(&piece.to).copied()
-            && !piece.to.is_multiple_of(CHECK_BLOCK)
+        if let Some(after) = self.partial_sums.get(&piece.end).copied()
+            && !piece.end.is_multiple_of(CHECK_BLOCK)
             && let (Some(sum), Some(last)) = (piece.sum, after.sum)
         {
-            self.pieces.remove(&after.from);
-            let len = (after.to - after.from) as usize;
-            piece.to = after.to;
+            self.partial_sums.remove(&after.start);
+            let len = (after.end - after.start) as usize;
+            piece.end = after.end;
             piece.sum = Some(crc32c::crc32c_combine(sum, last, len));
         }
         match piece.sum {
-            Some(sum) if piece.to - piece.from == CHECK_BLOCK => {
-                let block = (piece.from / CHECK_BLOCK) as usize;
-                if self.sums.len() <= block {
-                    self.sums.resize(block + 1, 0);
+            Some(sum) if piece.end - piece.start == CHECK_BLOCK => {
+                let block = (piece.start / CHECK_BLOCK) as usize;
+                if self.block_checksums.len() <= block {
+                    self.block_checksums.resize(block + 1, 0);
                     self.whole.resize(block / 64 + 1, 0);
                 }
-                self.sums[block] = sum;
+                self.block_checksums[block] = sum;
                 self.whole[block / 64] |= 1 << (block % 64);
             }
-            _ => _ = self.pieces.insert(piece.from, piece),
+            _ => _ = self.partial_sums.insert(piece.start, piece),
         }
     }
 }
 
 /// The parts of a piece before and after `range`. They are spoilt, unless the caller computes their checksums.
-pub(super) fn outside(
+pub(super) fn parts_outside_range(
     piece: &PartialBlockChecksum,
     range: Range<u64>,
 ) -> impl Iterator<Item = PartialBlockChecksum> + use<> {
-    let before = piece.from..piece.to.min(range.start);
-    let after = piece.from.max(range.end)..piece.to;
-    [before, after].into_iter().filter(|part| !part.is_empty()).map(PartialBlockChecksum::spoilt)
+    let before = piece.start..piece.end.min(range.start);
+    let after = piece.start.max(range.end)..piece.end;
+    [before, after]
+        .into_iter()
+        .filter(|part| !part.is_empty())
+        .map(PartialBlockChecksum::without_checksum)
 }
 
 #[cfg(test)]
@@ -301,7 +313,7 @@ mod tests {
 
     fn known(table: &BlockChecksumTable, range: Range<u64>) -> Vec<PartialBlockChecksum> {
         let mut known = Vec::new();
-        table.known(range, &mut known);
+        table.collect_checksums_in_range(range, &mut known);
         known
     }
 
@@ -312,9 +324,9 @@ mod tests {
         for (nth, piece) in pieces.iter().enumerate() {
             let range = nth * BLOCK..content.len().min((nth + 1) * BLOCK);
             assert_eq!(piece.range(), range.start as u64..range.end as u64);
-            assert!(piece.is_of(&content[range]));
+            assert!(piece.matches_bytes(&content[range]));
         }
-        assert_eq!(table.end(), content.len() as u64);
+        assert_eq!(table.last_known_offset(), content.len() as u64);
     }
 
     #[test]
@@ -338,11 +350,11 @@ mod tests {
             let end = content.len().min(at + 1500);
             match nth % 2 {
                 0 => table.write(at as u64, &content[at..end], &[]),
-                _ => table.vouch(&BlockSums::of(at as u64, &content[at..end])),
+                _ => table.add_verified_checksums(&BlockSums::of(at as u64, &content[at..end])),
             }
         }
         expect_whole(&table, &content);
-        assert!(table.pieces.len() <= 1, "complete blocks are in the array");
+        assert!(table.partial_sums.len() <= 1, "complete blocks are in the array");
     }
 
     #[test]
@@ -351,25 +363,27 @@ mod tests {
         let mut table = BlockChecksumTable::default();
         table.write(0, &content, &[]);
         let other = vec![7; 2 * BLOCK];
-        table.vouch(&BlockSums::of(0, &other));
-        table.vouch(&BlockSums::of(100, &other[..50]));
+        table.add_verified_checksums(&BlockSums::of(0, &other));
+        table.add_verified_checksums(&BlockSums::of(100, &other[..50]));
         expect_whole(&table, &content);
         // A write to the second block leaves the rest of it unknown.
         let hole = 5000..6000;
-        let rests: Vec<PartialBlockChecksum> =
-            known(&table, hole.clone()).iter().flat_map(|it| outside(it, hole.clone())).collect();
+        let rests: Vec<PartialBlockChecksum> = known(&table, hole.clone())
+            .iter()
+            .flat_map(|it| parts_outside_range(it, hole.clone()))
+            .collect();
         table.write(5000, &other[..1000], &rests);
         let ranges: Vec<_> =
             known(&table, 4096..8192).iter().map(|it| (it.range(), it.sum.is_some())).collect();
         assert_eq!(ranges, [(4096..5000, false), (5000..6000, true), (6000..8192, false)]);
-        table.vouch(&BlockSums::of(4096, &content[4096..4500]));
+        table.add_verified_checksums(&BlockSums::of(4096, &content[4096..4500]));
         let ranges: Vec<_> =
             known(&table, 4096..8192).iter().map(|it| (it.range(), it.sum.is_some())).collect();
         assert_eq!(
             ranges,
             [(4096..4500, true), (4500..5000, false), (5000..6000, true), (6000..8192, false)]
         );
-        table.vouch(&BlockSums::of(4096, &content[4096..]));
+        table.add_verified_checksums(&BlockSums::of(4096, &content[4096..]));
         expect_whole(&table, &content);
     }
 
@@ -380,14 +394,20 @@ mod tests {
         table.write(0, &content, &[]);
         let cut = 2 * BLOCK as u64 + 10;
         let rest = PartialBlockChecksum {
-            from: 2 * CHECK_BLOCK,
-            to: cut,
+            start: 2 * CHECK_BLOCK,
+            end: cut,
             sum: Some(crc32c::crc32c(&content[2 * BLOCK..cut as usize])),
         };
-        assert_eq!(table.whole_from(1, 100).len(), 2);
-        table.forget(cut..u64::MAX, &[rest]);
-        assert_eq!(table.whole_from(0, 100).len(), 2);
-        assert_eq!((table.whole_from(1, 1).len(), table.whole_from(9, 1).len()), (1, 0));
+        assert_eq!(table.consecutive_checksums_from(1, 100).len(), 2);
+        table.forget_range(cut..u64::MAX, &[rest]);
+        assert_eq!(table.consecutive_checksums_from(0, 100).len(), 2);
+        assert_eq!(
+            (
+                table.consecutive_checksums_from(1, 1).len(),
+                table.consecutive_checksums_from(9, 1).len()
+            ),
+            (1, 0)
+        );
         expect_whole(&table, &content[..cut as usize]);
         table.write(cut, &content[cut as usize..], &[]);
         expect_whole(&table, &content);
@@ -400,9 +420,10 @@ mod tests {
             for step in [1, 999, BLOCK] {
                 let mut sums = BlockSums::new(start as u64);
                 content[start..].chunks(step).for_each(|part| sums.push(part));
-                let pieces: Vec<_> = sums.pieces().collect();
-                let at_once: Vec<_> =
-                    BlockSums::of(start as u64, &content[start..]).pieces().collect();
+                let pieces: Vec<_> = sums.ranges_with_checksums().collect();
+                let at_once: Vec<_> = BlockSums::of(start as u64, &content[start..])
+                    .ranges_with_checksums()
+                    .collect();
                 assert_eq!(pieces, at_once);
                 for (range, sum) in pieces {
                     let range = range.start as usize..range.end as usize;
@@ -410,6 +431,6 @@ mod tests {
                 }
             }
         }
-        assert_eq!(BlockSums::new(7).pieces().count(), 0);
+        assert_eq!(BlockSums::new(7).ranges_with_checksums().count(), 0);
     }
 }

@@ -40,11 +40,11 @@ use super::{Disk, DiskError, DiskFile, table_file};
 /// Name of the copy of a Durus file while it is imported.
 pub const IMPORTED: &str = "import.partial";
 /// Name suffixes of complete data files, and of data files that are being written.
-const DATA: [&str; 2] = [".durus", ".durus.new"];
+const DATA_FILE_SUFFIXES: [&str; 2] = [".durus", ".durus.new"];
 /// Whether this is the name of a data file, complete or not.
 pub fn is_data(name: &str) -> bool {
     let flat = !name.contains('/');
-    flat && (name == IMPORTED || DATA.iter().any(|end| name.ends_with(end)))
+    flat && (name == IMPORTED || DATA_FILE_SUFFIXES.iter().any(|end| name.ends_with(end)))
 }
 
 /// A disk that checks each read of a data file.
@@ -52,16 +52,16 @@ pub struct CheckedDisk {
     disk: Arc<dyn Disk>,
     /// The tables of all data files that were opened, by name. Locked while a name is created, changed or looked up, so
     /// that files and tables stay together.
-    tables: Mutex<HashMap<String, Arc<FileChecksumState>>>,
-    counts: Arc<FailedCheckCounts>,
-    saving: Mutex<()>,
+    checksum_tables_by_name: Mutex<HashMap<String, Arc<FileChecksumState>>>,
+    failed_check_counts: Arc<FailedCheckCounts>,
+    table_save_lock: Mutex<()>,
 }
 
 /// Counts of failed checks since this disk was created.
 #[derive(Default)]
 struct FailedCheckCounts {
-    rotten: AtomicU64,
-    transient: AtomicU64,
+    persistent_failures: AtomicU64,
+    transient_failures: AtomicU64,
 }
 
 impl CheckedDisk {
@@ -69,40 +69,43 @@ impl CheckedDisk {
     pub fn new(disk: Arc<dyn Disk>) -> CheckedDisk {
         CheckedDisk {
             disk,
-            tables: Mutex::default(),
-            counts: Arc::default(),
-            saving: Mutex::default(),
+            checksum_tables_by_name: Mutex::default(),
+            failed_check_counts: Arc::default(),
+            table_save_lock: Mutex::default(),
         }
     }
 
     /// Number of reads that failed the checksum again when they were retried.
     pub fn rotten_reads(&self) -> u64 {
-        self.counts.rotten.load(Ordering::Relaxed)
+        self.failed_check_counts.persistent_failures.load(Ordering::Relaxed)
     }
 
     /// Number of reads that failed the checksum, but passed it when they were retried.
     pub fn transient_reads(&self) -> u64 {
-        self.counts.transient.load(Ordering::Relaxed)
+        self.failed_check_counts.transient_failures.load(Ordering::Relaxed)
     }
 
     /// Saves the tables that have changed much since they were last saved; with `all`, all that have changed. Returns
     /// their number.
     pub fn save_tables(&self, all: bool) -> Result<u64, DiskError> {
-        let _one = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
-        let tables: Vec<(String, Arc<FileChecksumState>)> =
-            self.tables().iter().map(|(name, table)| (name.clone(), table.clone())).collect();
+        let _one = self.table_save_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let tables: Vec<(String, Arc<FileChecksumState>)> = self
+            .lock_checksum_tables()
+            .iter()
+            .map(|(name, table)| (name.clone(), table.clone()))
+            .collect();
         let mut saved = 0;
         for (name, table) in tables {
             saved += u64::from(table.save(&*self.disk, &name, all)?);
             // The file was removed or renamed in the meantime.
-            if !self.tables().get(&name).is_some_and(|now| Arc::ptr_eq(now, &table)) {
-                self.remove_table(&name)?;
+            if !self.lock_checksum_tables().get(&name).is_some_and(|now| Arc::ptr_eq(now, &table)) {
+                self.remove_saved_table(&name)?;
             }
         }
         Ok(saved)
     }
 
-    fn remove_table(&self, data: &str) -> Result<(), DiskError> {
+    fn remove_saved_table(&self, data: &str) -> Result<(), DiskError> {
         let name = table_file::name_of(data);
         if !self.disk.exists(&name)? {
             return Ok(());
@@ -114,8 +117,8 @@ impl CheckedDisk {
         }
     }
 
-    fn tables(&self) -> MutexGuard<'_, HashMap<String, Arc<FileChecksumState>>> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_checksum_tables(&self) -> MutexGuard<'_, HashMap<String, Arc<FileChecksumState>>> {
+        self.checksum_tables_by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The name of the data file itself, if `name` is one or the link to one.
@@ -127,37 +130,37 @@ impl CheckedDisk {
         Ok(Some(target.unwrap_or_else(|| name.to_owned())))
     }
 
-    fn checked(
+    fn wrap_in_checked_file(
         &self,
-        file: Arc<dyn DiskFile>,
+        inner_file: Arc<dyn DiskFile>,
         data: String,
-        table: Arc<FileChecksumState>,
+        checksum_state: Arc<FileChecksumState>,
     ) -> Arc<dyn DiskFile> {
         let disk = self.disk.clone();
-        let counts = self.counts.clone();
-        Arc::new(CheckedFile { file, table, counts, disk, data })
+        let failed_check_counts = self.failed_check_counts.clone();
+        Arc::new(CheckedFile { inner_file, checksum_state, failed_check_counts, disk, data })
     }
 }
 
 impl Disk for CheckedDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         let Some(data) = self.data_name(name)? else { return self.disk.open(name) };
-        let mut tables = self.tables();
+        let mut tables = self.lock_checksum_tables();
         let file = self.disk.open(name)?;
         let table = tables.entry(data.clone()).or_default().clone();
-        Ok(self.checked(file, data, table))
+        Ok(self.wrap_in_checked_file(file, data, table))
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         let Some(data) = self.data_name(name)? else { return self.disk.create(name) };
-        let mut tables = self.tables();
+        let mut tables = self.lock_checksum_tables();
         let table = tables.entry(data.clone()).or_default().clone();
         // `create` empties an existing file, so its open handles stay valid and must keep sharing this table.
-        let changing = table.change();
+        let changing = table.lock_for_change();
         let file = self.disk.create(name)?;
-        table.begin_anew();
+        table.forget_all_checksums();
         drop(changing);
-        Ok(self.checked(file, data, table))
+        Ok(self.wrap_in_checked_file(file, data, table))
     }
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
@@ -165,24 +168,24 @@ impl Disk for CheckedDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut tables = self.tables();
+        let mut tables = self.lock_checksum_tables();
         self.disk.rename(from, to)?;
         let table = tables.remove(from);
         tables.remove(to);
         if let Some(table) = table
             && is_data(to)
         {
-            table.is_renamed();
+            table.mark_table_unsaved();
             tables.insert(to.to_owned(), table);
         }
-        if is_data(from) { self.remove_table(from) } else { Ok(()) }
+        if is_data(from) { self.remove_saved_table(from) } else { Ok(()) }
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let mut tables = self.tables();
+        let mut tables = self.lock_checksum_tables();
         self.disk.remove(name)?;
         tables.remove(name);
-        if is_data(name) { self.remove_table(name) } else { Ok(()) }
+        if is_data(name) { self.remove_saved_table(name) } else { Ok(()) }
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {

@@ -10,7 +10,7 @@ pub fn of(bytes: &[u8]) -> u32 {
 }
 
 /// Extends the checksum `sum` by `bytes`. The checksum of no bytes is 0.
-pub fn append(sum: u32, bytes: &[u8]) -> u32 {
+pub fn extend_checksum(sum: u32, bytes: &[u8]) -> u32 {
     if bytes.is_empty() {
         return sum;
     }
@@ -47,7 +47,7 @@ mod tests {
             let bytes = &bytes[len % 67..][..len];
             assert_eq!(of(bytes), crc32c::crc32c(bytes), "{len} bytes");
             let (head, tail) = bytes.split_at(len * 7 % (len + 1));
-            assert_eq!(append(of(head), tail), of(bytes), "{len} bytes in two parts");
+            assert_eq!(extend_checksum(of(head), tail), of(bytes), "{len} bytes in two parts");
         }
     }
 }

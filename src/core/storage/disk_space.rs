@@ -8,35 +8,35 @@
 
 use super::{Disk, DiskError, crc, whole};
 
-const NAME: &str = "room";
-const LEN: usize = 12;
+const FILE_NAME: &str = "room";
+const FILE_BYTES: usize = 12;
 /// Bytes needed in addition to the failed write: for the start and the first seconds after it.
 pub const START_BYTES: u64 = 4 << 20;
 
 /// Creates the file, or records that nothing is needed any more.
-pub fn begin(disk: &dyn Disk) -> Result<(), DiskError> {
-    if !disk.exists(NAME)? {
-        return whole::write_unnamed(disk, NAME, &encode(0));
+pub fn create_or_clear_record(disk: &dyn Disk) -> Result<(), DiskError> {
+    if !disk.exists(FILE_NAME)? {
+        return whole::write_without_dir_sync(disk, FILE_NAME, &encode(0));
     }
-    if needed(disk) == 0 { Ok(()) } else { overwrite_needed_bytes(disk, 0) }
+    if free_bytes_needed_to_start(disk) == 0 { Ok(()) } else { overwrite_needed_bytes(disk, 0) }
 }
 
 fn overwrite_needed_bytes(disk: &dyn Disk, needed: u64) -> Result<(), DiskError> {
-    let file = disk.open(NAME)?;
+    let file = disk.open(FILE_NAME)?;
     file.write_at(0, &encode(needed))?;
     file.sync()
 }
 
 /// Bytes that must be free before this node starts.
-pub fn needed(disk: &dyn Disk) -> u64 {
-    let mut bytes = vec![0; LEN];
-    let read = disk.open(NAME).and_then(|file| file.read_at(0, &mut bytes));
+pub fn free_bytes_needed_to_start(disk: &dyn Disk) -> u64 {
+    let mut bytes = vec![0; FILE_BYTES];
+    let read = disk.open(FILE_NAME).and_then(|file| file.read_at(0, &mut bytes));
     read.ok().and_then(|()| decode(&bytes)).unwrap_or(0)
 }
 
 /// If `error` is an I/O error for a full disk, records how much space is needed for `bytes` more bytes, and returns an
 /// error that says so. Returns any other error unchanged.
-pub fn missed(disk: &dyn Disk, error: DiskError, bytes: u64) -> DiskError {
+pub fn note_if_full(disk: &dyn Disk, error: DiskError, bytes: u64) -> DiskError {
     if !(matches!(error, DiskError::Io { .. }) && error.is_no_space()) {
         return error;
     }
@@ -70,19 +70,19 @@ mod tests {
     #[test]
     fn the_needed_space_is_recorded_for_the_next_start() {
         let disk = MemDisk::new();
-        assert_eq!(needed(&disk), 0);
-        begin(&disk).unwrap();
-        let other = missed(&disk, io(std::io::ErrorKind::InvalidInput), 100);
+        assert_eq!(free_bytes_needed_to_start(&disk), 0);
+        create_or_clear_record(&disk).unwrap();
+        let other = note_if_full(&disk, io(std::io::ErrorKind::InvalidInput), 100);
         assert!(!other.is_no_space());
-        assert_eq!(needed(&disk), 0);
+        assert_eq!(free_bytes_needed_to_start(&disk), 0);
         for kind in [std::io::ErrorKind::StorageFull, std::io::ErrorKind::QuotaExceeded] {
-            let error = missed(&disk, io(kind), 100);
+            let error = note_if_full(&disk, io(kind), 100);
             assert!(error.is_no_space(), "{error}");
-            assert_eq!(needed(&disk), START_BYTES + 100);
-            begin(&disk).unwrap();
-            assert_eq!(needed(&disk), 0);
+            assert_eq!(free_bytes_needed_to_start(&disk), START_BYTES + 100);
+            create_or_clear_record(&disk).unwrap();
+            assert_eq!(free_bytes_needed_to_start(&disk), 0);
         }
-        disk.open(NAME).unwrap().write_at(3, &[1]).unwrap();
-        assert_eq!(needed(&disk), 0, "a damaged file is ignored");
+        disk.open(FILE_NAME).unwrap().write_at(3, &[1]).unwrap();
+        assert_eq!(free_bytes_needed_to_start(&disk), 0, "a damaged file is ignored");
     }
 }

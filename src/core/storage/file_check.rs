@@ -72,7 +72,7 @@ pub struct FileCheckFindings {
 }
 
 impl FileCheckFindings {
-    fn note(&mut self, name: &str, done: Result<bool, DiskError>) {
+    fn record_outcome(&mut self, name: &str, done: Result<bool, DiskError>) {
         match done {
             Ok(false) => {}
             Ok(true) => self.restored.push(name.to_owned()),
@@ -82,45 +82,53 @@ impl FileCheckFindings {
 }
 
 /// Checks all names and re-creates missing ones. Must be called by the thread that writes data files.
-pub fn look(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheckFindings {
+pub fn restore_missing_files(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheckFindings {
     let mut findings = FileCheckFindings::default();
     // The tables of the data files belong to the handles and must not change with the names.
     let under = disk.under().unwrap_or(disk);
-    match put_back(under, &*expected.file, &expected.name, &expected.aside) {
-        Ok(was_gone) => findings.note(&expected.name, Ok(was_gone)),
+    match restore_file_from_handle(under, &*expected.file, &expected.name, &expected.aside) {
+        Ok(was_gone) => findings.record_outcome(&expected.name, Ok(was_gone)),
         Err(error) => findings.nameless = Some(error.to_string()),
     }
     // A link to a missing file would look like a lost file.
     if findings.nameless.is_none() {
-        findings.note(CURRENT, link_back(under, &expected.name, &expected.aside));
+        findings
+            .record_outcome(CURRENT, restore_current_link(under, &expected.name, &expected.aside));
     }
     if let Some(promised) = expected.promised {
-        findings.note(promise::NAME, promise::keep(disk, promised));
+        findings.record_outcome(promise::NAME, promise::rewrite_if_lost(disk, promised));
     }
     if let Some(loss) = expected.loss {
-        findings.note(RECOVERING, unless_there(disk, RECOVERING, || loss::write(disk, loss)));
+        findings.record_outcome(
+            RECOVERING,
+            create_if_missing(disk, RECOVERING, || loss::write(disk, loss)),
+        );
     }
     for mark in &expected.marks {
-        findings.note(mark, unless_there(disk, mark, || whole::write(disk, mark, &[])));
+        findings
+            .record_outcome(mark, create_if_missing(disk, mark, || whole::write(disk, mark, &[])));
     }
-    if expected.marks.contains(&reserve::NAME) {
-        findings.note(reserve::NAME, reserve::refill(disk).map(|()| false));
+    if expected.marks.contains(&reserve::FILE_NAME) {
+        findings.record_outcome(reserve::FILE_NAME, reserve::refill(disk).map(|()| false));
     }
     if let Some((generation, offset)) = expected.synced
         && findings.nameless.is_none()
     {
         let note = || synced::write(disk, generation, offset).and_then(|()| disk.sync_dir());
-        findings.note(synced::SYNCED, unless_there(disk, synced::SYNCED, note));
+        findings.record_outcome(synced::SYNCED, create_if_missing(disk, synced::SYNCED, note));
     }
     for (name, content) in expected.kept.iter() {
-        findings.note(name, unless_there(disk, name, || whole::write(disk, name, content)));
+        findings.record_outcome(
+            name,
+            create_if_missing(disk, name, || whole::write(disk, name, content)),
+        );
     }
     findings
 }
 
 /// Removes unfinished copies that an earlier process has left. If the data file itself is missing, its copy is moved
 /// aside.
-pub fn clear(disk: &dyn Disk, aside: &str) -> Result<(), DiskError> {
+pub fn remove_unfinished_copies(disk: &dyn Disk, aside: &str) -> Result<(), DiskError> {
     for copy in disk.list()?.iter().filter(|name| !name.contains('/')) {
         match copy.strip_suffix(AGAIN) {
             None => {}
@@ -131,7 +139,7 @@ pub fn clear(disk: &dyn Disk, aside: &str) -> Result<(), DiskError> {
     Ok(())
 }
 
-fn unless_there(
+fn create_if_missing(
     disk: &dyn Disk,
     name: &str,
     make: impl FnOnce() -> Result<(), DiskError>,
@@ -143,7 +151,7 @@ fn unless_there(
 }
 
 /// Re-creates the file under `name` from its handle if it has lost that name. Returns whether it was re-created.
-fn put_back(
+fn restore_file_from_handle(
     disk: &dyn Disk,
     file: &dyn DiskFile,
     name: &str,
@@ -155,7 +163,7 @@ fn put_back(
     let copy_name = format!("{name}{AGAIN}");
     // An earlier check may have redirected the handles to the copy, and failed after that.
     if !file.is_named(&copy_name)? {
-        make_room(disk, &copy_name, file.len()?)?;
+        ensure_space_for_copy(disk, &copy_name, file.len()?)?;
         copy(disk, file, &copy_name)?;
         file.lead_to(&copy_name)?;
     }
@@ -169,7 +177,7 @@ fn put_back(
 
 /// Removes an old copy, and fails unless `bytes` are free. A copy that does not fit would fill the disk, and the next
 /// append would stop the process that has the last handle.
-fn make_room(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), DiskError> {
+fn ensure_space_for_copy(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), DiskError> {
     if disk.exists(copy)? {
         disk.remove(copy)?;
     }
@@ -189,21 +197,21 @@ pub fn copy(disk: &dyn Disk, file: &dyn DiskFile, to: &str) -> Result<(), DiskEr
     let len = file.len()?;
     let pieces = || (0..len).step_by(PIECE as usize).map(|at| (at, PIECE.min(len - at) as usize));
     for (at, bytes) in pieces() {
-        copy.write_at(at, &read(file, at, bytes)?)?;
+        copy.write_at(at, &read_even_if_damaged(file, at, bytes)?)?;
     }
     copy.sync()?;
     // Compare the copy, because a misdirected read may have returned the data of another offset.
     for (at, bytes) in pieces() {
         let mut copied = vec![0; bytes];
         copy.read_at(at, &mut copied)?;
-        if copied != read(file, at, bytes)? {
+        if copied != read_even_if_damaged(file, at, bytes)? {
             return Err(DiskError::Changed { name: to.to_owned(), offset: at });
         }
     }
     Ok(())
 }
 
-fn read(file: &dyn DiskFile, at: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
+fn read_even_if_damaged(file: &dyn DiskFile, at: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
     let mut piece = vec![0; bytes];
     match file.read_at(at, &mut piece) {
         Err(DiskError::Rot { .. }) => file.read_unchecked(at, &mut piece)?,
@@ -213,7 +221,7 @@ fn read(file: &dyn DiskFile, at: u64, bytes: usize) -> Result<Vec<u8>, DiskError
 }
 
 /// Points the link to the current file at `name`. Returns true if it was missing or led to another file.
-fn link_back(disk: &dyn Disk, name: &str, aside: &str) -> Result<bool, DiskError> {
+fn restore_current_link(disk: &dyn Disk, name: &str, aside: &str) -> Result<bool, DiskError> {
     let link = disk.read_link(CURRENT)?;
     if link.as_deref() == Some(name) {
         return Ok(false);

@@ -22,9 +22,9 @@ use super::task::RECOVERING;
 use super::{Disk, DiskError, crc, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 
-const SUM: usize = 4;
-const OLD_LEN: usize = 24 + SUM;
-const LEN: usize = 56 + Chain::LEN + SUM;
+const CHECKSUM_BYTES: usize = 4;
+const VERSION_1_RECORD_BYTES: usize = 24 + CHECKSUM_BYTES;
+const RECORD_BYTES: usize = 56 + Chain::LEN + CHECKSUM_BYTES;
 
 /// What a damaged data file may have contained at most. This node may have acknowledged all of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ impl LossBound {
     /// Whether everything that may have been acknowledged is recovered. `epoch` and `generation` are those of the
     /// present master, and `durable` is the durable tip of the file. `announced`: the file has all that the master
     /// calls committed. `has`: whether the durable file contains a position, compared by its chain.
-    pub fn is_made_good(
+    pub fn is_recovered(
         &self,
         epoch: Epoch,
         generation: Generation,
@@ -57,13 +57,25 @@ impl LossBound {
         let grown = generation > self.generation || durable.offset >= self.end;
         began || (announced && grown) || self.bound.is_some_and(|bound| has(&bound))
     }
+
+    #[doc(hidden)]
+    pub fn is_made_good(
+        &self,
+        epoch: Epoch,
+        generation: Generation,
+        durable: Tip,
+        announced: bool,
+        has: impl Fn(&Tip) -> bool,
+    ) -> bool {
+        self.is_recovered(epoch, generation, durable, announced, has)
+    }
 }
 
 /// Reads the loss that is not recovered yet. If its record cannot be decoded, anything up to now counts as lost.
 pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskError> {
     let unknown =
         LossBound { epoch: promised, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
-    let bytes = whole::read_if_exists(disk, RECOVERING, LEN as u64)?;
+    let bytes = whole::read_if_exists(disk, RECOVERING, RECORD_BYTES as u64)?;
     Ok(bytes.map(|bytes| decode(&bytes).unwrap_or(unknown)))
 }
 
@@ -71,23 +83,27 @@ pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskE
 /// acknowledged. So new damage does not increase what this node may have acknowledged: the earlier bound stays, even if
 /// it is unknown.
 pub fn write(disk: &dyn Disk, loss: LossBound) -> Result<(), DiskError> {
-    put(disk, loss, &appendix(disk)?)
+    merge_and_write_record(disk, loss, &read_bytes_after_record(disk)?)
 }
 
 /// Like `write`, and also records where the damaged file is kept.
 pub fn write_with(disk: &dyn Disk, loss: LossBound, kept: &SetAsideFile) -> Result<(), DiskError> {
-    put(disk, loss, &kept.encode())
+    merge_and_write_record(disk, loss, &kept.encode())
 }
 
-pub(super) fn appendix(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
+pub(super) fn read_bytes_after_record(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
     if !disk.exists(RECOVERING)? {
         return Ok(Vec::new());
     }
     let file = disk.open(RECOVERING)?;
-    read_unchecked(&*file, LEN as u64, (file.len()? as usize).saturating_sub(LEN))
+    read_unchecked(&*file, RECORD_BYTES as u64, (file.len()? as usize).saturating_sub(RECORD_BYTES))
 }
 
-fn put(disk: &dyn Disk, loss: LossBound, appendix: &[u8]) -> Result<(), DiskError> {
+fn merge_and_write_record(
+    disk: &dyn Disk,
+    loss: LossBound,
+    appendix: &[u8],
+) -> Result<(), DiskError> {
     let earlier = read(disk, loss.epoch)?;
     let same = earlier.filter(|old| (old.epoch, old.generation) == (loss.epoch, loss.generation));
     let end = same.map_or(loss.end, |old| old.end.max(loss.end));
@@ -104,7 +120,7 @@ fn encode(loss: LossBound) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Option<LossBound> {
-    if ![OLD_LEN, LEN].contains(&bytes.len()) {
+    if ![VERSION_1_RECORD_BYTES, RECORD_BYTES].contains(&bytes.len()) {
         return None;
     }
     let fields = crc::strip_checksum(bytes)?;
@@ -173,22 +189,22 @@ mod tests {
     #[test]
     fn a_restored_bound_makes_the_loss_good() {
         let loss = LossBound { end: u64::MAX, bound: Some(BOUND), ..LOSS };
-        assert!(!loss.is_made_good(Epoch(3), Generation(1), at(2000), true, nothing));
-        assert!(loss.is_made_good(Epoch(3), Generation(1), at(2000), false, |tip| *tip == BOUND));
+        assert!(!loss.is_recovered(Epoch(3), Generation(1), at(2000), true, nothing));
+        assert!(loss.is_recovered(Epoch(3), Generation(1), at(2000), false, |tip| *tip == BOUND));
     }
 
     #[test]
     fn an_unreadable_record_means_any_loss() {
         let disk = MemDisk::default();
-        for bytes in [vec![], vec![7; LEN], vec![7; 3]] {
+        for bytes in [vec![], vec![7; RECORD_BYTES], vec![7; 3]] {
             disk.create(RECOVERING).unwrap().write_at(0, &bytes).unwrap();
             let loss = read(&disk, Epoch(5)).unwrap().expect("the name is there");
             assert!(
-                !loss.is_made_good(Epoch(5), Generation(1), at(1 << 40), true, nothing),
+                !loss.is_recovered(Epoch(5), Generation(1), at(1 << 40), true, nothing),
                 "{bytes:?}"
             );
             let start = Tip { epoch: Epoch(6), ..at(0) };
-            assert!(loss.is_made_good(Epoch(6), Generation(1), start, true, nothing));
+            assert!(loss.is_recovered(Epoch(6), Generation(1), start, true, nothing));
         }
     }
 
@@ -197,12 +213,12 @@ mod tests {
     /// committed the transaction that the slave did not have any more, and the next election could miss it.
     #[test]
     fn acknowledged_transactions_must_be_restored_before_they_are_committed() {
-        assert!(!LOSS.is_made_good(Epoch(3), Generation(1), at(899), true, nothing));
-        assert!(LOSS.is_made_good(Epoch(3), Generation(1), at(900), true, nothing));
-        assert!(!LOSS.is_made_good(Epoch(4), Generation(1), at(10), true, nothing));
+        assert!(!LOSS.is_recovered(Epoch(3), Generation(1), at(899), true, nothing));
+        assert!(LOSS.is_recovered(Epoch(3), Generation(1), at(900), true, nothing));
+        assert!(!LOSS.is_recovered(Epoch(4), Generation(1), at(10), true, nothing));
         let start = Tip { epoch: Epoch(4), ..at(10) };
-        assert!(LOSS.is_made_good(Epoch(4), Generation(1), start, false, nothing));
-        assert!(!LOSS.is_made_good(Epoch(3), Generation(1), at(900), false, nothing));
-        assert!(LOSS.is_made_good(Epoch(3), Generation(2), at(10), true, nothing));
+        assert!(LOSS.is_recovered(Epoch(4), Generation(1), start, false, nothing));
+        assert!(!LOSS.is_recovered(Epoch(3), Generation(1), at(900), false, nothing));
+        assert!(LOSS.is_recovered(Epoch(3), Generation(2), at(10), true, nothing));
     }
 }

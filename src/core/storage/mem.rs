@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{Disk, DiskError, DiskFile};
 
 /// The result of `free_bytes`. Memory has no limit of its own.
-const FREE_BYTES: u64 = 1 << 40;
+const REPORTED_FREE_BYTES: u64 = 1 << 40;
 
 /// A disk in memory. A clone is the same disk.
 #[derive(Clone, Default)]
 pub struct MemDisk {
-    names: Arc<Mutex<BTreeMap<String, MemDirEntry>>>,
-    evicted: Arc<AtomicBool>,
+    entries_by_name: Arc<Mutex<BTreeMap<String, MemDirEntry>>>,
+    simulates_cache_misses: Arc<AtomicBool>,
 }
 
 /// What a name on a [`MemDisk`] refers to.
@@ -55,11 +55,11 @@ impl MemDisk {
 
     /// For tests: sets whether reads would have to wait for the disk.
     pub fn evict(&self, evicted: bool) {
-        self.evicted.store(evicted, Ordering::Relaxed);
+        self.simulates_cache_misses.store(evicted, Ordering::Relaxed);
     }
 
-    fn content(&self, name: &str) -> Option<Content> {
-        let names = lock(&self.names);
+    fn find_file_content(&self, name: &str) -> Option<Content> {
+        let names = lock(&self.entries_by_name);
         let target = match names.get(name) {
             Some(MemDirEntry::Link(target)) => target.as_str(),
             _ => name,
@@ -70,29 +70,29 @@ impl MemDisk {
         }
     }
 
-    fn file(&self, verb: &'static str, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
+    fn open_handle(&self, verb: &'static str, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         let missing = || DiskError::Missing { verb, name: name.to_owned() };
-        let content = self.content(name).ok_or_else(missing)?;
+        let content = self.find_file_content(name).ok_or_else(missing)?;
         Ok(Arc::new(MemFile { name: name.to_owned(), content, disk: self.clone() }))
     }
 }
 
 impl Disk for MemDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        self.file("open", name)
+        self.open_handle("open", name)
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        lock(&self.names).insert(name.to_owned(), MemDirEntry::File(Arc::default()));
-        self.file("create", name)
+        lock(&self.entries_by_name).insert(name.to_owned(), MemDirEntry::File(Arc::default()));
+        self.open_handle("create", name)
     }
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        Ok(lock(&self.names).contains_key(name))
+        Ok(lock(&self.entries_by_name).contains_key(name))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut names = lock(&self.names);
+        let mut names = lock(&self.entries_by_name);
         let missing = || DiskError::Missing { verb: "rename", name: from.to_owned() };
         let entry = names.remove(from).ok_or_else(missing)?;
         names.insert(to.to_owned(), entry);
@@ -101,11 +101,11 @@ impl Disk for MemDisk {
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let missing = || DiskError::Missing { verb: "remove", name: name.to_owned() };
-        lock(&self.names).remove(name).map(|_| ()).ok_or_else(missing)
+        lock(&self.entries_by_name).remove(name).map(|_| ()).ok_or_else(missing)
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        Ok(lock(&self.names).keys().cloned().collect())
+        Ok(lock(&self.entries_by_name).keys().cloned().collect())
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
@@ -113,19 +113,19 @@ impl Disk for MemDisk {
     }
 
     fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        lock(&self.names).insert(name.to_owned(), MemDirEntry::Link(target.to_owned()));
+        lock(&self.entries_by_name).insert(name.to_owned(), MemDirEntry::Link(target.to_owned()));
         Ok(())
     }
 
     fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        Ok(match lock(&self.names).get(name) {
+        Ok(match lock(&self.entries_by_name).get(name) {
             Some(MemDirEntry::Link(target)) => Some(target.clone()),
             _ => None,
         })
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
-        Ok(FREE_BYTES)
+        Ok(REPORTED_FREE_BYTES)
     }
 }
 
@@ -135,17 +135,17 @@ impl DiskFile for MemFile {
     }
 
     fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        let there = self.disk.content(name).map(|content| lock(&content).clone());
+        let there = self.disk.find_file_content(name).map(|content| lock(&content).clone());
         Ok(there.is_some_and(|bytes| Arc::ptr_eq(&bytes, &self.bytes())))
     }
 
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
         let missing = || DiskError::Missing { verb: "open", name: name.to_owned() };
-        let content = self.disk.content(name).ok_or_else(missing)?;
+        let content = self.disk.find_file_content(name).ok_or_else(missing)?;
         let bytes = lock(&content).clone();
         let before = self.bytes();
         // The names that still lead to this file keep the old bytes.
-        for entry in lock(&self.disk.names).values_mut() {
+        for entry in lock(&self.disk.entries_by_name).values_mut() {
             if matches!(entry, MemDirEntry::File(content) if Arc::ptr_eq(content, &self.content)) {
                 *entry = MemDirEntry::File(Arc::new(Mutex::new(before.clone())));
             }
@@ -173,7 +173,7 @@ impl DiskFile for MemFile {
     }
 
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        if self.disk.evicted.load(Ordering::Relaxed) {
+        if self.disk.simulates_cache_misses.load(Ordering::Relaxed) {
             Err(DiskError::NotCached { name: self.name.clone(), offset })
         } else {
             self.read_at(offset, buf)

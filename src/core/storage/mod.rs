@@ -123,20 +123,26 @@ pub enum DiskError {
 
 /// The verb of a [`DiskError::Io`] from the sync of a file. A failed sync is never retried, and is recognized by this
 /// constant or the next two. The error is a released type, so it cannot get a field for that.
-pub const SYNC_FILE: &str = "sync";
+pub const SYNC_FILE_VERB: &str = "sync";
 /// The same for the sync of a directory.
-pub const SYNC_DIRECTORY: &str = "sync directory";
+pub const SYNC_DIRECTORY_VERB: &str = "sync directory";
 /// The same for an operation that was left out because an earlier one has failed.
-const SYNC_NOT_TRIED: &str = "sync or write after a failure";
+const VERB_SKIPPED_AFTER_FAILURE: &str = "sync or write after a failure";
 
 impl DiskError {
     /// Whether a sync has failed. After that, it is not known what is on the medium.
     pub fn is_failed_sync(&self) -> bool {
-        matches!(self, DiskError::Io { verb: SYNC_FILE | SYNC_DIRECTORY | SYNC_NOT_TRIED, .. })
+        matches!(
+            self,
+            DiskError::Io {
+                verb: SYNC_FILE_VERB | SYNC_DIRECTORY_VERB | VERB_SKIPPED_AFTER_FAILURE,
+                ..
+            }
+        )
     }
 
     /// Whether this user lacks a permission, so that the error says nothing about the file's content.
-    pub(crate) fn is_denied(&self) -> bool {
+    pub(crate) fn is_permission_denied(&self) -> bool {
         matches!(self, DiskError::Io { source, .. } if source.kind() == std::io::ErrorKind::PermissionDenied)
     }
 

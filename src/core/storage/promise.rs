@@ -15,7 +15,7 @@ use crate::types::Epoch;
 pub const NAME: &str = "promise";
 const MAGIC: &[u8; 8] = b"PMPROM-1";
 /// Distance of the copies in bytes: different sectors on all known disks.
-const COPY_LEN: usize = 4096;
+const COPY_DISTANCE_BYTES: usize = 4096;
 
 /// Why a promise cannot be read. Without it, a node must not vote.
 #[derive(Debug, thiserror::Error)]
@@ -36,11 +36,11 @@ pub fn read(disk: &dyn Disk) -> Result<Option<Epoch>, PromiseError> {
         return Ok(None);
     }
     let file = disk.open(NAME)?;
-    let promised = whole_copies(&*file)?.ok_or(PromiseError::Damaged)?;
+    let promised = greatest_valid_epoch(&*file)?.ok_or(PromiseError::Damaged)?;
     // It may have been read from the page cache, after a process was killed before its sync, or its sync failed.
     if !mutant!(PromiseFromCache) {
         // This also makes the name durable.
-        write_new(disk, promised)?;
+        replace_file_atomically(disk, promised)?;
     } else {
         file.sync()?;
         disk.sync_dir()?;
@@ -49,42 +49,42 @@ pub fn read(disk: &dyn Disk) -> Result<Option<Epoch>, PromiseError> {
 }
 
 /// Reads the promise of a stopped node without changing anything. `None` if it is missing or damaged.
-pub fn look(disk: &dyn Disk) -> Result<Option<Epoch>, DiskError> {
-    if disk.exists(NAME)? { whole_copies(&*disk.open(NAME)?) } else { Ok(None) }
+pub fn read_without_syncing(disk: &dyn Disk) -> Result<Option<Epoch>, DiskError> {
+    if disk.exists(NAME)? { greatest_valid_epoch(&*disk.open(NAME)?) } else { Ok(None) }
 }
 
 /// Makes the promise durable.
 pub fn write(disk: &dyn Disk, epoch: Epoch) -> Result<(), DiskError> {
     if !disk.exists(NAME)? {
-        return write_new(disk, epoch);
+        return replace_file_atomically(disk, epoch);
     }
     let file = disk.open(NAME)?;
-    file.write_at(0, &both_copies(epoch))?;
+    file.write_at(0, &encode_both_copies(epoch))?;
     file.sync()
 }
 
 /// Makes sure that the promise of a running process is still on the disk. True if it was missing or less than `epoch`.
-pub fn keep(disk: &dyn Disk, epoch: Epoch) -> Result<bool, DiskError> {
-    if look(disk)?.is_some_and(|stored| stored >= epoch) {
+pub fn rewrite_if_lost(disk: &dyn Disk, epoch: Epoch) -> Result<bool, DiskError> {
+    if read_without_syncing(disk)?.is_some_and(|stored| stored >= epoch) {
         return Ok(false);
     }
-    write_new(disk, epoch)?;
+    replace_file_atomically(disk, epoch)?;
     Ok(true)
 }
 
 /// The greater of the valid copies; None if neither is valid.
-fn whole_copies(file: &dyn DiskFile) -> Result<Option<Epoch>, DiskError> {
-    let bytes = whole::read_prefix(file, 2 * COPY_LEN as u64)?;
-    Ok(bytes.chunks(COPY_LEN).filter_map(decode).max())
+fn greatest_valid_epoch(file: &dyn DiskFile) -> Result<Option<Epoch>, DiskError> {
+    let bytes = whole::read_prefix(file, 2 * COPY_DISTANCE_BYTES as u64)?;
+    Ok(bytes.chunks(COPY_DISTANCE_BYTES).filter_map(decode).max())
 }
 
-fn write_new(disk: &dyn Disk, epoch: Epoch) -> Result<(), DiskError> {
-    whole::write(disk, NAME, &both_copies(epoch))
+fn replace_file_atomically(disk: &dyn Disk, epoch: Epoch) -> Result<(), DiskError> {
+    whole::write(disk, NAME, &encode_both_copies(epoch))
 }
 
-fn both_copies(epoch: Epoch) -> Vec<u8> {
+fn encode_both_copies(epoch: Epoch) -> Vec<u8> {
     let mut copy = crc::with_checksum([*MAGIC, epoch.0.to_be_bytes()].concat());
-    copy.resize(COPY_LEN, 0);
+    copy.resize(COPY_DISTANCE_BYTES, 0);
     copy.repeat(2)
 }
 

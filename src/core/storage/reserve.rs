@@ -11,41 +11,41 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{Disk, DiskError};
 
-pub(crate) const NAME: &str = "reserve";
+pub(crate) const FILE_NAME: &str = "reserve";
 /// Size of a complete reserve.
 pub const RESERVE_BYTES: u64 = 4 << 20;
 /// The part that commits leave for the Raft log, promises, epoch starts and restarts.
 pub(crate) const ELECTION_BYTES: u64 = 2 << 20;
 /// The first piece that is given up for a write. Each further piece for the same write is twice as large.
-const FIRST_PIECE_BYTES: u64 = 16 << 10;
+const FIRST_RELEASE_BYTES: u64 = 16 << 10;
 
 /// Held while the length of a reserve changes, since the threads of the data file and of the Raft log both change it.
-static RESIZING: Mutex<()> = Mutex::new(());
+static RESIZE_LOCK: Mutex<()> = Mutex::new(());
 
-fn resizing() -> MutexGuard<'static, ()> {
-    RESIZING.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_for_resizing() -> MutexGuard<'static, ()> {
+    RESIZE_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Gives a data directory its reserve, as far as there is space. A node that starts there will keep it.
 pub fn create(disk: &dyn Disk) -> Result<(), DiskError> {
-    if !disk.exists(NAME)? {
-        disk.create(NAME)?;
+    if !disk.exists(FILE_NAME)? {
+        disk.create(FILE_NAME)?;
         return refill(disk);
     }
     // A copy of the directory may have a hole in place of the blocks.
-    let file = disk.open(NAME)?;
+    let file = disk.open(FILE_NAME)?;
     ignore_no_space(file.allocate(0, file.len()?))
 }
 
 /// The bytes that the reserve holds; 0 if there is none.
-pub(crate) fn bytes(disk: &dyn Disk) -> u64 {
-    disk.open(NAME).and_then(|file| file.len()).unwrap_or(0).min(RESERVE_BYTES)
+pub(crate) fn reserved_bytes(disk: &dyn Disk) -> u64 {
+    disk.open(FILE_NAME).and_then(|file| file.len()).unwrap_or(0).min(RESERVE_BYTES)
 }
 
 /// Takes back what the reserve has given up, as far as there is space.
 pub(crate) fn refill(disk: &dyn Disk) -> Result<(), DiskError> {
-    let _resizing = resizing();
-    let file = disk.open(NAME)?;
+    let _resizing = lock_for_resizing();
+    let file = disk.open(FILE_NAME)?;
     let len = file.len()?;
     if len >= RESERVE_BYTES {
         return Ok(());
@@ -60,25 +60,25 @@ fn ignore_no_space(result: Result<(), DiskError>) -> Result<(), DiskError> {
 
 /// Runs `change`, and repeats it with space from the reserve for as long as it fails for lack of space. `change` must
 /// work from any state that a failed attempt leaves. A failed sync is never repeated.
-pub(crate) fn spend<T>(
+pub(crate) fn retry_with_reserve<T>(
     disk: &dyn Disk,
     change: impl FnMut() -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
-    spend_down_to(disk, 0, change)
+    retry_with_reserve_down_to(disk, 0, change)
 }
 
-/// Like `spend`, but leaves `kept_bytes` in the reserve.
-pub(crate) fn spend_down_to<T>(
+/// Like `retry_with_reserve`, but leaves `kept_bytes` in the reserve.
+pub(crate) fn retry_with_reserve_down_to<T>(
     disk: &dyn Disk,
     kept_bytes: u64,
     mut change: impl FnMut() -> Result<T, DiskError>,
 ) -> Result<T, DiskError> {
-    let mut piece_bytes = FIRST_PIECE_BYTES;
+    let mut piece_bytes = FIRST_RELEASE_BYTES;
     loop {
         let result = change();
         let lacks_space =
             result.as_ref().is_err_and(|error| error.is_no_space() && !error.is_failed_sync());
-        if !lacks_space || !release(disk, piece_bytes, kept_bytes) {
+        if !lacks_space || !release_space(disk, piece_bytes, kept_bytes) {
             return result;
         }
         piece_bytes = (2 * piece_bytes).min(RESERVE_BYTES);
@@ -86,9 +86,9 @@ pub(crate) fn spend_down_to<T>(
 }
 
 /// Gives up at most `bytes`, and leaves at least `kept_bytes`. Returns whether anything was given up.
-pub fn release(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> bool {
-    let _resizing = resizing();
-    let Ok(file) = disk.open(NAME) else { return false };
+pub fn release_space(disk: &dyn Disk, bytes: u64, kept_bytes: u64) -> bool {
+    let _resizing = lock_for_resizing();
+    let Ok(file) = disk.open(FILE_NAME) else { return false };
     let Ok(len) = file.len() else { return false };
     len > kept_bytes && file.truncate(len.saturating_sub(bytes).max(kept_bytes)).is_ok()
 }
@@ -105,32 +105,34 @@ mod tests {
     fn disk_with_reserve() -> MemDisk {
         let disk = MemDisk::new();
         create(&disk).unwrap();
-        assert_eq!(bytes(&disk), RESERVE_BYTES);
+        assert_eq!(reserved_bytes(&disk), RESERVE_BYTES);
         disk
     }
 
     #[test]
     fn a_small_write_gets_a_small_piece_which_is_taken_back() {
         let disk = disk_with_reserve();
-        let write = || if bytes(&disk) < RESERVE_BYTES { Ok(()) } else { Err(no_space("write")) };
-        spend(&disk, write).unwrap();
-        assert_eq!(bytes(&disk), RESERVE_BYTES - FIRST_PIECE_BYTES);
+        let write =
+            || if reserved_bytes(&disk) < RESERVE_BYTES { Ok(()) } else { Err(no_space("write")) };
+        retry_with_reserve(&disk, write).unwrap();
+        assert_eq!(reserved_bytes(&disk), RESERVE_BYTES - FIRST_RELEASE_BYTES);
         refill(&disk).unwrap();
-        assert_eq!(bytes(&disk), RESERVE_BYTES);
+        assert_eq!(reserved_bytes(&disk), RESERVE_BYTES);
     }
 
     #[test]
     fn a_write_that_never_fits_leaves_what_must_be_kept() {
         let disk = disk_with_reserve();
-        let result = spend_down_to(&disk, ELECTION_BYTES, || Err::<(), _>(no_space("write")));
+        let result =
+            retry_with_reserve_down_to(&disk, ELECTION_BYTES, || Err::<(), _>(no_space("write")));
         assert!(result.unwrap_err().is_no_space());
-        assert_eq!(bytes(&disk), ELECTION_BYTES);
+        assert_eq!(reserved_bytes(&disk), ELECTION_BYTES);
     }
 
     #[test]
     fn a_failed_sync_is_not_repeated() {
         let disk = disk_with_reserve();
-        assert!(spend(&disk, || Err::<(), _>(no_space("sync"))).is_err());
-        assert_eq!(bytes(&disk), RESERVE_BYTES);
+        assert!(retry_with_reserve(&disk, || Err::<(), _>(no_space("sync"))).is_err());
+        assert_eq!(reserved_bytes(&disk), RESERVE_BYTES);
     }
 }

@@ -85,17 +85,20 @@ impl SetAsideFile {
 /// The damaged file of the present loss. None if there is no loss, or nothing was put aside for it.
 pub fn read(disk: &dyn Disk) -> Result<Option<SetAsideFile>, DiskError> {
     let Some(loss) = loss::read(disk, Epoch(0))? else { return Ok(None) };
-    match SetAsideFile::decode(&loss::appendix(disk)?) {
+    match SetAsideFile::decode(&loss::read_bytes_after_record(disk)?) {
         Some(kept) => Ok(Some(kept)),
-        None => find(disk, &loss),
+        None => find_orphan_at_loss_bound(disk, &loss),
     }
 }
 
 /// Finds the orphan that ends at the bound of the loss. Needed if there is no record, as after a start of 0.2.0.
-fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<SetAsideFile>, DiskError> {
+fn find_orphan_at_loss_bound(
+    disk: &dyn Disk,
+    loss: &LossBound,
+) -> Result<Option<SetAsideFile>, DiskError> {
     let Some(bound) = loss.bound else { return Ok(None) };
     for name in disk.list()? {
-        let Some((file, offset)) = origin(&name) else { continue };
+        let Some((file, offset)) = parse_orphan_name(&name) else { continue };
         let orphan = disk.open(&name)?;
         let len = orphan.len()?;
         let chain = read_unchecked(&*orphan, len.saturating_sub(Chain::LEN as u64), Chain::LEN)?;
@@ -119,7 +122,7 @@ fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<SetAsideFile>, DiskE
 }
 
 /// Parses an orphan's name into the data file that it was split from, and its offset in that file.
-fn origin(orphan: &str) -> Option<(&str, u64)> {
+fn parse_orphan_name(orphan: &str) -> Option<(&str, u64)> {
     let (name, _time) = orphan.strip_prefix("orphans/")?.rsplit_once('-')?;
     if let Some(file) = name.strip_suffix("-damaged") {
         return Some((file, 0));

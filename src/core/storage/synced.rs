@@ -26,9 +26,9 @@ use crate::types::Generation;
 pub const SYNCED: &str = "synced";
 /// Distance of the slots in bytes: different sectors on all known disks.
 const SLOT_LEN: usize = 4096;
-const USED: usize = 36;
-const OLD_LEN: usize = 20;
-const CLEAN: u64 = 1;
+const SLOT_USED_BYTES: usize = 36;
+const LEGACY_FILE_BYTES: usize = 20;
+const CLEAN_EXIT_FLAG: u64 = 1;
 
 /// The contents of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,8 +42,8 @@ pub struct SyncedPosition {
 }
 
 impl SyncedPosition {
-    fn slot(self, count: u64) -> Vec<u8> {
-        let flags = if self.clean { CLEAN } else { 0 };
+    fn encode_slot(self, count: u64) -> Vec<u8> {
+        let flags = if self.clean { CLEAN_EXIT_FLAG } else { 0 };
         let numbers = [count, self.generation.0, self.offset, flags];
         let mut slot = crc::with_checksum(numbers.map(u64::to_be_bytes).concat());
         slot.resize(SLOT_LEN, 0);
@@ -62,8 +62,8 @@ enum SlotsToOverwrite {
 /// The newest record and its place.
 struct NewestSyncedRecord {
     slot: usize,
-    count: u64,
-    note: SyncedPosition,
+    sequence_number: u64,
+    position: SyncedPosition,
 }
 
 /// Records that the file of `generation` is durable up to `offset`. The directory is not synced, so a power failure may
@@ -77,21 +77,23 @@ pub fn write(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(),
     } else {
         SlotsToOverwrite::One
     };
-    put(disk, SyncedPosition { generation, offset, clean: false }, slots)
+    write_record(disk, SyncedPosition { generation, offset, clean: false }, slots)
 }
 
 /// Like `write`, for a start: overwrites both slots, so that earlier records no longer count.
 pub fn begin(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(), DiskError> {
-    put(disk, SyncedPosition { generation, offset, clean: false }, SlotsToOverwrite::Both)
+    write_record(disk, SyncedPosition { generation, offset, clean: false }, SlotsToOverwrite::Both)
 }
 
 /// Lowers the record to `offset` before the current file is cut there and other bytes are written after the cut.
 pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
     match read(disk)? {
         _ if mutant!(NoteOutlivesCut) => Ok(()),
-        Some(note) if note.offset > offset => {
-            put(disk, SyncedPosition { offset, clean: false, ..note }, SlotsToOverwrite::Both)
-        }
+        Some(note) if note.offset > offset => write_record(
+            disk,
+            SyncedPosition { offset, clean: false, ..note },
+            SlotsToOverwrite::Both,
+        ),
         Some(_) => Ok(()),
         // The record is unreadable now, but may be readable later.
         None if disk.exists(SYNCED)? => forget(disk),
@@ -100,15 +102,23 @@ pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
 }
 
 /// Records a clean exit: all `len` bytes of the current file are durable, and this process writes nothing more.
-pub fn end(disk: &dyn Disk, generation: Generation, len: u64) -> Result<(), DiskError> {
-    put(disk, SyncedPosition { generation, offset: len, clean: true }, SlotsToOverwrite::One)
+pub fn record_clean_exit(
+    disk: &dyn Disk,
+    generation: Generation,
+    len: u64,
+) -> Result<(), DiskError> {
+    write_record(
+        disk,
+        SyncedPosition { generation, offset: len, clean: true },
+        SlotsToOverwrite::One,
+    )
 }
 
 /// Clears the previous process's record of a clean exit, because this process is about to write.
-pub fn not_clean(disk: &dyn Disk) -> Result<(), DiskError> {
+pub fn clear_clean_exit(disk: &dyn Disk) -> Result<(), DiskError> {
     match read(disk)? {
         Some(note) if note.clean => {
-            put(disk, SyncedPosition { clean: false, ..note }, SlotsToOverwrite::Both)
+            write_record(disk, SyncedPosition { clean: false, ..note }, SlotsToOverwrite::Both)
         }
         _ => Ok(()),
     }
@@ -121,57 +131,69 @@ pub fn forget(disk: &dyn Disk) -> Result<(), DiskError> {
 
 /// The newest record.
 pub fn read(disk: &dyn Disk) -> Result<Option<SyncedPosition>, DiskError> {
-    Ok(newest(disk)?.map(|newest| newest.note))
+    Ok(read_newest_record(disk)?.map(|newest| newest.position))
 }
 
 /// The recorded durable offset of the file of `generation`; 0 if there is none.
-pub fn noted(disk: &dyn Disk, generation: Generation) -> Result<u64, DiskError> {
+pub fn recorded_offset(disk: &dyn Disk, generation: Generation) -> Result<u64, DiskError> {
     let note = read(disk)?.filter(|note| note.generation == generation);
     Ok(note.map_or(0, |note| note.offset))
 }
 
-fn newest(disk: &dyn Disk) -> Result<Option<NewestSyncedRecord>, DiskError> {
+fn read_newest_record(disk: &dyn Disk) -> Result<Option<NewestSyncedRecord>, DiskError> {
     let Some(bytes) = whole::read_if_exists(disk, SYNCED, 2 * SLOT_LEN as u64)? else {
         return Ok(None);
     };
-    if bytes.len() <= OLD_LEN {
-        return Ok(decode_old(&bytes).map(|note| NewestSyncedRecord { slot: 0, count: 0, note }));
+    if bytes.len() <= LEGACY_FILE_BYTES {
+        return Ok(decode_legacy_record(&bytes).map(|position| NewestSyncedRecord {
+            slot: 0,
+            sequence_number: 0,
+            position,
+        }));
     }
     let slots = bytes.chunks(SLOT_LEN).enumerate();
     let whole = slots.filter_map(|(slot, bytes)| {
-        decode(bytes).map(|(count, note)| NewestSyncedRecord { slot, count, note })
+        decode_slot(bytes).map(|(sequence_number, position)| NewestSyncedRecord {
+            slot,
+            sequence_number,
+            position,
+        })
     });
-    Ok(whole.max_by_key(|newest| newest.count))
+    Ok(whole.max_by_key(|newest| newest.sequence_number))
 }
 
-fn put(disk: &dyn Disk, note: SyncedPosition, slots: SlotsToOverwrite) -> Result<(), DiskError> {
-    let newest = newest(disk)?;
-    let count = newest.as_ref().map_or(0, |newest| newest.count) + 1;
+fn write_record(
+    disk: &dyn Disk,
+    note: SyncedPosition,
+    slots: SlotsToOverwrite,
+) -> Result<(), DiskError> {
+    let newest = read_newest_record(disk)?;
+    let count = newest.as_ref().map_or(0, |newest| newest.sequence_number) + 1;
     let has_both_slots = disk.exists(SYNCED)? && disk.open(SYNCED)?.len()? == 2 * SLOT_LEN as u64;
-    let both = || [note.slot(count), note.slot(count + 1)].concat();
+    let both = || [note.encode_slot(count), note.encode_slot(count + 1)].concat();
     if !has_both_slots {
-        return whole::write_unnamed(disk, SYNCED, &both());
+        return whole::write_without_dir_sync(disk, SYNCED, &both());
     }
     let file = disk.open(SYNCED)?;
     match (slots, newest) {
         (SlotsToOverwrite::One, Some(newest)) => {
-            file.write_at(((1 - newest.slot) * SLOT_LEN) as u64, &note.slot(count))?;
+            file.write_at(((1 - newest.slot) * SLOT_LEN) as u64, &note.encode_slot(count))?;
         }
         _ => file.write_at(0, &both())?,
     }
     file.sync()
 }
 
-fn decode(slot: &[u8]) -> Option<(u64, SyncedPosition)> {
-    let numbers = crc::strip_checksum(slot.get(..USED)?)?;
+fn decode_slot(slot: &[u8]) -> Option<(u64, SyncedPosition)> {
+    let numbers = crc::strip_checksum(slot.get(..SLOT_USED_BYTES)?)?;
     let number = |at: usize| Some(u64::from_be_bytes(numbers[at..at + 8].try_into().ok()?));
-    let clean = number(24)? == CLEAN;
+    let clean = number(24)? == CLEAN_EXIT_FLAG;
     let generation = Generation(number(8)?);
     Some((number(0)?, SyncedPosition { generation, offset: number(16)?, clean }))
 }
 
-fn decode_old(bytes: &[u8]) -> Option<SyncedPosition> {
-    let numbers = crc::strip_checksum(bytes.get(..OLD_LEN)?)?;
+fn decode_legacy_record(bytes: &[u8]) -> Option<SyncedPosition> {
+    let numbers = crc::strip_checksum(bytes.get(..LEGACY_FILE_BYTES)?)?;
     let number = |at: usize| Some(u64::from_be_bytes(numbers[at..at + 8].try_into().ok()?));
     Some(SyncedPosition { generation: Generation(number(0)?), offset: number(8)?, clean: false })
 }
@@ -184,26 +206,26 @@ mod tests {
     const FIRST: Generation = Generation(1);
 
     fn spoil_newest(disk: &MemDisk) {
-        let at = newest(disk).unwrap().unwrap().slot * SLOT_LEN;
+        let at = read_newest_record(disk).unwrap().unwrap().slot * SLOT_LEN;
         disk.open(SYNCED).unwrap().write_at(at as u64, &[9; 40]).unwrap();
     }
 
     #[test]
     fn a_record_counts_for_one_generation_and_not_if_unreadable() {
         let disk = MemDisk::default();
-        assert_eq!(noted(&disk, FIRST).unwrap(), 0);
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 0);
         for offset in [500, 700, 900] {
             write(&disk, FIRST, offset).unwrap();
-            assert_eq!(noted(&disk, FIRST).unwrap(), offset);
+            assert_eq!(recorded_offset(&disk, FIRST).unwrap(), offset);
         }
-        assert_eq!(noted(&disk, Generation(2)).unwrap(), 0);
-        for bytes in [vec![], vec![7; OLD_LEN], vec![7; 3], vec![7; 2 * SLOT_LEN]] {
+        assert_eq!(recorded_offset(&disk, Generation(2)).unwrap(), 0);
+        for bytes in [vec![], vec![7; LEGACY_FILE_BYTES], vec![7; 3], vec![7; 2 * SLOT_LEN]] {
             let file = disk.create(SYNCED).unwrap();
             file.write_at(0, &bytes).unwrap();
-            assert_eq!(noted(&disk, FIRST).unwrap(), 0, "{} bytes", bytes.len());
+            assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 0, "{} bytes", bytes.len());
         }
         write(&disk, FIRST, 800).unwrap();
-        assert_eq!(noted(&disk, FIRST).unwrap(), 800);
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 800);
     }
 
     #[test]
@@ -211,26 +233,26 @@ mod tests {
         let disk = MemDisk::default();
         (1..=5).for_each(|n| write(&disk, FIRST, n * 100).unwrap());
         spoil_newest(&disk);
-        assert_eq!(noted(&disk, FIRST).unwrap(), 400);
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 400);
         // After a cut, neither slot may contain a greater offset.
         write(&disk, FIRST, 600).unwrap();
         lower(&disk, 300).unwrap();
         spoil_newest(&disk);
-        assert_eq!(noted(&disk, FIRST).unwrap(), 300);
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 300);
         lower(&disk, 350).unwrap();
-        assert_eq!(noted(&disk, FIRST).unwrap(), 300, "a cut never increases it");
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 300, "a cut never increases it");
     }
 
     #[test]
     fn a_clean_end_does_not_count_after_the_next_start() {
         let disk = MemDisk::default();
         assert_eq!(read(&disk).unwrap(), None);
-        end(&disk, FIRST, 700).unwrap();
+        record_clean_exit(&disk, FIRST, 700).unwrap();
         assert_eq!(
             read(&disk).unwrap(),
             Some(SyncedPosition { generation: FIRST, offset: 700, clean: true })
         );
-        not_clean(&disk).unwrap();
+        clear_clean_exit(&disk).unwrap();
         assert_eq!(
             read(&disk).unwrap(),
             Some(SyncedPosition { generation: FIRST, offset: 700, clean: false })
@@ -245,8 +267,8 @@ mod tests {
         let mut bytes = [1u64.to_be_bytes(), 900u64.to_be_bytes()].concat();
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_be_bytes());
         disk.create(SYNCED).unwrap().write_at(0, &bytes).unwrap();
-        assert_eq!(noted(&disk, FIRST).unwrap(), 900);
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 900);
         write(&disk, FIRST, 1000).unwrap();
-        assert_eq!(noted(&disk, FIRST).unwrap(), 1000);
+        assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 1000);
     }
 }

@@ -29,14 +29,14 @@ use super::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc, whole};
 use crate::types::{Chain, Generation};
 
 const MAGIC: &[u8; 8] = b"PMSUMS1\n";
-const HEAD: usize = 48;
+const HEADER_BYTES: usize = 48;
 const CHUNK: usize = 1024;
-const END: &str = ".crc";
-const READ_BLOCKS: usize = 256;
+const TABLE_NAME_SUFFIX: &str = ".crc";
+const BLOCKS_PER_READ: usize = 256;
 
 /// The name of a data file's table.
 pub fn name_of(data: &str) -> String {
-    format!("{data}{END}")
+    format!("{data}{TABLE_NAME_SUFFIX}")
 }
 
 /// Whether `name` is the file name of a checksum table, finished or still being written.
@@ -64,7 +64,7 @@ pub struct BadBlocks {
     pub offsets: Vec<u64>,
 }
 
-const LISTED_MAX: usize = 20;
+const PRINTED_OFFSETS_MAX: usize = 20;
 
 impl fmt::Display for BadBlocks {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -75,22 +75,23 @@ impl fmt::Display for BadBlocks {
             "{count} blocks of 4 KiB, according to the table of generation {generation} with base {base_hash}"
         )?;
         write!(out, ", which covers the bytes below {}", self.known_to)?;
-        for offset in self.offsets.iter().take(LISTED_MAX) {
+        for offset in self.offsets.iter().take(PRINTED_OFFSETS_MAX) {
             write!(out, " {offset}")?;
         }
-        if count > LISTED_MAX { write!(out, " and more") } else { Ok(()) }
+        if count > PRINTED_OFFSETS_MAX { write!(out, " and more") } else { Ok(()) }
     }
 }
 
 /// A table as read from the disk.
 pub(super) struct SavedChecksumTable {
-    pub of: DataFileIdentity,
+    pub file_identity: DataFileIdentity,
     /// Checksums by block; None: the chunk is damaged.
     sums: Vec<Option<u32>>,
 }
 
 fn encode(of: DataFileIdentity, sums: &[u32]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEAD + 4 * sums.len() + 4 * sums.len().div_ceil(CHUNK));
+    let mut bytes =
+        Vec::with_capacity(HEADER_BYTES + 4 * sums.len() + 4 * sums.len().div_ceil(CHUNK));
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&of.generation.0.to_be_bytes());
     bytes.extend_from_slice(&of.base_hash.0);
@@ -99,19 +100,19 @@ fn encode(of: DataFileIdentity, sums: &[u32]) -> Vec<u8> {
     for (number, chunk) in (0_u64..).zip(sums.chunks(CHUNK)) {
         let begin = bytes.len();
         bytes.extend(chunk.iter().flat_map(|sum| sum.to_be_bytes()));
-        let sum = chunk_sum(number, &bytes[begin..]);
+        let sum = chunk_checksum(number, &bytes[begin..]);
         bytes.extend_from_slice(&sum.to_be_bytes());
     }
     bytes
 }
 
-fn chunk_sum(number: u64, sums: &[u8]) -> u32 {
+fn chunk_checksum(number: u64, sums: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&number.to_be_bytes()), sums)
 }
 
 /// Parses a table. None if the bytes are not a table, or if its header is damaged.
 fn decode(bytes: &[u8]) -> Option<SavedChecksumTable> {
-    let (head, rest) = bytes.split_at_checked(HEAD)?;
+    let (head, rest) = bytes.split_at_checked(HEADER_BYTES)?;
     let fields = crc::strip_checksum(head)?.strip_prefix(MAGIC)?;
     let generation = Generation(u64::from_be_bytes(fields[..8].try_into().ok()?));
     let base_hash = Chain(fields[8..28].try_into().ok()?);
@@ -125,11 +126,11 @@ fn decode(bytes: &[u8]) -> Option<SavedChecksumTable> {
         let (known, sum) = chunk.split_at(chunk.len().saturating_sub(4));
         let sum: Option<[u8; 4]> = sum.try_into().ok();
         let is_sound = known.len() == 4 * chunk_blocks
-            && sum.is_some_and(|sum| u32::from_be_bytes(sum) == chunk_sum(number, known));
+            && sum.is_some_and(|sum| u32::from_be_bytes(sum) == chunk_checksum(number, known));
         let (known, _) = known.as_chunks::<4>();
         sums.extend((0..chunk_blocks).map(|nth| is_sound.then(|| u32::from_be_bytes(known[nth]))));
     }
-    Some(SavedChecksumTable { of: DataFileIdentity { generation, base_hash }, sums })
+    Some(SavedChecksumTable { file_identity: DataFileIdentity { generation, base_hash }, sums })
 }
 
 /// Writes the table of a data file. When it returns, content and name are durable.
@@ -162,12 +163,12 @@ impl SavedChecksumTable {
     }
 
     /// Compares all blocks of `file` that the table has. Unreadable blocks count as changed.
-    pub fn compare(&self, file: &dyn DiskFile) -> Result<BadBlocks, DiskError> {
+    pub fn find_changed_blocks(&self, file: &dyn DiskFile) -> Result<BadBlocks, DiskError> {
         let len = file.len()?;
         let mut offsets = Vec::new();
-        let mut bytes = vec![0; READ_BLOCKS * CHECK_BLOCK as usize];
-        for (nth, sums) in self.sums.chunks(READ_BLOCKS).enumerate() {
-            let start = (nth * READ_BLOCKS) as u64 * CHECK_BLOCK;
+        let mut bytes = vec![0; BLOCKS_PER_READ * CHECK_BLOCK as usize];
+        for (nth, sums) in self.sums.chunks(BLOCKS_PER_READ).enumerate() {
+            let start = (nth * BLOCKS_PER_READ) as u64 * CHECK_BLOCK;
             let present_len =
                 len.saturating_sub(start).min(sums.len() as u64 * CHECK_BLOCK) as usize;
             let is_read = file.read_unchecked(start, &mut bytes[..present_len]).is_ok();
@@ -182,7 +183,7 @@ impl SavedChecksumTable {
             }
         }
         let known_to = self.sums.len() as u64 * CHECK_BLOCK;
-        Ok(BadBlocks { of: self.of, known_to, offsets })
+        Ok(BadBlocks { of: self.file_identity, known_to, offsets })
     }
 }
 
@@ -208,20 +209,20 @@ mod tests {
         let saved = || read(&disk, "g00000007.durus").unwrap().unwrap();
         let known_to = content.len() as u64;
         let bad = |offsets: &[u64]| BadBlocks { of: OF, known_to, offsets: offsets.to_vec() };
-        assert_eq!(saved().compare(&*file).unwrap(), bad(&[]));
+        assert_eq!(saved().find_changed_blocks(&*file).unwrap(), bad(&[]));
         for block in [5, 1024, 2499] {
             file.write_at(block * CHECK_BLOCK + 9, b"rot").unwrap();
         }
         let rotten = [5 * CHECK_BLOCK, 1024 * CHECK_BLOCK, 2499 * CHECK_BLOCK];
-        assert_eq!(saved().compare(&*file).unwrap(), bad(&rotten));
+        assert_eq!(saved().find_changed_blocks(&*file).unwrap(), bad(&rotten));
         // The blocks of a damaged chunk are not compared.
         let table = disk.open("g00000007.durus.crc").unwrap();
-        table.write_at(HEAD as u64 + 4 * CHUNK as u64 + 4 + 40, b"rot").unwrap();
-        assert_eq!(saved().compare(&*file).unwrap(), bad(&[rotten[0], rotten[2]]));
-        table.truncate(HEAD as u64 + 4 * CHUNK as u64 + 4).unwrap();
-        assert_eq!(saved().compare(&*file).unwrap().offsets, [rotten[0]]);
+        table.write_at(HEADER_BYTES as u64 + 4 * CHUNK as u64 + 4 + 40, b"rot").unwrap();
+        assert_eq!(saved().find_changed_blocks(&*file).unwrap(), bad(&[rotten[0], rotten[2]]));
+        table.truncate(HEADER_BYTES as u64 + 4 * CHUNK as u64 + 4).unwrap();
+        assert_eq!(saved().find_changed_blocks(&*file).unwrap().offsets, [rotten[0]]);
         file.truncate(3 * CHECK_BLOCK + 1).unwrap();
-        let missing = saved().compare(&*file).unwrap().offsets;
+        let missing = saved().find_changed_blocks(&*file).unwrap().offsets;
         assert_eq!(missing.first(), Some(&(3 * CHECK_BLOCK)));
         table.write_at(20, b"!").unwrap();
         assert!(read(&disk, "g00000007.durus").unwrap().is_none(), "the head is damaged");

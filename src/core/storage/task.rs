@@ -16,7 +16,7 @@ use super::loss::{self, LossBound};
 use super::{Disk, DiskError, DiskFile, disk_space, file_check, promise, reserve, synced, whole};
 use crate::types::{Epoch, Generation};
 
-const WRITE_BYTES_MAX: usize = 1 << 20;
+const JOINED_WRITE_BYTES_MAX: usize = 1 << 20;
 /// An append of at most this many bytes, such as an epoch start, may use up the reserve. A longer one must leave half
 /// of the part for elections.
 pub(crate) const SHORT_APPEND_BYTES: usize = 256;
@@ -146,13 +146,13 @@ pub fn perform(
 /// write after a failed one would leave a gap.
 #[derive(Default)]
 pub struct DiskTaskExecutor {
-    broken: Option<String>,
+    first_failure: Option<String>,
 }
 
 impl DiskTaskExecutor {
     /// Whether a task has failed.
     pub fn is_broken(&self) -> bool {
-        self.broken.is_some()
+        self.first_failure.is_some()
     }
 
     /// Executes the tasks in order. Returns one result for each, with its number.
@@ -163,47 +163,49 @@ impl DiskTaskExecutor {
     ) -> Vec<(u64, Result<DiskTaskResult, DiskError>)> {
         let mut results = Vec::with_capacity(tasks.len());
         let mut written: Vec<(u64, Arc<dyn DiskFile>)> = Vec::new();
-        let broken = &mut self.broken;
+        let broken = &mut self.first_failure;
         let mut tasks = tasks.into_iter().peekable();
         while let Some((number, task)) = tasks.next() {
             if let Some(why) = &broken {
-                results.push((number, Err(not_tried(why))));
+                results.push((number, Err(skipped_after_failure_error(why))));
                 continue;
             }
             if let DiskTask::Append { file, offset, bytes } = task {
                 let (numbers, bytes) = join((number, bytes), &file, offset, &mut tasks);
-                match append(disk, &*file, offset, &bytes) {
+                match write_append_using_reserve(disk, &*file, offset, &bytes) {
                     Ok(()) => written.extend(numbers.iter().map(|number| (*number, file.clone()))),
                     Err(error) => {
                         let why = error.to_string();
                         *broken = Some(why.clone());
-                        sync_written(&mut written, &mut results, broken);
+                        sync_appended_files(&mut written, &mut results, broken);
                         results.push((number, Err(error)));
                         let others = numbers[1..].iter();
-                        results.extend(others.map(|number| (*number, Err(not_tried(&why)))));
+                        results.extend(
+                            others.map(|number| (*number, Err(skipped_after_failure_error(&why)))),
+                        );
                     }
                 }
                 continue;
             }
-            sync_written(&mut written, &mut results, broken);
+            sync_appended_files(&mut written, &mut results, broken);
             let result = match &broken {
-                Some(why) => Err(not_tried(why)),
-                None => perform_one(disk, task),
+                Some(why) => Err(skipped_after_failure_error(why)),
+                None => perform_non_append_task(disk, task),
             };
-            let result = result.map_err(|error| disk_space::missed(disk, error, 0));
+            let result = result.map_err(|error| disk_space::note_if_full(disk, error, 0));
             if let Err(error) = &result {
                 broken.get_or_insert_with(|| error.to_string());
             }
             results.push((number, result));
         }
-        sync_written(&mut written, &mut results, broken);
+        sync_appended_files(&mut written, &mut results, broken);
         results
     }
 }
 
 /// Writes the bytes of an append. If they do not fit into a directory with a reserve, the written part is removed
 /// again, and the error is not `NoSpace`: the next process need not wait, since it sees that the disk is full.
-fn append(
+fn write_append_using_reserve(
     disk: &dyn Disk,
     file: &dyn DiskFile,
     offset: u64,
@@ -211,18 +213,19 @@ fn append(
 ) -> Result<(), DiskError> {
     let kept_bytes =
         if bytes.len() <= SHORT_APPEND_BYTES { 0 } else { reserve::ELECTION_BYTES / 2 };
-    let Err(error) = reserve::spend_down_to(disk, kept_bytes, || file.write_at(offset, bytes))
+    let Err(error) =
+        reserve::retry_with_reserve_down_to(disk, kept_bytes, || file.write_at(offset, bytes))
     else {
         return Ok(());
     };
     // The free space does not show that a quota is used up.
     let is_visible = error.is_no_space()
-        && reserve::bytes(disk) > 0
+        && reserve::reserved_bytes(disk) > 0
         && disk.free_bytes().is_ok_and(|free_bytes| free_bytes < bytes.len() as u64);
     if is_visible && file.truncate(offset).is_ok() {
         return Err(error);
     }
-    Err(disk_space::missed(disk, error, bytes.len() as u64))
+    Err(disk_space::note_if_full(disk, error, bytes.len() as u64))
 }
 
 /// Joins consecutive appends to one file, so that they are written at once. Returns their numbers and all bytes.
@@ -240,7 +243,7 @@ fn join(
         DiskTask::Append { file: other, offset: at, bytes } => {
             Arc::ptr_eq(file, other)
                 && *at == offset + len as u64
-                && len + bytes.len() <= WRITE_BYTES_MAX
+                && len + bytes.len() <= JOINED_WRITE_BYTES_MAX
         }
         _ => false,
     };
@@ -257,7 +260,7 @@ fn join(
 }
 
 /// Syncs each written file once, and then reports the appends as done.
-fn sync_written(
+fn sync_appended_files(
     written: &mut Vec<(u64, Arc<dyn DiskFile>)>,
     results: &mut Vec<(u64, Result<DiskTaskResult, DiskError>)>,
     broken: &mut Option<String>,
@@ -275,60 +278,60 @@ fn sync_written(
             None => Ok(DiskTaskResult::Nothing),
             Some(why) => {
                 broken.get_or_insert_with(|| why.clone());
-                Err(not_tried(why))
+                Err(skipped_after_failure_error(why))
             }
         };
         results.push((number, result));
     }
 }
 
-fn not_tried(why: &str) -> DiskError {
+fn skipped_after_failure_error(why: &str) -> DiskError {
     DiskError::Io {
-        verb: super::SYNC_NOT_TRIED,
+        verb: super::VERB_SKIPPED_AFTER_FAILURE,
         name: "data file".into(),
         source: std::io::Error::other(why.to_string()),
     }
 }
 
-fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskError> {
+fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskError> {
     match task {
         DiskTask::Append { .. } => unreachable!("appends are handled by the caller"),
-        DiskTask::Promise { epoch } => whole::while_removed(|| promise::write(disk, epoch))?,
+        DiskTask::Promise { epoch } => whole::retry_if_removed(|| promise::write(disk, epoch))?,
         DiskTask::NoteSynced { generation, offset } => {
-            whole::while_removed(|| synced::write(disk, generation, offset))?;
+            whole::retry_if_removed(|| synced::write(disk, generation, offset))?;
         }
-        DiskTask::NoteLoss(loss) => whole::while_removed(|| loss::write(disk, loss))?,
+        DiskTask::NoteLoss(loss) => whole::retry_if_removed(|| loss::write(disk, loss))?,
         DiskTask::CutBack { file, offset, keep_as, header } => {
             let cut_bytes = file.len()?.saturating_sub(offset);
-            let cut = || cut_back(disk, &*file, offset, &keep_as, &header);
-            reserve::spend(disk, || whole::while_removed(cut))
-                .map_err(|error| disk_space::missed(disk, error, cut_bytes))?;
+            let cut = || save_tail_and_truncate(disk, &*file, offset, &keep_as, &header);
+            reserve::retry_with_reserve(disk, || whole::retry_if_removed(cut))
+                .map_err(|error| disk_space::note_if_full(disk, error, cut_bytes))?;
         }
         DiskTask::Mend(work) => {
-            return block_repair::perform(disk, &work).map(DiskTaskResult::Mended);
+            return block_repair::repair_blocks(disk, &work).map(DiskTaskResult::Mended);
         }
         DiskTask::LookAtNames(expected) => {
-            return Ok(DiskTaskResult::Looked(file_check::look(disk, &expected)));
+            return Ok(DiskTaskResult::Looked(file_check::restore_missing_files(disk, &expected)));
         }
         DiskTask::Flip { target } => {
             if mutant!(FlipInTwoSteps) {
                 disk.remove(CURRENT)?;
                 disk.sync_dir()?;
             }
-            whole::while_removed(|| {
-                reserve::spend(disk, || disk.set_link(CURRENT, &target))?;
+            whole::retry_if_removed(|| {
+                reserve::retry_with_reserve(disk, || disk.set_link(CURRENT, &target))?;
                 if !mutant!(FlipNotDurable) { disk.sync_dir() } else { Ok(()) }
             })?;
         }
         DiskTask::Create { name } => {
             let create = || {
-                let file = reserve::spend(disk, || disk.create(&name))?;
+                let file = reserve::retry_with_reserve(disk, || disk.create(&name))?;
                 disk.sync_dir().map(|()| file)
             };
-            return whole::while_removed(create).map(DiskTaskResult::Created);
+            return whole::retry_if_removed(create).map(DiskTaskResult::Created);
         }
         DiskTask::Rename { from, to } => {
-            reserve::spend(disk, || disk.rename(&from, &to))?;
+            reserve::retry_with_reserve(disk, || disk.rename(&from, &to))?;
             disk.sync_dir()?;
         }
         DiskTask::Remove { names } => {
@@ -347,7 +350,7 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskEr
 
 /// Cuts the file after the cut bytes are saved durably. After a crash in between the file is unchanged, and the cut is
 /// decided again.
-fn cut_back(
+fn save_tail_and_truncate(
     disk: &dyn Disk,
     file: &dyn DiskFile,
     offset: u64,
@@ -441,7 +444,7 @@ mod tests {
             offset,
             bytes: Bytes::from_static(bytes),
         };
-        static LARGE: [u8; WRITE_BYTES_MAX] = [b'l'; WRITE_BYTES_MAX];
+        static LARGE: [u8; JOINED_WRITE_BYTES_MAX] = [b'l'; JOINED_WRITE_BYTES_MAX];
         let tasks = [
             append(&one, 0, b"12"),
             append(&one, 2, b"345"),

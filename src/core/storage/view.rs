@@ -19,7 +19,7 @@ pub trait ReadableFile: Send + Sync {
 pub struct ReadOnlyFileAdapter<V>(pub V);
 
 impl<V: ReadableFile> ReadOnlyFileAdapter<V> {
-    fn refused(&self, verb: &'static str) -> DiskError {
+    fn read_only_error(&self, verb: &'static str) -> DiskError {
         let source = io::Error::new(io::ErrorKind::Unsupported, "it is open for reading only");
         DiskError::Io { verb, name: self.0.name().to_owned(), source }
     }
@@ -33,7 +33,7 @@ impl<V: ReadableFile> DiskFile for ReadOnlyFileAdapter<V> {
         Ok(self.0.name() == name)
     }
     fn lead_to(&self, _: &str) -> Result<(), DiskError> {
-        Err(self.refused("replace"))
+        Err(self.read_only_error("replace"))
     }
     fn len(&self) -> Result<u64, DiskError> {
         self.0.size()
@@ -42,13 +42,13 @@ impl<V: ReadableFile> DiskFile for ReadOnlyFileAdapter<V> {
         self.0.read_at(offset, buf)
     }
     fn write_at(&self, _: u64, _: &[u8]) -> Result<(), DiskError> {
-        Err(self.refused("write"))
+        Err(self.read_only_error("write"))
     }
     fn truncate(&self, _: u64) -> Result<(), DiskError> {
-        Err(self.refused("truncate"))
+        Err(self.read_only_error("truncate"))
     }
     fn sync(&self) -> Result<(), DiskError> {
-        Err(self.refused(super::SYNC_FILE))
+        Err(self.read_only_error(super::SYNC_FILE_VERB))
     }
 }
 

@@ -6,7 +6,7 @@
 use super::{Disk, DiskError, DiskFile, reserve};
 
 /// Greatest number of attempts if files are removed in the meantime.
-const ATTEMPTS: u32 = 10;
+const WRITE_ATTEMPTS_MAX: u32 = 10;
 
 /// Reads a small file, up to `bytes_max` bytes of it; None if it does not exist.
 pub(crate) fn read_if_exists(
@@ -24,20 +24,22 @@ pub(crate) fn read_prefix(file: &dyn DiskFile, bytes_max: u64) -> Result<Vec<u8>
 
 /// Writes the file `name`. When it returns, content and name are durable.
 pub fn write(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
-    while_removed(|| {
-        put(disk, name, bytes)?;
+    retry_if_removed(|| {
+        write_temporary_and_rename(disk, name, bytes)?;
         disk.sync_dir()
     })
 }
 
 /// Like `write`, but the directory entry is durable only after the caller has called `sync_dir`.
-pub fn write_unnamed(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
-    while_removed(|| put(disk, name, bytes))
+pub fn write_without_dir_sync(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+    retry_if_removed(|| write_temporary_and_rename(disk, name, bytes))
 }
 
 /// Repeats `change` if it fails because a file that it has just created is gone. `change` must work from any state.
-pub fn while_removed<T>(mut change: impl FnMut() -> Result<T, DiskError>) -> Result<T, DiskError> {
-    for _ in 1..ATTEMPTS {
+pub fn retry_if_removed<T>(
+    mut change: impl FnMut() -> Result<T, DiskError>,
+) -> Result<T, DiskError> {
+    for _ in 1..WRITE_ATTEMPTS_MAX {
         match change() {
             Err(DiskError::Missing { .. }) => {}
             done => return done,
@@ -46,9 +48,9 @@ pub fn while_removed<T>(mut change: impl FnMut() -> Result<T, DiskError>) -> Res
     change()
 }
 
-fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+fn write_temporary_and_rename(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
     let temporary_name = format!("{name}.new");
-    reserve::spend(disk, || {
+    reserve::retry_with_reserve(disk, || {
         let file = disk.create(&temporary_name)?;
         file.write_at(0, bytes)?;
         file.sync()?;
@@ -139,7 +141,7 @@ mod tests {
                 if is_over {
                     let there = match number {
                         0 => promise::read(&*disk).unwrap() == Some(Epoch(4)),
-                        1 => synced::noted(&*disk, Generation(2)).unwrap() == 77,
+                        1 => synced::recorded_offset(&*disk, Generation(2)).unwrap() == 77,
                         2 => loss::read(&*disk, Epoch(3)).unwrap() == Some(loss),
                         _ => disk.read_link(CURRENT).unwrap().as_deref() == Some("g2"),
                     };

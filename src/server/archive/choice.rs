@@ -42,7 +42,7 @@ impl std::fmt::Display for FolderUpToPiece {
 pub struct RestoreObstacle {
     pub why: String,
     /// The number of folders, from the oldest on, to search for the newest complete state before the requested state.
-    pub folders: usize,
+    pub folder_count: usize,
 }
 
 /// A state whose objects have all been read and found sound.
@@ -50,13 +50,13 @@ pub struct RestoreObstacle {
 pub struct VerifiedState {
     pub up_to: FolderUpToPiece,
     /// None for a plain file.
-    pub last: Option<TransactionRef>,
-    pub bytes: u64,
+    pub last_tx: Option<TransactionRef>,
+    pub file_bytes: u64,
 }
 
 impl VerifiedState {
     pub fn options(&self) -> String {
-        let seq = self.last.map(|last| format!(" --at-seq {}", last.seq));
+        let seq = self.last_tx.map(|last| format!(" --at-seq {}", last.seq));
         format!("--up-to {}{}", self.up_to, seq.unwrap_or_default())
     }
 }
@@ -69,15 +69,16 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
     let folders = listing.folders.len();
     if let Some(why) = listing.tie() {
         let why = format!("{why}: choose one with --up-to FOLDER");
-        return Ok(Err(RestoreObstacle { why, folders: 0 }));
+        return Ok(Err(RestoreObstacle { why, folder_count: 0 }));
     }
     let Some(moment) = moment else {
         let newest = listing.folders.last_mut().expect("an archive has a folder");
-        newest.examine()?;
-        let fault = newest.fault().or(listing.doubt.clone());
-        return Ok(fault.map_or(Ok(folders - 1), |why| Err(RestoreObstacle { why, folders })));
+        newest.load_head_and_pieces()?;
+        let fault = newest.why_incomplete().or(listing.doubt.clone());
+        return Ok(fault
+            .map_or(Ok(folders - 1), |why| Err(RestoreObstacle { why, folder_count: folders })));
     };
-    let folders = in_effect(listing, moment)?;
+    let folders = count_folders_begun_at(listing, moment)?;
     let mut obstacle: Option<(u32, RestoreObstacle)> = None;
     // Where the folder after the present one begins, and its timeline.
     let mut first = None::<TransactionRef>;
@@ -89,38 +90,42 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
         if obstacle.as_ref().is_some_and(|(timeline, _)| *timeline != folder.name.timeline) {
             break;
         }
-        folder.examine()?;
-        let begins = folder.furthest().1.first;
+        folder.load_head_and_pieces()?;
+        let begins = folder.last_known_piece().1.first;
         if begins.is_some_and(|begins| is_before(moment, begins)) {
             first = begins;
             first_timeline = folder.name.timeline;
             continue;
         }
-        let fault = folder.fault();
+        let fault = folder.why_incomplete();
         // If the next folder begins with the next seq, this folder's last state was current until that transaction.
-        let adjoins = first.zip(folder.summary().last()).is_some_and(|(next, last)| {
+        let adjoins = first.zip(folder.summary().last_transaction()).is_some_and(|(next, last)| {
             next.seq == last.seq + 1 && first_timeline == folder.name.timeline && fault.is_none()
         });
-        if !folder.is_forked() && (adjoins || has(folder, moment)) {
+        if !folder.is_forked() && (adjoins || reaches_moment(folder, moment)) {
             return Ok(Ok(nth));
         }
         let is_intact = fault.is_none();
         let why = if is_last { fault.or(listing.doubt.clone()) } else { fault };
-        let why = why.unwrap_or_else(|| beyond(folder, moment, first));
-        obstacle.get_or_insert((folder.name.timeline, RestoreObstacle { why, folders: nth + 1 }));
+        let why = why.unwrap_or_else(|| explain_missing_moment(folder, moment, first));
+        obstacle
+            .get_or_insert((folder.name.timeline, RestoreObstacle { why, folder_count: nth + 1 }));
         if begins.is_some() && is_intact {
             break;
         }
     }
     Ok(Err(obstacle.map(|(_, obstacle)| obstacle).unwrap_or_else(|| {
         let first = words::point(first.unwrap_or_default());
-        RestoreObstacle { why: format!("the oldest available state is {first}"), folders: 0 }
+        RestoreObstacle { why: format!("the oldest available state is {first}"), folder_count: 0 }
     })))
 }
 
 /// The number of folders, from the oldest on, whose timelines had begun at `moment`. Until a rollback, the database
 /// still had the commits that the rollback discarded.
-fn in_effect(listing: &mut ArchiveListing, moment: Moment) -> Result<usize, SourceError> {
+fn count_folders_begun_at(
+    listing: &mut ArchiveListing,
+    moment: Moment,
+) -> Result<usize, SourceError> {
     let Moment::Time(time_us) = moment else { return Ok(listing.folders.len()) };
     let mut folders = listing.folders.len();
     for nth in (1..folders).rev() {
@@ -129,9 +134,9 @@ fn in_effect(listing: &mut ArchiveListing, moment: Moment) -> Result<usize, Sour
         if timeline == later[0].name.timeline {
             continue;
         }
-        earlier[nth - 1].examine()?;
-        let last = earlier[nth - 1].furthest().1.last();
-        let since_us = earlier[nth - 1].read_next()?.ok().and_then(|next| next.since_us);
+        earlier[nth - 1].load_head_and_pieces()?;
+        let last = earlier[nth - 1].last_known_piece().1.last_transaction();
+        let since_us = earlier[nth - 1].read_next_link()?.ok().and_then(|next| next.since_us);
         if since_us.or(last.map(|last| last.time_us + 1)).is_none_or(|since_us| since_us <= time_us)
         {
             break;
@@ -139,8 +144,8 @@ fn in_effect(listing: &mut ArchiveListing, moment: Moment) -> Result<usize, Sour
         // The old folders of that timeline may be removed, while the new one still begins with their transactions.
         let oldest = earlier.iter_mut().find(|folder| folder.name.timeline == timeline);
         let oldest = oldest.expect("the timeline has a folder");
-        oldest.examine()?;
-        if !oldest.furthest().1.first.is_some_and(|first| is_before(moment, first)) {
+        oldest.load_head_and_pieces()?;
+        if !oldest.last_known_piece().1.first.is_some_and(|first| is_before(moment, first)) {
             folders = nth;
         }
     }
@@ -155,20 +160,20 @@ fn is_before(moment: Moment, point: TransactionRef) -> bool {
 }
 
 /// Whether the available part of the folder's file reaches `moment`.
-fn has(folder: &Folder, moment: Moment) -> bool {
+fn reaches_moment(folder: &Folder, moment: Moment) -> bool {
     let summary = folder.summary();
     // Ignore a time in the future, which a writer with a fast clock has recorded.
     let current_us = summary.current_us.filter(|current_us| *current_us <= wall_us() + FUTURE_US);
-    summary.last().is_some_and(|last| match moment {
+    summary.last_transaction().is_some_and(|last| match moment {
         Moment::Seq(seq) => seq.0 <= last.seq,
         Moment::Time(time_us) => time_us <= last.time_us.max(current_us.unwrap_or(0)),
     })
 }
 
 /// Explains why an intact folder that begins before `moment` does not have it. `next` is where the next folder begins.
-fn beyond(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> String {
+fn explain_missing_moment(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> String {
     let summary = folder.summary();
-    let Some(last) = summary.last() else {
+    let Some(last) = summary.last_transaction() else {
         return "for that point the archive has only a plain Durus file, which contains neither seqs nor times"
             .into();
     };
@@ -176,8 +181,9 @@ fn beyond(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> Stri
         Moment::Seq(seq) => (format!("seq {seq}"), String::new()),
         Moment::Time(time_us) => {
             let current = summary.current_us.filter(|current_us| *current_us > last.time_us);
-            let until = current.map(|us| format!(", which was current at {}", words::time(us)));
-            (format!("the state at {}", words::time(time_us)), until.unwrap_or_default())
+            let until =
+                current.map(|us| format!(", which was current at {}", words::format_time(us)));
+            (format!("the state at {}", words::format_time(time_us)), until.unwrap_or_default())
         }
     };
     let last = words::point(last);
@@ -189,24 +195,26 @@ fn beyond(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> Stri
 }
 
 /// The newest complete and intact state in these folders. Reads all of its objects.
-pub fn newest_whole(folders: &mut [Folder]) -> Result<Option<VerifiedState>, ReplicaError> {
+pub fn newest_verified_state(
+    folders: &mut [Folder],
+) -> Result<Option<VerifiedState>, ReplicaError> {
     let mut best: Option<(u32, VerifiedState)> = None;
     for folder in folders.iter_mut().rev() {
         // The file before a pack may go further than the remains of the file after it.
         if let Some((timeline, whole)) = &best {
-            folder.examine()?;
-            let goes_further = seq_of(folder.summary().last()) > seq_of(whole.last);
-            if *timeline != folder.name.timeline || whole.last.is_none() || !goes_further {
+            folder.load_head_and_pieces()?;
+            let goes_further = seq_of(folder.summary().last_transaction()) > seq_of(whole.last_tx);
+            if *timeline != folder.name.timeline || whole.last_tx.is_none() || !goes_further {
                 break;
             }
         }
-        folder.examine()?;
-        folder.check_row()?;
-        let Some(whole) = whole_part(folder) else { continue };
-        if best.as_ref().is_none_or(|(_, best)| seq_of(whole.last) > seq_of(best.last)) {
+        folder.load_head_and_pieces()?;
+        folder.verify_all_pieces()?;
+        let Some(whole) = restorable_state(folder) else { continue };
+        if best.as_ref().is_none_or(|(_, best)| seq_of(whole.last_tx) > seq_of(best.last_tx)) {
             best = Some((folder.name.timeline, whole));
         }
-        if folder.fault().is_none() {
+        if folder.why_incomplete().is_none() {
             break;
         }
     }
@@ -218,14 +226,16 @@ fn seq_of(point: Option<TransactionRef>) -> Option<u64> {
 }
 
 /// The state at the end of the folder's row of pieces; None if the row ends before the seal, which verifies the base.
-pub fn whole_part(folder: &Folder) -> Option<VerifiedState> {
+pub fn restorable_state(folder: &Folder) -> Option<VerifiedState> {
     let summary = folder.summary();
     let state = summary.state.as_ref()?;
     if folder.name.base.generation.is_some() && state.chained.is_none() {
         return None;
     }
-    let up_to =
-        FolderUpToPiece { folder: folder.name.clone(), piece: folder.row().last().copied() };
-    let last = if state.foreign.is_none() { summary.last() } else { None };
-    Some(VerifiedState { up_to, last, bytes: state.end })
+    let up_to = FolderUpToPiece {
+        folder: folder.name.clone(),
+        piece: folder.file_pieces().last().copied(),
+    };
+    let last_tx = if state.foreign.is_none() { summary.last_transaction() } else { None };
+    Some(VerifiedState { up_to, last_tx, file_bytes: state.end })
 }

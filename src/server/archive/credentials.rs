@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 
-const NEEDED: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-const OPTIONAL: &str = "AWS_SESSION_TOKEN";
+const REQUIRED_KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const OPTIONAL_KEY: &str = "AWS_SESSION_TOKEN";
 
 /// Reads the keys of a profile, indexed by the names of the corresponding environment variables.
-pub(super) fn read(path: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
-    parse(&std::fs::read_to_string(path).map_err(|error| error.to_string())?, profile)
+pub(super) fn read_profile_keys(
+    path: &str,
+    profile: &str,
+) -> Result<BTreeMap<String, String>, String> {
+    parse_profile_keys(&std::fs::read_to_string(path).map_err(|error| error.to_string())?, profile)
 }
 
-fn parse(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
+fn parse_profile_keys(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
     let mut keys = BTreeMap::new();
     let mut section = "default";
     for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
@@ -24,8 +27,10 @@ fn parse(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> 
             keys.insert(name.trim().to_ascii_uppercase(), value.to_owned());
         }
     }
-    keys.retain(|name, value| (NEEDED.contains(&&**name) || name == OPTIONAL) && !value.is_empty());
-    match NEEDED.iter().find(|name| !keys.contains_key(**name)) {
+    keys.retain(|name, value| {
+        (REQUIRED_KEYS.contains(&&**name) || name == OPTIONAL_KEY) && !value.is_empty()
+    });
+    match REQUIRED_KEYS.iter().find(|name| !keys.contains_key(**name)) {
         Some(name) => Err(format!("[{profile}] has no {}", name.to_ascii_lowercase())),
         None => Ok(keys),
     }
@@ -43,7 +48,13 @@ mod tests {
                     AWS_SECRET_ACCESS_KEY=\"b=/+\"\r\n\
                     [other]\r\n\
                     aws_access_key_id = secret\r\n";
-        assert_eq!(Vec::from_iter(parse(text, "default").unwrap().into_values()), ["a", "b=/+"]);
-        assert_eq!(parse(text, "other").unwrap_err(), "[other] has no aws_secret_access_key");
+        assert_eq!(
+            Vec::from_iter(parse_profile_keys(text, "default").unwrap().into_values()),
+            ["a", "b=/+"]
+        );
+        assert_eq!(
+            parse_profile_keys(text, "other").unwrap_err(),
+            "[other] has no aws_secret_access_key"
+        );
     }
 }

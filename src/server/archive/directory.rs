@@ -13,25 +13,29 @@ use super::encoding::ArchiveEncryptionKeys;
 use super::names::FolderName;
 use super::store::Store;
 
-const UNFINISHED: &str = ".part";
+const UNFINISHED_SUFFIX: &str = ".part";
 /// An unfinished object that has not grown for this long was left by a writer that has died.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 pub struct DirectoryStore {
     root: PathBuf,
-    tidies: bool,
-    keys: ArchiveEncryptionKeys,
+    removes_abandoned_parts: bool,
+    encryption_keys: ArchiveEncryptionKeys,
 }
 
 impl DirectoryStore {
     /// If `tidies` is set, a listing also removes abandoned unfinished objects.
-    pub fn new(root: PathBuf, tidies: bool, keys: ArchiveEncryptionKeys) -> DirectoryStore {
-        DirectoryStore { root, tidies, keys }
+    pub fn new(
+        root: PathBuf,
+        removes_abandoned_parts: bool,
+        encryption_keys: ArchiveEncryptionKeys,
+    ) -> DirectoryStore {
+        DirectoryStore { root, removes_abandoned_parts, encryption_keys }
     }
 
-    fn tidy(&self, path: &Path) {
+    fn remove_if_abandoned(&self, path: &Path) {
         let age = fs::metadata(path).and_then(|meta| meta.modified()).map(|time| time.elapsed());
-        if self.tidies && matches!(age, Ok(Ok(age)) if age > ABANDONED_AFTER) {
+        if self.removes_abandoned_parts && matches!(age, Ok(Ok(age)) if age > ABANDONED_AFTER) {
             // The next listing tries again.
             let _ = fs::remove_file(path);
         }
@@ -44,7 +48,7 @@ impl DirectoryStore {
                 sync_dir(parent(dir))?;
             }
         }
-        let part = folder.join(format!(".{:016x}{UNFINISHED}", fastrand::u64(..)));
+        let part = folder.join(format!(".{:016x}{UNFINISHED_SUFFIX}", fastrand::u64(..)));
         let mut file = create_file(&part)?;
         let written = file
             .write_all(bytes)
@@ -59,16 +63,16 @@ impl DirectoryStore {
 }
 
 /// The names in a directory; none if it is missing.
-fn names_in(dir: &Path) -> Result<Vec<String>, SourceError> {
+fn list_dir_names(dir: &Path) -> Result<Vec<String>, SourceError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(failed("list", dir))?,
+        entries => entries.map_err(to_source_error("list", dir))?,
     };
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-    names.collect::<io::Result<_>>().map_err(failed("list", dir))
+    names.collect::<io::Result<_>>().map_err(to_source_error("list", dir))
 }
 
-fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> SourceError {
+fn to_source_error(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> SourceError {
     let what = format!("cannot {verb} {}", path.display());
     move |error| match error.kind() {
         ErrorKind::PermissionDenied => {
@@ -87,19 +91,19 @@ impl Store for DirectoryStore {
     ) -> Result<(), SourceError> {
         let mut folders = match folder {
             Some(folder) => vec![folder.to_owned()],
-            None => names_in(&self.root)?,
+            None => list_dir_names(&self.root)?,
         };
         // Other directories, such as lost+found, may not even be readable.
-        folders.retain(|name| FolderName::is_ours(name));
+        folders.retain(|name| FolderName::is_archive_folder(name));
         for folder in folders {
             let dir = self.root.join(&folder);
             // Only the root must be a directory. A file that is named like a folder is ignored.
             if dir.is_file() {
                 continue;
             }
-            for name in names_in(&dir)? {
-                if name.starts_with('.') && name.ends_with(UNFINISHED) {
-                    self.tidy(&dir.join(name));
+            for name in list_dir_names(&dir)? {
+                if name.starts_with('.') && name.ends_with(UNFINISHED_SUFFIX) {
+                    self.remove_if_abandoned(&dir.join(name));
                 } else {
                     found(&folder, &name);
                 }
@@ -112,15 +116,15 @@ impl Store for DirectoryStore {
         let path = self.root.join(folder).join(name);
         match fs::read(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => Ok(Some(read.map_err(failed("read", &path))?.into())),
+            read => Ok(Some(read.map_err(to_source_error("read", &path))?.into())),
         }
     }
 
-    fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
+    fn is_readable(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
         let path = self.root.join(folder).join(name);
         match fs::File::open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-            opened => opened.map(|_| true).map_err(failed("read", &path)),
+            opened => opened.map(|_| true).map_err(to_source_error("read", &path)),
         }
     }
 
@@ -128,7 +132,7 @@ impl Store for DirectoryStore {
         let folder = self.root.join(folder);
         match fs::remove_file(folder.join(name)) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(failed("remove from", &folder)(error))
+                Err(to_source_error("remove from", &folder)(error))
             }
             _ => {
                 // This fails harmlessly until the folder is empty.
@@ -138,13 +142,13 @@ impl Store for DirectoryStore {
         }
     }
 
-    fn keys(&self) -> &ArchiveEncryptionKeys {
-        &self.keys
+    fn encryption_keys(&self) -> &ArchiveEncryptionKeys {
+        &self.encryption_keys
     }
 
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {
         let folder = self.root.join(folder);
-        self.write(&folder, name, &bytes).map_err(failed("write to", &folder))
+        self.write(&folder, name, &bytes).map_err(to_source_error("write to", &folder))
     }
 }
 

@@ -12,14 +12,14 @@ use packmaster_core::replica::SourceError;
 
 use super::object::ObjectError;
 
-pub const AS_IT_IS: &str = "identity";
-pub const NEEDS_IDENTITY: &str =
+pub const PLAIN_ENCODING: &str = "identity";
+pub const NEEDS_IDENTITY_MESSAGE: &str =
     "it is encrypted: name the file that has the secret key with --identity FILE";
-const COMPRESSED: &str = "zstd";
-const ENCRYPTED: &str = "zstd+age";
+const COMPRESSED_ENCODING: &str = "zstd";
+const ENCRYPTED_ENCODING: &str = "zstd+age";
 /// The fastest of the ordinary levels, since a writer may share its processors with a node.
-const LEVEL: i32 = 1;
-const IDENTITY_BEGINS: &str = "AGE-SECRET-KEY-";
+const ZSTD_LEVEL: i32 = 1;
+const SECRET_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
 const IDENTITY_FILE_BYTES_MAX: u64 = 1 << 20;
 
 type Recipient = Box<dyn age::Recipient + Send + Sync>;
@@ -30,7 +30,7 @@ type Identity = Box<dyn age::Identity + Send + Sync>;
 pub struct ArchiveEncryptionKeys {
     pub(super) recipients: Vec<Recipient>,
     /// The name of each recipient (see `key_names`), sorted.
-    pub(super) names: Vec<String>,
+    pub(super) recipient_names: Vec<String>,
     pub(super) identities: Vec<Identity>,
 }
 
@@ -48,16 +48,18 @@ pub(super) fn key_names(list: &str) -> Vec<String> {
         (Some(head), Some(tail)) if key.len() > 100 => format!("{head}...{tail}"),
         _ => key.to_owned(),
     };
-    Vec::from_iter(BTreeSet::from_iter(keys_in(list).map(|key| name(&key.to_ascii_lowercase()))))
+    Vec::from_iter(BTreeSet::from_iter(
+        split_key_list(list).map(|key| name(&key.to_ascii_lowercase())),
+    ))
 }
 
-fn keys_in(list: &str) -> impl Iterator<Item = &str> {
+fn split_key_list(list: &str) -> impl Iterator<Item = &str> {
     list.split_terminator(',').map(|key| key.trim().trim_start_matches("# public key:").trim())
 }
 
 /// Parses a public key. No error quotes the text, since it may be a secret key.
-fn recipient(text: &str) -> Result<Recipient> {
-    if text.to_ascii_uppercase().contains(IDENTITY_BEGINS) {
+fn parse_public_key(text: &str) -> Result<Recipient> {
+    if text.to_ascii_uppercase().contains(SECRET_KEY_PREFIX) {
         bail!(
             "this is a secret key, which no writer needs: give the public one, which `age-keygen -y FILE` prints"
         );
@@ -73,7 +75,7 @@ fn recipient(text: &str) -> Result<Recipient> {
         })
 }
 
-pub(super) fn identity(text: &str) -> Result<Identity> {
+pub(super) fn parse_secret_key(text: &str) -> Result<Identity> {
     let classic = text.parse::<x25519::Identity>().map(|key| Box::new(key) as Identity);
     classic
         .or_else(|_| text.parse::<pq::Identity>().map(|key| Box::new(key) as Identity))
@@ -84,27 +86,27 @@ impl SecretKeyFileArg {
     pub fn keys(&self) -> Result<ArchiveEncryptionKeys> {
         let Some(file) = &self.identity else { return Ok(ArchiveEncryptionKeys::default()) };
         ensure!(
-            !file.to_string_lossy().contains(IDENTITY_BEGINS),
+            !file.to_string_lossy().contains(SECRET_KEY_PREFIX),
             "--identity takes the name of a file, not the key itself"
         );
         let identities =
-            identities(file).with_context(|| format!("cannot use {}", file.display()))?;
+            read_secret_keys(file).with_context(|| format!("cannot use {}", file.display()))?;
         Ok(ArchiveEncryptionKeys { identities, ..ArchiveEncryptionKeys::default() })
     }
 }
 
-fn identities(file: &Path) -> Result<Vec<Identity>> {
+fn read_secret_keys(file: &Path) -> Result<Vec<Identity>> {
     let mut bytes = Vec::new();
     std::fs::File::open(file)?.take(IDENTITY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     // Dropping zero bytes lets the file be in UTF-16 as well.
     bytes.retain(|byte| *byte != 0);
     let text = String::from_utf8_lossy(&bytes);
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
-    let keys = words.filter(|word| word.starts_with(IDENTITY_BEGINS)).map(identity);
+    let keys = words.filter(|word| word.starts_with(SECRET_KEY_PREFIX)).map(parse_secret_key);
     let keys = keys.collect::<Result<Vec<_>>>()?;
     ensure!(
         !keys.is_empty(),
-        "it has no line that begins with {IDENTITY_BEGINS}. If it has a passphrase: --identity <(age -d FILE)"
+        "it has no line that begins with {SECRET_KEY_PREFIX}. If it has a passphrase: --identity <(age -d FILE)"
     );
     Ok(keys)
 }
@@ -112,9 +114,12 @@ fn identities(file: &Path) -> Result<Vec<Identity>> {
 impl ArchiveEncryptionKeys {
     /// Creates the keys of a writer. `list` is a comma-separated list of public keys, and may be empty.
     pub fn for_recipients(list: &str) -> Result<ArchiveEncryptionKeys> {
-        let recipients = keys_in(list).map(recipient).collect::<Result<_>>()?;
-        let keys =
-            ArchiveEncryptionKeys { recipients, names: key_names(list), identities: Vec::new() };
+        let recipients = split_key_list(list).map(parse_public_key).collect::<Result<_>>()?;
+        let keys = ArchiveEncryptionKeys {
+            recipients,
+            recipient_names: key_names(list),
+            identities: Vec::new(),
+        };
         keys.encode(&[]).map_err(|why| {
             anyhow!("age cannot encrypt to these keys together: use only post-quantum keys (age1pq1...), or only \
                 others ({why})")
@@ -122,15 +127,15 @@ impl ArchiveEncryptionKeys {
         Ok(keys)
     }
 
-    pub fn encrypts(&self) -> bool {
+    pub fn has_recipients(&self) -> bool {
         !self.recipients.is_empty()
     }
 
     /// Compresses `bytes`, and encrypts them if there are recipients. Returns the name of the encoding and the payload.
     pub(super) fn encode(&self, bytes: &[u8]) -> io::Result<(&'static str, Vec<u8>)> {
-        let compressed = zstd::bulk::compress(bytes, LEVEL)?;
-        if !self.encrypts() {
-            return Ok((COMPRESSED, compressed));
+        let compressed = zstd::bulk::compress(bytes, ZSTD_LEVEL)?;
+        if !self.has_recipients() {
+            return Ok((COMPRESSED_ENCODING, compressed));
         }
         let recipients =
             self.recipients.iter().map(|recipient| &**recipient as &dyn age::Recipient);
@@ -138,7 +143,7 @@ impl ArchiveEncryptionKeys {
             .map_err(io::Error::other)?
             .wrap_output(Vec::new())?;
         out.write_all(&compressed)?;
-        Ok((ENCRYPTED, out.finish()?))
+        Ok((ENCRYPTED_ENCODING, out.finish()?))
     }
 
     /// Decodes a payload to `len` bytes. None if it is encrypted and there is no identity. `name` is for errors.
@@ -150,11 +155,11 @@ impl ArchiveEncryptionKeys {
         len: usize,
     ) -> Result<Option<Bytes>, ObjectError> {
         let compressed = match encoding {
-            AS_IT_IS => return Ok(Some(payload)),
-            COMPRESSED => payload,
-            ENCRYPTED if self.identities.is_empty() => return Ok(None),
-            ENCRYPTED => self.decrypt(name, &payload)?.into(),
-            _ => return Err(unknown(name, encoding)),
+            PLAIN_ENCODING => return Ok(Some(payload)),
+            COMPRESSED_ENCODING => payload,
+            ENCRYPTED_ENCODING if self.identities.is_empty() => return Ok(None),
+            ENCRYPTED_ENCODING => self.decrypt(name, &payload)?.into(),
+            _ => return Err(unknown_encoding_error(name, encoding)),
         };
         let damaged = |error| ObjectError::Damaged(format!("it cannot be decompressed ({error})"));
         Ok(Some(zstd::bulk::decompress(&compressed, len).map_err(damaged)?.into()))
@@ -176,11 +181,11 @@ impl ArchiveEncryptionKeys {
     }
 }
 
-pub(super) fn is_known(encoding: &str) -> bool {
-    [AS_IT_IS, COMPRESSED, ENCRYPTED].contains(&encoding)
+pub(super) fn is_known_encoding(encoding: &str) -> bool {
+    [PLAIN_ENCODING, COMPRESSED_ENCODING, ENCRYPTED_ENCODING].contains(&encoding)
 }
 
-pub(super) fn unknown(name: &str, encoding: &str) -> ObjectError {
+pub(super) fn unknown_encoding_error(name: &str, encoding: &str) -> ObjectError {
     let encoding = printable(encoding);
     let why =
         format!("{name} has the encoding {encoding}, which needs a later version of packmaster");

@@ -13,16 +13,16 @@ use packmaster_core::replica::SourceError;
 use packmaster_core::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use packmaster_core::storage::{DiskError, DiskFile};
 
-use super::encoding::NEEDS_IDENTITY;
+use super::encoding::NEEDS_IDENTITY_MESSAGE;
 use super::names::{FolderName, Piece};
 use super::object::{ObjectError, get_piece};
 use super::store::Store;
 
 /// Limits of what is fetched ahead: pieces, and their bytes.
-const AHEAD_MAX: usize = 64;
-const AHEAD_BYTES_MAX: u64 = 32 << 20;
+const PREFETCH_PIECES_MAX: usize = 64;
+const PREFETCH_BYTES_MAX: u64 = 32 << 20;
 /// Bytes of already read pieces that stay cached in addition to the last piece, because scans seek back a little.
-const KEPT_BYTES_MAX: u64 = 8 << 20;
+const CACHED_BYTES_MAX: u64 = 8 << 20;
 
 /// Reads the pieces of a folder as one file, with read-ahead.
 #[derive(Clone)]
@@ -32,38 +32,43 @@ pub struct Fetcher(Arc<PieceFileView>);
 struct PieceFileView {
     store: Arc<dyn Store>,
     folder: FolderName,
-    row: Arc<[Piece]>,
-    state: Mutex<ReadAheadState>,
+    file_pieces: Arc<[Piece]>,
+    read_ahead: Mutex<ReadAheadState>,
 }
 
 #[derive(Default)]
 struct ReadAheadState {
     /// Consecutive pieces that were read, and the index of the one after them.
-    kept: VecDeque<Option<Bytes>>,
-    kept_bytes: u64,
-    next: usize,
+    cached_pieces: VecDeque<Option<Bytes>>,
+    cached_bytes: u64,
+    next_piece_index: usize,
     /// The running fetches of the pieces from `next_piece_index` on.
-    ahead: VecDeque<JoinHandle<Result<Option<Bytes>, ObjectError>>>,
-    run: usize,
+    prefetch_threads: VecDeque<JoinHandle<Result<Option<Bytes>, ObjectError>>>,
+    sequential_read_count: usize,
     sound: usize,
-    bad: Option<(Piece, ObjectError)>,
+    bad_piece: Option<(Piece, ObjectError)>,
     has_failed: bool,
 }
 
 impl PieceFileView {
-    fn fetch(&self, piece: &Piece) -> Result<Option<Bytes>, ObjectError> {
+    fn fetch_piece(&self, piece: &Piece) -> Result<Option<Bytes>, ObjectError> {
         Ok(get_piece(&*self.store, &self.folder, piece)?.1)
     }
 }
 
 impl Fetcher {
     /// The pieces in `row` must cover a file from its first byte on, and may overlap.
-    pub fn new(store: Arc<dyn Store>, folder: FolderName, row: Arc<[Piece]>) -> Fetcher {
-        Fetcher(Arc::new(PieceFileView { store, folder, row, state: Mutex::default() }))
+    pub fn new(store: Arc<dyn Store>, folder: FolderName, file_pieces: Arc<[Piece]>) -> Fetcher {
+        Fetcher(Arc::new(PieceFileView {
+            store,
+            folder,
+            file_pieces,
+            read_ahead: Mutex::default(),
+        }))
     }
 
     pub fn len(&self) -> u64 {
-        self.0.row.last().map_or(0, |piece| piece.to)
+        self.0.file_pieces.last().map_or(0, |piece| piece.to)
     }
 
     pub fn as_file(&self) -> Arc<dyn DiskFile> {
@@ -71,28 +76,29 @@ impl Fetcher {
     }
 
     /// Takes the piece that has made a read fail, with its error.
-    pub fn take_bad(&self) -> Option<(Piece, ObjectError)> {
-        lock(&self.0.state).bad.take()
+    pub fn take_bad_piece(&self) -> Option<(Piece, ObjectError)> {
+        lock(&self.0.read_ahead).bad_piece.take()
     }
 
     /// Whether a piece could not be fetched.
     pub fn has_failed(&self) -> bool {
-        lock(&self.0.state).has_failed
+        lock(&self.0.read_ahead).has_failed
     }
 
-    pub fn sound(&self) -> &[Piece] {
-        &self.0.row[..lock(&self.0.state).sound]
+    pub fn verified_prefix(&self) -> &[Piece] {
+        &self.0.file_pieces[..lock(&self.0.read_ahead).sound]
     }
 
-    pub fn read(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), SourceError> {
+    pub fn read_exact_at(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), SourceError> {
         while !buf.is_empty() {
-            let nth = self.0.row.partition_point(|piece| piece.to <= offset);
-            let Some(piece) = self.0.row.get(nth) else {
+            let nth = self.0.file_pieces.partition_point(|piece| piece.to <= offset);
+            let Some(piece) = self.0.file_pieces.get(nth) else {
                 let folder = &self.0.folder;
                 return Err(SourceError::Refused(format!("{folder} ends before offset {offset}")));
             };
-            let bytes =
-                self.piece(nth)?.ok_or_else(|| SourceError::Refused(NEEDS_IDENTITY.to_owned()))?;
+            let bytes = self
+                .piece_bytes(nth)?
+                .ok_or_else(|| SourceError::Refused(NEEDS_IDENTITY_MESSAGE.to_owned()))?;
             let bytes = bytes.slice((offset - piece.from) as usize..);
             let (now, later) = buf.split_at_mut(bytes.len().min(buf.len()));
             now.copy_from_slice(&bytes[..now.len()]);
@@ -103,23 +109,27 @@ impl Fetcher {
     }
 
     /// The bytes of the piece with this index; None if it is sound, but encrypted.
-    pub fn piece(&self, nth: usize) -> Result<Option<Bytes>, SourceError> {
-        let mut state = lock(&self.0.state);
-        let first_kept = state.next - state.kept.len();
-        if (first_kept..state.next).contains(&nth) {
-            return Ok(state.kept[nth - first_kept].clone());
+    pub fn piece_bytes(&self, nth: usize) -> Result<Option<Bytes>, SourceError> {
+        let mut state = lock(&self.0.read_ahead);
+        let first_kept = state.next_piece_index - state.cached_pieces.len();
+        if (first_kept..state.next_piece_index).contains(&nth) {
+            return Ok(state.cached_pieces[nth - first_kept].clone());
         }
-        if nth != state.next {
-            *state = ReadAheadState { next: nth, sound: state.sound, ..ReadAheadState::default() };
+        if nth != state.next_piece_index {
+            *state = ReadAheadState {
+                next_piece_index: nth,
+                sound: state.sound,
+                ..ReadAheadState::default()
+            };
         }
-        if self.0.store.is_read_ahead() {
-            self.fetch_ahead(&mut state);
+        if self.0.store.should_prefetch() {
+            self.start_prefetches(&mut state);
         }
-        let fetched = match state.ahead.pop_front() {
+        let fetched = match state.prefetch_threads.pop_front() {
             Some(fetching) => {
                 fetching.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             }
-            None => self.0.fetch(&self.0.row[nth]),
+            None => self.0.fetch_piece(&self.0.file_pieces[nth]),
         };
         let bytes = match fetched {
             Ok(bytes) => bytes,
@@ -129,36 +139,38 @@ impl Fetcher {
                 if let ObjectError::Store(error) = error {
                     return Err(error);
                 }
-                let piece = self.0.row[nth];
+                let piece = self.0.file_pieces[nth];
                 let why = format!("{}/{piece} {error}", self.0.folder);
-                state.bad = Some((piece, error));
+                state.bad_piece = Some((piece, error));
                 return Err(SourceError::Refused(why));
             }
         };
-        while state.kept_bytes > KEPT_BYTES_MAX {
-            let oldest = state.next - state.kept.len();
-            state.kept.pop_front();
-            state.kept_bytes -= self.0.row[oldest].len();
+        while state.cached_bytes > CACHED_BYTES_MAX {
+            let oldest = state.next_piece_index - state.cached_pieces.len();
+            state.cached_pieces.pop_front();
+            state.cached_bytes -= self.0.file_pieces[oldest].len();
         }
-        state.kept_bytes += self.0.row[nth].len();
-        state.kept.push_back(bytes.clone());
+        state.cached_bytes += self.0.file_pieces[nth].len();
+        state.cached_pieces.push_back(bytes.clone());
         state.sound += usize::from(nth == state.sound);
-        state.next = nth + 1;
-        state.run += 1;
+        state.next_piece_index = nth + 1;
+        state.sequential_read_count += 1;
         Ok(bytes)
     }
 
-    fn fetch_ahead(&self, state: &mut ReadAheadState) {
-        let wanted = self.0.row[state.next..].iter().take((state.run + 1).min(AHEAD_MAX));
+    fn start_prefetches(&self, state: &mut ReadAheadState) {
+        let wanted = self.0.file_pieces[state.next_piece_index..]
+            .iter()
+            .take((state.sequential_read_count + 1).min(PREFETCH_PIECES_MAX));
         let mut bytes = 0;
         for (nth, piece) in wanted.copied().enumerate() {
             bytes += piece.len();
-            if nth > 0 && bytes > AHEAD_BYTES_MAX {
+            if nth > 0 && bytes > PREFETCH_BYTES_MAX {
                 return;
             }
-            if nth == state.ahead.len() {
+            if nth == state.prefetch_threads.len() {
                 let shared = self.0.clone();
-                state.ahead.push_back(spawn(move || shared.fetch(&piece)));
+                state.prefetch_threads.push_back(spawn(move || shared.fetch_piece(&piece)));
             }
         }
     }
@@ -174,7 +186,7 @@ impl ReadableFile for Fetcher {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.read(offset, buf)
+        self.read_exact_at(offset, buf)
             .map_err(|error| disk_error("read", self.name(), std::io::Error::other(error)))
     }
 }

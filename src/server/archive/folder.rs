@@ -10,7 +10,7 @@ use packmaster_core::types::Chain;
 
 use super::encoding::key_names;
 use super::fetch::Fetcher;
-use super::names::{FolderName, HEAD, NEXT, Piece};
+use super::names::{FolderName, HEAD_OBJECT, NEXT, Piece};
 use super::object::{self, FolderHead, NextFolder, ObjectError, PieceSummary, get_piece};
 use super::store::Store;
 use super::version_1;
@@ -30,21 +30,21 @@ pub struct Folder {
     store: Arc<dyn Store>,
     /// The listed pieces, without those that were found to be damaged or gone.
     pub pieces: BTreeSet<Piece>,
-    pub lists_head: bool,
+    pub has_head_object: bool,
     pub lists_next: bool,
     /// The previous folder names this one as its successor, so its first upload was completed.
-    pub is_named: bool,
+    pub is_named_by_previous: bool,
     /// The pieces that form the file from its first byte on, as far as that goes.
-    row: Arc<[Piece]>,
+    file_pieces: Arc<[Piece]>,
     /// The result of reading the head; None before `load_head_and_pieces`.
     head: Option<Result<FolderHead, ObjectError>>,
-    /// The pieces that were removed from `listed_pieces`, each with the reason, worded to follow the piece's name.
-    bad: BTreeMap<Piece, String>,
-    known_end: u64,
+    /// The pieces that were removed from `pieces`, each with the reason, worded to follow the piece's name.
+    bad_pieces: BTreeMap<Piece, String>,
+    known_end_offset: u64,
     /// A piece outside the row whose bytes contradict the row.
-    rival: Option<Piece>,
-    summary: PieceSummary,
-    sound: BTreeSet<Piece>,
+    conflicting_piece: Option<Piece>,
+    last_piece_summary: PieceSummary,
+    verified_pieces: BTreeSet<Piece>,
 }
 
 impl Folder {
@@ -53,33 +53,35 @@ impl Folder {
             name,
             store: store.clone(),
             pieces: BTreeSet::new(),
-            lists_head: false,
+            has_head_object: false,
             lists_next: false,
-            is_named: false,
-            row: Arc::new([]),
+            is_named_by_previous: false,
+            file_pieces: Arc::new([]),
             head: None,
-            bad: BTreeMap::new(),
-            known_end: 0,
-            rival: None,
-            summary: PieceSummary::default(),
-            sound: BTreeSet::new(),
+            bad_pieces: BTreeMap::new(),
+            known_end_offset: 0,
+            conflicting_piece: None,
+            last_piece_summary: PieceSummary::default(),
+            verified_pieces: BTreeSet::new(),
         }
     }
 
     /// Adds an object's name from a listing. Names that do not belong to the archive are ignored.
-    pub fn add_listed(&mut self, name: &str) {
-        self.lists_head |= name == HEAD;
+    pub fn add_listed_object(&mut self, name: &str) {
+        self.has_head_object |= name == HEAD_OBJECT;
         self.lists_next |= name == NEXT;
-        let is_ours = |piece: &Piece| piece.parent.is_none() == self.name.is_version_1();
+        let is_ours = |piece: &Piece| piece.previous_hash.is_none() == self.name.is_version_1();
         let piece = Piece::parse(name).filter(is_ours);
-        self.pieces.extend(piece.filter(|piece| !self.bad.contains_key(piece)));
+        self.pieces.extend(piece.filter(|piece| !self.bad_pieces.contains_key(piece)));
     }
 
     /// Whether the folder's first upload has not ended. The first piece and the head are uploaded last.
     pub fn is_unfinished(&self) -> bool {
         let has_first = self.pieces.first().is_some_and(|piece| piece.from == 0);
-        let was_finished =
-            self.lists_head || self.lists_next || self.is_named || self.head.is_some();
+        let was_finished = self.has_head_object
+            || self.lists_next
+            || self.is_named_by_previous
+            || self.head.is_some();
         !has_first && !was_finished && !self.name.is_version_1()
     }
 
@@ -88,18 +90,18 @@ impl Folder {
     }
 
     /// Reads the head, and finds the row. Does nothing the second time.
-    pub fn examine(&mut self) -> Result<(), SourceError> {
+    pub fn load_head_and_pieces(&mut self) -> Result<(), SourceError> {
         if self.head.is_some() {
             return Ok(());
         }
         self.head = Some(self.read_head()?);
-        self.find_row()?;
-        if self.fault().is_some() && !self.name.is_version_1() {
+        self.rebuild_file_pieces()?;
+        if self.why_incomplete().is_some() && !self.name.is_version_1() {
             // A writer may have added objects since the listing.
             let store = self.store.clone();
             let name = self.name.clone();
-            store.list(Some(name.as_str()), &mut |_, object| self.add_listed(object))?;
-            self.find_row()?;
+            store.list(Some(name.as_str()), &mut |_, object| self.add_listed_object(object))?;
+            self.rebuild_file_pieces()?;
         }
         Ok(())
     }
@@ -109,11 +111,11 @@ impl Folder {
         if self.name.is_version_1() {
             return Ok(Err(ObjectError::Missing));
         }
-        of_object(object::get(&*self.store, &self.name, HEAD))
+        split_off_store_error(object::read_header_fields(&*self.store, &self.name, HEAD_OBJECT))
     }
 
-    pub fn read_next(&self) -> Result<Result<NextFolder, ObjectError>, SourceError> {
-        of_object(object::get(&*self.store, &self.name, NEXT))
+    pub fn read_next_link(&self) -> Result<Result<NextFolder, ObjectError>, SourceError> {
+        split_off_store_error(object::read_header_fields(&*self.store, &self.name, NEXT))
     }
 
     pub fn head(&self) -> Option<&FolderHead> {
@@ -124,33 +126,33 @@ impl Folder {
         Piece::parse(&self.head()?.piece)
     }
 
-    pub fn row(&self) -> &[Piece] {
-        &self.row
+    pub fn file_pieces(&self) -> &[Piece] {
+        &self.file_pieces
     }
 
     pub fn end(&self) -> u64 {
-        self.row.last().map_or(0, |piece| piece.to)
+        self.file_pieces.last().map_or(0, |piece| piece.to)
     }
 
     pub fn summary(&self) -> &PieceSummary {
-        &self.summary
+        &self.last_piece_summary
     }
 
     /// The last piece and the summary of the whole file, even if parts of it are lost.
-    pub fn furthest(&self) -> (Option<Piece>, &PieceSummary) {
+    pub fn last_known_piece(&self) -> (Option<Piece>, &PieceSummary) {
         match (self.head_piece(), self.head()) {
             (Some(piece), Some(head)) if piece.to > self.end() => (Some(piece), &head.summary),
-            _ => (self.row.last().copied(), &self.summary),
+            _ => (self.file_pieces.last().copied(), &self.last_piece_summary),
         }
     }
 
     /// Whether any piece from the first `end` bytes of the file was listed.
-    pub fn has_part_of(&self, end: u64) -> bool {
-        self.pieces.iter().chain(self.bad.keys()).any(|piece| piece.to <= end)
+    pub fn has_piece_before(&self, end: u64) -> bool {
+        self.pieces.iter().chain(self.bad_pieces.keys()).any(|piece| piece.to <= end)
     }
 
-    pub fn encryption(&self) -> Result<FolderRecipients, SourceError> {
-        let last = self.furthest().1;
+    pub fn read_recipients(&self) -> Result<FolderRecipients, SourceError> {
+        let last = self.last_known_piece().1;
         if !last.encrypted || !last.recipients.is_empty() {
             return Ok(FolderRecipients::To(last.recipients.clone()));
         }
@@ -158,10 +160,11 @@ impl Folder {
         let set = |summary: &PieceSummary| {
             summary.settings.get(ARCHIVE_RECIPIENT).map(|list| key_names(list))
         };
-        let Some((newest, first)) = set(last).zip(self.row.first()) else {
+        let Some((newest, first)) = set(last).zip(self.file_pieces.first()) else {
             return Ok(FolderRecipients::Unknown(Vec::new()));
         };
-        let first = of_object(object::get_summary(&*self.store, &self.name, first))?;
+        let first =
+            split_off_store_error(object::read_piece_summary(&*self.store, &self.name, first))?;
         Ok(match first.ok().as_ref().and_then(set) {
             Some(oldest) if oldest == newest => FolderRecipients::To(newest),
             oldest => FolderRecipients::Unknown([oldest.unwrap_or_default(), newest].concat()),
@@ -169,37 +172,37 @@ impl Folder {
     }
 
     pub fn is_forked(&self) -> bool {
-        self.rival.is_some()
+        self.conflicting_piece.is_some()
     }
 
     /// Why the row may not be the whole file; None if it is known to be complete.
-    pub fn fault(&self) -> Option<String> {
+    pub fn why_incomplete(&self) -> Option<String> {
         let name = &self.name;
-        if let Some(rival) = &self.rival {
+        if let Some(rival) = &self.conflicting_piece {
             return Some(format!(
                 "{name} has two histories: {rival} contradicts the objects of the longer history"
             ));
         }
-        if self.end() < self.known_end || self.row.is_empty() {
-            return Some(self.gap());
+        if self.end() < self.known_end_offset || self.file_pieces.is_empty() {
+            return Some(self.describe_missing_pieces());
         }
         // A folder with a single object cannot lose a part unnoticed, so it needs no head.
-        let is_single =
-            self.pieces.len() + self.bad.len() == 1 && self.summary.current_us.is_some();
+        let is_single = self.pieces.len() + self.bad_pieces.len() == 1
+            && self.last_piece_summary.current_us.is_some();
         match &self.head {
             Some(Err(ObjectError::Missing)) if is_single || name.is_version_1() => None,
             Some(Err(why)) => Some(format!(
-                "{name}/{HEAD} {why}, so it is unknown whether later objects are lost"
+                "{name}/{HEAD_OBJECT} {why}, so it is unknown whether later objects are lost"
             )),
             _ => None,
         }
     }
 
-    fn gap(&self) -> String {
+    fn describe_missing_pieces(&self) -> String {
         let name = &self.name;
         let from = self.end();
         if let Some((piece, why)) =
-            self.bad.iter().find(|(piece, _)| piece.from <= from && from < piece.to)
+            self.bad_pieces.iter().find(|(piece, _)| piece.from <= from && from < piece.to)
         {
             return format!("{name}/{piece} {why}");
         }
@@ -211,161 +214,173 @@ impl Folder {
         else {
             return format!("the objects of {name} from offset {from} on are missing");
         };
-        let object = match next.parent {
+        let object = match next.previous_hash {
             Some(hash) => {
-                let parent = Some(self.row.last().map_or(Chain::ZERO, |last| last.hash));
-                Piece { from, to: next.from, parent, hash }.to_string()
+                let previous_hash =
+                    Some(self.file_pieces.last().map_or(Chain::ZERO, |last| last.hash));
+                Piece { from, to: next.from, previous_hash, hash }.to_string()
             }
             None => format!("{from:015}-{:015}-*", next.from),
         };
         format!("{name}/{object} is missing, or several objects that covered the same bytes")
     }
 
-    pub fn open(&self) -> Fetcher {
-        Fetcher::new(self.store.clone(), self.name.clone(), self.row.clone())
+    pub fn open_fetcher(&self) -> Fetcher {
+        Fetcher::new(self.store.clone(), self.name.clone(), self.file_pieces.clone())
     }
 
     /// Records the findings of a read that has failed with `error`. If a piece is at fault, drops it and finds a new
     /// row. Otherwise returns the error.
-    pub fn learn(&mut self, fetcher: &Fetcher, error: ReplicaError) -> Result<(), ReplicaError> {
-        self.note_sound(fetcher);
-        let (piece, why) = match (fetcher.take_bad(), &error) {
+    pub fn drop_piece_of_failed_read(
+        &mut self,
+        fetcher: &Fetcher,
+        error: ReplicaError,
+    ) -> Result<(), ReplicaError> {
+        self.record_verified_pieces(fetcher);
+        let (piece, why) = match (fetcher.take_bad_piece(), &error) {
             (Some((piece, why)), _) => (piece, why.to_string()),
             (None, ReplicaError::Shelf(ShelfError::Corrupt { name, offset, why, .. }))
                 if name.ends_with(self.name.as_str()) =>
             {
-                let piece = self.row.iter().find(|piece| piece.to > *offset).or(self.row.last());
+                let piece = self
+                    .file_pieces
+                    .iter()
+                    .find(|piece| piece.to > *offset)
+                    .or(self.file_pieces.last());
                 let Some(piece) = piece else { return Err(error) };
                 (*piece, format!("has a transaction at offset {offset} that is damaged: {why}"))
             }
             _ => return Err(error),
         };
-        self.take_out(piece, why);
-        Ok(self.find_row()?)
+        self.mark_piece_bad(piece, why);
+        Ok(self.rebuild_file_pieces()?)
     }
 
-    pub fn note_sound(&mut self, fetcher: &Fetcher) {
-        self.sound.extend(fetcher.sound());
+    pub fn record_verified_pieces(&mut self, fetcher: &Fetcher) {
+        self.verified_pieces.extend(fetcher.verified_prefix());
     }
 
-    fn take_out(&mut self, piece: Piece, why: String) {
+    fn mark_piece_bad(&mut self, piece: Piece, why: String) {
         self.pieces.remove(&piece);
-        self.bad.insert(piece, why);
+        self.bad_pieces.insert(piece, why);
     }
 
     /// Reads the pieces of the row that the head does not vouch for. Their writer may have died before it read them
     /// back.
-    pub fn check_beyond_head(&mut self) -> Result<(), ReplicaError> {
+    pub fn verify_pieces_after_head(&mut self) -> Result<(), ReplicaError> {
         if self.name.is_version_1() {
             return Ok(());
         }
         let parent = |piece: &Piece| {
             let mut earlier = self.pieces.range(..piece).rev();
-            earlier.find(|other| piece.parent == Some(other.hash)).copied()
+            earlier.find(|other| piece.previous_hash == Some(other.hash)).copied()
         };
         let vouched = match self.head_piece() {
             Some(head) if head.to > self.end() => return Ok(()),
             head => std::iter::successors(head, parent)
-                .find_map(|piece| self.row.binary_search(&piece).ok()),
+                .find_map(|piece| self.file_pieces.binary_search(&piece).ok()),
         };
-        self.check_from(vouched.map_or(0, |nth| self.row[nth].to))
+        self.verify_pieces_from(vouched.map_or(0, |nth| self.file_pieces[nth].to))
     }
 
     /// Reads each piece of the row that has not been read yet.
-    pub fn check_row(&mut self) -> Result<(), ReplicaError> {
-        self.check_from(0)
+    pub fn verify_all_pieces(&mut self) -> Result<(), ReplicaError> {
+        self.verify_pieces_from(0)
     }
 
-    fn check_from(&mut self, offset: u64) -> Result<(), ReplicaError> {
+    fn verify_pieces_from(&mut self, offset: u64) -> Result<(), ReplicaError> {
         loop {
-            let fetcher = self.open();
-            let row = self.row.clone();
+            let fetcher = self.open_fetcher();
+            let row = self.file_pieces.clone();
             let read = row.iter().enumerate().try_for_each(|(nth, piece)| {
-                if piece.to > offset && !self.sound.contains(piece) {
-                    fetcher.piece(nth)?;
-                    self.sound.insert(*piece);
+                if piece.to > offset && !self.verified_pieces.contains(piece) {
+                    fetcher.piece_bytes(nth)?;
+                    self.verified_pieces.insert(*piece);
                 }
                 Ok(())
             });
             match read {
                 Ok(()) => return Ok(()),
-                Err(error) => self.learn(&fetcher, ReplicaError::Source(error))?,
+                Err(error) => {
+                    self.drop_piece_of_failed_read(&fetcher, ReplicaError::Source(error))?
+                }
             }
         }
     }
 
     /// Forgets everything except `piece` and the pieces before it. Returns false if there is no such piece.
-    pub fn end_at(&mut self, piece: &Piece) -> Result<bool, SourceError> {
+    pub fn truncate_after_piece(&mut self, piece: &Piece) -> Result<bool, SourceError> {
         if !self.pieces.contains(piece) {
             return Ok(false);
         }
         self.pieces.retain(|other| other == piece || other.to < piece.to);
         let summary = get_piece(&*self.store, &self.name, piece).map(|(summary, _)| summary);
-        let summary = of_object(summary)?.unwrap_or_default();
+        let summary = split_off_store_error(summary)?.unwrap_or_default();
         self.head = Some(Ok(FolderHead { piece: piece.to_string(), summary }));
-        self.known_end = 0;
-        self.find_row()?;
-        self.rival = None;
+        self.known_end_offset = 0;
+        self.rebuild_file_pieces()?;
+        self.conflicting_piece = None;
         Ok(true)
     }
 
     /// Adds pieces that continue the row, and the head that names the last of them.
     pub fn extend(&mut self, pieces: &[Piece], summary: PieceSummary, head: Option<FolderHead>) {
         self.pieces.extend(pieces);
-        self.bad.clear();
-        self.row = self.row.iter().chain(pieces).copied().collect();
-        self.summary = summary;
-        self.known_end = self.end();
+        self.bad_pieces.clear();
+        self.file_pieces = self.file_pieces.iter().chain(pieces).copied().collect();
+        self.last_piece_summary = summary;
+        self.known_end_offset = self.end();
         self.head = Some(head.ok_or(ObjectError::Missing));
     }
 
-    fn find_row(&mut self) -> Result<(), SourceError> {
+    fn rebuild_file_pieces(&mut self) -> Result<(), SourceError> {
         loop {
             let (row, beside) = if self.name.is_version_1() {
-                self.known_end =
-                    self.pieces.iter().fold(self.known_end, |end, piece| end.max(piece.to));
-                (version_1::row(&self.pieces), None)
+                self.known_end_offset =
+                    self.pieces.iter().fold(self.known_end_offset, |end, piece| end.max(piece.to));
+                (version_1::covering_pieces(&self.pieces), None)
             } else {
-                linked_row(&self.pieces)
+                longest_linked_pieces(&self.pieces)
             };
-            self.row = row.into();
+            self.file_pieces = row.into();
             let named = self.head_piece().map_or(0, |piece| piece.to);
-            self.known_end = self.known_end.max(named).max(self.end());
-            let fetcher = self.open();
+            self.known_end_offset = self.known_end_offset.max(named).max(self.end());
+            let fetcher = self.open_fetcher();
             let read = self.read_summary(&fetcher).and_then(|summary| {
                 // Comparing the piece with the row needs the key, which a restore has.
                 match beside {
-                    Some(piece) if self.can_read(&summary) && !is_in(&fetcher, &piece)? => {
+                    Some(piece) if self.can_decrypt(&summary) && !is_in(&fetcher, &piece)? => {
                         Ok((summary, beside))
                     }
                     _ => Ok((summary, None)),
                 }
             });
-            match (read, fetcher.take_bad()) {
+            match (read, fetcher.take_bad_piece()) {
                 (Ok((summary, rival)), _) => {
-                    self.summary = summary;
-                    self.rival = rival;
+                    self.last_piece_summary = summary;
+                    self.conflicting_piece = rival;
                     return Ok(());
                 }
-                (Err(_), Some((piece, why))) => self.take_out(piece, why.to_string()),
+                (Err(_), Some((piece, why))) => self.mark_piece_bad(piece, why.to_string()),
                 (Err(ObjectError::Store(error)), None) => return Err(error),
                 (Err(why), None) => {
-                    let last = *self.row.last().expect("an empty row has no object to read");
-                    self.take_out(last, why.to_string());
+                    let last =
+                        *self.file_pieces.last().expect("an empty row has no object to read");
+                    self.mark_piece_bad(last, why.to_string());
                 }
             }
         }
     }
 
     /// Whether the bytes up to a piece with this summary are readable: they are not encrypted, or there is an identity.
-    pub fn can_read(&self, summary: &PieceSummary) -> bool {
-        !summary.encrypted || !self.store.keys().identities.is_empty()
+    pub fn can_decrypt(&self, summary: &PieceSummary) -> bool {
+        !summary.encrypted || !self.store.encryption_keys().identities.is_empty()
     }
 
     fn read_summary(&self, fetcher: &Fetcher) -> Result<PieceSummary, ObjectError> {
-        let Some(last) = self.row.last() else { return Ok(PieceSummary::default()) };
+        let Some(last) = self.file_pieces.last() else { return Ok(PieceSummary::default()) };
         if self.name.is_version_1() {
-            return Ok(version_1::summary(&self.name, &self.row, fetcher)?);
+            return Ok(version_1::summary_from_content(&self.name, &self.file_pieces, fetcher)?);
         }
         let head = self.head().zip(self.head_piece());
         let mut summary = match head {
@@ -379,7 +394,9 @@ impl Folder {
     }
 }
 
-fn of_object<T>(read: Result<T, ObjectError>) -> Result<Result<T, ObjectError>, SourceError> {
+fn split_off_store_error<T>(
+    read: Result<T, ObjectError>,
+) -> Result<Result<T, ObjectError>, SourceError> {
     match read {
         Err(ObjectError::Store(error)) => Err(error),
         read => Ok(read),
@@ -388,15 +405,15 @@ fn of_object<T>(read: Result<T, ObjectError>) -> Result<Result<T, ObjectError>, 
 
 fn is_in(fetcher: &Fetcher, piece: &Piece) -> Result<bool, SourceError> {
     let mut bytes = vec![0; piece.len() as usize];
-    fetcher.read(piece.from, &mut bytes)?;
-    Ok(piece.has(&bytes))
+    fetcher.read_exact_at(piece.from, &mut bytes)?;
+    Ok(piece.matches_bytes(&bytes))
 }
 
 /// The longest row in which each piece names the one before it, and the furthest piece outside that row. Concurrent
 /// writers leave such branches.
-fn linked_row(pieces: &BTreeSet<Piece>) -> (Vec<Piece>, Option<Piece>) {
+fn longest_linked_pieces(pieces: &BTreeSet<Piece>) -> (Vec<Piece>, Option<Piece>) {
     let mut reached: BTreeMap<(u64, Chain), Piece> = BTreeMap::new();
-    let parent_of = |piece: &Piece| (piece.from, piece.parent.unwrap_or_default());
+    let parent_of = |piece: &Piece| (piece.from, piece.previous_hash.unwrap_or_default());
     for piece in pieces {
         if piece.from == 0 || reached.contains_key(&parent_of(piece)) {
             reached.insert((piece.to, piece.hash), *piece);

@@ -11,7 +11,7 @@ use packmaster_proto::control::ArchiveReport;
 
 use super::encoding::key_names;
 use super::folder::{Folder, FolderRecipients};
-use super::inspect::{RestorableInventory, gap, inspect_survey};
+use super::inspect::{RestorableInventory, gap, inspect_listing};
 use super::names::FolderName;
 use super::store::Store;
 use super::survey::ArchiveListing;
@@ -29,51 +29,52 @@ pub struct ArchiveHealthTracker {
 }
 
 pub struct InspectedListing {
-    pub(super) survey: ArchiveListing,
+    pub(super) listing: ArchiveListing,
     pub(super) findings: RestorableInventory,
 }
 
 impl InspectedListing {
     /// Reviews the archive, and also returns whether all folders were covered. If the store refuses to read an older
     /// folder, as after a move to cold storage, that is a fault, and only the newer folders are reviewed.
-    fn of(store: &Arc<dyn Store>) -> Result<(InspectedListing, bool), ReplicaError> {
-        let mut listing = ArchiveListing::of(store)?;
-        let refusal = match inspect_survey(store, &mut listing, false, &mut |_, _| {}) {
-            Ok(findings) => return Ok((InspectedListing { survey: listing, findings }, true)),
+    fn list_and_inspect(store: &Arc<dyn Store>) -> Result<(InspectedListing, bool), ReplicaError> {
+        let mut listing = ArchiveListing::from_store(store)?;
+        let refusal = match inspect_listing(store, &mut listing, false, &mut |_, _| {}) {
+            Ok(findings) => return Ok((InspectedListing { listing, findings }, true)),
             Err(refusal @ ReplicaError::Source(SourceError::Refused(_))) => refusal,
             Err(error) => return Err(error),
         };
         // List again, because a folder is examined only once, even if that has failed.
-        let mut listing = ArchiveListing::of(store)?;
-        let is_refused =
-            |folder: &mut Folder| folder.examine().and_then(|()| folder.encryption()).is_err();
+        let mut listing = ArchiveListing::from_store(store)?;
+        let is_refused = |folder: &mut Folder| {
+            folder.load_head_and_pieces().and_then(|()| folder.read_recipients()).is_err()
+        };
         let refused = listing.folders.iter_mut().rposition(is_refused);
         let Some(last) = refused.filter(|at| at + 1 < listing.folders.len()) else {
             return Err(refusal);
         };
         let fault = format!("{} cannot be read: {refusal}", listing.folders[last].name);
         listing.folders.drain(..=last);
-        let mut findings = inspect_survey(store, &mut listing, false, &mut |_, _| {})?;
+        let mut findings = inspect_listing(store, &mut listing, false, &mut |_, _| {})?;
         findings.faults.push(fault);
-        Ok((InspectedListing { survey: listing, findings }, false))
+        Ok((InspectedListing { listing, findings }, false))
     }
 
     /// The time that the start of the retention period must pass before a folder can be removed. None if there is only
     /// one folder, and nothing before it.
-    pub fn next_removal_us(&self) -> Option<u64> {
+    pub fn next_prunable_time_us(&self) -> Option<u64> {
         // An interrupted removal leaves what looks like an unfinished upload.
-        let has_remains = self.survey.folders.first().is_some_and(|oldest| {
-            self.survey.unfinished.iter().any(|remains| remains.name < oldest.name)
+        let has_remains = self.listing.folders.first().is_some_and(|oldest| {
+            self.listing.unfinished.iter().any(|remains| remains.name < oldest.name)
         });
         let successors = self.findings.ranges.iter().skip(usize::from(!has_remains));
-        let firsts = successors.filter_map(|range| range.first);
+        let firsts = successors.filter_map(|range| range.first_tx);
         firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
     }
 
     /// Folder and name of the oldest piece, which a store's lifecycle rules would remove first.
     pub fn oldest_piece(&self) -> Option<(String, String)> {
-        let folder = self.survey.folders.first()?;
-        Some((folder.name.to_string(), folder.row().first()?.to_string()))
+        let folder = self.listing.folders.first()?;
+        Some((folder.name.to_string(), folder.file_pieces().first()?.to_string()))
     }
 }
 
@@ -96,12 +97,12 @@ impl ArchiveHealthTracker {
         ArchiveHealthTracker { url: url.to_owned(), report: Mutex::new(report) }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, ArchiveReport> {
+    pub(super) fn lock_report(&self) -> MutexGuard<'_, ArchiveReport> {
         lock(&self.report)
     }
 
-    pub fn report(&self) -> ArchiveReport {
-        let report = self.lock();
+    pub fn current_report(&self) -> ArchiveReport {
+        let report = self.lock_report();
         let damage = report.verification.as_ref().map(|pass| &pass.fault);
         let mut faults =
             [&report.missing, &report.lost, &report.incomplete].into_iter().chain(damage);
@@ -110,8 +111,8 @@ impl ArchiveHealthTracker {
     }
 
     /// The folder and end that the next update should find in the archive; None if nothing was written yet.
-    pub fn expected(&self) -> Option<ExpectedArchiveEnd> {
-        let report = self.lock();
+    pub fn expected_archive_end(&self) -> Option<ExpectedArchiveEnd> {
+        let report = self.lock_report();
         let expected =
             ExpectedArchiveEnd { folder: FolderName::parse(&report.folder), end: report.end };
         (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
@@ -126,8 +127,8 @@ impl ArchiveHealthTracker {
         seq: u64,
         current_us: u64,
     ) -> bool {
-        let mut report = self.lock();
-        let (folder, end) = writer.position().unwrap_or_default();
+        let mut report = self.lock_report();
+        let (folder, end) = writer.last_folder_and_length().unwrap_or_default();
         if (&folder, end) != (&report.folder, report.end) {
             report.verification.get_or_insert_default().uploads += 1;
         }
@@ -141,75 +142,76 @@ impl ArchiveHealthTracker {
     }
 
     /// Records that an update has failed. Returns whether the previous update had succeeded.
-    pub fn note_error(&self, why: &str) -> bool {
-        std::mem::replace(&mut self.lock().error, shortened(why)).is_empty()
+    pub fn record_failed_update(&self, why: &str) -> bool {
+        std::mem::replace(&mut self.lock_report().error, shortened(why)).is_empty()
     }
 
-    fn set_again(&self) -> String {
+    fn reset_url_command(&self) -> String {
         format!("packmaster ctl config set archive.url {}", quoted(&self.url))
     }
 
     /// Records that the archive's directory is missing what was written; it may only be unmounted. Returns the message.
-    pub fn note_missing(&self, why: &str) -> String {
+    pub fn record_directory_missing(&self, why: &str) -> String {
         let text = format!(
             "{why}, so nothing is written. Mount it on every node. If it is gone for good, start a new archive: {}",
-            self.set_again()
+            self.reset_url_command()
         );
-        self.lock().missing = shortened(&text);
+        self.lock_report().missing = shortened(&text);
         text
     }
 
     /// Records that the archive is in its place, even if nothing could be written to it.
-    pub(crate) fn note_found(&self) {
-        self.lock().missing.clear();
+    pub(crate) fn clear_directory_missing(&self) {
+        self.lock_report().missing.clear();
     }
 
     /// Records that a store shared by all nodes has lost what was written, and resets what was known about it.
-    pub fn note_lost(&self, why: &str) {
-        let lost = self.lost_text(&format!("{why}, so a new copy was started"));
-        let mut report = self.lock();
+    pub fn record_archive_lost(&self, why: &str) {
+        let lost = self.data_loss_message(&format!("{why}, so a new copy was started"));
+        let mut report = self.lock_report();
         let ArchiveReport { url_changed, generation, seq, .. } = *report;
         let keys = report.keys.clone();
         *report = ArchiveReport { url_changed, generation, seq, keys, lost, ..Default::default() };
     }
 
-    fn lost_text(&self, why: &str) -> String {
-        let command = self.set_again();
+    fn data_loss_message(&self, why: &str) -> String {
+        let command = self.reset_url_command();
         shortened(&format!("{why}. Earlier states may be lost. To accept that: {command}"))
     }
 
-    pub fn note_read_error(&self, why: Option<String>) {
+    pub fn set_read_error(&self, why: Option<String>) {
         let text = why.map(|why| shortened(&format!("cannot read it back: {why}")));
-        self.lock().read_error = text.unwrap_or_default();
+        self.lock_report().read_error = text.unwrap_or_default();
     }
 
-    pub fn note_prune_error(&self, why: Option<String>) {
+    pub fn set_prune_error(&self, why: Option<String>) {
         let text =
             why.map(|why| shortened(&format!("cannot remove old folders (archive.keep): {why}")));
-        self.lock().prune_error = text.unwrap_or_default();
+        self.lock_report().prune_error = text.unwrap_or_default();
     }
 
     /// Lists the archive and updates the report. Folders that end before `kept_since_us` may have been pruned on
     /// purpose.
-    pub fn review(
+    pub fn inspect_and_update_report(
         &self,
         store: &Arc<dyn Store>,
         kept_since_us: u64,
     ) -> Result<InspectedListing, ReplicaError> {
-        let (review, is_of_all) = InspectedListing::of(store)?;
+        let (review, is_of_all) = InspectedListing::list_and_inspect(store)?;
         let RestorableInventory { ranges, faults, .. } = &review.findings;
-        let fault = ranges.iter().rev().find_map(|range| range.fault.as_ref()).or(faults.first());
+        let fault =
+            ranges.iter().rev().find_map(|range| range.why_incomplete.as_ref()).or(faults.first());
         let gap = ranges.windows(2).rev().find_map(|pair| gap(&pair[0], &pair[1]));
         let gap = gap.map(|(last, first)| {
             format!("between {} and {}", words::point(last), words::point(first))
         });
-        let mut report = self.lock();
+        let mut report = self.lock_report();
         report.incomplete = fault.map(|fault| shortened(fault)).unwrap_or_default();
         report.gap = gap.unwrap_or_default();
         if is_of_all
-            && let Some((oldest, range)) = review.survey.folders.first().zip(ranges.first())
+            && let Some((oldest, range)) = review.listing.folders.first().zip(ranges.first())
         {
-            let was_pruned = range.first.is_some_and(|first| first.time_us <= kept_since_us);
+            let was_pruned = range.first_tx.is_some_and(|first| first.time_us <= kept_since_us);
             let gone = FolderName::parse(&report.oldest_folder)
                 .filter(|known| *known < oldest.name && !was_pruned);
             let why = |folder: &FolderName| format!("its oldest folder, {folder}, is gone");
@@ -219,7 +221,7 @@ impl ArchiveHealthTracker {
                 None => report.lost.starts_with(&why(&oldest.name)),
             };
             let has_expired = !report.lost_folder.is_empty()
-                && range.first.is_some_and(|first| (1..=kept_since_us).contains(&first.time_us));
+                && range.first_tx.is_some_and(|first| (1..=kept_since_us).contains(&first.time_us));
             if is_back || has_expired {
                 report.lost.clear();
                 report.lost_folder.clear();
@@ -227,28 +229,31 @@ impl ArchiveHealthTracker {
             if let Some(gone) = gone
                 && report.lost.is_empty()
             {
-                report.lost = self.lost_text(&why(&gone));
+                report.lost = self.data_loss_message(&why(&gone));
                 report.lost_folder = gone.to_string();
             }
             report.oldest_folder = oldest.name.to_string();
         }
         drop(report);
-        self.note_reach(&review);
+        self.record_oldest_restorable(&review);
         Ok(review)
     }
 
     /// Records for the status how far back all folders are complete, readable, and decryptable with the present key.
-    pub(super) fn note_reach(&self, review: &InspectedListing) {
-        let mut report = self.lock();
+    pub(super) fn record_oldest_restorable(&self, review: &InspectedListing) {
+        let mut report = self.lock_report();
         let damaged = report.verification.as_ref().map_or("", |pass| &pass.fault_folder);
         let is_usable = |range: &&super::RestorableRange| {
-            let opens = matches!(&range.encryption,
+            let opens = matches!(&range.recipients,
                 FolderRecipients::To(keys) if keys.is_empty() || keys.join(",") == report.keys);
-            opens && range.fault.is_none() && range.whole.is_some() && range.folder != damaged
+            opens
+                && range.why_incomplete.is_none()
+                && range.newest_state.is_some()
+                && range.folder != damaged
         };
         let usable = review.findings.ranges.iter().rev().take_while(is_usable);
         let first_us =
-            usable.filter_map(|range| range.first).last().map_or(0, |first| first.time_us);
+            usable.filter_map(|range| range.first_tx).last().map_or(0, |first| first.time_us);
         report.first_wall_us = first_us;
     }
 
@@ -259,7 +264,7 @@ impl ArchiveHealthTracker {
         store: &dyn Store,
         (folder, piece): &(String, String),
     ) -> Result<bool, SourceError> {
-        let probed = store.probe(folder, piece);
+        let probed = store.is_readable(folder, piece);
         if let Err(SourceError::Refused(why)) = &probed {
             self.note_damage(folder, 0, &format!("{folder}/{piece} cannot be read: {why}"));
             return Ok(false);
@@ -270,15 +275,17 @@ impl ArchiveHealthTracker {
     /// Whether the store again has the folder that the report calls gone. Costs one request while there is such a
     /// folder. Only a review ends the fault.
     pub(crate) fn is_lost_folder_back(&self, store: &Arc<dyn Store>) -> Result<bool, SourceError> {
-        let Some(name) = FolderName::parse(&self.lock().lost_folder) else { return Ok(false) };
+        let Some(name) = FolderName::parse(&self.lock_report().lost_folder) else {
+            return Ok(false);
+        };
         let mut folder = Folder::new(store, name.clone());
-        store.list(Some(name.as_str()), &mut |_, object| folder.add_listed(object))?;
+        store.list(Some(name.as_str()), &mut |_, object| folder.add_listed_object(object))?;
         Ok(!folder.pieces.is_empty() && !folder.is_unfinished())
     }
 
     /// Records damage in a folder. It is reported until a verification has got past that folder.
     pub(super) fn note_damage(&self, folder: &str, offset: u64, why: &str) {
-        let mut report = self.lock();
+        let mut report = self.lock_report();
         let pass = report.verification.get_or_insert_default();
         if FolderName::parse(&pass.fault_folder) <= FolderName::parse(folder) {
             pass.fault_folder = folder.to_owned();

@@ -14,7 +14,7 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_proto::control::ArchiveReport;
 
-use super::encoding::{ArchiveEncryptionKeys, identity};
+use super::encoding::{ArchiveEncryptionKeys, parse_secret_key};
 use super::health::ArchiveHealthTracker;
 use super::names::Piece;
 use super::reader::RestorePoint;
@@ -89,47 +89,50 @@ impl World {
         let (store, health): (Arc<dyn Store>, _) =
             (own.clone(), ArchiveHealthTracker::new("/a", self.report.clone(), &self.believed_key));
         let (disk, mut writer) = (MemDisk::new(), Writer::new(store.clone()));
-        (writer.piece_bytes, writer.lanes) = (1000, 1);
+        (writer.piece_bytes, writer.parallel_uploads) = (1000, 1);
         put(&disk, "file", self.database.bytes());
         let (file, end) = (disk.open("file").unwrap(), self.database.bytes().len() as u64);
-        let held =
+        let replica =
             ReplicaFile { file, end, origin: self.database.said.origin, copy: 0, archived: None };
-        let current = Some(UpToDateAt { at: Instant::now(), wall_us: self.now_us });
+        let up_to_date_at = Some(UpToDateAt { instant: Instant::now(), wall_us: self.now_us });
         let update = ArchiveUpdateRequest {
-            held,
+            replica,
             cluster: None,
-            rollback: None,
-            current,
-            rebase: false,
-            is_replaced: false,
+            rollback_epoch: None,
+            up_to_date_at,
+            allows_new_timeline: false,
+            is_file_replaced: false,
         };
         loop {
-            writer.expected =
-                health.expected().filter(|_| self.mutant != Some(Mutant::ExpectsNothing));
-            match writer.update(&update, 0) {
+            writer.expected_end = health
+                .expected_archive_end()
+                .filter(|_| self.mutant != Some(Mutant::ExpectsNothing));
+            match writer.upload_missing(&update, 0) {
                 Ok(WriteOutcome::Added(_)) => break,
-                Err(WriteError::Missing(why)) if self.local.is_none() => health.note_lost(&why),
+                Err(WriteError::Missing(why)) if self.local.is_none() => {
+                    health.record_archive_lost(&why)
+                }
                 Err(WriteError::Missing(why)) => {
-                    health.note_missing(&why);
+                    health.record_directory_missing(&why);
                     assert_eq!(
                         *own.objects(),
                         *place.objects(),
                         "it has written to the wrong directory"
                     );
                     self.seen.insert("missing");
-                    return self.report = health.report();
+                    return self.report = health.current_report();
                 }
                 other => panic!("{other:?}"),
             }
         }
         health.note_written(&writer, 1, self.database.values.len() as u64, self.now_us);
-        let review = health.review(&store, 0).unwrap();
+        let review = health.inspect_and_update_report(&store, 0).unwrap();
         if self.mutant != Some(Mutant::NeverReads) {
             // Like `scrub.every`, if that is as short as a step.
-            health.verify(&*store, &review, 1, self.now_us).unwrap();
+            health.continue_verification(&*store, &review, 1, self.now_us).unwrap();
         }
         let objects = own.objects().clone();
-        (*place.objects(), self.report) = (objects, health.report());
+        (*place.objects(), self.report) = (objects, health.current_report());
     }
 
     fn step(&mut self) {
@@ -175,7 +178,7 @@ impl World {
         if !report.missing.is_empty() {
             return;
         }
-        let identities = vec![identity(self.key.to_string().expose_secret()).unwrap()];
+        let identities = vec![parse_secret_key(self.key.to_string().expose_secret()).unwrap()];
         let store = self
             .share
             .with_keys(ArchiveEncryptionKeys { identities, ..ArchiveEncryptionKeys::default() });
@@ -242,8 +245,15 @@ fn a_long_pass_keeps_to_its_daily_budget_and_another_archiver_continues_it() {
             world.now_us + days * DAY_US,
         );
         assert!(health.is_verification_due(DAY_US, now_us));
-        health.verify(&*store, &health.review(&store, 0).unwrap(), DAY_US, now_us).unwrap();
-        world.report = health.report();
+        health
+            .continue_verification(
+                &*store,
+                &health.inspect_and_update_report(&store, 0).unwrap(),
+                DAY_US,
+                now_us,
+            )
+            .unwrap();
+        world.report = health.current_report();
         assert!(
             world.report.verified_wall_us > DAY_US
                 || !health.is_verification_due(DAY_US, now_us + DAY_US / 2)

@@ -7,7 +7,7 @@ use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult};
 
-use super::choice::{VerifiedState, whole_part};
+use super::choice::{VerifiedState, restorable_state};
 use super::folder::{Folder, FolderRecipients};
 use super::names::NEXT;
 use super::object::{ObjectError, TransactionRef, get_piece};
@@ -16,22 +16,22 @@ use super::survey::{ArchiveListing, NOT_AN_ARCHIVE};
 use crate::disk::HashBehind;
 
 /// Bytes that are verified between two steps of the progress bar.
-const STEP_BYTES: u64 = 4 << 20;
+const PROGRESS_STEP_BYTES: u64 = 4 << 20;
 
 /// What can be restored from one folder.
 pub struct RestorableRange {
     pub folder: String,
     pub timeline: u32,
     pub cluster: Option<String>,
-    pub origin: Option<String>,
-    pub first: Option<TransactionRef>,
+    pub cluster_origin: Option<String>,
+    pub first_tx: Option<TransactionRef>,
     /// The newest state of the range; None if nothing can be restored.
-    pub whole: Option<VerifiedState>,
-    pub current_us: Option<u64>,
-    pub fault: Option<String>,
+    pub newest_state: Option<VerifiedState>,
+    pub up_to_date_at_us: Option<u64>,
+    pub why_incomplete: Option<String>,
     /// The folder is encrypted, and no identity was given.
-    pub needs_identity: bool,
-    pub encryption: FolderRecipients,
+    pub needs_secret_key: bool,
+    pub recipients: FolderRecipients,
 }
 
 pub struct RestorableInventory {
@@ -44,7 +44,7 @@ pub struct RestorableInventory {
 
 impl RestorableInventory {
     pub fn is_sound(&self) -> bool {
-        self.faults.is_empty() && self.ranges.iter().all(|range| range.fault.is_none())
+        self.faults.is_empty() && self.ranges.iter().all(|range| range.why_incomplete.is_none())
     }
 }
 
@@ -53,20 +53,20 @@ pub fn inspect(
     store: &Arc<dyn Store>,
     reads_all: bool,
 ) -> Result<RestorableInventory, ReplicaError> {
-    inspect_with(store, reads_all, &mut |_, _| {})
+    inspect_archive(store, reads_all, &mut |_, _| {})
 }
 
 /// Inspects the archive. `progress` is called with the bytes read of a folder, and with that folder's total.
-pub fn inspect_with(
+pub fn inspect_archive(
     store: &Arc<dyn Store>,
     reads_all: bool,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<RestorableInventory, ReplicaError> {
-    inspect_survey(store, &mut ArchiveListing::of(store)?, reads_all, progress)
+    inspect_listing(store, &mut ArchiveListing::from_store(store)?, reads_all, progress)
 }
 
 /// Inspects the folders of `listing`. The result has one range for each folder.
-pub(super) fn inspect_survey(
+pub(super) fn inspect_listing(
     store: &Arc<dyn Store>,
     listing: &mut ArchiveListing,
     reads_all: bool,
@@ -83,30 +83,30 @@ pub(super) fn inspect_survey(
     let names: Vec<_> = listing.folders.iter().map(|folder| folder.name.to_string()).collect();
     let mut ranges = Vec::new();
     for folder in &mut listing.folders {
-        folder.examine()?;
+        folder.load_head_and_pieces()?;
         if reads_all {
             verify(folder, progress)?;
             remarks.extend(damaged_spares(&**store, folder)?);
         }
-        match folder.lists_next.then(|| folder.read_next()).transpose()? {
+        match folder.lists_next.then(|| folder.read_next_link()).transpose()? {
             Some(Ok(next)) if !names.contains(&next.folder) => {
                 faults.push(format!("the folder {} is missing", printable(&next.folder)));
             }
             Some(Err(why)) => faults.push(format!("{}/{NEXT} {why}", folder.name)),
             _ => {}
         }
-        let known = folder.furthest().1;
+        let known = folder.last_known_piece().1;
         ranges.push(RestorableRange {
             folder: folder.name.to_string(),
             timeline: folder.name.timeline,
             cluster: known.cluster.as_deref().map(printable),
-            origin: known.origin.as_deref().map(printable),
-            first: folder.summary().first,
-            whole: whole_part(folder),
-            current_us: folder.summary().current_us.filter(|current_us| *current_us > 0),
-            fault: folder.fault(),
-            needs_identity: !folder.can_read(known),
-            encryption: folder.encryption()?,
+            cluster_origin: known.origin.as_deref().map(printable),
+            first_tx: folder.summary().first,
+            newest_state: restorable_state(folder),
+            up_to_date_at_us: folder.summary().current_us.filter(|current_us| *current_us > 0),
+            why_incomplete: folder.why_incomplete(),
+            needs_secret_key: !folder.can_decrypt(known),
+            recipients: folder.read_recipients()?,
         });
     }
     Ok(RestorableInventory { ranges, faults, remarks })
@@ -114,11 +114,11 @@ pub(super) fn inspect_survey(
 
 /// Reads the folder's file as a restore does, and verifies its chain.
 fn verify(folder: &mut Folder, progress: &mut dyn FnMut(u64, u64)) -> Result<(), ReplicaError> {
-    while whole_part(folder).is_some() && folder.can_read(folder.furthest().1) {
-        let fetcher = folder.open();
+    while restorable_state(folder).is_some() && folder.can_decrypt(folder.last_known_piece().1) {
+        let fetcher = folder.open_fetcher();
         let mut scan = Scan::up_to(fetcher.as_file(), fetcher.len()).hashed_by(HashBehind::start());
         let scanned = loop {
-            match scan.step(STEP_BYTES, &mut |_: ScanItem<'_>| {}) {
+            match scan.step(PROGRESS_STEP_BYTES, &mut |_: ScanItem<'_>| {}) {
                 Ok(ScanStepResult::More) => progress(scan.position().0, fetcher.len()),
                 other => break other,
             }
@@ -126,19 +126,21 @@ fn verify(folder: &mut Folder, progress: &mut dyn FnMut(u64, u64)) -> Result<(),
         progress(fetcher.len(), fetcher.len());
         match scanned {
             Ok(_) => {
-                folder.note_sound(&fetcher);
+                folder.record_verified_pieces(&fetcher);
                 break;
             }
-            Err(error) => folder.learn(&fetcher, error.into())?,
+            Err(error) => folder.drop_piece_of_failed_read(&fetcher, error.into())?,
         }
     }
-    folder.check_row()
+    folder.verify_all_pieces()
 }
 
 /// Reports damaged pieces outside the row: those after a gap, and those of concurrent writers.
 fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, SourceError> {
     let mut damaged = Vec::new();
-    for piece in folder.pieces.iter().filter(|piece| folder.row().binary_search(piece).is_err()) {
+    for piece in
+        folder.pieces.iter().filter(|piece| folder.file_pieces().binary_search(piece).is_err())
+    {
         match get_piece(store, &folder.name, piece) {
             Ok(_) => {}
             Err(ObjectError::Store(error)) => return Err(error),
@@ -156,16 +158,16 @@ pub fn gap(
     before: &RestorableRange,
     after: &RestorableRange,
 ) -> Option<(TransactionRef, TransactionRef)> {
-    let last = before.whole.as_ref()?.last?;
-    let first = after.first?;
+    let last = before.newest_state.as_ref()?.last_tx?;
+    let first = after.first_tx?;
     (before.timeline == after.timeline && first.seq > last.seq + 1).then_some((last, first))
 }
 
 /// The settings that the cluster had when it last wrote to the archive.
 pub fn newest_settings(store: &Arc<dyn Store>) -> Result<BTreeMap<String, String>, SourceError> {
-    for folder in ArchiveListing::of(store)?.folders.iter_mut().rev() {
-        folder.examine()?;
-        if let (Some(_), summary) = folder.furthest() {
+    for folder in ArchiveListing::from_store(store)?.folders.iter_mut().rev() {
+        folder.load_head_and_pieces()?;
+        if let (Some(_), summary) = folder.last_known_piece() {
             return Ok(summary.settings.clone());
         }
     }

@@ -8,7 +8,7 @@ use sha1::{Digest, Sha1};
 /// The version that this program writes, and the newest that it reads.
 pub const VERSION: u32 = 2;
 /// The name of the object that says how far a folder's file reaches.
-pub const HEAD: &str = "head";
+pub const HEAD_OBJECT: &str = "head";
 /// The name of the object that names the next folder.
 pub const NEXT: &str = "next";
 
@@ -22,7 +22,7 @@ pub struct FolderName {
     text: String,
     pub base: BaseIdentity,
     /// Identifies the database, in 16 hexadecimal digits; None in version 1.
-    pub database: Option<String>,
+    pub database_id: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -33,7 +33,7 @@ pub struct BaseIdentity {
     pub hash: String,
 }
 
-fn short_hash(text: &str) -> Option<String> {
+fn parse_short_hash(text: &str) -> Option<String> {
     (text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit())).then(|| text.into())
 }
 
@@ -43,7 +43,7 @@ impl BaseIdentity {
             "plain" => None,
             number => Some(number.strip_prefix('g')?.parse().ok()?),
         };
-        Some(BaseIdentity { generation, hash: short_hash(hash)? })
+        Some(BaseIdentity { generation, hash: parse_short_hash(hash)? })
     }
 }
 
@@ -53,7 +53,7 @@ impl FolderName {
             base.generation.map_or("plain".to_owned(), |number| format!("g{number:08}"));
         let text =
             format!("v{VERSION}-t{timeline:04}-n{number:06}-{generation}-{}-{database}", base.hash);
-        FolderName { timeline, number, text, base, database: Some(database) }
+        FolderName { timeline, number, text, base, database_id: Some(database) }
     }
 
     /// Parses a folder's name. None for unrelated folders, and for those of later versions.
@@ -61,14 +61,20 @@ impl FolderName {
         match text.split('-').collect::<Vec<_>>()[..] {
             [stamp, generation, hash] if stamp.len() == 16 && stamp.ends_with('Z') => {
                 let base = BaseIdentity::parse(generation, hash)?;
-                Some(FolderName { timeline: 1, number: 0, text: text.into(), base, database: None })
+                Some(FolderName {
+                    timeline: 1,
+                    number: 0,
+                    text: text.into(),
+                    base,
+                    database_id: None,
+                })
             }
             [_, timeline, number, generation, hash, database] => {
                 let name = FolderName::new(
                     timeline.strip_prefix('t')?.parse().ok()?,
                     number.strip_prefix('n')?.parse().ok()?,
                     BaseIdentity::parse(generation, hash)?,
-                    short_hash(database)?,
+                    parse_short_hash(database)?,
                 );
                 (name.text == text).then_some(name)
             }
@@ -77,19 +83,19 @@ impl FolderName {
     }
 
     /// The version of a folder that only a later program can read.
-    pub fn later_version(text: &str) -> Option<u32> {
+    pub fn parse_unsupported_version(text: &str) -> Option<u32> {
         let (version, rest) = text.strip_prefix('v')?.split_once("-t")?;
         let is_folder = rest.starts_with(|digit: char| digit.is_ascii_digit());
         version.parse().ok().filter(|version| is_folder && *version > VERSION)
     }
 
     /// Whether this is a folder name of any version of packmaster.
-    pub fn is_ours(text: &str) -> bool {
-        FolderName::parse(text).is_some() || FolderName::later_version(text).is_some()
+    pub fn is_archive_folder(text: &str) -> bool {
+        FolderName::parse(text).is_some() || FolderName::parse_unsupported_version(text).is_some()
     }
 
     pub fn is_version_1(&self) -> bool {
-        self.database.is_none()
+        self.database_id.is_none()
     }
 
     pub fn as_str(&self) -> &str {
@@ -109,17 +115,22 @@ pub struct Piece {
     pub from: u64,
     pub to: u64,
     /// The hash of the piece before it, or zeros for the first. None in version 1.
-    pub parent: Option<Chain>,
+    pub previous_hash: Option<Chain>,
     /// SHA-1 of the parent's hash and the bytes.
     pub hash: Chain,
 }
 
 impl Piece {
     /// The piece with these bytes that follows `before`.
-    pub fn after(before: Option<&Piece>, bytes: &[u8]) -> Piece {
+    pub fn new_after(before: Option<&Piece>, bytes: &[u8]) -> Piece {
         let (from, parent) = before.map_or((0, Chain::ZERO), |before| (before.to, before.hash));
         let parent = Some(parent);
-        Piece { from, to: from + bytes.len() as u64, parent, hash: hash_of(parent, bytes) }
+        Piece {
+            from,
+            to: from + bytes.len() as u64,
+            previous_hash: parent,
+            hash: piece_hash(parent, bytes),
+        }
     }
 
     /// Parses a piece's name. None for the names of other objects.
@@ -131,7 +142,7 @@ impl Piece {
         };
         let from = from.parse().ok()?;
         let to = to.parse().ok()?;
-        let piece = Piece { from, to, parent, hash: Chain::from_hex(hash)? };
+        let piece = Piece { from, to, previous_hash: parent, hash: Chain::from_hex(hash)? };
         (from < to && piece.len() <= PIECE_BYTES_MAX).then_some(piece)
     }
 
@@ -140,15 +151,15 @@ impl Piece {
     }
 
     /// Whether `bytes` have the length and the hash of this piece.
-    pub fn has(&self, bytes: &[u8]) -> bool {
-        bytes.len() as u64 == self.len() && hash_of(self.parent, bytes) == self.hash
+    pub fn matches_bytes(&self, bytes: &[u8]) -> bool {
+        bytes.len() as u64 == self.len() && piece_hash(self.previous_hash, bytes) == self.hash
     }
 }
 
 /// No version writes longer pieces.
 const PIECE_BYTES_MAX: u64 = 64 << 20;
 
-fn hash_of(parent: Option<Chain>, bytes: &[u8]) -> Chain {
+fn piece_hash(parent: Option<Chain>, bytes: &[u8]) -> Chain {
     let mut sha = Sha1::new();
     parent.iter().for_each(|parent| sha.update(parent.0));
     Chain(sha.chain_update(bytes).finalize().into())
@@ -157,7 +168,7 @@ fn hash_of(parent: Option<Chain>, bytes: &[u8]) -> Chain {
 impl fmt::Display for Piece {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:015}-{:015}-", self.from, self.to)?;
-        self.parent.iter().try_for_each(|parent| write!(f, "{parent}-"))?;
+        self.previous_hash.iter().try_for_each(|parent| write!(f, "{parent}-"))?;
         write!(f, "{}", self.hash)
     }
 }

@@ -10,11 +10,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::encoding::{self, AS_IT_IS};
+use super::encoding::{self, PLAIN_ENCODING};
 use super::names::{FolderName, Piece};
 use super::store::Store;
 
-const FIRST_LINE: &[u8] = b"packmaster archive 2\n";
+const MAGIC_LINE: &[u8] = b"packmaster archive 2\n";
 
 /// Why an object cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -108,17 +108,17 @@ pub struct NextFolder {
 }
 
 impl PieceSummary {
-    pub fn chained(&self) -> Option<&SealAndChainTip> {
+    pub fn chain_tip(&self) -> Option<&SealAndChainTip> {
         self.state.as_ref()?.chained.as_ref()
     }
 
-    pub fn last(&self) -> Option<TransactionRef> {
-        self.chained().map(|last| TransactionRef { seq: last.seq, time_us: last.time_us })
+    pub fn last_transaction(&self) -> Option<TransactionRef> {
+        self.chain_tip().map(|last| TransactionRef { seq: last.seq, time_us: last.time_us })
     }
 }
 
 impl LastCompleteTransaction {
-    pub fn of(reached: &ScanResumePoint) -> LastCompleteTransaction {
+    pub fn from_resume_point(reached: &ScanResumePoint) -> LastCompleteTransaction {
         let chained = reached.sealed.map(|(seal, tip)| SealAndChainTip {
             generation: seal.generation.0,
             cut: seal.cut.0,
@@ -133,7 +133,7 @@ impl LastCompleteTransaction {
     }
 
     /// The state from which a scan can continue; None if a hash is malformed.
-    pub fn reached(&self) -> Option<ScanResumePoint> {
+    pub fn to_resume_point(&self) -> Option<ScanResumePoint> {
         let mut reached =
             ScanResumePoint { end: self.end, foreign: self.foreign, ..ScanResumePoint::default() };
         if let Some(last) = &self.chained {
@@ -150,8 +150,8 @@ impl LastCompleteTransaction {
     }
 }
 
-pub fn encode(folder: &FolderName, name: &str, fields: &impl Serialize) -> Bytes {
-    assemble(folder, name, fields, AS_IT_IS, &[])
+pub fn encode_without_payload(folder: &FolderName, name: &str, fields: &impl Serialize) -> Bytes {
+    serialize_object(folder, name, fields, PLAIN_ENCODING, &[])
 }
 
 pub fn encode_piece(
@@ -162,11 +162,11 @@ pub fn encode_piece(
     bytes: &[u8],
 ) -> Result<Bytes, SourceError> {
     let refused = |error| SourceError::Refused(format!("cannot encode {name}: {error}"));
-    let (encoding, payload) = store.keys().encode(bytes).map_err(refused)?;
-    Ok(assemble(folder, name, summary, encoding, &payload))
+    let (encoding, payload) = store.encryption_keys().encode(bytes).map_err(refused)?;
+    Ok(serialize_object(folder, name, summary, encoding, &payload))
 }
 
-fn assemble(
+fn serialize_object(
     folder: &FolderName,
     name: &str,
     fields: &impl Serialize,
@@ -177,8 +177,8 @@ fn assemble(
         ObjectHeader { name: format!("{folder}/{name}"), encoding: encoding.into(), fields };
     let header = serde_json::to_vec(&header).expect("a header is always representable");
     let mut bytes =
-        Vec::with_capacity(FIRST_LINE.len() + header.len() + 1 + payload.len() + Chain::LEN);
-    for part in [FIRST_LINE, &header, b"\n", payload] {
+        Vec::with_capacity(MAGIC_LINE.len() + header.len() + 1 + payload.len() + Chain::LEN);
+    for part in [MAGIC_LINE, &header, b"\n", payload] {
         bytes.extend_from_slice(part);
     }
     bytes.extend_from_slice(&Sha1::digest(&bytes));
@@ -186,7 +186,7 @@ fn assemble(
 }
 
 /// Reads a whole object of version 2, and checks it. Returns its fields.
-pub fn get<T: DeserializeOwned>(
+pub fn read_header_fields<T: DeserializeOwned>(
     store: &dyn Store,
     folder: &FolderName,
     name: &str,
@@ -195,12 +195,12 @@ pub fn get<T: DeserializeOwned>(
 }
 
 /// Reads the summary of a piece of version 2. This needs no key.
-pub fn get_summary(
+pub fn read_piece_summary(
     store: &dyn Store,
     folder: &FolderName,
     piece: &Piece,
 ) -> Result<PieceSummary, ObjectError> {
-    get(store, folder, &piece.to_string())
+    read_header_fields(store, folder, &piece.to_string())
 }
 
 /// Reads and checks an object. Returns its header, and its payload as it is stored.
@@ -215,7 +215,7 @@ fn get_stored<T: DeserializeOwned>(
     if Sha1::digest(body)[..] != *sum {
         return Err(damaged("its checksum does not match"));
     }
-    let rest = body.strip_prefix(FIRST_LINE).ok_or_else(|| damaged("it has another format"))?;
+    let rest = body.strip_prefix(MAGIC_LINE).ok_or_else(|| damaged("it has another format"))?;
     let line = rest.iter().position(|byte| *byte == b'\n');
     let (header, payload) = rest.split_at(line.ok_or_else(|| damaged("it has no header"))? + 1);
     let header: ObjectHeader<T> =
@@ -223,8 +223,8 @@ fn get_stored<T: DeserializeOwned>(
     if header.name != format!("{folder}/{name}") {
         return Err(damaged("it is a copy of another object"));
     }
-    if !encoding::is_known(&header.encoding) {
-        return Err(encoding::unknown(&header.name, &header.encoding));
+    if !encoding::is_known_encoding(&header.encoding) {
+        return Err(encoding::unknown_encoding_error(&header.name, &header.encoding));
     }
     Ok((header, bytes.slice_ref(payload)))
 }
@@ -242,23 +242,23 @@ pub fn get_piece(
         (PieceSummary::default(), Some(bytes))
     } else {
         let (ObjectHeader { name, encoding, fields }, payload) = get_stored(store, folder, &name)?;
-        (fields, store.keys().decode(&name, &encoding, payload, piece.len() as usize)?)
+        (fields, store.encryption_keys().decode(&name, &encoding, payload, piece.len() as usize)?)
     };
-    if bytes.as_ref().is_some_and(|bytes| !piece.has(bytes)) {
+    if bytes.as_ref().is_some_and(|bytes| !piece.matches_bytes(bytes)) {
         return Err(ObjectError::Damaged("its content does not match the hash in its name".into()));
     }
     Ok((summary, bytes))
 }
 
 /// Writes an object, and reads it back. Another writer may have replaced it meanwhile, so any sound object will do.
-pub fn put(
+pub fn write_and_read_back(
     store: &dyn Store,
     folder: &FolderName,
     name: &str,
     object: Bytes,
 ) -> Result<(), SourceError> {
     store.put(folder.as_str(), name, object)?;
-    match get::<serde_json::Map<_, _>>(store, folder, name) {
+    match read_header_fields::<serde_json::Map<_, _>>(store, folder, name) {
         Ok(_) => Ok(()),
         Err(ObjectError::Store(error)) => Err(error),
         Err(wrong) => {

@@ -11,7 +11,7 @@ use packmaster_core::shelf::Moment;
 use packmaster_core::types::Seq;
 
 use super::inspect::inspect;
-use super::names::{HEAD, NEXT};
+use super::names::{HEAD_OBJECT, NEXT};
 use super::reader::{RestoreError, RestorePoint};
 use super::store::Store;
 use super::testing::{Database, Event, Flavor, MemStore, Standby, value_in};
@@ -233,7 +233,7 @@ impl World {
         let faults = self.rng.usize(1..=3).min(keys.len());
         for key in self.rng.choose_multiple(keys, faults) {
             // An archive that loses its last objects together with all that names them looks like an earlier one.
-            let may_vanish = faults == 1 || ![HEAD, NEXT].contains(&key.1.as_str());
+            let may_vanish = faults == 1 || ![HEAD_OBJECT, NEXT].contains(&key.1.as_str());
             println!("fault in {}/{:.40}", key.0, key.1);
             if may_vanish && !self.head_may_lag && self.rng.bool() {
                 store.objects().remove(&key);
@@ -307,13 +307,13 @@ impl World {
         };
         assert!(!must_succeed, "{moment:?} is refused: {refusal:?}");
         if let RestoreError::Lacks { why, whole: Some(whole) } = refusal {
-            let moment = whole.last.map(|last| Moment::Seq(Seq(last.seq)));
+            let moment = whole.last_tx.map(|last| Moment::Seq(Seq(last.seq)));
             let restore_point =
-                RestorePoint { moment, up_to: Some(whole.up_to.clone()), with_older: false };
+                RestorePoint { moment, up_to: Some(whole.up_to.clone()), has_older: false };
             let (file, _) = store
                 .restore(restore_point)
                 .unwrap_or_else(|error| panic!("{why}; {whole:?}: {error:?}"));
-            assert_eq!(file.len() as u64, whole.bytes, "{why}");
+            assert_eq!(file.len() as u64, whole.file_bytes, "{why}");
             self.seen.insert("advice");
         }
         None

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use packmaster_core::replica::{ReplicaError, SourceError};
 
-use super::choice::whole_part;
+use super::choice::restorable_state;
 use super::folder::Folder;
-use super::names::{HEAD, NEXT};
+use super::names::{HEAD_OBJECT, NEXT};
 use super::object::TransactionRef;
 use super::store::Store;
 use super::survey::ArchiveListing;
@@ -20,14 +20,14 @@ pub fn prune(
     store: &Arc<dyn Store>,
     since_us: u64,
 ) -> Result<Option<(usize, TransactionRef)>, ReplicaError> {
-    let mut listing = ArchiveListing::of(store)?;
+    let mut listing = ArchiveListing::from_store(store)?;
     if listing.doubt.is_some() || listing.tie().is_some() {
         return Ok(None);
     }
     if ends_with_headless_upload(&mut listing.folders)? {
         listing.folders.pop();
     }
-    let Some((kept, first)) = first_needed(&mut listing.folders, since_us)? else {
+    let Some((kept, first)) = oldest_needed_folder(&mut listing.folders, since_us)? else {
         return Ok(None);
     };
     let (older, needed) = listing.folders.split_at_mut(kept);
@@ -36,11 +36,11 @@ pub fn prune(
     if needless.is_empty() {
         return Ok(None);
     }
-    needed[0].check_row()?;
-    if let Some(fault) = needed.iter().find_map(Folder::fault) {
+    needed[0].verify_all_pieces()?;
+    if let Some(fault) = needed.iter().find_map(Folder::why_incomplete) {
         return Err(SourceError::Refused(fault).into());
     }
-    needless.iter().try_for_each(|folder| remove(&**store, folder))?;
+    needless.iter().try_for_each(|folder| remove_folder(&**store, folder))?;
     Ok(Some((needless.len(), first)))
 }
 
@@ -48,27 +48,27 @@ pub fn prune(
 /// Such a folder replaces no older one, but it does not keep the older ones from expiring either.
 fn ends_with_headless_upload(folders: &mut [Folder]) -> Result<bool, SourceError> {
     let [.., before, newest] = folders else { return Ok(false) };
-    if before.lists_next || newest.lists_head {
+    if before.lists_next || newest.has_head_object {
         return Ok(false);
     }
-    newest.examine()?;
-    Ok(newest.fault().is_some())
+    newest.load_head_and_pieces()?;
+    Ok(newest.why_incomplete().is_some())
 }
 
 /// Whether some folder has only states before `since_us`, so that `prune` would remove it.
-pub fn would_remove(store: &Arc<dyn Store>, since_us: u64) -> Result<bool, SourceError> {
-    Ok(first_needed(&mut ArchiveListing::of(store)?.folders, since_us)?
+pub fn has_expired_folder(store: &Arc<dyn Store>, since_us: u64) -> Result<bool, SourceError> {
+    Ok(oldest_needed_folder(&mut ArchiveListing::from_store(store)?.folders, since_us)?
         .is_some_and(|(kept, _)| kept > 0))
 }
 
 /// The index of the newest folder that has the state at `since_us`, and that folder's first transaction.
-fn first_needed(
+fn oldest_needed_folder(
     folders: &mut [Folder],
     since_us: u64,
 ) -> Result<Option<(usize, TransactionRef)>, SourceError> {
     for nth in (0..folders.len()).rev() {
-        folders[nth].examine()?;
-        let first = whole_part(&folders[nth]).and(folders[nth].summary().first);
+        folders[nth].load_head_and_pieces()?;
+        let first = restorable_state(&folders[nth]).and(folders[nth].summary().first);
         let Some(first) = first.filter(|first| (1..=since_us).contains(&first.time_us)) else {
             continue;
         };
@@ -80,10 +80,10 @@ fn first_needed(
         else {
             return Ok(Some((nth, first)));
         };
-        before.examine()?;
-        let summary = before.furthest().1;
-        let last_us = summary.last().map(|last| last.time_us).max(summary.current_us);
-        let rollback_us = before.read_next()?.ok().and_then(|next| next.since_us);
+        before.load_head_and_pieces()?;
+        let summary = before.last_known_piece().1;
+        let last_us = summary.last_transaction().map(|last| last.time_us).max(summary.current_us);
+        let rollback_us = before.read_next_link()?.ok().and_then(|next| next.since_us);
         if rollback_us.max(last_us).is_none_or(|ended_us| ended_us <= since_us) {
             return Ok(Some((nth, first)));
         }
@@ -92,9 +92,10 @@ fn first_needed(
 }
 
 /// Removes a folder. Once `next`, `head` and the first piece are gone, the rest looks like an unfinished upload.
-fn remove(store: &dyn Store, folder: &Folder) -> Result<(), SourceError> {
+fn remove_folder(store: &dyn Store, folder: &Folder) -> Result<(), SourceError> {
     let pieces = folder.pieces.iter().map(ToString::to_string);
-    let mut names = Vec::from_iter([NEXT, HEAD].map(str::to_owned).into_iter().chain(pieces));
+    let mut names =
+        Vec::from_iter([NEXT, HEAD_OBJECT].map(str::to_owned).into_iter().chain(pieces));
     // `folder.pieces` omits the pieces that were found damaged.
     store.list(Some(folder.name.as_str()), &mut |_, name| {
         if super::names::Piece::parse(name).is_some_and(|piece| !folder.pieces.contains(&piece)) {

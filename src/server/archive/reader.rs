@@ -16,7 +16,7 @@ use packmaster_core::types::Chain;
 use sha1::{Digest, Sha1};
 
 use super::choice::{self, FolderUpToPiece, RestoreObstacle, VerifiedState};
-use super::encoding::NEEDS_IDENTITY;
+use super::encoding::NEEDS_IDENTITY_MESSAGE;
 use super::fetch::Fetcher;
 use super::folder::Folder;
 use super::object::PieceSummary;
@@ -24,7 +24,7 @@ use super::store::Store;
 use super::survey::{ArchiveListing, NOT_AN_ARCHIVE};
 use super::words;
 
-const HASH_BYTES: u64 = 1 << 20;
+const HASH_CHUNK_BYTES: u64 = 1 << 20;
 
 /// Which state of an archive to take; by default the newest.
 #[derive(Clone, Default)]
@@ -32,7 +32,7 @@ pub struct RestorePoint {
     pub moment: Option<Moment>,
     pub up_to: Option<FolderUpToPiece>,
     /// Whether to offer older folders too, because an existing replica may need the files from before packs.
-    pub with_older: bool,
+    pub has_older: bool,
 }
 
 #[derive(Debug)]
@@ -58,10 +58,10 @@ pub struct Reader {
     place: String,
     restore_point: RestorePoint,
     /// The last listing of the archive. If None, the next list of files comes from a new listing.
-    survey: Option<ArchiveListing>,
+    listing: Option<ArchiveListing>,
     /// The offered folders by their index in the survey, the newest first.
-    offered: Vec<(usize, Fetcher)>,
-    lack: Option<RestoreObstacle>,
+    offered_folders: Vec<(usize, Fetcher)>,
+    restore_obstacle: Option<RestoreObstacle>,
 }
 
 impl Reader {
@@ -71,25 +71,31 @@ impl Reader {
         restore_point: RestorePoint,
     ) -> Arc<Mutex<Reader>> {
         let place = place.to_owned();
-        let reader =
-            Reader { store, place, restore_point, survey: None, offered: Vec::new(), lack: None };
+        let reader = Reader {
+            store,
+            place,
+            restore_point,
+            listing: None,
+            offered_folders: Vec::new(),
+            restore_obstacle: None,
+        };
         Arc::new(Mutex::new(reader))
     }
 
-    fn refused(&self, why: &str) -> SourceError {
+    fn refusal_with_location(&self, why: &str) -> SourceError {
         SourceError::Refused(format!("{}: {why}", self.place))
     }
 
-    fn located(&self, error: SourceError) -> SourceError {
+    fn add_location_to_error(&self, error: SourceError) -> SourceError {
         match error {
             SourceError::Lost(why) => SourceError::Lost(format!("{}: {why}", self.place)),
-            SourceError::Refused(why) => self.refused(&why),
+            SourceError::Refused(why) => self.refusal_with_location(&why),
         }
     }
 
-    fn survey(&self) -> Result<ArchiveListing, SourceError> {
+    fn list_eligible_folders(&self) -> Result<ArchiveListing, SourceError> {
         let refused = |why: String| Err(SourceError::Refused(why));
-        let mut listing = ArchiveListing::of(&self.store)?;
+        let mut listing = ArchiveListing::from_store(&self.store)?;
         if listing.folders.is_empty() {
             let unfinished = listing.unfinished.first().map(Folder::why_unfinished);
             return refused(unfinished.unwrap_or_else(|| NOT_AN_ARCHIVE.to_owned()));
@@ -98,37 +104,43 @@ impl Reader {
         listing.folders.retain(|folder| folder.name == up_to.folder);
         listing.doubt = None;
         let exists = match (listing.folders.first_mut(), &up_to.piece) {
-            (Some(folder), Some(piece)) => folder.end_at(piece)?,
+            (Some(folder), Some(piece)) => folder.truncate_after_piece(piece)?,
             (folder, _) => folder.is_some(),
         };
         if exists { Ok(listing) } else { refused(format!("there is no {up_to}")) }
     }
 
-    fn offer(&mut self) -> Result<(), SourceError> {
-        self.offered.clear();
-        let listing = match &mut self.survey {
+    fn choose_offered_folders(&mut self) -> Result<(), SourceError> {
+        self.offered_folders.clear();
+        let listing = match &mut self.listing {
             Some(listing) => listing,
-            None => self.survey.insert(self.survey()?),
+            None => self.listing.insert(self.list_eligible_folders()?),
         };
         let chosen = match choice::choose(listing, self.restore_point.moment)? {
             Ok(chosen) => chosen,
             // A follower waits: the writer may be in the middle of an upload, or may repair the archive.
-            Err(obstacle) => return Err(SourceError::Lost(self.lack.insert(obstacle).why.clone())),
+            Err(obstacle) => {
+                return Err(SourceError::Lost(self.restore_obstacle.insert(obstacle).why.clone()));
+            }
         };
         let folder = &listing.folders[chosen];
-        if !folder.can_read(folder.summary()) {
-            return Err(SourceError::Refused(NEEDS_IDENTITY.to_owned()));
+        if !folder.can_decrypt(folder.summary()) {
+            return Err(SourceError::Refused(NEEDS_IDENTITY_MESSAGE.to_owned()));
         }
-        false_times::check(&folder.open().as_file(), folder.end(), self.restore_point.moment)
-            .map_err(|why| SourceError::Refused(why.to_string()))?;
+        false_times::check_times_trusted(
+            &folder.open_fetcher().as_file(),
+            folder.end(),
+            self.restore_point.moment,
+        )
+        .map_err(|why| SourceError::Refused(why.to_string()))?;
         let timeline = listing.folders[chosen].name.timeline;
-        let oldest = if self.restore_point.with_older { 0 } else { chosen };
+        let oldest = if self.restore_point.has_older { 0 } else { chosen };
         for nth in (oldest..=chosen).rev() {
             let folder = &mut listing.folders[nth];
             if folder.name.timeline == timeline {
-                folder.examine()?;
-                if nth == chosen || choice::whole_part(folder).is_some() {
-                    self.offered.push((nth, folder.open()));
+                folder.load_head_and_pieces()?;
+                if nth == chosen || choice::restorable_state(folder).is_some() {
+                    self.offered_folders.push((nth, folder.open_fetcher()));
                 }
             }
         }
@@ -136,10 +148,10 @@ impl Reader {
     }
 
     /// Returns `error` unless it was caused by a bad piece, which the next list of files then avoids.
-    fn learn(&mut self, mut error: ReplicaError) -> Result<(), ReplicaError> {
-        let Some(listing) = &mut self.survey else { return Err(error) };
-        for (nth, fetcher) in &self.offered {
-            match listing.folders[*nth].learn(fetcher, error) {
+    fn drop_piece_of_failed_read(&mut self, mut error: ReplicaError) -> Result<(), ReplicaError> {
+        let Some(listing) = &mut self.listing else { return Err(error) };
+        for (nth, fetcher) in &self.offered_folders {
+            match listing.folders[*nth].drop_piece_of_failed_read(fetcher, error) {
                 Ok(()) => return Ok(()),
                 Err(other) => error = other,
             }
@@ -147,22 +159,22 @@ impl Reader {
         Err(error)
     }
 
-    fn fetcher(&self, file: u32) -> Result<&Fetcher, SourceError> {
-        let offered = self.offered.get(file as usize).map(|(_, fetcher)| fetcher);
-        offered.ok_or_else(|| self.refused("that file was not listed"))
+    fn fetcher_of_file(&self, file: u32) -> Result<&Fetcher, SourceError> {
+        let offered = self.offered_folders.get(file as usize).map(|(_, fetcher)| fetcher);
+        offered.ok_or_else(|| self.refusal_with_location("that file was not listed"))
     }
 
-    pub fn summary(&self) -> PieceSummary {
-        let chosen = self.survey.as_ref().zip(self.offered.first());
+    pub fn chosen_folder_summary(&self) -> PieceSummary {
+        let chosen = self.listing.as_ref().zip(self.offered_folders.first());
         chosen
             .map(|(listing, (nth, _))| listing.folders[*nth].summary().clone())
             .unwrap_or_default()
     }
 
     /// A remark for the user about the state that was offered, if there is something to point out.
-    pub fn remark(&self) -> Option<String> {
-        let listing = self.survey.as_ref()?;
-        let chosen = &listing.folders[self.offered.first()?.0].name;
+    pub fn warning_about_state(&self) -> Option<String> {
+        let listing = self.listing.as_ref()?;
+        let chosen = &listing.folders[self.offered_folders.first()?.0].name;
         let newest = &listing.folders.last()?.name;
         if chosen.timeline < newest.timeline {
             return Some(format!(
@@ -187,52 +199,52 @@ pub fn restore(
     on_refusal: &mut dyn FnMut(&str),
 ) -> Result<Report, RestoreError> {
     let source: SharedSource = reader.clone();
-    let RestoreObstacle { why, folders } = loop {
+    let RestoreObstacle { why, folder_count } = loop {
         let error = match replica.round(&source) {
             Ok(report) => return Ok(report),
             Err(error) => error,
         };
         let mut reader = lock(reader);
-        match reader.lack.take() {
+        match reader.restore_obstacle.take() {
             Some(obstacle) => break obstacle,
-            None => reader.learn(error)?,
+            None => reader.drop_piece_of_failed_read(error)?,
         }
     };
     replica.discard_part()?;
     let mut reader = lock(reader);
     let why = format!("{}: {why}", reader.place);
     on_refusal(&why);
-    let listing = reader.survey.as_mut().expect("a survey has shown the lack");
-    let whole = choice::newest_whole(&mut listing.folders[..folders])?;
+    let listing = reader.listing.as_mut().expect("a survey has shown the lack");
+    let whole = choice::newest_verified_state(&mut listing.folders[..folder_count])?;
     Err(RestoreError::Lacks { why, whole: whole.map(Box::new) })
 }
 
 impl std::fmt::Display for VerifiedState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.last {
+        match self.last_tx {
             Some(last) => f.write_str(&words::point(last)),
-            None => write!(f, "the first {} of {}", HumanBytes(self.bytes), self.up_to.folder),
+            None => write!(f, "the first {} of {}", HumanBytes(self.file_bytes), self.up_to.folder),
         }
     }
 }
 
 impl Source for Reader {
     fn files(&mut self) -> Result<Vec<FileOffer>, SourceError> {
-        self.offer().map_err(|error| self.located(error))?;
-        let folders = self.survey.as_ref().map_or(&[][..], |listing| &listing.folders);
+        self.choose_offered_folders().map_err(|error| self.add_location_to_error(error))?;
+        let folders = self.listing.as_ref().map_or(&[][..], |listing| &listing.folders);
         let offered = |(id, (nth, fetcher)): (usize, &(usize, Fetcher))| FileOffer {
             id: id as u32,
             name: format!("{}/{}", self.place, folders[*nth].name),
             identity: folders[*nth].name.to_string(),
             len: fetcher.len(),
         };
-        Ok(self.offered.iter().enumerate().map(offered).collect())
+        Ok(self.offered_folders.iter().enumerate().map(offered).collect())
     }
 
     fn provenance(&self) -> Option<Provenance> {
-        let summary = self.survey.as_ref()?.folders[self.offered.first()?.0].summary();
+        let summary = self.listing.as_ref()?.folders[self.offered_folders.first()?.0].summary();
         // Without a list of generations, a later file could be of another timeline than the replica.
-        let is_first_timeline = self.survey.as_ref()?.folders.last()?.name.timeline == 1;
+        let is_first_timeline = self.listing.as_ref()?.folders.last()?.name.timeline == 1;
         let origin = if is_first_timeline {
             summary.origin.as_deref().and_then(Origin::from_hex)
         } else {
@@ -242,7 +254,9 @@ impl Source for Reader {
     }
 
     fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _: u64) -> Result<(), SourceError> {
-        self.fetcher(file)?.read(offset, buf).map_err(|error| self.located(error))
+        self.fetcher_of_file(file)?
+            .read_exact_at(offset, buf)
+            .map_err(|error| self.add_location_to_error(error))
     }
 
     fn hashes(
@@ -255,8 +269,8 @@ impl Source for Reader {
         for from in range.clone().step_by(piece.max(1) as usize) {
             let mut sha = Sha1::new();
             let end = range.end.min(from + piece);
-            for at in (from..end).step_by(HASH_BYTES as usize) {
-                let mut bytes = vec![0; (end - at).min(HASH_BYTES) as usize];
+            for at in (from..end).step_by(HASH_CHUNK_BYTES as usize) {
+                let mut bytes = vec![0; (end - at).min(HASH_CHUNK_BYTES) as usize];
                 self.read(file, at, &mut bytes, end)?;
                 sha.update(&bytes);
             }
@@ -267,8 +281,8 @@ impl Source for Reader {
 
     fn wait(&mut self, within: Duration) -> Result<(), SourceError> {
         sleep(within);
-        self.survey = None;
-        self.offered = Vec::new();
+        self.listing = None;
+        self.offered_folders = Vec::new();
         Ok(())
     }
 }

@@ -29,52 +29,59 @@ pub enum FileToFolderRelation {
 }
 
 pub struct FileToArchive<'a> {
-    pub held: &'a ReplicaFile,
+    pub replica: &'a ReplicaFile,
     pub base: &'a BaseIdentity,
     /// The last archived object, as in `ReplicaFile::archived`, or a later one.
-    pub archived: Option<&'a str>,
+    pub last_archived_object: Option<&'a str>,
     /// The folder's pieces up to this offset have been compared with the file.
-    pub compared: u64,
+    pub compared_to_offset: u64,
 }
 
-pub fn base(file: &Arc<dyn DiskFile>) -> Result<BaseIdentity, ReplicaError> {
+pub fn read_base_identity(file: &Arc<dyn DiskFile>) -> Result<BaseIdentity, ReplicaError> {
     let (generation, hash) = base_of(file)?;
     let generation = generation.map(|number| number.0);
     Ok(BaseIdentity { generation, hash: hash.to_string()[..16].into() })
 }
 
-pub fn contains(replica_file: &ReplicaFile, piece: &Piece) -> Result<bool, ReplicaError> {
+pub fn file_contains_piece(
+    replica_file: &ReplicaFile,
+    piece: &Piece,
+) -> Result<bool, ReplicaError> {
     Ok(piece.to <= replica_file.end
-        && piece.has(&upload::read(replica_file, piece.from, piece.to)?))
+        && piece.matches_bytes(&upload::read_file_range(replica_file, piece.from, piece.to)?))
 }
 
 impl FileToArchive<'_> {
     /// The database id in the folder names of a timeline that begins with this file.
-    pub fn database(&self) -> String {
-        self.held.origin.map_or(self.base.hash.clone(), |origin| origin.to_string()[..16].into())
+    pub fn database_id(&self) -> String {
+        self.replica.origin.map_or(self.base.hash.clone(), |origin| origin.to_string()[..16].into())
     }
 
     /// Whether a rollback has discarded commits of this file. Such a file can still look like a continuation of the new
     /// timeline, as long as that timeline has no commits of its own.
-    pub fn was_given_up(&self, folder: &Folder) -> bool {
-        let Some((old, piece)) = self.archived_object() else { return false };
-        let end = folder.furthest().0.map_or(0, |last| last.to);
+    pub fn has_rolled_back_commits(&self, folder: &Folder) -> bool {
+        let Some((old, piece)) = self.parse_last_archived() else { return false };
+        let end = folder.last_known_piece().0.map_or(0, |last| last.to);
         let is_further = old.base == folder.name.base && piece.to > end;
         let is_later_generation = old.base.generation > folder.name.base.generation;
         old.timeline < folder.name.timeline && (is_further || is_later_generation)
     }
 
-    pub fn relation(&self, folder: &Folder) -> Result<FileToFolderRelation, ReplicaError> {
-        let (last_piece, summary) = folder.furthest();
+    pub fn relation_to_folder(
+        &self,
+        folder: &Folder,
+    ) -> Result<FileToFolderRelation, ReplicaError> {
+        let (last_piece, summary) = folder.last_known_piece();
         let Some(last_piece) = last_piece else { return Ok(self.relation_by_name(&folder.name)) };
         if *self.base == folder.name.base {
-            return self.compare(folder, &last_piece);
+            return self.relation_with_same_base(folder, &last_piece);
         }
         // The replica once had the folder's whole file, and has since only followed packs.
-        let has_had = self.archived == Some(&format!("{}/{last_piece}", folder.name));
-        let origin = self.held.origin.map(|origin| origin.to_string());
+        let has_had = self.last_archived_object == Some(&format!("{}/{last_piece}", folder.name));
+        let origin = self.replica.origin.map(|origin| origin.to_string());
         let is_same_cluster = origin.is_some() && origin == summary.origin;
-        let Some(((seal, meta, _), last)) = seal_of(&self.held.file)?.zip(summary.chained()) else {
+        let Some(((seal, meta, _), last)) = seal_of(&self.replica.file)?.zip(summary.chain_tip())
+        else {
             return Ok(if has_had { Follows } else { Unproved });
         };
         let is_next = seal.generation.0 == last.generation + 1;
@@ -85,7 +92,7 @@ impl FileToArchive<'_> {
             let is_proved = last.epoch == meta.epoch.0 && (has_had || is_same_cluster);
             if is_proved { Follows } else { Unproved }
         } else if is_next && seal.cut.0 <= last.seq {
-            self.overlap(&seal, last)?
+            self.relation_across_pack(&seal, last)?
         } else if seal.generation.0 > last.generation
             && (seal.cut.0 >= last.seq && meta.epoch.0 >= last.epoch)
             && (has_had || is_same_cluster)
@@ -96,17 +103,17 @@ impl FileToArchive<'_> {
         })
     }
 
-    fn archived_object(&self) -> Option<(FolderName, Piece)> {
-        let (folder, piece) = self.archived?.split_once('/')?;
+    fn parse_last_archived(&self) -> Option<(FolderName, Piece)> {
+        let (folder, piece) = self.last_archived_object?.split_once('/')?;
         FolderName::parse(folder).zip(Piece::parse(piece))
     }
 
     /// Decides by the folder's name alone, if nothing is left in the folder that could contradict the file.
     fn relation_by_name(&self, name: &FolderName) -> FileToFolderRelation {
-        let was_in = self.archived_object().map(|(folder, _)| folder);
+        let was_in = self.parse_last_archived().map(|(folder, _)| folder);
         let was_in = was_in.filter(|folder| folder.timeline == name.timeline);
-        let is_ours = name.database == Some(self.database())
-            || was_in.as_ref().is_some_and(|folder| folder.database == name.database);
+        let is_ours = name.database_id == Some(self.database_id())
+            || was_in.as_ref().is_some_and(|folder| folder.database_id == name.database_id);
         let ours = self.base.generation;
         let theirs = name.base.generation;
         if *self.base == name.base && (is_ours || ours > Some(1)) {
@@ -118,24 +125,25 @@ impl FileToArchive<'_> {
         }
     }
 
-    fn compare(
+    fn relation_with_same_base(
         &self,
         folder: &Folder,
         last_piece: &Piece,
     ) -> Result<FileToFolderRelation, ReplicaError> {
-        let replica_file = self.held;
-        let summary = folder.furthest().1;
+        let replica_file = self.replica;
+        let summary = folder.last_known_piece().1;
         // A chain covers all bytes before it, so those need no comparison.
         let chain_end = summary.state.as_ref().filter(|state| state.foreign.is_none());
         let chain_end = chain_end.and_then(|state| Some(state.chained.as_ref()?.offset));
         let proved = chain_end
             .filter(|end| *end <= replica_file.end)
             .map_or(0, |end| end.saturating_sub(20));
-        let row = folder.row();
-        let unread = &row[row.partition_point(|piece| piece.to <= proved.max(self.compared))..];
+        let row = folder.file_pieces();
+        let unread =
+            &row[row.partition_point(|piece| piece.to <= proved.max(self.compared_to_offset))..];
         let beyond = (last_piece.to > folder.end()).then_some(last_piece);
         for piece in unread.iter().chain(beyond).take_while(|piece| piece.to <= replica_file.end) {
-            if !contains(replica_file, piece)? {
+            if !file_contains_piece(replica_file, piece)? {
                 return Ok(Unproved);
             }
         }
@@ -144,14 +152,14 @@ impl FileToArchive<'_> {
 
     /// Decides for a file of the next generation whose cut the folder reaches. The transactions after the cut are in
     /// both files. Re-chained onto the cut of the old file, they must give the folder's last chain.
-    fn overlap(
+    fn relation_across_pack(
         &self,
         seal: &SealInfo,
         last: &SealAndChainTip,
     ) -> Result<FileToFolderRelation, ReplicaError> {
         let mut seq = seal.cut.0;
         let mut chain = seal.previous_chain;
-        let scan = Scan::up_to(self.held.file.clone(), self.held.end).skipping_base();
+        let scan = Scan::up_to(self.replica.file.clone(), self.replica.end).skipping_base();
         scan.at_moment(Some(Moment::Seq(Seq(last.seq)))).finish(&mut |found| {
             if let ScanItem::Chained { bytes, meta, .. } = found {
                 seq = meta.seq.0;

@@ -16,19 +16,19 @@ use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};
 
 use super::encoding::ArchiveEncryptionKeys;
-use super::s3_settings::{AwsVariables, NO_KEYS};
+use super::s3_settings::{AwsVariables, NO_KEYS_MESSAGE};
 use super::store::Store;
 use crate::system::lock;
 
 /// A request fails when nothing has arrived for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The buffers of sockets and proxies accept an object at once, and hide its progress. So an upload counts as silent
 /// only after it could have been sent at this rate, in bytes per second.
-const DRAIN_RATE_MIN: u64 = 32 << 10;
+const UPLOAD_BYTES_PER_S_MIN: u64 = 32 << 10;
 /// About the length of one page of a listing, which arrives as a whole.
-const PAGE_BYTES: u64 = 512 << 10;
+const LISTING_PAGE_BYTES: u64 = 512 << 10;
 /// Greatest number of characters of the service's own message that an error quotes.
-const DETAIL_CHARS_MAX: usize = 300;
+const ERROR_DETAIL_CHARS_MAX: usize = 300;
 
 /// A `Store` under a prefix of an S3 bucket.
 pub struct S3Store {
@@ -36,18 +36,18 @@ pub struct S3Store {
     /// The client's builder, before the settings and the keys are applied.
     builder: AmazonS3Builder,
     client: Mutex<Client>,
-    root: Path,
+    key_prefix: Path,
     runtime: Runtime,
     /// No keys are configured, so the client requests the credentials of this machine's IAM role.
-    asks_machine: bool,
-    proxy_variable: Option<&'static str>,
-    keys: ArchiveEncryptionKeys,
+    uses_instance_role: bool,
+    proxy_env_var_name: Option<&'static str>,
+    encryption_keys: ArchiveEncryptionKeys,
 }
 
 /// The library's client, with what it was built from.
 struct Client {
     inner: AmazonS3,
-    keys_in_file: BTreeMap<String, String>,
+    file_credentials: BTreeMap<String, String>,
     /// A bucket with Object Lock demands checksums. Some other stores refuse them, so they are only sent on demand.
     sends_checksums: bool,
 }
@@ -56,21 +56,21 @@ impl Client {
     fn build(
         builder: &AmazonS3Builder,
         settings: &AwsVariables,
-        keys_in_file: BTreeMap<String, String>,
+        file_credentials: BTreeMap<String, String>,
         sends_checksums: bool,
     ) -> Result<Client, String> {
         let mut builder = builder.clone();
         if sends_checksums {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
-        let built = settings.configure(builder, &keys_in_file).build();
-        let inner = built.map_err(|error| explain(&error, false))?;
-        Ok(Client { inner, keys_in_file, sends_checksums })
+        let built = settings.apply_to_builder(builder, &file_credentials).build();
+        let inner = built.map_err(|error| explain_s3_error(&error, false))?;
+        Ok(Client { inner, file_credentials, sends_checksums })
     }
 }
 
 impl S3Store {
-    pub fn open(url: &Url, keys: ArchiveEncryptionKeys) -> Result<S3Store, String> {
+    pub fn open(url: &Url, encryption_keys: ArchiveEncryptionKeys) -> Result<S3Store, String> {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
         let root = match object_store::ObjectStoreScheme::parse(url) {
             Ok((object_store::ObjectStoreScheme::AmazonS3, root)) if is_bare => root,
@@ -80,16 +80,16 @@ impl S3Store {
                 return Err(why.into());
             }
         };
-        let settings = AwsVariables::of_environment()?;
+        let settings = AwsVariables::from_environment()?;
         let endpoint = settings.endpoint()?;
-        let asks_machine = settings.asks_machine(endpoint.is_some())?;
-        let proxy_variable = settings.proxy_variable(endpoint.as_ref());
+        let uses_instance_role = settings.uses_instance_role(endpoint.is_some())?;
+        let proxy_env_var_name = settings.proxy_env_var_name(endpoint.as_ref());
         let is_plain = endpoint.is_some_and(|endpoint| endpoint.scheme() == "http");
         // Fails if it was installed before, which is fine.
         #[expect(deprecated, reason = "the other library takes minutes to build, and needs C++")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let retry =
-            RetryConfig { max_retries: 4, retry_timeout: SILENCE_MAX, ..RetryConfig::default() };
+            RetryConfig { max_retries: 4, retry_timeout: IDLE_TIMEOUT, ..RetryConfig::default() };
         // Objects are removed one at a time, and not every store knows the request that removes several.
         let builder = AmazonS3Builder::new()
             .with_url(url.as_str())
@@ -100,24 +100,33 @@ impl S3Store {
             Mutex::new(Client::build(&builder, &settings, settings.keys_in_file()?, false)?);
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        Ok(S3Store { settings, builder, client, root, runtime, asks_machine, proxy_variable, keys })
+        Ok(S3Store {
+            settings,
+            builder,
+            client,
+            key_prefix: root,
+            runtime,
+            uses_instance_role,
+            proxy_env_var_name,
+            encryption_keys,
+        })
     }
 
     /// A client with the present keys of the credentials file. While the file is being replaced, the old keys stay in
     /// use.
     fn client(&self, needs_checksums: bool) -> Result<AmazonS3, SourceError> {
         let mut client = lock(&self.client);
-        let keys = self.settings.keys_in_file().unwrap_or_else(|_| client.keys_in_file.clone());
+        let keys = self.settings.keys_in_file().unwrap_or_else(|_| client.file_credentials.clone());
         let sends_checksums = client.sends_checksums || needs_checksums;
-        if keys != client.keys_in_file || sends_checksums != client.sends_checksums {
+        if keys != client.file_credentials || sends_checksums != client.sends_checksums {
             *client = Client::build(&self.builder, &self.settings, keys, sends_checksums)
                 .map_err(SourceError::Refused)?;
         }
         Ok(client.inner.clone())
     }
 
-    fn with_proxy(&self, why: String) -> String {
-        match self.proxy_variable {
+    fn mention_proxy_in_error(&self, why: String) -> String {
+        match self.proxy_env_var_name {
             Some(name) => format!("through the proxy that {name} names: {why}"),
             None => why,
         }
@@ -125,28 +134,28 @@ impl S3Store {
 
     /// Starts a GET request without reading the body. None if there is no such object.
     fn begin_get(&self, folder: &str, name: &str) -> Result<Option<GetResult>, SourceError> {
-        match self.wait(0, self.client(false)?.get(&self.path(folder, name)))? {
+        match self.block_on(0, self.client(false)?.get(&self.object_path(folder, name)))? {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            answer => answer.map(Some).map_err(|error| self.failed(&error)),
+            answer => answer.map(Some).map_err(|error| self.to_source_error(&error)),
         }
     }
 
     /// Waits for one step of a request. The timeout allows for `bytes` that are transferred without visible progress.
-    fn wait<T>(
+    fn block_on<T>(
         &self,
         bytes: u64,
         step: impl Future<Output = object_store::Result<T>>,
     ) -> Result<object_store::Result<T>, SourceError> {
-        let limit = SILENCE_MAX + Duration::from_secs(bytes / DRAIN_RATE_MIN);
+        let limit = IDLE_TIMEOUT + Duration::from_secs(bytes / UPLOAD_BYTES_PER_S_MIN);
         self.runtime.block_on(async { tokio::time::timeout(limit, step).await }).map_err(|_| {
             let why = format!("the server has been silent for {} s", limit.as_secs());
-            SourceError::Lost(self.with_proxy(why))
+            SourceError::Lost(self.mention_proxy_in_error(why))
         })
     }
 
-    fn failed(&self, error: &object_store::Error) -> SourceError {
+    fn to_source_error(&self, error: &object_store::Error) -> SourceError {
         use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
-        let why = self.with_proxy(explain(error, self.asks_machine));
+        let why = self.mention_proxy_in_error(explain_s3_error(error, self.uses_instance_role));
         match error {
             NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. } => {
                 SourceError::Refused(why)
@@ -155,13 +164,13 @@ impl S3Store {
         }
     }
 
-    fn path(&self, folder: &str, name: &str) -> Path {
-        self.root.clone().join(folder).join(name)
+    fn object_path(&self, folder: &str, name: &str) -> Path {
+        self.key_prefix.clone().join(folder).join(name)
     }
 }
 
 /// The cause in plain words, if it is a usual one, and then the innermost error.
-fn explain(error: &object_store::Error, asks_machine: bool) -> String {
+fn explain_s3_error(error: &object_store::Error, asks_machine: bool) -> String {
     let chain = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
     let mut texts: Vec<String> = chain.map(ToString::to_string).collect();
     // The library keeps the types of these errors private.
@@ -201,9 +210,9 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
     let known = causes.iter().find(|(sign, _)| all.contains(sign)).map(|(_, cause)| *cause);
     let is_about_role = asks_machine && all.contains("/latest/");
     let detail = printable(&texts.pop().unwrap_or_default());
-    let detail: String = detail.chars().take(DETAIL_CHARS_MAX).collect();
+    let detail: String = detail.chars().take(ERROR_DETAIL_CHARS_MAX).collect();
     match known {
-        _ if is_about_role => format!("{NO_KEYS}, or give this machine a role ({detail})"),
+        _ if is_about_role => format!("{NO_KEYS_MESSAGE}, or give this machine a role ({detail})"),
         Some(cause) => format!("{cause} ({detail})"),
         None => detail,
     }
@@ -215,21 +224,22 @@ impl Store for S3Store {
         folder: Option<&str>,
         found: &mut dyn FnMut(&str, &str),
     ) -> Result<(), SourceError> {
-        let prefix =
-            folder.map_or_else(|| self.root.clone(), |folder| self.root.clone().join(folder));
+        let prefix = folder
+            .map_or_else(|| self.key_prefix.clone(), |folder| self.key_prefix.clone().join(folder));
         let mut objects =
             self.client(false)?.list(Some(&prefix).filter(|path| !path.as_ref().is_empty()));
         let mut unseen = 0;
-        while let Some(object) =
-            self.wait(unseen, objects.try_next())?.map_err(|error| self.failed(&error))?
+        while let Some(object) = self
+            .block_on(unseen, objects.try_next())?
+            .map_err(|error| self.to_source_error(&error))?
         {
             let parts: Vec<_> =
-                object.location.prefix_match(&self.root).into_iter().flatten().collect();
+                object.location.prefix_match(&self.key_prefix).into_iter().flatten().collect();
             // Deeper objects belong to other archives.
             if let [folder, name] = &parts[..] {
                 found(folder.as_ref(), name.as_ref());
             }
-            unseen = PAGE_BYTES;
+            unseen = LISTING_PAGE_BYTES;
         }
         Ok(())
     }
@@ -240,7 +250,7 @@ impl Store for S3Store {
         };
         let mut bytes = BytesMut::new();
         while let Some(chunk) =
-            self.wait(0, chunks.try_next())?.map_err(|error| self.failed(&error))?
+            self.block_on(0, chunks.try_next())?.map_err(|error| self.to_source_error(&error))?
         {
             bytes.extend_from_slice(&chunk);
         }
@@ -248,26 +258,26 @@ impl Store for S3Store {
     }
 
     /// Uses GET without reading the body, because HEAD would succeed for an object in Glacier.
-    fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
+    fn is_readable(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
         Ok(self.begin_get(folder, name)?.is_some())
     }
 
     fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError> {
-        match self.wait(0, self.client(false)?.delete(&self.path(folder, name)))? {
+        match self.block_on(0, self.client(false)?.delete(&self.object_path(folder, name)))? {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(&error)),
+            Err(error) => Err(self.to_source_error(&error)),
         }
     }
 
-    fn keys(&self) -> &ArchiveEncryptionKeys {
-        &self.keys
+    fn encryption_keys(&self) -> &ArchiveEncryptionKeys {
+        &self.encryption_keys
     }
 
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {
-        let path = self.path(folder, name);
+        let path = self.object_path(folder, name);
         let len = bytes.len() as u64;
         let send = |with_checksum| {
-            self.wait(len, self.client(with_checksum)?.put(&path, bytes.clone().into()))
+            self.block_on(len, self.client(with_checksum)?.put(&path, bytes.clone().into()))
         };
         let mut put = send(false)?;
         // The library keeps the store's error code in the text only.
@@ -277,6 +287,6 @@ impl Store for S3Store {
         }) {
             put = send(true)?;
         }
-        put.map(drop).map_err(|error| self.failed(&error))
+        put.map(drop).map_err(|error| self.to_source_error(&error))
     }
 }

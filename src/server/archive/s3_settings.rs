@@ -8,9 +8,9 @@ use reqwest::Url;
 
 use super::credentials;
 
-pub const NO_KEYS: &str = "no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+pub const NO_KEYS_MESSAGE: &str = "no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 /// Pairs whose first variable is useless without the second: the library would silently use the machine's role.
-const PAIRS: [(&str, &str); 5] = [
+const DEPENDENT_VARIABLES: [(&str, &str); 5] = [
     ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
     ("AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"),
     ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
@@ -22,7 +22,7 @@ const PAIRS: [(&str, &str); 5] = [
 pub struct AwsVariables(BTreeMap<String, String>);
 
 impl AwsVariables {
-    pub fn of_environment() -> Result<AwsVariables, String> {
+    pub fn from_environment() -> Result<AwsVariables, String> {
         let mut settings = BTreeMap::new();
         for (name, value) in std::env::vars_os() {
             let Some(name) = name.to_str().filter(|name| name.starts_with("AWS_")) else {
@@ -42,7 +42,7 @@ impl AwsVariables {
     /// Reads the keys in the credentials file, by the names of their variables. Empty if no such file is in use.
     pub fn keys_in_file(&self) -> Result<BTreeMap<String, String>, String> {
         let Some(path) = self.credentials_file() else { return Ok(BTreeMap::new()) };
-        credentials::read(path, self.get("AWS_PROFILE").unwrap_or("default"))
+        credentials::read_profile_keys(path, self.get("AWS_PROFILE").unwrap_or("default"))
             .map_err(|why| format!("AWS_SHARED_CREDENTIALS_FILE, {path}: {why}"))
     }
 
@@ -52,7 +52,7 @@ impl AwsVariables {
     }
 
     /// Applies the variables, and then the keys of the credentials file.
-    pub fn configure(
+    pub fn apply_to_builder(
         &self,
         mut builder: AmazonS3Builder,
         keys: &BTreeMap<String, String>,
@@ -67,7 +67,7 @@ impl AwsVariables {
 
     /// The name of the variable that sets the proxy for requests. Its value is not returned, since it may have a
     /// password.
-    pub fn proxy_variable(&self, endpoint: Option<&Url>) -> Option<&'static str> {
+    pub fn proxy_env_var_name(&self, endpoint: Option<&Url>) -> Option<&'static str> {
         if self.get("AWS_PROXY_URL").is_some() {
             return Some("AWS_PROXY_URL");
         }
@@ -91,7 +91,7 @@ impl AwsVariables {
         self.0.get(name).map(String::as_str)
     }
 
-    fn is_on(&self, name: &str) -> bool {
+    fn is_flag_set(&self, name: &str) -> bool {
         let value = self.get(name).unwrap_or_default().to_ascii_lowercase();
         matches!(value.as_str(), "1" | "true" | "on" | "yes" | "y")
     }
@@ -103,7 +103,7 @@ impl AwsVariables {
         };
         let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let url = url.ok_or_else(|| format!("{name} must begin with https:// or http://"))?;
-        if url.scheme() == "http" && !self.is_on("AWS_ALLOW_HTTP") {
+        if url.scheme() == "http" && !self.is_flag_set("AWS_ALLOW_HTTP") {
             return Err(format!(
                 "plain HTTP is not allowed, and {name} is {text}: use https://, or set AWS_ALLOW_HTTP=true to send \
                  the database without encryption"
@@ -113,23 +113,23 @@ impl AwsVariables {
     }
 
     /// Whether the keys are to come from this machine's IAM role, whose credentials only Amazon's own service accepts.
-    pub fn asks_machine(&self, has_endpoint: bool) -> Result<bool, String> {
+    pub fn uses_instance_role(&self, has_endpoint: bool) -> Result<bool, String> {
         let has = |name: &str| self.get(name).is_some();
         let has_other_source = has("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
-            || PAIRS.iter().any(|(one, other)| has(one) && has(other));
-        let half = PAIRS.iter().find(|(one, _)| has(one));
+            || DEPENDENT_VARIABLES.iter().any(|(one, other)| has(one) && has(other));
+        let half = DEPENDENT_VARIABLES.iter().find(|(one, _)| has(one));
         match (self.get("AWS_ACCESS_KEY_ID"), self.get("AWS_SECRET_ACCESS_KEY")) {
             (Some(_), Some(_)) => Ok(false),
-            (Some(_), None) => Err(format!("{NO_KEYS}; the second is missing")),
+            (Some(_), None) => Err(format!("{NO_KEYS_MESSAGE}; the second is missing")),
             _ if self.credentials_file().is_some() => Ok(false),
-            (None, Some(_)) => Err(format!("{NO_KEYS}; the first is missing")),
-            _ if has_other_source || self.is_on("AWS_SKIP_SIGNATURE") => Ok(false),
+            (None, Some(_)) => Err(format!("{NO_KEYS_MESSAGE}; the first is missing")),
+            _ if has_other_source || self.is_flag_set("AWS_SKIP_SIGNATURE") => Ok(false),
             _ if let Some((one, other)) = half => {
                 Err(format!("{one} is set, but {other} is not: set both, or neither"))
             }
-            _ if self.is_on("AWS_EC2_METADATA_DISABLED") => Err(NO_KEYS.to_owned()),
+            _ if self.is_flag_set("AWS_EC2_METADATA_DISABLED") => Err(NO_KEYS_MESSAGE.to_owned()),
             _ if has_endpoint && self.get("AWS_METADATA_ENDPOINT").is_none() => {
-                Err(NO_KEYS.to_owned())
+                Err(NO_KEYS_MESSAGE.to_owned())
             }
             _ => Ok(true),
         }
@@ -162,13 +162,13 @@ mod tests {
 
     fn asks_machine(names: &[&str]) -> Result<bool, String> {
         AwsVariables(names.iter().map(|name| (name.to_string(), "dummy".to_owned())).collect())
-            .asks_machine(false)
+            .uses_instance_role(false)
     }
 
     #[test]
     fn half_of_any_credentials_is_an_error_and_none_means_the_role_of_the_machine() {
         assert_eq!(asks_machine(&[]), Ok(true));
-        for (one, other) in PAIRS {
+        for (one, other) in DEPENDENT_VARIABLES {
             let why = asks_machine(&[one]).unwrap_err();
             assert!(why.contains(one) && why.contains(other), "{why}");
             assert_eq!(

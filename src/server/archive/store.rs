@@ -23,7 +23,7 @@ pub trait Store: Send + Sync {
     /// Reads an object. None if there is no such object.
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError>;
     /// Whether an object exists and can be read.
-    fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
+    fn is_readable(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
         Ok(self.get(folder, name)?.is_some())
     }
     /// Creates or replaces an object, durably and in one step.
@@ -32,10 +32,10 @@ pub trait Store: Send + Sync {
     /// Removes an object. It is not an error if the object is missing.
     fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError>;
 
-    fn keys(&self) -> &ArchiveEncryptionKeys;
+    fn encryption_keys(&self) -> &ArchiveEncryptionKeys;
 
     /// Whether a reader should fetch objects before it needs them, which takes threads and memory.
-    fn is_read_ahead(&self) -> bool {
+    fn should_prefetch(&self) -> bool {
         true
     }
 }

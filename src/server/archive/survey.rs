@@ -18,23 +18,23 @@ pub struct ArchiveListing {
     pub folders: Vec<Folder>,
     /// The folders whose first upload has not ended. They are not part of the history.
     pub unfinished: Vec<Folder>,
-    pub objects: usize,
+    pub object_count: usize,
     pub doubt: Option<String>,
 }
 
 impl ArchiveListing {
-    pub fn of(store: &Arc<dyn Store>) -> Result<ArchiveListing, SourceError> {
+    pub fn from_store(store: &Arc<dyn Store>) -> Result<ArchiveListing, SourceError> {
         let mut found: BTreeMap<String, Folder> = BTreeMap::new();
-        let mut objects = 0;
+        let mut object_count = 0;
         let mut later = None;
         store.list(None, &mut |folder, object| {
-            objects += 1;
+            object_count += 1;
             if !found.contains_key(folder) {
-                later = later.max(FolderName::later_version(folder));
+                later = later.max(FolderName::parse_unsupported_version(folder));
                 let name = FolderName::parse(folder);
                 found.extend(name.map(|name| (folder.to_owned(), Folder::new(store, name))));
             }
-            found.get_mut(folder).into_iter().for_each(|folder| folder.add_listed(object));
+            found.get_mut(folder).into_iter().for_each(|folder| folder.add_listed_object(object));
         })?;
         if let Some(version) = later {
             return Err(SourceError::Refused(format!(
@@ -42,27 +42,28 @@ impl ArchiveListing {
                  packmaster"
             )));
         }
-        let is_empty =
-            |folder: &Folder| folder.pieces.is_empty() && !folder.lists_head && !folder.lists_next;
+        let is_empty = |folder: &Folder| {
+            folder.pieces.is_empty() && !folder.has_head_object && !folder.lists_next
+        };
         let (unfinished, mut folders): (Vec<_>, Vec<_>) =
             found.into_values().filter(|folder| !is_empty(folder)).partition(Folder::is_unfinished);
         folders.sort_by(|one, other| one.name.cmp(&other.name));
-        let mut listing = ArchiveListing { folders, unfinished, objects, doubt: None };
-        listing.find_lost_folder(store)?;
+        let mut listing = ArchiveListing { folders, unfinished, object_count, doubt: None };
+        listing.add_lost_successor(store)?;
         Ok(listing)
     }
 
     /// Adds the successor that the last folder names, if any. That folder was once complete, whatever is left of it.
-    fn find_lost_folder(&mut self, store: &Arc<dyn Store>) -> Result<(), SourceError> {
+    fn add_lost_successor(&mut self, store: &Arc<dyn Store>) -> Result<(), SourceError> {
         let Some(last) = self.folders.last().filter(|last| last.lists_next) else { return Ok(()) };
-        let next = last.read_next()?.and_then(|next| {
+        let next = last.read_next_link()?.and_then(|next| {
             let name = FolderName::parse(&next.folder).filter(|name| *name > last.name);
             name.ok_or_else(|| ObjectError::Damaged("it names no later folder".to_owned()))
         });
         match next {
             Ok(name) => {
                 let mut folder = self.take_unfinished_or_new(store, name);
-                folder.is_named = true;
+                folder.is_named_by_previous = true;
                 self.folders.push(folder);
             }
             Err(why) => {
@@ -89,7 +90,7 @@ impl ArchiveListing {
                 (other.number, other.base.generation) == (last.number, last.base.generation);
             other.timeline == last.timeline
                 && !other.is_version_1()
-                && (is_same_place || other.database != last.database)
+                && (is_same_place || other.database_id != last.database_id)
         };
         let rival = self.folders.iter().rev().skip(1).map(|folder| &folder.name).find(is_rival)?;
         Some(format!("{rival} and {last} are two histories that were started at the same time"))

@@ -88,7 +88,7 @@ impl MemStore {
             Replica::new(Arc::new(disk.clone()), "back", options, Box::new(|_, _| {}));
         let reader = Reader::new(self.clone(), "archive", restore_point);
         restore(&reader, &mut replica, &mut |_| {})?;
-        Ok((get(&disk, "back"), lock(&reader).remark()))
+        Ok((get(&disk, "back"), lock(&reader).warning_about_state()))
     }
 }
 
@@ -112,7 +112,7 @@ impl Store for MemStore {
         Ok(())
     }
 
-    fn keys(&self) -> &ArchiveEncryptionKeys {
+    fn encryption_keys(&self) -> &ArchiveEncryptionKeys {
         &self.keys
     }
 
@@ -327,13 +327,13 @@ impl Standby {
         let replica = Replica::new(Arc::new(disk.clone()), "replica", options, Box::new(|_, _| {}))
             .retiring_to(Box::new(move |held| queue.lock().unwrap().push(held)));
         let mut writer = Writer::new(store.clone());
-        (writer.piece_bytes, writer.lanes) = (piece_bytes, 1);
+        (writer.piece_bytes, writer.parallel_uploads) = (piece_bytes, 1);
         Standby { disk, store, replica, writer, retired, rebase, update: None }
     }
 
     /// A new process, which finds the old files that `Waiting` has linked.
     pub fn restart(&mut self, rebase: bool) {
-        let copy = self.replica.held().map(|held| held.copy);
+        let copy = self.replica.undamaged_file().map(|held| held.copy);
         let mut retired = self.retired.lock().unwrap();
         retired.retain(|held| Some(held.copy) == copy);
         retired
@@ -346,23 +346,23 @@ impl Standby {
 
     /// Updates the replica from `source`, and prepares the next `archive`. Returns false if the replica has diverged.
     pub fn follow(&mut self, source: &SharedSource, now_us: u64) -> bool {
-        let current = Some(UpToDateAt { at: Instant::now(), wall_us: now_us });
+        let up_to_date_at = Some(UpToDateAt { instant: Instant::now(), wall_us: now_us });
         match self.replica.round(source) {
             Err(packmaster_core::replica::ReplicaError::Diverged(_)) => return false,
             round => _ = round.unwrap(),
         }
         self.replica.keep_note().unwrap();
         let said = packmaster_core::replica::locked(source).provenance();
-        let (cluster, rollback) =
+        let (cluster, rollback_epoch) =
             (said.clone().map(|said| said.cluster), said.and_then(|said| said.rollback));
-        let (held, rebase) = (self.replica.held().unwrap(), self.rebase);
+        let (replica, allows_new_timeline) = (self.replica.undamaged_file().unwrap(), self.rebase);
         self.update = Some(ArchiveUpdateRequest {
-            held,
+            replica,
             cluster,
-            rollback,
-            current,
-            rebase,
-            is_replaced: false,
+            rollback_epoch,
+            up_to_date_at,
+            allows_new_timeline,
+            is_file_replaced: false,
         });
         true
     }
@@ -375,21 +375,21 @@ impl Standby {
     pub fn archive(&mut self) -> Result<WriteOutcome, WriteError> {
         let Some(update) = self.update.clone() else { return Ok(WriteOutcome::Undecided) };
         loop {
-            let Some(held) = self.retired.lock().unwrap().first().cloned() else { break };
-            let is_replaced = held.copy != update.held.copy;
+            let Some(replica) = self.retired.lock().unwrap().first().cloned() else { break };
+            let is_file_replaced = replica.copy != update.replica.copy;
             let old = ArchiveUpdateRequest {
-                held,
+                replica,
                 cluster: None,
-                rollback: None,
-                current: None,
-                rebase: false,
-                is_replaced,
+                rollback_epoch: None,
+                up_to_date_at: None,
+                allows_new_timeline: false,
+                is_file_replaced,
             };
-            self.writer.update(&old, u64::MAX)?;
+            self.writer.upload_missing(&old, u64::MAX)?;
             self.retired.lock().unwrap().remove(0);
         }
-        let written = self.writer.update(&update, 0);
-        if let Some((copy, object)) = self.writer.archived() {
+        let written = self.writer.upload_missing(&update, 0);
+        if let Some((copy, object)) = self.writer.last_archived_object() {
             self.replica.note_archived(copy, object);
         }
         self.replica.keep_note().unwrap();

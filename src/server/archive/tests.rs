@@ -11,8 +11,8 @@ use sha1::{Digest, Sha1};
 use super::encoding::ArchiveEncryptionKeys;
 use super::health::ArchiveHealthTracker;
 use super::inspect::inspect;
-use super::names::{FolderName, HEAD, NEXT, Piece};
-use super::object::encode;
+use super::names::{FolderName, HEAD_OBJECT, NEXT, Piece};
+use super::object::encode_without_payload;
 use super::prune::prune;
 use super::reader::{RestoreError, RestorePoint};
 use super::store::Store;
@@ -71,7 +71,7 @@ impl Site {
     fn put_version_1(&self, stamp: &str, ends: &[usize]) {
         let disk = packmaster_core::storage::mem::MemDisk::new();
         packmaster_core::shelf::testing::put(&disk, "f", self.database.bytes());
-        let base = super::relation::base(&disk.open("f").unwrap()).unwrap();
+        let base = super::relation::read_base_identity(&disk.open("f").unwrap()).unwrap();
         let generation =
             base.generation.map_or("plain".to_owned(), |number| format!("g{number:08}"));
         for (from, to) in [0].iter().chain(ends).zip(ends) {
@@ -280,7 +280,7 @@ fn archives_of_version_1_are_restored_and_continued() {
             else {
                 panic!()
             };
-            assert_eq!(whole.unwrap().bytes, end as u64);
+            assert_eq!(whole.unwrap().file_bytes, end as u64);
         }
         // The replica of that version meets a pack in its first run with this one.
         site.standby.follow(&site.database.source(1), 0);
@@ -298,10 +298,10 @@ fn archives_of_version_1_are_restored_and_continued() {
 fn later_formats_are_refused() {
     let site = Site::new(Flavor::Cluster, 2);
     let (folder, _) = site.keys().remove(0);
-    let head = site.store.objects()[&(folder.clone(), HEAD.to_owned())].clone();
+    let head = site.store.objects()[&(folder.clone(), HEAD_OBJECT.to_owned())].clone();
     let text = String::from_utf8_lossy(&head[..head.len() - Chain::LEN]).replace("identity", "xz");
     let packed = [text.as_bytes(), &Sha1::digest(&text)].concat();
-    site.store.objects().insert((folder, HEAD.to_owned()), packed.into());
+    site.store.objects().insert((folder, HEAD_OBJECT.to_owned()), packed.into());
     assert!(site.value(None).unwrap_err().contains("encoding xz"));
     site.store.objects().insert(("v3-t0001-other".to_owned(), "object".to_owned()), Bytes::new());
     assert!(site.value(None).unwrap_err().contains("format 3"));
@@ -319,8 +319,10 @@ fn the_example_of_the_format_document_is_what_is_written() {
     let header =
         document.split("    packmaster archive 2\n").nth(1).unwrap().split("\n\n").next().unwrap();
     let header: serde_json::Value = serde_json::from_str(header).unwrap();
-    let fields = super::object::get::<serde_json::Value>(&*site.store, &folder, HEAD).unwrap();
-    let written = encode(&folder, HEAD, &fields);
+    let fields =
+        super::object::read_header_fields::<serde_json::Value>(&*site.store, &folder, HEAD_OBJECT)
+            .unwrap();
+    let written = encode_without_payload(&folder, HEAD_OBJECT, &fields);
     let written = written.split(|byte| *byte == b'\n').nth(1).unwrap();
     assert_eq!(serde_json::from_slice::<serde_json::Value>(written).unwrap(), header);
 }
@@ -432,14 +434,15 @@ fn the_remains_of_an_interrupted_removal_are_due_for_pruning() {
     let mut site = Site::new(Flavor::Cluster, 3);
     site.pack_and_commit(1);
     let (oldest, first_piece) = site.keys().remove(0);
-    for name in [NEXT, HEAD, &first_piece] {
+    for name in [NEXT, HEAD_OBJECT, &first_piece] {
         site.store.remove(&oldest, name).unwrap();
     }
     let store: Arc<dyn Store> = site.store.clone();
     let health = ArchiveHealthTracker::new("/a", Default::default(), "");
-    let removal_us = health.review(&store, 0).unwrap().next_removal_us().unwrap();
+    let removal_us =
+        health.inspect_and_update_report(&store, 0).unwrap().next_prunable_time_us().unwrap();
     assert_eq!(site.prune(removal_us), Ok(1));
-    assert_eq!(health.review(&store, 0).unwrap().next_removal_us(), None);
+    assert_eq!(health.inspect_and_update_report(&store, 0).unwrap().next_prunable_time_us(), None);
 }
 
 #[test]
@@ -448,21 +451,24 @@ fn the_loss_of_a_folder_ends_when_the_folder_would_have_expired() {
     site.pack_and_commit(1);
     let store: Arc<dyn Store> = site.store.clone();
     let health = ArchiveHealthTracker::new("/a", Default::default(), "");
-    let removal_us = health.review(&store, 0).unwrap().next_removal_us().unwrap();
+    let removal_us =
+        health.inspect_and_update_report(&store, 0).unwrap().next_prunable_time_us().unwrap();
     let oldest = site.keys()[0].0.clone();
     site.store.objects().retain(|(folder, _), _| *folder != oldest);
-    health.review(&store, removal_us - 1).unwrap();
-    assert_eq!(health.report().lost_folder, oldest);
-    health.review(&store, removal_us).unwrap();
-    assert_eq!(health.report().fault, "");
+    health.inspect_and_update_report(&store, removal_us - 1).unwrap();
+    assert_eq!(health.current_report().lost_folder, oldest);
+    health.inspect_and_update_report(&store, removal_us).unwrap();
+    assert_eq!(health.current_report().fault, "");
 }
 
 #[test]
 fn an_encrypted_archive_is_written_and_checked_without_its_secret() {
     let [secret, other] = [(); 2].map(|()| age::pq::Identity::generate());
     let read = |key: &age::pq::Identity| {
-        super::encoding::identity(age::secrecy::ExposeSecret::expose_secret(&key.to_string()))
-            .unwrap()
+        super::encoding::parse_secret_key(age::secrecy::ExposeSecret::expose_secret(
+            &key.to_string(),
+        ))
+        .unwrap()
     };
     let public = || ArchiveEncryptionKeys::for_recipients(&secret.to_public().to_string()).unwrap();
     let mut site = Site::new(Flavor::Cluster, 0);

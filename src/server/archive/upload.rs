@@ -18,8 +18,8 @@ use super::store::Store;
 /// The pieces that are missing from a folder.
 pub struct PiecesToUpload {
     pub pieces: Vec<(Piece, PieceSummary)>,
-    /// The time of the first transaction after the `later_than_us` that was passed to `plan_pieces`.
-    pub later_us: Option<u64>,
+    /// The time of the first transaction after the `later_than_us` that was passed to `plan`.
+    pub first_newer_time_us: Option<u64>,
 }
 
 /// Plans the pieces that follow `after`, the folder's last piece. `summary` is that piece's, or that of an empty file.
@@ -31,13 +31,13 @@ pub fn plan(
     piece_bytes: u64,
     later_than_us: u64,
 ) -> Result<PiecesToUpload, ReplicaError> {
-    let mut plan = PiecesToUpload { pieces: Vec::new(), later_us: None };
+    let mut plan = PiecesToUpload { pieces: Vec::new(), first_newer_time_us: None };
     let mut from = after.map_or(0, |piece| piece.to);
     if from >= replica_file.end {
         return Ok(plan);
     }
-    let mut scan = match summary.state.as_ref().and_then(LastCompleteTransaction::reached) {
-        Some(reached) => Scan::going_on(replica_file.file.clone(), replica_file.end, &reached),
+    let mut scan = match summary.state.as_ref().and_then(LastCompleteTransaction::to_resume_point) {
+        Some(reached) => Scan::resume_from(replica_file.file.clone(), replica_file.end, &reached),
         None => Scan::up_to(replica_file.file.clone(), replica_file.end).expecting_chain()?,
     };
     // The states before and after the scan's last step.
@@ -61,7 +61,7 @@ pub fn plan(
                         first.time_us = meta.time_us;
                     }
                     if meta.time_us > later_than_us {
-                        plan.later_us.get_or_insert(meta.time_us);
+                        plan.first_newer_time_us.get_or_insert(meta.time_us);
                     }
                 }
             })?;
@@ -73,8 +73,8 @@ pub fn plan(
         }
         let reached = [now, before].into_iter().flatten().find(|reached| reached.end <= to);
         summary.first = first;
-        summary.state = reached.as_ref().map(LastCompleteTransaction::of);
-        let piece = Piece::after(previous.as_ref(), &read(replica_file, from, to)?);
+        summary.state = reached.as_ref().map(LastCompleteTransaction::from_resume_point);
+        let piece = Piece::new_after(previous.as_ref(), &read_file_range(replica_file, from, to)?);
         let current_us = if to == replica_file.end { summary.current_us } else { None };
         plan.pieces.push((piece, PieceSummary { current_us, ..summary.clone() }));
         from = to;
@@ -83,7 +83,11 @@ pub fn plan(
     Ok(plan)
 }
 
-pub fn read(replica_file: &ReplicaFile, from: u64, to: u64) -> Result<Vec<u8>, ReplicaError> {
+pub fn read_file_range(
+    replica_file: &ReplicaFile,
+    from: u64,
+    to: u64,
+) -> Result<Vec<u8>, ReplicaError> {
     let mut bytes = vec![0; (to - from) as usize];
     replica_file.file.read_at(from, &mut bytes)?;
     Ok(bytes)
@@ -93,8 +97,8 @@ pub struct Upload<'a> {
     pub store: &'a dyn Store,
     pub folder: &'a FolderName,
     /// The pieces that the folder already lists. An intact one is not written again.
-    pub listed: &'a BTreeSet<Piece>,
-    pub lanes: usize,
+    pub existing_pieces: &'a BTreeSet<Piece>,
+    pub parallel_uploads: usize,
 }
 
 impl Upload<'_> {
@@ -105,10 +109,11 @@ impl Upload<'_> {
         pieces: &[(Piece, PieceSummary)],
     ) -> Result<u64, ReplicaError> {
         let (first, rest) = pieces.split_at(pieces.partition_point(|(piece, _)| piece.from == 0));
-        Ok(self.all(replica_file, rest)? + self.all(replica_file, first)?)
+        Ok(self.upload_in_parallel(replica_file, rest)?
+            + self.upload_in_parallel(replica_file, first)?)
     }
 
-    fn all(
+    fn upload_in_parallel(
         &self,
         replica_file: &ReplicaFile,
         pieces: &[(Piece, PieceSummary)],
@@ -120,13 +125,13 @@ impl Upload<'_> {
             loop {
                 let Some((piece, summary)) = waiting().next() else { return Ok(added) };
                 added += self
-                    .one(replica_file, piece, summary)
+                    .upload_piece(replica_file, piece, summary)
                     .inspect_err(|_| *waiting() = [].iter())?;
             }
         };
         std::thread::scope(|scope| {
             let others: Vec<_> =
-                (1..self.lanes.min(pieces.len())).map(|_| scope.spawn(lane)).collect();
+                (1..self.parallel_uploads.min(pieces.len())).map(|_| scope.spawn(lane)).collect();
             let own = lane();
             let others =
                 others.into_iter().map(|other| other.join().expect("a lane does not panic"));
@@ -134,21 +139,21 @@ impl Upload<'_> {
         })
     }
 
-    fn one(
+    fn upload_piece(
         &self,
         replica_file: &ReplicaFile,
         piece: &Piece,
         summary: &PieceSummary,
     ) -> Result<u64, ReplicaError> {
-        if self.listed.contains(piece) {
+        if self.existing_pieces.contains(piece) {
             match get_piece(self.store, self.folder, piece) {
                 Ok(_) => return Ok(0),
                 Err(ObjectError::Store(error)) => return Err(error.into()),
                 Err(ObjectError::Missing | ObjectError::Damaged(_)) => {}
             }
         }
-        let bytes = read(replica_file, piece.from, piece.to)?;
-        if !piece.has(&bytes) {
+        let bytes = read_file_range(replica_file, piece.from, piece.to)?;
+        if !piece.matches_bytes(&bytes) {
             let file = replica_file.file.name();
             let why = format!("{file} has changed at offset {} while it was read", piece.from);
             return Err(ReplicaError::Refused(why));
@@ -156,7 +161,7 @@ impl Upload<'_> {
         let name = piece.to_string();
         let object = object::encode_piece(self.store, self.folder, &name, summary, &bytes)?;
         drop(bytes);
-        object::put(self.store, self.folder, &name, object)?;
+        object::write_and_read_back(self.store, self.folder, &name, object)?;
         Ok(piece.len())
     }
 }

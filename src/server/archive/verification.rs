@@ -13,34 +13,35 @@ use super::store::Store;
 
 const DAY_US: u64 = 86_400_000_000;
 /// The daily budget of requests: this many, plus some for each update of the previous day that had new data.
-const REQUESTS: u64 = 300;
+const DAILY_REQUESTS_BASE: u64 = 300;
 const REQUESTS_PER_UPLOAD: u64 = 4;
 /// The daily budget of bytes: this many times the length of the newest file, but at least `DAILY_BYTES_MIN`.
-const FILE_LENGTHS: u64 = 4;
-const BYTES_MIN: u64 = 256 << 20;
+const DAILY_FILE_LENGTHS: u64 = 4;
+const DAILY_BYTES_MIN: u64 = 256 << 20;
 
 impl ArchiveHealthTracker {
     /// Whether `continue_verification` has something to do. `every_us` is the setting `scrub.every`.
     pub fn is_verification_due(&self, every_us: u64, now_us: u64) -> bool {
-        let verified_us = self.lock().verified_wall_us;
-        let pass = self.change_pass(|pass| pass.clone());
+        let verified_us = self.lock_report().verified_wall_us;
+        let pass = self.with_verification_state(|pass| pass.clone());
         let is_due = pass.started_wall_us > 0
             || !pass.fault.is_empty()
             || now_us.abs_diff(verified_us) >= every_us;
-        every_us > 0 && is_due && self.has_budget(every_us, now_us)
+        every_us > 0 && is_due && self.refill_and_check_budget(every_us, now_us)
     }
 
-    fn change_pass<T>(&self, change: impl FnOnce(&mut ArchiveVerification) -> T) -> T {
-        change(self.lock().verification.get_or_insert_default())
+    fn with_verification_state<T>(&self, change: impl FnOnce(&mut ArchiveVerification) -> T) -> T {
+        change(self.lock_report().verification.get_or_insert_default())
     }
 
-    fn has_budget(&self, every_us: u64, now_us: u64) -> bool {
-        let report = &mut *self.lock();
+    fn refill_and_check_budget(&self, every_us: u64, now_us: u64) -> bool {
+        let report = &mut *self.lock_report();
         let pass = report.verification.get_or_insert_default();
         if now_us.abs_diff(pass.day_wall_us) >= DAY_US {
             pass.day_wall_us = now_us;
-            pass.bytes_left = BYTES_MIN.max(FILE_LENGTHS * report.end);
-            pass.requests_left = REQUESTS + REQUESTS_PER_UPLOAD * std::mem::take(&mut pass.uploads);
+            pass.bytes_left = DAILY_BYTES_MIN.max(DAILY_FILE_LENGTHS * report.end);
+            pass.requests_left =
+                DAILY_REQUESTS_BASE + REQUESTS_PER_UPLOAD * std::mem::take(&mut pass.uploads);
         }
         // The first pass shows whether the archive works at all.
         let is_first =
@@ -49,14 +50,14 @@ impl ArchiveHealthTracker {
     }
 
     /// Continues the pass until it ends, finds a bad piece, or has used up the budget.
-    pub fn verify(
+    pub fn continue_verification(
         &self,
         store: &dyn Store,
         review: &InspectedListing,
         every_us: u64,
         now_us: u64,
     ) -> Result<(), SourceError> {
-        let (position, offset) = self.change_pass(|pass| {
+        let (position, offset) = self.with_verification_state(|pass| {
             // Damage that stays must not keep the newer folders from being verified again.
             let is_stuck = !pass.fault.is_empty()
                 && pass.folder == pass.fault_folder
@@ -68,21 +69,23 @@ impl ArchiveHealthTracker {
             }
             (FolderName::parse(&pass.folder), pass.offset)
         });
-        let folders = review.survey.folders.iter().rev();
+        let folders = review.listing.folders.iter().rev();
         for folder in folders.filter(|folder| position.as_ref().is_none_or(|at| folder.name <= *at))
         {
             let from = if position.as_ref() == Some(&folder.name) { offset } else { 0 };
-            for piece in folder.row().iter().filter(|piece| piece.to > from) {
-                self.change_pass(|pass| {
+            for piece in folder.file_pieces().iter().filter(|piece| piece.to > from) {
+                self.with_verification_state(|pass| {
                     pass.folder = folder.name.to_string();
                     pass.offset = piece.from;
                 });
-                if !self.has_budget(every_us, now_us) || !self.read(store, &folder.name, piece)? {
-                    self.note_reach(review);
+                if !self.refill_and_check_budget(every_us, now_us)
+                    || !self.verify_piece(store, &folder.name, piece)?
+                {
+                    self.record_oldest_restorable(review);
                     return Ok(());
                 }
             }
-            self.change_pass(|pass| {
+            self.with_verification_state(|pass| {
                 // A pass that resumed within this folder has not read the damage that a probe found at its beginning.
                 if pass.fault_folder == folder.name.as_str() && from <= pass.fault_offset {
                     pass.fault.clear();
@@ -91,8 +94,8 @@ impl ArchiveHealthTracker {
             });
         }
         let is_listed =
-            |name: &str| review.survey.folders.iter().any(|folder| folder.name.as_str() == name);
-        let started_us = self.change_pass(|pass| {
+            |name: &str| review.listing.folders.iter().any(|folder| folder.name.as_str() == name);
+        let started_us = self.with_verification_state(|pass| {
             if !is_listed(&pass.fault_folder) {
                 pass.fault.clear();
                 pass.fault_folder.clear();
@@ -103,20 +106,20 @@ impl ArchiveHealthTracker {
         if review.findings.is_sound()
             && let Some(started_us) = started_us
         {
-            self.lock().verified_wall_us = started_us;
+            self.lock_report().verified_wall_us = started_us;
         }
-        self.note_reach(review);
+        self.record_oldest_restorable(review);
         Ok(())
     }
 
     /// Reads a piece, charges it to the budget, and returns whether it is intact.
-    fn read(
+    fn verify_piece(
         &self,
         store: &dyn Store,
         folder: &FolderName,
         piece: &Piece,
     ) -> Result<bool, SourceError> {
-        self.change_pass(|pass| {
+        self.with_verification_state(|pass| {
             pass.bytes_left = pass.bytes_left.saturating_sub(piece.len());
             pass.requests_left = pass.requests_left.saturating_sub(1);
         });

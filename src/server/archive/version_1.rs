@@ -10,10 +10,10 @@ use super::object::{LastCompleteTransaction, PieceSummary, SealAndChainTip, Tran
 use crate::disk::last::LastTransaction;
 
 /// A piece of this length may end anywhere. All others end with a transaction.
-const FULL_BYTES: u64 = 64 << 20;
+const FULL_PIECE_BYTES: u64 = 64 << 20;
 
 /// The pieces that cover the file from its first byte on, as far as that goes. Those of two writers may overlap.
-pub fn row(pieces: &BTreeSet<Piece>) -> Vec<Piece> {
+pub fn covering_pieces(pieces: &BTreeSet<Piece>) -> Vec<Piece> {
     let mut row = Vec::new();
     let mut end = 0;
     let mut pieces = pieces.iter().peekable();
@@ -30,7 +30,7 @@ pub fn row(pieces: &BTreeSet<Piece>) -> Vec<Piece> {
 }
 
 /// Builds from the file's content the summary that a piece of version 2 has in its header.
-pub fn summary(
+pub fn summary_from_content(
     name: &FolderName,
     row: &[Piece],
     file: &Fetcher,
@@ -41,19 +41,20 @@ pub fn summary(
         // The row ends inside the base.
         Err(_) => return Ok(PieceSummary::default()),
     };
-    let last = row.iter().rev().find(|piece| piece.len() < FULL_BYTES).or(row.last());
+    let last = row.iter().rev().find(|piece| piece.len() < FULL_PIECE_BYTES).or(row.last());
     let end = last.map_or(0, |piece| piece.to);
-    let chained = LastTransaction::read(end, |offset, buf| file.read(offset, buf))?.map(|last| {
-        SealAndChainTip {
-            generation: name.base.generation.unwrap_or(1),
-            epoch: last.epoch.0,
-            seq: last.seq.0,
-            time_us: last.time_us,
-            offset: end,
-            chain: last.chain.to_string(),
-            ..SealAndChainTip::default()
-        }
-    });
+    let chained =
+        LastTransaction::read(end, |offset, buf| file.read_exact_at(offset, buf))?.map(|last| {
+            SealAndChainTip {
+                generation: name.base.generation.unwrap_or(1),
+                epoch: last.epoch.0,
+                seq: last.seq.0,
+                time_us: last.time_us,
+                offset: end,
+                chain: last.chain.to_string(),
+                ..SealAndChainTip::default()
+            }
+        });
     let state = LastCompleteTransaction { end, foreign: None, chained };
     let first = seal.map(|(_, meta, _)| TransactionRef { seq: meta.seq.0, time_us: meta.time_us });
     let first = first.or(state.chained.as_ref().map(|_| TransactionRef::default()));

@@ -6,7 +6,7 @@ use time::format_description::well_known::Rfc3339;
 use super::object::TransactionRef;
 
 /// Formats a time with microseconds, so that the first and last time of a range are inside it when a user enters them.
-pub fn time(time_us: u64) -> String {
+pub fn format_time(time_us: u64) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(time_us) * 1000).ok();
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_else(|| format!("{time_us} us"))
 }
@@ -16,6 +16,6 @@ pub fn point(point: TransactionRef) -> String {
     if point.time_us == 0 {
         format!("seq {}", point.seq)
     } else {
-        format!("seq {} of {}", point.seq, time(point.time_us))
+        format!("seq {} of {}", point.seq, format_time(point.time_us))
     }
 }

@@ -14,7 +14,7 @@ use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Epoch, Now};
 
 use super::folder::{Folder, FolderRecipients};
-use super::names::{BaseIdentity, FolderName, HEAD, NEXT, Piece};
+use super::names::{BaseIdentity, FolderName, HEAD_OBJECT, NEXT, Piece};
 use super::object::{self, FolderHead, NextFolder, PieceSummary};
 use super::relation::FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
 use super::relation::{self, FileToArchive, FileToFolderRelation};
@@ -26,28 +26,28 @@ use super::words;
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 const PIECE_BYTES: u64 = 4 << 20;
-const LANES: usize = 4;
+const PARALLEL_UPLOADS: usize = 4;
 /// Objects in one page of a listing. Listings are spaced so that each update costs about one page on average.
 const PAGE: usize = 1000;
 
 /// A file to archive, and what is known about its source.
 #[derive(Clone)]
 pub struct ArchiveUpdateRequest {
-    pub held: ReplicaFile,
+    pub replica: ReplicaFile,
     pub cluster: Option<String>,
     /// As in `Provenance`.
-    pub rollback: Option<Epoch>,
-    pub current: Option<UpToDateAt>,
+    pub rollback_epoch: Option<Epoch>,
+    pub up_to_date_at: Option<UpToDateAt>,
     /// The user has asked for a rollback.
-    pub rebase: bool,
+    pub allows_new_timeline: bool,
     /// The file has since been replaced by another copy of the replica, so it must not start a new archive.
-    pub is_replaced: bool,
+    pub is_file_replaced: bool,
 }
 
 /// A time, on both clocks, at which the source had nothing newer than the file.
 #[derive(Clone, Copy)]
 pub struct UpToDateAt {
-    pub at: Instant,
+    pub instant: Instant,
     /// Microseconds since 1970-01-01 UTC.
     pub wall_us: u64,
 }
@@ -55,7 +55,7 @@ pub struct UpToDateAt {
 impl UpToDateAt {
     /// The present time. Call this before the source is asked for its state.
     pub fn now() -> UpToDateAt {
-        UpToDateAt { at: Instant::now(), wall_us: wall_us() }
+        UpToDateAt { instant: Instant::now(), wall_us: wall_us() }
     }
 }
 
@@ -103,9 +103,9 @@ impl ExpectedArchiveEnd {
             return Some("it is empty, although it was written before".to_owned());
         };
         let folder = self.folder.as_ref()?;
-        let reaches_end = newest.end() >= self.end || newest.fault().is_some();
+        let reaches_end = newest.end() >= self.end || newest.why_incomplete().is_some();
         let is_there = newest.name > *folder
-            || newest.name == *folder && newest.has_part_of(self.end) && reaches_end;
+            || newest.name == *folder && newest.has_piece_before(self.end) && reaches_end;
         (!is_there).then(|| format!("it lacks what was last written to {folder}"))
     }
 }
@@ -114,39 +114,39 @@ impl ExpectedArchiveEnd {
 pub struct Writer {
     store: Arc<dyn Store>,
     pub piece_bytes: u64,
-    pub lanes: usize,
+    pub parallel_uploads: usize,
     /// Until an update has succeeded, all pieces of the newest folder are read, so that damaged ones are written again.
     pub verifies_all: bool,
     /// The cluster's settings, to be stored in the archive. If None, the archive keeps the settings that it has.
-    pub settings: Option<BTreeMap<String, String>>,
+    pub cluster_settings: Option<BTreeMap<String, String>>,
     /// The database was restored from this archive, and may begin a timeline under any name.
-    pub takes_over: bool,
+    pub may_take_over_archive: bool,
     /// The end that the archive must already reach, or else the writer refuses to write. If None, the writer fills an
     /// empty or older archive again.
-    pub expected: Option<ExpectedArchiveEnd>,
+    pub expected_end: Option<ExpectedArchiveEnd>,
     /// The newest time in the archive when it was first listed.
-    first_seen_us: Option<u64>,
+    initial_newest_time_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
-    clock: Option<(ClockJumpFilter, Instant)>,
+    prune_clock: Option<(ClockJumpFilter, Instant)>,
     /// The known state of the archive. If None, the next update lists the archive.
-    survey: Option<ArchiveListing>,
+    cached_listing: Option<ArchiveListing>,
     /// The time at which the archive had everything in `cached_listing`.
-    seen: Instant,
+    listing_time: Instant,
     updates_since_listing: usize,
-    is_undecided: bool,
-    has_failed: bool,
+    was_last_update_undecided: bool,
+    has_last_update_failed: bool,
     may_prune: bool,
-    base: Option<(Arc<dyn DiskFile>, BaseIdentity)>,
+    last_file_and_base: Option<(Arc<dyn DiskFile>, BaseIdentity)>,
     /// The last piece of the archive that a file of the replica contained.
-    archived: Option<ArchivedPiece>,
+    last_archived_piece: Option<ArchivedPiece>,
     /// `last_archived_piece` refers to the file of the last update, which need not be compared again up to that piece.
-    is_compared: bool,
-    remarks: Vec<String>,
+    is_last_file_compared: bool,
+    pending_messages: Vec<String>,
 }
 
 /// A piece of the archive that a file of the replica contained.
 struct ArchivedPiece {
-    copy: u64,
+    replica_copy_number: u64,
     folder: FolderName,
     piece: Piece,
 }
@@ -154,47 +154,51 @@ struct ArchivedPiece {
 impl Writer {
     /// Closes the file of the last update, so that its removal frees its space.
     pub(crate) fn close_file(&mut self) {
-        self.base = None;
+        self.last_file_and_base = None;
     }
 
     pub fn new(store: Arc<dyn Store>) -> Writer {
         Writer {
             store,
             piece_bytes: PIECE_BYTES,
-            lanes: LANES,
+            parallel_uploads: PARALLEL_UPLOADS,
             verifies_all: false,
-            settings: None,
-            takes_over: false,
-            expected: None,
-            first_seen_us: None,
-            clock: None,
-            survey: None,
-            seen: Instant::now(),
+            cluster_settings: None,
+            may_take_over_archive: false,
+            expected_end: None,
+            initial_newest_time_us: None,
+            prune_clock: None,
+            cached_listing: None,
+            listing_time: Instant::now(),
             updates_since_listing: 0,
-            is_undecided: false,
-            has_failed: false,
+            was_last_update_undecided: false,
+            has_last_update_failed: false,
             may_prune: false,
-            base: None,
-            archived: None,
-            is_compared: false,
-            remarks: Vec::new(),
+            last_file_and_base: None,
+            last_archived_piece: None,
+            is_last_file_compared: false,
+            pending_messages: Vec::new(),
         }
     }
 
     /// The number of the replica's copy and the name of its last archived piece, for `Replica::note_archived`.
-    pub fn archived(&self) -> Option<(u64, String)> {
-        self.archived.as_ref().map(|last| (last.copy, format!("{}/{}", last.folder, last.piece)))
+    pub fn last_archived_object(&self) -> Option<(u64, String)> {
+        self.last_archived_piece
+            .as_ref()
+            .map(|last| (last.replica_copy_number, format!("{}/{}", last.folder, last.piece)))
     }
 
-    pub fn position(&self) -> Option<(String, u64)> {
-        self.archived.as_ref().map(|last| (last.folder.to_string(), last.piece.to))
+    pub fn last_folder_and_length(&self) -> Option<(String, u64)> {
+        self.last_archived_piece.as_ref().map(|last| (last.folder.to_string(), last.piece.to))
     }
 
     /// The number of objects before the newest folder at the last listing; None if a new listing is due.
-    pub fn older_objects(&self) -> Option<usize> {
-        let (_, older) = self.survey.as_ref()?.folders.split_last()?;
+    pub fn older_object_count(&self) -> Option<usize> {
+        let (_, older) = self.cached_listing.as_ref()?.folders.split_last()?;
         let objects = |folder: &Folder| {
-            folder.pieces.len() + usize::from(folder.lists_head) + usize::from(folder.lists_next)
+            folder.pieces.len()
+                + usize::from(folder.has_head_object)
+                + usize::from(folder.lists_next)
         };
         Some(older.iter().map(objects).sum())
     }
@@ -209,91 +213,100 @@ impl Writer {
     /// only as far as the times in the archive and that of the newest commit, `last_us`, confirm it.
     pub fn prune(&mut self, keep_us: u64, last_us: u64) -> Result<(), ReplicaError> {
         let mut now = Now { mono_us: 0, wall_us: wall_us() };
-        let first_seen_us = self.first_seen_us.unwrap_or(0);
-        let (filter, zero) = self
-            .clock
-            .get_or_insert_with(|| (ClockJumpFilter::starting(now, first_seen_us), Instant::now()));
+        let first_seen_us = self.initial_newest_time_us.unwrap_or(0);
+        let (filter, zero) = self.prune_clock.get_or_insert_with(|| {
+            (ClockJumpFilter::at_process_start(now, first_seen_us), Instant::now())
+        });
         now.mono_us = zero.elapsed().as_micros() as u64;
         filter.observe(now);
-        let ages_us = filter.ages_us(now).min(last_us.saturating_add(START_GRACE_US));
+        let ages_us = filter.wall_us_for_ages(now).min(last_us.saturating_add(START_GRACE_US));
         let removed = super::prune::prune(&self.store, ages_us.saturating_sub(keep_us))?;
         if ages_us < now.wall_us
-            && super::prune::would_remove(&self.store, now.wall_us.saturating_sub(keep_us))?
+            && super::prune::has_expired_folder(&self.store, now.wall_us.saturating_sub(keep_us))?
         {
-            self.remarks.push(format!(
+            self.pending_messages.push(format!(
                 "some folders stay for now: only this host's clock shows them as expired, and no commit or earlier \
                  update confirms a time after {}",
-                words::time(ages_us)
+                words::format_time(ages_us)
             ));
         }
         if let Some((folders, first)) = removed {
-            self.survey = None;
+            self.cached_listing = None;
             let first = words::point(first);
-            self.remarks
+            self.pending_messages
                 .push(format!("removed old folders: {folders}; it now begins with {first}"));
         }
         Ok(())
     }
 
     /// The generation and seq at which the archive ends; None unless it belongs to the cluster with this origin.
-    pub fn end_of(&self, origin: Option<Origin>) -> Result<Option<(u64, u64)>> {
-        let mut listing = ArchiveListing::of(&self.store)?;
+    pub fn last_generation_and_seq(&self, origin: Option<Origin>) -> Result<Option<(u64, u64)>> {
+        let mut listing = ArchiveListing::from_store(&self.store)?;
         let Some(newest) = listing.folders.last_mut() else { return Ok(None) };
-        newest.examine()?;
+        newest.load_head_and_pieces()?;
         let summary = newest.summary();
         let is_ours = summary.origin == origin.map(|origin| origin.to_string());
-        let end = summary.chained().map(|last| (last.generation, last.seq));
+        let end = summary.chain_tip().map(|last| (last.generation, last.seq));
         Ok(if is_ours { end } else { None })
     }
 
-    pub fn take_remarks(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.remarks)
+    pub fn take_user_messages(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.pending_messages)
     }
 
     /// Uploads what the archive is missing. If nothing is new, the head is only rewritten if that moves the time at
     /// which the archive was current forward by more than `idle_us`.
-    pub fn update(
+    pub fn upload_missing(
         &mut self,
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
-        let written =
-            self.look(update).and_then(|listing| self.update_with(listing, update, idle_us));
-        self.is_undecided = matches!(written, Ok(WriteOutcome::Undecided));
+        let written = self
+            .look(update)
+            .and_then(|listing| self.update_from_listing(listing, update, idle_us));
+        self.was_last_update_undecided = matches!(written, Ok(WriteOutcome::Undecided));
         self.verifies_all &= !matches!(written, Ok(WriteOutcome::Added(_)));
-        self.has_failed = matches!(written, Err(WriteError::Failed(_)));
+        self.has_last_update_failed = matches!(written, Err(WriteError::Failed(_)));
         written
     }
 
     /// The present state of the archive or, after an undecided update, the state that this update saw.
     fn look(&mut self, update: &ArchiveUpdateRequest) -> Result<ArchiveListing, WriteError> {
         self.updates_since_listing += 1;
-        if let Some(mut listing) = self.survey.take() {
-            let is_later = update.current.is_some_and(|current| current.at > self.seen);
-            if self.is_undecided && is_later {
+        if let Some(mut listing) = self.cached_listing.take() {
+            let is_later =
+                update.up_to_date_at.is_some_and(|current| current.instant > self.listing_time);
+            if self.was_last_update_undecided && is_later {
                 return Ok(listing);
             }
-            let is_due = self.updates_since_listing * PAGE >= listing.objects;
-            if !is_due && !self.is_undecided && look_at_head(&mut listing)? {
-                self.seen = Instant::now();
+            let is_due = self.updates_since_listing * PAGE >= listing.object_count;
+            if !is_due
+                && !self.was_last_update_undecided
+                && refresh_listing_from_head(&mut listing)?
+            {
+                self.listing_time = Instant::now();
                 return Ok(listing);
             }
         }
-        let mut listing = ArchiveListing::of(&self.store)?;
+        let mut listing = ArchiveListing::from_store(&self.store)?;
         if let Some(newest) = listing.folders.last_mut() {
-            newest.examine()?;
-            if self.verifies_all { newest.check_row()? } else { newest.check_beyond_head()? }
+            newest.load_head_and_pieces()?;
+            if self.verifies_all {
+                newest.verify_all_pieces()?
+            } else {
+                newest.verify_pieces_after_head()?
+            }
         }
-        self.seen = Instant::now();
+        self.listing_time = Instant::now();
         self.updates_since_listing = 0;
-        let summary = listing.folders.last().map(|newest| newest.furthest().1);
-        let last_us = summary.and_then(PieceSummary::last).map(|last| last.time_us);
+        let summary = listing.folders.last().map(|newest| newest.last_known_piece().1);
+        let last_us = summary.and_then(PieceSummary::last_transaction).map(|last| last.time_us);
         let current_us = summary.and_then(|summary| summary.current_us);
-        self.first_seen_us.get_or_insert(current_us.max(last_us).unwrap_or(0));
+        self.initial_newest_time_us.get_or_insert(current_us.max(last_us).unwrap_or(0));
         Ok(listing)
     }
 
-    fn update_with(
+    fn update_from_listing(
         &mut self,
         listing: ArchiveListing,
         update: &ArchiveUpdateRequest,
@@ -301,66 +314,73 @@ impl Writer {
     ) -> Result<WriteOutcome, WriteError> {
         self.may_prune = false;
         if let Some(why) =
-            self.expected.as_ref().and_then(|expected| expected.why_missing(&listing))
+            self.expected_end.as_ref().and_then(|expected| expected.why_missing(&listing))
         {
             return Err(WriteError::Missing(why));
         }
-        let replica_file = &update.held;
+        let replica_file = &update.replica;
         let base = self.base_of(replica_file)?;
-        let archived = self.archived().filter(|(copy, _)| *copy == replica_file.copy);
+        let archived = self.last_archived_object().filter(|(copy, _)| *copy == replica_file.copy);
         let archived = archived.map(|(_, name)| name).or(replica_file.archived.clone());
         let mut file = FileToArchive {
-            held: replica_file,
+            replica: replica_file,
             base: &base,
-            archived: archived.as_deref(),
-            compared: 0,
+            last_archived_object: archived.as_deref(),
+            compared_to_offset: 0,
         };
         let Some(newest) = listing.folders.last() else {
             return self.start_archive(listing, &file, update);
         };
-        file.compared = self.compared_end(newest);
-        let summary = newest.furthest().1;
+        file.compared_to_offset = self.compared_end(newest);
+        let summary = newest.last_known_piece().1;
         self.check_stays_encrypted(summary)?;
         let origins =
             replica_file.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
         let is_other_cluster = origins.as_ref().is_some_and(|(ours, theirs)| ours != theirs);
         let is_rolled_back = origins.is_some_and(|(ours, theirs)| ours == theirs)
-            && update.rollback.zip(summary.chained()).is_some_and(|(new, last)| new.0 > last.epoch);
-        let fork = if newest.is_forked() { newest.fault() } else { None };
+            && update
+                .rollback_epoch
+                .zip(summary.chain_tip())
+                .is_some_and(|(new, last)| new.0 > last.epoch);
+        let fork = if newest.is_forked() { newest.why_incomplete() } else { None };
         let split = listing.tie().or(fork);
-        let relation = if file.was_given_up(newest) { GivenUp } else { file.relation(newest)? };
+        let relation = if file.has_rolled_back_commits(newest) {
+            GivenUp
+        } else {
+            file.relation_to_folder(newest)?
+        };
         let FolderName { timeline, number, .. } = newest.name;
-        let database = newest.name.database.clone().unwrap_or_else(|| file.database());
+        let database = newest.name.database_id.clone().unwrap_or_else(|| file.database_id());
         let successor = FolderName::new(timeline, number + 1, base.clone(), database);
         let has_same_keys = self.has_same_recipients(newest)?;
         match relation {
             _ if is_other_cluster || split.is_some() => {}
             Continues if !has_same_keys => {
-                self.remarks
+                self.pending_messages
                     .push("the recipients have changed, so a new full copy begins".to_owned());
-                return self.begin(listing, successor, update);
+                return self.write_new_folder(listing, successor, update);
             }
             Continues if !newest.name.is_version_1() && listing.doubt.is_none() => {
-                return self.append(listing, update, idle_us);
+                return self.append_to_newest_folder(listing, update, idle_us);
             }
             Follows if is_rolled_back => {}
-            Continues | Follows => return self.begin(listing, successor, update),
+            Continues | Follows => return self.write_new_folder(listing, successor, update),
             Older | GivenUp | Unproved => {}
         }
-        if update.current.is_none_or(|current| current.at <= self.seen) {
-            self.survey = Some(listing);
+        if update.up_to_date_at.is_none_or(|current| current.instant <= self.listing_time) {
+            self.cached_listing = Some(listing);
             return Ok(WriteOutcome::Undecided);
         }
-        if !is_rolled_back && !self.takes_over {
+        if !is_rolled_back && !self.may_take_over_archive {
             let why = split.unwrap_or_else(|| why_not(newest, relation, is_other_cluster));
-            if !self.is_related(&listing, &file, update)? {
+            if !self.may_be_same_database(&listing, &file, update)? {
                 return Err(other_database_error(summary));
             }
-            if !update.rebase {
+            if !update.allows_new_timeline {
                 return Err(WriteError::NeedsRebase(why));
             }
         }
-        let name = FolderName::new(timeline + 1, number + 1, base.clone(), file.database());
+        let name = FolderName::new(timeline + 1, number + 1, base.clone(), file.database_id());
         self.start_timeline(listing, name, update)
     }
 
@@ -371,15 +391,17 @@ impl Writer {
         update: &ArchiveUpdateRequest,
     ) -> Result<WriteOutcome, WriteError> {
         let timeline = name.timeline;
-        let written = self.begin(listing, name, update)?;
-        self.remarks.push(format!("the source was rolled back: timeline {timeline} begins"));
+        let written = self.write_new_folder(listing, name, update)?;
+        self.pending_messages
+            .push(format!("the source was rolled back: timeline {timeline} begins"));
         Ok(written)
     }
 
     /// One key must open a whole folder. What is left of a lost folder says nothing about its keys.
     fn has_same_recipients(&self, folder: &Folder) -> Result<bool> {
-        Ok(folder.furthest().0.is_none()
-            || folder.encryption()? == FolderRecipients::To(self.store.keys().names.clone()))
+        Ok(folder.last_known_piece().0.is_none()
+            || folder.read_recipients()?
+                == FolderRecipients::To(self.store.encryption_keys().recipient_names.clone()))
     }
 
     fn start_archive(
@@ -388,25 +410,29 @@ impl Writer {
         file: &FileToArchive<'_>,
         update: &ArchiveUpdateRequest,
     ) -> Result<WriteOutcome, WriteError> {
-        if update.is_replaced {
+        if update.is_file_replaced {
             return Ok(WriteOutcome::Undecided);
         }
-        if self.archived.is_some() {
+        if self.last_archived_piece.is_some() {
             let remark = "the archive's objects were removed, so a new copy is started";
-            self.remarks.push(remark.to_owned());
+            self.pending_messages.push(remark.to_owned());
         }
-        self.begin(listing, FolderName::new(1, 1, file.base.clone(), file.database()), update)
+        self.write_new_folder(
+            listing,
+            FolderName::new(1, 1, file.base.clone(), file.database_id()),
+            update,
+        )
     }
 
     /// The offset up to which an earlier update has compared the present file with `newest`.
     fn compared_end(&self, newest: &Folder) -> u64 {
-        let Some(ArchivedPiece { folder, piece, .. }) = &self.archived else { return 0 };
-        let is_there = *folder == newest.name && newest.row().binary_search(piece).is_ok();
-        if self.is_compared && is_there { piece.to } else { 0 }
+        let Some(ArchivedPiece { folder, piece, .. }) = &self.last_archived_piece else { return 0 };
+        let is_there = *folder == newest.name && newest.file_pieces().binary_search(piece).is_ok();
+        if self.is_last_file_compared && is_there { piece.to } else { 0 }
     }
 
     fn check_stays_encrypted(&self, summary: &PieceSummary) -> Result<()> {
-        if summary.encrypted && !self.store.keys().encrypts() {
+        if summary.encrypted && !self.store.encryption_keys().has_recipients() {
             let why = "it is encrypted, so unencrypted data cannot be added: give its public key with \
                        --archive-recipient, or in the setting archive.recipient";
             return Err(SourceError::Refused(why.to_owned()));
@@ -415,13 +441,16 @@ impl Writer {
     }
 
     fn base_of(&mut self, replica_file: &ReplicaFile) -> Result<BaseIdentity, ReplicaError> {
-        match &self.base {
+        match &self.last_file_and_base {
             Some((file, base)) if Arc::ptr_eq(file, &replica_file.file) => Ok(base.clone()),
             _ => {
-                self.is_compared = false;
+                self.is_last_file_compared = false;
                 Ok(self
-                    .base
-                    .insert((replica_file.file.clone(), relation::base(&replica_file.file)?))
+                    .last_file_and_base
+                    .insert((
+                        replica_file.file.clone(),
+                        relation::read_base_identity(&replica_file.file)?,
+                    ))
                     .1
                     .clone())
             }
@@ -430,30 +459,33 @@ impl Writer {
 
     /// Whether the file may be an earlier state of the archive's database, or have come from one. Also true if the
     /// archive is empty or does not show which database it holds.
-    fn is_related(
+    fn may_be_same_database(
         &self,
         listing: &ArchiveListing,
         file: &FileToArchive<'_>,
         update: &ArchiveUpdateRequest,
     ) -> Result<bool, ReplicaError> {
         let Some(newest) = listing.folders.last() else { return Ok(true) };
-        let (last_piece, summary) = newest.furthest();
+        let (last_piece, summary) = newest.last_known_piece();
         let names = update.cluster.as_ref().zip(summary.cluster.as_ref());
         let is_unknown =
             newest.name.is_version_1() || last_piece.is_none() || listing.tie().is_some();
         let is_listed = |name: &str| {
             listing.folders.iter().any(|folder| name.starts_with(folder.name.as_str()))
         };
-        let was_here = self.archived.is_some() || file.archived.is_some_and(is_listed);
+        let was_here =
+            self.last_archived_piece.is_some() || file.last_archived_object.is_some_and(is_listed);
         if is_unknown || names.map_or(was_here, |(ours, theirs)| ours == theirs) {
             return Ok(true);
         }
         // All databases that began empty have the same base. Clusters differ from their first transaction on.
         let mut length = [0; 8];
-        file.held.file.read_at(8, &mut length)?;
+        file.replica.file.read_at(8, &mut length)?;
         for folder in listing.folders.iter().filter(|folder| folder.name.base == *file.base) {
             let first = folder.pieces.first().filter(|piece| piece.from == 0);
-            let has_first = first.map(|piece| relation::contains(file.held, piece)).transpose()?;
+            let has_first = first
+                .map(|piece| relation::file_contains_piece(file.replica, piece))
+                .transpose()?;
             if names.is_none() || length != [0; 8] || has_first == Some(true) {
                 return Ok(true);
             }
@@ -462,7 +494,7 @@ impl Writer {
     }
 
     /// Continues the newest folder. If it has lost objects, everything after the first of them is written again.
-    fn append(
+    fn append_to_newest_folder(
         &mut self,
         mut listing: ArchiveListing,
         update: &ArchiveUpdateRequest,
@@ -470,10 +502,12 @@ impl Writer {
     ) -> Result<WriteOutcome, WriteError> {
         self.may_prune = true;
         let folder = listing.folders.last_mut().expect("the file continues this folder");
-        let fault = folder.fault();
-        let summary = self.summary_after(folder.summary(), folder.furthest().1, update);
-        let last = folder.row().last().copied();
-        let plan = upload::plan(&update.held, last, summary.clone(), self.piece_bytes, u64::MAX)?;
+        let fault = folder.why_incomplete();
+        let summary =
+            self.initial_upload_summary(folder.summary(), folder.last_known_piece().1, update);
+        let last = folder.file_pieces().last().copied();
+        let plan =
+            upload::plan(&update.replica, last, summary.clone(), self.piece_bytes, u64::MAX)?;
         let recorded_us = folder.summary().current_us.unwrap_or(0);
         let current_us = summary.current_us.unwrap_or(0);
         let is_head_outdated = current_us > recorded_us.saturating_add(idle_us)
@@ -488,20 +522,20 @@ impl Writer {
             if is_single && let Some(last) = last {
                 self.put_head(folder, &last, folder.summary())?;
             }
-            added = self.upload(folder, update, &plan.pieces)?;
+            added = self.upload_pieces(folder, update, &plan.pieces)?;
             let newest = plan.pieces.last().cloned().or(last.map(|last| (last, summary)));
             let (last, summary) = newest.expect("a file is not empty");
             let head = self.put_head(folder, &last, &summary)?;
             let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
             folder.extend(&pieces, summary, Some(head));
         }
-        self.remarks
+        self.pending_messages
             .extend(fault.map(|fault| format!("{fault}; it was written again from the replica")));
-        self.finish(listing, update, None)?;
+        self.finish_update(listing, update, None)?;
         Ok(WriteOutcome::Added(added))
     }
 
-    fn begin(
+    fn write_new_folder(
         &mut self,
         mut listing: ArchiveListing,
         name: FolderName,
@@ -511,36 +545,37 @@ impl Writer {
         // An empty place proves nothing: another database's archive may be mounted there later.
         self.may_prune = before.is_some();
         let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
-        let earlier = before.map(|before| before.furthest().1.clone()).unwrap_or_default();
+        let earlier = before.map(|before| before.last_known_piece().1.clone()).unwrap_or_default();
         let inherited = if is_rollback { PieceSummary::default() } else { earlier.clone() };
-        let summary = self.summary_after(&PieceSummary::default(), &inherited, update);
-        let last_us = earlier.last().map_or(0, |last| last.time_us);
-        let plan = upload::plan(&update.held, None, summary, self.piece_bytes, last_us)?;
+        let summary = self.initial_upload_summary(&PieceSummary::default(), &inherited, update);
+        let last_us = earlier.last_transaction().map_or(0, |last| last.time_us);
+        let plan = upload::plan(&update.replica, None, summary, self.piece_bytes, last_us)?;
         let mut folder = listing.take_unfinished_or_new(&self.store, name);
         // An interrupted upload may have used other keys.
-        if self.store.keys().encrypts() {
-            let names = &self.store.keys().names;
+        if self.store.encryption_keys().has_recipients() {
+            let names = &self.store.encryption_keys().recipient_names;
             folder.pieces.retain(|piece| {
-                object::get_summary(&*self.store, &folder.name, piece)
+                object::read_piece_summary(&*self.store, &folder.name, piece)
                     .is_ok_and(|summary| summary.recipients == *names)
             });
         }
-        let added = self.upload(&folder, update, &plan.pieces)?;
+        let added = self.upload_pieces(&folder, update, &plan.pieces)?;
         let (last, summary) = plan.pieces.last().cloned().expect("a file is not empty");
         // Another writer may have begun the same folder meanwhile.
         let mut objects = 0;
         self.store.list(Some(folder.name.as_str()), &mut |_, _| objects += 1)?;
         let head = (objects > 1).then(|| self.put_head(&folder, &last, &summary)).transpose()?;
-        let since_us = if is_rollback { plan.later_us.or(summary.current_us) } else { None };
+        let since_us =
+            if is_rollback { plan.first_newer_time_us.or(summary.current_us) } else { None };
         if !is_rollback
-            && let Some((from, to)) = earlier.last().zip(summary.first)
+            && let Some((from, to)) = earlier.last_transaction().zip(summary.first)
             && to.seq > from.seq + 1
         {
             let from = words::point(from);
             let to = words::point(to);
             let gap =
                 format!("it lacks the states between {from} and {to}, which a pack has removed");
-            self.remarks.push(gap);
+            self.pending_messages.push(gap);
         }
         let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
         folder.extend(&pieces, summary, head);
@@ -549,39 +584,44 @@ impl Writer {
         if let [.., before, _] = &mut listing.folders[..] {
             before.lists_next &= !is_doubtful;
         }
-        self.finish(listing, update, since_us)?;
+        self.finish_update(listing, update, since_us)?;
         // The next update looks for a rival folder.
-        self.survey = None;
+        self.cached_listing = None;
         Ok(WriteOutcome::Added(added))
     }
 
-    fn upload(
+    fn upload_pieces(
         &self,
         folder: &Folder,
         update: &ArchiveUpdateRequest,
         pieces: &[(Piece, PieceSummary)],
     ) -> Result<u64, ReplicaError> {
         // After a failure, upload one piece at a time: on a very slow link, parallel uploads would all time out.
-        let lanes = if self.has_failed { 1 } else { self.lanes };
-        Upload { store: &*self.store, folder: &folder.name, listed: &folder.pieces, lanes }
-            .run(&update.held, pieces)
+        let parallel_uploads = if self.has_last_update_failed { 1 } else { self.parallel_uploads };
+        Upload {
+            store: &*self.store,
+            folder: &folder.name,
+            existing_pieces: &folder.pieces,
+            parallel_uploads,
+        }
+        .run(&update.replica, pieces)
     }
 
-    /// The summary from which an upload starts. The file position comes from `position`. The origin and the cluster
+    /// The summary from which an upload starts. The file position comes from `last_folder_and_length`. The origin and the cluster
     /// name come from `update`, or else from `known`.
-    fn summary_after(
+    fn initial_upload_summary(
         &self,
         position: &PieceSummary,
         known: &PieceSummary,
         update: &ArchiveUpdateRequest,
     ) -> PieceSummary {
         PieceSummary {
-            origin: update.held.origin.map(|origin| origin.to_string()).or(known.origin.clone()),
+            origin: update.replica.origin.map(|origin| origin.to_string()).or(known.origin.clone()),
             cluster: update.cluster.clone().or(known.cluster.clone()),
-            current_us: Some(update.current.map_or(0, |current| current.wall_us)),
-            encrypted: self.store.keys().encrypts(),
-            recipients: self.store.keys().names.clone(),
-            settings: self.settings.clone().unwrap_or_else(|| known.settings.clone()),
+            current_us: Some(update.up_to_date_at.map_or(0, |current| current.wall_us)),
+            encrypted: self.store.encryption_keys().has_recipients(),
+            recipients: self.store.encryption_keys().recipient_names.clone(),
+            settings: self.cluster_settings.clone().unwrap_or_else(|| known.settings.clone()),
             ..position.clone()
         }
     }
@@ -596,15 +636,15 @@ impl Writer {
         let head = FolderHead { piece: last.to_string(), summary: summary.clone() };
         let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
         if there.is_none_or(|there| there.to <= last.to) {
-            let object = object::encode(&folder.name, HEAD, &head);
-            object::put(&*self.store, &folder.name, HEAD, object)?;
+            let object = object::encode_without_payload(&folder.name, HEAD_OBJECT, &head);
+            object::write_and_read_back(&*self.store, &folder.name, HEAD_OBJECT, object)?;
         }
         Ok(head)
     }
 
     /// Records the end of an update, and links the previous folder to the newest, so that a loss of the newest is
     /// noticed.
-    fn finish(
+    fn finish_update(
         &mut self,
         mut listing: ArchiveListing,
         update: &ArchiveUpdateRequest,
@@ -614,33 +654,34 @@ impl Writer {
             && !before.lists_next
         {
             let next = NextFolder { folder: newest.name.to_string(), since_us };
-            let object = object::encode(&before.name, NEXT, &next);
-            object::put(&*self.store, &before.name, NEXT, object)?;
+            let object = object::encode_without_payload(&before.name, NEXT, &next);
+            object::write_and_read_back(&*self.store, &before.name, NEXT, object)?;
             before.lists_next = true;
         }
         let newest = listing.folders.last().expect("a folder was written");
-        let piece = *newest.row().last().expect("a file is not empty");
+        let piece = *newest.file_pieces().last().expect("a file is not empty");
         let folder = newest.name.clone();
-        self.archived = Some(ArchivedPiece { copy: update.held.copy, folder, piece });
-        self.is_compared = true;
+        self.last_archived_piece =
+            Some(ArchivedPiece { replica_copy_number: update.replica.copy, folder, piece });
+        self.is_last_file_compared = true;
         self.may_prune = true;
-        self.survey = Some(listing);
+        self.cached_listing = Some(listing);
         Ok(())
     }
 }
 
 /// Brings the survey of a large archive up to date without a listing. Returns false if a listing is needed.
-fn look_at_head(listing: &mut ArchiveListing) -> Result<bool> {
+fn refresh_listing_from_head(listing: &mut ArchiveListing) -> Result<bool> {
     let Some(folder) = listing.folders.last_mut() else { return Ok(false) };
     let head = folder.read_head()?;
-    let Err(object::ObjectError::Missing) = folder.read_next()? else { return Ok(false) };
+    let Err(object::ObjectError::Missing) = folder.read_next_link()? else { return Ok(false) };
     let Ok(head) = head else { return Ok(false) };
     match Piece::parse(&head.piece) {
-        Some(piece) if folder.row().last() == Some(&piece) => Ok(true),
+        Some(piece) if folder.file_pieces().last() == Some(&piece) => Ok(true),
         // Another writer has appended. The chain in its head covers the pieces in between.
         Some(piece)
             if piece.to > folder.end()
-                && head.summary.chained().is_some_and(|last| last.offset == piece.to) =>
+                && head.summary.chain_tip().is_some_and(|last| last.offset == piece.to) =>
         {
             folder.extend(&[piece], head.summary.clone(), Some(head));
             Ok(true)
@@ -656,7 +697,7 @@ fn other_database_error(summary: &PieceSummary) -> WriteError {
 }
 
 fn why_not(newest: &Folder, relation: FileToFolderRelation, is_other_cluster: bool) -> String {
-    let last = newest.furthest().1.last().map(words::point);
+    let last = newest.last_known_piece().1.last_transaction().map(words::point);
     let end = last.map(|last| format!(", which ends with {last}")).unwrap_or_default();
     match relation {
         _ if is_other_cluster => format!("another cluster has written the archive{end}"),

@@ -13,7 +13,7 @@ pub const DURUS_PORT: u16 = 2972;
 pub const PEER_PORT: u16 = 3972;
 pub const HTTP_PORT: u16 = 4972;
 
-const TCP_FORM: &str = "HOST:PORT, such as 10.0.0.1:2972 or [fd00::1]:2972";
+const TCP_FORMAT_HINT: &str = "HOST:PORT, such as 10.0.0.1:2972 or [fd00::1]:2972";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DurusAddress {
@@ -28,10 +28,10 @@ pub enum DurusAddress {
 /// Why a text is not an address. Each variant has the text.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    #[error("{0:?} is not {TCP_FORM}")]
+    #[error("{0:?} is not {TCP_FORMAT_HINT}")]
     NotTcp(String),
     #[error(
-        "{0:?} is not {TCP_FORM}, nor the path of a Unix socket (/run/durus.sock), nor the name of an abstract one \
+        "{0:?} is not {TCP_FORMAT_HINT}, nor the path of a Unix socket (/run/durus.sock), nor the name of an abstract one \
          (@durus)"
     )]
     UnknownForm(String),

@@ -17,31 +17,31 @@ use super::{
 };
 use crate::security::{PemFilePaths, Role};
 
-const KEEP_GENERATIONS: u32 = 1;
+const DEFAULT_KEEP_GENERATIONS: u32 = 1;
 
 type Result<T> = std::result::Result<T, ConfigError>;
 
 impl RawConfig {
     pub fn check(self) -> Result<Config> {
-        self.with_ports().check_complete()
+        self.with_default_ports().check_complete()
     }
 
     fn check_complete(self) -> Result<Config> {
         check_name("cluster", &self.cluster)?;
-        let members = check_members(&super::join::members(&self)?, self.join.is_some())?;
+        let members = check_members(&super::join::configured_members(&self)?, self.join.is_some())?;
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let me = members.iter().find(|member| member.name == self.node).ok_or_else(|| {
             let known = names.join(", ");
-            invalid("node", format!("there is no member {:?}; the members are {known}", self.node))
+            bad_key("node", format!("there is no member {:?}; the members are {known}", self.node))
         })?;
         if self.data.as_os_str().is_empty() {
-            return Err(invalid("data", "is empty: name the directory for this node's files"));
+            return Err(bad_key("data", "is empty: name the directory for this node's files"));
         }
         check_durability(self.durability.as_deref().unwrap_or("majority"))?;
-        let keep_generations = self.keep_generations.unwrap_or(KEEP_GENERATIONS);
+        let keep_generations = self.keep_generations.unwrap_or(DEFAULT_KEEP_GENERATIONS);
         if keep_generations == 0 {
             let why = "must be at least 1: a node that was down during a pack needs the file from before it";
-            return Err(invalid("keep_generations", why));
+            return Err(bad_key("keep_generations", why));
         }
         let nodes = members.len() + self.join.as_ref().map_or(0, Vec::len);
         let limits = check_limits(self.limits, nodes)?;
@@ -56,13 +56,13 @@ impl RawConfig {
             )?,
             listen,
             http: ports::check_http(self.http)?,
-            ctl: check_ctl(self.ctl)?,
+            ctl: check_ctl_socket(self.ctl)?,
             tls: check_tls(self.tls)?,
             cluster: self.cluster,
             data: self.data,
             import: self.import,
             keep_generations,
-            hooks: super::hooks::check(self.hook)?,
+            hooks: super::hooks::check_hooks(self.hook)?,
             timing: check_timing(self.timing)?,
             limits,
             join: self.join,
@@ -77,7 +77,7 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
         let count = raw.len();
         let why =
             format!("there are {count}; a cluster has 1 to {MEMBERS_MAX} members, best 3 or 5");
-        return Err(invalid("member", why));
+        return Err(bad_key("member", why));
     }
     let mut members = BTreeMap::new();
     let mut taken: BTreeMap<String, String> = BTreeMap::new();
@@ -85,9 +85,9 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
         let key = |field: &str| format!("member {:?}, {field}", member.name);
         check_name(&key("name"), &member.name)?;
         if member.id == 0 {
-            return Err(invalid(key("id"), "0 is not a valid id: number the members from 1"));
+            return Err(bad_key(key("id"), "0 is not a valid id: number the members from 1"));
         }
-        let durus = check_durus(&key("durus"), &member.durus)?;
+        let durus = parse_durus_address(&key("durus"), &member.durus)?;
         for (field, address) in
             [("durus", &member.durus), ("peer", &member.peer), ("http", &member.http)]
         {
@@ -99,12 +99,12 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
             }
             if let Some(other) = taken.insert(address.clone(), key(field)) {
                 let why = format!("{address} is also the address of {other}: each needs its own");
-                return Err(invalid(key(field), why));
+                return Err(bad_key(key(field), why));
             }
         }
         let role = member.role.as_deref().unwrap_or("voter");
         let role = control::Role::from_name(role).ok_or_else(|| {
-            invalid(key("role"), format!("{role:?} is not one of voter, learner and witness"))
+            bad_key(key("role"), format!("{role:?} is not one of voter, learner and witness"))
         })?;
         let checked = Member {
             id: NodeId(member.id),
@@ -117,19 +117,19 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
             role,
         };
         if members.values().any(|other: &Member| other.name == checked.name) {
-            return Err(invalid(key("name"), "two members have this name: each needs its own"));
+            return Err(bad_key(key("name"), "two members have this name: each needs its own"));
         }
         if let Some(other) = members.insert(checked.id, checked) {
             let why =
                 format!("{} is also the id of {:?}: each needs its own", member.id, other.name);
-            return Err(invalid(key("id"), why));
+            return Err(bad_key(key("id"), why));
         }
     }
     let can_be_master =
         |member: &Member| member.may_be_master && member.role == control::Role::Voter;
     if !joins && !members.values().any(can_be_master) {
         let why = "no voter has may_be_master = true: the cluster would never have a master";
-        return Err(invalid("member", why));
+        return Err(bad_key("member", why));
     }
     Ok(members.into_values().collect())
 }
@@ -139,13 +139,13 @@ fn check_listen(raw: RawListen, me: &Member, has_listeners: bool) -> Result<List
     let usual = if has_listeners { Vec::new() } else { vec![me.durus.clone()] };
     let durus = raw.durus.map_or(usual, |given| given.0);
     if durus.is_empty() && !has_listeners {
-        return Err(invalid("listen.durus", "is an empty list: name at least one address"));
+        return Err(bad_key("listen.durus", "is an empty list: name at least one address"));
     }
     let listen = Listen {
-        durus: check_durus_list(&durus)?,
+        durus: parse_durus_addresses(&durus)?,
         peer: raw.peer.unwrap_or_else(|| me.peer.clone()),
         http: raw.http.unwrap_or_else(|| me.http.clone()),
-        unix: check_unix(raw.unix.unwrap_or_default())?,
+        unix: check_unix_permissions(raw.unix.unwrap_or_default())?,
         allow: AllowedNetworksByPort::check(raw.allow.unwrap_or_default())?,
     };
     check_address("listen.peer", &listen.peer)?;
@@ -153,16 +153,16 @@ fn check_listen(raw: RawListen, me: &Member, has_listeners: bool) -> Result<List
     Ok(listen)
 }
 
-pub(super) fn check_durus_list(durus: &[String]) -> Result<Vec<DurusAddress>> {
+pub(super) fn parse_durus_addresses(durus: &[String]) -> Result<Vec<DurusAddress>> {
     let mut checked = Vec::new();
     for address in durus {
-        let address = check_durus("listen.durus", address)?;
+        let address = parse_durus_address("listen.durus", address)?;
         if checked.contains(&address) {
-            return Err(invalid("listen.durus", format!("{address} is in the list twice")));
+            return Err(bad_key("listen.durus", format!("{address} is in the list twice")));
         }
         checked.push(address);
     }
-    check_any_hosts(&checked)?;
+    check_wildcard_overlap(&checked)?;
     Ok(checked)
 }
 
@@ -172,7 +172,7 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
     let required = |name: &str, path: Option<PathBuf>| {
         let why = "is missing: name the PEM file. `packmaster cert` creates all three files";
         path.filter(|path| !path.as_os_str().is_empty())
-            .ok_or_else(|| invalid(format!("tls.{name}"), why))
+            .ok_or_else(|| bad_key(format!("tls.{name}"), why))
     };
     let files = || -> Result<PemFilePaths> {
         Ok(PemFilePaths {
@@ -189,13 +189,13 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
         Some("unprotected") => Ok(Tls::Unprotected),
         Some(other) => {
             let why = format!("{other:?} is not one of tls, both and unprotected");
-            Err(invalid("tls.mode", why))
+            Err(bad_key("tls.mode", why))
         }
     }
 }
 
 /// Rejects [::] together with 0.0.0.0 on the same port: [::] includes IPv4, so binding both would fail.
-fn check_any_hosts(durus: &[DurusAddress]) -> Result<()> {
+fn check_wildcard_overlap(durus: &[DurusAddress]) -> Result<()> {
     let tcp = durus.iter().filter_map(|address| match address {
         DurusAddress::Tcp(address) => host_and_port(address),
         _ => None,
@@ -205,16 +205,16 @@ fn check_any_hosts(durus: &[DurusAddress]) -> Result<()> {
         if host == "::" && all.contains(&("0.0.0.0", port)) {
             let why =
                 format!("[::]:{port} accepts IPv4 connections as well: remove 0.0.0.0:{port}");
-            return Err(invalid("listen.durus", why));
+            return Err(bad_key("listen.durus", why));
         }
     }
     Ok(())
 }
 
-pub(super) fn check_unix(raw: RawUnix) -> Result<UnixSocketPermissions> {
+pub(super) fn check_unix_permissions(raw: RawUnix) -> Result<UnixSocketPermissions> {
     for (key, name) in [("listen.unix.owner", &raw.owner), ("listen.unix.group", &raw.group)] {
         if name.as_ref().is_some_and(|name| name.is_empty() || name.contains('\0')) {
-            return Err(invalid(key, "is neither a name nor a number"));
+            return Err(bad_key(key, "is neither a name nor a number"));
         }
     }
     let umask = raw.umask.map(|text| {
@@ -224,17 +224,17 @@ pub(super) fn check_unix(raw: RawUnix) -> Result<UnixSocketPermissions> {
             let why = format!(
                 "{text:?} is not an octal umask such as \"0007\" (only owner and group may connect)"
             );
-            invalid("listen.unix.umask", why)
+            bad_key("listen.unix.umask", why)
         })
     });
     Ok(UnixSocketPermissions { owner: raw.owner, group: raw.group, umask: umask.transpose()? })
 }
 
-fn check_ctl(raw: RawCtl) -> Result<CtlSocketConfig> {
+fn check_ctl_socket(raw: RawCtl) -> Result<CtlSocketConfig> {
     let path = raw.socket.filter(|path| !path.as_os_str().is_empty());
     if path.as_ref().is_some_and(|path| !path.is_absolute()) {
         let why = "must be a path that begins with /, such as /run/packmaster/ctl.sock";
-        return Err(invalid("ctl.socket", why));
+        return Err(bad_key("ctl.socket", why));
     }
     let lists = [
         ("ctl.viewers", raw.viewers, Role::Viewer),
@@ -245,7 +245,7 @@ fn check_ctl(raw: RawCtl) -> Result<CtlSocketConfig> {
     for (key, groups, role) in lists {
         if groups.iter().any(|group| group.is_empty() || group.contains('\0')) {
             let why = "contains an entry that is neither the name nor the number of a group";
-            return Err(invalid(key, why));
+            return Err(bad_key(key, why));
         }
         roles.extend(groups.into_iter().map(|group| (group, role)));
     }
@@ -265,7 +265,7 @@ fn check_timing(timing: RawTiming) -> Result<RawTiming> {
     ];
     for (key, value, min) in given {
         if let Some(value) = value.filter(|value| *value < min || *value > 600_000) {
-            return Err(invalid(key, format!("{value} is out of range: {min} to 600000")));
+            return Err(bad_key(key, format!("{value} is out of range: {min} to 600000")));
         }
     }
     // The limit is low because busy clients send requests at short intervals. Longer polling would only waste a
@@ -279,7 +279,7 @@ fn check_timing(timing: RawTiming) -> Result<RawTiming> {
             "{silence} is less than three times timing.beat_ms ({beat}): one lost heartbeat would look like a dead \
              node"
         );
-        return Err(invalid("timing.silence_ms", why));
+        return Err(bad_key("timing.silence_ms", why));
     }
     Ok(timing)
 }
@@ -288,14 +288,14 @@ pub(super) fn check_log(raw: RawLog) -> Result<Log> {
     let level = raw.level.as_deref().unwrap_or("info");
     let level = slog::Level::from_str(level).map_err(|()| {
         let known = "critical, error, warning, info, debug or trace";
-        invalid("log.level", format!("{level:?} is not one of {known}"))
+        bad_key("log.level", format!("{level:?} is not one of {known}"))
     })?;
     let format = match raw.format.as_deref().unwrap_or("text") {
         "text" => LogFormat::Text,
         "json" => LogFormat::Json,
-        other => return Err(invalid("log.format", format!("{other:?} is neither text nor json"))),
+        other => return Err(bad_key("log.format", format!("{other:?} is neither text nor json"))),
     };
-    Ok(Log { level, format, otlp: super::otlp::check(&raw)?, file: raw.file })
+    Ok(Log { level, format, otlp: super::otlp::check_otlp_settings(&raw)?, file: raw.file })
 }
 
 fn check_durability(durability: &str) -> Result<()> {
@@ -305,30 +305,30 @@ fn check_durability(durability: &str) -> Result<()> {
     let why = format!(
         "{durability:?} is not possible here: remove it, and run `packmaster ctl config set durability VALUE`"
     );
-    Err(invalid("durability", why))
+    Err(bad_key("durability", why))
 }
 
 /// Checks that a name is fit for use in file names, status lines and scripts.
 fn check_name(key: &str, name: &str) -> Result<()> {
-    packmaster_core::control::check_name(name).map_err(|why| invalid(key, why.to_string()))
+    packmaster_core::control::check_name(name).map_err(|why| bad_key(key, why.to_string()))
 }
 
 pub(super) fn check_address(key: &str, address: &str) -> Result<()> {
-    check_tcp(address).map_err(|why| invalid(key, why.to_string()))
+    check_tcp(address).map_err(|why| bad_key(key, why.to_string()))
 }
 
 pub(super) fn check_busy_poll(key: &str, us: Option<u64>) -> Result<Option<u64>> {
     match us.filter(|us| *us > BUSY_POLL_US_MAX) {
-        Some(us) => Err(invalid(key, format!("{us} is out of range: 0 to {BUSY_POLL_US_MAX}"))),
+        Some(us) => Err(bad_key(key, format!("{us} is out of range: 0 to {BUSY_POLL_US_MAX}"))),
         None => Ok(us),
     }
 }
 
-pub(super) fn check_durus(key: &str, address: &str) -> Result<DurusAddress> {
-    address.parse().map_err(|why: AddressError| invalid(key, why.to_string()))
+pub(super) fn parse_durus_address(key: &str, address: &str) -> Result<DurusAddress> {
+    address.parse().map_err(|why: AddressError| bad_key(key, why.to_string()))
 }
 
-pub(super) fn invalid(key: impl Into<String>, why: impl Into<String>) -> ConfigError {
+pub(super) fn bad_key(key: impl Into<String>, why: impl Into<String>) -> ConfigError {
     ConfigError::Invalid { key: key.into(), why: why.into() }
 }
 

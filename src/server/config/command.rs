@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use super::single::{self, SingleNodeArgs};
 use super::{Config, ConfigError, EXAMPLE, HostConfigProblem, HostSystemFiles, RawProxy};
-use crate::system::fail;
+use crate::system::print_error_and_fail;
 use crate::{errln, outln};
 
 #[derive(Debug, clap::Args)]
@@ -37,20 +37,20 @@ enum Verb {
 /// Exit status: 0 if the file is valid, otherwise 1.
 pub fn run(args: Args) -> ExitCode {
     match args.verb {
-        Verb::Example => print(EXAMPLE),
-        Verb::Single(options) => match single::write(&options) {
-            Ok(text) => print(&text),
-            Err(error) => fail("packmaster", error),
+        Verb::Example => write_to_stdout(EXAMPLE),
+        Verb::Single(options) => match single::generate_config_text(&options) {
+            Ok(text) => write_to_stdout(&text),
+            Err(error) => print_error_and_fail("packmaster", error),
         },
-        Verb::Check { file, overrides } => match examine(&file, &overrides) {
-            Ok((what, findings)) => report(&file, &what, findings),
-            Err(error) => fail("packmaster", error),
+        Verb::Check { file, overrides } => match load_and_find_problems(&file, &overrides) {
+            Ok((what, findings)) => print_check_result(&file, &what, findings),
+            Err(error) => print_error_and_fail("packmaster", error),
         },
     }
 }
 
 /// Loads a configuration. Returns what it describes, and what is unusual or wrong about it on this host.
-fn examine(
+fn load_and_find_problems(
     file: &Path,
     overrides: &[String],
 ) -> Result<(String, Vec<HostConfigProblem>), ConfigError> {
@@ -73,7 +73,7 @@ fn examine(
     Ok((what, config.findings(&HostSystemFiles::this())))
 }
 
-fn report(file: &Path, what: &str, findings: Vec<HostConfigProblem>) -> ExitCode {
+fn print_check_result(file: &Path, what: &str, findings: Vec<HostConfigProblem>) -> ExitCode {
     let mut is_wrong = false;
     for finding in findings {
         match finding {
@@ -92,6 +92,6 @@ fn report(file: &Path, what: &str, findings: Vec<HostConfigProblem>) -> ExitCode
 }
 
 /// Prints `text`. Avoids `print!`, which panics if the reader has closed the pipe.
-fn print(text: &str) -> ExitCode {
+fn write_to_stdout(text: &str) -> ExitCode {
     ExitCode::from(u8::from(std::io::stdout().write_all(text.as_bytes()).is_err()))
 }

@@ -8,15 +8,15 @@ use toml::{Table, Value};
 use super::{ConfigError, peer_addresses, raw};
 
 /// The size limit of a configuration file, far more than seven members need.
-const BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads the text of a configuration file, without a byte order mark.
 pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     let failed = |source| ConfigError::Read { path: path.to_owned(), source };
     let mut bytes = Vec::new();
     let file = std::fs::File::open(path).map_err(failed)?;
-    file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.len() as u64 > BYTES_MAX {
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
         let why = "it is larger than 1 MiB, the limit for a configuration file";
         return Err(failed(io::Error::other(why)));
     }

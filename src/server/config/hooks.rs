@@ -7,11 +7,11 @@ use packmaster_core::admin::events::EventKind;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
-use super::check::invalid;
+use super::check::bad_key;
 use super::{ConfigError, DurationValue};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
-const RETRIES: u8 = 3;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_RETRIES: u8 = 3;
 
 /// A table `[hook.NAME]` as it is written.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -42,12 +42,12 @@ pub enum HookAction {
     Post(Url),
 }
 
-pub(super) fn check(raw: BTreeMap<String, RawHook>) -> Result<Vec<Hook>, ConfigError> {
-    raw.into_iter().map(|(name, raw)| check_one(name, raw)).collect()
+pub(super) fn check_hooks(raw: BTreeMap<String, RawHook>) -> Result<Vec<Hook>, ConfigError> {
+    raw.into_iter().map(|(name, raw)| check_hook(name, raw)).collect()
 }
 
-fn check_one(name: String, raw: RawHook) -> Result<Hook, ConfigError> {
-    let wrong = |why: &str| invalid(format!("hook.{name}"), why);
+fn check_hook(name: String, raw: RawHook) -> Result<Hook, ConfigError> {
+    let wrong = |why: &str| bad_key(format!("hook.{name}"), why);
     let action = match (raw.command.as_deref(), raw.url) {
         (Some([program, arguments @ ..]), None) => {
             HookAction::Run { program: program.clone(), arguments: arguments.to_vec() }
@@ -68,11 +68,11 @@ fn check_one(name: String, raw: RawHook) -> Result<Hook, ConfigError> {
             "`on` is empty: list one or more of role, promote, pack, quarantine, member, verdict and problem",
         ));
     }
-    let timeout = raw.timeout.map_or(TIMEOUT, |span| span.0);
+    let timeout = raw.timeout.map_or(DEFAULT_TIMEOUT, |span| span.0);
     if timeout.is_zero() {
         return Err(wrong("the timeout is 0: give a time such as \"10s\""));
     }
-    Ok(Hook { name, on: raw.on, action, timeout, retries: raw.retries.unwrap_or(RETRIES) })
+    Ok(Hook { name, on: raw.on, action, timeout, retries: raw.retries.unwrap_or(DEFAULT_RETRIES) })
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ impl HostSystemFiles {
     }
 
     /// The mount point above `path` that is in /etc/fstab but has nothing mounted.
-    fn unmounted(&self, path: &Path) -> Option<PathBuf> {
+    fn unmounted_mount_point(&self, path: &Path) -> Option<PathBuf> {
         // Both tables write spaces as \040.
         let points = |table: &str| -> Vec<PathBuf> {
             let lines = table.lines().map(str::trim).filter(|line| !line.starts_with('#'));
@@ -53,7 +53,7 @@ impl HostSystemFiles {
         points(&self.fstab).into_iter().find(|point| above(point) && is_missing(point))
     }
 
-    fn address_of(&self, name: &str) -> Option<IpAddr> {
+    fn lookup_in_hosts_file(&self, name: &str) -> Option<IpAddr> {
         self.hosts.lines().find_map(|line| {
             let mut words = line.split('#').next()?.split_whitespace();
             let address = words.next()?.parse().ok()?;
@@ -63,7 +63,7 @@ impl HostSystemFiles {
 
     /// Whether `host` is a loopback address. Recognises numeric addresses, and names in /etc/hosts.
     pub(super) fn is_loopback(&self, host: &str) -> bool {
-        let address = host.parse().ok().or_else(|| self.address_of(host));
+        let address = host.parse().ok().or_else(|| self.lookup_in_hosts_file(host));
         address.is_some_and(|address: IpAddr| address.is_loopback())
     }
 }
@@ -71,11 +71,11 @@ impl HostSystemFiles {
 impl Config {
     pub fn findings(&self, host: &HostSystemFiles) -> Vec<HostConfigProblem> {
         let mut found = Vec::new();
-        self.inspect_directories(host, &mut found);
-        self.inspect_addresses(host, &mut found);
-        self.inspect_protection(host, &mut found);
-        self.inspect_ports(host, &mut found);
-        self.inspect_permissions(&mut found);
+        self.check_data_and_log_paths(host, &mut found);
+        self.check_peer_addresses(host, &mut found);
+        self.check_peer_port_security(host, &mut found);
+        self.check_durus_and_http_ports(host, &mut found);
+        self.check_file_permissions(&mut found);
         found
     }
 
@@ -86,7 +86,7 @@ impl Config {
         is_exposed && !matches!(self.tls, Tls::Required(_))
     }
 
-    fn inspect_protection(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
+    fn check_peer_port_security(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
         let is_open = self.peer_port_is_open(host);
         let address = &self.listen.peer;
         match &self.tls {
@@ -107,13 +107,13 @@ impl Config {
                          destroy this cluster. When all nodes have [tls], set tls.mode to tls"
                     )));
                 }
-                self.inspect_certificate(files, found);
+                self.check_node_certificate(files, found);
             }
-            Tls::Required(files) => self.inspect_certificate(files, found),
+            Tls::Required(files) => self.check_node_certificate(files, found),
         }
     }
 
-    fn inspect_certificate(&self, files: &PemFilePaths, found: &mut Vec<HostConfigProblem>) {
+    fn check_node_certificate(&self, files: &PemFilePaths, found: &mut Vec<HostConfigProblem>) {
         let keys = match files.load() {
             Ok(keys) => keys,
             Err(error) => return found.push(Wrong(format!("tls: {error}"))),
@@ -134,9 +134,9 @@ impl Config {
         found.extend(keys.unused_lists.iter().map(|list| Odd(format!("tls.ca: {list}"))));
     }
 
-    fn inspect_directories(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
+    fn check_data_and_log_paths(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
         let data = self.data.display();
-        if let Some(point) = host.unmounted(&self.data) {
+        if let Some(point) = host.unmounted_mount_point(&self.data) {
             let point = point.display();
             found.push(Wrong(format!(
                 "data: {data} is on {point}, which is in /etc/fstab but not mounted: mount {point}"
@@ -168,7 +168,7 @@ impl Config {
         }
     }
 
-    fn inspect_addresses(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
+    fn check_peer_addresses(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
         let Some((listens, port)) = host_and_port(&self.listen.peer) else { return };
         let Some((_, advertised)) = host_and_port(&self.me().peer) else { return };
         if port != advertised {
@@ -192,7 +192,8 @@ impl Config {
         let is_remote =
             |address: &str| host_and_port(address).is_some_and(|(name, _)| !host.is_loopback(name));
         if host.is_loopback(listens) && others().any(|member| is_remote(&member.peer)) {
-            let address = host.address_of(listens).map_or(String::new(), |ip| format!(" ({ip})"));
+            let address =
+                host.lookup_in_hosts_file(listens).map_or(String::new(), |ip| format!(" ({ip})"));
             found.push(Wrong(format!(
                 "listen.peer: {listens}{address} is this host's loopback address, so members on other hosts cannot \
                  reach this node. (On Debian, /etc/hosts maps the host's own name to 127.0.1.1.) Set listen.peer to \

@@ -4,38 +4,38 @@ use std::net::IpAddr;
 
 use packmaster_core::control::Role;
 
-use super::check::{check_address, invalid};
+use super::check::{bad_key, check_address};
 use super::{ConfigError, RawConfig, RawMember, host_and_port};
 
 /// The list of members; with `join`, this node alone, at the addresses that it listens on.
-pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
+pub(super) fn configured_members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
     let Some(join) = &raw.join else {
         if raw.role.is_some() {
             let why = "is used only with `join`: put it into this node's [[member]]";
-            return Err(invalid("role", why));
+            return Err(bad_key("role", why));
         }
         if raw.advertise.is_some() {
             let why = "is used only with `join`: the list of members has this node's addresses";
-            return Err(invalid("advertise", why));
+            return Err(bad_key("advertise", why));
         }
         return Ok(raw.member.clone());
     };
     if !raw.member.is_empty() {
         let why = "replaces the list of members: remove `join`, or all [[member]] tables";
-        return Err(invalid("join", why));
+        return Err(bad_key("join", why));
     }
     join.iter().try_for_each(|address| check_address("join", address))?;
     if let Some(role) = raw.role.as_ref().filter(|role| Role::from_name(role).is_none()) {
-        return Err(invalid("role", format!("{role:?} is not one of voter, learner and witness")));
+        return Err(bad_key("role", format!("{role:?} is not one of voter, learner and witness")));
     }
     let own = |key: &str, listens: Option<&String>| {
         let why = "is missing: with `join`, name the addresses in [listen]";
-        let listens = listens.ok_or_else(|| invalid(key, why))?;
-        advertised(listens, raw.advertise.as_deref()).ok_or_else(|| {
+        let listens = listens.ok_or_else(|| bad_key(key, why))?;
+        advertised_address(listens, raw.advertise.as_deref()).ok_or_else(|| {
             let why = format!(
                 "is missing: {key} is {listens}, so name the host at which others reach this node"
             );
-            invalid("advertise", why)
+            bad_key("advertise", why)
         })
     };
     let listen = &raw.listen;
@@ -54,7 +54,7 @@ pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
 }
 
 /// The address to advertise: `host` replaces 0.0.0.0 and [::] in `listens`. None if `host` is needed and missing.
-fn advertised(listens: &str, host: Option<&str>) -> Option<String> {
+fn advertised_address(listens: &str, host: Option<&str>) -> Option<String> {
     let is_any = |host: &str| host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     match host_and_port(listens) {
         Some((any, port)) if is_any(any) => match host?.parse() {

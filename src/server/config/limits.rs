@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use packmaster_core::durus::{self, LimitUnit};
 use serde::{Deserialize, Serialize};
 
-use super::check::invalid;
+use super::check::bad_key;
 use super::{ByteSize, ConfigError, DurationValue};
 
 type Result<T> = std::result::Result<T, ConfigError>;
@@ -103,8 +103,8 @@ pub(super) fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
         let durus::Limits { record_bytes_max, transaction_bytes_max, .. } = &mut limits.clients;
         *record_bytes_max = (*record_bytes_max).min(*transaction_bytes_max);
     }
-    check_limits_fit(&limits.clients)?;
-    check_queue_fits(&limits.clients, limits.peer_queue_bytes_max as u64, members)?;
+    check_limits_consistent(&limits.clients)?;
+    check_peer_queue_size(&limits.clients, limits.peer_queue_bytes_max as u64, members)?;
     Ok(limits)
 }
 
@@ -124,25 +124,25 @@ fn checked_value(
             format!("{value} is out of range: {least} to {most}")
         }
     };
-    Err(invalid(format!("limits.{key}"), why))
+    Err(bad_key(format!("limits.{key}"), why))
 }
 
 /// Commits of clients wait in the queue to the master. If the queue were too short for all that may wait, the
 /// connection would be closed and opened again repeatedly.
-fn check_queue_fits(limits: &durus::Limits, queue: u64, members: usize) -> Result<()> {
+fn check_peer_queue_size(limits: &durus::Limits, queue: u64, members: usize) -> Result<()> {
     let waiting = limits.commits_waiting_bytes_max;
     if members > 1 && waiting.saturating_add(waiting / 2) > queue {
         let why = format!(
             "{queue} is less than one and a half times limits.commits_waiting_bytes_max ({waiting}), so waiting \
              commits may not fit into the queue: raise the first limit or lower the second"
         );
-        return Err(invalid("limits.peer_queue_bytes_max", why));
+        return Err(bad_key("limits.peer_queue_bytes_max", why));
     }
     Ok(())
 }
 
 /// Rejects a limit that can never be reached because another limit is lower.
-fn check_limits_fit(limits: &durus::Limits) -> Result<()> {
+fn check_limits_consistent(limits: &durus::Limits) -> Result<()> {
     let session = ("session_bytes_max", limits.session_bytes_max);
     let clients = ("clients_bytes_max", limits.clients_bytes_max);
     let waiting = ("commits_waiting_bytes_max", limits.commits_waiting_bytes_max);
@@ -158,7 +158,7 @@ fn check_limits_fit(limits: &durus::Limits) -> Result<()> {
             let why = format!(
                 "{is} is more than limits.{more} ({most}), which includes it: lower the first limit or raise the second"
             );
-            return Err(invalid(format!("limits.{less}"), why));
+            return Err(bad_key(format!("limits.{less}"), why));
         }
     }
     Ok(())

@@ -51,16 +51,16 @@ use crate::security::{PemFilePaths, Role};
 pub enum ConfigError {
     #[error("cannot read the configuration {}: {source}", path.display())]
     Read { path: PathBuf, source: std::io::Error },
-    #[error("{}: {}", brief(origin), brief(message))]
+    #[error("{}: {}", shorten_message(origin), shorten_message(message))]
     Syntax { origin: String, message: String },
-    #[error("--set {}: {why}", brief(given))]
+    #[error("--set {}: {why}", shorten_message(given))]
     Override { given: String, why: String },
-    #[error("{}: {}", brief(key), brief(why))]
+    #[error("{}: {}", shorten_message(key), shorten_message(why))]
     Invalid { key: String, why: String },
 }
 
 /// Shortens a message that quotes long input. The middle of a long line is left out, since the end has the reason.
-fn brief(text: &str) -> String {
+fn shorten_message(text: &str) -> String {
     const KEPT: usize = 400;
     let line = |line: &str| {
         let head = line.char_indices().nth(KEPT / 2);

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::check::invalid;
+use super::check::bad_key;
 use super::{ConfigError, OneOrMore, RawAllow};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,20 +30,23 @@ impl Networks {
         self.0.is_none()
     }
 
-    pub(super) fn check(key: &str, given: Option<OneOrMore>) -> Result<Networks, ConfigError> {
+    pub(super) fn from_config(
+        key: &str,
+        given: Option<OneOrMore>,
+    ) -> Result<Networks, ConfigError> {
         let Some(OneOrMore(given)) = given else { return Ok(Networks(None)) };
         if given.is_empty() {
             let why = "is an empty list, so nobody could connect: remove it to allow everybody";
-            return Err(invalid(key, why));
+            return Err(bad_key(key, why));
         }
-        Networks::listed(key, &given)
+        Networks::parse_list(key, &given)
     }
 
-    pub(super) fn listed(key: &str, given: &[String]) -> Result<Networks, ConfigError> {
+    pub(super) fn parse_list(key: &str, given: &[String]) -> Result<Networks, ConfigError> {
         let network = |text: &String| {
             let alone = text.parse().map(|address: IpAddr| IpNet::from(address));
             alone.or_else(|_| text.parse()).map_err(|_| {
-                invalid(key, format!(
+                bad_key(key, format!(
                     "{text:?} is neither an address such as 10.0.0.7 nor a network such as 10.0.0.0/24"
                 ))
             })
@@ -55,9 +58,9 @@ impl Networks {
 impl AllowedNetworksByPort {
     pub(super) fn check(raw: RawAllow) -> Result<AllowedNetworksByPort, ConfigError> {
         Ok(AllowedNetworksByPort {
-            durus: Networks::check("listen.allow.durus", raw.durus)?,
-            peer: Networks::check("listen.allow.peer", raw.peer)?,
-            http: Networks::check("listen.allow.http", raw.http)?,
+            durus: Networks::from_config("listen.allow.durus", raw.durus)?,
+            peer: Networks::from_config("listen.allow.peer", raw.peer)?,
+            http: Networks::from_config("listen.allow.http", raw.http)?,
         })
     }
 }

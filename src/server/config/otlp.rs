@@ -3,7 +3,7 @@
 use reqwest::Url;
 
 use super::ConfigError;
-use super::check::invalid;
+use super::check::bad_key;
 use super::raw::RawLog;
 
 /// Where traces go, and which ones.
@@ -14,7 +14,7 @@ pub struct Otlp {
     pub commits_one_in: u64,
 }
 
-pub(super) fn check(raw: &RawLog) -> Result<Option<Otlp>, ConfigError> {
+pub(super) fn check_otlp_settings(raw: &RawLog) -> Result<Option<Otlp>, ConfigError> {
     let Some(text) = &raw.otlp_endpoint else { return Ok(None) };
     // The configuration has no secrets, so that it can be shown.
     let is_usable = |url: &Url| {
@@ -24,7 +24,7 @@ pub(super) fn check(raw: &RawLog) -> Result<Option<Otlp>, ConfigError> {
     };
     let why = "must be a URL without user and password, such as http://127.0.0.1:4318";
     let endpoint = Url::parse(text).ok().filter(is_usable);
-    let mut endpoint = endpoint.ok_or_else(|| invalid("log.otlp_endpoint", why))?;
+    let mut endpoint = endpoint.ok_or_else(|| bad_key("log.otlp_endpoint", why))?;
     if endpoint.path() == "/" {
         endpoint.set_path("/v1/traces");
     }

@@ -4,12 +4,12 @@ use std::fmt::Display;
 
 use packmaster_core::durus::{Limits, ListenerPolicy};
 
-use super::check::{check_durus, invalid};
+use super::check::{bad_key, parse_durus_address};
 use super::{AllowedNetworksByPort, ConfigError, DurusAddress, Networks, RawHttp, RawListener};
 use crate::security::PortFiles;
 
 /// The pages that may be open to everybody, because they show no chains, hashes, addresses or history.
-const MAY_BE_OPEN: [&str; 5] = ["/health", "/ready", "/master", "/slave", "/metrics"];
+const PUBLIC_PATHS_ALLOWED: [&str; 5] = ["/health", "/ready", "/master", "/slave", "/metrics"];
 
 /// An address for Durus clients with rules of its own.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,28 +41,29 @@ pub(super) fn check_listeners(
     let mut all: Vec<Listener> = Vec::new();
     for raw in raw {
         let key = |field: &str| format!("listener {:?}, {field}", raw.address);
-        let address = check_durus(&key("address"), &raw.address)?;
+        let address = parse_durus_address(&key("address"), &raw.address)?;
         if plain.contains(&address) || all.iter().any(|other| other.address == address) {
             let why =
                 "listen.durus or another listener has the same address: remove one of the two";
-            return Err(invalid(key("address"), why));
+            return Err(bad_key(key("address"), why));
         }
         if !matches!(address, DurusAddress::Tcp(_)) && (raw.tls.is_some() || raw.allow.is_some()) {
             let why =
                 "a Unix socket has neither `tls` nor `allow`: remove them, and see [listen.unix]";
-            return Err(invalid(key("address"), why));
+            return Err(bad_key(key("address"), why));
         }
         let allow = match raw.allow {
             None => allow.durus.clone(),
-            given => Networks::check(&key("allow"), given)?,
+            given => Networks::from_config(&key("allow"), given)?,
         };
         let own = &raw.limits;
         let bytes = own.transaction_bytes_max.map(|size| size.0);
         let transaction_bytes_max =
-            at_most(key("limits.transaction_bytes_max"), bytes, limits.transaction_bytes_max)?;
+            check_count(key("limits.transaction_bytes_max"), bytes, limits.transaction_bytes_max)?;
         let bulk_oids_max =
-            at_most(key("limits.bulk_oids_max"), own.bulk_oids_max, limits.bulk_oids_max)?;
-        let clients_max = at_most(key("limits.clients_max"), own.clients_max, limits.clients_max)?;
+            check_count(key("limits.bulk_oids_max"), own.bulk_oids_max, limits.bulk_oids_max)?;
+        let clients_max =
+            check_count(key("limits.clients_max"), own.clients_max, limits.clients_max)?;
         let access =
             ListenerPolicy { read_only: raw.read_only, transaction_bytes_max, bulk_oids_max };
         all.push(Listener { address, allow, access, clients_max, tls: raw.tls });
@@ -71,12 +72,12 @@ pub(super) fn check_listeners(
 }
 
 /// Checks a listener's limit, which may only be lower than or equal to the node's.
-fn at_most<T>(key: String, given: Option<T>, node: T) -> Result<Option<T>, ConfigError>
+fn check_count<T>(key: String, given: Option<T>, node: T) -> Result<Option<T>, ConfigError>
 where
     T: PartialOrd + Display + From<u8>,
 {
     match given {
-        Some(value) if value < T::from(1) || value > node => Err(invalid(
+        Some(value) if value < T::from(1) || value > node => Err(bad_key(
             key,
             format!("{value} is out of range: 1 to {node}, the value in [limits]"),
         )),
@@ -85,20 +86,20 @@ where
 }
 
 pub(super) fn check_http(raw: RawHttp) -> Result<HttpAccessRules, ConfigError> {
-    let open = raw.open.unwrap_or_else(|| MAY_BE_OPEN.map(String::from).into());
-    if let Some(path) = open.iter().find(|path| !MAY_BE_OPEN.contains(&path.as_str())) {
+    let open = raw.open.unwrap_or_else(|| PUBLIC_PATHS_ALLOWED.map(String::from).into());
+    if let Some(path) = open.iter().find(|path| !PUBLIC_PATHS_ALLOWED.contains(&path.as_str())) {
         let why = format!(
             "{path:?} is not one of {}. For the other pages, name their readers in http.administrators",
-            MAY_BE_OPEN.join(", ")
+            PUBLIC_PATHS_ALLOWED.join(", ")
         );
-        return Err(invalid("http.open", why));
+        return Err(bad_key("http.open", why));
     }
     let administrators = match raw.administrators {
         Some(given) => given.0,
         None if raw.tls.as_ref().is_some_and(|tls| tls.ca.is_some()) => Vec::new(),
         None => vec!["127.0.0.1".into(), "::1".into()],
     };
-    let administrators = Networks::listed("http.administrators", &administrators)?;
+    let administrators = Networks::parse_list("http.administrators", &administrators)?;
     Ok(HttpAccessRules { open, administrators, tls: raw.tls })
 }
 

@@ -15,20 +15,28 @@ use super::{
 use crate::security::{AcceptedCallerKind, PortFiles, PortTls};
 
 impl Config {
-    pub(super) fn inspect_ports(&self, host: &HostSystemFiles, found: &mut Vec<HostConfigProblem>) {
+    pub(super) fn check_durus_and_http_ports(
+        &self,
+        host: &HostSystemFiles,
+        found: &mut Vec<HostConfigProblem>,
+    ) {
         found.extend(all_exposed(&self.listen.durus, &self.listen.allow, &self.listeners, host));
         for listener in &self.listeners {
             if let Some(files) = &listener.tls {
                 let key = format!("listener \"{}\", tls", listener.address);
-                found.extend(self.inspect_tls(&key, files, AcceptedCallerKind::Clients));
+                found.extend(self.port_tls_problems(&key, files, AcceptedCallerKind::Clients));
             }
         }
         if let Some(files) = &self.http.tls {
-            found.extend(self.inspect_tls("http.tls", files, AcceptedCallerKind::Administrators));
+            found.extend(self.port_tls_problems(
+                "http.tls",
+                files,
+                AcceptedCallerKind::Administrators,
+            ));
         }
     }
 
-    fn inspect_tls(
+    fn port_tls_problems(
         &self,
         key: &str,
         files: &PortFiles,
@@ -45,7 +53,7 @@ impl Config {
         warnings.map(|text| Odd(format!("{key}: {text}"))).collect()
     }
 
-    pub(super) fn inspect_permissions(&self, found: &mut Vec<HostConfigProblem>) {
+    pub(super) fn check_file_permissions(&self, found: &mut Vec<HostConfigProblem>) {
         let allows = |path: &Path, bits| path.metadata().is_ok_and(|meta| meta.mode() & bits != 0);
         if allows(&self.data, 0o077) {
             let data = quoted(&self.data.to_string_lossy());
@@ -84,20 +92,26 @@ pub(super) fn all_exposed(
     let mut found = Vec::new();
     if allow.durus.is_everybody() {
         let key = "listen.allow.durus";
-        found.extend(plain.iter().filter_map(|address| exposed(key, address, false, host)));
+        found
+            .extend(plain.iter().filter_map(|address| exposure_warning(key, address, false, host)));
     }
     for listener in listeners {
         if listener.allow.is_everybody() && listener.tls.as_ref().is_none_or(|tls| tls.ca.is_none())
         {
             let key = format!("listener \"{}\", allow", listener.address);
-            found.extend(exposed(&key, &listener.address, listener.access.read_only, host));
+            found.extend(exposure_warning(
+                &key,
+                &listener.address,
+                listener.access.read_only,
+                host,
+            ));
         }
     }
     found
 }
 
 /// The warning for an address without allowed networks or client certificates; None if only this host can reach it.
-fn exposed(
+fn exposure_warning(
     key: &str,
     address: &DurusAddress,
     read_only: bool,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::check::{
-    check_address, check_busy_poll, check_durus_list, check_log, check_tls, check_unix, invalid,
+    bad_key, check_address, check_busy_poll, check_log, check_tls, check_unix_permissions,
+    parse_durus_addresses,
 };
 use super::limits::check_limits;
 use super::{
@@ -16,11 +17,11 @@ use super::{
 };
 use crate::security::PemFilePaths;
 
-const CACHE_BYTES: u64 = 64 << 20;
-const CLIENTS_MAX: u64 = 16_384;
-const DRAIN: Duration = Duration::from_secs(5);
+const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
+const DEFAULT_CLIENTS_MAX: u64 = 16_384;
+const DEFAULT_DRAIN_TIME: Duration = Duration::from_secs(5);
 const STALENESS_MAX: Duration = Duration::from_secs(3600);
-const SNAPSHOT_READS_MAX: Duration = Duration::from_secs(24 * 3600);
+const SNAPSHOT_READ_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A proxy's configuration as it is written.
 #[derive(Default, Deserialize)]
@@ -60,7 +61,7 @@ pub struct ProxyConfig {
     /// The maximum age of the state from which a client's sync is answered. None: the cluster confirms every sync.
     pub max_staleness: Option<Duration>,
     /// For how long a transaction can read the state in which it began. None: a load of a changed object is a conflict.
-    pub snapshot_reads: Option<Duration>,
+    pub snapshot_read_time: Option<Duration>,
     /// As `timing.busy_poll_us` of a node.
     pub busy_poll_us: Option<u64>,
     pub durus: Vec<DurusAddress>,
@@ -87,7 +88,7 @@ impl RawProxy {
         if self.members_file.as_ref().is_some_and(|path| path.file_name().is_none()) {
             let why =
                 "is not the path of a file: write one such as /var/lib/packmaster-proxy/members";
-            return Err(invalid("members_file", why));
+            return Err(bad_key("members_file", why));
         }
         let of_nodes = [
             ("listen.peer", self.listen.peer.is_some()),
@@ -98,22 +99,23 @@ impl RawProxy {
             ("log.otlp_endpoint", self.log.otlp_endpoint.is_some()),
         ];
         if let Some((key, _)) = of_nodes.into_iter().find(|(_, is_set)| *is_set) {
-            return Err(invalid(key, "is only for nodes: remove it"));
+            return Err(bad_key(key, "is only for nodes: remove it"));
         }
         let max_staleness = self.max_staleness.map(|span| span.0).filter(|time| !time.is_zero());
         if max_staleness > Some(STALENESS_MAX) {
             let why = "is longer than an hour: write a time such as \"100ms\", or \"0s\" to turn local reads off";
-            return Err(invalid("max_staleness", why));
+            return Err(bad_key("max_staleness", why));
         }
-        let snapshot_reads = self.snapshot_reads.map(|span| span.0).filter(|time| !time.is_zero());
-        if snapshot_reads > Some(SNAPSHOT_READS_MAX) {
+        let snapshot_read_time =
+            self.snapshot_reads.map(|span| span.0).filter(|time| !time.is_zero());
+        if snapshot_read_time > Some(SNAPSHOT_READ_TIME_MAX) {
             let why = "is longer than a day: write a time such as \"10min\", or \"0s\" to turn snapshot reads off";
-            return Err(invalid("snapshot_reads", why));
+            return Err(bad_key("snapshot_reads", why));
         }
-        self.limits.clients_max.get_or_insert(CLIENTS_MAX);
+        self.limits.clients_max.get_or_insert(DEFAULT_CLIENTS_MAX);
         let limits = check_limits(self.limits, 1 + self.nodes.len())?;
         let durus =
-            check_durus_list(&self.listen.durus.map_or(Vec::new(), |addresses| addresses.0))?;
+            parse_durus_addresses(&self.listen.durus.map_or(Vec::new(), |addresses| addresses.0))?;
         let allow = AllowedNetworksByPort::check(self.listen.allow.unwrap_or_default())?;
         self.listen.http.iter().try_for_each(|address| check_address("listen.http", address))?;
         Ok(ProxyConfig {
@@ -121,14 +123,14 @@ impl RawProxy {
             members_file: self.members_file,
             cluster: self.cluster,
             name: self.name,
-            cache_bytes_max: self.cache.map_or(CACHE_BYTES, |size| size.0),
-            drain: self.drain.map_or(DRAIN, |duration| duration.0),
+            cache_bytes_max: self.cache.map_or(DEFAULT_CACHE_BYTES, |size| size.0),
+            drain: self.drain.map_or(DEFAULT_DRAIN_TIME, |duration| duration.0),
             max_staleness,
-            snapshot_reads,
+            snapshot_read_time,
             busy_poll_us: check_busy_poll("busy_poll_us", self.busy_poll_us)?,
             listeners: ports::check_listeners(self.listener, &durus, &allow, &limits.clients)?,
             durus,
-            unix: check_unix(self.listen.unix.unwrap_or_default())?,
+            unix: check_unix_permissions(self.listen.unix.unwrap_or_default())?,
             allow,
             http: self.listen.http.zip(Some(ports::check_http(self.http)?)),
             tls: match check_tls(self.tls)? {
@@ -144,16 +146,16 @@ impl RawProxy {
 fn check_node_addresses(nodes: &[String]) -> Result<(), ConfigError> {
     if nodes.is_empty() {
         let why = "is missing: name the peer addresses of all nodes, such as --nodes db1:3972,db2:3972,db3:3972";
-        return Err(invalid("nodes", why));
+        return Err(bad_key("nodes", why));
     }
     for (nth, address) in nodes.iter().enumerate() {
         if check_address("nodes", address).is_err() {
             let why =
                 format!("{address:?} is not a peer address: write HOST:PORT, such as db1:3972");
-            return Err(invalid("nodes", why));
+            return Err(bad_key("nodes", why));
         }
         if nodes[..nth].contains(address) {
-            return Err(invalid("nodes", format!("{address} is in the list twice")));
+            return Err(bad_key("nodes", format!("{address} is in the list twice")));
         }
     }
     Ok(())

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use packmaster_core::admin::secrets::public_override;
+use packmaster_core::admin::secrets::redact_set_argument;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
@@ -187,7 +187,7 @@ impl RawConfig {
         parse(text, origin, overrides)
     }
 
-    pub(super) fn with_ports(mut self) -> RawConfig {
+    pub(super) fn with_default_ports(mut self) -> RawConfig {
         let complete = |address: &mut String, port| *address = with_port(address, port);
         for RawMember { durus, peer, http, .. } in &mut self.member {
             complete(durus, DURUS_PORT);
@@ -224,21 +224,21 @@ pub(super) fn parse<T: DeserializeOwned>(
     }
     let mut table: Table = text.parse().map_err(syntax)?;
     for given in overrides {
-        set(&mut table, given)
+        apply_override(&mut table, given)
             .map_err(|why| ConfigError::Override { given: given.clone(), why: why.to_string() })?;
     }
     // Convert through text, since `Table::try_into` would compile a second deserializer for every type above.
     let text = table.to_string();
     let read = DeTable::parse(&text).and_then(|table| T::deserialize(Deserializer::from(table)));
     read.map_err(|error| {
-        let overrides = Vec::from_iter(overrides.iter().map(|given| public_override(given)));
+        let overrides = Vec::from_iter(overrides.iter().map(|given| redact_set_argument(given)));
         let origin = format!("{origin}, with {}", overrides.join(", "));
         ConfigError::Syntax { origin, message: error.to_string() }
     })
 }
 
 /// Applies an override such as `timing.beat_ms=20`. The value is TOML other than a date, or else a plain string.
-fn set(table: &mut Table, given: &str) -> Result<(), &'static str> {
+fn apply_override(table: &mut Table, given: &str) -> Result<(), &'static str> {
     let (key, value) =
         given.split_once('=').ok_or("not of the form KEY=VALUE, such as timing.beat_ms=20")?;
     let mut path: Vec<&str> = key.trim().split('.').collect();

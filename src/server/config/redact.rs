@@ -1,22 +1,24 @@
 //! The configuration as it may be shown to others (`ctl support`).
 
-use packmaster_core::admin::secrets::{HOOKS, LEFT_OUT, PUBLIC, public_override};
+use packmaster_core::admin::secrets::{
+    HOOK_TABLE_NAME, LEFT_OUT, NON_SECRET_KEYS, redact_set_argument,
+};
 use toml::{Table, Value};
 
 /// The text of a configuration and its `--set` arguments, without comments and without values that may be secret.
 pub fn redacted(text: &str, overrides: &[String]) -> String {
     let mut table: Table = text.parse().unwrap_or_default();
-    redact_table(&mut table, &PUBLIC);
+    redact_table(&mut table, &NON_SECRET_KEYS);
     let lines = overrides
         .iter()
         .filter(|given| given.contains('='))
-        .map(|given| format!("# --set {}\n", public_override(given)));
+        .map(|given| format!("# --set {}\n", redact_set_argument(given)));
     lines.chain([table.to_string()]).collect()
 }
 
 fn redact_table(table: &mut Table, public: &[&str]) {
     for (key, value) in table.iter_mut().filter(|(key, _)| !public.contains(&key.as_str())) {
-        redact(value, if key == HOOKS { &[] } else { public });
+        redact(value, if key == HOOK_TABLE_NAME { &[] } else { public });
     }
 }
 

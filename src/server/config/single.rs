@@ -4,19 +4,19 @@
 
 use std::path::{Path, PathBuf};
 
-use super::check::invalid;
+use super::check::bad_key;
 use super::{
     Config, ConfigError, OneOrMore, RawConfig, RawLimits, RawListen, RawLog, RawMember, RawUnix,
     host_and_port,
 };
-use crate::system::normalised;
+use crate::system::normalise_path;
 
 /// The defaults of a stock Durus server.
 const DEFAULT_HOST: &str = "127.0.0.1";
 const DEFAULT_PORT: u16 = 2972;
 /// Distances of the other ports from the Durus port, as in the playground.
-const PEER_PLUS: u16 = 1000;
-const HTTP_PLUS: u16 = 2000;
+const PEER_PORT_OFFSET: u16 = 1000;
+const HTTP_PORT_OFFSET: u16 = 2000;
 
 pub const HELP: &str = "\
 Example, instead of `durus -s --file /srv/site.durus --port 2972`:
@@ -71,8 +71,8 @@ pub struct SingleNodeArgs {
 }
 
 /// Returns the text of a checked configuration.
-pub fn write(options: &SingleNodeArgs) -> Result<String, ConfigError> {
-    let raw = raw(options)?;
+pub fn generate_config_text(options: &SingleNodeArgs) -> Result<String, ConfigError> {
+    let raw = build_raw_config(options)?;
     let given = options.file.clone().unwrap_or_default();
     let text = raw.to_toml();
     let checked = Config::parse(&text, "the options", &[])?;
@@ -89,9 +89,9 @@ pub fn write(options: &SingleNodeArgs) -> Result<String, ConfigError> {
 }
 
 /// The configuration that these options describe, before its checks.
-pub fn raw(options: &SingleNodeArgs) -> Result<RawConfig, ConfigError> {
+pub fn build_raw_config(options: &SingleNodeArgs) -> Result<RawConfig, ConfigError> {
     let file =
-        absolute("file", options.file.as_ref().ok_or_else(|| invalid("file", "is missing"))?)?;
+        absolute("file", options.file.as_ref().ok_or_else(|| bad_key("file", "is missing"))?)?;
     let data = match &options.data {
         Some(data) => absolute("data", data)?,
         None => file.with_extension("packmaster"),
@@ -99,20 +99,20 @@ pub fn raw(options: &SingleNodeArgs) -> Result<RawConfig, ConfigError> {
     let port_of = |plus: u16, key: &str| {
         let why =
             || format!("port {} + {plus} is above 65535: give --{key} HOST:PORT", options.port);
-        let port = options.port.checked_add(plus).ok_or_else(|| invalid(key, why()));
+        let port = options.port.checked_add(plus).ok_or_else(|| bad_key(key, why()));
         port.map(|port| format!("{DEFAULT_HOST}:{port}"))
     };
     let durus = if options.address.is_empty() {
-        vec![tcp(&options.host, options.port)]
+        vec![format_tcp_address(&options.host, options.port)]
     } else {
-        options.address.iter().map(|given| socket(given)).collect::<Result<_, _>>()?
+        options.address.iter().map(|given| socket_address(given)).collect::<Result<_, _>>()?
     };
     let member = RawMember {
         id: 1,
         name: "n1".into(),
         durus: durus[0].clone(),
-        peer: options.peer.clone().map_or_else(|| port_of(PEER_PLUS, "peer"), Ok)?,
-        http: options.http.clone().map_or_else(|| port_of(HTTP_PLUS, "http"), Ok)?,
+        peer: options.peer.clone().map_or_else(|| port_of(PEER_PORT_OFFSET, "peer"), Ok)?,
+        http: options.http.clone().map_or_else(|| port_of(HTTP_PORT_OFFSET, "http"), Ok)?,
         ..RawMember::default()
     };
     let name = file.file_stem().map(|stem| stem.to_string_lossy().into_owned());
@@ -141,7 +141,7 @@ pub fn raw(options: &SingleNodeArgs) -> Result<RawConfig, ConfigError> {
             ..RawLimits::default()
         },
         log: RawLog {
-            level: options.logginglevel.map(|number| level(number).into()),
+            level: options.logginglevel.map(|number| python_log_level_name(number).into()),
             file: options.logfile.as_deref().map(|path| absolute("logfile", path)).transpose()?,
             ..RawLog::default()
         },
@@ -151,18 +151,18 @@ pub fn raw(options: &SingleNodeArgs) -> Result<RawConfig, ConfigError> {
 
 /// Makes a path absolute, because the node may be started in any directory.
 fn absolute(key: &str, path: &Path) -> Result<PathBuf, ConfigError> {
-    normalised(path).map_err(|error| invalid(key, error.to_string()))
+    normalise_path(path).map_err(|error| bad_key(key, error.to_string()))
 }
 
 /// Makes a relative socket path absolute, since stock Durus accepts those. Other addresses are returned unchanged.
-pub fn socket(given: &str) -> Result<String, ConfigError> {
+pub fn socket_address(given: &str) -> Result<String, ConfigError> {
     if given.starts_with(['/', '@']) || given.is_empty() || host_and_port(given).is_some() {
         return Ok(given.to_owned());
     }
     Ok(absolute("address", Path::new(given))?.to_string_lossy().into_owned())
 }
 
-fn tcp(host: &str, port: u16) -> String {
+fn format_tcp_address(host: &str, port: u16) -> String {
     let bare = format!("{host}:{port}");
     match host_and_port(&bare) {
         None if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}"),
@@ -170,7 +170,7 @@ fn tcp(host: &str, port: u16) -> String {
     }
 }
 
-fn level(number: u32) -> &'static str {
+fn python_log_level_name(number: u32) -> &'static str {
     match number {
         0..=10 => "debug",
         11..=20 => "info",
@@ -194,7 +194,7 @@ mod tests {
 
     fn written(args: &[&str]) -> anyhow::Result<Config> {
         let cli = Cli::try_parse_from([&["x", "--file", "/srv/site.durus"], args].concat());
-        let text = write(&cli?.single)?;
+        let text = generate_config_text(&cli?.single)?;
         Ok(Config::parse(&text, "written", &[]).unwrap())
     }
 
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn a_relative_socket_is_in_the_working_directory() {
         let wanted = std::env::current_dir().unwrap().join("run/durus");
-        assert_eq!(socket("run/durus").unwrap(), wanted.to_string_lossy());
+        assert_eq!(socket_address("run/durus").unwrap(), wanted.to_string_lossy());
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl<'de> Deserialize<'de> for ByteSize {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<ByteSize, E> {
-                parse::bytes(text).map(ByteSize).map_err(E::custom)
+                parse::byte_size(text).map(ByteSize).map_err(E::custom)
             }
         }
         from.deserialize_any(Read)

@@ -8,8 +8,8 @@ use packmaster_core::types::Chain;
 use sha1::{Digest, Sha1};
 
 /// Bytes are passed on in pieces of this length, and at most this many pieces wait.
-const PIECE: usize = 256 << 10;
-const WAITING_MAX: usize = 16;
+const CHUNK_BYTES: usize = 256 << 10;
+const QUEUED_CHUNKS_MAX: usize = 16;
 
 enum HashThreadCommand {
     Update(Vec<u8>),
@@ -18,32 +18,32 @@ enum HashThreadCommand {
 
 /// A SHA-1 hasher that works on its own thread. The thread ends when this is dropped.
 pub struct HashBehind {
-    gathered: Vec<u8>,
-    tasks: SyncSender<HashThreadCommand>,
+    pending_bytes: Vec<u8>,
+    commands: SyncSender<HashThreadCommand>,
     free: Receiver<Vec<u8>>,
 }
 
 impl HashBehind {
     /// Starts the hashing thread. If no thread can be started, the hash is computed on the caller's thread.
     pub fn start() -> Box<dyn IncrementalSha1> {
-        let (tasks, to_do) = sync_channel(WAITING_MAX);
+        let (commands, to_do) = sync_channel(QUEUED_CHUNKS_MAX);
         let (done, free) = channel();
         let thread = thread::Builder::new().name("hash".to_owned());
-        match thread.spawn(move || work(&to_do, &done)) {
-            Ok(_) => Box::new(HashBehind { gathered: Vec::new(), tasks, free }),
+        match thread.spawn(move || run_hash_thread(&to_do, &done)) {
+            Ok(_) => Box::new(HashBehind { pending_bytes: Vec::new(), commands, free }),
             Err(_) => Box::new(Sha1::new()),
         }
     }
 
-    fn hand_over(&mut self) {
-        let mut next = self.free.try_recv().unwrap_or_else(|_| Vec::with_capacity(PIECE));
+    fn send_pending_bytes(&mut self) {
+        let mut next = self.free.try_recv().unwrap_or_else(|_| Vec::with_capacity(CHUNK_BYTES));
         next.clear();
-        let full = std::mem::replace(&mut self.gathered, next);
-        self.tasks.send(HashThreadCommand::Update(full)).expect("its thread ends after this");
+        let full = std::mem::replace(&mut self.pending_bytes, next);
+        self.commands.send(HashThreadCommand::Update(full)).expect("its thread ends after this");
     }
 }
 
-fn work(to_do: &Receiver<HashThreadCommand>, done: &Sender<Vec<u8>>) {
+fn run_hash_thread(to_do: &Receiver<HashThreadCommand>, done: &Sender<Vec<u8>>) {
     let mut sha = Sha1::new();
     for task in to_do {
         match task {
@@ -62,20 +62,20 @@ fn work(to_do: &Receiver<HashThreadCommand>, done: &Sender<Vec<u8>>) {
 impl IncrementalSha1 for HashBehind {
     fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let len = bytes.len().min(PIECE - self.gathered.len());
+            let len = bytes.len().min(CHUNK_BYTES - self.pending_bytes.len());
             let (now, later) = bytes.split_at(len);
-            self.gathered.extend_from_slice(now);
+            self.pending_bytes.extend_from_slice(now);
             bytes = later;
-            if self.gathered.len() == PIECE {
-                self.hand_over();
+            if self.pending_bytes.len() == CHUNK_BYTES {
+                self.send_pending_bytes();
             }
         }
     }
 
     fn hash(&mut self) -> Chain {
-        self.hand_over();
+        self.send_pending_bytes();
         let (answer, answered) = channel();
-        self.tasks.send(HashThreadCommand::Hash(answer)).expect("its thread ends after this");
+        self.commands.send(HashThreadCommand::Hash(answer)).expect("its thread ends after this");
         answered.recv().expect("it answers")
     }
 }
@@ -86,10 +86,10 @@ mod tests {
 
     #[test]
     fn the_hash_covers_all_bytes() {
-        let bytes: Vec<u8> = (0..3 * PIECE + 12345).map(|at| (at * 7 % 251) as u8).collect();
+        let bytes: Vec<u8> = (0..3 * CHUNK_BYTES + 12345).map(|at| (at * 7 % 251) as u8).collect();
         let mut behind = HashBehind::start();
         let mut at = 0;
-        for len in [0, 1, 5000, PIECE, PIECE + 1, 100_000].into_iter().cycle() {
+        for len in [0, 1, 5000, CHUNK_BYTES, CHUNK_BYTES + 1, 100_000].into_iter().cycle() {
             let end = bytes.len().min(at + len);
             behind.update(&bytes[at..end]);
             at = end;

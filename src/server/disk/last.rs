@@ -34,7 +34,7 @@ impl LastTransaction {
     }
 
     /// Like `read`, for a file that `source` offers.
-    pub fn offered(
+    pub fn read_from_source(
         source: &mut dyn Source,
         file: &FileOffer,
         len: u64,
@@ -43,6 +43,15 @@ impl LastTransaction {
             return Ok(None);
         }
         LastTransaction::read(len, |offset, buf| source.read(file.id, offset, buf, len))
+    }
+
+    #[doc(hidden)]
+    pub fn offered(
+        source: &mut dyn Source,
+        file: &FileOffer,
+        len: u64,
+    ) -> Result<Option<LastTransaction>, SourceError> {
+        Self::read_from_source(source, file, len)
     }
 }
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::file_check::{
-    AGAIN, ExpectedFiles, FileCheckFindings, PIECE, clear, copy, look,
+    AGAIN, ExpectedFiles, FileCheckFindings, PIECE, copy, remove_unfinished_copies,
+    restore_missing_files,
 };
 use packmaster_core::storage::loss::LossBound;
 use packmaster_core::storage::mem::MemDisk;
@@ -50,7 +51,11 @@ fn begin(disk: &dyn Disk) -> Arc<dyn DiskFile> {
     promise::write(disk, Epoch(7)).unwrap();
     synced::write(disk, Generation(1), 700).unwrap();
     whole::write(disk, "identity.toml", b"node 1").unwrap();
-    assert_eq!(look(disk, &look_of(&file)), FileCheckFindings::default(), "nothing is missing");
+    assert_eq!(
+        restore_missing_files(disk, &look_of(&file)),
+        FileCheckFindings::default(),
+        "nothing is missing"
+    );
     file
 }
 
@@ -77,7 +82,7 @@ fn a_data_file_without_a_name_is_restored_and_can_be_written() {
         under.remove(NAME).unwrap();
         file.write_at(content().len() as u64, b"and more").unwrap();
         let whole = [&content()[..], b"and more"].concat();
-        assert_eq!(look(disk, &look_of(&file)), restored(&[NAME]));
+        assert_eq!(restore_missing_files(disk, &look_of(&file)), restored(&[NAME]));
         assert_eq!(bytes_of(disk, NAME), whole);
         // All handles use the restored file.
         file.write_at(whole.len() as u64, b", still").unwrap();
@@ -86,7 +91,7 @@ fn a_data_file_without_a_name_is_restored_and_can_be_written() {
         assert_eq!(&end, b", still");
         assert_eq!(bytes_of(disk, NAME), [&whole[..], b", still"].concat());
         assert!(file.is_checked() == disk.under().is_some() && file.is_named(NAME).unwrap());
-        assert_eq!(look(disk, &look_of(&file)), FileCheckFindings::default());
+        assert_eq!(restore_missing_files(disk, &look_of(&file)), FileCheckFindings::default());
         assert!(!disk.exists("g00000001.durus.again").unwrap());
     });
 }
@@ -98,7 +103,7 @@ fn a_file_in_the_place_of_the_data_file_is_moved_aside() {
         let under = disk.under().unwrap_or(disk);
         under.rename(NAME, "elsewhere").unwrap();
         under.create(NAME).unwrap().write_at(0, OTHER).unwrap();
-        assert_eq!(look(disk, &look_of(&file)), restored(&[NAME]));
+        assert_eq!(restore_missing_files(disk, &look_of(&file)), restored(&[NAME]));
         assert_eq!(bytes_of(disk, NAME), content());
         assert_eq!(bytes_of(disk, "orphans/g00000001.durus-in-its-place-9"), OTHER);
         // The renamed file is a separate one now.
@@ -113,18 +118,22 @@ fn the_link_and_the_small_files_are_restored() {
         let file = begin(disk);
         for name in [CURRENT, promise::NAME, synced::SYNCED, "identity.toml"] {
             disk.under().unwrap_or(disk).remove(name).unwrap();
-            assert_eq!(look(disk, &look_of(&file)), restored(&[name]));
-            assert_eq!(look(disk, &look_of(&file)), FileCheckFindings::default(), "{name}");
+            assert_eq!(restore_missing_files(disk, &look_of(&file)), restored(&[name]));
+            assert_eq!(
+                restore_missing_files(disk, &look_of(&file)),
+                FileCheckFindings::default(),
+                "{name}"
+            );
         }
         assert_eq!(bytes_of(disk, "identity.toml"), b"node 1");
-        assert_eq!(synced::noted(disk, Generation(1)).unwrap(), 700);
+        assert_eq!(synced::recorded_offset(disk, Generation(1)).unwrap(), 700);
         disk.set_link(CURRENT, "g00000002.durus").unwrap();
-        assert_eq!(look(disk, &look_of(&file)), restored(&[CURRENT]));
+        assert_eq!(restore_missing_files(disk, &look_of(&file)), restored(&[CURRENT]));
         assert_eq!(disk.read_link(CURRENT).unwrap().as_deref(), Some(NAME));
         // An older promise was put in the place of the newest one.
         disk.remove(promise::NAME).unwrap();
         promise::write(disk, Epoch(3)).unwrap();
-        assert_eq!(look(disk, &look_of(&file)), restored(&[promise::NAME]));
+        assert_eq!(restore_missing_files(disk, &look_of(&file)), restored(&[promise::NAME]));
         assert_eq!(promise::read(disk).unwrap(), Some(Epoch(7)));
     });
 }
@@ -135,9 +144,9 @@ fn the_marks_of_a_loss_are_restored() {
     let file = begin(&disk);
     let loss = LossBound { epoch: Epoch(2), generation: Generation(1), end: 9, bound: None };
     let look_now = || ExpectedFiles { loss: Some(loss), marks: vec![AMNESIAC], ..look_of(&file) };
-    assert_eq!(look(&disk, &look_now()), restored(&[RECOVERING, AMNESIAC]));
+    assert_eq!(restore_missing_files(&disk, &look_now()), restored(&[RECOVERING, AMNESIAC]));
     assert_eq!(loss::read(&disk, Epoch(2)).unwrap(), Some(loss));
-    assert_eq!(look(&disk, &look_now()), FileCheckFindings::default());
+    assert_eq!(restore_missing_files(&disk, &look_now()), FileCheckFindings::default());
 }
 
 /// If a check fails in the middle, the handles have a complete file, and the next check continues from there.
@@ -150,7 +159,7 @@ fn a_check_that_failed_after_the_copy_continues() {
     copy(&disk, &*file, &again).unwrap();
     file.lead_to(&again).unwrap();
     file.write_at(0, b"after that").unwrap();
-    assert_eq!(look(&disk, &look_of(&file)), restored(&[NAME]));
+    assert_eq!(restore_missing_files(&disk, &look_of(&file)), restored(&[NAME]));
     assert_eq!(&bytes_of(&disk, NAME)[..10], b"after that");
 }
 
@@ -161,7 +170,7 @@ fn a_damaged_block_is_copied_and_stays_damaged() {
     let file = begin(&disk);
     under.open(NAME).unwrap().write_at(5000, b"rot").unwrap();
     under.remove(NAME).unwrap();
-    assert_eq!(look(&disk, &look_of(&file)), restored(&[NAME]));
+    assert_eq!(restore_missing_files(&disk, &look_of(&file)), restored(&[NAME]));
     let mut block = [0; 100];
     assert!(matches!(file.read_at(5000, &mut block), Err(DiskError::Rot { offset: 4096, .. })));
     let opened = disk.open(NAME).unwrap();
@@ -175,7 +184,7 @@ fn unfinished_copies_are_removed() {
     begin(&disk);
     disk.create("g00000001.durus.again").unwrap();
     disk.create("g00000002.durus.again").unwrap().write_at(0, b"the only one").unwrap();
-    clear(&disk, "5").unwrap();
+    remove_unfinished_copies(&disk, "5").unwrap();
     let left: Vec<String> = disk.list().unwrap();
     assert!(!left.iter().any(|name| name.ends_with(AGAIN)), "{left:?}");
     assert_eq!(bytes_of(&disk, "orphans/g00000002.durus-copied-5"), b"the only one");

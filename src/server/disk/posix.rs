@@ -34,7 +34,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, 
 use std::time::Duration;
 
 use packmaster_core::datadir::orphans;
-use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_DIRECTORY, SYNC_FILE};
+use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_DIRECTORY_VERB, SYNC_FILE_VERB};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, ReadWriteFlags};
 
@@ -45,16 +45,16 @@ use super::{private, release};
 pub(crate) static SYNC_OBSERVER: OnceLock<fn(&str, Duration)> = OnceLock::new();
 
 /// The file whose lock shows that a process uses this directory.
-const LOCK: &str = "lock";
+const LOCK_FILE_NAME: &str = "lock";
 /// A removed file of at least this length is closed on another thread.
-const LARGE_BYTES: u64 = 16 << 20;
+const BACKGROUND_CLOSE_BYTES_MIN: u64 = 16 << 20;
 
 /// A directory as a `Disk`.
 pub struct PosixDisk {
     root: PathBuf,
     read_only: bool,
     writes_behind: bool,
-    rules: CreationPermissions,
+    permissions: CreationPermissions,
     shared: Arc<SharedDiskState>,
 }
 
@@ -71,11 +71,11 @@ enum CreationPermissions {
 #[derive(Default)]
 struct SharedDiskState {
     root: PathBuf,
-    owner: super::owner::DirectorySwapGuard,
-    table: Mutex<OpenFilesAndDirtyDirs>,
-    closed: Condvar,
+    swap_guard: super::owner::DirectorySwapGuard,
+    open_files: Mutex<OpenFilesAndDirtyDirs>,
+    file_closed_signal: Condvar,
     /// Locked while directories are synced. Contains the first error: after that, nothing is known about any directory.
-    syncing: Mutex<Option<String>>,
+    dir_sync_error: Mutex<Option<String>>,
     /// For tests that control the order in which threads proceed.
     #[cfg(test)]
     hook: std::sync::OnceLock<tests::Hook>,
@@ -84,9 +84,9 @@ struct SharedDiskState {
 #[derive(Default)]
 struct OpenFilesAndDirtyDirs {
     /// Open files by device and inode, until they are closed.
-    open: HashMap<(u64, u64), Weak<SharedOpenFile>>,
+    files_by_inode: HashMap<(u64, u64), Weak<SharedOpenFile>>,
     /// Directories below the root whose entries have changed since `sync_dir`.
-    changed: BTreeSet<PathBuf>,
+    dirty_dirs: BTreeSet<PathBuf>,
 }
 
 /// Locks the directory for this process until it is dropped.
@@ -106,35 +106,35 @@ impl PosixDisk {
     pub fn new(root: impl Into<PathBuf>) -> PosixDisk {
         let root: PathBuf = root.into();
         let shared = Arc::new(SharedDiskState { root: root.clone(), ..SharedDiskState::default() });
-        let rules = CreationPermissions::Umask;
-        PosixDisk { root, read_only: false, writes_behind: false, rules, shared }
+        let permissions = CreationPermissions::Umask;
+        PosixDisk { root, read_only: false, writes_behind: false, permissions, shared }
     }
 
     /// Only this user can use files and directories that are created from now on, whatever the umask permits.
     pub fn private(self) -> PosixDisk {
-        PosixDisk { rules: CreationPermissions::Private, ..self }
+        PosixDisk { permissions: CreationPermissions::Private, ..self }
     }
 
     /// For copies of the data outside of a node's directory. Created files get the modes of `disk::private`, and a file
     /// that is renamed over another one gets that one's mode and owner. The root is never created. It is no error if
     /// the file system has no locks, or cannot sync a directory.
     pub fn for_copies(self) -> PosixDisk {
-        PosixDisk { rules: CreationPermissions::Copies, ..self }
+        PosixDisk { permissions: CreationPermissions::Copies, ..self }
     }
 
-    fn new_file(&self) -> OpenOptions {
+    fn create_file_options(&self) -> OpenOptions {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false);
-        options.mode(if self.rules == CreationPermissions::Umask { 0o666 } else { 0o600 });
+        options.mode(if self.permissions == CreationPermissions::Umask { 0o666 } else { 0o600 });
         options
     }
 
     fn make_dirs(&self, path: &Path) -> io::Result<()> {
-        if self.rules == CreationPermissions::Copies {
+        if self.permissions == CreationPermissions::Copies {
             let below: Vec<&Path> = path.ancestors().take_while(|dir| *dir != self.root).collect();
             return below.into_iter().rev().try_for_each(private::create_dir);
         }
-        let mode = if self.rules == CreationPermissions::Umask { 0o777 } else { 0o700 };
+        let mode = if self.permissions == CreationPermissions::Umask { 0o777 } else { 0o700 };
         DirBuilder::new().recursive(true).mode(mode).create(path)
     }
 
@@ -151,20 +151,20 @@ impl PosixDisk {
 
     /// Locks the directory for this process. If another process uses it, this is an error.
     pub fn lock(&self) -> Result<DirLock, DiskError> {
-        let path = self.path("lock", LOCK)?;
-        let file = self.new_file().open(&path).map_err(failed("lock", &path))?;
+        let path = self.checked_path("lock", LOCK_FILE_NAME)?;
+        let file = self.create_file_options().open(&path).map_err(to_disk_error("lock", &path))?;
         flock(&file, &path, "another packmaster node runs in this directory")?;
         Ok(DirLock { file })
     }
 
-    fn path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
+    fn checked_path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         let plain = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         if name.is_empty() || !plain {
             let why = io::Error::new(
                 io::ErrorKind::InvalidInput,
                 "the name leads out of the data directory",
             );
-            return Err(failed(verb, &self.root.join(name))(why));
+            return Err(to_disk_error(verb, &self.root.join(name))(why));
         }
         Ok(self.root.join(name))
     }
@@ -174,27 +174,27 @@ impl PosixDisk {
     fn path_to_change(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         if self.read_only {
             let why = io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened for reading only");
-            return Err(failed(verb, &self.root.join(name))(why));
+            return Err(to_disk_error(verb, &self.root.join(name))(why));
         }
-        let path = self.path(verb, name)?;
-        self.keep_root().map_err(failed(verb, &path))?;
+        let path = self.checked_path(verb, name)?;
+        self.ensure_root_directory().map_err(to_disk_error(verb, &path))?;
         if let Some(parent) = path.parent().filter(|parent| *parent != self.root) {
-            self.make_dirs(parent).map_err(failed(verb, &path))?;
+            self.make_dirs(parent).map_err(to_disk_error(verb, &path))?;
         }
         Ok(path)
     }
 
     /// Creates the directory again if it was removed while this process runs, since open files must get names again.
-    fn keep_root(&self) -> io::Result<()> {
+    fn ensure_root_directory(&self) -> io::Result<()> {
         if let Some(directory) = self.root.metadata().ok().filter(|root| root.is_dir()) {
-            let is_of_node = self.rules == CreationPermissions::Private;
+            let is_of_node = self.permissions == CreationPermissions::Private;
             return if is_of_node {
-                self.shared.owner.check(&self.root, &directory)
+                self.shared.swap_guard.check(&self.root, &directory)
             } else {
                 Ok(())
             };
         }
-        if self.rules == CreationPermissions::Copies {
+        if self.permissions == CreationPermissions::Copies {
             let why = format!("{} is not a directory: mount or create it", self.root.display());
             return Err(io::Error::other(why));
         }
@@ -208,47 +208,52 @@ impl PosixDisk {
     /// Records for `sync_dir` that `path` has changed. Call this after the change, successful or not. Otherwise another
     /// thread's `sync_dir` could consume the record and sync the directory before the change. A `sync_dir` between the
     /// change and this call is harmless: the record remains for the caller's own `sync_dir`.
-    fn changed(&self, path: &Path) {
+    fn mark_parent_dirs_dirty(&self, path: &Path) {
         self.shared.reached(TestHookPoint::Changed, path);
         let parents = path.ancestors().skip(1).take_while(|dir| *dir != self.root);
-        self.shared.table().changed.extend(parents.map(Path::to_path_buf));
+        self.shared.lock_open_files().dirty_dirs.extend(parents.map(Path::to_path_buf));
     }
 
     /// The handle for a newly opened file: an existing one for the same inode, or this one after it was locked.
-    fn handle(&self, name: &str, file: File, empty: bool) -> Result<Arc<dyn DiskFile>, DiskError> {
+    fn register_open_file(
+        &self,
+        name: &str,
+        file: File,
+        empty: bool,
+    ) -> Result<Arc<dyn DiskFile>, DiskError> {
         let path = self.root.join(name);
-        let meta = file.metadata().map_err(failed("open", &path))?;
+        let meta = file.metadata().map_err(to_disk_error("open", &path))?;
         let key = (meta.dev(), meta.ino());
-        let mut table = self.shared.table();
+        let mut table = self.shared.lock_open_files();
         let inner = loop {
-            match table.open.get(&key).map(Weak::upgrade) {
+            match table.files_by_inode.get(&key).map(Weak::upgrade) {
                 Some(Some(inner)) => break inner,
                 // The last handle was dropped, and the file is being closed. Until then, its lock looks like that of
                 // another process.
-                Some(None) => table = self.shared.wait_closed(table),
+                Some(None) => table = self.shared.wait_for_file_close(table),
                 None => {
                     if !self.read_only {
                         self.lock_file(&file, name)?;
                     }
                     let inner = Arc::new(SharedOpenFile::new(file, key, self.shared.clone()));
-                    table.open.insert(key, Arc::downgrade(&inner));
+                    table.files_by_inode.insert(key, Arc::downgrade(&inner));
                     break inner;
                 }
             }
         };
         drop(table);
         if empty {
-            inner.file().set_len(0).map_err(failed("create", &path))?;
-            if self.rules == CreationPermissions::Copies {
+            inner.file().set_len(0).map_err(to_disk_error("create", &path))?;
+            if self.permissions == CreationPermissions::Copies {
                 // Restrict the mode even if an interrupted run has left the file, since its content will be a new copy.
-                private::restrict(&inner.file(), private::parent(&path));
+                private::set_private_mode(&inner.file(), private::parent(&path));
             }
         }
-        Ok(Arc::new(PosixFile { name: name.to_string(), path, inner }))
+        Ok(Arc::new(PosixFile { name: name.to_string(), path, open_file: inner }))
     }
 
     fn may_ignore_error(&self, error: &io::Error) -> bool {
-        self.rules == CreationPermissions::Copies && private::is_unsupported(error)
+        self.permissions == CreationPermissions::Copies && private::is_unsupported(error)
     }
 
     fn lock_file(&self, file: &File, name: &str) -> Result<(), DiskError> {
@@ -267,8 +272,8 @@ impl PosixDisk {
         }
     }
 
-    fn list_below(&self, dir: &Path, names: &mut Vec<String>) -> Result<(), DiskError> {
-        let unreadable = |error| failed("list", dir)(error);
+    fn collect_file_names(&self, dir: &Path, names: &mut Vec<String>) -> Result<(), DiskError> {
+        let unreadable = |error| to_disk_error("list", dir)(error);
         for entry in fs::read_dir(dir).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
             let path = entry.path();
@@ -279,10 +284,10 @@ impl PosixDisk {
             };
             if kind.is_dir() {
                 // Other directories are not ours, such as lost+found and .snapshot.
-                if format!("{name}/").starts_with(orphans::FOLDER) {
-                    self.list_below(&path, names)?;
+                if format!("{name}/").starts_with(orphans::ORPHANS_DIRECTORY) {
+                    self.collect_file_names(&path, names)?;
                 }
-            } else if !kind.is_socket() && name != LOCK {
+            } else if !kind.is_socket() && name != LOCK_FILE_NAME {
                 names.push(name.to_owned());
             }
         }
@@ -292,51 +297,55 @@ impl PosixDisk {
 
 impl Disk for PosixDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let path = self.path("open", name)?;
+        let path = self.checked_path("open", name)?;
         let file = OpenOptions::new().read(true).write(!self.read_only).open(&path);
-        self.handle(name, file.map_err(failed("open", &path))?, false)
+        self.register_open_file(name, file.map_err(to_disk_error("open", &path))?, false)
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
         let path = self.path_to_change("create", name)?;
         // An existing file is emptied only after it was locked.
-        let file = self.new_file().read(true).open(&path);
-        self.changed(&path);
-        let file = self.handle(name, file.map_err(failed("create", &path))?, true)?;
+        let file = self.create_file_options().read(true).open(&path);
+        self.mark_parent_dirs_dirty(&path);
+        let file =
+            self.register_open_file(name, file.map_err(to_disk_error("create", &path))?, true)?;
         Ok(if self.writes_behind { Arc::new(BackgroundWrittenFile::new(file)?) } else { file })
     }
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.path("look for", name)?.try_exists().map_err(failed("look for", &self.root.join(name)))
+        self.checked_path("look for", name)?
+            .try_exists()
+            .map_err(to_disk_error("look for", &self.root.join(name)))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let source = self.path_to_change("rename", from)?;
         let target = self.path_to_change("rename", to)?;
-        if self.rules == CreationPermissions::Copies {
-            private::inherit(&source, &target);
+        if self.permissions == CreationPermissions::Copies {
+            private::copy_mode_and_owner(&source, &target);
         }
         let renamed = fs::rename(&source, &target);
-        self.changed(&source);
-        self.changed(&target);
-        renamed.map_err(failed("rename", &source))
+        self.mark_parent_dirs_dirty(&source);
+        self.mark_parent_dirs_dirty(&target);
+        renamed.map_err(to_disk_error("rename", &source))
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let path = self.path_to_change("remove", name)?;
-        let is_large = fs::symlink_metadata(&path).is_ok_and(|meta| meta.len() >= LARGE_BYTES);
+        let is_large =
+            fs::symlink_metadata(&path).is_ok_and(|meta| meta.len() >= BACKGROUND_CLOSE_BYTES_MIN);
         let held = is_large.then(|| File::open(&path).ok()).flatten();
         let removed = fs::remove_file(&path);
         if let Some(file) = held {
-            self.shared.close(Arc::new(file));
+            self.shared.close_file(Arc::new(file));
         }
-        self.changed(&path);
-        removed.map_err(failed("remove", &path))
+        self.mark_parent_dirs_dirty(&path);
+        removed.map_err(to_disk_error("remove", &path))
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
         let mut names = Vec::new();
-        self.list_below(&self.root, &mut names)?;
+        self.collect_file_names(&self.root, &mut names)?;
         names.sort();
         Ok(names)
     }
@@ -344,12 +353,12 @@ impl Disk for PosixDisk {
     /// Runs on one thread at a time: a caller must wait while another thread syncs the directories that the caller has
     /// changed. After an error that may have lost changes, all calls fail, because the list of changes is gone.
     fn sync_dir(&self) -> Result<(), DiskError> {
-        let mut syncing = self.shared.syncing();
+        let mut syncing = self.shared.lock_dir_sync();
         if let Some(why) = &*syncing {
             let why = io::Error::other(format!("an earlier sync of a directory failed: {why}"));
-            return Err(failed(SYNC_DIRECTORY, &self.root)(why));
+            return Err(to_disk_error(SYNC_DIRECTORY_VERB, &self.root)(why));
         }
-        let changed = std::mem::take(&mut self.shared.table().changed);
+        let changed = std::mem::take(&mut self.shared.lock_open_files().dirty_dirs);
         for dir in changed.iter().chain([&self.root]) {
             self.shared.reached(TestHookPoint::Syncing, dir);
             if let Err((is_lost, error)) = self.sync_one_dir(dir) {
@@ -360,9 +369,9 @@ impl Disk for PosixDisk {
                 if is_lost {
                     *syncing = Some(error.to_string())
                 } else {
-                    self.shared.table().changed.extend(changed.iter().cloned())
+                    self.shared.lock_open_files().dirty_dirs.extend(changed.iter().cloned())
                 }
-                return Err(failed(SYNC_DIRECTORY, dir)(error));
+                return Err(to_disk_error(SYNC_DIRECTORY_VERB, dir)(error));
             }
         }
         Ok(())
@@ -374,27 +383,27 @@ impl Disk for PosixDisk {
         if let Err(error) = fs::remove_file(&fresh)
             && error.kind() != io::ErrorKind::NotFound
         {
-            return Err(failed("link", &path)(error));
+            return Err(to_disk_error("link", &path)(error));
         }
         let linked =
             std::os::unix::fs::symlink(target, &fresh).and_then(|()| fs::rename(&fresh, &path));
-        self.changed(&path);
-        linked.map_err(failed("link", &path))
+        self.mark_parent_dirs_dirty(&path);
+        linked.map_err(to_disk_error("link", &path))
     }
 
     fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        match fs::read_link(self.path("read link", name)?) {
+        match fs::read_link(self.checked_path("read link", name)?) {
             Ok(target) => Ok(Some(target.to_string_lossy().into_owned())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             // A file that is not a link.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(None),
-            Err(error) => Err(failed("read link", &self.root.join(name))(error)),
+            Err(error) => Err(to_disk_error("read link", &self.root.join(name))(error)),
         }
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
         let stat = rustix::fs::statvfs(&self.root)
-            .map_err(|error| failed("measure", &self.root)(error.into()))?;
+            .map_err(|error| to_disk_error("measure", &self.root)(error.into()))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 }
@@ -412,26 +421,31 @@ enum TestHookPoint {
 }
 
 impl SharedDiskState {
-    fn table(&self) -> MutexGuard<'_, OpenFilesAndDirtyDirs> {
-        self.table.lock().expect("a thread panicked while it held the table of open files")
+    fn lock_open_files(&self) -> MutexGuard<'_, OpenFilesAndDirtyDirs> {
+        self.open_files.lock().expect("a thread panicked while it held the table of open files")
     }
 
-    fn wait_closed<'a>(
+    fn wait_for_file_close<'a>(
         &self,
         table: MutexGuard<'a, OpenFilesAndDirtyDirs>,
     ) -> MutexGuard<'a, OpenFilesAndDirtyDirs> {
-        self.closed.wait(table).expect("a thread panicked while it held the table of open files")
+        self.file_closed_signal
+            .wait(table)
+            .expect("a thread panicked while it held the table of open files")
     }
 
-    fn syncing(&self) -> MutexGuard<'_, Option<String>> {
-        self.syncing.lock().expect("a thread panicked while it synced a directory")
+    fn lock_dir_sync(&self) -> MutexGuard<'_, Option<String>> {
+        self.dir_sync_error.lock().expect("a thread panicked while it synced a directory")
     }
 
     /// Closes a file, on another thread if that may free much space. Until then, a nameless file's lock blocks nobody.
-    fn close(&self, file: Arc<File>) {
-        if file.metadata().is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= LARGE_BYTES) {
+    fn close_file(&self, file: Arc<File>) {
+        if file
+            .metadata()
+            .is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= BACKGROUND_CLOSE_BYTES_MIN)
+        {
             self.reached(TestHookPoint::ClosingBehind, Path::new(""));
-            release::close_behind(file);
+            release::close_in_background(file);
         }
     }
 
@@ -448,55 +462,68 @@ impl SharedDiskState {
 
 /// One open file description, which all handles share.
 struct SharedOpenFile {
-    opened: RwLock<DescriptorAndInode>,
-    shared: Arc<SharedDiskState>,
+    descriptor: RwLock<DescriptorAndInode>,
+    disk_state: Arc<SharedDiskState>,
     /// A sync has failed: nothing is known about this file any more.
-    failed: AtomicBool,
+    has_sync_failed: AtomicBool,
     /// The file system cannot tell whether a read would wait.
-    always_waits: AtomicBool,
+    lacks_nowait_reads: AtomicBool,
 }
 
 struct DescriptorAndInode {
     /// None while it is being dropped. The file is closed before it is removed from the table.
     file: Option<Arc<File>>,
-    key: (u64, u64),
+    device_and_inode: (u64, u64),
 }
 
 impl SharedOpenFile {
-    fn new(file: File, key: (u64, u64), shared: Arc<SharedDiskState>) -> SharedOpenFile {
-        let opened = DescriptorAndInode { file: Some(Arc::new(file)), key };
-        let failed = AtomicBool::new(false);
-        let always_waits = AtomicBool::new(false);
-        SharedOpenFile { opened: RwLock::new(opened), shared, failed, always_waits }
+    fn new(
+        file: File,
+        device_and_inode: (u64, u64),
+        disk_state: Arc<SharedDiskState>,
+    ) -> SharedOpenFile {
+        let opened = DescriptorAndInode { file: Some(Arc::new(file)), device_and_inode };
+        let has_sync_failed = AtomicBool::new(false);
+        let lacks_nowait_reads = AtomicBool::new(false);
+        SharedOpenFile {
+            descriptor: RwLock::new(opened),
+            disk_state,
+            has_sync_failed,
+            lacks_nowait_reads,
+        }
     }
 
     fn file(&self) -> Arc<File> {
-        let opened = self.opened.read().unwrap_or_else(PoisonError::into_inner);
+        let opened = self.descriptor.read().unwrap_or_else(PoisonError::into_inner);
         opened.file.clone().expect("a file that is being dropped has no handles")
     }
 
-    fn key(&self) -> (u64, u64) {
-        self.opened.read().unwrap_or_else(PoisonError::into_inner).key
+    fn device_and_inode(&self) -> (u64, u64) {
+        self.descriptor.read().unwrap_or_else(PoisonError::into_inner).device_and_inode
     }
 
     /// Makes all handles use `file`. Returns the previous key.
-    fn replace(&self, file: File, key: (u64, u64)) -> (u64, u64) {
-        let mut opened = self.opened.write().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut *opened, DescriptorAndInode { file: Some(Arc::new(file)), key }).key
+    fn replace_descriptor(&self, file: File, device_and_inode: (u64, u64)) -> (u64, u64) {
+        let mut opened = self.descriptor.write().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(
+            &mut *opened,
+            DescriptorAndInode { file: Some(Arc::new(file)), device_and_inode },
+        )
+        .device_and_inode
     }
 }
 
 impl Drop for SharedOpenFile {
     fn drop(&mut self) {
-        self.shared.reached(TestHookPoint::Closing, Path::new(""));
-        let opened = self.opened.get_mut().unwrap_or_else(PoisonError::into_inner);
+        self.disk_state.reached(TestHookPoint::Closing, Path::new(""));
+        let opened = self.descriptor.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Some(file) = opened.file.take() {
             unlock(&file);
-            self.shared.close(file);
+            self.disk_state.close_file(file);
         }
-        let mut table = self.shared.table.lock().unwrap_or_else(PoisonError::into_inner);
-        table.open.remove(&opened.key);
-        self.shared.closed.notify_all();
+        let mut table = self.disk_state.open_files.lock().unwrap_or_else(PoisonError::into_inner);
+        table.files_by_inode.remove(&opened.device_and_inode);
+        self.disk_state.file_closed_signal.notify_all();
     }
 }
 
@@ -504,14 +531,14 @@ struct PosixFile {
     name: String,
     /// The full path, for error messages.
     path: PathBuf,
-    inner: Arc<SharedOpenFile>,
+    open_file: Arc<SharedOpenFile>,
 }
 
 impl PosixFile {
-    fn not_failed(&self, verb: &'static str) -> Result<(), DiskError> {
-        if self.inner.failed.load(Ordering::Acquire) {
+    fn check_no_failed_sync(&self, verb: &'static str) -> Result<(), DiskError> {
+        if self.open_file.has_sync_failed.load(Ordering::Acquire) {
             let why = io::Error::other("an earlier sync of this file failed");
-            return Err(failed(verb, &self.path)(why));
+            return Err(to_disk_error(verb, &self.path)(why));
         }
         Ok(())
     }
@@ -524,55 +551,55 @@ impl DiskFile for PosixFile {
 
     /// Looks up the name without opening a file. Follows a link.
     fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        let path = self.inner.shared.root.join(name);
+        let path = self.open_file.disk_state.root.join(name);
         match fs::metadata(&path) {
-            Ok(meta) => Ok((meta.dev(), meta.ino()) == self.inner.key()),
+            Ok(meta) => Ok((meta.dev(), meta.ino()) == self.open_file.device_and_inode()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(failed("look for", &path)(error)),
+            Err(error) => Err(to_disk_error("look for", &path)(error)),
         }
     }
 
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-        let path = self.inner.shared.root.join(name);
+        let path = self.open_file.disk_state.root.join(name);
         let opened = OpenOptions::new().read(true).write(true).open(&path);
-        let file = opened.map_err(failed("open", &path))?;
-        let meta = file.metadata().map_err(failed("open", &path))?;
+        let file = opened.map_err(to_disk_error("open", &path))?;
+        let meta = file.metadata().map_err(to_disk_error("open", &path))?;
         let key = (meta.dev(), meta.ino());
-        let mut table = self.inner.shared.table();
-        while let Some(other) = table.open.get(&key).map(Weak::upgrade) {
+        let mut table = self.open_file.disk_state.lock_open_files();
+        while let Some(other) = table.files_by_inode.get(&key).map(Weak::upgrade) {
             if other.is_some() {
                 // `other` may be the last handle of its file, whose drop locks the table.
                 drop(table);
                 let why = io::Error::other("it is already open under another name");
-                return Err(failed("open", &path)(why));
+                return Err(to_disk_error("open", &path)(why));
             }
-            table = self.inner.shared.wait_closed(table);
+            table = self.open_file.disk_state.wait_for_file_close(table);
         }
         flock(&file, &path, "another process has it open for writing")?;
-        let before = self.inner.replace(file, key);
-        table.open.remove(&before);
-        table.open.insert(key, Arc::downgrade(&self.inner));
+        let before = self.open_file.replace_descriptor(file, key);
+        table.files_by_inode.remove(&before);
+        table.files_by_inode.insert(key, Arc::downgrade(&self.open_file));
         Ok(())
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        Ok(self.inner.file().metadata().map_err(failed("measure", &self.path))?.len())
+        Ok(self.open_file.file().metadata().map_err(to_disk_error("measure", &self.path))?.len())
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.inner.file().read_exact_at(buf, offset).map_err(|error| match error.kind() {
+        self.open_file.file().read_exact_at(buf, offset).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 DiskError::Short { name: self.name.clone(), offset, wanted: buf.len() as u64 }
             }
-            _ => failed("read", &self.path)(error),
+            _ => to_disk_error("read", &self.path)(error),
         })
     }
 
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        if self.inner.always_waits.load(Ordering::Relaxed) {
+        if self.open_file.lacks_nowait_reads.load(Ordering::Relaxed) {
             return self.read_at(offset, buf);
         }
-        let file = self.inner.file();
+        let file = self.open_file.file();
         let wanted = buf.len();
         let mut parts = [io::IoSliceMut::new(buf)];
         match rustix::io::preadv2(&file, &mut parts, offset, ReadWriteFlags::NOWAIT) {
@@ -583,7 +610,7 @@ impl DiskFile for PosixFile {
             }
             Err(error) => {
                 let is_unknown = matches!(error, Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL);
-                self.inner.always_waits.fetch_or(is_unknown, Ordering::Relaxed);
+                self.open_file.lacks_nowait_reads.fetch_or(is_unknown, Ordering::Relaxed);
                 self.read_at(offset, buf)
             }
         }
@@ -591,52 +618,54 @@ impl DiskFile for PosixFile {
 
     fn will_read(&self, offset: u64, len: u64) {
         // Only a hint: if it fails, the reads take longer.
-        let _ = fadvise(self.inner.file(), offset, NonZeroU64::new(len), Advice::WillNeed);
+        let _ = fadvise(self.open_file.file(), offset, NonZeroU64::new(len), Advice::WillNeed);
     }
 
     fn start_writing(&self, offset: u64, len: u64) {
         // Linux begins to write these pages without waiting. It would also drop pages that are written already, but
         // there are none.
-        let _ = fadvise(self.inner.file(), offset, NonZeroU64::new(len), Advice::DontNeed);
+        let _ = fadvise(self.open_file.file(), offset, NonZeroU64::new(len), Advice::DontNeed);
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        self.not_failed("write")?;
-        self.inner.file().write_all_at(data, offset).map_err(failed("write", &self.path))
+        self.check_no_failed_sync("write")?;
+        self.open_file.file().write_all_at(data, offset).map_err(to_disk_error("write", &self.path))
     }
 
     fn allocate(&self, offset: u64, len: u64) -> Result<(), DiskError> {
         if len == 0 {
             return Ok(());
         }
-        match fallocate(self.inner.file(), FallocateFlags::empty(), offset, len) {
+        match fallocate(self.open_file.file(), FallocateFlags::empty(), offset, len) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {
                 self.write_at(offset, &vec![0; len as usize])
             }
-            allocated => allocated.map_err(|error| failed("allocate", &self.path)(error.into())),
+            allocated => {
+                allocated.map_err(|error| to_disk_error("allocate", &self.path)(error.into()))
+            }
         }
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
-        self.not_failed("truncate")?;
-        self.inner.file().set_len(len).map_err(failed("truncate", &self.path))
+        self.check_no_failed_sync("truncate")?;
+        self.open_file.file().set_len(len).map_err(to_disk_error("truncate", &self.path))
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        self.not_failed(SYNC_FILE)?;
+        self.check_no_failed_sync(SYNC_FILE_VERB)?;
         let began = std::time::Instant::now();
-        let synced = self.inner.file().sync_data();
+        let synced = self.open_file.file().sync_data();
         SYNC_OBSERVER.get().inspect(|observe| observe(&self.name, began.elapsed()));
         synced.map_err(|error| {
-            self.inner.failed.store(true, Ordering::Release);
-            failed(SYNC_FILE, &self.path)(error)
+            self.open_file.has_sync_failed.store(true, Ordering::Release);
+            to_disk_error(SYNC_FILE_VERB, &self.path)(error)
         })
     }
 }
 
 fn flock(file: &File, path: &Path, held: &'static str) -> Result<(), DiskError> {
     file.try_lock().map_err(|error| {
-        failed("lock", path)(match error {
+        to_disk_error("lock", path)(match error {
             TryLockError::WouldBlock => io::Error::new(io::ErrorKind::WouldBlock, held),
             TryLockError::Error(error) => error,
         })
@@ -650,7 +679,7 @@ fn unlock(file: &File) {
 }
 
 /// Returns a function that converts an I/O error into a `DiskError` with the whole path.
-fn failed(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
+fn to_disk_error(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
     move |source| {
         let name = path.display().to_string();
         match source.kind() {

@@ -16,26 +16,26 @@ pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn is_shared(dir: &Path) -> bool {
+fn has_setgid_bit(dir: &Path) -> bool {
     fs::metadata(dir).is_ok_and(|meta| meta.mode() & SETGID != 0)
 }
 
 /// Creates a file for reading and writing. Fails if the name exists.
 pub fn create_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
-    restrict(&file, parent(path));
+    set_private_mode(&file, parent(path));
     Ok(file)
 }
 
 /// Gives a file the mode of a new one in this directory.
-pub(super) fn restrict(file: &File, dir: &Path) {
-    let mode = if is_shared(dir) { 0o640 } else { 0o600 };
+pub(super) fn set_private_mode(file: &File, dir: &Path) {
+    let mode = if has_setgid_bit(dir) { 0o640 } else { 0o600 };
     // Some shares have no modes, and refuse this.
     let _ = file.set_permissions(Permissions::from_mode(mode));
 }
 
 /// Gives `new` the mode, group and owner of the file that it is about to replace, as far as this user may.
-pub(super) fn inherit(new: &Path, replaced: &Path) {
+pub(super) fn copy_mode_and_owner(new: &Path, replaced: &Path) {
     let Ok(old) = fs::metadata(replaced) else { return };
     let _ =
         chown(new, Some(old.uid()), Some(old.gid())).or_else(|_| chown(new, None, Some(old.gid())));
@@ -47,7 +47,7 @@ pub(super) fn inherit(new: &Path, replaced: &Path) {
 
 /// Creates a directory in one that exists. It is no error if it is there already.
 pub fn create_dir(path: &Path) -> io::Result<()> {
-    let mode = if is_shared(parent(path)) { SETGID | 0o750 } else { 0o700 };
+    let mode = if has_setgid_bit(parent(path)) { SETGID | 0o750 } else { 0o700 };
     match DirBuilder::new().mode(mode).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         Err(error) => Err(error),

@@ -13,34 +13,34 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{Advice, fadvise};
 
-const PIECE_BYTES: u64 = 4 << 20;
+const EVICTION_CHUNK_BYTES: u64 = 4 << 20;
 /// After each piece, the thread sleeps this many times as long as the piece took.
-const REST_TIMES: u32 = 3;
+const SLEEP_TO_WORK_RATIO: u32 = 3;
 /// The longest sleep. A piece that took long has waited for a processor, and the space should be free soon.
-const REST_MAX: Duration = Duration::from_millis(3);
+const SLEEP_MAX: Duration = Duration::from_millis(3);
 
 /// Drops a value on another thread. The thread has normal priority, since others wait for its allocator locks.
-pub(crate) fn drop_behind(large: Box<dyn Send>) {
-    behind(move || drop(large));
+pub(crate) fn drop_in_background(large: Box<dyn Send>) {
+    spawn_release_thread(move || drop(large));
 }
 
 /// Closes a file that has no name any more.
-pub(super) fn close_behind(file: Arc<File>) {
-    behind(move || uncache(&file));
+pub(super) fn close_in_background(file: Arc<File>) {
+    spawn_release_thread(move || evict_from_page_cache(&file));
 }
 
-fn behind(work: impl FnOnce() + Send + 'static) {
+fn spawn_release_thread(work: impl FnOnce() + Send + 'static) {
     // If no thread can be started, `work` is dropped here, with all that it owns.
     let _ = Builder::new().name("release".into()).spawn(work);
 }
 
-fn uncache(file: &File) {
+fn evict_from_page_cache(file: &File) {
     let len = file.metadata().map_or(0, |meta| meta.len());
-    for at in (0..len).step_by(PIECE_BYTES as usize) {
+    for at in (0..len).step_by(EVICTION_CHUNK_BYTES as usize) {
         let began = Instant::now();
         // Only a hint: the pages that stay are freed when the file is closed.
-        let _ = fadvise(file, at, NonZeroU64::new(PIECE_BYTES), Advice::DontNeed);
-        sleep((began.elapsed() * REST_TIMES).min(REST_MAX));
+        let _ = fadvise(file, at, NonZeroU64::new(EVICTION_CHUNK_BYTES), Advice::DontNeed);
+        sleep((began.elapsed() * SLEEP_TO_WORK_RATIO).min(SLEEP_MAX));
     }
 }
 
@@ -62,16 +62,16 @@ mod tests {
             }
         }
         let (tell, told) = channel();
-        drop_behind(Box::new(Tells(tell)));
+        drop_in_background(Box::new(Tells(tell)));
         assert_ne!(told.recv().unwrap(), thread::current().id());
     }
 
     #[test]
     fn another_reader_of_a_removed_file_keeps_all_bytes() {
-        let content: Vec<u8> = (0..PIECE_BYTES + 5).map(|at| (at % 251) as u8).collect();
+        let content: Vec<u8> = (0..EVICTION_CHUNK_BYTES + 5).map(|at| (at % 251) as u8).collect();
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(&content).unwrap();
-        uncache(&file);
+        evict_from_page_cache(&file);
         let mut read = vec![0; content.len()];
         file.read_exact_at(&mut read, 0).unwrap();
         assert!(read == content);

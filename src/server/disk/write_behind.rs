@@ -12,12 +12,12 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
-use packmaster_core::storage::{DiskError, DiskFile, SYNC_FILE};
+use packmaster_core::storage::{DiskError, DiskFile, SYNC_FILE_VERB};
 
 use crate::system::disk_error;
 
 /// Number of writes that may wait in addition to the one in progress.
-const WAITING_MAX: usize = 1;
+const QUEUED_WRITES_MAX: usize = 1;
 /// A file whose writes are executed by another thread.
 pub(super) struct BackgroundWrittenFile {
     file: Arc<dyn DiskFile>,
@@ -26,13 +26,13 @@ pub(super) struct BackgroundWrittenFile {
 }
 
 struct WriterThreadHandle {
-    name: String,
+    file_name: String,
     /// The queue of the writing thread; None after an error, or when the file is dropped.
-    tasks: Option<SyncSender<WriteThreadCommand>>,
+    command_sender: Option<SyncSender<WriteThreadCommand>>,
     /// The writing thread; None after its error was returned.
     thread: Option<JoinHandle<Result<(), DiskError>>>,
-    free: Receiver<Vec<u8>>,
-    pending: bool,
+    reusable_buffers: Receiver<Vec<u8>>,
+    has_pending_writes: bool,
 }
 
 enum WriteThreadCommand {
@@ -45,72 +45,76 @@ enum WriteThreadCommand {
 
 impl BackgroundWrittenFile {
     pub fn new(file: Arc<dyn DiskFile>) -> Result<BackgroundWrittenFile, DiskError> {
-        let (tasks, received) = sync_channel(WAITING_MAX);
-        let (freed, free) = channel();
+        let (tasks, received) = sync_channel(QUEUED_WRITES_MAX);
+        let (freed, reusable_buffers) = channel();
         let written = file.clone();
         let thread = std::thread::Builder::new()
             .name("behind".to_owned())
-            .spawn(move || work(&*written, received, freed))
+            .spawn(move || run_writer_thread(&*written, received, freed))
             .map_err(|source| disk_error("write", file.name(), source))?;
-        let name = file.name().to_owned();
+        let file_name = file.name().to_owned();
         let writer = WriterThreadHandle {
-            name,
-            tasks: Some(tasks),
+            file_name,
+            command_sender: Some(tasks),
             thread: Some(thread),
-            free,
-            pending: false,
+            reusable_buffers,
+            has_pending_writes: false,
         };
         Ok(BackgroundWrittenFile { file, writer: Mutex::new(writer) })
     }
 
-    fn writer(&self) -> MutexGuard<'_, WriterThreadHandle> {
+    fn lock_writer(&self) -> MutexGuard<'_, WriterThreadHandle> {
         self.writer.lock().expect("a thread panicked while it sent a task")
     }
 
-    fn flush(&self, verb: &'static str) -> Result<(), DiskError> {
-        let mut writer = self.writer();
-        if writer.pending {
-            writer.ask(verb, WriteThreadCommand::Flush)?;
-            writer.pending = false;
+    fn wait_for_pending_writes(&self, verb: &'static str) -> Result<(), DiskError> {
+        let mut writer = self.lock_writer();
+        if writer.has_pending_writes {
+            writer.send_command_and_wait(verb, WriteThreadCommand::Flush)?;
+            writer.has_pending_writes = false;
         }
         Ok(())
     }
 }
 
 impl WriterThreadHandle {
-    fn give(&mut self, verb: &'static str, task: WriteThreadCommand) -> Result<(), DiskError> {
-        match self.tasks.as_ref().map(|tasks| tasks.send(task)) {
+    fn send_command(
+        &mut self,
+        verb: &'static str,
+        task: WriteThreadCommand,
+    ) -> Result<(), DiskError> {
+        match self.command_sender.as_ref().map(|tasks| tasks.send(task)) {
             Some(Ok(())) => Ok(()),
-            _ => Err(self.error(verb)),
+            _ => Err(self.join_and_take_error(verb)),
         }
     }
 
-    fn ask(
+    fn send_command_and_wait(
         &mut self,
         verb: &'static str,
         task: impl FnOnce(Sender<()>) -> WriteThreadCommand,
     ) -> Result<(), DiskError> {
         let (answer, answered) = channel();
-        self.give(verb, task(answer))?;
-        answered.recv().map_err(|_| self.error(verb))
+        self.send_command(verb, task(answer))?;
+        answered.recv().map_err(|_| self.join_and_take_error(verb))
     }
 
     /// The error that has ended the thread.
-    fn error(&mut self, verb: &'static str) -> DiskError {
-        self.tasks = None;
+    fn join_and_take_error(&mut self, verb: &'static str) -> DiskError {
+        self.command_sender = None;
         // Later reads must come here again, to get an error.
-        self.pending = true;
+        self.has_pending_writes = true;
         if let Some(thread) = self.thread.take()
             && let Err(error) = thread.join().expect("a write panicked")
         {
             return error;
         }
-        disk_error(verb, &self.name, io::Error::other("an earlier write of this file failed"))
+        disk_error(verb, &self.file_name, io::Error::other("an earlier write of this file failed"))
     }
 }
 
 /// Executes tasks until there are no more, or until an error.
-fn work(
+fn run_writer_thread(
     file: &dyn DiskFile,
     tasks: Receiver<WriteThreadCommand>,
     freed: Sender<Vec<u8>>,
@@ -147,33 +151,33 @@ impl DiskFile for BackgroundWrittenFile {
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        self.flush("measure")?;
+        self.wait_for_pending_writes("measure")?;
         self.file.len()
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.flush("read")?;
+        self.wait_for_pending_writes("read")?;
         self.file.read_at(offset, buf)
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        let mut writer = self.writer();
-        let mut bytes = writer.free.try_recv().unwrap_or_default();
+        let mut writer = self.lock_writer();
+        let mut bytes = writer.reusable_buffers.try_recv().unwrap_or_default();
         bytes.clear();
         bytes.extend_from_slice(data);
-        writer.pending = true;
-        writer.give("write", WriteThreadCommand::Write(offset, bytes))
+        writer.has_pending_writes = true;
+        writer.send_command("write", WriteThreadCommand::Write(offset, bytes))
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
-        self.flush("truncate")?;
+        self.wait_for_pending_writes("truncate")?;
         self.file.truncate(len)
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        let mut writer = self.writer();
-        writer.ask(SYNC_FILE, WriteThreadCommand::Sync)?;
-        writer.pending = false;
+        let mut writer = self.lock_writer();
+        writer.send_command_and_wait(SYNC_FILE_VERB, WriteThreadCommand::Sync)?;
+        writer.has_pending_writes = false;
         Ok(())
     }
 }
@@ -182,7 +186,7 @@ impl Drop for BackgroundWrittenFile {
     /// Waits for the thread to end. Errors are ignored: a caller that needs the data has called `sync`.
     fn drop(&mut self) {
         let writer = self.writer.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
-        writer.tasks = None;
+        writer.command_sender = None;
         let _ = writer.thread.take().map(JoinHandle::join);
     }
 }

@@ -11,7 +11,7 @@ use crate::config::DURUS_PORT;
 
 pub const LOOPBACK: &str = "127.0.0.1";
 /// Distances of a node's other ports from its port for clients.
-pub const PEER_PLUS: u16 = 1000;
+pub const PEER_PORT_OFFSET: u16 = 1000;
 pub const HTTP_PLUS: u16 = 2000;
 /// The client ports that a node tries. A proxy that cannot have the usual port tries `PROXY_PORTS`.
 pub const NODE_PORTS: Range<u16> = DURUS_PORT..2990;
@@ -19,7 +19,7 @@ pub const PROXY_PORTS: Range<u16> = 2990..2999;
 
 /// The address at which other hosts most likely reach this one: that of the default route, or else of the first
 /// interface.
-pub(crate) fn reachable() -> Option<IpAddr> {
+pub(crate) fn guess_reachable_ip() -> Option<IpAddr> {
     // Connecting a UDP socket only looks up the route. The address is reserved for documentation.
     let routed = || {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
@@ -43,7 +43,7 @@ pub(crate) fn reachable() -> Option<IpAddr> {
 }
 
 /// Formats a host and a port as HOST:PORT.
-pub fn joined(host: &str, port: u16) -> String {
+pub fn format_host_port(host: &str, port: u16) -> String {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.parse()
         .map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
@@ -69,13 +69,13 @@ pub fn advertised_host(text: &str) -> Result<String> {
 }
 
 /// The listening address of a node that others reach at `host`. A name or forwarded address may lead to any interface.
-pub fn listening(host: &str, port: u16) -> String {
+pub fn listen_address_for(host: &str, port: u16) -> String {
     let any = if UdpSocket::bind("[::]:0").is_ok() { "::" } else { "0.0.0.0" };
     match host.parse::<IpAddr>() {
-        Ok(ip) if UdpSocket::bind((ip, 0)).is_ok() => joined(host, port),
-        Ok(IpAddr::V4(_)) => joined("0.0.0.0", port),
-        Err(_) if host == "localhost" => joined(LOOPBACK, port),
-        _ => joined(any, port),
+        Ok(ip) if UdpSocket::bind((ip, 0)).is_ok() => format_host_port(host, port),
+        Ok(IpAddr::V4(_)) => format_host_port("0.0.0.0", port),
+        Err(_) if host == "localhost" => format_host_port(LOOPBACK, port),
+        _ => format_host_port(any, port),
     }
 }
 

@@ -17,13 +17,13 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use super::EnrolmentError;
 use crate::net::frame::{self, FrameParseOutcome};
 use crate::security::entry::{PROTOCOL, any_name};
-use crate::security::{Identity, SecurityError, explain, is_of_other_authority};
+use crate::security::{Identity, SecurityError, explain, is_ca_mismatch};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// A node that has completed the handshake is running, but an answer may wait for its disk. The longest request stores
 /// four files with two syncs each, and may wait behind another one. The caller cannot know how long a sync takes there.
-const DISK_WITHIN: Duration = Duration::from_millis(16 * SYNC_MS_MAX);
+const REMOTE_DISK_WAIT_MAX: Duration = Duration::from_millis(16 * SYNC_MS_MAX);
 
 /// Why a call has failed, for callers that treat some causes differently.
 #[derive(Debug, thiserror::Error)]
@@ -64,23 +64,27 @@ pub(crate) fn call(
     tls: &Arc<ClientConfig>,
     request: Kind,
 ) -> CallResult<(Reply, IpAddr)> {
-    send(address, tls, None, &Request { kind: Some(request) }, ANSWER_WITHIN)
+    send(address, tls, None, &Request { kind: Some(request) }, ANSWER_TIMEOUT)
 }
 
-/// Like `call_enrolment_endpoint`, for a request between nodes. If `name` is given, nothing is sent to a node with
+/// Like `call`, for a request between nodes. If `name` is given, nothing is sent to a node with
 /// another name.
-pub(crate) fn call_node(
+pub(crate) fn send_node_request(
     address: &str,
     tls: &Arc<ClientConfig>,
     name: Option<&str>,
     request: node_request::Kind,
 ) -> CallResult<Reply> {
-    Ok(send(address, tls, name, &NodeRequest { kind: Some(request) }, CONNECT_WITHIN)?.0)
+    Ok(send(address, tls, name, &NodeRequest { kind: Some(request) }, CONNECT_TIMEOUT)?.0)
 }
 
 /// Checks that the node with this name answers at the address. It may still be starting.
-pub(crate) fn reach(address: &str, tls: &Arc<ClientConfig>, name: &str) -> io::Result<()> {
-    handshake(address, tls, Some(name), CONNECT_WITHIN).map(drop)
+pub(crate) fn check_node_reachable(
+    address: &str,
+    tls: &Arc<ClientConfig>,
+    name: &str,
+) -> io::Result<()> {
+    connect_with_tls(address, tls, Some(name), CONNECT_TIMEOUT).map(drop)
 }
 
 fn send(
@@ -90,10 +94,11 @@ fn send(
     request: &impl prost::Message,
     within: Duration,
 ) -> CallResult<(Reply, IpAddr)> {
-    let unsent = |error| failure(address, &error, false);
-    let stream = handshake(address, tls, name, within).map_err(unsent)?;
-    stream.sock.set_read_timeout(Some(within + DISK_WITHIN)).map_err(unsent)?;
-    let (reply, own) = exchange(stream, request).map_err(|error| failure(address, &error, true))?;
+    let unsent = |error| classify_connection_error(address, &error, false);
+    let stream = connect_with_tls(address, tls, name, within).map_err(unsent)?;
+    stream.sock.set_read_timeout(Some(within + REMOTE_DISK_WAIT_MAX)).map_err(unsent)?;
+    let (reply, own) = write_request_read_reply(stream, request)
+        .map_err(|error| classify_connection_error(address, &error, true))?;
     if reply.refused.is_empty() {
         return Ok((reply, own));
     }
@@ -110,9 +115,9 @@ fn send(
 }
 
 /// Classifies an error of the connection. `is_sent`: the request may have reached the node.
-fn failure(address: &str, error: &io::Error, is_sent: bool) -> CallError {
+fn classify_connection_error(address: &str, error: &io::Error, is_sent: bool) -> CallError {
     match explain(error) {
-        Some(why) if is_of_other_authority(error) => {
+        Some(why) if is_ca_mismatch(error) => {
             CallError::OtherAuthority(format!("{address}: {why}"))
         }
         Some(why) => EnrolmentError::Refused(format!("{address}: {why}")).into(),
@@ -124,13 +129,13 @@ fn failure(address: &str, error: &io::Error, is_sent: bool) -> CallError {
     }
 }
 
-fn handshake(
+fn connect_with_tls(
     address: &str,
     tls: &Arc<ClientConfig>,
     name: Option<&str>,
     within: Duration,
 ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
-    let mut socket = connect(address)?;
+    let mut socket = connect_tcp(address)?;
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(within))?;
     socket.set_write_timeout(Some(within))?;
@@ -153,7 +158,7 @@ fn handshake(
     Ok(StreamOwned::new(connection, socket))
 }
 
-fn exchange(
+fn write_request_read_reply(
     mut stream: StreamOwned<ClientConnection, TcpStream>,
     request: &impl prost::Message,
 ) -> io::Result<(Reply, IpAddr)> {
@@ -177,10 +182,10 @@ fn exchange(
     }
 }
 
-fn connect(address: &str) -> io::Result<TcpStream> {
+fn connect_tcp(address: &str) -> io::Result<TcpStream> {
     let mut last = Err(io::Error::other("the host name has no IP address"));
     for found in address.to_socket_addrs()? {
-        last = last.or_else(|_| TcpStream::connect_timeout(&found, CONNECT_WITHIN));
+        last = last.or_else(|_| TcpStream::connect_timeout(&found, CONNECT_TIMEOUT));
     }
     last
 }

@@ -23,7 +23,7 @@ pub(crate) fn name(cluster: &str, node: &str) -> String {
     )
 }
 
-pub fn all() -> BTreeSet<LocalNode> {
+pub fn list_nodes() -> BTreeSet<LocalNode> {
     let table = std::fs::read("/proc/self/net/unix").unwrap_or_default();
     let found = |line: &str| {
         let address = line.rsplit(' ').next()?;

@@ -14,7 +14,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use packmaster_core::admin::authority::{CONFIGURATION, DIRECTORY};
+use packmaster_core::admin::authority::{CA_DIRECTORY_NAME, CONFIG_FILE_NAME};
 use packmaster_core::admin::shell::quoted;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,14 +22,14 @@ use serde::{Deserialize, Serialize};
 use super::original::ImportedFileStamp;
 use super::{EnrolmentError, Result, refuse};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
-use crate::security::issuing::{CertificateFields, TrustBundle, replace};
+use crate::security::issuing::{CertificateFields, TrustBundle, replace_file};
 use crate::security::{Identity, PemFilePaths, Role};
 use crate::sudo;
-use crate::system::{normalised, with_suffix};
+use crate::system::{normalise_path, with_suffix};
 
-const TLS: &str = "tls";
-const NOTE: &str = "enrolment.json";
-const HEAD: &str = "# Written by packmaster. It keeps the keys that you add or change, but no comments.\n\
+const TLS_DIRECTORY_NAME: &str = "tls";
+const METADATA_FILE_NAME: &str = "enrolment.json";
+const CONFIG_HEADER_COMMENT: &str = "# Written by packmaster. It keeps the keys that you add or change, but no comments.\n\
                     # `packmaster config example` explains all keys of a node.\n\n";
 
 /// The path of the directory in which an enrolled node, proxy or administrator keeps its files.
@@ -62,19 +62,27 @@ pub struct EnrolmentMetadata {
 
 impl EnrolmentDirectory {
     pub fn new(directory: &Path) -> Result<EnrolmentDirectory> {
-        normalised(directory).map(EnrolmentDirectory).map_err(|source| failed(directory, source))
+        normalise_path(directory)
+            .map(EnrolmentDirectory)
+            .map_err(|source| file_error(directory, source))
     }
 
     /// The home that contains these certificate files; None if they are not in a home.
-    pub fn of(files: &PemFilePaths) -> Option<EnrolmentDirectory> {
-        let tls =
-            files.cert.parent().filter(|tls| tls.ends_with(TLS) && tls.join(NOTE).exists())?;
+    pub fn containing_cert_files(files: &PemFilePaths) -> Option<EnrolmentDirectory> {
+        let tls = files.cert.parent().filter(|tls| {
+            tls.ends_with(TLS_DIRECTORY_NAME) && tls.join(METADATA_FILE_NAME).exists()
+        })?;
         EnrolmentDirectory::new(&tls.parent()?.join(".")).ok()
     }
 
-    pub(crate) fn of_node(config: &Config) -> Option<EnrolmentDirectory> {
+    #[doc(hidden)]
+    pub fn of(files: &PemFilePaths) -> Option<EnrolmentDirectory> {
+        Self::containing_cert_files(files)
+    }
+
+    pub(crate) fn from_node_config(config: &Config) -> Option<EnrolmentDirectory> {
         match &config.tls {
-            Tls::Required(files) => EnrolmentDirectory::of(files),
+            Tls::Required(files) => EnrolmentDirectory::containing_cert_files(files),
             _ => None,
         }
     }
@@ -90,7 +98,7 @@ impl EnrolmentDirectory {
     }
 
     pub fn tls(&self) -> PathBuf {
-        self.0.join(TLS)
+        self.0.join(TLS_DIRECTORY_NAME)
     }
 
     pub fn files(&self) -> PemFilePaths {
@@ -98,12 +106,12 @@ impl EnrolmentDirectory {
     }
 
     pub fn authority(&self) -> PathBuf {
-        self.0.join(DIRECTORY)
+        self.0.join(CA_DIRECTORY_NAME)
     }
 
     /// The path of the configuration file. It is written last, so a home that has it is complete.
     pub fn configuration(&self) -> PathBuf {
-        self.0.join(CONFIGURATION)
+        self.0.join(CONFIG_FILE_NAME)
     }
 
     /// The path to which `packmaster leave` renames the configuration file.
@@ -115,9 +123,9 @@ impl EnrolmentDirectory {
     /// advise a new beginning.
     pub fn check_access(&self) -> Result<()> {
         let PemFilePaths { ca, cert, key } = self.files();
-        let note = self.tls().join(NOTE);
+        let note = self.tls().join(METADATA_FILE_NAME);
         let paths = [self.0.clone(), self.configuration(), self.tls(), note, ca, cert, key];
-        let Some(path) = paths.iter().find(|path| is_denied(path)) else { return Ok(()) };
+        let Some(path) = paths.iter().find(|path| is_read_denied(path)) else { return Ok(()) };
         sudo::note_needs_owner_of(&self.0);
         let user = rustix::process::geteuid().as_raw();
         let advice = if self.0.metadata().is_ok_and(|directory| directory.uid() == user) {
@@ -128,20 +136,20 @@ impl EnrolmentDirectory {
         refuse(format!("cannot read {}: permission denied. {advice}", path.display()))
     }
 
-    fn removal_marker(&self) -> PathBuf {
+    fn removal_marker_path(&self) -> PathBuf {
         self.0.join("removed")
     }
 
     pub(crate) fn mark_removed(&self) -> Result<()> {
         let text =
             "This node was removed from its cluster, and does not start while this file exists.\n";
-        Ok(replace(&self.removal_marker(), text, 0o644)?)
+        Ok(replace_file(&self.removal_marker_path(), text, 0o644)?)
     }
 
     /// A message that this node was removed from its cluster, with what to do. None if there is no such marker file.
     pub fn removal_notice(&self) -> Option<String> {
         let directory = quoted(&self.0.to_string_lossy());
-        self.removal_marker().exists().then(|| {
+        self.removal_marker_path().exists().then(|| {
             format!(
                 "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. \
                  To use this host again, move that directory away, and join with a new invitation. If the node runs as \
@@ -182,12 +190,22 @@ impl EnrolmentDirectory {
         self.shares_authority(other) && self.identity().ok() == other.identity().ok()
     }
 
-    pub fn has_note(&self) -> bool {
-        self.tls().join(NOTE).exists()
+    pub fn has_metadata(&self) -> bool {
+        self.tls().join(METADATA_FILE_NAME).exists()
     }
 
+    #[doc(hidden)]
+    pub fn has_note(&self) -> bool {
+        self.has_metadata()
+    }
+
+    pub fn metadata(&self) -> Result<EnrolmentMetadata> {
+        read_json(&self.tls().join(METADATA_FILE_NAME))
+    }
+
+    #[doc(hidden)]
     pub fn note(&self) -> Result<EnrolmentMetadata> {
-        read_json(&self.tls().join(NOTE))
+        self.metadata()
     }
 
     /// Applies `change` to the `EnrolmentMetadata`, and writes it if it has changed. Calls from several threads are
@@ -195,13 +213,13 @@ impl EnrolmentDirectory {
     pub fn change_note(&self, change: impl FnOnce(&mut EnrolmentMetadata)) -> Result<()> {
         static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
         let _turn = crate::system::lock(&TURN);
-        let before = self.note()?;
+        let before = self.metadata()?;
         let mut note = before.clone();
         change(&mut note);
-        if note == before && self.has_note() {
+        if note == before && self.has_metadata() {
             Ok(())
         } else {
-            write_json(&self.tls().join(NOTE), &note)
+            write_json(&self.tls().join(METADATA_FILE_NAME), &note)
         }
     }
 
@@ -232,20 +250,20 @@ impl EnrolmentDirectory {
         let mut run = Command::new(&program);
         run.args([command, "--config"]).arg(self.configuration()).args(more);
         run.env_remove(super::token::VARIABLE);
-        failed(&program, run.exec())
+        file_error(&program, run.exec())
     }
 
     pub(crate) fn write_configuration(&self, text: &str) -> Result<()> {
-        Ok(replace(&self.configuration(), &format!("{HEAD}{text}"), 0o600)?)
+        Ok(replace_file(&self.configuration(), &format!("{CONFIG_HEADER_COMMENT}{text}"), 0o600)?)
     }
 }
 
 /// Whether this user lacks the permission to read the file or directory, or to look for it.
-pub(super) fn is_denied(path: &Path) -> bool {
+pub(super) fn is_read_denied(path: &Path) -> bool {
     rustix::fs::access(path, rustix::fs::Access::READ_OK) == Err(rustix::io::Errno::ACCESS)
 }
 
-pub(crate) fn failed(path: &Path, source: io::Error) -> EnrolmentError {
+pub(crate) fn file_error(path: &Path, source: io::Error) -> EnrolmentError {
     sudo::note_if_denied(&source);
     EnrolmentError::File { path: path.to_owned(), source }
 }
@@ -253,13 +271,14 @@ pub(crate) fn failed(path: &Path, source: io::Error) -> EnrolmentError {
 /// Reads a JSON file. Returns the default value if the file is missing.
 pub(super) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T> {
     match std::fs::read(path) {
-        Ok(json) => serde_json::from_slice(&json).map_err(|error| failed(path, error.into())),
+        Ok(json) => serde_json::from_slice(&json).map_err(|error| file_error(path, error.into())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
-        Err(error) => Err(failed(path, error)),
+        Err(error) => Err(file_error(path, error)),
     }
 }
 
 pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
-    let json = serde_json::to_string_pretty(value).map_err(|error| failed(path, error.into()))?;
-    Ok(replace(path, &json, 0o600)?)
+    let json =
+        serde_json::to_string_pretty(value).map_err(|error| file_error(path, error.into()))?;
+    Ok(replace_file(path, &json, 0o600)?)
 }

@@ -16,20 +16,21 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 
-use super::home::{EnrolmentDirectory, failed, is_denied};
-use super::ledger::{EnrolmentLedger, Invitation, InvitationRow, hash, now_s};
-use super::renewal::REFRESH_EVERY;
+use super::home::{EnrolmentDirectory, file_error, is_read_denied};
+use super::ledger::{EnrolmentLedger, Invitation, InvitationRow, sha256_hex, unix_time_s};
+use super::renewal::CERT_REFRESH_INTERVAL;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::private::sync_dir;
-use crate::security::issuing::{CertificateFields, TrustBundle, check_name, own_key, replace};
+use crate::security::issuing::{CertificateFields, TrustBundle, check_name, own_key, replace_file};
 use crate::security::{Authority, Role, SecurityError};
 use crate::system::{wall_us, with_suffix};
 
 /// The longest validity of an invitation, in seconds.
 pub const VALID_S_MAX: u64 = 7 * 86_400;
 /// The least duration of a step of a CA change. Proxies do not report their progress, so they get time to ask twice.
-const STEP: Duration = REFRESH_EVERY.saturating_mul(2).saturating_add(Duration::from_secs(2));
+const CA_CHANGE_STEP_MIN: Duration =
+    CERT_REFRESH_INTERVAL.saturating_mul(2).saturating_add(Duration::from_secs(2));
 
 /// The answer to `packmaster invite`.
 #[derive(Serialize, Deserialize)]
@@ -45,51 +46,55 @@ pub struct NewInvitation {
 
 /// Issues invitations and certificates. Each process has one, behind a lock.
 pub struct Issuer {
-    home: EnrolmentDirectory,
+    directory: EnrolmentDirectory,
     /// The time since which all members trust the new CA. `all_recertified_since` is the same for having certificates
     /// from it.
-    trusted: Option<Instant>,
-    certified: Option<Instant>,
+    all_trust_new_ca_since: Option<Instant>,
+    all_recertified_since: Option<Instant>,
 }
 
 /// Creates a CA in a new home, and issues the certificate of its first node. It can be interrupted and repeated.
-pub fn found(home: &EnrolmentDirectory, cluster: &str, node: &str) -> Result<()> {
+pub fn create_ca_and_first_cert(
+    home: &EnrolmentDirectory,
+    cluster: &str,
+    node: &str,
+) -> Result<()> {
     let key = own_key(&home.tls())?;
-    create(home, cluster, 0)?.write(&home.tls())?;
+    create_new_ca(home, cluster, 0)?.write(&home.tls())?;
     let certificate = Authority::open(&home.authority())?.issue(Role::Node, node, &key, &[])?;
-    Ok(replace(&home.files().cert, &certificate, 0o644)?)
+    Ok(replace_file(&home.files().cert, &certificate, 0o644)?)
 }
 
 /// Creates a CA that is newer than one that became valid at `earlier_s`, and moves an existing CA aside.
-fn create(home: &EnrolmentDirectory, cluster: &str, earlier_s: u64) -> Result<TrustBundle> {
-    put_aside(home)?;
-    Authority::create_after(&home.authority(), cluster, earlier_s)?;
+fn create_new_ca(home: &EnrolmentDirectory, cluster: &str, earlier_s: u64) -> Result<TrustBundle> {
+    move_old_ca_aside(home)?;
+    Authority::create_newer_than(&home.authority(), cluster, earlier_s)?;
     Ok(TrustBundle::read(&home.authority())?)
 }
 
 /// Renames the directory of an earlier CA, or a copy that cannot be used.
-fn put_aside(home: &EnrolmentDirectory) -> Result<()> {
+fn move_old_ca_aside(home: &EnrolmentDirectory) -> Result<()> {
     let directory = home.authority();
     match std::fs::rename(&directory, with_suffix(&directory, &format!(".replaced-{}", wall_us())))
     {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(&directory, error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(&directory, error)),
         _ => Ok(()),
     }
 }
 
 /// The first never-used name that consists of the usual prefix of this role, a number and `suffix`.
-pub(crate) fn free_name(
+pub(crate) fn next_unused_name(
     ledger: &EnrolmentLedger,
     role: entry::Role,
     suffix: &str,
     status: &Status,
 ) -> String {
     let prefix = if certified_role(role) == Role::Node { "n".to_owned() } else { role_name(role) };
-    let free = |name: String| ledger.free_name(once(name), status, now_s());
+    let free = |name: String| ledger.first_unused_name(once(name), status, unix_time_s());
     (1..).find_map(|nth| free(free(format!("{prefix}{nth}"))? + suffix)).unwrap_or_default()
 }
 
-pub(crate) fn member_of<'a>(
+pub(crate) fn member_named_by_cert<'a>(
     status: &'a Status,
     issued: &CertificateFields,
 ) -> Option<&'a NodeStatus> {
@@ -101,19 +106,19 @@ pub(crate) fn member_of<'a>(
 }
 
 impl Issuer {
-    pub fn new(home: EnrolmentDirectory) -> Issuer {
-        Issuer { home, trusted: None, certified: None }
+    pub fn new(directory: EnrolmentDirectory) -> Issuer {
+        Issuer { directory, all_trust_new_ca_since: None, all_recertified_since: None }
     }
 
     /// Whether this node has the key of the newest CA that it trusts.
     pub fn has_key(&self) -> bool {
-        self.open().is_ok()
+        self.open_ca().is_ok()
     }
 
     /// Why the CA key in this home cannot be used. None if it is usable, missing, or that of a replaced CA.
-    pub(crate) fn key_error(&self) -> Option<String> {
-        match self.open() {
-            Err(EnrolmentError::Security(error)) if self.home.authority().exists() => {
+    pub(crate) fn ca_key_error(&self) -> Option<String> {
+        match self.open_ca() {
+            Err(EnrolmentError::Security(error)) if self.directory.authority().exists() => {
                 Some(error.to_string())
             }
             _ => None,
@@ -121,88 +126,92 @@ impl Issuer {
     }
 
     /// Whether this node has a copy of the CA key that it cannot use because of the owner or the mode of a file.
-    pub(crate) fn is_key_inaccessible(&self) -> bool {
-        match self.open() {
+    pub(crate) fn is_ca_key_inaccessible(&self) -> bool {
+        match self.open_ca() {
             Err(EnrolmentError::Security(SecurityError::Exposed { .. })) => true,
             Err(EnrolmentError::Security(SecurityError::Read { path, .. })) => {
-                self.home.authority().exists() && is_denied(&path)
+                self.directory.authority().exists() && is_read_denied(&path)
             }
             _ => false,
         }
     }
 
-    pub(crate) fn key(&self) -> Result<String> {
-        Ok(self.open()?.0.key())
+    pub(crate) fn ca_key_pem(&self) -> Result<String> {
+        Ok(self.open_ca()?.0.private_key_pem())
     }
 
-    pub(crate) fn store_key(&self, key: &str) -> Result<()> {
-        let stored = if self.has_key() { Ok(()) } else { self.install_key(key) };
+    pub(crate) fn store_received_ca_key(&self, key: &str) -> Result<()> {
+        let stored = if self.has_key() { Ok(()) } else { self.install_ca_key(key) };
         // No key may stay where the status does not show it.
         let incoming = self.incoming();
         match std::fs::remove_dir_all(&incoming) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                stored.and(Err(failed(&incoming, error)))
+                stored.and(Err(file_error(&incoming, error)))
             }
             _ => stored,
         }
     }
 
-    fn install_key(&self, key: &str) -> Result<()> {
-        let directory = self.home.authority();
-        Authority::restore(&self.incoming(), TrustBundle::read(&self.home.tls())?, key)?;
-        put_aside(&self.home)?;
-        let renamed =
-            std::fs::rename(self.incoming(), &directory).and_then(|()| sync_dir(self.home.path()));
-        renamed.map_err(|source| failed(&directory, source))
+    fn install_ca_key(&self, key: &str) -> Result<()> {
+        let directory = self.directory.authority();
+        Authority::create_from_key(
+            &self.incoming(),
+            TrustBundle::read(&self.directory.tls())?,
+            key,
+        )?;
+        move_old_ca_aside(&self.directory)?;
+        let renamed = std::fs::rename(self.incoming(), &directory)
+            .and_then(|()| sync_dir(self.directory.path()));
+        renamed.map_err(|source| file_error(&directory, source))
     }
 
     /// The directory into which a received CA key is written, before it gets its final name.
     fn incoming(&self) -> PathBuf {
-        with_suffix(&self.home.authority(), ".new")
+        with_suffix(&self.directory.authority(), ".new")
     }
 
     /// Completes a `store_received_ca_key` that the end of the process has interrupted, or removes what that has left.
-    pub(crate) fn resume_storing_key(&self) -> Result<()> {
+    pub(crate) fn resume_storing_ca_key(&self) -> Result<()> {
         if !self.incoming().exists() {
             return Ok(());
         }
         let file = self.incoming().join("ca.key");
         match std::fs::read_to_string(&file) {
-            Ok(key) => self.store_key(&key),
+            Ok(key) => self.store_received_ca_key(&key),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 std::fs::remove_dir_all(self.incoming())
-                    .map_err(|source| failed(&self.incoming(), source))
+                    .map_err(|source| file_error(&self.incoming(), source))
             }
-            Err(error) => Err(failed(&file, error)),
+            Err(error) => Err(file_error(&file, error)),
         }
     }
 
     /// Opens the CA. Also returns the bundle that everybody is to trust.
-    fn open(&self) -> Result<(Authority, TrustBundle)> {
-        let trusted = TrustBundle::read(&self.home.tls())?;
-        let own = TrustBundle::read(&self.home.authority())?;
+    fn open_ca(&self) -> Result<(Authority, TrustBundle)> {
+        let trusted = TrustBundle::read(&self.directory.tls())?;
+        let own = TrustBundle::read(&self.directory.authority())?;
         if own.newest() != trusted.newest() {
             return refuse("the CA was replaced: run `packmaster invite` for a new token");
         }
-        Ok((Authority::open(&self.home.authority())?, trusted.joined(own)))
+        Ok((Authority::open(&self.directory.authority())?, trusted.merged_with(own)))
     }
 
     /// Renews this node's certificate if it is not valid now, as at a start after a year without running. Returns
     /// whether it was renewed, which needs the CA key.
-    pub(crate) fn renew_own(&self) -> Result<bool> {
-        let files = self.home.files();
+    pub(crate) fn renew_own_cert_if_invalid(&self) -> Result<bool> {
+        let files = self.directory.files();
         let own = CertificateFields::read(&files.cert);
-        let Ok((authority, bundle)) = self.open() else { return Ok(false) };
+        let Ok((authority, bundle)) = self.open_ca() else { return Ok(false) };
         let Ok(own) = own else { return Ok(false) };
         if own.is_valid_now() || bundle.has_revoked(&own) {
             return Ok(false);
         }
-        replace(&files.cert, &authority.renew(&own)?, 0o644)?;
+        replace_file(&files.cert, &authority.renew(&own)?, 0o644)?;
         Ok(true)
     }
 
     fn with_ledger<T>(&self, change: impl FnOnce(&mut EnrolmentLedger) -> Result<T>) -> Result<T> {
-        EnrolmentLedger::change(&self.home, change)
+        EnrolmentLedger::update_on_disk(&self.directory, change)
     }
 
     /// Issues an invitation. `address` is the peer address of this node.
@@ -213,10 +222,10 @@ impl Issuer {
         address: &str,
         status: &Status,
     ) -> Result<NewInvitation> {
-        let (authority, bundle) = self.open()?;
+        let (authority, bundle) = self.open_ca()?;
         let role = invite.role();
         // The new host checks this node's certificate by the CA in the token.
-        if !CertificateFields::read(&self.home.files().cert)?.is_from(bundle.newest()) {
+        if !CertificateFields::read(&self.directory.files().cert)?.is_issued_by(bundle.newest()) {
             return Err(EnrolmentError::NotNow(
                 "the CA is being replaced: `packmaster ctl authority` shows the progress".into(),
             ));
@@ -229,7 +238,7 @@ impl Issuer {
         let is_node = certified_role(role) == Role::Node;
         let invitation = self.with_ledger(|ledger| {
             let name = match &invite.name[..] {
-                "" => free_name(ledger, role, "", status),
+                "" => next_unused_name(ledger, role, "", status),
                 name => name.to_owned(),
             };
             check_name("an invited host or user", &name)?;
@@ -243,18 +252,18 @@ impl Issuer {
             let invitation = Invitation {
                 name,
                 role: role.into(),
-                secret: hash(&secret),
-                expires_s: now_s() + invite.valid_s,
+                secret: sha256_hex(&secret),
+                expires_s: unix_time_s() + invite.valid_s,
                 asked_by: asked_by.to_owned(),
                 is_admitted: !is_node,
                 ..Invitation::default()
             };
-            ledger.add(invitation.clone(), now_s()).map(|()| invitation)
+            ledger.add_invitation(invitation.clone(), unix_time_s()).map(|()| invitation)
         })?;
         let token = Token {
             cluster: authority.cluster().to_owned(),
             authority: bundle.newest().fingerprint.clone().into(),
-            issuer: CertificateFields::read(&self.home.files().cert)?.identity.name,
+            issuer: CertificateFields::read(&self.directory.files().cert)?.identity.name,
             addresses: vec![address.to_owned()],
             role: role.into(),
             name: invitation.name.clone(),
@@ -263,7 +272,7 @@ impl Issuer {
         };
         Ok(NewInvitation {
             token: token::encode(&token),
-            expires: invitation.expires(),
+            expires: invitation.expiry_rfc3339(),
             name: invitation.name,
             role: role_name(role),
             address: address.to_owned(),
@@ -274,11 +283,11 @@ impl Issuer {
         let listed = |invitation: &Invitation| InvitationRow {
             name: invitation.name.clone(),
             role: entry::Role::try_from(invitation.role).map(role_name).unwrap_or_default(),
-            state: invitation.state(now_s()).to_owned(),
-            expires: invitation.expires(),
+            state: invitation.state_name(unix_time_s()).to_owned(),
+            expires: invitation.expiry_rfc3339(),
             asked_by: invitation.asked_by.clone(),
         };
-        let all = EnrolmentLedger::read(&self.home)?.invitations;
+        let all = EnrolmentLedger::read(&self.directory)?.invitations;
         Ok(all.iter().filter(|invitation| !invitation.is_unsent).map(listed).collect())
     }
 
@@ -286,7 +295,7 @@ impl Issuer {
     /// one that has expired or was withdrawn before. Fails if the invitation was already used.
     pub fn withdraw(&self, name: &str) -> Result<bool> {
         self.with_ledger(|ledger| {
-            if ledger.withdraw(name, now_s()) {
+            if ledger.withdraw_open_invitations(name, unix_time_s()) {
                 return Ok(true);
             }
             match ledger.invitations.iter().rfind(|invitation| invitation.name == name) {
@@ -300,35 +309,35 @@ impl Issuer {
     }
 
     pub fn redeem(&self, redeem: &Redeem) -> Result<Reply> {
-        let (authority, bundle) = self.open()?;
+        let (authority, bundle) = self.open_ca()?;
         let certificate = self.with_ledger(|ledger| {
             let Invitation { name, role, secret, .. } =
-                ledger.redeem(&redeem.secret, &redeem.public_key, now_s())?;
+                ledger.redeem(&redeem.secret, &redeem.public_key, unix_time_s())?;
             let role = entry::Role::try_from(role)
                 .or_else(|_| refuse("the role of this invitation is not known"))?;
             let certificate =
                 authority.issue(certified_role(role), &name, &redeem.public_key, &[])?;
             let issued = CertificateFields::parse(&certificate)?;
-            if bundle.has_revoked(&issued) || ledger.revoked.contains(&issued.serial) {
+            if bundle.has_revoked(&issued) || ledger.revoked.contains(&issued.serial_hex) {
                 return refuse(format!(
                     "the certificate of {name} was revoked: run `packmaster invite` for a new token"
                 ));
             }
             let used = ledger.invitations.iter_mut().filter(|used| used.secret == secret);
-            used.for_each(|used| used.serial = Some(issued.serial.clone()));
-            ledger.issued.insert(issued.serial, name);
+            used.for_each(|used| used.serial = Some(issued.serial_hex.clone()));
+            ledger.issued.insert(issued.serial_hex, name);
             Ok(certificate)
         })?;
         Ok(Reply { certificate, ..reply_with(&bundle) })
     }
 
     /// The role for which a node was invited, and by whom; None if it has been admitted already.
-    pub(crate) fn awaited_role(
+    pub(crate) fn pending_admission_role(
         &self,
         caller: &CertificateFields,
     ) -> Result<Option<(entry::Role, String)>> {
-        let key = Some(hash(&caller.public_key));
-        let ledger = EnrolmentLedger::read(&self.home)?;
+        let key = Some(sha256_hex(&caller.public_key));
+        let ledger = EnrolmentLedger::read(&self.directory)?;
         let is_callers = |used: &&Invitation| used.key == key && used.name == caller.identity.name;
         let Some(used) = ledger.invitations.iter().rfind(is_callers) else {
             return refuse("this node has no invitation for this certificate");
@@ -339,9 +348,13 @@ impl Issuer {
         }
     }
 
-    pub(crate) fn on_admitted(&self, caller: &CertificateFields, status: &Status) -> Result<()> {
+    pub(crate) fn record_admission(
+        &self,
+        caller: &CertificateFields,
+        status: &Status,
+    ) -> Result<()> {
         self.with_ledger(|ledger| {
-            ledger.on_admitted(status, &caller.identity.name, &caller.serial);
+            ledger.record_admitted_cert(status, &caller.identity.name, &caller.serial_hex);
             Ok(())
         })
     }
@@ -356,21 +369,21 @@ impl Issuer {
         status: &Status,
     ) -> Result<Reply> {
         let is_node = caller.identity.role == Role::Node;
-        let is_member = member_of(status, caller).is_some();
-        let (authority, bundle) = self.open()?;
+        let is_member = member_named_by_cert(status, caller).is_some();
+        let (authority, bundle) = self.open_ca()?;
         if bundle.has_revoked(caller) {
             return refuse("this certificate was revoked");
         }
         if is_member {
-            authority.revoke_all(&bundle.revoked_in(lists)?)?;
+            authority.revoke_hex_serials(&bundle.revoked_serials_in(lists)?)?;
         }
-        let (_, bundle) = self.open()?;
-        let is_due = if caller.is_from(bundle.newest()) {
-            caller.is_due()
+        let (_, bundle) = self.open_ca()?;
+        let is_due = if caller.is_issued_by(bundle.newest()) {
+            caller.is_due_for_renewal()
         } else {
-            self.trusted.is_some_and(|since| since.elapsed() >= STEP)
+            self.all_trust_new_ca_since.is_some_and(|since| since.elapsed() >= CA_CHANGE_STEP_MIN)
         };
-        let may_renew = if is_node { is_member } else { caller.renews_itself };
+        let may_renew = if is_node { is_member } else { caller.is_auto_renewed };
         let certificate =
             if is_due && may_renew { authority.renew(caller)? } else { String::new() };
         Ok(Reply { certificate, ..reply_with(&bundle) })
@@ -379,15 +392,19 @@ impl Issuer {
     /// Renews the expired certificate of a member or of an invited proxy, which the caller has checked. The request
     /// needs no proof of who sends it, since the new certificate is useless without the owner's private key.
     pub(crate) fn renew_expired(&self, old: &CertificateFields, status: &Status) -> Result<Reply> {
-        let (authority, bundle) = self.open()?;
-        let ledger = EnrolmentLedger::read(&self.home)?;
+        let (authority, bundle) = self.open_ca()?;
+        let ledger = EnrolmentLedger::read(&self.directory)?;
         let is_proxy = old.identity.role == Role::Proxy;
         let is_current = if is_proxy {
-            old.renews_itself
+            old.is_auto_renewed
         } else {
-            member_of(status, old).is_some_and(|node| ledger.is_current(node.id, &old.serial))
+            member_named_by_cert(status, old)
+                .is_some_and(|node| ledger.is_members_current_cert(node.id, &old.serial_hex))
         };
-        if !is_current || !old.is_from(bundle.newest()) || ledger.revoked.contains(&old.serial) {
+        if !is_current
+            || !old.is_issued_by(bundle.newest())
+            || ledger.revoked.contains(&old.serial_hex)
+        {
             return refuse(format!(
                 "this certificate cannot be renewed, because it is not known to belong to a member or a proxy. For a \
                  new certificate: packmaster invite --name {}{}",
@@ -395,26 +412,26 @@ impl Issuer {
                 if is_proxy { " --role proxy" } else { "" }
             ));
         }
-        Ok(Reply { certificate: authority.renew_once(old)?, ..reply_with(&bundle) })
+        Ok(Reply { certificate: authority.renew_or_reuse(old)?, ..reply_with(&bundle) })
     }
 
     /// Updates the ledger from the members in `status`. With the CA key, it also signs the revocations, and advances a
     /// change of the CA.
-    pub(crate) fn follow(&mut self, status: &Status) -> Result<()> {
-        let opened = self.open().ok();
+    pub(crate) fn sync_ledger_and_ca(&mut self, status: &Status) -> Result<()> {
+        let opened = self.open_ca().ok();
         let issued = opened.iter().map(|(authority, _)| authority.issued()).next().transpose()?;
         let ledger = self.with_ledger(|ledger| {
-            ledger.follow(status, now_s());
+            ledger.update_from_status(status, unix_time_s());
             let issued = issued.into_iter().flatten();
-            ledger.issued.extend(issued.map(|issued| (issued.serial, issued.identity.name)));
+            ledger.issued.extend(issued.map(|issued| (issued.serial_hex, issued.identity.name)));
             Ok(ledger.clone())
         })?;
         let Some((authority, bundle)) = opened else { return Ok(()) };
-        authority.store_names(&ledger.issued)?;
-        authority.revoke_all(&Vec::from_iter(ledger.revoked.iter().cloned()))?;
+        authority.store_owner_names(&ledger.issued)?;
+        authority.revoke_hex_serials(&Vec::from_iter(ledger.revoked.iter().cloned()))?;
         let fingerprint = HEXLOWER.encode(&bundle.newest().fingerprint);
         let is_our_change =
-            |ca: &&AuthorityStatus| bundle.has_older() && ca.fingerprint == fingerprint;
+            |ca: &&AuthorityStatus| bundle.has_older_roots() && ca.fingerprint == fingerprint;
         let change = status.authority.as_ref().filter(is_our_change);
         let is_left = |name: &String| ledger.left_behind.contains(name);
         // The old CA may be the only reason why a revoked member is still accepted.
@@ -423,24 +440,30 @@ impl Issuer {
         let is_awaited = |name: &String| !is_left(name) && !is_revoked(name);
         let is_trusted = change.is_some_and(|ca| !ca.not_trusting.iter().any(is_awaited));
         let is_certified = change.is_some_and(|ca| ca.not_certified.iter().all(is_revoked));
-        self.trusted = is_trusted.then(|| self.trusted.unwrap_or_else(Instant::now));
-        self.certified = is_certified.then(|| self.certified.unwrap_or_else(Instant::now));
-        if self.certified.is_some_and(|since| since.elapsed() >= STEP) {
-            bundle.without_older().write(&self.home.tls())?;
+        self.all_trust_new_ca_since =
+            is_trusted.then(|| self.all_trust_new_ca_since.unwrap_or_else(Instant::now));
+        self.all_recertified_since =
+            is_certified.then(|| self.all_recertified_since.unwrap_or_else(Instant::now));
+        if self.all_recertified_since.is_some_and(|since| since.elapsed() >= CA_CHANGE_STEP_MIN) {
+            bundle.without_older_roots().write(&self.directory.tls())?;
         }
         Ok(())
     }
 
     /// Begins a change to a new CA, whose key this node has. Returns the members that cannot fetch it, and so need a
     /// new invitation. Without `force`, it refuses to leave members behind that might only be stopped.
-    pub(crate) fn replace(&mut self, status: &Status, force: bool) -> Result<BTreeSet<String>> {
-        let files = self.home.files();
-        let trusted = TrustBundle::read(&self.home.tls())?;
+    pub(crate) fn begin_ca_replacement(
+        &mut self,
+        status: &Status,
+        force: bool,
+    ) -> Result<BTreeSet<String>> {
+        let files = self.directory.files();
+        let trusted = TrustBundle::read(&self.directory.tls())?;
         let own = CertificateFields::read(&files.cert)?;
         let has_expired =
             |node: &NodeStatus| node.certificate.as_ref().is_some_and(|cert| cert.days_left < 0);
         let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
-        if !own.is_valid_now() && status.own().is_some_and(|own| !has_expired(own)) {
+        if !own.is_valid_now() && status.own_node().is_some_and(|own| !has_expired(own)) {
             return refuse(
                 "the certificate of this node is valid by the cluster's time, but not by the clock of its host: \
                  correct that clock",
@@ -454,8 +477,8 @@ impl Issuer {
                 quoted(&away.name)
             ));
         }
-        let ledger = EnrolmentLedger::read(&self.home)?;
-        if ledger.revoked.contains(&own.serial) {
+        let ledger = EnrolmentLedger::read(&self.directory)?;
+        if ledger.revoked.contains(&own.serial_hex) {
             return refuse(
                 "the certificate of this node was revoked: run this on another member's host",
             );
@@ -476,20 +499,21 @@ impl Issuer {
         self.with_ledger(|ledger| {
             ledger.left_behind.clone_from(&left);
             // Withdraw the open invitations, because their tokens name the old CA.
-            let open = ledger.invitations.iter_mut().filter(|open| open.is_open(now_s()));
+            let open = ledger.invitations.iter_mut().filter(|open| open.is_open(unix_time_s()));
             open.for_each(|open| open.is_withdrawn = true);
             Ok(())
         })?;
-        self.trusted = None;
-        self.certified = None;
-        let new = create(&self.home, &status.cluster, trusted.newest().since.unsigned_abs())?;
-        trusted.joined(new).write(&self.home.tls())?;
+        self.all_trust_new_ca_since = None;
+        self.all_recertified_since = None;
+        let new =
+            create_new_ca(&self.directory, &status.cluster, trusted.newest().since.unsigned_abs())?;
+        trusted.merged_with(new).write(&self.directory.tls())?;
         // Nobody accepts an expired certificate, so there is no reason to keep it for the first step.
-        self.renew_own()?;
+        self.renew_own_cert_if_invalid()?;
         Ok(left)
     }
 }
 
 fn reply_with(bundle: &TrustBundle) -> Reply {
-    Reply { authorities: bundle.authorities(), lists: bundle.lists(), ..Reply::default() }
+    Reply { authorities: bundle.roots_pem(), lists: bundle.lists(), ..Reply::default() }
 }

@@ -17,10 +17,10 @@ use super::{Result, refuse};
 use crate::security::entry::sha256;
 use crate::system::{lock, wall_us};
 
-const FILE: &str = "ledger.json";
-pub(super) const OPEN_MAX: usize = 256;
+const LEDGER_FILE_NAME: &str = "ledger.json";
+pub(super) const OPEN_INVITATIONS_MAX: usize = 256;
 /// For this long after its expiry, an invitation is still listed, and a refusal still gives the true reason.
-const KEPT_S: u64 = 7 * 86_400;
+const KEEP_AFTER_EXPIRY_S: u64 = 7 * 86_400;
 
 /// A member's stored record of the cluster's invitations, certificates and revocations.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -86,7 +86,7 @@ impl MemberCertSerials {
         let (known, decision) =
             self.disk.get_or_insert_with(|| (present.clone(), status.decisions));
         // A node that replays its log sees earlier disks.
-        if *known == *present || status.decisions <= *decision || !status.own()?.in_step {
+        if *known == *present || status.decisions <= *decision || !status.own_node()?.in_step {
             return None;
         }
         let certificate =
@@ -116,11 +116,11 @@ impl InvitationRow {
     }
 }
 
-pub(crate) fn now_s() -> u64 {
+pub(crate) fn unix_time_s() -> u64 {
     wall_us() / 1_000_000
 }
 
-pub(crate) fn hash(bytes: &[u8]) -> String {
+pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(&sha256(bytes))
 }
 
@@ -129,16 +129,16 @@ impl Invitation {
         self.key.is_none() && !self.is_withdrawn && now_s < self.expires_s
     }
 
-    fn is_kept(&self, now_s: u64) -> bool {
+    fn is_still_retained(&self, now_s: u64) -> bool {
         let awaits_admission = self.key.is_some() && !self.is_admitted;
-        awaits_admission || now_s < self.expires_s.saturating_add(KEPT_S)
+        awaits_admission || now_s < self.expires_s.saturating_add(KEEP_AFTER_EXPIRY_S)
     }
 
-    pub fn expires(&self) -> Option<String> {
+    pub fn expiry_rfc3339(&self) -> Option<String> {
         rfc3339(self.expires_s.saturating_mul(1_000_000))
     }
 
-    pub fn state(&self, now_s: u64) -> &'static str {
+    pub fn state_name(&self, now_s: u64) -> &'static str {
         match self.key {
             _ if self.is_withdrawn => "withdrawn",
             Some(_) => "used",
@@ -150,21 +150,21 @@ impl Invitation {
 
 impl EnrolmentLedger {
     /// Changes the ledger of this node. The change is durable when this returns, and is dropped after an error.
-    pub fn change<T>(
+    pub fn update_on_disk<T>(
         home: &EnrolmentDirectory,
         change: impl FnOnce(&mut EnrolmentLedger) -> Result<T>,
     ) -> Result<T> {
         static TURN: Mutex<()> = Mutex::new(());
         let _turn = lock(&TURN);
-        let file = home.tls().join(FILE);
+        let file = home.tls().join(LEDGER_FILE_NAME);
         let before: EnrolmentLedger = read_json(&file)?;
         let mut ledger = before.clone();
         // 0.3.0 kept the ledger beside the CA key. That copy may belong to another user, which `key_error` reports.
-        if let Ok(old) = read_json::<EnrolmentLedger>(&home.authority().join(FILE)) {
+        if let Ok(old) = read_json::<EnrolmentLedger>(&home.authority().join(LEDGER_FILE_NAME)) {
             if !file.exists() {
                 ledger.members.clone_from(&old.members);
             }
-            ledger.merge(old, now_s());
+            ledger.merge(old, unix_time_s());
         }
         let result = change(&mut ledger)?;
         if ledger != before {
@@ -174,11 +174,11 @@ impl EnrolmentLedger {
     }
 
     pub fn read(home: &EnrolmentDirectory) -> Result<EnrolmentLedger> {
-        EnrolmentLedger::change(home, |ledger| Ok(ledger.clone()))
+        EnrolmentLedger::update_on_disk(home, |ledger| Ok(ledger.clone()))
     }
 
     /// The part that other members get, as JSON.
-    pub fn shared(&self) -> Vec<u8> {
+    pub fn to_shared_json(&self) -> Vec<u8> {
         let shared = EnrolmentLedger {
             members: BTreeMap::new(),
             left_behind: BTreeSet::new(),
@@ -198,7 +198,7 @@ impl EnrolmentLedger {
                     own.is_unsent |= theirs.is_unsent;
                     own.is_admitted |= theirs.is_admitted;
                 }
-                None if theirs.is_kept(now_s) => self.invitations.push(theirs),
+                None if theirs.is_still_retained(now_s) => self.invitations.push(theirs),
                 None => {}
             }
         }
@@ -212,7 +212,7 @@ impl EnrolmentLedger {
     }
 
     /// Withdraws the open invitations with this name. Returns whether there was one.
-    pub fn withdraw(&mut self, name: &str, now_s: u64) -> bool {
+    pub fn withdraw_open_invitations(&mut self, name: &str, now_s: u64) -> bool {
         let mut was_open = false;
         for invitation in &mut self.invitations {
             if invitation.name == name && invitation.is_open(now_s) {
@@ -224,10 +224,10 @@ impl EnrolmentLedger {
     }
 
     /// Revokes all certificates and open invitations with this name. Returns whether there was one.
-    pub fn revoke(&mut self, name: &str, now_s: u64) -> bool {
+    pub fn revoke_by_name(&mut self, name: &str, now_s: u64) -> bool {
         let owned = self.issued.iter().filter(|(_, owner)| *owner == name);
         let serials = Vec::from_iter(owned.map(|(serial, _)| serial.clone()));
-        let is_known = self.withdraw(name, now_s) || !serials.is_empty();
+        let is_known = self.withdraw_open_invitations(name, now_s) || !serials.is_empty();
         self.revoked.extend(serials);
         is_known
     }
@@ -239,7 +239,7 @@ impl EnrolmentLedger {
     }
 
     /// Whether this is the certificate that the member with this id is last known to have used.
-    pub fn is_current(&self, id: u64, serial: &str) -> bool {
+    pub fn is_members_current_cert(&self, id: u64, serial: &str) -> bool {
         self.members.get(&id).is_some_and(|member| match &member.current {
             Some(current) => current == serial,
             None => member.serials.contains(serial),
@@ -247,7 +247,7 @@ impl EnrolmentLedger {
     }
 
     /// The first of `names` that is not in use, was never used, and has no invitation.
-    pub fn free_name(
+    pub fn first_unused_name(
         &self,
         mut names: impl Iterator<Item = String>,
         status: &Status,
@@ -260,7 +260,7 @@ impl EnrolmentLedger {
         })
     }
 
-    pub fn add(&mut self, invitation: Invitation, now_s: u64) -> Result<()> {
+    pub fn add_invitation(&mut self, invitation: Invitation, now_s: u64) -> Result<()> {
         let open = Vec::from_iter(self.invitations.iter().filter(|other| other.is_open(now_s)));
         if open.iter().any(|other| other.name == invitation.name) {
             let name = quoted(&invitation.name);
@@ -268,9 +268,9 @@ impl EnrolmentLedger {
                 "{name} is already invited. To cancel that invitation: packmaster invite --withdraw {name}"
             ));
         }
-        if open.len() >= OPEN_MAX {
+        if open.len() >= OPEN_INVITATIONS_MAX {
             return refuse(format!(
-                "the limit of {OPEN_MAX} unused invitations is reached: see `packmaster invite --list`, and withdraw \
+                "the limit of {OPEN_INVITATIONS_MAX} unused invitations is reached: see `packmaster invite --list`, and withdraw \
                  some"
             ));
         }
@@ -281,8 +281,8 @@ impl EnrolmentLedger {
     /// Binds the invitation to the key. The same key may redeem it again at any time, since an answer can be lost.
     pub fn redeem(&mut self, secret: &[u8], public_key: &[u8], now_s: u64) -> Result<Invitation> {
         const REMEDY: &str = "run `packmaster invite` for a new token";
-        let secret = hash(secret);
-        let key = hash(public_key);
+        let secret = sha256_hex(secret);
+        let key = sha256_hex(public_key);
         let Some(invitation) = self.invitations.iter_mut().find(|known| known.secret == secret)
         else {
             return refuse(format!("this token is not known: {REMEDY}"));
@@ -297,7 +297,7 @@ impl EnrolmentLedger {
                 ));
             }
             None if !invitation.is_open(now_s) => {
-                let expiry = invitation.expires().unwrap_or_default();
+                let expiry = invitation.expiry_rfc3339().unwrap_or_default();
                 return refuse(format!("this token expired at {expiry}: {REMEDY}"));
             }
             _ => invitation.key = Some(key),
@@ -308,20 +308,20 @@ impl EnrolmentLedger {
 
     /// Records the certificates of the members, revokes those of removed members and of replaced disks, and forgets
     /// old invitations.
-    pub fn follow(&mut self, status: &Status, now_s: u64) {
+    pub fn update_from_status(&mut self, status: &Status, now_s: u64) {
         for node in &status.nodes {
             self.names.insert(node.name.clone());
-            self.mark_admitted(&node.name);
+            self.mark_invitation_admitted(&node.name);
             let serial =
                 node.certificate.as_ref().and_then(|certificate| certificate.serial.clone());
-            let member = self.member(node.id, status);
+            let member = self.member_serials_mut(node.id, status);
             member.serials.extend(serial.clone());
             member.current = serial.or(member.current.take());
             let replaced = member.follow_disk(node, status);
             self.revoked.extend(replaced.into_iter().flatten());
         }
         // A node that replays its log sees old states without the newer members, which must not count as removed.
-        let is_current = status.own().is_some_and(|own| own.in_step);
+        let is_current = status.own_node().is_some_and(|own| own.in_step);
         let is_removed = |id: &u64, known: &mut MemberCertSerials| {
             is_current
                 && status.decisions > known.decision
@@ -335,24 +335,24 @@ impl EnrolmentLedger {
         self.removed.extend(removed);
         // The clock may be ahead for a while, so ages are measured at most up to the newest invitation's expiry.
         let newest_s = self.invitations.iter().map(|invitation| invitation.expires_s).max();
-        self.invitations.retain(|old| old.is_kept(now_s.min(newest_s.unwrap_or(0))));
+        self.invitations.retain(|old| old.is_still_retained(now_s.min(newest_s.unwrap_or(0))));
     }
 
     /// Records the certificate of a node that was just added, since it may be removed before it reports that itself.
-    pub fn on_admitted(&mut self, status: &Status, name: &str, serial: &str) {
-        self.mark_admitted(name);
+    pub fn record_admitted_cert(&mut self, status: &Status, name: &str, serial: &str) {
+        self.mark_invitation_admitted(name);
         if let Some(node) = status.node(name) {
-            self.member(node.id, status).serials.insert(serial.to_owned());
+            self.member_serials_mut(node.id, status).serials.insert(serial.to_owned());
         }
     }
 
-    fn mark_admitted(&mut self, name: &str) {
+    fn mark_invitation_admitted(&mut self, name: &str) {
         let used =
             self.invitations.iter_mut().filter(|used| used.name == name && used.key.is_some());
         used.for_each(|used| used.is_admitted = true);
     }
 
-    fn member(&mut self, id: u64, status: &Status) -> &mut MemberCertSerials {
+    fn member_serials_mut(&mut self, id: u64, status: &Status) -> &mut MemberCertSerials {
         self.members.entry(id).or_insert_with(|| MemberCertSerials {
             decision: status.decisions,
             ..MemberCertSerials::default()

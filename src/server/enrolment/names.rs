@@ -7,14 +7,14 @@
 
 use std::collections::BTreeSet;
 
-use packmaster_core::admin::authority::lacks_ledger;
+use packmaster_core::admin::authority::predates_ca_key_sharing;
 use packmaster_core::admin::model::{NodeStatus, Status};
 
 use super::ledger::{EnrolmentLedger, Invitation};
 
 /// Whether any other invitation for a name would have been found. `reached` has the names of the other members whose
 /// invitations were read after the new one was written.
-pub(crate) fn has_asked_enough(status: &Status, reached: &BTreeSet<String>) -> bool {
+pub(crate) fn has_reached_enough_ledgers(status: &Status, reached: &BTreeSet<String>) -> bool {
     let is_reached =
         |node: &&NodeStatus| node.name == status.answered_by || reached.contains(&node.name);
     let may_have_key = |node: &&NodeStatus| {
@@ -23,7 +23,7 @@ pub(crate) fn has_asked_enough(status: &Status, reached: &BTreeSet<String>) -> b
         })
     };
     let voters = || status.nodes.iter().filter(|node| node.raft_voter);
-    let keeping = voters().filter(is_reached).filter(|node| !lacks_ledger(node)).count();
+    let keeping = voters().filter(is_reached).filter(|node| !predates_ca_key_sharing(node)).count();
     2 * keeping > voters().count()
         || status.nodes.iter().filter(may_have_key).all(|node| is_reached(&node))
 }
@@ -31,7 +31,7 @@ pub(crate) fn has_asked_enough(status: &Status, reached: &BTreeSet<String>) -> b
 impl EnrolmentLedger {
     /// Whether another open invitation has the name of the one with this secret. If the name `must_be_new`, it also
     /// counts if somebody has had the name.
-    pub fn is_contested(&self, secret: &str, must_be_new: bool, now_s: u64) -> bool {
+    pub fn is_invited_name_contested(&self, secret: &str, must_be_new: bool, now_s: u64) -> bool {
         let Some(own) = self.invitations.iter().find(|own| own.secret == secret) else {
             return true;
         };
@@ -41,7 +41,7 @@ impl EnrolmentLedger {
         self.invitations.iter().any(is_rival) || (must_be_new && self.names.contains(&own.name))
     }
 
-    pub fn cancel(&mut self, secret: &str) {
+    pub fn cancel_unsent_invitation(&mut self, secret: &str) {
         for own in self.invitations.iter_mut().filter(|own| own.secret == secret) {
             own.is_withdrawn = true;
             own.is_unsent = true;
@@ -97,7 +97,7 @@ mod tests {
             if !self.has_written[me] {
                 let invitation =
                     Invitation { name: "n4".into(), secret, expires_s: 9, ..Default::default() };
-                next.has_decided[me] = next.ledgers[me].add(invitation, 0).is_err();
+                next.has_decided[me] = next.ledgers[me].add_invitation(invitation, 0).is_err();
                 next.has_written[me] = true;
                 return vec![next];
             }
@@ -105,7 +105,7 @@ mod tests {
             for other in (0..VOTERS).filter(|other| *other != me && !self.asked[me].contains(other))
             {
                 let mut asked = self.clone();
-                if !lacks_ledger(&status.nodes[other]) {
+                if !predates_ca_key_sharing(&status.nodes[other]) {
                     asked.ledgers[other].merge(self.ledgers[me].clone(), 0);
                 }
                 asked.asked[me].insert(other);
@@ -119,10 +119,12 @@ mod tests {
                 steps.push(answered);
             }
             // It may stop waiting at any time.
-            if rule(status, &self.reached[me]) && !self.ledgers[me].is_contested(&secret, true, 0) {
+            if rule(status, &self.reached[me])
+                && !self.ledgers[me].is_invited_name_contested(&secret, true, 0)
+            {
                 next.given += 1;
             } else {
-                next.ledgers[me].cancel(&secret);
+                next.ledgers[me].cancel_unsent_invitation(&secret);
             }
             (next.asked[me], next.reached[me], next.replies[me]) = Default::default();
             next.has_decided[me] = true;
@@ -153,7 +155,11 @@ mod tests {
     #[test]
     fn a_name_is_given_once_in_every_order_of_the_steps() {
         for (has_key, is_old) in [(false, false), (true, false), (false, true), (true, true)] {
-            assert_eq!(most_given(has_key, is_old, has_asked_enough), 1, "{has_key} {is_old}");
+            assert_eq!(
+                most_given(has_key, is_old, has_reached_enough_ledgers),
+                1,
+                "{has_key} {is_old}"
+            );
         }
     }
 

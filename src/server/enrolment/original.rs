@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::system::wall_us;
 
 /// For how long a change of the file shows that somebody uses it.
-const CHANGE_COUNTS_S: u64 = 3600;
+const RECENT_CHANGE_WINDOW_S: u64 = 3600;
 
 /// The path, length and modification time that the imported file had at the import.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,14 +43,14 @@ impl ImportedFileStamp {
     pub fn is_used(&self) -> bool {
         let Some(present) = ImportedFileStamp::of(&self.path) else { return false };
         let now_s = (wall_us() / 1_000_000).cast_signed();
-        let is_recent = now_s.abs_diff(present.modified.0) < CHANGE_COUNTS_S;
-        (present != *self && is_recent) || is_held(&self.path)
+        let is_recent = now_s.abs_diff(present.modified.0) < RECENT_CHANGE_WINDOW_S;
+        (present != *self && is_recent) || is_write_locked(&self.path)
     }
 }
 
 /// Whether a program holds a write lock on the file. Reads /proc/locks, since trying the lock could make that program
 /// fail.
-fn is_held(path: &Path) -> bool {
+fn is_write_locked(path: &Path) -> bool {
     let Ok(file) = path.metadata() else { return false };
     let major = rustix::fs::major(file.dev());
     let minor = rustix::fs::minor(file.dev());

@@ -11,22 +11,22 @@ use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{Redeem, Reply, Token};
 
 use super::call::{CallError, call};
-use super::home::{EnrolmentDirectory, failed};
-use super::ledger::hash;
+use super::home::{EnrolmentDirectory, file_error};
+use super::ledger::sha256_hex;
 use super::token::certified_role;
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::posix::PosixDisk;
 use crate::errln;
-use crate::security::issuing::{CertificateFields, TrustBundle, own_key, replace};
+use crate::security::issuing::{CertificateFields, TrustBundle, own_key, replace_file};
 use crate::security::{PemFilePaths, Role, entry};
 
 /// How long to wait for a node that does not answer, as when all containers start at once.
-const PATIENCE: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(250);
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Whether this home has got its certificate for this token.
 pub fn has_redeemed(home: &EnrolmentDirectory, token: &Token) -> bool {
-    home.note().is_ok_and(|note| note.invitation == hash(&token.secret))
+    home.metadata().is_ok_and(|note| note.invitation == sha256_hex(&token.secret))
 }
 
 /// Whether this is the directory of the node or proxy that the token invites.
@@ -35,17 +35,17 @@ pub fn belongs_to(home: &EnrolmentDirectory, token: &Token) -> bool {
         issued.identity.name == token.name && issued.identity.cluster == token.cluster
     };
     CertificateFields::read(&home.files().cert).is_ok_and(is_named)
-        && check_owner(home, token).is_ok()
+        && check_directory_fits_token(home, token).is_ok()
 }
 
 /// Redeems a token with a new key, since an existing key may be revoked. The old key stays until that has succeeded.
 pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
-    check_owner(home, token)?;
-    let invitation = hash(&token.secret);
+    check_directory_fits_token(home, token)?;
+    let invitation = sha256_hex(&token.secret);
     let pending = home.tls().join(format!("pending-{}", &invitation[..16]));
     let public_key = own_key(&pending)?;
     let redeem = Redeem { secret: token.secret.clone(), public_key: public_key.clone().into() };
-    let (reply, own) = ask(token, redeem).inspect_err(|error| {
+    let (reply, own) = request_certificate(token, redeem).inspect_err(|error| {
         // After a refusal this key is of no use. A directory that has nothing else is not left behind.
         if matches!(error, EnrolmentError::Refused(_)) && std::fs::remove_dir_all(&pending).is_ok()
         {
@@ -60,9 +60,9 @@ pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     let files = home.files();
     let key = PemFilePaths::of_directory(&pending).key;
     bundle.write(&home.tls())?;
-    let key_pem = std::fs::read_to_string(&key).map_err(|source| failed(&key, source))?;
-    replace(&files.key, &key_pem, 0o600)?;
-    replace(&files.cert, &reply.certificate, 0o644)?;
+    let key_pem = std::fs::read_to_string(&key).map_err(|source| file_error(&key, source))?;
+    replace_file(&files.key, &key_pem, 0o600)?;
+    replace_file(&files.cert, &reply.certificate, 0o644)?;
     files.load()?;
     home.change_note(|note| {
         note.invitation = invitation;
@@ -73,11 +73,11 @@ pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
         note.own_address = Some(own);
         note.is_joining = issued.identity.role == Role::Node;
     })?;
-    std::fs::remove_dir_all(&pending).map_err(|source| failed(&pending, source))
+    std::fs::remove_dir_all(&pending).map_err(|source| file_error(&pending, source))
 }
 
 /// Refuses a token if the home belongs to another cluster, to another kind of owner, or to another node.
-fn check_owner(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
+fn check_directory_fits_token(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     home.check_access()?;
     let path = quoted(&home.path().to_string_lossy());
     let Ok(CertificateFields { identity, .. }) = CertificateFields::read(&home.files().cert) else {
@@ -120,12 +120,12 @@ fn is_same_cluster(home: &EnrolmentDirectory, token: &Token) -> Result<bool> {
     }
     let state = known_state(&PosixDisk::read_only(home.path())).ok().flatten();
     let mut ids = state.iter().flat_map(|state| state.cluster_ids());
-    Ok(home.note()?.cluster_id == HEXLOWER.encode(&token.cluster_id)
+    Ok(home.metadata()?.cluster_id == HEXLOWER.encode(&token.cluster_id)
         || ids.any(|id| id.starts_with(&token.cluster_id)))
 }
 
-fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
-    let tls = entry::invited(&token.authority, &token.cluster, &token.issuer)
+fn request_certificate(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
+    let tls = entry::invited_client_config(&token.authority, &token.cluster, &token.issuer)
         .or_else(|error| refuse(error.to_string()))?;
     let mut began = Instant::now();
     let mut has_printed = false;
@@ -136,7 +136,7 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
             began = Instant::now();
         }
         match answer.map_err(EnrolmentError::from) {
-            Err(EnrolmentError::NotNow(why)) if began.elapsed() >= PATIENCE => {
+            Err(EnrolmentError::NotNow(why)) if began.elapsed() >= UNREACHABLE_TIMEOUT => {
                 return Err(EnrolmentError::NotNow(format!(
                     "cannot reach {} ({why}). Check that the node is running and that no firewall blocks this port, \
                      and repeat the command",
@@ -150,7 +150,7 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
                     token.issuer
                 )
             }
-            Err(EnrolmentError::NotNow(_)) => std::thread::sleep(PAUSE),
+            Err(EnrolmentError::NotNow(_)) => std::thread::sleep(RETRY_PAUSE),
             answer => return answer,
         }
     }

@@ -7,23 +7,24 @@ use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{Recover, Refresh, Reply, node_request};
 use slog::{Logger, info, warn};
 
-use super::call::{CallError, CallResult, call, call_node};
-use super::home::{EnrolmentDirectory, failed};
+use super::call::{CallError, CallResult, call, send_node_request};
+use super::home::{EnrolmentDirectory, file_error};
 use super::{EnrolmentError, Result, refuse};
 use crate::config::host_and_port;
-use crate::security::issuing::{CertificateFields, TrustBundle, replace};
+use crate::security::issuing::{CertificateFields, TrustBundle, replace_file};
 use crate::security::{LoadedTlsCredentials, PemFilePaths, ReloadableTlsCredentials, entry};
 
 /// How often nodes and proxies ask for a refresh. A revocation takes this long to reach them.
-pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const CERT_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Greatest number of addresses that one refresh tries; more than a cluster has members.
-const ADDRESSES_MAX: usize = 32;
+const ADDRESSES_TRIED_MAX: usize = 32;
 
 /// Stores the reply of a holder of the CA key. Returns whether it had a new certificate.
-pub(crate) fn take(home: &EnrolmentDirectory, reply: &Reply) -> Result<bool> {
+pub(crate) fn store_refresh_reply(home: &EnrolmentDirectory, reply: &Reply) -> Result<bool> {
     let present = TrustBundle::read(&home.tls())?;
     let files = home.files();
-    let bundle = present.clone().updated(TrustBundle::parse(&reply.authorities, &reply.lists)?);
+    let bundle =
+        present.clone().updated_from_issuer(TrustBundle::parse(&reply.authorities, &reply.lists)?);
     if !reply.certificate.is_empty() {
         let own = CertificateFields::read(&files.cert)?;
         let new = CertificateFields::parse(&reply.certificate)?;
@@ -35,13 +36,13 @@ pub(crate) fn take(home: &EnrolmentDirectory, reply: &Reply) -> Result<bool> {
         bundle.write(&home.tls())?;
     }
     if !reply.certificate.is_empty() {
-        replace(&files.cert, &reply.certificate, 0o644)?;
+        replace_file(&files.cert, &reply.certificate, 0o644)?;
     }
     Ok(!reply.certificate.is_empty())
 }
 
-pub(crate) fn ask(home: &EnrolmentDirectory, address: &str) -> CallResult<Reply> {
-    let tls = entry::certified(&home.files().load()?);
+pub(crate) fn request_refresh(home: &EnrolmentDirectory, address: &str) -> CallResult<Reply> {
+    let tls = entry::certified_client_config(&home.files().load()?);
     let lists =
         if home.is_node() { TrustBundle::read(&home.tls())?.lists() } else { String::new() };
     Ok(call(address, &tls, Kind::Refresh(Refresh { lists }))?.0)
@@ -49,25 +50,25 @@ pub(crate) fn ask(home: &EnrolmentDirectory, address: &str) -> CallResult<Reply>
 
 /// Sends this home's certificate to the node at this address, without proving that it has the key. The reply has a new
 /// certificate if the old one has expired and the node has the CA key.
-pub(crate) fn ask_anonymously(
+pub(crate) fn request_anonymous_renewal(
     home: &EnrolmentDirectory,
     keys: &LoadedTlsCredentials,
     address: &str,
 ) -> CallResult<Reply> {
     let file = home.files().cert;
-    let certificate = std::fs::read_to_string(&file).map_err(|source| failed(&file, source))?;
-    let tls = entry::anonymous(keys).or_else(|error| refuse(error.to_string()))?;
-    call_node(address, &tls, None, node_request::Kind::Recover(Recover { certificate }))
+    let certificate = std::fs::read_to_string(&file).map_err(|source| file_error(&file, source))?;
+    let tls = entry::anonymous_client_config(keys).or_else(|error| refuse(error.to_string()))?;
+    send_node_request(address, &tls, None, node_request::Kind::Recover(Recover { certificate }))
 }
 
 /// Asks the known members with `ask` until one has the CA key. Returns whether there is a new certificate.
 fn refresh(home: &EnrolmentDirectory, ask: impl Fn(&str) -> CallResult<Reply>) -> CallResult<bool> {
-    let mut waiting = VecDeque::from(home.note()?.nodes);
+    let mut waiting = VecDeque::from(home.metadata()?.nodes);
     let mut tried = Vec::new();
     let mut failure =
         CallError::from(EnrolmentError::NotNow("no reachable member has the CA key".to_owned()));
     let mut has_answer = false;
-    while tried.len() < ADDRESSES_MAX
+    while tried.len() < ADDRESSES_TRIED_MAX
         && let Some(address) = waiting.pop_front()
     {
         match ask(&address) {
@@ -77,7 +78,7 @@ fn refresh(home: &EnrolmentDirectory, ask: impl Fn(&str) -> CallResult<Reply>) -
                     home.change_note(|note| note.nodes.clone_from(&reply.nodes))?;
                 }
                 if !reply.is_elsewhere {
-                    return Ok(take(home, &reply)?);
+                    return Ok(store_refresh_reply(home, &reply)?);
                 }
                 has_answer = true;
                 if !reply.nodes.is_empty() {
@@ -104,9 +105,9 @@ fn is_refusal(error: &CallError) -> bool {
 
 /// For a command of an administrator: renews the certificate in this directory, if it is from an invitation and due.
 pub fn renew_if_due(files: &PemFilePaths) -> Result<()> {
-    match EnrolmentDirectory::of(files) {
-        Some(home) if CertificateFields::read(&files.cert)?.is_due() => {
-            Ok(refresh(&home, |address| ask(&home, address)).map(drop)?)
+    match EnrolmentDirectory::containing_cert_files(files) {
+        Some(home) if CertificateFields::read(&files.cert)?.is_due_for_renewal() => {
+            Ok(refresh(&home, |address| request_refresh(&home, address)).map(drop)?)
         }
         _ => Ok(()),
     }
@@ -120,23 +121,23 @@ pub(crate) fn keep(home: &EnrolmentDirectory, keys: &ReloadableTlsCredentials, l
             Ok(is_new) => use_files(keys, is_new, log),
             Err(CallError::OtherAuthority(why)) => refuse(format!(
                 "{why}. If the CA was replaced while this proxy was away, it needs a new invitation. {}",
-                keys.get().replacement()
+                keys.get().renewal_advice()
             )),
             Err(error) => Err(error.into()),
         };
-        failures.tell(refreshed, log);
-        std::thread::sleep(REFRESH_EVERY);
+        failures.log_if_changed(refreshed, log);
+        std::thread::sleep(CERT_REFRESH_INTERVAL);
     }
 }
 
-/// Like `refresh_from_any_member`, but also renews a certificate that has expired, which the nodes refuse in a
+/// Like `refresh`, but also renews a certificate that has expired, which the nodes refuse in a
 /// handshake.
 fn refresh_proxy(home: &EnrolmentDirectory, keys: &LoadedTlsCredentials) -> CallResult<bool> {
     if CertificateFields::read(&home.files().cert)?.is_valid_now() {
-        return refresh(home, |address| ask(home, address));
+        return refresh(home, |address| request_refresh(home, address));
     }
     refresh(home, |address| {
-        let reply = ask_anonymously(home, keys, address)?;
+        let reply = request_anonymous_renewal(home, keys, address)?;
         Ok(Reply { is_elsewhere: reply.certificate.is_empty(), ..reply })
     })
 }
@@ -154,7 +155,7 @@ pub(crate) fn use_files(keys: &ReloadableTlsCredentials, is_new: bool, log: &Log
 pub(crate) struct FailureChangeLogger(Option<String>);
 
 impl FailureChangeLogger {
-    pub fn tell(&mut self, result: Result<()>, log: &Logger) {
+    pub fn log_if_changed(&mut self, result: Result<()>, log: &Logger) {
         let why = result.err().map(|error| error.to_string());
         if why != self.0
             && let Some(why) = &why

@@ -4,8 +4,8 @@ use packmaster_proto::entry::{Invite, Redeem, Role, Token};
 use tempfile::TempDir;
 
 use super::home::EnrolmentDirectory;
-use super::issuer::{Issuer, found};
-use super::ledger::{EnrolmentLedger, Invitation, OPEN_MAX, hash};
+use super::issuer::{Issuer, create_ca_and_first_cert};
+use super::ledger::{EnrolmentLedger, Invitation, OPEN_INVITATIONS_MAX, sha256_hex};
 use super::{address, token};
 use crate::security::issuing::{CertificateFields, TrustBundle, own_key};
 use crate::security::{self, Authority, DAY};
@@ -13,7 +13,7 @@ use crate::security::{self, Authority, DAY};
 fn founded() -> (TempDir, EnrolmentDirectory, Issuer, Status) {
     let dir = tempfile::tempdir().unwrap();
     let home = EnrolmentDirectory::new(&dir.path().join("n1")).unwrap();
-    found(&home, "shop", "n1").unwrap();
+    create_ca_and_first_cert(&home, "shop", "n1").unwrap();
     (dir, home.clone(), Issuer::new(home), status::status(&testing::view(1)))
 }
 
@@ -54,12 +54,12 @@ fn an_invitation_works_for_one_key_until_it_expires_or_is_withdrawn() {
     let mut ledger = EnrolmentLedger::default();
     let invitation = |name: &str| Invitation {
         name: name.into(),
-        secret: hash(name.as_bytes()),
+        secret: sha256_hex(name.as_bytes()),
         expires_s: 100,
         ..Invitation::default()
     };
-    ["a", "b", "c"].iter().for_each(|name| ledger.add(invitation(name), 0).unwrap());
-    assert!(ledger.add(invitation("a"), 0).is_err());
+    ["a", "b", "c"].iter().for_each(|name| ledger.add_invitation(invitation(name), 0).unwrap());
+    assert!(ledger.add_invitation(invitation("a"), 0).is_err());
     ledger.invitations[2].is_withdrawn = true;
     let mut outcome = |secret: &[u8], key: &[u8], now_s| {
         ledger.redeem(secret, key, now_s).map_or_else(|why| why.to_string(), |used| used.name)
@@ -70,8 +70,9 @@ fn an_invitation_works_for_one_key_until_it_expires_or_is_withdrawn() {
     assert!(outcome(b"b", b"key", 100).contains("expired at 1970-01-01T00:01:40"));
     assert!(outcome(b"c", b"key", 0).contains("was withdrawn"));
     assert!(outcome(b"d", b"key", 0).contains("is not known"));
-    let added = (0..1000).take_while(|nth| ledger.add(invitation(&nth.to_string()), 0).is_ok());
-    assert_eq!(added.count(), OPEN_MAX - 1);
+    let added =
+        (0..1000).take_while(|nth| ledger.add_invitation(invitation(&nth.to_string()), 0).is_ok());
+    assert_eq!(added.count(), OPEN_INVITATIONS_MAX - 1);
 }
 
 #[test]
@@ -96,7 +97,7 @@ fn only_members_and_those_who_were_invited_renew() {
         let old = CertificateFields::read(&made.directory.join("cert.pem")).unwrap();
         let new = CertificateFields::parse(&issuer.refresh(&old, "", &status).unwrap().certificate)
             .ok()?;
-        Some(new.serial == old.serial && !new.is_due())
+        Some(new.serial_hex == old.serial_hex && !new.is_due_for_renewal())
     };
     assert_eq!(renewed(security::Role::Node, "n2"), Some(true));
     assert_eq!(renewed(security::Role::Node, "n9"), None);
@@ -110,16 +111,16 @@ fn a_removed_member_is_revoked_but_not_by_an_earlier_state() {
     status.nodes[1].name = "n7".into();
     let (_, token) = invite(&issuer, Role::Voter, &status);
     let issued = redeem(&issuer, &token, own_key(dir.path()).unwrap()).unwrap();
-    assert!(issuer.awaited_role(&issued).unwrap().is_some());
+    assert!(issuer.pending_admission_role(&issued).unwrap().is_some());
     status.nodes[1].name.clone_from(&token.name);
-    issuer.on_admitted(&issued, &status).unwrap();
+    issuer.record_admission(&issued, &status).unwrap();
     status.nodes.pop();
     for (decisions, is_revoked) in [(9, false), (11, true)] {
         status.decisions = decisions;
-        issuer.follow(&status).unwrap();
+        issuer.sync_ledger_and_ca(&status).unwrap();
         assert_eq!(TrustBundle::read(&home.authority()).unwrap().has_revoked(&issued), is_revoked);
     }
-    assert!(issuer.awaited_role(&issued).unwrap().is_none());
+    assert!(issuer.pending_admission_role(&issued).unwrap().is_none());
     assert!(issuer.refresh(&issued, "", &status).is_err());
     assert!(
         redeem(&issuer, &token, own_key(dir.path()).unwrap()).unwrap_err().contains("was revoked")
@@ -135,13 +136,13 @@ fn a_holder_that_is_behind_takes_no_revocation_back() {
     );
     Authority::open(&home.authority())
         .unwrap()
-        .revoke_all(std::slice::from_ref(&own.serial))
+        .revoke_hex_serials(std::slice::from_ref(&own.serial_hex))
         .unwrap();
     let after = TrustBundle::read(&home.authority()).unwrap();
     assert!(!before.has_revoked(&own));
     assert!(
-        before.clone().updated(after.clone()).has_revoked(&own)
-            && after.updated(before).has_revoked(&own)
+        before.clone().updated_from_issuer(after.clone()).has_revoked(&own)
+            && after.updated_from_issuer(before).has_revoked(&own)
     );
 }
 
@@ -171,7 +172,7 @@ fn the_certificate_of_an_old_disk_is_revoked_only_on_the_word_of_the_new_disk() 
             "expires_seconds": 0, "days_left": 0, "file": "", "serial": serial, "disk_id": reporter
         });
         status.nodes[1].certificate = serde_json::from_value(certificate).unwrap();
-        ledger.follow(&status, 0);
+        ledger.update_from_status(&status, 0);
         Vec::from_iter(ledger.revoked.iter().cloned()).join(" ")
     };
     assert_eq!(revoked_after(1, "first", "first", "01"), "");

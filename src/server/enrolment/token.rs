@@ -14,7 +14,7 @@ use crate::security::issuing::check_name;
 
 /// `packmaster join` takes a token from this variable as well.
 pub const VARIABLE: &str = "PACKMASTER_TOKEN";
-const PREFIX: &str = "pm1_";
+const TOKEN_PREFIX: &str = "pm1_";
 pub(super) const SECRET_BYTES: usize = 16;
 /// The most text that is read: far more than a token with the words around it.
 const TEXT_BYTES_MAX: u64 = 16 << 10;
@@ -28,14 +28,14 @@ pub(super) fn short_id(id: &str) -> Vec<u8> {
 pub fn encode(token: &Token) -> String {
     let mut bytes = token.encode_to_vec();
     bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-    format!("{PREFIX}{}", BASE32_DNSSEC.encode(&bytes))
+    format!("{TOKEN_PREFIX}{}", BASE32_DNSSEC.encode(&bytes))
 }
 
 /// Parses a token as people paste it: after the command, in quotes, or broken into lines. No error quotes the token.
 pub fn decode(text: &str) -> Result<Token> {
-    let Some((_, rest)) = text.split_once(PREFIX) else {
+    let Some((_, rest)) = text.split_once(TOKEN_PREFIX) else {
         return refuse(format!(
-            "this is no token: one begins with {PREFIX}, and `packmaster invite` prints it"
+            "this is no token: one begins with {TOKEN_PREFIX}, and `packmaster invite` prints it"
         ));
     };
     let mut letters = String::new();
@@ -46,7 +46,7 @@ pub fn decode(text: &str) -> Result<Token> {
         let Ok(bytes) = BASE32_DNSSEC.decode(letters.as_bytes()) else { continue };
         if let Some((message, sum)) = bytes.split_last_chunk()
             && crc32c::crc32c(message) == u32::from_be_bytes(*sum)
-            && let Some(token) = Token::decode(message).ok().filter(is_sound)
+            && let Some(token) = Token::decode(message).ok().filter(has_valid_fields)
         {
             return Ok(token);
         }
@@ -55,7 +55,7 @@ pub fn decode(text: &str) -> Result<Token> {
 }
 
 /// Whether the token's fields are valid. Its names must be safe, since they go into file names and messages.
-fn is_sound(token: &Token) -> bool {
+fn has_valid_fields(token: &Token) -> bool {
     let is_name = |name: &&String| check_name("", name).is_ok() && !name.starts_with(['.', '-']);
     [&token.cluster, &token.issuer, &token.name].iter().all(is_name)
         && Role::try_from(token.role).is_ok()
@@ -68,22 +68,22 @@ fn is_sound(token: &Token) -> bool {
 pub fn read(given: &str) -> Result<Token> {
     let path = Path::new(given);
     if given == "-" {
-        return read_from(std::io::stdin(), Path::new("standard input"));
+        return read_and_decode(std::io::stdin(), Path::new("standard input"));
     }
-    if given.contains(PREFIX) && !path.exists() {
+    if given.contains(TOKEN_PREFIX) && !path.exists() {
         return decode(given);
     }
     match std::fs::File::open(path) {
-        Ok(file) => read_from(file, path),
+        Ok(file) => read_and_decode(file, path),
         // The error does not quote `given`, which may be most of a token.
         Err(error) => refuse(format!(
-            "this is neither a token, which begins with {PREFIX}, nor a readable file ({error}): `packmaster invite` \
+            "this is neither a token, which begins with {TOKEN_PREFIX}, nor a readable file ({error}): `packmaster invite` \
              prints a token"
         )),
     }
 }
 
-fn read_from(source: impl Read, name: &Path) -> Result<Token> {
+fn read_and_decode(source: impl Read, name: &Path) -> Result<Token> {
     let mut bytes = Vec::new();
     let read = source.take(TEXT_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(|source| EnrolmentError::File { path: name.to_owned(), source })?;

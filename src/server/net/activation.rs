@@ -34,7 +34,7 @@ pub fn passed() -> Result<Vec<SystemdListener>, ActivationError> {
     let mut given = ListenFd::from_env();
     let mut passed = Vec::new();
     for number in 0..given.len() {
-        let one = take(&mut given, number)
+        let one = take_listener(&mut given, number)
             .map_err(|source| ActivationError::Kind { number: number + 1, source })?;
         let fd = match &one {
             SystemdListener::Tcp(socket) => socket.as_fd(),
@@ -48,7 +48,7 @@ pub fn passed() -> Result<Vec<SystemdListener>, ActivationError> {
     Ok(passed)
 }
 
-fn take(given: &mut ListenFd, number: usize) -> io::Result<SystemdListener> {
+fn take_listener(given: &mut ListenFd, number: usize) -> io::Result<SystemdListener> {
     const TAKEN: &str = "each number is taken only once";
     if let Ok(socket) = given.take_tcp_listener(number) {
         return Ok(SystemdListener::Tcp(socket.expect(TAKEN)));

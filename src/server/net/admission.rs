@@ -21,7 +21,7 @@ pub enum PortKind {
 impl PortKind {
     const ALL: [PortKind; 3] = [PortKind::Durus, PortKind::Peer, PortKind::Http];
 
-    fn name(self) -> &'static str {
+    fn config_key(self) -> &'static str {
         match self {
             PortKind::Durus => "durus",
             PortKind::Peer => "peer",
@@ -34,36 +34,44 @@ impl PortKind {
 pub struct IpAllowlistFilter {
     log: Logger,
     /// In the order of `PortKind::ALL`.
-    rules: [PortAllowlist; 3],
+    allowlists: [PortAllowlist; 3],
 }
 
 /// The allowed networks of one port, with the count of its refused connections.
 #[derive(Default)]
 struct PortAllowlist {
-    networks: Networks,
-    denied: AtomicU64,
-    lines: LogThrottle,
+    allowed_networks: Networks,
+    denied_count: AtomicU64,
+    denial_log_throttle: LogThrottle,
     /// Throttles TLS refusals separately, so that a scanner does not hide why an application is refused.
-    tls_lines: LogThrottle,
+    tls_denial_log_throttle: LogThrottle,
 }
 
 impl IpAllowlistFilter {
     pub fn new(allow: &AllowedNetworksByPort, log: Logger) -> IpAllowlistFilter {
         let rule = |networks: &Networks| PortAllowlist {
-            networks: networks.clone(),
+            allowed_networks: networks.clone(),
             ..PortAllowlist::default()
         };
-        IpAllowlistFilter { log, rules: [rule(&allow.durus), rule(&allow.peer), rule(&allow.http)] }
+        IpAllowlistFilter {
+            log,
+            allowlists: [rule(&allow.durus), rule(&allow.peer), rule(&allow.http)],
+        }
     }
 
     /// Whether a host may connect. If not, the caller closes the connection.
     pub fn admits(&self, port: PortKind, from: IpAddr) -> bool {
-        let networks = &self.rules[port as usize].networks;
-        self.admits_by(port, from, networks, &format_args!("listen.allow.{}", port.name()))
+        let networks = &self.allowlists[port as usize].allowed_networks;
+        self.admits_by_networks(
+            port,
+            from,
+            networks,
+            &format_args!("listen.allow.{}", port.config_key()),
+        )
     }
 
     /// Like `admits`, with a listener's own `networks`, which the log calls `list`.
-    pub fn admits_by(
+    pub fn admits_by_networks(
         &self,
         port: PortKind,
         from: IpAddr,
@@ -73,8 +81,8 @@ impl IpAllowlistFilter {
         if networks.contains(from) {
             return true;
         }
-        self.count(port);
-        if let Some(left_out) = self.rules[port as usize].lines.line() {
+        self.count_denial(port);
+        if let Some(left_out) = self.allowlists[port as usize].denial_log_throttle.admit_line() {
             warn!(self.log, "a connection was denied: its address is not in the list";
                 "from" => from.to_string(), "list" => %list, "lines_left_out" => left_out);
         }
@@ -82,23 +90,25 @@ impl IpAllowlistFilter {
     }
 
     /// Counts and logs a connection that is denied because it has no TLS that this port accepts.
-    pub fn deny(&self, port: PortKind, from: &str, why: &str) {
-        self.count(port);
-        if let Some(left_out) = self.rules[port as usize].tls_lines.line() {
-            warn!(self.log, "a connection was denied"; "port" => port.name(), "from" => from, "why" => why,
+    pub fn record_tls_denial(&self, port: PortKind, from: &str, why: &str) {
+        self.count_denial(port);
+        if let Some(left_out) = self.allowlists[port as usize].tls_denial_log_throttle.admit_line()
+        {
+            warn!(self.log, "a connection was denied"; "port" => port.config_key(), "from" => from, "why" => why,
                 "lines_left_out" => left_out);
         }
     }
 
     /// Counts a denied connection that the caller logs.
-    pub fn count(&self, port: PortKind) {
-        self.rules[port as usize].denied.fetch_add(1, Ordering::Relaxed);
+    pub fn count_denial(&self, port: PortKind) {
+        self.allowlists[port as usize].denied_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// How many connections each port has denied since this process started.
-    pub fn denied(&self) -> [(&'static str, u64); 3] {
-        PortKind::ALL
-            .map(|port| (port.name(), self.rules[port as usize].denied.load(Ordering::Relaxed)))
+    pub fn denied_counts_by_port(&self) -> [(&'static str, u64); 3] {
+        PortKind::ALL.map(|port| {
+            (port.config_key(), self.allowlists[port as usize].denied_count.load(Ordering::Relaxed))
+        })
     }
 }
 
@@ -122,7 +132,7 @@ mod tests {
             assert!(!admits(PortKind::Durus, from), "{from}");
         }
         assert!(admits(PortKind::Peer, "10.2.0.1") && admits(PortKind::Http, "::1"));
-        assert_eq!(admission.denied(), [("durus", 5), ("peer", 0), ("http", 0)]);
+        assert_eq!(admission.denied_counts_by_port(), [("durus", 5), ("peer", 0), ("http", 0)]);
         assert_eq!(lines.text().lines().count(), 1, "{}", lines.text());
     }
 }

@@ -81,7 +81,7 @@ pub fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
     bind_any_port().map_err(|source| BindError::Socket { key, name: address.to_string(), source })
 }
 
-pub async fn durus(
+pub async fn bind_durus(
     key: &'static str,
     address: &DurusAddress,
     permissions: &UnixSocketPermissions,
@@ -107,7 +107,10 @@ pub async fn durus(
 }
 
 /// Takes a socket from systemd, which also owns the files of its Unix sockets.
-pub fn passed(number: usize, passed: SystemdListener) -> Result<BoundDurusListener, BindError> {
+pub fn adopt_systemd_listener(
+    number: usize,
+    passed: SystemdListener,
+) -> Result<BoundDurusListener, BindError> {
     let mut name = format!("systemd's socket {number}");
     let adopted = match passed {
         SystemdListener::Tcp(listener) => {
@@ -119,7 +122,7 @@ pub fn passed(number: usize, passed: SystemdListener) -> Result<BoundDurusListen
         }
         SystemdListener::Unix(listener) => {
             if let Ok(address) = listener.local_addr() {
-                name += &format!(" ({})", of_unix(&address));
+                name += &format!(" ({})", describe_unix_address(&address));
             }
             unix(listener).map(ListeningSocket::Unix)
         }
@@ -131,7 +134,7 @@ pub fn passed(number: usize, passed: SystemdListener) -> Result<BoundDurusListen
 }
 
 /// Takes a socket from the previous process, where it had this name.
-pub fn inherited(name: String, socket: OwnedFd) -> io::Result<BoundDurusListener> {
+pub fn adopt_inherited_listener(name: String, socket: OwnedFd) -> io::Result<BoundDurusListener> {
     let socket = match rustix::net::sockopt::socket_domain(&socket)? {
         rustix::net::AddressFamily::UNIX => ListeningSocket::Unix(unix(socket.into())?),
         _ => ListeningSocket::Tcp(TcpListener::from_std(socket.into())?),
@@ -149,7 +152,7 @@ impl AsFd for BoundDurusListener {
     }
 }
 
-fn of_unix(address: &UnixAddr) -> String {
+fn describe_unix_address(address: &UnixAddr) -> String {
     match (address.as_pathname(), address.as_abstract_name()) {
         (Some(path), _) => path.display().to_string(),
         (None, Some(name)) => format!("@{}", name.escape_ascii()),

@@ -20,17 +20,17 @@ use crate::security::{CertFilesStamp, DAY, PemFilePaths, ReloadableTlsCredential
 
 /// The interval between polls. Changed files are read only once they are the same in two consecutive polls, since
 /// several files are copied one after the other.
-pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
+pub(crate) const CERT_FILES_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reloads this node's certificate when its files change, and warns before it expires.
 pub struct CertificateWatch {
     keys: Arc<ReloadableTlsCredentials>,
     /// The stamp of the files when they were last read. `stamp_at_last_poll` is their stamp at the last poll.
-    read: CertFilesStamp,
-    seen: CertFilesStamp,
+    stamp_at_last_load: CertFilesStamp,
+    stamp_at_last_poll: CertFilesStamp,
     /// Why the present files are not in use; empty if they are.
-    unused: String,
-    warned: Option<Instant>,
+    load_error: String,
+    last_expiry_warning_time: Option<Instant>,
 }
 
 /// What a poll of the files has found.
@@ -48,31 +48,40 @@ impl CertificateWatch {
         files: &PemFilePaths,
     ) -> Result<(Arc<ReloadableTlsCredentials>, CertificateWatch), SecurityError> {
         // Take the stamp first, so that the next poll notices a change made while the files are being read.
-        let read = CertFilesStamp::of(files);
+        let stamp_at_last_load = CertFilesStamp::of(files);
         let keys = Arc::new(ReloadableTlsCredentials::open(files.clone())?);
         // The configuration check at startup has already warned of the expiry.
-        let warned = expires_soon(&keys).then(Instant::now);
-        let seen = read.clone();
-        Ok((keys.clone(), CertificateWatch { keys, read, seen, unused: String::new(), warned }))
+        let last_expiry_warning_time = expires_soon(&keys).then(Instant::now);
+        let stamp_at_last_poll = stamp_at_last_load.clone();
+        Ok((
+            keys.clone(),
+            CertificateWatch {
+                keys,
+                stamp_at_last_load,
+                stamp_at_last_poll,
+                load_error: String::new(),
+                last_expiry_warning_time,
+            },
+        ))
     }
 
     /// Logs the warnings about the certificate, for a process that has not checked its configuration as a node does.
-    pub fn warn_at_start(&self, log: &Logger) {
+    pub fn log_startup_warnings(&self, log: &Logger) {
         warn_of_expiry(&self.keys, log);
         self.keys.get().unused_lists.iter().for_each(|list| warn!(log, "{}", list));
     }
 
     /// Runs as long as the process.
     pub async fn run(mut self, hung_up: Arc<Notify>, to_core: InputSender, log: Logger) {
-        to_core.put(Input::Certificate(self.report()));
+        to_core.put(Input::Certificate(self.certificate_report()));
         loop {
             let is_forced = tokio::select! {
-                () = sleep(POLL_EVERY) => false,
+                () = sleep(CERT_FILES_POLL_INTERVAL) => false,
                 () = hung_up.notified() => true,
             };
             // A network file system may hang.
             let polled = spawn_blocking(move || {
-                let found = self.look(is_forced);
+                let found = self.reload_if_changed(is_forced);
                 (self, found)
             });
             let Ok((watch, found)) = polled.await else { return };
@@ -82,7 +91,7 @@ impl CertificateWatch {
                 CertificateChange::Nothing => {}
                 CertificateChange::Used if self.keys.get().is_revoked => {
                     error!(log, "the certificate of this node was revoked: the other nodes refuse it. {}",
-                        self.keys.get().replacement();
+                        self.keys.get().renewal_advice();
                         "file" => &file);
                 }
                 CertificateChange::Used => {
@@ -92,49 +101,49 @@ impl CertificateWatch {
                 CertificateChange::Unusable => {
                     error!(log, "cannot use the changed files of the certificate; the previous certificate stays in \
                         use";
-                        "why" => &self.unused);
+                        "why" => &self.load_error);
                 }
             }
             if found != CertificateChange::Nothing {
-                to_core.put(Input::Certificate(self.report()));
+                to_core.put(Input::Certificate(self.certificate_report()));
             }
             if found == CertificateChange::Used {
                 self.keys.get().unused_lists.iter().for_each(|list| warn!(log, "{}", list));
             }
-            if self.must_warn(Instant::now()) {
+            if self.take_due_expiry_warning(Instant::now()) {
                 warn_of_expiry(&self.keys, &log);
             }
         }
     }
 
-    fn look(&mut self, is_forced: bool) -> CertificateChange {
+    fn reload_if_changed(&mut self, is_forced: bool) -> CertificateChange {
         let now = CertFilesStamp::of(self.keys.files());
-        let is_settled = now == self.seen;
-        self.seen = now.clone();
+        let is_settled = now == self.stamp_at_last_poll;
+        self.stamp_at_last_poll = now.clone();
         // Unusable files may become usable without a change: a certificate that is not valid yet.
-        let is_due = is_settled && (now != self.read || !self.unused.is_empty());
+        let is_due = is_settled && (now != self.stamp_at_last_load || !self.load_error.is_empty());
         if !is_forced && !is_due {
             return CertificateChange::Nothing;
         }
-        self.read = now;
+        self.stamp_at_last_load = now;
         let unused = self.keys.reload().err().map(|error| error.to_string()).unwrap_or_default();
-        let is_known = !unused.is_empty() && unused == self.unused && !is_forced;
-        self.unused = unused;
-        match &self.unused[..] {
+        let is_known = !unused.is_empty() && unused == self.load_error && !is_forced;
+        self.load_error = unused;
+        match &self.load_error[..] {
             "" => CertificateChange::Used,
             _ if is_known => CertificateChange::Nothing,
             _ => CertificateChange::Unusable,
         }
     }
 
-    fn report(&self) -> CertificateReport {
+    fn certificate_report(&self) -> CertificateReport {
         let keys = self.keys.get();
         let file = &self.keys.files().cert;
         CertificateReport {
             expires_s: u64::try_from(keys.expires).unwrap_or(0),
             file: absolute(file).unwrap_or_else(|_| file.clone()).to_string_lossy().into_owned(),
             revoked: keys.is_revoked,
-            unused: self.unused.clone(),
+            unused: self.load_error.clone(),
             name: keys.identity.name.clone(),
             serial: keys.serial.clone(),
             limited_by: keys.limited_by.clone().unwrap_or_default(),
@@ -144,11 +153,12 @@ impl CertificateWatch {
     }
 
     /// Whether to warn now: true once a day while the certificate is about to expire.
-    fn must_warn(&mut self, now: Instant) -> bool {
-        let is_due = self.warned.is_none_or(|last| now.duration_since(last) >= DAY);
+    fn take_due_expiry_warning(&mut self, now: Instant) -> bool {
+        let is_due =
+            self.last_expiry_warning_time.is_none_or(|last| now.duration_since(last) >= DAY);
         let warns = is_due && expires_soon(&self.keys);
         if warns {
-            self.warned = Some(now);
+            self.last_expiry_warning_time = Some(now);
         }
         warns
     }
@@ -174,7 +184,7 @@ mod tests {
     use crate::security::{Authority, Role};
 
     fn looks(watch: &mut CertificateWatch) -> [CertificateChange; 3] {
-        std::array::from_fn(|_| watch.look(false))
+        std::array::from_fn(|_| watch.reload_if_changed(false))
     }
 
     fn node(dir: &Path, days: u32) -> PemFilePaths {
@@ -211,21 +221,34 @@ mod tests {
             looks(&mut watch),
             [CertificateChange::Nothing, CertificateChange::Unusable, CertificateChange::Nothing]
         );
-        assert!(watch.report().unused.contains("this key does not belong to the certificate"));
-        assert_eq!(watch.look(true), CertificateChange::Unusable, "who asks is told again");
+        assert!(
+            watch
+                .certificate_report()
+                .unused
+                .contains("this key does not belong to the certificate")
+        );
+        assert_eq!(
+            watch.reload_if_changed(true),
+            CertificateChange::Unusable,
+            "who asks is told again"
+        );
         fs::copy(other.directory.join("cert.pem"), &files.cert).unwrap();
         assert_eq!(
-            watch.look(true),
+            watch.reload_if_changed(true),
             CertificateChange::Unusable,
             "the certificate of another node"
         );
-        assert!(watch.report().unused.contains("but this process is node n1"), "{}", watch.unused);
+        assert!(
+            watch.certificate_report().unused.contains("but this process is node n1"),
+            "{}",
+            watch.load_error
+        );
         assert_eq!(keys.get().days_left(), 200, "the former certificate is still in use");
 
         fs::write(&files.key, key).unwrap();
         node(&dir, 300);
-        assert_eq!(watch.look(true), CertificateChange::Used);
-        assert_eq!((keys.get().days_left(), watch.report().unused.as_str()), (300, ""));
+        assert_eq!(watch.reload_if_changed(true), CertificateChange::Used);
+        assert_eq!((keys.get().days_left(), watch.certificate_report().unused.as_str()), (300, ""));
     }
 
     #[test]
@@ -235,13 +258,13 @@ mod tests {
         Authority::create(&dir, "shop").unwrap();
         let (_, mut watch) = CertificateWatch::open(&node(&dir, 31)).unwrap();
         let start = Instant::now();
-        assert!(!watch.must_warn(start));
+        assert!(!watch.take_due_expiry_warning(start));
         node(&dir, 20);
-        assert_eq!(watch.look(true), CertificateChange::Used);
+        assert_eq!(watch.reload_if_changed(true), CertificateChange::Used);
         let warned = [0, 1, 23, 24, 25, 47, 48]
-            .map(|hour| watch.must_warn(start + Duration::from_secs(hour * 3600)));
+            .map(|hour| watch.take_due_expiry_warning(start + Duration::from_secs(hour * 3600)));
         assert_eq!(warned, [true, false, false, true, false, false, true]);
         let (_, mut watch) = CertificateWatch::open(&node(&dir, 20)).unwrap();
-        assert!(!watch.must_warn(start), "the start of the node has warned");
+        assert!(!watch.take_due_expiry_warning(start), "the start of the node has warned");
     }
 }

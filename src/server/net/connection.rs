@@ -14,7 +14,7 @@ use crate::security::{MaybeTlsStream, TlsRecordCodec};
 pub struct Connection {
     stream: TcpStream,
     /// Encrypts what is sent; None for a connection without TLS.
-    sealer: Option<Mutex<TlsRecordCodec>>,
+    tls_encryptor: Option<Mutex<TlsRecordCodec>>,
 }
 
 /// What a connection has not accepted at once.
@@ -30,38 +30,38 @@ pub enum UnsentBytes {
 impl Connection {
     pub fn new(socket: MaybeTlsStream) -> Connection {
         let (stream, sealer) = socket.into_writer();
-        Connection { stream, sealer: sealer.map(Mutex::new) }
+        Connection { stream, tls_encryptor: sealer.map(Mutex::new) }
     }
 
     /// Writes without waiting. The link's task will notice an error.
     pub fn try_send(&self, frames: Bytes) -> UnsentBytes {
-        let Some(sealer) = &self.sealer else {
+        let Some(sealer) = &self.tls_encryptor else {
             return match self.stream.try_write(&frames).unwrap_or(0) {
                 0 => UnsentBytes::All(frames),
-                written => rest(frames, written),
+                written => unsent_remainder(frames, written),
             };
         };
-        match seal(sealer, &frames) {
+        match encrypt(sealer, &frames) {
             Ok(sealed) => {
                 let written = self.stream.try_write(&sealed).unwrap_or(0);
-                rest(sealed, written)
+                unsent_remainder(sealed, written)
             }
             Err(_) => {
-                self.close();
+                self.shut_down_sending();
                 UnsentBytes::Nothing
             }
         }
     }
 
     pub async fn send(&self, frames: &[u8]) -> io::Result<()> {
-        match &self.sealer {
-            None => self.send_rest(frames).await,
-            Some(sealer) => self.send_rest(&seal(sealer, frames)?).await,
+        match &self.tls_encryptor {
+            None => self.send_encrypted_remainder(frames).await,
+            Some(sealer) => self.send_encrypted_remainder(&encrypt(sealer, frames)?).await,
         }
     }
 
     /// Sends an `UnsentBytes::Rest` of this connection.
-    pub async fn send_rest(&self, mut bytes: &[u8]) -> io::Result<()> {
+    pub async fn send_encrypted_remainder(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.stream.try_write(bytes) {
                 Ok(written) => bytes = &bytes[written..],
@@ -74,13 +74,13 @@ impl Connection {
         Ok(())
     }
 
-    pub fn close(&self) {
+    pub fn shut_down_sending(&self) {
         // Only closing is left to do, and its result does not matter.
         let _ = rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Write);
     }
 
     /// Waits until the connection ends, and returns why. The other side must send nothing after its hello.
-    pub async fn read_nothing(&self) -> String {
+    pub async fn wait_until_closed(&self) -> String {
         loop {
             if let Err(error) = self.stream.readable().await {
                 return error.to_string();
@@ -98,12 +98,12 @@ impl Connection {
     }
 }
 
-fn rest(mut bytes: Bytes, written: usize) -> UnsentBytes {
+fn unsent_remainder(mut bytes: Bytes, written: usize) -> UnsentBytes {
     bytes.advance(written);
     if bytes.is_empty() { UnsentBytes::Nothing } else { UnsentBytes::Rest(bytes) }
 }
 
-fn seal(sealer: &Mutex<TlsRecordCodec>, plain: &[u8]) -> io::Result<Bytes> {
+fn encrypt(sealer: &Mutex<TlsRecordCodec>, plain: &[u8]) -> io::Result<Bytes> {
     let mut sealed = BytesMut::with_capacity(plain.len() + plain.len() / 64 + 64);
     let mut sealer = sealer.lock().expect("a thread panicked while it encrypted");
     sealer.seal(plain, &mut sealed)?;

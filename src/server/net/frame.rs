@@ -16,12 +16,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 pub const HELLO_BYTES_MAX: u32 = 4 << 10;
 /// Greatest length of a frame that may carry a client's commit, which is one message. Half of it is for the records,
 /// the rest for their framing and the list of objects that the client may have read.
-const LIVE_BYTES_MAX: u32 = 2 * TRANSACTION_BYTES_MOST as u32;
-const BYTES_MAX: u32 = 16 << 20;
+const COMMIT_FRAME_BYTES_MAX: u32 = 2 * TRANSACTION_BYTES_MOST as u32;
+const CONTROL_BULK_FRAME_BYTES_MAX: u32 = 16 << 20;
 
 /// How much buffer space is allocated in advance, at least and at most.
-const READ_BYTES_MIN: usize = 64 << 10;
-const READ_BYTES_MAX: usize = 1 << 20;
+const READ_RESERVE_BYTES_MIN: usize = 64 << 10;
+const READ_RESERVE_BYTES_MAX: usize = 1 << 20;
 
 /// What is wrong with the bytes of a connection. The connection is unusable afterwards.
 #[derive(Debug, thiserror::Error)]
@@ -39,8 +39,8 @@ pub enum FrameError {
 pub fn bytes_max(lane: Lane) -> u32 {
     match lane {
         // A registration contains the oids that all sessions of a node hold.
-        Lane::Live | Lane::Requests => LIVE_BYTES_MAX,
-        Lane::Control | Lane::Bulk => BYTES_MAX,
+        Lane::Live | Lane::Requests => COMMIT_FRAME_BYTES_MAX,
+        Lane::Control | Lane::Bulk => CONTROL_BULK_FRAME_BYTES_MAX,
     }
 }
 
@@ -70,13 +70,13 @@ pub fn decode<M: Message + Default>(what: &'static str, frame: Bytes) -> Result<
 
 /// Extracts frames from a stream of bytes.
 pub struct FrameReader<R> {
-    from: R,
+    source: R,
     buf: BytesMut,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub fn new(from: R) -> Self {
-        FrameReader { from, buf: BytesMut::new() }
+    pub fn new(source: R) -> Self {
+        FrameReader { source, buf: BytesMut::new() }
     }
 
     /// The next frame without its length; `None` if the stream ends between two frames. The future can be dropped and
@@ -87,20 +87,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 FrameParseOutcome::Frame(frame) => return Ok(Some(frame)),
                 FrameParseOutcome::Missing(missing) => missing,
             };
-            self.buf.reserve(missing.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
-            if self.from.read_buf(&mut self.buf).await? == 0 {
-                return ended(&self.buf).map(|()| None);
+            self.buf.reserve(missing.clamp(READ_RESERVE_BYTES_MIN, READ_RESERVE_BYTES_MAX));
+            if self.source.read_buf(&mut self.buf).await? == 0 {
+                return check_no_partial_frame(&self.buf).map(|()| None);
             }
         }
     }
 
     pub fn stream(&mut self) -> &mut R {
-        &mut self.from
+        &mut self.source
     }
 
     /// The stream, and the bytes that were read after the last frame.
     pub fn into_parts(self) -> (R, BytesMut) {
-        (self.from, self.buf)
+        (self.source, self.buf)
     }
 }
 
@@ -128,7 +128,7 @@ pub fn take(buf: &mut BytesMut, max: u32) -> Result<FrameParseOutcome, FrameErro
 }
 
 /// Checks what is left at the end of the stream. A partial frame is an error.
-pub fn ended(rest: &[u8]) -> Result<(), FrameError> {
+pub fn check_no_partial_frame(rest: &[u8]) -> Result<(), FrameError> {
     match rest.len() {
         0 => Ok(()),
         got => Err(FrameError::Truncated { got }),

@@ -13,30 +13,30 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::runtime::threads::stand_back;
+use crate::runtime::threads::lower_thread_priority;
 use crate::security::{HandshakeError, MaybeTlsStream, TransportSecurity};
 use crate::system::lock;
 
 /// Handshakes per second that run at normal priority: enough for all lanes of all members, twice.
-const ORDINARY_PER_S: u32 = 64;
+const NORMAL_PRIORITY_PER_S_MAX: u32 = 64;
 /// Handshakes that may wait for the thread. Far fewer than `strangers::SLOTS_PER_PORT`, so that they do not lose their
 /// places meanwhile.
-const WAITING_MAX: usize = 16;
+const LOW_PRIORITY_QUEUE_MAX: usize = 16;
 /// Nice value: the thread gets a tenth of the processor time of one with normal priority.
-const NICE: i32 = 10;
+const HANDSHAKE_THREAD_NICE: i32 = 10;
 
 /// Decides whether a TLS handshake of one port runs at normal priority, or on the thread of low priority.
 pub struct TlsHandshakeScheduler {
     /// When the present second began, and the number of handshakes since then, over all connections.
-    second: Mutex<(Instant, u32)>,
-    waiting: Arc<Semaphore>,
+    count_in_current_second: Mutex<(Instant, u32)>,
+    low_priority_queue_slots: Arc<Semaphore>,
 }
 
 impl Default for TlsHandshakeScheduler {
     fn default() -> TlsHandshakeScheduler {
         TlsHandshakeScheduler {
-            second: Mutex::new((Instant::now(), 0)),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            count_in_current_second: Mutex::new((Instant::now(), 0)),
+            low_priority_queue_slots: Arc::new(Semaphore::new(LOW_PRIORITY_QUEUE_MAX)),
         }
     }
 }
@@ -61,9 +61,9 @@ impl TlsHandshakeScheduler {
         now: Instant,
         work: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        if self.count(now) > ORDINARY_PER_S
-            && let Some(runtime) = low_priority()
-            && let Ok(waiting) = self.waiting.clone().try_acquire_owned()
+        if self.count_handshake(now) > NORMAL_PRIORITY_PER_S_MAX
+            && let Some(runtime) = low_priority_runtime()
+            && let Ok(waiting) = self.low_priority_queue_slots.clone().try_acquire_owned()
         {
             let mut task = JoinSet::new();
             let work = async move {
@@ -76,8 +76,8 @@ impl TlsHandshakeScheduler {
         Ok(work.await)
     }
 
-    fn count(&self, now: Instant) -> u32 {
-        let mut second = lock(&self.second);
+    fn count_handshake(&self, now: Instant) -> u32 {
+        let mut second = lock(&self.count_in_current_second);
         if now.duration_since(second.0) >= Duration::from_secs(1) {
             *second = (now, 0);
         }
@@ -87,12 +87,12 @@ impl TlsHandshakeScheduler {
 }
 
 /// The low-priority runtime, started by the first storm. Sockets stay registered with the runtime that accepted them.
-fn low_priority() -> Option<&'static Runtime> {
+fn low_priority_runtime() -> Option<&'static Runtime> {
     static RUNTIME: OnceLock<Option<Runtime>> = OnceLock::new();
     let start = || {
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(1).thread_name("handshakes");
-        builder.on_thread_start(|| _ = stand_back(NICE));
+        builder.on_thread_start(|| _ = lower_thread_priority(HANDSHAKE_THREAD_NICE));
         builder.build().ok()
     };
     RUNTIME.get_or_init(start).as_ref()
@@ -109,13 +109,16 @@ mod tests {
             let work = async { std::thread::current().name() == Some("handshakes") };
             handshakes.run(now, work).await.unwrap()
         };
-        for _ in 0..ORDINARY_PER_S {
+        for _ in 0..NORMAL_PRIORITY_PER_S_MAX {
             assert!(!is_aside(now).await);
         }
         assert!(is_aside(now).await);
         let nice = handshakes.run(now, async { rustix::process::getpriority_process(None) });
-        assert!(nice.await.unwrap().unwrap() >= NICE);
-        let backlog = handshakes.waiting.try_acquire_many(WAITING_MAX as u32).unwrap();
+        assert!(nice.await.unwrap().unwrap() >= HANDSHAKE_THREAD_NICE);
+        let backlog = handshakes
+            .low_priority_queue_slots
+            .try_acquire_many(LOW_PRIORITY_QUEUE_MAX as u32)
+            .unwrap();
         assert!(!is_aside(now).await);
         drop(backlog);
         assert!(!is_aside(Instant::now() + Duration::from_secs(1)).await);

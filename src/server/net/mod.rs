@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use crate::security::SecurityError;
 
-pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed `accept`, which is most likely caused by a lack of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 

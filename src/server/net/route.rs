@@ -18,15 +18,15 @@ use tokio::time::{sleep, timeout};
 use super::sockets::tune;
 use crate::system::lock;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// Time before the second attempt of `PeerConnector::race_with_refusal_probe`.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
+const REFUSAL_PROBE_DELAY: Duration = Duration::from_millis(2);
 /// Longer than a resolver needs if its first servers do not answer (resolv.conf: 5 s for each, twice).
-const LOOK_UP_WITHIN: Duration = Duration::from_secs(30);
+const DNS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for resolving a name if a working address is already known.
-const LOOK_UP_BESIDE: Duration = Duration::from_millis(200);
-const MUTE_MAX: usize = 8;
+const DNS_TIMEOUT_WITH_FALLBACK: Duration = Duration::from_millis(200);
+const SILENT_ADDRESSES_MAX: usize = 8;
 
 /// Why an attempt to connect to a peer has failed.
 #[derive(Debug, PartialEq)]
@@ -47,7 +47,7 @@ pub enum ConnectFailure {
 }
 
 impl ConnectFailure {
-    fn and(self, other: ConnectFailure) -> ConnectFailure {
+    fn combined_with(self, other: ConnectFailure) -> ConnectFailure {
         match (self, other) {
             (ConnectFailure::Refused, other) => other,
             (failure, ConnectFailure::Refused) => failure,
@@ -83,10 +83,10 @@ pub struct PeerConnector {
 #[derive(Default)]
 struct PeerConnectorState {
     /// A name look-up in progress. It may take longer than one attempt to connect waits for it.
-    look_up: Option<LookUp>,
-    good: Option<SocketAddr>,
+    pending_dns_lookup: Option<LookUp>,
+    last_working_address: Option<SocketAddr>,
     /// Addresses that accepted a connection but sent no hello. They are tried last, the newest at the very end.
-    mute: Vec<SocketAddr>,
+    silent_addresses: Vec<SocketAddr>,
 }
 
 impl PeerConnector {
@@ -95,23 +95,24 @@ impl PeerConnector {
     }
 
     pub async fn connect(&self) -> Result<TcpStream, ConnectFailure> {
-        let mut addresses = self.addresses().await?;
-        addresses
-            .sort_by_key(|address| lock(&self.state).mute.iter().position(|mute| mute == address));
-        let (stream, address) = first_of(addresses).await?;
-        lock(&self.state).good = Some(address);
+        let mut addresses = self.resolve_addresses().await?;
+        addresses.sort_by_key(|address| {
+            lock(&self.state).silent_addresses.iter().position(|mute| mute == address)
+        });
+        let (stream, address) = connect_to_first_answering(addresses).await?;
+        lock(&self.state).last_working_address = Some(address);
         Ok(stream)
     }
 
     /// Runs an attempt to connect to a peer whose connection was just lost. If it takes long, a second attempt checks
     /// whether the port refuses. The first one's packet may have been dropped, and TCP resends it only after a second.
     /// Or it may use the same ports as an earlier connection in TIME_WAIT, which delays the refusal by 10 ms.
-    pub async fn unless_refused<T>(
+    pub async fn race_with_refusal_probe<T>(
         &self,
         attempt: impl Future<Output = Result<T, ConnectFailure>>,
     ) -> Result<T, ConnectFailure> {
         let again = async {
-            sleep(ASK_AGAIN_AFTER).await;
+            sleep(REFUSAL_PROBE_DELAY).await;
             self.connect().await
         };
         tokio::select! {
@@ -121,38 +122,38 @@ impl PeerConnector {
     }
 
     /// Records that the last connection got no hello, so that its address is tried last from now on.
-    pub fn is_mute(&self) {
+    pub fn mark_last_address_silent(&self) {
         let mut state = lock(&self.state);
-        let Some(address) = state.good.take() else { return };
-        state.mute.retain(|mute| *mute != address);
-        state.mute.push(address);
-        if state.mute.len() > MUTE_MAX {
-            state.mute.remove(0);
+        let Some(address) = state.last_working_address.take() else { return };
+        state.silent_addresses.retain(|mute| *mute != address);
+        state.silent_addresses.push(address);
+        if state.silent_addresses.len() > SILENT_ADDRESSES_MAX {
+            state.silent_addresses.remove(0);
         }
     }
 
     /// Records that the peer answered on the last connection, and forgets the addresses that sent no hello.
-    pub fn is_right(&self) {
-        lock(&self.state).mute.clear();
+    pub fn clear_silent_addresses(&self) {
+        lock(&self.state).silent_addresses.clear();
     }
 
-    async fn addresses(&self) -> Result<Vec<SocketAddr>, ConnectFailure> {
+    async fn resolve_addresses(&self) -> Result<Vec<SocketAddr>, ConnectFailure> {
         if let Ok(address) = self.address.parse() {
             return Ok(vec![address]);
         }
         let (look_up, good) = {
             let mut state = lock(&self.state);
-            (state.look_up.take(), state.good)
+            (state.pending_dns_lookup.take(), state.last_working_address)
         };
         let mut look_up = look_up.unwrap_or_else(|| {
             let name = self.address.clone();
             tokio::spawn(async move { Ok(lookup_host(name).await?.collect()) })
         });
-        let patience = if good.is_some() { LOOK_UP_BESIDE } else { LOOK_UP_WITHIN };
+        let patience = if good.is_some() { DNS_TIMEOUT_WITH_FALLBACK } else { DNS_TIMEOUT };
         let found = match timeout(patience, &mut look_up).await {
             Ok(found) => found.expect("a look-up does not panic"),
             Err(_) => {
-                lock(&self.state).look_up = Some(look_up);
+                lock(&self.state).pending_dns_lookup = Some(look_up);
                 Err(io::Error::other(format!("no name server has answered within {patience:?}")))
             }
         };
@@ -167,7 +168,9 @@ impl PeerConnector {
     }
 }
 
-async fn first_of(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), ConnectFailure> {
+async fn connect_to_first_answering(
+    addresses: Vec<SocketAddr>,
+) -> Result<(TcpStream, SocketAddr), ConnectFailure> {
     let mut attempts = JoinSet::new();
     let mut failure = ConnectFailure::Refused;
     let mut next = addresses.into_iter();
@@ -178,17 +181,17 @@ async fn first_of(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr),
         tokio::select! {
             ended = attempts.join_next() => match ended {
                 Some(Ok(Ok(connected))) => return Ok(connected),
-                Some(Ok(Err(other))) => failure = failure.and(other),
+                Some(Ok(Err(other))) => failure = failure.combined_with(other),
                 Some(Err(error)) => panic!("an attempt to connect: {error}"),
                 None => return Err(failure),
             },
-            () = sleep(NEXT_AFTER), if next.len() > 0 => {}
+            () = sleep(NEXT_ADDRESS_DELAY), if next.len() > 0 => {}
         }
     }
 }
 
 async fn attempt(address: SocketAddr) -> Result<(TcpStream, SocketAddr), ConnectFailure> {
-    let connected = timeout(CONNECT_WITHIN, TcpStream::connect(address)).await;
+    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let stream = connected
         .map_err(|_| ConnectFailure::Other(format!("{address} does not answer")))?
         .map_err(ConnectFailure::from)?;
@@ -228,22 +231,26 @@ mod tests {
         let there = TcpListener::bind("127.0.0.1:0").unwrap();
         let good = there.local_addr().unwrap();
         let began = Instant::now();
-        let (_, address) = first_of(vec![closed(), silent, good]).await.unwrap();
+        let (_, address) = connect_to_first_answering(vec![closed(), silent, good]).await.unwrap();
         assert_eq!(address, good);
-        assert!(began.elapsed() >= NEXT_AFTER);
-        let failure = first_of(vec![silent, closed()]).await.unwrap_err();
+        assert!(began.elapsed() >= NEXT_ADDRESS_DELAY);
+        let failure = connect_to_first_answering(vec![silent, closed()]).await.unwrap_err();
         assert_eq!(failure, ConnectFailure::Other(format!("{silent} does not answer")));
-        assert_eq!(first_of(vec![closed(), closed()]).await.unwrap_err(), ConnectFailure::Refused);
+        assert_eq!(
+            connect_to_first_answering(vec![closed(), closed()]).await.unwrap_err(),
+            ConnectFailure::Refused
+        );
     }
 
     #[tokio::test]
     async fn the_next_address_is_tried_before_the_previous_one_is_given_up() {
         let (_listener, _held, silent) = silent();
         let there = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut connecting = Box::pin(first_of(vec![silent, there.local_addr().unwrap()]));
+        let mut connecting =
+            Box::pin(connect_to_first_answering(vec![silent, there.local_addr().unwrap()]));
         let mut context = Context::from_waker(Waker::noop());
         assert!(connecting.as_mut().poll(&mut context).is_pending());
-        sleep(NEXT_AFTER).await;
+        sleep(NEXT_ADDRESS_DELAY).await;
         // This is the last poll, so no attempt can begin later.
         assert!(connecting.as_mut().poll(&mut context).is_pending());
         let accepted = timeout(Duration::from_secs(30), there.accept()).await;
@@ -254,14 +261,14 @@ mod tests {
     async fn a_closed_port_is_noticed_although_the_first_attempt_gets_no_answer() {
         let unanswered = std::future::pending::<Result<(), ConnectFailure>>();
         let route = PeerConnector::new(&closed().to_string());
-        assert_eq!(route.unless_refused(unanswered).await, Err(ConnectFailure::Refused));
+        assert_eq!(route.race_with_refusal_probe(unanswered).await, Err(ConnectFailure::Refused));
         let there = TcpListener::bind("127.0.0.1:0").unwrap();
         let slow = async {
-            sleep(10 * ASK_AGAIN_AFTER).await;
+            sleep(10 * REFUSAL_PROBE_DELAY).await;
             Ok(())
         };
         let route = PeerConnector::new(&there.local_addr().unwrap().to_string());
-        assert_eq!(route.unless_refused(slow).await, Ok(()));
+        assert_eq!(route.race_with_refusal_probe(slow).await, Ok(()));
     }
 
     #[tokio::test]
@@ -270,12 +277,15 @@ mod tests {
         let good = there.local_addr().unwrap();
         let route = PeerConnector::new(&format!("localhost:{}", good.port()));
         route.connect().await.unwrap();
-        assert_eq!(lock(&route.state).good, Some(good));
+        assert_eq!(lock(&route.state).last_working_address, Some(good));
         // Simulates a name server that no longer answers.
-        lock(&route.state).look_up = Some(tokio::spawn(std::future::pending()));
+        lock(&route.state).pending_dns_lookup = Some(tokio::spawn(std::future::pending()));
         let began = Instant::now();
         route.connect().await.unwrap();
-        assert!(began.elapsed() >= LOOK_UP_BESIDE && lock(&route.state).look_up.is_some());
+        assert!(
+            began.elapsed() >= DNS_TIMEOUT_WITH_FALLBACK
+                && lock(&route.state).pending_dns_lookup.is_some()
+        );
         let unknown = PeerConnector::new("no.such.name.invalid:1");
         let Err(ConnectFailure::Other(why)) = unknown.connect().await else {
             panic!("it has no address")

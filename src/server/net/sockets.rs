@@ -9,22 +9,22 @@ use tokio::sync::watch;
 
 /// The kernel closes a connection whose other side acknowledges nothing for this long. After a network failure is
 /// repaired, a new connection is faster than the increasingly rare retransmissions.
-const UNANSWERED: Duration = Duration::from_secs(5);
+const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kernel probes an idle client's connection after this long. NAT gateways and load balancers forget a connection
 /// after a few silent minutes.
-const CLIENT_IDLE: Duration = Duration::from_secs(60);
+const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(60);
 /// A client whose host answers none of this many probes, one every `CLIENT_KEEPALIVE_INTERVAL`, is disconnected.
-const CLIENT_PROBES: u32 = 120;
+const CLIENT_KEEPALIVE_PROBES: u32 = 120;
 
 /// Options for a client's connection: data is sent without delay. An idle client is never disconnected, as with a stock
 /// server, and its connection survives a network failure of up to two hours.
 pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, CLIENT_IDLE)?;
-    sockopt::set_tcp_keepintvl(stream, CLIENT_IDLE)?;
-    sockopt::set_tcp_keepcnt(stream, CLIENT_PROBES)?;
+    sockopt::set_tcp_keepidle(stream, CLIENT_KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, CLIENT_KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, CLIENT_KEEPALIVE_PROBES)?;
     Ok(())
 }
 
@@ -32,9 +32,9 @@ pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
 pub fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, UNANSWERED)?;
+    sockopt::set_tcp_keepidle(stream, UNACKNOWLEDGED_TIMEOUT)?;
     sockopt::set_tcp_keepintvl(stream, Duration::from_secs(1))?;
-    sockopt::set_tcp_user_timeout(stream, UNANSWERED.as_millis() as u32)?;
+    sockopt::set_tcp_user_timeout(stream, UNACKNOWLEDGED_TIMEOUT.as_millis() as u32)?;
     Ok(())
 }
 
@@ -50,15 +50,25 @@ impl ShutdownSender {
         (ShutdownSender(sender), ShutdownReceiver(receiver))
     }
 
-    pub fn give(&self) {
+    pub fn request_shutdown(&self) {
         self.0.send_replace(true);
+    }
+
+    #[doc(hidden)]
+    pub fn give(&self) {
+        self.request_shutdown()
     }
 }
 
 impl ShutdownReceiver {
-    pub async fn seen(&self) {
+    pub async fn wait_for_shutdown(&self) {
         // An error means that the sender was dropped, which counts as the signal.
         let _ = self.0.clone().wait_for(|stop| *stop).await;
+    }
+
+    #[doc(hidden)]
+    pub async fn seen(&self) {
+        self.wait_for_shutdown().await
     }
 }
 

@@ -12,15 +12,15 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::admission::{IpAllowlistFilter, PortKind};
-use super::certificate::POLL_EVERY;
+use super::certificate::CERT_FILES_POLL_INTERVAL;
 use super::strangers::Place;
-use crate::net::{HELLO_WITHIN, ServeError};
+use crate::net::{HELLO_TIMEOUT, ServeError};
 use crate::security::{
     AcceptedCallerKind, DAY, HandshakeError, Identity, MaybeTlsStream, PortFiles, PortTls,
 };
 
 /// Reads the files, and watches them as long as the present runtime exists.
-pub fn open(
+pub fn load_and_watch_tls_files(
     files: Option<&PortFiles>,
     callers: AcceptedCallerKind,
     cluster: &str,
@@ -31,7 +31,7 @@ pub fn open(
     let hangup = signal(SignalKind::hangup())
         .map_err(|source| ServeError::Start { what: "to listen for signals", source })?;
     let log = log.new(o!("file" => files.cert.display().to_string()));
-    tokio::spawn(watch(tls.clone(), hangup, log));
+    tokio::spawn(reload_tls_files_on_change(tls.clone(), hangup, log));
     Ok(Some(tls))
 }
 
@@ -44,27 +44,27 @@ pub async fn handshake(
     from: &str,
 ) -> Option<(MaybeTlsStream, Option<Identity>)> {
     let why = tokio::select! {
-        done = timeout(HELLO_WITHIN, tls.accept(stream)) => match done {
+        done = timeout(HELLO_TIMEOUT, tls.accept(stream)) => match done {
             Ok(Ok(accepted)) => return Some(accepted),
             // Not logged: load balancers connect only to check whether the port is open.
             Ok(Err(HandshakeError::Io(_))) => return None,
             Ok(Err(why)) => why.to_string(),
-            Err(_) => format!("no TLS handshake within {} s", HELLO_WITHIN.as_secs()),
+            Err(_) => format!("no TLS handshake within {} s", HELLO_TIMEOUT.as_secs()),
         },
         _ = place => "too many TLS handshakes are in progress, and newer connections have displaced this \
             connection".to_owned(),
     };
-    admission.deny(port, from, &why);
+    admission.record_tls_denial(port, from, &why);
     None
 }
 
-async fn watch(tls: Arc<PortTls>, mut hangup: Signal, log: Logger) {
+async fn reload_tls_files_on_change(tls: Arc<PortTls>, mut hangup: Signal, log: Logger) {
     let mut read = tls.stamp();
     let mut seen = tls.stamp();
     // The configuration check has already warned about expiry at the start, so the next warning can wait a day.
     let mut warned = Instant::now();
     loop {
-        let is_forced = timeout(POLL_EVERY, hangup.recv()).await.is_ok();
+        let is_forced = timeout(CERT_FILES_POLL_INTERVAL, hangup.recv()).await.is_ok();
         // The files are read on a blocking thread, since a network file system may hang.
         let looking = tls.clone();
         let reading = tls.clone();

@@ -40,7 +40,7 @@ pub struct SocketFile(pub(crate) PathBuf);
 impl Drop for SocketFile {
     fn drop(&mut self) {
         // Another process may already use the name. If the file stays, the next process removes it.
-        let _ = remove_stale(&self.0);
+        let _ = remove_stale_socket_file(&self.0);
     }
 }
 
@@ -49,9 +49,9 @@ pub fn listen(
     path: &Path,
     permissions: &UnixSocketPermissions,
 ) -> Result<(UnixListener, SocketFile), UnixError> {
-    let owner = permissions.owner.as_deref().map(user).transpose()?;
-    let group = permissions.group.as_deref().map(group).transpose()?;
-    remove_stale(path)?;
+    let owner = permissions.owner.as_deref().map(resolve_uid).transpose()?;
+    let group = permissions.group.as_deref().map(resolve_gid).transpose()?;
+    remove_stale_socket_file(path)?;
     // No process may connect before owner and permissions are set.
     let usual = umask(Mode::from_raw_mode(0o777));
     let bound = UnixListener::bind(path);
@@ -59,12 +59,12 @@ pub fn listen(
     let listener = bound.map_err(|source| match source.kind() {
         ErrorKind::AddrInUse => UnixError::InUse,
         ErrorKind::NotFound => UnixError::NoDirectory,
-        _ => failed("create it", "a user that may write to its directory", source),
+        _ => to_unix_error("create it", "a user that may write to its directory", source),
     })?;
     let file = SocketFile(path.to_path_buf());
     if owner.is_some() || group.is_some() {
         chown(path, owner, group).map_err(|source| {
-            failed(
+            to_unix_error(
                 "give it to listen.unix.owner and group",
                 "root, or remove these settings. Under systemd, see \"Unix sockets\" in guides/debian.md",
                 source,
@@ -73,21 +73,23 @@ pub fn listen(
     }
     let mode = 0o777 & !permissions.umask.unwrap_or(usual.as_raw_mode());
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
-        .map_err(|source| failed("set its permissions", "root", source))?;
+        .map_err(|source| to_unix_error("set its permissions", "root", source))?;
     Ok((listener, file))
 }
 
-fn failed(verb: &'static str, remedy: &'static str, source: io::Error) -> UnixError {
+fn to_unix_error(verb: &'static str, remedy: &'static str, source: io::Error) -> UnixError {
     match source.kind() {
         ErrorKind::PermissionDenied => UnixError::Denied { verb, remedy, source },
         _ => UnixError::Io { verb, source },
     }
 }
 
-fn remove_stale(path: &Path) -> Result<(), UnixError> {
+fn remove_stale_socket_file(path: &Path) -> Result<(), UnixError> {
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(source) => return Err(failed("examine it", "a user with that permission", source)),
+        Err(source) => {
+            return Err(to_unix_error("examine it", "a user with that permission", source));
+        }
         Ok(there) if !there.file_type().is_socket() => return Err(UnixError::NotASocket),
         Ok(_) => {}
     }
@@ -95,21 +97,25 @@ fn remove_stale(path: &Path) -> Result<(), UnixError> {
         Ok(_) => return Err(UnixError::InUse),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
         Err(source) => {
-            return Err(failed("check whether a process listens on it", "its owner", source));
+            return Err(to_unix_error(
+                "check whether a process listens on it",
+                "its owner",
+                source,
+            ));
         }
     }
     std::fs::remove_file(path)
-        .map_err(|source| failed("remove the socket of a dead process", "its owner", source))
+        .map_err(|source| to_unix_error("remove the socket of a dead process", "its owner", source))
 }
 
-fn user(name: &str) -> Result<u32, UnixError> {
+fn resolve_uid(name: &str) -> Result<u32, UnixError> {
     // Unknown if the name does not exist, or if the user database cannot be read.
     let found = name.parse().ok().or_else(|| Some(User::from_name(name).ok()??.uid.as_raw()));
     let name = name.to_owned();
     found.ok_or(UnixError::Unknown { key: "owner", what: "user", name, file: "/etc/passwd" })
 }
 
-fn group(name: &str) -> Result<u32, UnixError> {
+fn resolve_gid(name: &str) -> Result<u32, UnixError> {
     let found = name.parse().ok().or_else(|| Some(Group::from_name(name).ok()??.gid.as_raw()));
     let name = name.to_owned();
     found.ok_or(UnixError::Unknown { key: "group", what: "group", name, file: "/etc/group" })

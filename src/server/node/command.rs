@@ -30,11 +30,11 @@ use super::clients::limits::{self, LimitHitCounters};
 use super::datadir::identity::{self, IdentityError};
 use super::datadir::prepare::{PrepareError, PreparedDataDirectory};
 use super::datadir::salvage::SalvageHandler;
-use super::disk_space::{MaybeDiskFullError, when_there_is_space};
+use super::disk_space::{MaybeDiskFullError, retry_while_disk_full};
 use super::peers::hello::OwnIdentity;
 use super::peers::join;
 use super::server::{
-    CoreInputChannel, NodeExitOutcome, NodeResources, Pages, mind_signals, runtime, serve,
+    CoreInputChannel, NodeExitOutcome, NodeResources, Pages, handle_signals, runtime, serve,
     stop_on_signals, stop_with_stdin,
 };
 use super::starting::StartupServer;
@@ -48,7 +48,7 @@ use crate::net::admission::IpAllowlistFilter;
 use crate::net::certificate::CertificateWatch;
 use crate::net::sockets::{ShutdownReceiver, ShutdownSender};
 use crate::net::{ServeError, activation, bind, no_thread};
-use crate::node::recording::{RecordedCore, end_on_panic};
+use crate::node::recording::{RecordedCore, install_abort_on_panic_hook};
 use crate::runtime::first_process::Pid1StartupSignals;
 use crate::runtime::last_signals::StopSignalsBeforeExec;
 use crate::runtime::reactor::InputSender;
@@ -121,17 +121,17 @@ pub fn run(args: Args) -> ExitCode {
         Ok(all) => all,
         Err(error) => {
             errln!("packmaster: {error}");
-            systemd::cannot_start(&error);
+            systemd::report_start_failure(&error);
             return ExitCode::FAILURE;
         }
     };
     let log = logging.log.clone();
-    end_on_panic(log.clone());
+    install_abort_on_panic_hook(log.clone());
     // The logging is dropped last, since dropping it writes all queued records.
-    let process = process_info::process(&args.config, &args.overrides, &config.data);
+    let process = process_info::describe_this_process(&args.config, &args.overrides, &config.data);
     let has_log_file = config.log.file.is_some();
     let has_passed = !passed.is_empty();
-    let home = EnrolmentDirectory::of_node(&config);
+    let home = EnrolmentDirectory::from_node_config(&config);
     let is_removed = || {
         let Some(notice) = home.as_ref().and_then(EnrolmentDirectory::removal_notice) else {
             return false;
@@ -147,7 +147,7 @@ pub fn run(args: Args) -> ExitCode {
     match run_node(config, process, passed, &args, &logging) {
         Ok(exit) if exit.again => {
             drop(logging);
-            start_again(&program, has_passed)
+            re_exec_process(&program, has_passed)
         }
         Ok(exit) if !exit.failed => {
             if exit.reason == REMOVED
@@ -161,7 +161,7 @@ pub fn run(args: Args) -> ExitCode {
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
             error!(log, "cannot start"; "why" => %error);
-            systemd::cannot_start(&error);
+            systemd::report_start_failure(&error);
             // Neither a terminal nor systemd's journal shows the log file.
             if has_log_file {
                 errln!("packmaster: cannot start: {error}");
@@ -176,15 +176,15 @@ fn load_config_and_start_log(
 ) -> Result<(Vec<SystemdListener>, Logging, Config), NodeError> {
     let config = Config::load(&args.config, &args.overrides)?;
     let passed = activation::passed()?;
-    let has_console = EnrolmentDirectory::of_node(&config).is_some();
-    let logging = telemetry::log::start_for(&config.log, &config.me().name, has_console)?;
+    let has_console = EnrolmentDirectory::from_node_config(&config).is_some();
+    let logging = telemetry::log::start_with_console(&config.log, &config.me().name, has_console)?;
     Ok((passed, logging, config))
 }
 
 /// Replaces this process by a new one of `program`, with the same arguments and process id. Returns only if that is not
 /// possible; then whoever supervises the node must start it again. systemd has to do it if it has passed sockets, since
 /// it passes them only to processes that it starts.
-fn start_again(program: &Path, has_passed: bool) -> ExitCode {
+fn re_exec_process(program: &Path, has_passed: bool) -> ExitCode {
     if !has_passed {
         let error = process::Command::new(program).args(std::env::args_os().skip(1)).exec();
         errln!("packmaster: cannot start again by itself: {error}. Restart this node");
@@ -203,7 +203,7 @@ impl MaybeDiskFullError for NodeError {
     }
 }
 
-pub(super) fn guard(
+pub(super) fn load_transport_security(
     tls: &Tls,
 ) -> Result<(TransportSecurity, Option<CertificateWatch>), SecurityError> {
     let (files, also_plain) = match tls {
@@ -218,14 +218,14 @@ pub(super) fn guard(
 /// The state that survives when the node restarts within the same process.
 struct StateAcrossRestarts {
     runtime: Runtime,
-    hung_up: Arc<Notify>,
+    sighup_notifier: Arc<Notify>,
     /// Handed to the signal handlers when the first core is ready. Until then, a signal terminates the process.
-    stop: Option<Arc<ShutdownSender>>,
-    early_signals: Pid1StartupSignals,
-    last_signals: StopSignalsBeforeExec,
-    asked_to_stop: ShutdownReceiver,
+    stop_sender: Option<Arc<ShutdownSender>>,
+    startup_signals: Pid1StartupSignals,
+    signals_before_exec: StopSignalsBeforeExec,
+    stop_receiver: ShutdownReceiver,
     /// The directory and the verified file, which the next core need not read again.
-    kept: Option<(PreparedDataDirectory, Shelf)>,
+    reusable_directory_and_file: Option<(PreparedDataDirectory, Shelf)>,
 }
 
 fn run_node(
@@ -236,11 +236,11 @@ fn run_node(
     logging: &Logging,
 ) -> Result<NodeExitOutcome, NodeError> {
     let log = &logging.log;
-    let early_signals = Pid1StartupSignals::end_the_process();
+    let early_signals = Pid1StartupSignals::install_exit_handlers();
     let runtime = runtime()?;
-    let hung_up = Arc::new(Notify::new());
-    mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
-    let (stop, asked_to_stop) = ShutdownSender::pair();
+    let sighup_notifier = Arc::new(Notify::new());
+    handle_signals(&runtime, logging.reopen.clone(), sighup_notifier.clone(), log.clone())?;
+    let (stop, stop_receiver) = ShutdownSender::pair();
     let stop = Arc::new(stop);
     if args.exit_with_stdin {
         let early_signals = early_signals.clone();
@@ -248,12 +248,12 @@ fn run_node(
     }
     let mut lasting = StateAcrossRestarts {
         runtime,
-        hung_up,
-        stop: Some(stop),
-        early_signals,
-        last_signals: StopSignalsBeforeExec::default(),
-        asked_to_stop,
-        kept: None,
+        sighup_notifier,
+        stop_sender: Some(stop),
+        startup_signals: early_signals,
+        signals_before_exec: StopSignalsBeforeExec::default(),
+        stop_receiver,
+        reusable_directory_and_file: None,
     };
     ask_for_admission(&config, log).map_err(no_thread)?;
     // Sockets from systemd are closed when their core ends, so a node that has any cannot restart within this process.
@@ -261,10 +261,10 @@ fn run_node(
     loop {
         let passed = std::mem::take(&mut passed);
         let exit = run_core(config.clone(), &process, passed, &mut lasting, logging)?;
-        if !can_stay || lasting.kept.is_none() {
+        if !can_stay || lasting.reusable_directory_and_file.is_none() {
             // A task that hangs must not keep the process alive.
             lasting.runtime.shutdown_background();
-            if exit.again && lasting.last_signals.close() {
+            if exit.again && lasting.signals_before_exec.make_fatal_and_check_arrived() {
                 info!(log, "asked to stop, so this node does not start again");
                 return Ok(NodeExitOutcome { again: false, failed: false, ..exit });
             }
@@ -272,7 +272,7 @@ fn run_node(
         }
         info!(log, "starting again with the verified file");
         // A node created by `serve` or `join` (it has a `EnrolmentDirectory`) rewrites its configuration while it runs.
-        if EnrolmentDirectory::of_node(&config).is_some() {
+        if EnrolmentDirectory::from_node_config(&config).is_some() {
             config = Config::load(&args.config, &args.overrides)?;
         }
     }
@@ -288,20 +288,20 @@ impl StateAcrossRestarts {
     ) -> Result<JoinSet<()>, ServeError> {
         let mut tasks = JoinSet::new();
         if let Some(watch) = certificate {
-            let watching = watch.run(self.hung_up.clone(), to_core.clone(), log.clone());
+            let watching = watch.run(self.sighup_notifier.clone(), to_core.clone(), log.clone());
             tasks.spawn_on(watching, self.runtime.handle());
         }
-        let stop_request = self.asked_to_stop.clone();
+        let stop_request = self.stop_receiver.clone();
         let to_core = to_core.clone();
         let forward_stop = async move {
-            stop_request.seen().await;
+            stop_request.wait_for_shutdown().await;
             to_core.put(Input::Stop);
         };
         tasks.spawn_on(forward_stop, self.runtime.handle());
-        if let Some(stop) = self.stop.take() {
+        if let Some(stop) = self.stop_sender.take() {
             stop_on_signals(&self.runtime, stop, log.clone())?;
-            self.last_signals.watch();
-            self.early_signals.are_handled_now();
+            self.signals_before_exec.start_recording();
+            self.startup_signals.stop_exiting_on_signals();
         }
         Ok(tasks)
     }
@@ -318,8 +318,8 @@ fn run_core(
     let log = &logging.log;
     log_start_and_renew_certificate(&config, log)?;
     let host = check_host(&config, log)?;
-    let (guard, certificate) = guard(&config.tls)?;
-    let starting = StartupServer::begin(&config, &guard, log)?;
+    let (guard, certificate) = load_transport_security(&config.tls)?;
+    let starting = StartupServer::start(&config, &guard, log)?;
     let formation = lasting.runtime.block_on(resolve_membership(&mut config, &guard, log))?;
     let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
     limits::fit_to_open_files(&mut config.limits, &config.listeners, log);
@@ -328,16 +328,27 @@ fn run_core(
     let clock = Clock::start();
     let (telemetry, observer) =
         start_telemetry(&config, logging, &limits, &admission, &lasting.runtime)?;
-    let on_locked = || starting.on_locked();
-    let begin = || begin(&config, process, formation, lasting.kept.take(), &on_locked, clock, log);
-    let started = when_there_is_space(&config, log, begin)?;
-    let StartedNode { prepared, boot, core, raft_log } = with_stored_time(started, &config);
+    let on_locked = || starting.on_data_directory_locked();
+    let begin = || {
+        begin(
+            &config,
+            process,
+            formation,
+            lasting.reusable_directory_and_file.take(),
+            &on_locked,
+            clock,
+            log,
+        )
+    };
+    let started = retry_while_disk_full(&config, log, begin)?;
+    let StartedNode { data_directory: prepared, boot_id, core, raft_log } =
+        with_stored_time(started, &config);
     let mut recorded_core = RecordedCore::new(core, &config, process, log.clone());
-    let me = OwnIdentity::new(&config, boot, prepared.known.disk_uuid)?;
+    let me = OwnIdentity::new(&config, boot_id, prepared.known.disk_uuid)?;
     let inlet = CoreInputChannel::new()?;
     let to_core = &inlet.to_core;
     let salvage = SalvageHandler::new(prepared.disk.clone(), me.disk_uuid, to_core.clone());
-    let enrolment = EnrolmentService::of(&config, &guard, log)?;
+    let enrolment = EnrolmentService::new_if_enrolled(&config, &guard, log)?;
     let handlers = AdminHandlers { enrolment, salvage: salvage.clone(), telemetry };
     let (pages, _stop_handlers) = handlers.into_starter(&config, &prepared, to_core, log);
     let parts = NodeResources {
@@ -358,23 +369,25 @@ fn run_core(
         to_core.put(Input::PeerOdd { peer, kind: OddityKind::Unprotected, what });
     }
     let _forwarders = lasting.forward_events(certificate, to_core, log)?;
-    let tables = threads::tables(prepared.disk.clone(), log.clone()).map_err(no_thread)?;
+    let tables =
+        threads::start_checksum_saver(prepared.disk.clone(), log.clone()).map_err(no_thread)?;
     drop(starting);
     let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
     if exit.failed {
-        recorded_core.save("failure", STOP_WITHIN);
+        recorded_core.save_recording("failure", STOP_WITHIN);
     } else {
         tables.give(());
         tables.finish(STOP_WITHIN);
     }
     if exit.is_durable {
-        end_cleanly(&*prepared.disk, recorded_core.core.generation(), log);
+        record_clean_shutdown(&*prepared.disk, recorded_core.core.generation(), log);
     }
-    if salvage.is_decided() && !exit.failed {
+    if salvage.has_stored_decision() && !exit.failed {
         return Ok(NodeExitOutcome { again: true, ..exit });
     }
     if exit.again && exit.is_durable {
-        lasting.kept = untouched_file(recorded_core.core).map(|shelf| (prepared, shelf));
+        lasting.reusable_directory_and_file =
+            untouched_file(recorded_core.core).map(|shelf| (prepared, shelf));
     }
     Ok(exit)
 }
@@ -382,8 +395,8 @@ fn run_core(
 fn log_start_and_renew_certificate(config: &Config, log: &Logger) -> Result<(), NodeError> {
     let version = env!("CARGO_PKG_VERSION");
     info!(log, "packmaster"; "version" => version, "node" => &config.me().name, "cluster" => &config.cluster);
-    if let Some(home) = EnrolmentDirectory::of_node(config)
-        && Issuer::new(home).renew_own()?
+    if let Some(home) = EnrolmentDirectory::from_node_config(config)
+        && Issuer::new(home).renew_own_cert_if_invalid()?
     {
         info!(log, "the certificate was not valid at this time, and has been renewed");
     }
@@ -405,7 +418,7 @@ async fn resolve_membership(
 
 /// Gives the core the trusted time that the previous process has stored.
 fn with_stored_time(mut node: StartedNode, config: &Config) -> StartedNode {
-    if let Some(believed_us) = super::datadir::believed_time::believed_us(&config.data) {
+    if let Some(believed_us) = super::datadir::believed_time::stored_trusted_time_us(&config.data) {
         node.core.remember_believed_time(believed_us);
     }
     node
@@ -421,8 +434,8 @@ fn start_telemetry(
     let limits = limits.clone();
     let admission = admission.clone();
     let refusal_metrics = move |out: &mut Exposition| {
-        metrics::process::limits(&limits.told(), out);
-        metrics::process::denied(&admission.denied(), out);
+        metrics::process::add_limit_metrics(&limits.values_and_hit_counts(), out);
+        metrics::process::add_denied_connections(&admission.denied_counts_by_port(), out);
     };
     let _inside = runtime.enter();
     NodeTelemetryState::start(config, logging, Box::new(refusal_metrics))
@@ -454,11 +467,11 @@ impl AdminHandlers {
         let log = log.clone();
         let pages: Pages = Box::new(move |gateway| {
             gateway.set_monitor(monitor.clone());
-            gateway.set_salvage(salvage);
-            gateway.set_restore(RestoreHandler::new(&directory, disk.clone()));
+            gateway.set_salvage_handler(salvage);
+            gateway.set_restore_handler(RestoreHandler::new(&directory, disk.clone()));
             archiver::start(gateway.clone(), &directory, disk, log);
             if let Some(enrolment) = enrolment {
-                gateway.set_enrolment(enrolment.clone());
+                gateway.set_enrolment_service(enrolment.clone());
                 let duties = Box::pin(run_background(enrolment, gateway.clone(), to_core));
                 tokio::spawn(futures_util::future::select(duties, background_ends).map(drop));
             }
@@ -467,7 +480,7 @@ impl AdminHandlers {
                 async move { gateway.ask(request).await }
             };
             tokio::spawn(monitor.clone().sample(ask.clone(), sampling_ends));
-            tokio::spawn(systemd::show_readiness(ask.clone(), readiness_ends));
+            tokio::spawn(systemd::keep_status_text_current(ask.clone(), readiness_ends));
             telemetry::http::router(ask, monitor)
         });
         (pages, [stop_background, stop_readiness, stop_sampling])
@@ -484,7 +497,7 @@ fn check_host(config: &Config, log: &Logger) -> Result<HostSystemFiles, NodeErro
         }
     }
     let checked = bind::check_local("listen.peer", &config.listen.peer);
-    match (checked, EnrolmentDirectory::of_node(config)) {
+    match (checked, EnrolmentDirectory::from_node_config(config)) {
         (Ok(()), _) => Ok(host),
         (Err(error), None) => Err(ServeError::from(error).into()),
         (Err(error), Some(home)) => Err(NodeError::Host(format!(
@@ -498,9 +511,9 @@ fn check_host(config: &Config, log: &Logger) -> Result<HostSystemFiles, NodeErro
 
 /// Records that all data is synced, so that the next start need not rewrite it. If recording fails, the next start
 /// rewrites the data.
-fn end_cleanly(disk: &dyn Disk, generation: Generation, log: &Logger) {
+fn record_clean_shutdown(disk: &dyn Disk, generation: Generation, log: &Logger) {
     let len = disk.open(CURRENT).and_then(|file| file.len());
-    if let Err(error) = len.and_then(|len| synced::end(disk, generation, len)) {
+    if let Err(error) = len.and_then(|len| synced::record_clean_exit(disk, generation, len)) {
         warn!(log, "cannot record that all data is on the disk: the next start writes again what is not recorded as \
                     synced";
             "why" => %error);
@@ -509,15 +522,15 @@ fn end_cleanly(disk: &dyn Disk, generation: Generation, log: &Logger) {
 
 impl RaftStore for RaftLog {
     fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError> {
-        RaftLog::append(self, record).map_err(raft_log_error)
+        RaftLog::append(self, record).map_err(to_disk_error)
     }
 
     fn keep_names(&mut self) -> Result<bool, DiskError> {
-        RaftLog::keep_names(self).map_err(raft_log_error)
+        RaftLog::repair_files_if_needed(self).map_err(to_disk_error)
     }
 }
 
-fn raft_log_error(error: RaftLogError) -> DiskError {
+fn to_disk_error(error: RaftLogError) -> DiskError {
     match error {
         RaftLogError::Disk(error) => error,
         other => disk_error("append to", "the Raft log", io::Error::other(other)),

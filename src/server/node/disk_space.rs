@@ -20,8 +20,8 @@ use crate::disk::posix::PosixDisk;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::startup;
 
-const POLL_EVERY: Duration = Duration::from_secs(1);
-const RETRY: Backoff = Backoff::from_millis(1000, 60_000);
+const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(1000, 60_000);
 /// A start that has failed gets the reserve in pieces of this size, except for the last one.
 const RESERVE_PIECE_BYTES: u64 = 1 << 20;
 
@@ -32,7 +32,7 @@ pub trait MaybeDiskFullError: std::fmt::Display {
 }
 
 /// Runs `begin` until it no longer fails because of a full disk.
-pub fn when_there_is_space<T, E: MaybeDiskFullError>(
+pub fn retry_while_disk_full<T, E: MaybeDiskFullError>(
     config: &Config,
     log: &Logger,
     mut begin: impl FnMut() -> Result<T, E>,
@@ -40,9 +40,9 @@ pub fn when_there_is_space<T, E: MaybeDiskFullError>(
     // Read-only, since the directory is not locked yet and may not exist.
     let disk = PosixDisk::read_only(&config.data);
     let free = || disk.free_bytes().unwrap_or(u64::MAX);
-    let mut needed = disk_space::needed(&disk);
+    let mut needed = disk_space::free_bytes_needed_to_start(&disk);
     let mut why = "the previous process stopped for this reason".to_owned();
-    let mut retry = RETRY;
+    let mut retry = RETRY_BACKOFF;
     let mut tried = None::<Instant>;
     let mut is_waiting = false;
     loop {
@@ -56,7 +56,7 @@ pub fn when_there_is_space<T, E: MaybeDiskFullError>(
                 result => return result,
             };
             let writable = PosixDisk::new(&config.data).private();
-            if reserve::release(&writable, RESERVE_PIECE_BYTES, RESERVE_PIECE_BYTES) {
+            if reserve::release_space(&writable, RESERVE_PIECE_BYTES, RESERVE_PIECE_BYTES) {
                 continue;
             }
             needed = error.space_needed().unwrap_or(0);
@@ -72,10 +72,10 @@ pub fn when_there_is_space<T, E: MaybeDiskFullError>(
                  starts as soon as there is enough space"
             );
             warn!(log, "{}", word; "why" => &why);
-            startup::waiting(&word);
+            startup::set_stage_waiting(&word);
             is_waiting = true;
         }
-        std::thread::sleep(POLL_EVERY);
+        std::thread::sleep(FREE_SPACE_POLL_INTERVAL);
     }
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use packmaster_core::admin::shell::{printable, quoted};
 use slog::{Discard, Logger, o};
 
-use super::command::{FormationRule, begin, guard};
+use super::command::{FormationRule, begin, load_transport_security};
 use super::datadir::{identity, prepare};
 use super::peers::join;
 use super::server::runtime;
@@ -15,7 +15,7 @@ use crate::config::{Config, Log};
 use crate::disk::posix::PosixDisk;
 use crate::outln;
 use crate::runtime::run_loop::Clock;
-use crate::system::fail;
+use crate::system::print_error_and_fail;
 use crate::telemetry;
 
 #[derive(Debug, clap::Subcommand)]
@@ -40,7 +40,7 @@ pub enum Verb {
 /// Exit status: 0 if the cluster was formed, otherwise 1.
 pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
     let loaded = Config::load(&config, &overrides).map_err(anyhow::Error::from);
-    match loaded.and_then(|loaded| init(&loaded)) {
+    match loaded.and_then(|loaded| create_one_node_cluster(&loaded)) {
         Ok(()) => {
             let sets: String =
                 overrides.iter().map(|setting| format!(" --set {}", quoted(setting))).collect();
@@ -51,7 +51,7 @@ pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
             );
             ExitCode::SUCCESS
         }
-        Err(error) => fail("packmaster", error),
+        Err(error) => print_error_and_fail("packmaster", error),
     }
 }
 
@@ -63,7 +63,7 @@ pub fn import_now(config: &Config) -> Result<()> {
     Ok(())
 }
 
-fn init(config: &Config) -> Result<()> {
+fn create_one_node_cluster(config: &Config) -> Result<()> {
     ensure!(
         config.join.is_some(),
         "this configuration has a list of members, so the cluster is created as soon as all of them run: start them \
@@ -74,12 +74,12 @@ fn init(config: &Config) -> Result<()> {
         "the first node of a cluster must be a voter: remove `role` from its configuration"
     );
     ensure!(
-        !identity::is_born(&PosixDisk::read_only(&config.data))?,
+        !identity::is_first_start_complete(&PosixDisk::read_only(&config.data))?,
         "{} belongs to a cluster already: start the node with `packmaster node`",
         config.data.display()
     );
-    let (guard, _) = guard(&config.tls)?;
-    if let Some(member) = runtime()?.block_on(join::find_cluster(config, &guard))? {
+    let (guard, _) = load_transport_security(&config.tls)?;
+    if let Some(member) = runtime()?.block_on(join::find_running_member(config, &guard))? {
         bail!(
             "the cluster {} exists already, with {} at {}: start this node with `packmaster node`, and it asks to join",
             config.cluster,

@@ -23,8 +23,9 @@ pub fn check_new_addresses(
     for entry in addresses(new).into_iter().filter(|entry| !known.contains(entry)) {
         let (key, address) = entry;
         let result: Result<(), BindError> = match (check, &address) {
-            (ListenCheck::Bind, _) => runtime
-                .block_on(async { bind::durus(key, &address, &new.listen.unix).await.map(drop) }),
+            (ListenCheck::Bind, _) => runtime.block_on(async {
+                bind::bind_durus(key, &address, &new.listen.unix).await.map(drop)
+            }),
             (ListenCheck::HostOnly, DurusAddress::Tcp(address)) => bind::check_local(key, address),
             (ListenCheck::HostOnly, _) => Ok(()),
         };

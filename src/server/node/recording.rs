@@ -25,16 +25,16 @@ use slog::{Drain, Level, Logger, crit, info, o, warn};
 
 use crate::config::Config;
 use crate::config::redact::redacted;
-use crate::node::peers::agreed::timing;
+use crate::node::peers::agreed::timing_with_defaults;
 use crate::runtime::STOP_WITHIN;
 use crate::runtime::run_loop::Machine;
 
 /// Least time between recordings for logged errors. The first error of a series explains it, so its recording stays.
-const ALARM_EVERY_US: u64 = 3_600_000_000;
+const ERROR_RECORDING_INTERVAL_US: u64 = 3_600_000_000;
 /// No recording is saved with less free space than this, so that recordings never fill the disk.
-const FREE_BYTES_MIN: u64 = 2 << 30;
-const PART_BYTES: usize = 1 << 20;
-const LAST_WORDS: Duration = Duration::from_millis(50);
+const FREE_DISK_BYTES_MIN: u64 = 2 << 30;
+const DOWNLOAD_CHUNK_BYTES: usize = 1 << 20;
+const PANIC_LOG_FLUSH_DELAY: Duration = Duration::from_millis(50);
 
 thread_local! {
     static IN_STEP: Cell<bool> = const { Cell::new(false) };
@@ -45,18 +45,18 @@ thread_local! {
 pub struct RecordedCore {
     pub core: Core,
     recorder: Recorder,
-    is_on: bool,
-    node: String,
-    data: PathBuf,
-    config: AdminReply,
+    is_recording_enabled: bool,
+    node_name: String,
+    data_directory: PathBuf,
+    node_config_reply: AdminReply,
     /// The recording that `ctl` is fetching, with its id.
-    fetched: (String, Vec<Bytes>),
-    next_alarm_us: u64,
+    recording_being_downloaded: (String, Vec<Bytes>),
+    next_error_recording_us: u64,
     log: Logger,
 }
 
 /// Wraps the core's log, so that an error logged during a step saves a recording.
-pub fn watched(log: &Logger) -> Logger {
+pub fn error_detecting_logger(log: &Logger) -> Logger {
     let noting = log.clone().filter(|record| {
         if IN_STEP.get() && record.level().is_at_least(Level::Error) {
             HAS_LOGGED_ERROR.set(true);
@@ -68,7 +68,7 @@ pub fn watched(log: &Logger) -> Logger {
 
 /// A panic on any thread is a bug. The process exits at once, which the other nodes notice immediately, instead of
 /// continuing without that thread. After a panic in a step, the recording is saved first.
-pub fn end_on_panic(log: Logger) {
+pub fn install_abort_on_panic_hook(log: Logger) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
@@ -80,7 +80,7 @@ pub fn end_on_panic(log: Logger) {
 }
 
 fn abort() -> ! {
-    std::thread::sleep(LAST_WORDS);
+    std::thread::sleep(PANIC_LOG_FLUSH_DELAY);
     std::process::abort()
 }
 
@@ -91,29 +91,32 @@ impl RecordedCore {
         RecordedCore {
             core,
             recorder: Recorder::new(config.limits.recording_bytes_max),
-            is_on: config.limits.recording_bytes_max > 0,
-            node: config.me().name.clone(),
-            data: config.data.clone(),
-            config: AdminReply { data, ..data_reply(0, &timing(&config.timing)) },
-            fetched: Default::default(),
-            next_alarm_us: 0,
+            is_recording_enabled: config.limits.recording_bytes_max > 0,
+            node_name: config.me().name.clone(),
+            data_directory: config.data.clone(),
+            node_config_reply: AdminReply {
+                data,
+                ..data_reply(0, &timing_with_defaults(&config.timing))
+            },
+            recording_being_downloaded: Default::default(),
+            next_error_recording_us: 0,
             log,
         }
     }
 
     /// Saves the recording on another thread, and waits for that for at most `patience`: the disk may be what hangs.
-    pub fn save(&mut self, reason: &str, patience: Duration) {
-        if !self.is_on {
+    pub fn save_recording(&mut self, reason: &str, patience: Duration) {
+        if !self.is_recording_enabled {
             return;
         }
-        let parts = self.recording(reason);
-        let data = self.data.clone();
+        let parts = self.snapshot_recording(reason);
+        let data = self.data_directory.clone();
         let log = self.log.clone();
         let name = format!("{reason}.rec");
         let (running, ended) = std::sync::mpsc::channel::<()>();
         // Without a thread there is no recording, and nothing else is lost.
         let _ = std::thread::Builder::new().name("recording".into()).spawn(move || {
-            match write(&data, &name, &parts) {
+            match write_recording_file(&data, &name, &parts) {
                 Ok(file) => info!(log, "saved a flight recording for `packmaster replay`"; "file" => file.display()),
                 Err(error) => warn!(log, "cannot save the flight recording"; "why" => %error),
             }
@@ -122,50 +125,56 @@ impl RecordedCore {
         let _ = ended.recv_timeout(patience);
     }
 
-    fn recording(&mut self, reason: &str) -> Vec<Bytes> {
+    fn snapshot_recording(&mut self, reason: &str) -> Vec<Bytes> {
         let version = env!("CARGO_PKG_VERSION").into();
-        let header = RecordingHeader { version, node: self.node.clone(), reason: reason.into() };
+        let header =
+            RecordingHeader { version, node: self.node_name.clone(), reason: reason.into() };
         self.recorder.recording(&header)
     }
 
     /// Answers requests for the configuration or a recording. None if the request is for the core.
-    fn answer(&mut self, request: &AdminRequest, now: Now) -> Option<AdminReply> {
+    fn answer_config_or_recording(
+        &mut self,
+        request: &AdminRequest,
+        now: Now,
+    ) -> Option<AdminReply> {
         let reply = match request.verb.as_ref()? {
-            Verb::NodeConfig(_) => self.config.clone(),
-            Verb::Record(_) if !self.is_on => refusal(
+            Verb::NodeConfig(_) => self.node_config_reply.clone(),
+            Verb::Record(_) if !self.is_recording_enabled => refusal(
                 0,
                 "flight recording is off on this node: remove limits.recording_bytes_max from its configuration, and \
                  restart the node",
             ),
-            Verb::Record(record) => self.part(record, now),
+            Verb::Record(record) => self.recording_chunk_reply(record, now),
             _ => return None,
         };
         Some(AdminReply { id: request.id, ..reply })
     }
 
-    fn part(&mut self, request: &Record, now: Now) -> AdminReply {
+    fn recording_chunk_reply(&mut self, request: &Record, now: Now) -> AdminReply {
         if request.recording.is_empty() {
-            self.fetched = (now.wall_us.to_string(), self.recording("request"));
-        } else if request.recording != self.fetched.0 {
+            self.recording_being_downloaded =
+                (now.wall_us.to_string(), self.snapshot_recording("request"));
+        } else if request.recording != self.recording_being_downloaded.0 {
             return refusal(
                 0,
                 "the node has restarted, or another recording was requested meanwhile: repeat the command",
             );
         }
         let mut offset = request.offset as usize;
-        for part in &self.fetched.1 {
+        for part in &self.recording_being_downloaded.1 {
             if offset < part.len() {
-                let data = part.slice(offset..part.len().min(offset + PART_BYTES));
-                let id = self.fetched.0.clone();
+                let data = part.slice(offset..part.len().min(offset + DOWNLOAD_CHUNK_BYTES));
+                let id = self.recording_being_downloaded.0.clone();
                 return AdminReply { data, recording: id.clone(), ..done_reply(0, id, Vec::new()) };
             }
             offset -= part.len();
         }
-        done_reply(0, std::mem::take(&mut self.fetched).0, Vec::new())
+        done_reply(0, std::mem::take(&mut self.recording_being_downloaded).0, Vec::new())
     }
 
     /// Runs one step of the core, and saves a recording after a panic or a logged error. Returns false after a panic.
-    fn try_step(
+    fn step_catching_panic(
         &mut self,
         now: Now,
         input: Input,
@@ -178,10 +187,10 @@ impl RecordedCore {
         }));
         IN_STEP.set(false);
         if ran.is_err() {
-            self.save("panic", STOP_WITHIN / 4);
-        } else if HAS_LOGGED_ERROR.take() && now.mono_us >= self.next_alarm_us {
-            self.next_alarm_us = now.mono_us + ALARM_EVERY_US;
-            self.save("alarm", Duration::ZERO);
+            self.save_recording("panic", STOP_WITHIN / 4);
+        } else if HAS_LOGGED_ERROR.take() && now.mono_us >= self.next_error_recording_us {
+            self.next_error_recording_us = now.mono_us + ERROR_RECORDING_INTERVAL_US;
+            self.save_recording("alarm", Duration::ZERO);
         }
         ran.is_ok()
     }
@@ -190,11 +199,11 @@ impl RecordedCore {
 impl Machine for RecordedCore {
     fn step(&mut self, now: Now, input: Input, poll: PollTiming, out: &mut Vec<Action>) {
         if let Input::Admin { request, message } = &input
-            && let Some(reply) = self.answer(message, now)
+            && let Some(reply) = self.answer_config_or_recording(message, now)
         {
             return out.push(Action::AdminReply { request: *request, reply });
         }
-        if !self.try_step(now, input, poll, out) {
+        if !self.step_catching_panic(now, input, poll, out) {
             abort();
         }
     }
@@ -212,9 +221,9 @@ impl Machine for RecordedCore {
     }
 }
 
-fn write(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
+fn write_recording_file(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
     let space = rustix::fs::statvfs(data)?;
-    if space.f_bavail * space.f_frsize < FREE_BYTES_MIN {
+    if space.f_bavail * space.f_frsize < FREE_DISK_BYTES_MIN {
         return Err(io::Error::other(
             "less than 2 GiB of disk space is free; `packmaster ctl record` fetches the recording from a running node",
         ));
@@ -249,14 +258,19 @@ mod tests {
             begin(&config, &process, (FormationRule::Never, [1; 16]), None, &|| (), clock, &log)
                 .unwrap();
         let mut core = RecordedCore::new(begun.core, &config, &process, log.clone());
-        assert!(core.try_step(clock.now(), Input::Tick, PollTiming::Now, &mut Vec::new()));
-        assert!(!core.try_step(
+        assert!(core.step_catching_panic(
+            clock.now(),
+            Input::Tick,
+            PollTiming::Now,
+            &mut Vec::new()
+        ));
+        assert!(!core.step_catching_panic(
             clock.now(),
             Input::RaftDone { number: 77, result: Ok(()) },
             PollTiming::Now,
             &mut Vec::new()
         ));
-        let file = recorder::file(&core.recording("test"));
+        let file = recorder::file(&core.snapshot_recording("test"));
         let replay =
             |file: &[u8]| Recording::parse(file.to_vec().into())?.replay(&log, &mut |_| {});
         let done = replay(&file).unwrap();

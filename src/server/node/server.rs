@@ -33,7 +33,7 @@ use super::peers::links::{Links, SharedLinkContext};
 use super::peers::listener::{LatestConnections, PeerPortContext};
 use super::peers::{host_socket, listener};
 use crate::config::Config;
-use crate::disk::release::drop_behind;
+use crate::disk::release::drop_in_background;
 pub use crate::net::ServeError;
 use crate::net::activation::SystemdListener;
 use crate::net::admission::IpAllowlistFilter;
@@ -59,7 +59,7 @@ const SOCKET_THREADS: usize = 2;
 pub(crate) const BUSY_POLL_US: u64 = 500;
 
 /// How long a node may take to hand over the master role and stop, when the program that started the node is gone.
-const ORPHAN_STOPS_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT_AFTER_STDIN_EOF: Duration = Duration::from_secs(10);
 
 /// Why the node stopped.
 #[derive(Debug, PartialEq)]
@@ -124,7 +124,9 @@ pub fn serve<M: Machine>(
     let mut tasks = JoinSet::new();
     let mut outlets = {
         let _inside = runtime.enter();
-        NodeActionDispatcher::open(parts, to_core, runtime, &seen, &mut tasks)?
+        NodeActionDispatcher::bind_ports_and_start_workers(
+            parts, to_core, runtime, &seen, &mut tasks,
+        )?
     };
     info!(log, "node is up");
     let status = "running; `packmaster ctl status` shows the cluster";
@@ -142,7 +144,7 @@ pub fn serve<M: Machine>(
     } else {
         systemd::stopping(&exit.reason)
     }
-    stop.give();
+    stop.request_shutdown();
     let (is_durable, mut links) = outlets.close(!exit.failed);
     let ended = async {
         while tasks.join_next().await.is_some() {}
@@ -182,7 +184,7 @@ pub fn stop_on_signals(
             }
             if first {
                 info!(log, "asked to stop; after a second signal, this process exits at once");
-                stop.give();
+                stop.request_shutdown();
             }
         }
         std::process::exit(1);
@@ -192,7 +194,7 @@ pub fn stop_on_signals(
 
 /// SIGHUP opens the log file again and notifies `hung_up`. SIGUSR1 and SIGUSR2 do nothing, instead of ending the
 /// process.
-pub fn mind_signals(
+pub fn handle_signals(
     runtime: &Runtime,
     reopen: LogReopenTrigger,
     hung_up: Arc<Notify>,
@@ -206,7 +208,7 @@ pub fn mind_signals(
     }
     runtime.spawn(async move {
         while hangup.recv().await.is_some() {
-            reopen.ask();
+            reopen.request_reopen();
             info!(
                 log,
                 "SIGHUP: opening the log file again, and reading the files of the certificate; the \
@@ -233,8 +235,8 @@ pub fn stop_with_stdin(
             "standard input has ended: stopping together with the program that started this node"
         );
         if !is_starting() {
-            stop.give();
-            std::thread::sleep(ORPHAN_STOPS_WITHIN);
+            stop.request_shutdown();
+            std::thread::sleep(STOP_TIMEOUT_AFTER_STDIN_EOF);
         }
         std::process::exit(1);
     };
@@ -247,22 +249,22 @@ pub fn stop_with_stdin(
 /// Passes each action of the core to the link, client or thread that carries it out.
 struct NodeActionDispatcher {
     config: Arc<Config>,
-    book: AddressBook,
-    links: Links,
-    clients: ReplyBatcher,
-    proxies: Outbox,
-    gateway: AdminGateway,
-    disk: Worker<Vec<(u64, DiskTask)>>,
+    address_book: AddressBook,
+    peer_links: Links,
+    client_replies: ReplyBatcher,
+    proxy_outbox: Outbox,
+    admin_gateway: AdminGateway,
+    disk_worker: Worker<Vec<(u64, DiskTask)>>,
     /// The tasks of this round. The disk's thread gets them together, so that they share a sync.
-    disk_tasks: Vec<(u64, DiskTask)>,
-    raft: Worker<RaftWork>,
-    readers: Readers,
-    jobs: JobThreads,
+    pending_disk_tasks: Vec<(u64, DiskTask)>,
+    raft_log_worker: Worker<RaftWork>,
+    prefetch_queue: Readers,
+    job_threads: JobThreads,
     log: Logger,
 }
 
 impl NodeActionDispatcher {
-    fn open(
+    fn bind_ports_and_start_workers(
         parts: NodeResources,
         to_core: InputSender,
         runtime: &Runtime,
@@ -270,12 +272,13 @@ impl NodeActionDispatcher {
         tasks: &mut JoinSet<()>,
     ) -> Result<NodeActionDispatcher, ServeError> {
         let NodeResources { config, limits, admission, me, guard, disk, log, .. } = parts;
-        let NodeListeners { durus, peer, http, host } =
+        let NodeListeners { durus, peer_listener, http_port, ctl_socket: host } =
             runtime.block_on(bind_all(&config, parts.passed, &admission, &log))?;
         let syncs = Default::default();
-        let readers = readers::start(&to_core, &syncs).map_err(no_thread)?;
+        let prefetch_queue = readers::start_reader_threads(&to_core, &syncs).map_err(no_thread)?;
         let disk_worker = threads::disk(disk.clone(), to_core.clone(), syncs).map_err(no_thread)?;
-        let raft = threads::raft(parts.raft_log, to_core.clone()).map_err(no_thread)?;
+        let raft_log_worker =
+            threads::start_raft_log(parts.raft_log, to_core.clone()).map_err(no_thread)?;
         let gateway = AdminGateway::new(to_core.clone());
         let pages = (parts.pages)(gateway.clone());
         let wiring = SharedLinkContext {
@@ -288,35 +291,35 @@ impl NodeActionDispatcher {
             log: log.clone(),
             runtime: runtime.handle().clone(),
         };
-        let links = Links::new(wiring);
+        let peer_links = Links::new(wiring);
         let names = gateway.client_names();
         let client_limits = &config.limits.clients;
         let port =
             SharedClientState::new(client_limits, names, limits, admission, &to_core, stop, &log);
-        gateway.set_durus(port.clone());
+        gateway.set_durus_client_state(port.clone());
         for (bound, rules) in durus {
             let stop = stop.clone();
             tasks.spawn(durus_listener::accept(port.clone(), bound.into(), rules, vec![], stop));
         }
-        let peer_port = Arc::new(peer_port_context(&config, &links, &gateway, &port));
+        let peer_port = Arc::new(peer_port_context(&config, &peer_links, &gateway, &port));
         if let Some(host) = host {
-            tasks.spawn(host_socket::accept(peer_port.clone(), host));
+            tasks.spawn(host_socket::run_accept_loop(peer_port.clone(), host));
         }
-        tasks.spawn(listener::accept(peer_port.clone(), peer));
-        tasks.spawn(serve_pages(pages, http, stop.clone(), log.clone()));
+        tasks.spawn(listener::accept(peer_port.clone(), peer_listener));
+        tasks.spawn(serve_pages(pages, http_port, stop.clone(), log.clone()));
         super::admin::hooks::start(&config.hooks, &gateway, stop, &log, tasks);
         Ok(NodeActionDispatcher {
             config,
-            book: peer_port.book.clone(),
-            links,
-            clients: ReplyBatcher::new(port.clients.clone(), to_core.clone()),
-            proxies: Outbox::new(peer_port.proxies.clone()),
-            gateway,
-            disk: disk_worker,
-            disk_tasks: Vec::new(),
-            raft,
-            readers,
-            jobs: JobThreads::new(disk, to_core, log.clone()),
+            address_book: peer_port.book.clone(),
+            peer_links,
+            client_replies: ReplyBatcher::new(port.clients.clone(), to_core.clone()),
+            proxy_outbox: Outbox::new(peer_port.proxies.clone()),
+            admin_gateway: gateway,
+            disk_worker,
+            pending_disk_tasks: Vec::new(),
+            raft_log_worker,
+            prefetch_queue,
+            job_threads: JobThreads::new(disk, to_core, log.clone()),
             log,
         })
     }
@@ -324,14 +327,15 @@ impl NodeActionDispatcher {
     /// Closes all outlets, and with `finish` waits for the disks; after a failure there is nothing to wait for. Returns
     /// whether all data that was to be written is durable, and the tasks that still send queued messages.
     fn close(mut self, finish: bool) -> (bool, JoinSet<()>) {
-        self.jobs.cancel_all();
-        self.clients.close_all();
-        self.gateway.close();
-        let links = self.links.close();
+        self.job_threads.cancel_all();
+        self.client_replies.close_all();
+        self.admin_gateway.close();
+        let links = self.peer_links.close();
         if !finish {
             return (false, links);
         }
-        let ended = [self.disk.finish(STOP_WITHIN), self.raft.finish(STOP_WITHIN)];
+        let ended =
+            [self.disk_worker.finish(STOP_WITHIN), self.raft_log_worker.finish(STOP_WITHIN)];
         if ended.contains(&None) {
             warn!(self.log, "the disk did not finish in time");
         }
@@ -345,14 +349,14 @@ fn peer_port_context(
     gateway: &AdminGateway,
     durus_port: &SharedClientState,
 ) -> PeerPortContext {
-    let SharedLinkContext { me, guard, to_core, stop, log, .. } = &links.wiring;
+    let SharedLinkContext { me, guard, to_core, stop, log, .. } = &links.context;
     PeerPortContext {
         book: AddressBook::new(config),
         me: me.clone(),
         guard: guard.clone(),
         to_core: to_core.clone(),
         gateway: gateway.clone(),
-        bells: links.bells(),
+        bells: links.inbound_notifier(),
         log: log.clone(),
         stop: stop.clone(),
         current: LatestConnections::default(),
@@ -367,67 +371,67 @@ fn peer_port_context(
 impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
     fn dispatch(&mut self, action: Action) -> ControlFlow<NodeExitOutcome> {
         match action {
-            Action::Send { to, message } => self.links.send(to, message, &self.log),
+            Action::Send { to, message } => self.peer_links.send(to, message, &self.log),
             Action::Connect { members, origin, last_node } => {
-                self.links.set_origin(origin);
+                self.peer_links.set_origin(origin);
                 let moved = has_moved(&members, &self.config);
-                self.book.update(members, &self.config);
-                self.links.connect(&self.book);
+                self.address_book.update(members, &self.config);
+                self.peer_links.connect(&self.address_book);
                 // Only after the members are updated: otherwise a new member would conclude that it was removed.
-                self.links.set_hello_fields(last_node, moved);
+                self.peer_links.set_hello_fields(last_node, moved);
             }
-            Action::ClientSend { conn, bytes } => self.clients.send(conn, bytes),
-            Action::ClientRead { conn, on } => self.clients.read(conn, on),
-            Action::ClientDrain { conn } => self.clients.drain(conn),
+            Action::ClientSend { conn, bytes } => self.client_replies.send(conn, bytes),
+            Action::ClientRead { conn, on } => self.client_replies.read(conn, on),
+            Action::ClientDrain { conn } => self.client_replies.drain(conn),
             Action::ClientClose { conn, reason, limit } => {
-                self.clients.close(conn, CloseCause { reason, limit });
+                self.client_replies.close(conn, CloseCause { reason, limit });
             }
             Action::Prefetch { conn, read } => {
-                let sent = self.readers.send((conn, read));
+                let sent = self.prefetch_queue.send((conn, read));
                 sent.expect("readers end only when their queue is closed");
             }
-            Action::LinkSend { link, message } => self.proxies.send(link, &message),
-            Action::LinkClose { link, reason } => self.proxies.close(link, reason),
-            Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
-            Action::Disk { task, work } => self.disk_tasks.push((task, work)),
+            Action::LinkSend { link, message } => self.proxy_outbox.send(link, &message),
+            Action::LinkClose { link, reason } => self.proxy_outbox.close(link, reason),
+            Action::AdminReply { request, reply } => self.admin_gateway.answer(request, reply),
+            Action::Disk { task, work } => self.pending_disk_tasks.push((task, work)),
             Action::RaftPersist { number, record } => {
-                self.raft.give(RaftWork::Append(number, record));
+                self.raft_log_worker.give(RaftWork::Append(number, record));
             }
-            Action::RaftLook => self.raft.give(RaftWork::CheckFiles),
+            Action::RaftLook => self.raft_log_worker.give(RaftWork::CheckFiles),
             Action::Job { job, work } => {
-                if let Err(error) = self.jobs.start(job, work) {
+                if let Err(error) = self.job_threads.start(job, work) {
                     let reason = format!("cannot start a thread for a job: {error}");
-                    return ends(reason, true, false);
+                    return break_with_exit(reason, true, false);
                 }
             }
-            Action::CancelJob { job } => self.jobs.cancel(job),
-            Action::JobRates(rates) => self.jobs.set_rates(rates),
-            Action::Free(large) => drop_behind(large),
-            Action::Exit { reason, failed } => return ends(reason, failed, false),
-            Action::StartAgain { reason } => return ends(reason, false, true),
+            Action::CancelJob { job } => self.job_threads.cancel(job),
+            Action::JobRates(rates) => self.job_threads.set_rates(rates),
+            Action::Free(large) => drop_in_background(large),
+            Action::Exit { reason, failed } => return break_with_exit(reason, failed, false),
+            Action::StartAgain { reason } => return break_with_exit(reason, false, true),
         }
         ControlFlow::Continue(())
     }
 
     fn flush(&mut self) {
-        if !self.disk_tasks.is_empty() {
-            self.disk.give(std::mem::take(&mut self.disk_tasks));
+        if !self.pending_disk_tasks.is_empty() {
+            self.disk_worker.give(std::mem::take(&mut self.pending_disk_tasks));
         }
-        self.links.flush();
-        self.proxies.flush();
-        self.clients.flush();
+        self.peer_links.flush();
+        self.proxy_outbox.flush();
+        self.client_replies.flush();
     }
 }
 
-fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<NodeExitOutcome> {
+fn break_with_exit(reason: String, failed: bool, again: bool) -> ControlFlow<NodeExitOutcome> {
     ControlFlow::Break(NodeExitOutcome { reason, failed, again, is_durable: false })
 }
 
 struct NodeListeners {
     durus: Vec<(BoundDurusListener, ListenerAccessRules)>,
-    peer: TcpListener,
-    http: HttpPort,
-    host: Option<HostListener>,
+    peer_listener: TcpListener,
+    http_port: HttpPort,
+    ctl_socket: Option<HostListener>,
 }
 
 async fn bind_all(
@@ -437,16 +441,16 @@ async fn bind_all(
     log: &Logger,
 ) -> Result<NodeListeners, ServeError> {
     let listen = &config.listen;
-    let peer = bind::tcp("listen.peer", &listen.peer).await?;
-    let http =
+    let peer_listener = bind::tcp("listen.peer", &listen.peer).await?;
+    let http_port =
         HttpPort::bind(&listen.http, &config.http, &config.cluster, admission.clone(), log).await?;
-    let host = host_socket::bind(config, log)?;
+    let ctl_socket = host_socket::bind(config, log)?;
     let addresses = (&listen.durus[..], &config.listeners[..]);
     let durus =
         durus_listener::bind_all(addresses, passed, &listen.unix, &config.cluster, log).await?;
     info!(log, "listening for nodes and ctl"; "listener" => &listen.peer);
     info!(log, "listening for HTTP"; "listener" => &listen.http);
-    Ok(NodeListeners { durus, peer, http, host })
+    Ok(NodeListeners { durus, peer_listener, http_port, ctl_socket })
 }
 
 pub(crate) async fn serve_pages(
@@ -456,12 +460,12 @@ pub(crate) async fn serve_pages(
     log: Logger,
 ) {
     let stopped = stop.clone();
-    let serving = readers.serve(pages, async move { stopped.seen().await });
+    let serving = readers.serve(pages, async move { stopped.wait_for_shutdown().await });
     // A client that does not read its page must not keep the node running, so serving ends shortly after the node was
     // asked to stop.
     let result = tokio::select! {
         result = serving => result,
-        () = async { stop.seen().await; tokio::time::sleep(STOP_WITHIN / 4).await } => Ok(()),
+        () = async { stop.wait_for_shutdown().await; tokio::time::sleep(STOP_WITHIN / 4).await } => Ok(()),
     };
     if let Err(error) = result {
         warn!(log, "the HTTP port no longer works"; "why" => %error);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
-use packmaster_core::admin::model::STARTING;
+use packmaster_core::admin::model::STARTING_REFUSAL;
 use packmaster_core::{milestones, versions};
 use packmaster_proto::control::Hello;
 use packmaster_proto::entry::Reply;
@@ -27,36 +27,36 @@ use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
 use crate::net::strangers::UnknownConnectionSlots;
-use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, ServeError, bind};
+use crate::net::{ACCEPT_PAUSE, HELLO_TIMEOUT, ServeError, bind};
 use crate::runtime::STOP_WITHIN;
 use crate::runtime::startup::{self, StartupStage};
 use crate::security::TransportSecurity;
 
-const SHOW_EVERY: Duration = Duration::from_millis(250);
+const PROGRESS_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Every fourth progress report is also written to the log.
-const SHOWN_PER_LINE: u32 = 4;
+const UPDATES_PER_LOG_LINE: u32 = 4;
 
 /// Answers on the node's ports during the start. Dropping it closes its ports and connections.
 pub(super) struct StartupServer {
     runtime: Option<Runtime>,
     config: Config,
-    bar: ProgressBar,
+    progress_bar: ProgressBar,
 }
 
 impl StartupServer {
     /// To be called on the thread that reads the data file.
-    pub fn begin(
+    pub fn start(
         config: &Config,
         guard: &TransportSecurity,
         log: &Logger,
     ) -> Result<StartupServer, ServeError> {
         if let (Some(_), TransportSecurity::Tls { keys, .. }) =
-            (EnrolmentDirectory::of_node(config), guard)
+            (EnrolmentDirectory::from_node_config(config), guard)
         {
-            keys.open_entry();
+            keys.enable_enrolment();
         }
-        startup::preparing();
-        milestones::watch_passes(Some(startup::passing));
+        startup::set_stage_preparing();
+        milestones::watch_passes(Some(startup::set_file_pass_progress));
         let runtime = super::server::runtime()?;
         let quiet = Logger::root(slog::Discard, slog::o!());
         let listen = &config.listen;
@@ -65,7 +65,7 @@ impl StartupServer {
             HttpPort::bind(&listen.http, &config.http, &config.cluster, admission.clone(), &quiet);
         if let Ok(port) = runtime.block_on(http) {
             let answer = async || {
-                let text = format!("this node is starting: {}\n", startup::stage());
+                let text = format!("this node is starting: {}\n", startup::current_stage());
                 (StatusCode::SERVICE_UNAVAILABLE, text)
             };
             runtime.spawn(port.serve(axum::Router::new().fallback(answer), std::future::pending()));
@@ -77,23 +77,24 @@ impl StartupServer {
             .expect("the template is right");
         let bar = ProgressBar::new(0).with_style(style);
         let has_lines = config.log.file.is_some() || !io::stderr().is_terminal();
-        runtime.spawn(report(bar.clone(), has_lines, log.clone()));
-        let starting = StartupServer { runtime: Some(runtime), config: config.clone(), bar };
-        if !host_socket::path(config).starts_with(&config.data) {
-            starting.listen_on_host();
+        runtime.spawn(report_startup_progress(bar.clone(), has_lines, log.clone()));
+        let starting =
+            StartupServer { runtime: Some(runtime), config: config.clone(), progress_bar: bar };
+        if !host_socket::ctl_socket_path(config).starts_with(&config.data) {
+            starting.listen_on_ctl_socket();
         }
         Ok(starting)
     }
 
     /// Called once the data directory is locked. Only then may a socket be created in it.
-    pub fn on_locked(&self) {
-        startup::preparing();
-        if host_socket::path(&self.config).starts_with(&self.config.data) {
-            self.listen_on_host();
+    pub fn on_data_directory_locked(&self) {
+        startup::set_stage_preparing();
+        if host_socket::ctl_socket_path(&self.config).starts_with(&self.config.data) {
+            self.listen_on_ctl_socket();
         }
     }
 
-    fn listen_on_host(&self) {
+    fn listen_on_ctl_socket(&self) {
         let Some(runtime) = &self.runtime else { return };
         let _inside = runtime.enter();
         let cluster = self.config.cluster.clone();
@@ -102,7 +103,10 @@ impl StartupServer {
         runtime.spawn(async move {
             loop {
                 match socket.accept().await {
-                    Ok(stream) => _ = timeout(HELLO_WITHIN, answer(stream, None, &cluster)).await,
+                    Ok(stream) => {
+                        _ = timeout(HELLO_TIMEOUT, answer_hello_with_stage(stream, None, &cluster))
+                            .await
+                    }
                     Err(_) => sleep(ACCEPT_PAUSE).await,
                 }
             }
@@ -116,22 +120,25 @@ impl Drop for StartupServer {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_timeout(STOP_WITHIN);
         }
-        self.bar.finish_and_clear();
+        self.progress_bar.finish_and_clear();
     }
 }
 
 /// Reports the progress of the start regularly. The bar is visible only on a terminal.
-async fn report(bar: ProgressBar, has_lines: bool, log: Logger) {
+async fn report_startup_progress(bar: ProgressBar, has_lines: bool, log: Logger) {
     for shown in 1.. {
-        startup::show();
-        sleep(SHOW_EVERY).await;
-        let stage = startup::stage();
+        startup::report_stage_to_systemd();
+        sleep(PROGRESS_UPDATE_INTERVAL).await;
+        let stage = startup::current_stage();
         if let StartupStage::Passing(pass, done, total) = stage {
-            bar.set_message(startup::doing(pass));
+            bar.set_message(startup::describe_file_pass(pass));
             bar.set_length(total);
             bar.set_position(done);
         }
-        if has_lines && shown % SHOWN_PER_LINE == 0 && !matches!(stage, StartupStage::Waiting(_)) {
+        if has_lines
+            && shown % UPDATES_PER_LOG_LINE == 0
+            && !matches!(stage, StartupStage::Waiting(_))
+        {
             info!(log, "starting"; "stage" => %stage);
         }
     }
@@ -147,12 +154,12 @@ async fn accept(
     loop {
         match port.accept().await {
             Ok((stream, from)) if admission.admits(PortKind::Peer, from.ip()) => {
-                let place = places.take().await.0;
+                let place = places.acquire_evicting_oldest().await.0;
                 let guard = guard.clone();
                 let cluster = cluster.clone();
                 tokio::spawn(async move {
                     tokio::select! {
-                        _ = timeout(HELLO_WITHIN, greet(stream, &guard, &cluster)) => {}
+                        _ = timeout(HELLO_TIMEOUT, reply_starting(stream, &guard, &cluster)) => {}
                         _ = place => {}
                     }
                 });
@@ -163,22 +170,22 @@ async fn accept(
     }
 }
 
-async fn greet(stream: TcpStream, guard: &TransportSecurity, cluster: &str) -> Option<()> {
+async fn reply_starting(stream: TcpStream, guard: &TransportSecurity, cluster: &str) -> Option<()> {
     let socket = guard.accept(stream).await.ok()?;
-    if socket.is_entry() {
+    if socket.is_enrolment_connection() {
         let mut frames = FrameReader::new(socket);
         frames.next(HELLO_BYTES_MAX).await.ok()??;
-        let refused = STARTING.to_owned();
+        let refused = STARTING_REFUSAL.to_owned();
         let reply = Reply { refused, may_pass: true, is_starting: true, ..Reply::default() };
         return frame::send(frames.stream(), &reply).await.ok();
     }
-    let is_stranger = listener::identify(guard, cluster, &socket).is_err();
+    let is_stranger = listener::identity_from_certificate(guard, cluster, &socket).is_err();
     let instead = is_stranger.then_some("details are shown only to holders of a certificate");
-    answer(socket, instead, cluster).await
+    answer_hello_with_stage(socket, instead, cluster).await
 }
 
 /// Answers a hello with the stage of the start. A 0.2.0 program gets no answer: it would see a permanent refusal.
-async fn answer(
+async fn answer_hello_with_stage(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     instead: Option<&str>,
     cluster: &str,
@@ -188,8 +195,8 @@ async fn answer(
     if !hello.knows_starting {
         return None;
     }
-    let starting = instead.map_or_else(|| startup::stage().to_string(), str::to_owned);
-    let refused = format!("{STARTING}: {starting}");
+    let starting = instead.map_or_else(|| startup::current_stage().to_string(), str::to_owned);
+    let refused = format!("{STARTING_REFUSAL}: {starting}");
     let cluster = cluster.to_owned();
     let answer = Hello { cluster, refused, is_starting: true, ..versions::hello() };
     frame::send(frames.stream(), &answer).await.ok()

@@ -187,7 +187,7 @@ impl Node {
             observer: Default::default(),
             log: log.logger(),
         };
-        let members = config.members.iter().map(address_book::message).collect();
+        let members = config.members.iter().map(address_book::member_to_protobuf).collect();
         to_core.put(Input::Tick);
         let thread = std::thread::spawn(move || {
             let runtime = runtime().unwrap();

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use packmaster_core::admin::model::STARTING;
+use packmaster_core::admin::model::STARTING_REFUSAL;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
@@ -15,13 +15,13 @@ use tokio::time::{sleep, timeout};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader};
 use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::net::sockets::tune;
-use crate::net::{HELLO_WITHIN, frame};
+use crate::net::{HELLO_TIMEOUT, frame};
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::backoff::Backoff;
 use crate::security::{LoadedTlsCredentials, MaybeTlsStream, Role, TransportSecurity, explain};
 
 const RETRY: Backoff = Backoff::from_millis(10, 250);
-const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer \
+const NO_NODE_ANSWERS_MESSAGE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer \
     includes this host";
 
 /// Why there is no link, as a message for the user.
@@ -39,53 +39,58 @@ pub enum LinkDownReason {
 
 /// Opens and reopens a proxy's links to nodes, and remembers why a link is down.
 pub struct Dialer {
-    guard: TransportSecurity,
+    transport_security: TransportSecurity,
     cluster: String,
-    errors: Mutex<HashMap<String, LinkDownReason>>,
+    link_errors_by_address: Mutex<HashMap<String, LinkDownReason>>,
     log: Logger,
 }
 
 impl Dialer {
-    pub fn new(guard: TransportSecurity, cluster: String, log: Logger) -> Arc<Dialer> {
-        Arc::new(Dialer { guard, cluster, errors: Mutex::default(), log })
+    pub fn new(transport_security: TransportSecurity, cluster: String, log: Logger) -> Arc<Dialer> {
+        Arc::new(Dialer {
+            transport_security,
+            cluster,
+            link_errors_by_address: Mutex::default(),
+            log,
+        })
     }
 
-    pub fn errors(&self) -> MutexGuard<'_, HashMap<String, LinkDownReason>> {
-        self.errors.lock().expect("a thread panicked while it held the errors")
+    pub fn lock_link_errors(&self) -> MutexGuard<'_, HashMap<String, LinkDownReason>> {
+        self.link_errors_by_address.lock().expect("a thread panicked while it held the errors")
     }
 
     pub fn is_refused_by_other_cluster(&self) -> bool {
-        self.errors().values().any(|why| matches!(why, LinkDownReason::OtherCluster(_)))
+        self.lock_link_errors().values().any(|why| matches!(why, LinkDownReason::OtherCluster(_)))
     }
 
     /// The proxy's TLS keys; None without TLS.
-    pub fn keys(&self) -> Option<Arc<LoadedTlsCredentials>> {
-        let TransportSecurity::Tls { keys, .. } = &self.guard else { return None };
+    pub fn tls_credentials(&self) -> Option<Arc<LoadedTlsCredentials>> {
+        let TransportSecurity::Tls { keys, .. } = &self.transport_security else { return None };
         Some(keys.get())
     }
 
-    pub async fn keep_link(self: Arc<Self>, address: String, links: ProxyLinks) {
+    pub async fn keep_connected_to_node(self: Arc<Self>, address: String, links: ProxyLinks) {
         let route = PeerConnector::new(&address);
         let mut retry = RETRY;
         loop {
             let began = Instant::now();
             let why = match self.connect(&route).await {
                 Ok((mut frames, _)) => {
-                    route.is_right();
-                    self.errors().remove(&address);
+                    route.clear_silent_addresses();
+                    self.lock_link_errors().remove(&address);
                     info!(self.log, "connected to a node"; "address" => &address);
                     let certificate = frames.stream().peer_certificate();
                     LinkDownReason::Unreachable(tokio::select! {
                         why = links.converse(frames, &address) => why,
-                        why = self.guard.until_refused(&certificate, true) => why,
+                        why = self.transport_security.until_refused(&certificate, true) => why,
                     })
                 }
                 Err(why) => {
-                    route.is_mute();
+                    route.mark_last_address_silent();
                     why
                 }
             };
-            let previous = self.errors().insert(address.clone(), why.clone());
+            let previous = self.lock_link_errors().insert(address.clone(), why.clone());
             if previous.as_ref() != Some(&why) {
                 warn!(self.log, "no connection to a node"; "address" => &address, "why" => %why);
             }
@@ -96,7 +101,7 @@ impl Dialer {
 
     /// Fails unless one of these nodes accepts this proxy, and belongs to the cluster with this origin, in hexadecimal.
     /// With `may_be_down` it also succeeds if none of them answers at all.
-    pub async fn reach_any(
+    pub async fn check_any_node_accepts(
         self: Arc<Self>,
         addresses: &[String],
         origin: &str,
@@ -128,17 +133,17 @@ impl Dialer {
         &self,
         route: &PeerConnector,
     ) -> Result<(FrameReader<MaybeTlsStream>, Hello), LinkDownReason> {
-        let opened = timeout(HELLO_WITHIN, self.open(route)).await;
+        let opened = timeout(HELLO_TIMEOUT, self.connect_and_check_node(route)).await;
         opened.unwrap_or_else(|_| Err(LinkDownReason::Unreachable("no answer".into())))
     }
 
-    async fn open(
+    async fn connect_and_check_node(
         &self,
         route: &PeerConnector,
     ) -> Result<(FrameReader<MaybeTlsStream>, Hello), LinkDownReason> {
         let stream = route.connect().await.map_err(|failure| match failure {
             ConnectFailure::Refused => LinkDownReason::Unreachable("connection refused".to_owned()),
-            ConnectFailure::Starting => LinkDownReason::Unreachable(STARTING.to_owned()),
+            ConnectFailure::Starting => LinkDownReason::Unreachable(STARTING_REFUSAL.to_owned()),
             ConnectFailure::Other(why) => LinkDownReason::Unreachable(why),
             ConnectFailure::Reset(why)
             | ConnectFailure::TurnedAway(_, why)
@@ -146,7 +151,7 @@ impl Dialer {
             | ConnectFailure::Unusable(why) => LinkDownReason::Refused(why),
         })?;
         tune(&stream).map_err(|error| LinkDownReason::Unreachable(error.to_string()))?;
-        let socket = self.guard.connect(stream).await;
+        let socket = self.transport_security.connect(stream).await;
         let socket = socket.map_err(|error| LinkDownReason::Refused(error.to_string()))?;
         let identity =
             socket.identity().map_err(|error| LinkDownReason::Refused(error.to_string()))?;
@@ -164,14 +169,14 @@ impl Dialer {
             });
         }
         let mut frames = FrameReader::new(socket);
-        let answer = self.greet(&mut frames).await;
+        let answer = self.exchange_hellos(&mut frames).await;
         let is_other = |hello: &Hello| !self.cluster.is_empty() && hello.cluster != self.cluster;
         let cause = match &answer {
             Ok(Some(hello)) if is_other(hello) => LinkDownReason::OtherCluster,
             _ => LinkDownReason::Refused,
         };
         if matches!(&answer, Ok(Some(hello)) if hello.is_starting && !is_other(hello)) {
-            return Err(LinkDownReason::Unreachable(STARTING.to_owned()));
+            return Err(LinkDownReason::Unreachable(STARTING_REFUSAL.to_owned()));
         }
         let opened = match answer {
             Ok(Some(hello)) if let Err(why) = versions::negotiate(&hello) => Err(format!("it {why}")),
@@ -183,13 +188,13 @@ impl Dialer {
             Ok(Some(hello)) if !hello.proxy => Err("its version does not support proxies: upgrade all nodes \
                 first".into()),
             Ok(Some(hello)) => Ok((frames, hello)),
-            Err(FrameError::Io(error)) => Err(explain(&error).unwrap_or_else(|| NO_NODE.into())),
-            Ok(None) | Err(_) => Err(NO_NODE.into()),
+            Err(FrameError::Io(error)) => Err(explain(&error).unwrap_or_else(|| NO_NODE_ANSWERS_MESSAGE.into())),
+            Ok(None) | Err(_) => Err(NO_NODE_ANSWERS_MESSAGE.into()),
         };
         opened.map_err(cause)
     }
 
-    async fn greet(
+    async fn exchange_hellos(
         &self,
         frames: &mut FrameReader<MaybeTlsStream>,
     ) -> Result<Option<Hello>, FrameError> {

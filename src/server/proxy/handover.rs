@@ -4,10 +4,10 @@
 //!    and prints what must stay the same.
 //! 2. The listeners pause, and the core brings its sessions to rest, as far as the cluster answers
 //!    (`core::Proxy::save`).
-//! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec`. Its other end becomes
+//! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec_new_program`. Its other end becomes
 //!    standard output: a proxy does not use that, and it can be taken without unsafe code.
 //!
-//! After a failure before `exec`, the old program continues, and no client has lost anything.
+//! After a failure before `exec_new_program`, the old program continues, and no client has lost anything.
 
 use std::convert::Infallible;
 use std::ffi::{CString, OsStr, OsString};
@@ -44,16 +44,16 @@ use crate::node::clients::durus_listener::InheritedClient;
 
 /// The environment variable for the new program: `TRIAL_MODE_PREFIX` followed by the cluster's origin, or
 /// `TAKEOVER_MODE`.
-const VARIABLE: &str = "PACKMASTER_HANDOVER";
-const TRY: &str = "try";
-const TAKE: &str = "take";
-/// Passes `TrialRunParameters` as JSON to a trial run, which then appends `TAKES_WAITING_CLIENTS_SUFFIX` to its terms.
+const HANDOVER_ENV_VAR: &str = "PACKMASTER_HANDOVER";
+const TRIAL_MODE_PREFIX: &str = "try";
+const TAKEOVER_MODE: &str = "take";
+/// Passes `TrialRunParameters` as JSON to a trial run, which then appends `TAKES_WAITS` to its terms.
 /// 0.2.0 ignores this variable.
 const TRIAL_VARIABLE: &str = "PACKMASTER_TRIAL";
 const TAKES_WAITS: &str = "; takes waiting clients";
 const TRIED_WITHIN: Duration = Duration::from_secs(10);
 /// Linux's SCM_MAX_FD.
-const SOCKETS_AT_ONCE: usize = 253;
+const FDS_PER_MESSAGE_MAX: usize = 253;
 
 /// Lists what is handed over, as one line of JSON before the core's state. The sockets follow in the same order.
 #[derive(Serialize, Deserialize)]
@@ -68,12 +68,12 @@ struct Manifest {
 /// The sessions and sockets that the previous program has handed over.
 #[derive(Default)]
 pub struct InheritedProxyState {
-    pub sessions: Vec<u8>,
-    pub accepted: u64,
+    pub serialized_sessions: Vec<u8>,
+    pub accepted_connection_count: u64,
     pub listeners: Vec<(String, OwnedFd)>,
     /// The clients, each with the name of its listener.
     pub clients: Vec<(String, InheritedClient)>,
-    pub gone: Vec<ConnId>,
+    pub just_closed_connections: Vec<ConnId>,
 }
 
 /// What the running proxy passes to the trial run of the new program.
@@ -91,14 +91,14 @@ pub struct TrialRunParameters {
 }
 
 impl TrialRunParameters {
-    pub fn answer(&self, config: &ProxyConfig) -> String {
-        terms(config) + if self.asks_for_waits { TAKES_WAITS } else { "" }
+    pub fn success_output(&self, config: &ProxyConfig) -> String {
+        settings_that_must_match(config) + if self.asks_for_waits { TAKES_WAITS } else { "" }
     }
 }
 
 /// The trial, if this process is a trial run that must only check its configuration and print its answer.
-pub fn trial() -> Option<TrialRunParameters> {
-    let origin = std::env::var(VARIABLE).ok()?.strip_prefix(TRY)?.to_owned();
+pub fn trial_parameters_from_env() -> Option<TrialRunParameters> {
+    let origin = std::env::var(HANDOVER_ENV_VAR).ok()?.strip_prefix(TRIAL_MODE_PREFIX)?.to_owned();
     let parameters =
         std::env::var(TRIAL_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
     Some(TrialRunParameters { origin, ..parameters.unwrap_or_default() })
@@ -106,7 +106,7 @@ pub fn trial() -> Option<TrialRunParameters> {
 
 /// The *terms* of a handover: the format of saved sessions and the listener settings, which must be the same in both
 /// programs. A new address could turn out to be in use when the old program is already gone.
-fn terms(config: &ProxyConfig) -> String {
+fn settings_that_must_match(config: &ProxyConfig) -> String {
     let ruled = config.listeners.iter().map(|listener| {
         let tls = if listener.tls.is_some() { " with TLS" } else { "" };
         format!("listener {}{tls}", listener.address)
@@ -122,83 +122,100 @@ fn terms(config: &ProxyConfig) -> String {
 }
 
 /// Receives the handed-over sessions and sockets. None unless this program has replaced another proxy.
-pub fn inherit() -> io::Result<Option<InheritedProxyState>> {
-    if !std::env::var(VARIABLE).is_ok_and(|value| value == TAKE) {
+pub fn receive_inherited_state() -> io::Result<Option<InheritedProxyState>> {
+    if !std::env::var(HANDOVER_ENV_VAR).is_ok_and(|value| value == TAKEOVER_MODE) {
         return Ok(None);
     }
-    let mut sockets = receive(io::stdout().as_fd())?.into_iter();
+    let mut sockets = receive_fds(io::stdout().as_fd())?.into_iter();
     let mut next = || sockets.next().ok_or_else(|| io::Error::other("a socket is missing"));
     let mut file = BufReader::new(File::from(next()?));
     let mut line = String::new();
-    let mut sessions = Vec::new();
+    let mut serialized_sessions = Vec::new();
     file.read_line(&mut line)?;
-    file.read_to_end(&mut sessions)?;
+    file.read_to_end(&mut serialized_sessions)?;
     let Manifest { accepted, listeners, clients, gone } = serde_json::from_str(&line)?;
     let listeners =
         listeners.into_iter().map(|name| Ok((name, next()?))).collect::<io::Result<_>>()?;
-    let inherit_client =
-        |(conn, listener, from)| Ok((listener, InheritedClient { conn, from, socket: next()? }));
+    let inherit_client = |(conn, listener, client_description)| {
+        Ok((listener, InheritedClient { conn, client_description, socket: next()? }))
+    };
     let clients = clients.into_iter().map(inherit_client).collect::<io::Result<_>>()?;
-    Ok(Some(InheritedProxyState { sessions, accepted, listeners, clients, gone }))
+    Ok(Some(InheritedProxyState {
+        serialized_sessions,
+        accepted_connection_count: accepted,
+        listeners,
+        clients,
+        just_closed_connections: gone,
+    }))
 }
 
 /// The old program's side of a handover.
 pub struct HandoverSender {
-    port: Arc<SharedClientState>,
+    client_state: Arc<SharedClientState>,
     /// Weak references, since the listeners must close when the proxy drains.
     listeners: Vec<Weak<BoundDurusListener>>,
     /// The result of `settings_that_must_match` for this program. None if a listener uses TLS, whose connections cannot
     /// be handed over.
-    terms: Option<String>,
+    required_settings: Option<String>,
     /// The program of the last trial can take over commands that are still waiting.
-    takes_waits: AtomicBool,
-    failed: mpsc::UnboundedSender<String>,
+    new_program_takes_waiting: AtomicBool,
+    failure_sender: mpsc::UnboundedSender<String>,
     /// Locked during a whole attempt.
-    failures: Mutex<mpsc::UnboundedReceiver<String>>,
+    failure_receiver: Mutex<mpsc::UnboundedReceiver<String>>,
 }
 
 impl HandoverSender {
     pub fn new(
         config: &ProxyConfig,
-        port: Arc<SharedClientState>,
+        client_state: Arc<SharedClientState>,
         listeners: Vec<Weak<BoundDurusListener>>,
     ) -> Arc<HandoverSender> {
-        let terms =
-            config.listeners.iter().all(|listener| listener.tls.is_none()).then(|| terms(config));
-        let (failed, failures) = mpsc::unbounded_channel();
-        let takes_waits = AtomicBool::new(false);
+        let required_settings = config
+            .listeners
+            .iter()
+            .all(|listener| listener.tls.is_none())
+            .then(|| settings_that_must_match(config));
+        let (failure_sender, failures) = mpsc::unbounded_channel();
+        let new_program_takes_waiting = AtomicBool::new(false);
         let failures = Mutex::new(failures);
-        Arc::new(HandoverSender { port, listeners, terms, takes_waits, failed, failures })
+        Arc::new(HandoverSender {
+            client_state,
+            listeners,
+            required_settings,
+            new_program_takes_waiting,
+            failure_sender,
+            failure_receiver: failures,
+        })
     }
 
     /// Attempts a handover. Returns only if it has failed, with the reason. Must not be cancelled.
-    pub async fn ask(&self, status: &Status) -> String {
-        let Ok(mut failures) = self.failures.try_lock() else {
+    pub async fn request_reload(&self, status: &Status) -> String {
+        let Ok(mut failures) = self.failure_receiver.try_lock() else {
             return "another reload is in progress".into();
         };
-        if let Err(why) = self.try_program(status).await {
+        if let Err(why) = self.trial_run_new_program(status).await {
             return why;
         }
         // Waiting before the pause keeps a client that does not read its answer from delaying the others.
-        let mut behind = self.port.clients.unflushed();
+        let mut behind = self.client_state.clients.unflushed();
         let flushed = async {
             while !behind.is_empty() {
                 sleep(Duration::from_millis(1)).await;
-                behind = &behind & &self.port.clients.unflushed();
+                behind = &behind & &self.client_state.clients.unflushed();
             }
         };
         if timeout(Duration::from_millis(HANDOVER_PATIENCE_MS), flushed).await.is_err() {
             return HandoverError::Busy.to_string();
         }
-        let _paused = self.port.pause().await;
-        self.port.to_core.put(Input::Hold(true));
+        let _paused = self.client_state.pause().await;
+        self.client_state.to_core.put(Input::Hold(true));
         let why = failures.recv().await.expect("this has a sender");
-        self.port.to_core.put(Input::Hold(false));
+        self.client_state.to_core.put(Input::Hold(false));
         why
     }
 
-    async fn try_program(&self, status: &Status) -> Result<(), String> {
-        let ours = self.terms.as_ref().ok_or(
+    async fn trial_run_new_program(&self, status: &Status) -> Result<(), String> {
+        let ours = self.required_settings.as_ref().ok_or(
             "a listener uses TLS, whose connections cannot be handed over: restart \
             the proxy instead",
         )?;
@@ -212,7 +229,9 @@ impl HandoverSender {
             asks_for_waits: true,
             ..TrialRunParameters::default()
         };
-        trial.args(&args[1..]).env(VARIABLE, format!("{TRY}{}", status.origin));
+        trial
+            .args(&args[1..])
+            .env(HANDOVER_ENV_VAR, format!("{TRIAL_MODE_PREFIX}{}", status.origin));
         trial.env(
             TRIAL_VARIABLE,
             serde_json::to_string(&parameters).expect("it is always representable"),
@@ -227,7 +246,7 @@ impl HandoverSender {
         if !tried.status.success() {
             return Err(format!("the new program would not start ({}): {why}", tried.status));
         }
-        self.takes_waits.store(theirs.ends_with(TAKES_WAITS), Ordering::Relaxed);
+        self.new_program_takes_waiting.store(theirs.ends_with(TAKES_WAITS), Ordering::Relaxed);
         let theirs = theirs.trim_end_matches(TAKES_WAITS);
         if theirs != ours {
             return Err(format!("this change needs a restart.\n  now: {ours}\n  new: {theirs}"));
@@ -236,21 +255,21 @@ impl HandoverSender {
     }
 
     /// Performs the handover on the core's thread, after `Action::StartAgain`. Returns only if it has failed.
-    pub fn carry_out(&self, proxy: &mut Proxy, signals: &ReloadSafeSignals) {
-        let Err(error) = if signals.have_asked_to_stop() {
+    pub fn hand_over_and_exec(&self, proxy: &mut Proxy, signals: &ReloadSafeSignals) {
+        let Err(error) = if signals.has_stop_signal() {
             Err(io::Error::other(HandoverError::NotServing))
         } else {
-            self.pack(proxy).and_then(exec)
+            self.package_sessions_and_sockets(proxy).and_then(exec_new_program)
         };
-        self.failed.send(error.to_string()).expect("this has the receiver");
+        self.failure_sender.send(error.to_string()).expect("this has the receiver");
     }
 
-    fn pack(&self, proxy: &mut Proxy) -> io::Result<OwnedFd> {
-        if !self.takes_waits.load(Ordering::Relaxed) {
+    fn package_sessions_and_sockets(&self, proxy: &mut Proxy) -> io::Result<OwnedFd> {
+        if !self.new_program_takes_waiting.load(Ordering::Relaxed) {
             proxy.check_at_rest().map_err(io::Error::other)?;
         }
         let (sessions, conns) = proxy.save().map_err(io::Error::other)?;
-        let port = &self.port;
+        let port = &self.client_state;
         let began = Instant::now();
         while !port.clients.unflushed().is_empty() {
             if began.elapsed() > Duration::from_millis(HANDOVER_PATIENCE_MS) {
@@ -282,16 +301,16 @@ impl HandoverSender {
         file.write_all(&sessions)?;
         file.rewind()?;
         let sockets = listeners.iter().map(AsFd::as_fd).chain(streams.iter().map(AsFd::as_fd));
-        send(&Vec::from_iter([file.as_fd()].into_iter().chain(sockets)))
+        send_fds_into_socket_pair(&Vec::from_iter([file.as_fd()].into_iter().chain(sockets)))
     }
 }
 
 /// Executes the program by the name with which it was started, since the running file may have been replaced.
 /// `Command::exec` would leave SIGPIPE fatal after a failure.
-fn exec(packed: OwnedFd) -> io::Result<Infallible> {
-    let others = std::env::vars_os().filter(|(name, _)| name != VARIABLE);
+fn exec_new_program(packed: OwnedFd) -> io::Result<Infallible> {
+    let others = std::env::vars_os().filter(|(name, _)| name != HANDOVER_ENV_VAR);
     let variables = others
-        .chain([(VARIABLE.into(), TAKE.into())])
+        .chain([(HANDOVER_ENV_VAR.into(), TAKEOVER_MODE.into())])
         .map(|(name, value)| [name, value].join(OsStr::new("=")));
     let text =
         |string: OsString| CString::new(string.into_vec()).expect("it has come from a C string");
@@ -306,10 +325,10 @@ fn exec(packed: OwnedFd) -> io::Result<Infallible> {
 }
 
 /// Sends the descriptors into a Unix socket pair. Returns the end from which they can be received.
-fn send(all: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
+fn send_fds_into_socket_pair(all: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
     let (entrance, exit) = UnixStream::pair()?;
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_AT_ONCE))];
-    for some in all.chunks(SOCKETS_AT_ONCE) {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE_MAX))];
+    for some in all.chunks(FDS_PER_MESSAGE_MAX) {
         let mut control = SendAncillaryBuffer::new(&mut space);
         assert!(control.push(SendAncillaryMessage::ScmRights(some)), "the space is for this many");
         sendmsg(&entrance, &[IoSlice::new(&[0])], &mut control, SendFlags::DONTWAIT)?;
@@ -317,9 +336,9 @@ fn send(all: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
     Ok(exit.into())
 }
 
-fn receive(from: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
+fn receive_fds(from: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
     let mut all = Vec::new();
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_AT_ONCE))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_PER_MESSAGE_MAX))];
     loop {
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let flags = RecvFlags::CMSG_CLOEXEC;

@@ -8,7 +8,7 @@ use packmaster_proto::entry::{Role, Token};
 use toml::{Table, Value};
 
 use crate::config::{DURUS_PORT, DurusAddress, PEER_PORT, RawProxy, file, split_list};
-use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, free_port, joined};
+use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, format_host_port, free_port};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::redeem::{has_redeemed, redeem};
 use crate::enrolment::token::role_name;
@@ -70,7 +70,7 @@ fn write_configuration(
     let text = if path.exists() { file::read(&path)? } else { String::new() };
     let mut table: Table =
         text.parse().or_else(|why| refuse(format!("{}: {why}", path.display())))?;
-    let note = home.note()?;
+    let note = home.metadata()?;
     table.insert("nodes".into(), note.nodes.clone().into());
     let members_file = home.path().join("members");
     table.insert("members_file".into(), members_file.to_string_lossy().as_ref().into());
@@ -78,12 +78,12 @@ fn write_configuration(
     table.insert("tls".into(), tls);
     if let Value::Table(ports) = table.entry("listen").or_insert_with(|| Table::new().into()) {
         ports.extend(http.map(|http| ("http".to_owned(), http.into())));
-        let usual = |port| vec![joined(LOOPBACK, port)];
+        let usual = |port| vec![format_host_port(LOOPBACK, port)];
         if !listen.is_empty() {
             ports.insert("durus".into(), listen.into());
         } else if text.is_empty() {
             // The usual port belongs to a member on this host, even while that member is stopped.
-            let member = note.own_address.map(|own| joined(&own.to_string(), PEER_PORT));
+            let member = note.own_address.map(|own| format_host_port(&own.to_string(), PEER_PORT));
             let has_member = member.is_some_and(|member| note.nodes.contains(&member));
             let candidates = (!has_member).then_some(DURUS_PORT).into_iter().chain(PROXY_PORTS);
             ports.insert("durus".into(), usual(free_port(candidates, usual)).into());

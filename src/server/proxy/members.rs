@@ -22,7 +22,7 @@ use crate::config::{DurusAddress, ProxyConfig};
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::system::with_suffix;
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const MEMBERS_FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The addresses of nodes that a proxy has learned from its cluster.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -41,14 +41,14 @@ struct MembersJson {
 }
 
 /// The file in which a proxy remembers learned members. Its contents are used only if they were stored for the same
-/// configured nodes, `configured_node_addresses`.
+/// configured nodes, `configured`.
 #[derive(Clone)]
 pub struct MembersFile {
     path: PathBuf,
-    listed: Vec<String>,
+    configured: Vec<String>,
 }
 
-pub async fn keep_links(
+pub async fn sync_links_with_learned(
     mut news: watch::Receiver<LearnedMembers>,
     dialer: Arc<Dialer>,
     links: ProxyLinks,
@@ -61,11 +61,11 @@ pub async fn keep_links(
             task.abort();
             // The task ends only by being aborted, so the error is expected.
             let _ = task.await;
-            dialer.errors().remove(&address);
+            dialer.lock_link_errors().remove(&address);
         }
         for address in wanted {
             tasks.entry(address).or_insert_with_key(|address| {
-                tokio::spawn(dialer.clone().keep_link(address.clone(), links.clone()))
+                tokio::spawn(dialer.clone().keep_connected_to_node(address.clone(), links.clone()))
             });
         }
     }
@@ -73,7 +73,7 @@ pub async fn keep_links(
 
 impl MembersFile {
     /// Chooses the location of the file. None if the proxy has no place for it.
-    pub fn of(config: &ProxyConfig) -> Option<MembersFile> {
+    pub fn for_config(config: &ProxyConfig) -> Option<MembersFile> {
         let of_systemd = || {
             let directory = std::env::split_paths(&std::env::var_os("STATE_DIRECTORY")?).next()?;
             Some(directory.join("proxy.members"))
@@ -86,15 +86,15 @@ impl MembersFile {
             })
         };
         let path = config.members_file.clone().or_else(of_systemd).or_else(beside_socket)?;
-        let mut listed = config.nodes.clone();
-        listed.sort();
-        Some(MembersFile { path, listed })
+        let mut configured = config.nodes.clone();
+        configured.sort();
+        Some(MembersFile { path, configured })
     }
 
     /// What an earlier process with the same list has learned.
     pub fn read(&self, log: &Logger) -> Option<LearnedMembers> {
-        match self.read_stored() {
-            Ok(stored) => (stored.listed == self.listed).then_some(stored.learned),
+        match self.read_and_parse() {
+            Ok(stored) => (stored.listed == self.configured).then_some(stored.learned),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
                 warn!(log, "cannot read the remembered members: using only the list of nodes";
@@ -104,7 +104,7 @@ impl MembersFile {
         }
     }
 
-    fn read_stored(&self) -> io::Result<MembersJson> {
+    fn read_and_parse(&self) -> io::Result<MembersJson> {
         // In a directory such as /tmp, another user could direct the proxy to other nodes, or block it with a pipe.
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
         let file = File::options().read(true).custom_flags(flags).open(&self.path)?;
@@ -112,12 +112,12 @@ impl MembersFile {
             return Err(io::Error::other("it belongs to another user"));
         }
         let mut json = Vec::new();
-        file.take(FILE_BYTES_MAX).read_to_end(&mut json)?;
+        file.take(MEMBERS_FILE_BYTES_MAX).read_to_end(&mut json)?;
         Ok(serde_json::from_slice(&json)?)
     }
 
     /// Writes the file after each change. A failure only means that the next process does not remember the members.
-    pub async fn keep(self, mut news: watch::Receiver<LearnedMembers>, log: Logger) {
+    pub async fn save_on_each_change(self, mut news: watch::Receiver<LearnedMembers>, log: Logger) {
         while news.changed().await.is_ok() {
             let file = self.clone();
             let learned = news.borrow_and_update().clone();
@@ -129,7 +129,7 @@ impl MembersFile {
     }
 
     fn write(self, learned: LearnedMembers) -> io::Result<()> {
-        if self.read_stored().is_err_and(|error| error.kind() == ErrorKind::InvalidData) {
+        if self.read_and_parse().is_err_and(|error| error.kind() == ErrorKind::InvalidData) {
             return Err(io::Error::other(
                 "the file has other content: remove it if nobody needs it",
             ));
@@ -138,7 +138,7 @@ impl MembersFile {
         // A reload keeps the process id, and may have interrupted an earlier write. Any other error shows below.
         let _ = fs::remove_file(&new);
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
-        file.write_all(&serde_json::to_vec(&MembersJson { listed: self.listed, learned })?)?;
+        file.write_all(&serde_json::to_vec(&MembersJson { listed: self.configured, learned })?)?;
         file.sync_all()?;
         fs::rename(new, self.path)
     }

@@ -26,7 +26,7 @@ use crate::config::{
 };
 use crate::enrolment::token;
 use crate::security::PemFilePaths;
-use crate::system::fail;
+use crate::system::print_error_and_fail;
 
 /// Exit status: 0 stopped as requested; 1 could not start, with the reason.
 #[derive(Debug, clap::Args)]
@@ -104,14 +104,14 @@ pub fn run(args: Args) -> ExitCode {
         more.extend(args.exit_with_stdin.then(|| "--exit-with-stdin".to_owned()));
         let Err(error) = token::read(given)
             .and_then(|token| join(&token, args.data.as_deref(), &args.listen, &more));
-        return fail("packmaster proxy", error);
+        return print_error_and_fail("packmaster proxy", error);
     }
     let exit_with_stdin = args.exit_with_stdin;
     match config(args).map_err(Into::into).and_then(|config| server::run(config, exit_with_stdin)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            crate::runtime::systemd::cannot_start(&error);
-            fail("packmaster proxy", error)
+            crate::runtime::systemd::report_start_failure(&error);
+            print_error_and_fail("packmaster proxy", error)
         }
     }
 }

@@ -30,12 +30,12 @@ use crate::system::wall_us;
 use crate::telemetry::metrics::{Exposition, process};
 
 /// The prefix of each proxy's status socket name. The socket needs no configuration, and vanishes with its process.
-pub const SOCKET_PREFIX: &str = "packmaster-proxy-status.";
+pub const STATUS_SOCKET_PREFIX: &str = "packmaster-proxy-status.";
 /// The request for a reload. The answer is the reason of a failure, or nothing.
-pub const RELOAD: u8 = b'R';
-const READY_POLL: Duration = Duration::from_millis(200);
+pub const RELOAD_REQUEST_BYTE: u8 = b'R';
+const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The readiness check at which "Not ready yet" is printed, after about five seconds.
-const EXPLAIN_AT_ATTEMPT: u64 = 25;
+const PRINT_NOT_READY_AT_POLL: u64 = 25;
 
 /// The core's status, together with facts that only the process knows.
 #[derive(Serialize, Deserialize)]
@@ -52,49 +52,55 @@ pub struct ProxyStatusReport {
 
 /// Serves a proxy's status, on its Unix socket and its HTTP port.
 pub struct ProxyStatusServer {
-    gateway: AdminGateway,
+    admin_gateway: AdminGateway,
     dialer: Arc<Dialer>,
-    port: Arc<SharedClientState>,
-    listeners: Vec<String>,
+    client_state: Arc<SharedClientState>,
+    listener_names: Vec<String>,
     started_wall_us: u64,
 }
 
 impl ProxyStatusServer {
     pub fn new(
-        gateway: AdminGateway,
+        admin_gateway: AdminGateway,
         dialer: Arc<Dialer>,
-        port: Arc<SharedClientState>,
-        listeners: Vec<String>,
+        client_state: Arc<SharedClientState>,
+        listener_names: Vec<String>,
     ) -> Arc<ProxyStatusServer> {
-        Arc::new(ProxyStatusServer { gateway, dialer, port, listeners, started_wall_us: wall_us() })
+        Arc::new(ProxyStatusServer {
+            admin_gateway,
+            dialer,
+            client_state,
+            listener_names,
+            started_wall_us: wall_us(),
+        })
     }
 
     /// Fails if the core does not answer.
     async fn report(&self) -> Result<ProxyStatusReport, StatusCode> {
-        let reply = self.gateway.ask(Default::default()).await;
+        let reply = self.admin_gateway.ask(Default::default()).await;
         let FullStatus { mut status, syncs } =
             serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         for node in &mut status.nodes {
-            node.error = self.dialer.errors().get(&node.address).map(ToString::to_string);
+            node.error = self.dialer.lock_link_errors().get(&node.address).map(ToString::to_string);
         }
         Ok(ProxyStatusReport {
             pid: std::process::id(),
             version: env!("CARGO_PKG_VERSION").into(),
-            listeners: self.listeners.clone(),
-            certificate_days_left: self.dialer.keys().map(|keys| keys.days_left()),
+            listeners: self.listener_names.clone(),
+            certificate_days_left: self.dialer.tls_credentials().map(|keys| keys.days_left()),
             status,
             syncs,
         })
     }
 
-    async fn json(&self) -> Result<Vec<u8>, StatusCode> {
+    async fn report_as_json(&self) -> Result<Vec<u8>, StatusCode> {
         Ok(serde_json::to_vec(&self.report().await?).expect("a report is always representable"))
     }
 
     /// Opens the status socket. Root and the proxy's user get the report as one line on connecting, and may then ask
     /// for a reload. Other users get nothing.
     pub fn listen(self: &Arc<Self>, id: BootId, handover: Arc<HandoverSender>) -> io::Result<()> {
-        let name = SocketAddr::from_abstract_name(format!("{SOCKET_PREFIX}{:016x}", id.0))?;
+        let name = SocketAddr::from_abstract_name(format!("{STATUS_SOCKET_PREFIX}{:016x}", id.0))?;
         let listener = bind::unix(UnixListener::bind_addr(&name)?)?;
         let monitor = self.clone();
         let allowed = [0, rustix::process::geteuid().as_raw()];
@@ -104,7 +110,9 @@ impl ProxyStatusServer {
                     Ok((stream, _))
                         if stream.peer_cred().is_ok_and(|peer| allowed.contains(&peer.uid())) =>
                     {
-                        tokio::spawn(monitor.clone().converse(stream, handover.clone()));
+                        tokio::spawn(
+                            monitor.clone().send_status_and_maybe_reload(stream, handover.clone()),
+                        );
                     }
                     Ok(_) => {}
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
@@ -114,60 +122,64 @@ impl ProxyStatusServer {
         Ok(())
     }
 
-    async fn converse(
+    async fn send_status_and_maybe_reload(
         self: Arc<Self>,
         mut stream: UnixStream,
         handover: Arc<HandoverSender>,
     ) -> io::Result<()> {
-        stream.write_all(&[&self.json().await.unwrap_or_default()[..], b"\n"].concat()).await?;
-        if stream.read_u8().await? == RELOAD {
+        stream
+            .write_all(&[&self.report_as_json().await.unwrap_or_default()[..], b"\n"].concat())
+            .await?;
+        if stream.read_u8().await? == RELOAD_REQUEST_BYTE {
             let why = match self.report().await {
-                Ok(report) => handover.ask(&report.status).await,
+                Ok(report) => handover.request_reload(&report.status).await,
                 Err(_) => "it is too busy; try again".into(),
             };
-            slog::warn!(self.port.log, "not reloaded"; "why" => &why);
+            slog::warn!(self.client_state.log, "not reloaded"; "why" => &why);
             stream.write_all(why.as_bytes()).await?;
         }
         Ok(())
     }
 
     /// Prints a line as soon as the proxy serves clients, and says once if that takes long.
-    pub async fn announce_ready(self: Arc<Self>, cluster: String) {
+    pub async fn print_when_ready(self: Arc<Self>, cluster: String) {
         for attempt in 1.. {
             if self.report().await.is_ok_and(|report| report.status.ready) {
                 break;
             }
-            if attempt == EXPLAIN_AT_ATTEMPT {
+            if attempt == PRINT_NOT_READY_AT_POLL {
                 outln!(
                     "Not ready yet: the proxy reaches no master. `packmaster proxy status` has the details."
                 );
             }
-            tokio::time::sleep(READY_POLL).await;
+            tokio::time::sleep(READINESS_POLL_INTERVAL).await;
         }
-        let listeners = printable(&self.listeners.join(", "));
+        let listeners = printable(&self.listener_names.join(", "));
         outln!("Ready: the proxy serves {} on {listeners}.", printable(&cluster));
     }
 
-    pub fn pages(self: Arc<Self>) -> Router {
+    pub fn http_router(self: Arc<Self>) -> Router {
         Router::new()
-            .route("/ready", get(ready))
-            .route("/status", get(status))
-            .route("/metrics", get(metrics))
+            .route("/ready", get(serve_ready_page))
+            .route("/status", get(serve_status_page))
+            .route("/metrics", get(serve_metrics_page))
             .with_state(self)
     }
 }
 
-async fn ready(State(monitor): State<Arc<ProxyStatusServer>>) -> Result<&'static str, StatusCode> {
+async fn serve_ready_page(
+    State(monitor): State<Arc<ProxyStatusServer>>,
+) -> Result<&'static str, StatusCode> {
     monitor.report().await?.status.ready.then_some("ready\n").ok_or(StatusCode::SERVICE_UNAVAILABLE)
 }
 
-async fn status(
+async fn serve_status_page(
     State(monitor): State<Arc<ProxyStatusServer>>,
 ) -> Result<impl IntoResponse, StatusCode> {
-    Ok(([(CONTENT_TYPE, "application/json")], monitor.json().await?))
+    Ok(([(CONTENT_TYPE, "application/json")], monitor.report_as_json().await?))
 }
 
-async fn metrics(
+async fn serve_metrics_page(
     State(monitor): State<Arc<ProxyStatusServer>>,
 ) -> Result<impl IntoResponse, StatusCode> {
     let ProxyStatusReport { status, certificate_days_left, syncs, .. } = monitor.report().await?;
@@ -187,8 +199,11 @@ async fn metrics(
         "proxy_certificate_left_seconds", "Time until the certificate expires, rounded down to days."
             => certificate_days_left.map(|days| days as f64 * 86_400.0);
     }
-    process::limits(&monitor.port.limits.told(), &mut out);
-    process::denied(&monitor.port.admission.denied(), &mut out);
-    process::put(monitor.started_wall_us, &mut out);
+    process::add_limit_metrics(&monitor.client_state.limits.values_and_hit_counts(), &mut out);
+    process::add_denied_connections(
+        &monitor.client_state.admission.denied_counts_by_port(),
+        &mut out,
+    );
+    process::add_process_metrics(monitor.started_wall_us, &mut out);
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], out.text(None)))
 }

@@ -9,13 +9,13 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use super::monitor::{ProxyStatusReport, SOCKET_PREFIX};
+use super::monitor::{ProxyStatusReport, STATUS_SOCKET_PREFIX};
 
 pub(super) const ANSWER_BYTES_MAX: u64 = 1 << 20;
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// When the proxy at an address has answered, a draining proxy with the same address has this much more time.
 const PREDECESSOR_WITHIN: Duration = Duration::from_millis(300);
-const NO_ANSWER: &str =
+const NO_ANSWER_MESSAGE: &str =
     "a proxy does not answer. To find its process: ss -lxp | grep packmaster-proxy";
 
 /// A proxy's report, and the connection on which a reload can be requested.
@@ -25,20 +25,21 @@ type FoundProxy = (ProxyStatusReport, UnixStream);
 struct Answers {
     /// `None` comes from a proxy that has ended since the sockets were listed.
     receiver: mpsc::Receiver<Option<Result<FoundProxy, String>>>,
-    outstanding: usize,
+    pending_count: usize,
     deadline: Instant,
 }
 
 impl Answers {
-    fn of(sockets: BTreeSet<String>) -> Answers {
+    fn query_all(sockets: BTreeSet<String>) -> Answers {
         let (sender, receiver) = mpsc::channel();
-        let outstanding = sockets.len();
+        let pending_count = sockets.len();
         for name in sockets {
             let sender = sender.clone();
             // Without its thread, a proxy counts as silent. The send fails if nobody waits any longer.
-            let _ = std::thread::Builder::new().spawn(move || _ = sender.send(ask(&name)));
+            let _ = std::thread::Builder::new()
+                .spawn(move || _ = sender.send(query_proxy_status(&name)));
         }
-        Answers { receiver, outstanding, deadline: Instant::now() + ANSWER_WITHIN }
+        Answers { receiver, pending_count, deadline: Instant::now() + ANSWER_TIMEOUT }
     }
 }
 
@@ -46,13 +47,13 @@ impl Iterator for Answers {
     type Item = Result<FoundProxy, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while self.outstanding > 0 {
-            self.outstanding -= 1;
+        while self.pending_count > 0 {
+            self.pending_count -= 1;
             let patience = self.deadline.saturating_duration_since(Instant::now());
             match self.receiver.recv_timeout(patience) {
                 Ok(None) => {}
                 Ok(answer) => return answer,
-                Err(_) => return Some(Err(NO_ANSWER.to_owned())),
+                Err(_) => return Some(Err(NO_ANSWER_MESSAGE.to_owned())),
             }
         }
         None
@@ -63,10 +64,10 @@ fn sockets() -> BTreeSet<String> {
     let all = std::fs::read("/proc/self/net/unix").unwrap_or_default();
     let all = String::from_utf8_lossy(&all);
     let names = all.lines().filter_map(|line| Some(line.rsplit_once(" @")?.1));
-    names.filter(|name| name.starts_with(SOCKET_PREFIX)).map(str::to_owned).collect()
+    names.filter(|name| name.starts_with(STATUS_SOCKET_PREFIX)).map(str::to_owned).collect()
 }
 
-fn ask(socket: &str) -> Option<Result<FoundProxy, String>> {
+fn query_proxy_status(socket: &str) -> Option<Result<FoundProxy, String>> {
     let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(socket).ok()?).ok()?;
     Some(read_report(&stream).map(|report| (report, stream)))
 }
@@ -74,14 +75,14 @@ fn ask(socket: &str) -> Option<Result<FoundProxy, String>> {
 fn read_report(stream: &UnixStream) -> Result<ProxyStatusReport, String> {
     let mut json = String::new();
     let mut lines = BufReader::new(stream.take(ANSWER_BYTES_MAX));
-    match stream.set_read_timeout(Some(ANSWER_WITHIN)).and_then(|()| lines.read_line(&mut json)) {
+    match stream.set_read_timeout(Some(ANSWER_TIMEOUT)).and_then(|()| lines.read_line(&mut json)) {
         Ok(0) => {
             crate::sudo::note_needs_root();
             Err("a proxy of another user runs here: use sudo".into())
         }
         Ok(_) => serde_json::from_str(&json)
             .map_err(|error| format!("a proxy's answer is invalid: {error}")),
-        Err(_) => Err(NO_ANSWER.to_owned()),
+        Err(_) => Err(NO_ANSWER_MESSAGE.to_owned()),
     }
 }
 
@@ -89,15 +90,18 @@ fn listens_on(report: &ProxyStatusReport, address: &str) -> bool {
     report.listeners.iter().any(|own| own == address || own.ends_with(&format!("({address})")))
 }
 
-pub(super) fn report_of(pid: u32) -> Option<ProxyStatusReport> {
-    Answers::of(sockets()).flatten().map(|(report, _)| report).find(|report| report.pid == pid)
+pub(super) fn report_of_pid(pid: u32) -> Option<ProxyStatusReport> {
+    Answers::query_all(sockets())
+        .flatten()
+        .map(|(report, _)| report)
+        .find(|report| report.pid == pid)
 }
 
 /// The proxies that listen on this address or on any, and why others may be missing.
-pub(super) fn find(address: Option<&str>) -> (Vec<FoundProxy>, Vec<String>) {
+pub(super) fn find_local_proxies(address: Option<&str>) -> (Vec<FoundProxy>, Vec<String>) {
     let mut found = Vec::new();
     let mut errors = Vec::new();
-    let mut answers = Answers::of(sockets());
+    let mut answers = Answers::query_all(sockets());
     while let Some(answer) = answers.next() {
         match (answer, address) {
             (Ok(proxy), None) => found.push(proxy),

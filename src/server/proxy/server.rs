@@ -38,7 +38,7 @@ use crate::node::clients::limits::{LimitHitCounters, fit_to_open_files};
 use crate::node::clients::proxy_link::{Outbox, ProxyLinks};
 use crate::node::datadir::identity::{IdentityError, new_boot};
 use crate::node::peers::hello::HelloError;
-use crate::node::recording::end_on_panic;
+use crate::node::recording::install_abort_on_panic_hook;
 use crate::node::server::{self, BUSY_POLL_US, CoreInputChannel};
 use crate::outln;
 use crate::runtime::reactor::{InputSender, Reactor};
@@ -85,7 +85,7 @@ pub enum ProxyError {
 struct ProxyDriver {
     proxy: Proxy,
     dialer: Arc<Dialer>,
-    unreported: UnreportedProxyMetrics,
+    unreported_metrics: UnreportedProxyMetrics,
     has_local_reads: bool,
     trouble: TroubleReporter,
 }
@@ -99,12 +99,18 @@ impl ProxyDriver {
         log: &Logger,
     ) -> Result<ProxyDriver, ProxyError> {
         let trouble = TroubleReporter::new(name.clone());
-        let mut proxy = core(config, name, inherited, log)?;
-        if let Some(learned) = MembersFile::of(config).and_then(|file| file.read(log)) {
+        let mut proxy = create_proxy_core(config, name, inherited, log)?;
+        if let Some(learned) = MembersFile::for_config(config).and_then(|file| file.read(log)) {
             proxy.remember(learned.origin, learned.addresses);
         }
         let has_local_reads = config.max_staleness.is_some();
-        Ok(ProxyDriver { proxy, dialer, unreported: Default::default(), has_local_reads, trouble })
+        Ok(ProxyDriver {
+            proxy,
+            dialer,
+            unreported_metrics: Default::default(),
+            has_local_reads,
+            trouble,
+        })
     }
 
     /// Runs the core, and continues after each handover that fails.
@@ -116,13 +122,13 @@ impl ProxyDriver {
         log: &Logger,
     ) -> Result<(), ServeError> {
         let clock = Clock::start();
-        let observer = &mut Observer::of_proxy(self.unreported.clone());
+        let observer = &mut Observer::of_proxy(self.unreported_metrics.clone());
         let status = "running; `packmaster proxy status` shows its nodes";
         let watchdog = &mut Watchdog::start(status).map_err(no_thread)?;
-        while let Some(RunLoopExit::Handover) = signals.receive_during(|| {
+        while let Some(RunLoopExit::Handover) = signals.run_with_signals_unblocked(|| {
             run_loop::run(self, clock, reactor, observer, watchdog, log, outlets)
         }) {
-            outlets.handover.carry_out(&mut self.proxy, signals);
+            outlets.handover.hand_over_and_exec(&mut self.proxy, signals);
         }
         Ok(())
     }
@@ -142,12 +148,12 @@ impl Machine for ProxyDriver {
             if let Action::LinkSend { message, .. } = action
                 && let Some(Kind::Ping(ping)) = &mut message.kind
             {
-                ping.trouble = self.trouble.report(&self.proxy, ping, now);
+                ping.trouble = self.trouble.trouble_for_ping(&self.proxy, ping, now);
                 if !ping.follows {
                     continue;
                 }
-                ping.measured = self.unreported.take();
-                if let Some(keys) = self.dialer.keys() {
+                ping.measured = self.unreported_metrics.take();
+                if let Some(keys) = self.dialer.tls_credentials() {
                     ping.certificate_name.clone_from(&keys.identity.name);
                     ping.certificate_expires_s = u64::try_from(keys.expires).unwrap_or(1);
                 }
@@ -161,35 +167,35 @@ impl Machine for ProxyDriver {
 }
 
 pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyError> {
-    let signals = ReloadSafeSignals::block();
+    let signals = ReloadSafeSignals::block_signals();
     let passed = activation::passed()?;
-    let inherited = handover::inherit()?;
-    let home = config.tls.as_ref().and_then(EnrolmentDirectory::of);
+    let inherited = handover::receive_inherited_state()?;
+    let home = config.tls.as_ref().and_then(EnrolmentDirectory::containing_cert_files);
     let invited_as = home.as_ref().and_then(|home| home.identity().ok()).map(|own| own.name);
     let name = config.name.clone().or(invited_as).unwrap_or_else(HostSystemFiles::name);
-    let logging = telemetry::log::start_for(&config.log, &name, home.is_some())?;
-    let (guard, cluster, watch) = guard(&config)?;
-    if let Some(trial) = handover::trial() {
-        return try_out(&config, guard, cluster, &trial, &logging.log);
+    let logging = telemetry::log::start_with_console(&config.log, &name, home.is_some())?;
+    let (guard, cluster, watch) = load_transport_security(&config)?;
+    if let Some(trial) = handover::trial_parameters_from_env() {
+        return run_reload_trial(&config, guard, cluster, &trial, &logging.log);
     }
     let log = &logging.log;
-    end_on_panic(log.clone());
+    install_abort_on_panic_hook(log.clone());
     let runtime = server::runtime()?;
     let CoreInputChannel { to_core, mut reactor } = CoreInputChannel::new()?;
-    let (drain, draining) = ShutdownSender::pair();
-    let (stop, stopped) = ShutdownSender::pair();
+    let (drain, drain_signal) = ShutdownSender::pair();
+    let (stop, stop_signal) = ShutdownSender::pair();
     let drain = Arc::new(drain);
     let hung_up = Arc::new(Notify::new());
-    server::mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
+    server::handle_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
     server::stop_on_signals(&runtime, drain.clone(), log.clone())?;
     if exit_with_stdin {
         server::stop_with_stdin(drain.clone(), || false, log.clone())?;
     }
     if let Some(watch) = watch {
-        watch.warn_at_start(log);
+        watch.log_startup_warnings(log);
         runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));
     }
-    let has_console = home.is_some();
+    let prints_ready_message = home.is_some();
     if let (Some(home), TransportSecurity::Tls { keys, .. }) = (home, &guard) {
         let keys = keys.clone();
         let log = log.clone();
@@ -202,27 +208,27 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let wiring = ProxyResources {
         config,
         dialer,
-        has_console,
-        cluster,
+        prints_ready_message,
+        cluster_name: cluster,
         to_core,
-        draining,
-        stopped,
+        drain_signal,
+        stop_signal,
         log: log.clone(),
     };
     let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
     driver.run_until_exit(&mut reactor, &mut outlets, &signals, log)?;
     systemd::stopping("closing the last connections");
-    drain.give();
-    stop.give();
+    drain.request_shutdown();
+    stop.request_shutdown();
     // Answers that a client does not read in time are lost, like its connection.
-    let flushed = async { timeout(STOP_WITHIN, outlets.listeners.join_all()).await };
-    let _ = signals.receive_during(|| runtime.block_on(flushed));
+    let flushed = async { timeout(STOP_WITHIN, outlets.listener_tasks.join_all()).await };
+    let _ = signals.run_with_signals_unblocked(|| runtime.block_on(flushed));
     runtime.shutdown_background();
     Ok(())
 }
 
 /// The first step of a reload: fails if this program could not serve the clients of the running proxy.
-fn try_out(
+fn run_reload_trial(
     config: &ProxyConfig,
     guard: TransportSecurity,
     cluster: String,
@@ -236,15 +242,16 @@ fn try_out(
     let dialer = Dialer::new(guard, cluster, log.clone());
     let mut nodes = config.nodes.clone();
     nodes.extend(trial.learned.iter().filter(|address| !config.nodes.contains(address)).cloned());
-    let reached = runtime.block_on(dialer.reach_any(&nodes, &trial.origin, trial.may_be_down));
+    let reached =
+        runtime.block_on(dialer.check_any_node_accepts(&nodes, &trial.origin, trial.may_be_down));
     runtime.shutdown_background();
     reached.map_err(ProxyError::NoNode)?;
-    outln!("{}", trial.answer(config));
+    outln!("{}", trial.success_output(config));
     Ok(())
 }
 
 /// Creates the core. Lowers the number of clients in the configuration if the process cannot open enough files.
-fn core(
+fn create_proxy_core(
     config: &mut ProxyConfig,
     name: String,
     inherited: Option<&InheritedProxyState>,
@@ -275,7 +282,7 @@ fn core(
         Some(inherited) => {
             info!(log, "reloaded: continuing the sessions of the previous program";
                 "clients" => inherited.clients.len());
-            Proxy::restore(setup, &inherited.sessions)?
+            Proxy::restore(setup, &inherited.serialized_sessions)?
         }
     };
     proxy.insist_on_leaving();
@@ -284,7 +291,7 @@ fn core(
             "max_staleness" => %humantime::format_duration(max_staleness));
         proxy.allow_local_reads(max_staleness.as_micros() as u64);
     }
-    if let Some(reach) = config.snapshot_reads {
+    if let Some(reach) = config.snapshot_read_time {
         info!(log, "snapshot reads are on: transactions read the state in which they began";
             "snapshot_reads" => %humantime::format_duration(reach));
         proxy.allow_snapshot_reads(reach.as_millis() as u64);
@@ -293,7 +300,7 @@ fn core(
 }
 
 /// Loads the TLS settings for links. Also returns the name of the cluster, which is empty if any is accepted.
-fn guard(
+fn load_transport_security(
     config: &ProxyConfig,
 ) -> Result<(TransportSecurity, String, Option<CertificateWatch>), ProxyError> {
     let ProxyConfig { cluster, listeners, http, tls, .. } = config;
@@ -319,31 +326,33 @@ struct ProxyResources {
     config: ProxyConfig,
     dialer: Arc<Dialer>,
     /// `join` has set this proxy up, so the proxy prints a line when it is ready.
-    has_console: bool,
-    cluster: String,
+    prints_ready_message: bool,
+    cluster_name: String,
     to_core: InputSender,
-    draining: ShutdownReceiver,
-    stopped: ShutdownReceiver,
+    drain_signal: ShutdownReceiver,
+    stop_signal: ShutdownReceiver,
     log: Logger,
 }
 
 impl ProxyResources {
-    async fn bind(
+    async fn bind_or_inherit_listeners(
         &self,
         passed: Vec<SystemdListener>,
         inherited: &mut InheritedProxyState,
     ) -> Result<Vec<(Arc<BoundDurusListener>, ListenerAccessRules)>, ProxyError> {
-        let ProxyResources { config, cluster, log, .. } = self;
+        let ProxyResources { config, cluster_name, log, .. } = self;
         let mut all = Vec::new();
         for (name, socket) in inherited.listeners.drain(..) {
             let own = config.listeners.iter().find(|listener| listener.address.to_string() == name);
-            let rules =
-                own.map(|listener| ListenerAccessRules::of(listener, cluster, log)).transpose()?;
-            all.push((bind::inherited(name, socket)?, rules.unwrap_or_default()));
+            let rules = own
+                .map(|listener| ListenerAccessRules::from_config(listener, cluster_name, log))
+                .transpose()?;
+            all.push((bind::adopt_inherited_listener(name, socket)?, rules.unwrap_or_default()));
         }
         if all.is_empty() {
             let addresses = (&config.durus[..], &config.listeners[..]);
-            all = durus_listener::bind_all(addresses, passed, &config.unix, cluster, log).await?;
+            all = durus_listener::bind_all(addresses, passed, &config.unix, cluster_name, log)
+                .await?;
         }
         if all.is_empty() {
             Err(ProxyError::NoListener)
@@ -357,9 +366,18 @@ impl ProxyResources {
         passed: Vec<SystemdListener>,
         mut inherited: InheritedProxyState,
     ) -> Result<ProxyActionDispatcher, ProxyError> {
-        let bound = self.bind(passed, &mut inherited).await?;
-        let ProxyResources { config, dialer, cluster, to_core, draining, stopped, log, .. } = self;
-        let members_file = MembersFile::of(&config);
+        let bound = self.bind_or_inherit_listeners(passed, &mut inherited).await?;
+        let ProxyResources {
+            config,
+            dialer,
+            cluster_name,
+            to_core,
+            drain_signal: draining,
+            stop_signal,
+            log,
+            ..
+        } = self;
+        let members_file = MembersFile::for_config(&config);
         let limits = LimitHitCounters::new(&config.limits, log.clone());
         let admission = Arc::new(IpAllowlistFilter::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
@@ -369,11 +387,14 @@ impl ProxyResources {
             limits,
             admission.clone(),
             &to_core,
-            &stopped,
+            &stop_signal,
             &log,
         );
-        port.accepted.store(inherited.accepted, Ordering::Relaxed);
-        inherited.gone.into_iter().for_each(|conn| to_core.put(Input::ClientClosed { conn }));
+        port.accepted.store(inherited.accepted_connection_count, Ordering::Relaxed);
+        inherited
+            .just_closed_connections
+            .into_iter()
+            .for_each(|conn| to_core.put(Input::ClientClosed { conn }));
         let links = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
         let (names, sockets) = bound
             .iter()
@@ -384,35 +405,54 @@ impl ProxyResources {
         monitor
             .listen(new_boot()?, handover.clone())
             .map_err(|source| ServeError::Start { what: "to listen for `proxy status`", source })?;
-        if self.has_console {
-            tokio::spawn(monitor.clone().announce_ready(cluster.clone()));
+        if self.prints_ready_message {
+            tokio::spawn(monitor.clone().print_when_ready(cluster_name.clone()));
         }
         if let Some((address, rules)) = &config.http {
-            let http = HttpPort::bind(address, rules, &cluster, admission, &log).await?;
-            tokio::spawn(server::serve_pages(monitor.pages(), http, draining.clone(), log.clone()));
+            let http = HttpPort::bind(address, rules, &cluster_name, admission, &log).await?;
+            tokio::spawn(server::serve_pages(
+                monitor.http_router(),
+                http,
+                draining.clone(),
+                log.clone(),
+            ));
         }
         for address in config.nodes {
-            tokio::spawn(dialer.clone().keep_link(address, links.clone()));
+            tokio::spawn(dialer.clone().keep_connected_to_node(address, links.clone()));
         }
-        let (learned, news) = watch::channel(LearnedMembers::default());
+        let (learned_members_sender, news) = watch::channel(LearnedMembers::default());
         if let Some(file) = members_file {
-            tokio::spawn(file.keep(news.clone(), log.clone()));
+            tokio::spawn(file.save_on_each_change(news.clone(), log.clone()));
         }
-        tokio::spawn(members::keep_links(news, dialer, links.clone()));
-        let mut listeners = JoinSet::new();
+        tokio::spawn(members::sync_links_with_learned(news, dialer, links.clone()));
+        let mut listener_tasks = JoinSet::new();
         for (bound, rules) in bound {
             let own = inherited.clients.extract_if(.., |(listener, _)| *listener == bound.name);
             let clients = own.map(|(_, client)| client).collect();
             let until = draining.clone();
-            listeners.spawn(durus_listener::accept(port.clone(), bound, rules, clients, until));
+            listener_tasks.spawn(durus_listener::accept(
+                port.clone(),
+                bound,
+                rules,
+                clients,
+                until,
+            ));
         }
         let clients = ReplyBatcher::new(port.clients.clone(), to_core.clone());
         tokio::spawn(async move {
-            draining.seen().await;
+            draining.wait_for_shutdown().await;
             to_core.put(Input::Stop);
         });
         let links = Outbox::new(links);
-        Ok(ProxyActionDispatcher { clients, links, learned, gateway, listeners, handover, log })
+        Ok(ProxyActionDispatcher {
+            client_replies: clients,
+            node_outbox: links,
+            learned_members_sender,
+            admin_gateway: gateway,
+            listener_tasks,
+            handover,
+            log,
+        })
     }
 }
 
@@ -423,11 +463,11 @@ enum RunLoopExit {
 
 /// Passes each action of a proxy's core to the client, link or task that carries it out.
 struct ProxyActionDispatcher {
-    clients: ReplyBatcher,
-    links: Outbox,
-    learned: watch::Sender<LearnedMembers>,
-    gateway: AdminGateway,
-    listeners: JoinSet<()>,
+    client_replies: ReplyBatcher,
+    node_outbox: Outbox,
+    learned_members_sender: watch::Sender<LearnedMembers>,
+    admin_gateway: AdminGateway,
+    listener_tasks: JoinSet<()>,
     handover: Arc<HandoverSender>,
     log: Logger,
 }
@@ -435,19 +475,19 @@ struct ProxyActionDispatcher {
 impl ActionSink<RunLoopExit> for ProxyActionDispatcher {
     fn dispatch(&mut self, action: Action) -> ControlFlow<RunLoopExit> {
         match action {
-            Action::ClientSend { conn, bytes } => self.clients.send(conn, bytes),
-            Action::ClientRead { conn, on } => self.clients.read(conn, on),
-            Action::ClientDrain { conn } => self.clients.drain(conn),
+            Action::ClientSend { conn, bytes } => self.client_replies.send(conn, bytes),
+            Action::ClientRead { conn, on } => self.client_replies.read(conn, on),
+            Action::ClientDrain { conn } => self.client_replies.drain(conn),
             Action::ClientClose { conn, reason, limit } => {
-                self.clients.close(conn, CloseCause { reason, limit })
+                self.client_replies.close(conn, CloseCause { reason, limit })
             }
-            Action::LinkSend { link, message } => self.links.send(link, &message),
-            Action::LinkClose { link, reason } => self.links.close(link, reason),
+            Action::LinkSend { link, message } => self.node_outbox.send(link, &message),
+            Action::LinkClose { link, reason } => self.node_outbox.close(link, reason),
             Action::Connect { members, origin, .. } => {
                 let addresses = members.into_iter().map(|member| member.peer).collect();
-                self.learned.send_replace(LearnedMembers { origin, addresses });
+                self.learned_members_sender.send_replace(LearnedMembers { origin, addresses });
             }
-            Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
+            Action::AdminReply { request, reply } => self.admin_gateway.answer(request, reply),
             Action::Exit { reason, .. } => {
                 info!(self.log, "proxy stops"; "why" => reason);
                 return ControlFlow::Break(RunLoopExit::End);
@@ -459,7 +499,7 @@ impl ActionSink<RunLoopExit> for ProxyActionDispatcher {
     }
 
     fn flush(&mut self) {
-        self.links.flush();
-        self.clients.flush();
+        self.node_outbox.flush();
+        self.client_replies.flush();
     }
 }

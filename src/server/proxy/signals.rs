@@ -10,32 +10,32 @@ use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 
 /// The signals that a proxy handles, and whether one of them has asked it to stop.
 pub struct ReloadSafeSignals {
-    handled: SigSet,
-    asked_to_stop: Arc<AtomicBool>,
+    handled_signals: SigSet,
+    has_stop_signal: Arc<AtomicBool>,
 }
 
 impl ReloadSafeSignals {
     /// Blocks the signals. Must be called before other threads start, so that they inherit the signal mask.
-    pub fn block() -> ReloadSafeSignals {
-        let handled = SigSet::from_iter([SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2]);
-        handled.thread_block().expect("they can be blocked");
-        let asked_to_stop = Arc::new(AtomicBool::new(false));
+    pub fn block_signals() -> ReloadSafeSignals {
+        let handled_signals = SigSet::from_iter([SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2]);
+        handled_signals.thread_block().expect("they can be blocked");
+        let has_stop_signal = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register(signal as i32, asked_to_stop.clone())
+            signal_hook::flag::register(signal as i32, has_stop_signal.clone())
                 .expect("it can be handled");
         }
-        ReloadSafeSignals { handled, asked_to_stop }
+        ReloadSafeSignals { handled_signals, has_stop_signal }
     }
 
-    pub fn receive_during<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.handled.thread_unblock().expect("they can be unblocked");
+    pub fn run_with_signals_unblocked<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.handled_signals.thread_unblock().expect("they can be unblocked");
         let result = work();
-        self.handled.thread_block().expect("they can be blocked");
+        self.handled_signals.thread_block().expect("they can be blocked");
         result
     }
 
     /// Whether SIGINT or SIGTERM has arrived. The core may not know that yet.
-    pub fn have_asked_to_stop(&self) -> bool {
-        self.asked_to_stop.load(Ordering::SeqCst)
+    pub fn has_stop_signal(&self) -> bool {
+        self.has_stop_signal.load(Ordering::SeqCst)
     }
 }

@@ -11,24 +11,24 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::wrap;
 use packmaster_core::proxy::{CacheStatus, NodeStatus};
 
-use super::monitor::{ProxyStatusReport, RELOAD};
-use super::search::{ANSWER_BYTES_MAX, find, report_of};
+use super::monitor::{ProxyStatusReport, RELOAD_REQUEST_BYTE};
+use super::search::{ANSWER_BYTES_MAX, find_local_proxies, report_of_pid};
 use crate::config::OutputFormat;
 use crate::errln;
 use crate::terminal::EscapingWriter;
 
-const RELOADED_WITHIN: Duration = Duration::from_secs(20);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a reloaded proxy gets to become ready if it was not before.
-const READY_WITHIN: Duration = Duration::from_secs(2);
+const BECOME_READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn run(address: Option<&str>, output: OutputFormat) -> ExitCode {
-    let (found, errors) = find(address);
+    let (found, errors) = find_local_proxies(address);
     let reports = Vec::from_iter(found.into_iter().map(|(report, _)| report));
     let text = match output {
         OutputFormat::Json => {
             serde_json::to_string_pretty(&reports).expect("reports are always representable") + "\n"
         }
-        OutputFormat::Table => Vec::from_iter(reports.iter().map(text)).join("\n"),
+        OutputFormat::Table => Vec::from_iter(reports.iter().map(format_status_report)).join("\n"),
     };
     // The reader may have closed the pipe.
     let _ = EscapingWriter(io::stdout()).write_all(text.as_bytes());
@@ -51,19 +51,19 @@ pub fn local_proxies() -> Vec<LocalProxyStatus> {
     let describe = |(report, _): (ProxyStatusReport, _)| LocalProxyStatus {
         pid: report.pid,
         is_ready: report.status.ready,
-        text: text(&report),
+        text: format_status_report(&report),
     };
-    find(None).0.into_iter().map(describe).collect()
+    find_local_proxies(None).0.into_iter().map(describe).collect()
 }
 
 pub fn reload(address: Option<&str>) -> ExitCode {
-    let (found, mut errors) = find(address);
+    let (found, mut errors) = find_local_proxies(address);
     for (ProxyStatusReport { pid, status, .. }, stream) in found {
         if status.draining {
             errln!("process {pid} is draining, and stays as it is");
             continue;
         }
-        match reload_one(pid, status.ready, stream) {
+        match reload_proxy_and_wait(pid, status.ready, stream) {
             Ok(report) => errln!(
                 "process {pid} is reloaded: version {}, {}{}",
                 printable(&report.version),
@@ -81,15 +81,15 @@ pub fn reload(address: Option<&str>) -> ExitCode {
     ExitCode::from(u8::from(!errors.is_empty()))
 }
 
-fn reload_one(
+fn reload_proxy_and_wait(
     pid: u32,
     was_ready: bool,
     mut stream: UnixStream,
 ) -> Result<ProxyStatusReport, String> {
     let mut why = String::new();
     stream
-        .set_read_timeout(Some(RELOADED_WITHIN))
-        .and_then(|()| stream.write_all(&[RELOAD]))
+        .set_read_timeout(Some(RELOAD_TIMEOUT))
+        .and_then(|()| stream.write_all(&[RELOAD_REQUEST_BYTE]))
         .and_then(|()| stream.take(ANSWER_BYTES_MAX).read_to_string(&mut why))
         .map_err(|error| format!("does not answer: {error}"))?;
     if !why.is_empty() {
@@ -97,12 +97,12 @@ fn reload_one(
         return Err(format!("continues unchanged: {why}"));
     }
     let began = Instant::now();
-    while began.elapsed() < RELOADED_WITHIN {
+    while began.elapsed() < RELOAD_TIMEOUT {
         std::thread::sleep(Duration::from_millis(20));
         let is_done = |report: &ProxyStatusReport| {
-            report.status.ready || !was_ready && began.elapsed() >= READY_WITHIN
+            report.status.ready || !was_ready && began.elapsed() >= BECOME_READY_TIMEOUT
         };
-        if let Some(report) = report_of(pid).filter(is_done) {
+        if let Some(report) = report_of_pid(pid).filter(is_done) {
             return Ok(report);
         }
     }
@@ -110,7 +110,7 @@ fn reload_one(
         .into())
 }
 
-fn text(report: &ProxyStatusReport) -> String {
+fn format_status_report(report: &ProxyStatusReport) -> String {
     let ProxyStatusReport { pid, version, listeners, certificate_days_left, status, syncs } =
         report;
     let followed = status.nodes.iter().find(|node| node.followed);
@@ -156,8 +156,8 @@ fn text(report: &ProxyStatusReport) -> String {
     }
     lines.push(format!("proxy   {}, process {pid}, version {version}", status.name));
     lines.push(format!("listens {}", listeners.join(", ")));
-    lines.extend(status.nodes.iter().map(node));
-    lines.push(cache(&status.cache));
+    lines.extend(status.nodes.iter().map(format_node_line));
+    lines.push(format_cache_line(&status.cache));
     lines.extend(syncs.max_staleness_us.map(|us| {
         let limit = humantime::format_duration(Duration::from_micros(us));
         let local = syncs.local;
@@ -176,7 +176,7 @@ fn text(report: &ProxyStatusReport) -> String {
     wrap::labelled(&lines.iter().map(|line| printable(line) + "\n").collect::<String>(), 80)
 }
 
-fn node(node: &NodeStatus) -> String {
+fn format_node_line(node: &NodeStatus) -> String {
     let name = node.name.as_ref().map_or(String::new(), |name| format!("{name} at "));
     let mut facts = vec![node.error.clone().unwrap_or_else(|| node.state.clone())];
     facts.extend(node.master.then(|| "master".to_owned()));
@@ -186,7 +186,7 @@ fn node(node: &NodeStatus) -> String {
     format!("node    {name}{}: {}", node.address, facts.join(", "))
 }
 
-fn cache(cache: &CacheStatus) -> String {
+fn format_cache_line(cache: &CacheStatus) -> String {
     let loads = cache.hits.saturating_add(cache.misses);
     let percent = 100.0 * cache.hits as f64 / loads.max(1) as f64;
     format!(

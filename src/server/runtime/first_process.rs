@@ -18,7 +18,7 @@ pub(crate) struct Pid1StartupSignals {
 
 impl Pid1StartupSignals {
     /// Makes SIGINT and SIGTERM terminate process 1, with the exit status that a shell reports for these signals.
-    pub(crate) fn end_the_process() -> Pid1StartupSignals {
+    pub(crate) fn install_exit_handlers() -> Pid1StartupSignals {
         let are_fatal = Arc::new(AtomicBool::new(true));
         if std::process::id() == 1 {
             for signal in [SIGINT, SIGTERM] {
@@ -35,7 +35,7 @@ impl Pid1StartupSignals {
     }
 
     /// Makes the signals non-fatal. Call after other handlers are installed, so that no signal is lost in between.
-    pub(crate) fn are_handled_now(&self) {
+    pub(crate) fn stop_exiting_on_signals(&self) {
         self.are_fatal.store(false, Ordering::SeqCst);
     }
 }

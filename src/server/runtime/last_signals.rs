@@ -17,7 +17,7 @@ pub(crate) struct StopSignalsBeforeExec {
 
 impl StopSignalsBeforeExec {
     /// Starts recording the signals. Call only once other handlers are installed: this removes the default action.
-    pub(crate) fn watch(&self) {
+    pub(crate) fn start_recording(&self) {
         for signal in [SIGINT, SIGTERM] {
             flag::register(signal, self.have_arrived.clone()).expect("it can be handled");
             flag::register_conditional_shutdown(signal, 0, self.are_fatal.clone())
@@ -26,7 +26,7 @@ impl StopSignalsBeforeExec {
     }
 
     /// Returns whether a signal has asked the node to stop. At any later signal the process exits at once.
-    pub(crate) fn close(&self) -> bool {
+    pub(crate) fn make_fatal_and_check_arrived(&self) -> bool {
         self.are_fatal.store(true, Ordering::SeqCst);
         self.have_arrived.load(Ordering::SeqCst)
     }

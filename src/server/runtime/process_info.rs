@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use packmaster_core::admin::secrets::public_override;
+use packmaster_core::admin::secrets::redact_set_argument;
 use packmaster_proto::control::container::Manager;
 use packmaster_proto::control::{Container, Process};
 use rustix::process::{geteuid, getpid, getppid};
@@ -15,7 +15,11 @@ pub const IN_PLAYGROUND: &str = "PACKMASTER_IN_PLAYGROUND";
 pub const PLAYGROUND_RESTARTS: &str = "PACKMASTER_PLAYGROUND_RESTARTS";
 
 /// Describes this process. `config` and `overrides` come from the command line. Paths are made absolute if possible.
-pub(crate) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> Process {
+pub(crate) fn describe_this_process(
+    config: &Path,
+    overrides: &[String],
+    data_dir: &Path,
+) -> Process {
     let absolute = |path: &Path| {
         let full = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         full.to_string_lossy().into_owned()
@@ -26,15 +30,15 @@ pub(crate) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
     let is_notifying = is_leader && std::env::var_os("NOTIFY_SOCKET").is_some();
     let guess = if is_notifying { std::process::id().to_string() } else { String::new() };
     let main = std::env::var("SYSTEMD_EXEC_PID").unwrap_or(guess);
-    let unit = unit(&cgroup, &main, std::process::id()).unwrap_or_default();
+    let unit = systemd_unit_of_main_process(&cgroup, &main, std::process::id()).unwrap_or_default();
     let is_of_user = !unit.is_empty() && cgroup.contains("/user@");
     Process {
         pid: u64::from(std::process::id()),
         unit,
         unit_user: if is_of_user { user_name(geteuid().as_raw()) } else { String::new() },
-        container: container().map(Box::new),
+        container: detect_container().map(Box::new),
         config: absolute(config),
-        overrides: overrides.iter().map(|given| public_override(given)).collect(),
+        overrides: overrides.iter().map(|given| redact_set_argument(given)).collect(),
         data_dir: absolute(data_dir),
         formats: Some(packmaster_core::versions::formats()),
         playground_restarts: std::env::var_os(PLAYGROUND_RESTARTS).is_some(),
@@ -45,7 +49,7 @@ pub(crate) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
 /// The systemd unit whose main process is `own`, from the text of /proc/self/cgroup and the value of SYSTEMD_EXEC_PID
 /// (systemd.exec(5), since systemd 248). A child of a unit's process, such as a playground in a user's session, has
 /// that variable as well, but with another number.
-fn unit(cgroup: &str, main: &str, own: u32) -> Option<String> {
+fn systemd_unit_of_main_process(cgroup: &str, main: &str, own: u32) -> Option<String> {
     if main.parse() != Ok(own) {
         return None;
     }
@@ -55,7 +59,7 @@ fn unit(cgroup: &str, main: &str, own: u32) -> Option<String> {
 }
 
 /// The container whose main process this is; otherwise None. A node in a terminal may be in a container too.
-fn container() -> Option<Container> {
+fn detect_container() -> Option<Container> {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let inits = ["docker-init", "tini", "catatonit", "podman-init", "dumb-init"];
     let has_init = getppid().is_some_and(|parent| parent.is_init())
@@ -91,11 +95,17 @@ mod tests {
     #[test]
     fn only_the_main_process_reports_the_unit() {
         let cgroup = "0::/system.slice/packmaster.service\n";
-        assert_eq!(unit(cgroup, "71", 71).as_deref(), Some("packmaster.service"));
-        assert_eq!(unit(cgroup, "70", 71), None, "a child of it");
-        assert_eq!(unit(cgroup, "", 71), None);
-        assert_eq!(unit("0::/user.slice/session-1.scope\n", "71", 71), None);
-        assert_eq!(unit("", "71", 71), None);
+        assert_eq!(
+            systemd_unit_of_main_process(cgroup, "71", 71).as_deref(),
+            Some("packmaster.service")
+        );
+        assert_eq!(systemd_unit_of_main_process(cgroup, "70", 71), None, "a child of it");
+        assert_eq!(systemd_unit_of_main_process(cgroup, "", 71), None);
+        assert_eq!(
+            systemd_unit_of_main_process("0::/user.slice/session-1.scope\n", "71", 71),
+            None
+        );
+        assert_eq!(systemd_unit_of_main_process("", "71", 71), None);
     }
 
     #[test]
@@ -110,7 +120,11 @@ mod tests {
 
     #[test]
     fn paths_are_absolute() {
-        let told = process(Path::new("n1.toml"), &["node=n1".to_owned()], Path::new("/srv/data"));
+        let told = describe_this_process(
+            Path::new("n1.toml"),
+            &["node=n1".to_owned()],
+            Path::new("/srv/data"),
+        );
         assert!(told.config.starts_with('/') && told.config.ends_with("/n1.toml"), "{told:?}");
         assert_eq!((told.data_dir.as_str(), told.overrides.len()), ("/srv/data", 1));
         assert_eq!(told.pid, u64::from(std::process::id()));

@@ -7,23 +7,23 @@
 
 use std::time::{Duration, Instant};
 
-const WAIT_PER_QUANTUM: u32 = 16;
+const WAIT_TO_SLICE_RATIO: u32 = 16;
 /// The longest quantum. A commit may have to wait this long, plus one step of the job.
-const QUANTUM_MAX: Duration = Duration::from_millis(1);
+const TIME_SLICE_MAX: Duration = Duration::from_millis(1);
 
 /// The time for which a job works without yielding.
 pub struct JobTimeSlice {
-    ends: Instant,
+    end_time: Instant,
 }
 
 impl JobTimeSlice {
     /// A quantum that begins `now`, after other threads have had the processor for `waited`.
-    pub fn after(waited: Duration, now: Instant) -> JobTimeSlice {
-        JobTimeSlice { ends: now + (waited / WAIT_PER_QUANTUM).min(QUANTUM_MAX) }
+    pub fn after_waiting(waited: Duration, now: Instant) -> JobTimeSlice {
+        JobTimeSlice { end_time: now + (waited / WAIT_TO_SLICE_RATIO).min(TIME_SLICE_MAX) }
     }
 
     fn is_over(&self, now: Instant) -> bool {
-        now >= self.ends
+        now >= self.end_time
     }
 
     /// To be called after each step.
@@ -32,7 +32,7 @@ impl JobTimeSlice {
         if self.is_over(before) {
             std::thread::yield_now();
             let now = Instant::now();
-            *self = JobTimeSlice::after(now - before, now);
+            *self = JobTimeSlice::after_waiting(now - before, now);
         }
     }
 }
@@ -44,7 +44,7 @@ mod tests {
     /// Steps of 0.1 ms in the quantum after a wait.
     fn steps_after(waited: Duration) -> u32 {
         let (began, step) = (Instant::now(), Duration::from_micros(100));
-        let quantum = JobTimeSlice::after(waited, began);
+        let quantum = JobTimeSlice::after_waiting(waited, began);
         (1..).find(|steps| quantum.is_over(began + step * *steps)).unwrap()
     }
 

@@ -17,11 +17,11 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use packmaster_core::node::io::Input;
 
-const ROUND_MAX: usize = 256;
+const INPUTS_PER_ROUND_MAX: usize = 256;
 /// Bytes that are read from one socket before the next socket gets its turn.
-const READ_BYTES: usize = 128 << 10;
-const EVENTS_MAX: usize = 256;
-const WAKER: Token = Token(usize::MAX);
+const READ_BUFFER_BYTES: usize = 128 << 10;
+const POLL_EVENTS_MAX: usize = 256;
+const WAKER_TOKEN: Token = Token(usize::MAX);
 
 /// A socket that the core's thread reads.
 pub trait SocketInputSource: Send {
@@ -60,49 +60,59 @@ enum QueueEntry {
 #[derive(Clone)]
 pub struct InputSender {
     queue: Sender<QueueEntry>,
-    asleep: Arc<AtomicBool>,
+    is_asleep: Arc<AtomicBool>,
     waker: Arc<Waker>,
-    sources: Arc<AtomicU64>,
+    next_source_id: Arc<AtomicU64>,
 }
 
 impl InputSender {
     pub fn channel() -> io::Result<(InputSender, Reactor)> {
-        let (queue, queued) = mpsc::channel();
+        let (queue, queue_receiver) = mpsc::channel();
         let poll = Poll::new()?;
-        let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-        let asleep = Arc::new(AtomicBool::new(false));
-        let to_core = InputSender { queue, asleep: asleep.clone(), waker, sources: Arc::default() };
+        let waker = Arc::new(Waker::new(poll.registry(), WAKER_TOKEN)?);
+        let is_asleep = Arc::new(AtomicBool::new(false));
+        let to_core = InputSender {
+            queue,
+            is_asleep: is_asleep.clone(),
+            waker,
+            next_source_id: Arc::default(),
+        };
         let reactor = Reactor {
             poll,
-            events: Events::with_capacity(EVENTS_MAX),
-            queued,
-            asleep,
+            events: Events::with_capacity(POLL_EVENTS_MAX),
+            queue_receiver,
+            is_asleep,
             sources: HashMap::new(),
-            ready: VecDeque::new(),
-            buf: vec![0; READ_BYTES],
-            busy_poll: Duration::ZERO,
-            rests: IdleAverage::default(),
+            readable_sources: VecDeque::new(),
+            read_buffer: vec![0; READ_BUFFER_BYTES],
+            busy_poll_duration: Duration::ZERO,
+            idle_average: IdleAverage::default(),
         };
         Ok((to_core, reactor))
     }
 
     pub fn put(&self, input: Input) {
-        self.send(QueueEntry::Input(input));
+        self.enqueue_and_wake(QueueEntry::Input(input));
     }
 
     /// The core gets these inputs in the same round.
     pub fn put_all(&self, inputs: impl Iterator<Item = Input>) {
-        self.send(QueueEntry::Inputs(inputs.collect()));
+        self.enqueue_and_wake(QueueEntry::Inputs(inputs.collect()));
     }
 
     /// Starts to read a source, after all inputs that were sent before.
     pub fn attach(&self, source: Box<dyn SocketInputSource>) -> AttachedSourceGuard {
-        self.attach_as(self.number(), source)
+        self.attach_as(self.allocate_source_id(), source)
     }
 
     /// Allocates the id of a source, for callers that need it before the source is attached.
+    pub fn allocate_source_id(&self) -> SourceId {
+        SourceId(self.next_source_id.fetch_add(1, Ordering::Relaxed))
+    }
+
+    #[doc(hidden)]
     pub fn number(&self) -> SourceId {
-        SourceId(self.sources.fetch_add(1, Ordering::Relaxed))
+        self.allocate_source_id()
     }
 
     pub fn attach_as(
@@ -110,22 +120,22 @@ impl InputSender {
         id: SourceId,
         source: Box<dyn SocketInputSource>,
     ) -> AttachedSourceGuard {
-        self.send(QueueEntry::Attach(id, source));
+        self.enqueue_and_wake(QueueEntry::Attach(id, source));
         AttachedSourceGuard { id, to_core: self.clone() }
     }
 
     /// Reads a source again that has returned `ReadStatus::Enough`, since it may have more data.
     pub fn resume(&self, id: SourceId) {
-        self.send(QueueEntry::Resume(id));
+        self.enqueue_and_wake(QueueEntry::Resume(id));
     }
 
-    fn send(&self, queued: QueueEntry) {
+    fn enqueue_and_wake(&self, queued: QueueEntry) {
         // Fails only if the core has ended, when it no longer matters.
         let _ = self.queue.send(queued);
         // Pairs with the fence in `Reactor::block_for_events`: either this thread sees that the core sleeps, or the
         // core sees this input.
         fence(Ordering::SeqCst);
-        if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::Relaxed) {
+        if self.is_asleep.load(Ordering::Relaxed) && self.is_asleep.swap(false, Ordering::Relaxed) {
             // Fails only if the core has ended.
             let _ = self.waker.wake();
         }
@@ -140,7 +150,7 @@ pub struct AttachedSourceGuard {
 
 impl Drop for AttachedSourceGuard {
     fn drop(&mut self) {
-        self.to_core.send(QueueEntry::Detach(self.id));
+        self.to_core.enqueue_and_wake(QueueEntry::Detach(self.id));
     }
 }
 
@@ -148,15 +158,15 @@ impl Drop for AttachedSourceGuard {
 pub struct Reactor {
     poll: Poll,
     events: Events,
-    queued: Receiver<QueueEntry>,
-    asleep: Arc<AtomicBool>,
+    queue_receiver: Receiver<QueueEntry>,
+    is_asleep: Arc<AtomicBool>,
     sources: HashMap<SourceId, Registration>,
     /// The sources that may have data, each at most once, in the order in which they are read.
-    ready: VecDeque<SourceId>,
-    buf: Vec<u8>,
+    readable_sources: VecDeque<SourceId>,
+    read_buffer: Vec<u8>,
     /// How long to poll before sleeping; zero: never poll.
-    busy_poll: Duration,
-    rests: IdleAverage,
+    busy_poll_duration: Duration,
+    idle_average: IdleAverage,
 }
 
 /// How long the core had nothing to do recently.
@@ -168,20 +178,21 @@ struct IdleAverage {
 
 impl IdleAverage {
     /// The average covers about this many pauses.
-    const COUNTS: u64 = 8;
+    const WINDOW_SAMPLES: u64 = 8;
     /// Longer pauses are capped at this, so that a single long pause among short ones changes little.
-    const MAX_US: u64 = 1000;
+    const SAMPLE_US_MAX: u64 = 1000;
     /// With a longer average, about half of the pauses are long, and polling would mostly waste processor time.
     const POLLED_US_MAX: u128 = 450;
 
-    fn note(&mut self, rest: Duration) {
-        let rest_us = (rest.as_micros() as u64).min(IdleAverage::MAX_US);
-        self.usual_us = ((IdleAverage::COUNTS - 1) * self.usual_us + rest_us) / IdleAverage::COUNTS;
+    fn add_sample(&mut self, rest: Duration) {
+        let rest_us = (rest.as_micros() as u64).min(IdleAverage::SAMPLE_US_MAX);
+        self.usual_us = ((IdleAverage::WINDOW_SAMPLES - 1) * self.usual_us + rest_us)
+            / IdleAverage::WINDOW_SAMPLES;
     }
 
-    /// Whether polling for `busy_poll` will probably find an input. The length of a pause in which the thread slept
+    /// Whether polling for `busy_poll_duration` will probably find an input. The length of a pause in which the thread slept
     /// includes the time to wake it, hence the factor.
-    fn end_within(&self, busy_poll: Duration) -> bool {
+    fn is_busy_poll_worthwhile(&self, busy_poll: Duration) -> bool {
         u128::from(self.usual_us) < (2 * busy_poll.as_micros()).min(IdleAverage::POLLED_US_MAX)
     }
 }
@@ -190,14 +201,14 @@ impl IdleAverage {
 struct Registration {
     source: Box<dyn SocketInputSource>,
     /// The source is in the queue `Reactor::readable_sources`.
-    ready: bool,
-    ending: bool,
+    is_in_ready_queue: bool,
+    is_peer_closing: bool,
 }
 
 impl Registration {
     fn mark_ready(&mut self, id: SourceId, queue: &mut VecDeque<SourceId>) {
-        if !self.ready {
-            self.ready = true;
+        if !self.is_in_ready_queue {
+            self.is_in_ready_queue = true;
             queue.push_back(id);
         }
     }
@@ -206,50 +217,51 @@ impl Registration {
 impl Reactor {
     /// Sets how long to poll before sleeping, while pauses are short.
     pub fn set_busy_poll(&mut self, longest: Duration) {
-        self.busy_poll = longest;
+        self.busy_poll_duration = longest;
     }
 
     /// Waits for inputs, but not longer than `wait`, and appends them to `out`. Returns false if no input is pending
     /// and no sender is left.
     pub fn poll_inputs(&mut self, wait: Duration, out: &mut Vec<Input>) -> bool {
-        let took_some = self.take_queued(out);
-        let idle = out.is_empty() && self.ready.is_empty();
+        let took_some = self.drain_queue(out);
+        let idle = out.is_empty() && self.readable_sources.is_empty();
         if idle && !took_some {
             return false;
         }
         if idle {
-            self.rest(wait, out)
+            self.wait_while_idle(wait, out)
         } else {
-            self.sleep(Duration::ZERO, out)
+            self.block_for_events(Duration::ZERO, out)
         }
         for event in &self.events {
             let id = SourceId(event.token().0 as u64);
             if let Some(registration) = self.sources.get_mut(&id) {
-                registration.ending |= event.is_read_closed() || event.is_error();
-                registration.mark_ready(id, &mut self.ready);
+                registration.is_peer_closing |= event.is_read_closed() || event.is_error();
+                registration.mark_ready(id, &mut self.readable_sources);
             }
         }
-        self.read(out);
+        self.read_ready_sources(out);
         true
     }
 
     /// Waits while the core is idle: polls first if input will probably arrive soon, and then sleeps.
-    fn rest(&mut self, wait: Duration, out: &mut Vec<Input>) {
+    fn wait_while_idle(&mut self, wait: Duration, out: &mut Vec<Input>) {
         let began = Instant::now();
-        let looks = wait > self.busy_poll && self.rests.end_within(self.busy_poll);
-        if !(looks && self.look(began, out)) {
-            self.sleep(wait, out);
+        let looks = wait > self.busy_poll_duration
+            && self.idle_average.is_busy_poll_worthwhile(self.busy_poll_duration);
+        if !(looks && self.busy_poll_for_input(began, out)) {
+            self.block_for_events(wait, out);
         }
-        self.rests.note(began.elapsed());
+        self.idle_average.add_sample(began.elapsed());
     }
 
     /// Polls without sleeping until `busy_poll_duration` has passed since `began`. Returns whether an input or an event
     /// has arrived.
-    fn look(&mut self, began: Instant, out: &mut Vec<Input>) -> bool {
-        while began.elapsed() < self.busy_poll {
-            self.poll(Duration::ZERO);
-            self.take_queued(out);
-            if !self.events.is_empty() || !out.is_empty() || !self.ready.is_empty() {
+    fn busy_poll_for_input(&mut self, began: Instant, out: &mut Vec<Input>) -> bool {
+        while began.elapsed() < self.busy_poll_duration {
+            self.poll_socket_events(Duration::ZERO);
+            self.drain_queue(out);
+            if !self.events.is_empty() || !out.is_empty() || !self.readable_sources.is_empty() {
                 return true;
             }
             // On a machine with few processors, the thread that sends the next input may need this processor.
@@ -258,7 +270,7 @@ impl Reactor {
         false
     }
 
-    fn poll(&mut self, wait: Duration) {
+    fn poll_socket_events(&mut self, wait: Duration) {
         if let Err(error) = self.poll.poll(&mut self.events, Some(wait))
             && error.kind() != io::ErrorKind::Interrupted
         {
@@ -267,33 +279,33 @@ impl Reactor {
     }
 
     /// Waits for events, then checks the queue, which may hold the cause. Queued inputs precede those of sockets.
-    fn sleep(&mut self, mut wait: Duration, out: &mut Vec<Input>) {
+    fn block_for_events(&mut self, mut wait: Duration, out: &mut Vec<Input>) {
         if !wait.is_zero() {
-            self.asleep.store(true, Ordering::Relaxed);
+            self.is_asleep.store(true, Ordering::Relaxed);
             fence(Ordering::SeqCst);
-            self.take_queued(out);
-            if !out.is_empty() || !self.ready.is_empty() {
+            self.drain_queue(out);
+            if !out.is_empty() || !self.readable_sources.is_empty() {
                 wait = Duration::ZERO;
             }
         }
-        self.poll(wait);
-        if self.asleep.swap(false, Ordering::Relaxed) || !self.events.is_empty() {
-            self.take_queued(out);
+        self.poll_socket_events(wait);
+        if self.is_asleep.swap(false, Ordering::Relaxed) || !self.events.is_empty() {
+            self.drain_queue(out);
         }
     }
 
     /// Moves queued inputs to `out` until it holds a round's worth, and applies queued changes of sources. Returns
     /// false if the queue is empty and no sender is left.
-    fn take_queued(&mut self, out: &mut Vec<Input>) -> bool {
-        while out.len() < ROUND_MAX {
-            match self.queued.try_recv() {
+    fn drain_queue(&mut self, out: &mut Vec<Input>) -> bool {
+        while out.len() < INPUTS_PER_ROUND_MAX {
+            match self.queue_receiver.try_recv() {
                 Ok(QueueEntry::Input(input)) => out.push(input),
                 Ok(QueueEntry::Inputs(inputs)) => out.extend(inputs),
                 Ok(QueueEntry::Attach(id, source)) => self.attach(id, source),
                 Ok(QueueEntry::Detach(id)) => self.detach(id),
                 Ok(QueueEntry::Resume(id)) => {
                     if let Some(registration) = self.sources.get_mut(&id) {
-                        registration.mark_ready(id, &mut self.ready);
+                        registration.mark_ready(id, &mut self.readable_sources);
                     }
                 }
                 Err(TryRecvError::Empty) => return true,
@@ -310,9 +322,10 @@ impl Reactor {
             self.poll.registry().register(&mut SourceFd(&fd), token, Interest::READABLE);
         // The system is out of memory or watches. Without this watch a client would wait forever.
         registered.unwrap_or_else(|error| panic!("watch a socket: {error}"));
-        self.sources.insert(id, Registration { source, ready: true, ending: false });
+        self.sources
+            .insert(id, Registration { source, is_in_ready_queue: true, is_peer_closing: false });
         // Data may have arrived before the socket was watched.
-        self.ready.push_back(id);
+        self.readable_sources.push_back(id);
     }
 
     fn detach(&mut self, id: SourceId) {
@@ -324,16 +337,20 @@ impl Reactor {
     }
 
     /// Reads each ready source once.
-    fn read(&mut self, out: &mut Vec<Input>) {
-        for _ in 0..self.ready.len() {
-            if out.len() >= ROUND_MAX {
+    fn read_ready_sources(&mut self, out: &mut Vec<Input>) {
+        for _ in 0..self.readable_sources.len() {
+            if out.len() >= INPUTS_PER_ROUND_MAX {
                 return;
             }
-            let id = self.ready.pop_front().expect("counted");
+            let id = self.readable_sources.pop_front().expect("counted");
             let Some(registration) = self.sources.get_mut(&id) else { continue };
-            match registration.source.read_inputs(&mut self.buf, registration.ending, out) {
-                ReadStatus::More => self.ready.push_back(id),
-                ReadStatus::Enough => registration.ready = false,
+            match registration.source.read_inputs(
+                &mut self.read_buffer,
+                registration.is_peer_closing,
+                out,
+            ) {
+                ReadStatus::More => self.readable_sources.push_back(id),
+                ReadStatus::Enough => registration.is_in_ready_queue = false,
                 ReadStatus::Ended => self.detach(id),
             }
         }
@@ -459,7 +476,7 @@ mod tests {
                 std::thread::sleep(SHORT);
                 to_core.put(Input::Stop);
             }
-            assert!(!to_core.asleep.load(Ordering::Relaxed));
+            assert!(!to_core.is_asleep.load(Ordering::Relaxed));
             client
         });
         let (mut heard, mut stops) = (Vec::new(), 0);
@@ -480,22 +497,25 @@ mod tests {
         let busy_poll = Duration::from_micros(100);
         let many = |rests: &mut IdleAverage, us| {
             for _ in 0..20 {
-                rests.note(Duration::from_micros(us));
+                rests.add_sample(Duration::from_micros(us));
             }
         };
-        assert!(rests.end_within(busy_poll) && !rests.end_within(Duration::ZERO));
+        assert!(
+            rests.is_busy_poll_worthwhile(busy_poll)
+                && !rests.is_busy_poll_worthwhile(Duration::ZERO)
+        );
         many(&mut rests, 400);
-        assert!(!rests.end_within(busy_poll));
-        assert!(rests.end_within(5 * busy_poll));
+        assert!(!rests.is_busy_poll_worthwhile(busy_poll));
+        assert!(rests.is_busy_poll_worthwhile(5 * busy_poll));
         many(&mut rests, 600);
-        assert!(!rests.end_within(5 * busy_poll));
+        assert!(!rests.is_busy_poll_worthwhile(5 * busy_poll));
         many(&mut rests, 150);
-        assert!(rests.end_within(busy_poll));
+        assert!(rests.is_busy_poll_worthwhile(busy_poll));
         // A single long pause does not end the polling.
-        rests.note(LONG);
-        rests.note(Duration::from_micros(20));
+        rests.add_sample(LONG);
+        rests.add_sample(Duration::from_micros(20));
         many(&mut rests, 20);
-        assert!(rests.end_within(busy_poll));
+        assert!(rests.is_busy_poll_worthwhile(busy_poll));
     }
 
     /// The last bytes arrive together with the end, and both are noticed.

@@ -21,12 +21,12 @@ use crate::telemetry::observer::Observer;
 
 /// If the thread wakes this long after its deadline, it was suspended (a stopped process or a sleeping machine). Then
 /// it first reads what has arrived in the meantime, so that no peer counts as silent while its messages are unread.
-const AWAY: Duration = Duration::from_millis(200);
-const CATCH_UP: Duration = Duration::from_millis(10);
+const SUSPENSION_THRESHOLD: Duration = Duration::from_millis(200);
+const PAUSE_AFTER_SUSPENSION: Duration = Duration::from_millis(10);
 /// No step should take longer, whatever clients and peers send.
-const STEP_MAX: Duration = Duration::from_millis(10);
+const LONG_STEP_DEBUG_THRESHOLD: Duration = Duration::from_millis(10);
 /// Longer steps are logged, since nothing else happens on this node in the meantime.
-const SLOW_STEP: Duration = Duration::from_millis(100);
+const LONG_STEP_WARN_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// What the loop drives: the core, or a substitute in tests.
 pub trait Machine {
@@ -61,12 +61,12 @@ impl<E, F: FnMut(Action) -> ControlFlow<E>> ActionSink<E> for F {
 /// The clocks of this process.
 #[derive(Clone, Copy)]
 pub struct Clock {
-    start: Instant,
+    start_instant: Instant,
 }
 
 impl Clock {
     pub fn start() -> Clock {
-        Clock { start: Instant::now() }
+        Clock { start_instant: Instant::now() }
     }
 
     pub fn now(&self) -> Now {
@@ -74,14 +74,14 @@ impl Clock {
     }
 
     /// The current time shortly after `before`. Reads one clock instead of two, and derives the wall time.
-    fn after(&self, before: Now) -> Now {
+    fn now_derived_from(&self, before: Now) -> Now {
         let mono_us = self.mono_us();
         Now { mono_us, wall_us: before.wall_us + (mono_us - before.mono_us) }
     }
 
     /// The monotonic time. Never 0, which a `Machine` may use for "not yet".
     fn mono_us(&self) -> u64 {
-        1 + self.start.elapsed().as_micros() as u64
+        1 + self.start_instant.elapsed().as_micros() as u64
     }
 }
 
@@ -100,31 +100,31 @@ pub fn run<M: Machine, E>(
     let mut out = Vec::new();
     loop {
         let deadline = machine.deadline();
-        let wake = deadline.min(watchdog.deadline());
+        let wake = deadline.min(watchdog.next_ping_us());
         let wait = Duration::from_micros(wake.saturating_sub(clock.mono_us()));
         if !reactor.poll_inputs(wait, &mut inputs) {
             return None;
         }
         let mut now = clock.now();
-        if Duration::from_micros(now.mono_us.saturating_sub(deadline)) > AWAY {
-            std::thread::sleep(CATCH_UP);
+        if Duration::from_micros(now.mono_us.saturating_sub(deadline)) > SUSPENSION_THRESHOLD {
+            std::thread::sleep(PAUSE_AFTER_SUSPENSION);
             reactor.poll_inputs(Duration::ZERO, &mut inputs);
             now = clock.now();
         }
         // A status must reflect all inputs that arrived before the request. Otherwise a master that was suspended
         // reports itself as healthy, while the messages about its successor are unread.
-        if inputs.iter().any(asks_for_status) {
+        if inputs.iter().any(is_status_request) {
             reactor.poll_inputs(Duration::ZERO, &mut inputs);
-            inputs.sort_by_key(asks_for_status);
+            inputs.sort_by_key(is_status_request);
             now = clock.now();
         }
         // Each step begins when the one before has ended.
         let mut step = |machine: &mut M, now, input: Input, poll| {
-            let kind = kind(&input);
+            let kind = input_kind_name(&input);
             machine.step(now, input, poll, &mut out);
-            let ended = clock.after(now);
+            let ended = clock.now_derived_from(now);
             observer.on_step(kind, now, ended);
-            log_if_long(machine, kind, Duration::from_micros(ended.mono_us - now.mono_us), log);
+            log_slow_step(machine, kind, Duration::from_micros(ended.mono_us - now.mono_us), log);
             ended
         };
         let mut round = inputs.drain(..);
@@ -143,21 +143,21 @@ pub fn run<M: Machine, E>(
         }
         outlet.flush();
         machine.on_flushed();
-        watchdog.on_round(now.mono_us);
+        watchdog.ping_if_due(now.mono_us);
     }
 }
 
-fn asks_for_status(input: &Input) -> bool {
+fn is_status_request(input: &Input) -> bool {
     matches!(input, Input::Admin { message, .. } if matches!(message.verb, Some(Verb::Status(_))))
 }
 
-fn log_if_long(machine: &impl Machine, kind: &str, took: Duration, log: &Logger) {
-    if took <= STEP_MAX {
+fn log_slow_step(machine: &impl Machine, kind: &str, took: Duration, log: &Logger) {
+    if took <= LONG_STEP_DEBUG_THRESHOLD {
         return;
     }
     let took_ms = took.as_millis() as u64;
     let work = machine.work();
-    if took > SLOW_STEP {
+    if took > LONG_STEP_WARN_THRESHOLD {
         warn!(log, "one input kept the node's main loop busy for a long time";
             "input" => kind, "took_ms" => took_ms, "work" => ?work);
     } else {
@@ -166,7 +166,7 @@ fn log_if_long(machine: &impl Machine, kind: &str, took: Duration, log: &Logger)
     }
 }
 
-fn kind(input: &Input) -> &'static str {
+fn input_kind_name(input: &Input) -> &'static str {
     match input {
         Input::Tick => "tick",
         Input::Peer { message, .. } => match &message.kind {
@@ -219,7 +219,7 @@ mod tests {
 
     impl Machine for Notes {
         fn step(&mut self, now: Now, input: Input, _: PollTiming, out: &mut Vec<Action>) {
-            self.seen.push(kind(&input));
+            self.seen.push(input_kind_name(&input));
             match input {
                 Input::Tick => {
                     let due = self.tick_at.take().expect("no tick was wanted");
@@ -315,7 +315,7 @@ mod tests {
                 to_core.put(Input::Stop);
             }
         };
-        let watchdog = Watchdog::calling(Duration::from_millis(5), feed).unwrap();
+        let watchdog = Watchdog::with_ping_callback(Duration::from_millis(5), feed).unwrap();
         let mut machine = Notes { tick_at: Some(60_000_000), ..Notes::default() };
         watched(&mut machine, &mut inputs, watchdog);
         assert_eq!(machine.seen, ["stop"]);

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-const WINDOW: Duration = Duration::from_secs(1);
+const STARVATION_WINDOW: Duration = Duration::from_secs(1);
 /// A job is starved if it has had less processor time than this within one `STARVATION_WINDOW`.
-const STARVED_BELOW: Duration = Duration::from_millis(100);
+const STARVED_BELOW_CPU_TIME: Duration = Duration::from_millis(100);
 /// A turn at normal priority ends after this much processor time, or after one window.
-const TURN: Duration = Duration::from_millis(200);
+const NORMAL_PRIORITY_CPU_TIME: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
@@ -23,34 +23,37 @@ pub enum Priority {
 /// The time that has passed, and the processor time that the calling thread has used.
 #[derive(Clone, Copy)]
 pub struct ThreadCpuSample {
-    at: Instant,
-    processor: Duration,
+    sample_time: Instant,
+    cpu_time_used: Duration,
 }
 
 impl ThreadCpuSample {
     pub fn now() -> ThreadCpuSample {
-        let processor = clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default();
-        ThreadCpuSample { at: Instant::now(), processor }
+        let cpu_time_used = clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default();
+        ThreadCpuSample { sample_time: Instant::now(), cpu_time_used }
     }
 
     /// Whether a job that has run at `priority` since `self` should switch priority. Starts the next window when due.
-    pub fn is_change_due(
+    pub fn poll_priority_switch(
         &mut self,
         priority: Priority,
         now: impl FnOnce() -> ThreadCpuSample,
     ) -> bool {
         // Reading the processor time takes a system call.
-        if priority == Priority::Low && self.at.elapsed() < WINDOW {
+        if priority == Priority::Low && self.sample_time.elapsed() < STARVATION_WINDOW {
             return false;
         }
         let now = now();
-        let used = now.processor - self.processor;
+        let used = now.cpu_time_used - self.cpu_time_used;
         match priority {
             Priority::Low => {
                 *self = now;
-                used < STARVED_BELOW
+                used < STARVED_BELOW_CPU_TIME
             }
-            Priority::Normal => used >= TURN || now.at - self.at >= WINDOW,
+            Priority::Normal => {
+                used >= NORMAL_PRIORITY_CPU_TIME
+                    || now.sample_time - self.sample_time >= STARVATION_WINDOW
+            }
         }
     }
 }
@@ -60,9 +63,13 @@ mod tests {
     use super::*;
 
     fn changes(priority: Priority, passed_ms: u64, used_ms: u64) -> bool {
-        let now = ThreadCpuSample { at: Instant::now(), processor: Duration::from_millis(used_ms) };
-        let at = now.at - Duration::from_millis(passed_ms);
-        ThreadCpuSample { at, processor: Duration::ZERO }.is_change_due(priority, || now)
+        let now = ThreadCpuSample {
+            sample_time: Instant::now(),
+            cpu_time_used: Duration::from_millis(used_ms),
+        };
+        let sample_time = now.sample_time - Duration::from_millis(passed_ms);
+        ThreadCpuSample { sample_time, cpu_time_used: Duration::ZERO }
+            .poll_priority_switch(priority, || now)
     }
 
     #[test]

@@ -9,7 +9,7 @@ use packmaster_core::milestones::WholeFilePassKind;
 use super::systemd;
 use crate::system::lock;
 
-static STAGE: Mutex<StartupStage> = Mutex::new(StartupStage::Preparing);
+static CURRENT_STAGE: Mutex<StartupStage> = Mutex::new(StartupStage::Preparing);
 
 /// What a starting process is doing.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,34 +21,34 @@ pub(crate) enum StartupStage {
     Waiting(String),
 }
 
-pub(crate) fn stage() -> StartupStage {
-    lock(&STAGE).clone()
+pub(crate) fn current_stage() -> StartupStage {
+    lock(&CURRENT_STAGE).clone()
 }
 
-pub(crate) fn preparing() {
-    *lock(&STAGE) = StartupStage::Preparing;
+pub(crate) fn set_stage_preparing() {
+    *lock(&CURRENT_STAGE) = StartupStage::Preparing;
 }
 
-pub(crate) fn passing(pass: WholeFilePassKind, done: u64, total: u64) {
-    *lock(&STAGE) = StartupStage::Passing(pass, done, total);
+pub(crate) fn set_file_pass_progress(pass: WholeFilePassKind, done: u64, total: u64) {
+    *lock(&CURRENT_STAGE) = StartupStage::Passing(pass, done, total);
 }
 
 /// Sets the stage to waiting, and reports the process as ready to systemd.
-pub(crate) fn waiting(text: &str) {
-    let mut stage = lock(&STAGE);
+pub(crate) fn set_stage_waiting(text: &str) {
+    let mut stage = lock(&CURRENT_STAGE);
     *stage = StartupStage::Waiting(text.to_owned());
     systemd::waiting(text);
 }
 
 /// Lets `systemctl status` show the stage.
-pub(crate) fn show() {
-    let stage = lock(&STAGE);
+pub(crate) fn report_stage_to_systemd() {
+    let stage = lock(&CURRENT_STAGE);
     if !matches!(*stage, StartupStage::Waiting(_)) {
         systemd::status(&format!("starting: {stage}"));
     }
 }
 
-pub(crate) fn doing(pass: WholeFilePassKind) -> &'static str {
+pub(crate) fn describe_file_pass(pass: WholeFilePassKind) -> &'static str {
     match pass {
         WholeFilePassKind::Copy => "importing the file",
         WholeFilePassKind::Verify => "verifying the data file",
@@ -62,7 +62,7 @@ impl fmt::Display for StartupStage {
             StartupStage::Preparing => f.write_str("opening the data directory"),
             StartupStage::Passing(pass, done, total) => {
                 let percent = done.min(total) * 100 / total.max(1);
-                write!(f, "{}, {percent} % of {}", doing(pass), bytes(total))
+                write!(f, "{}, {percent} % of {}", describe_file_pass(pass), bytes(total))
             }
             StartupStage::Waiting(ref text) => f.write_str(text),
         }

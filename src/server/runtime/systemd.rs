@@ -23,35 +23,40 @@ use tokio::sync::oneshot;
 use crate::system::lock;
 use crate::telemetry::http;
 
-const FEEDS: u32 = 4;
+const WATCHDOG_PINGS_PER_TIMEOUT: u32 = 4;
 /// The watchdog's time limit while the process waits. A limit of 0 would mean none, but systemd 239 then lets the
 /// running timer expire.
-const WATCHDOG_SUSPENDED: Duration = Duration::from_secs(100 * 365 * 86_400);
+const SUSPENDED_WATCHDOG_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// How often a node's readiness is read. Together with `CUT_OFF_MS`, the delay stays below two seconds.
-const READINESS_EVERY: Duration = Duration::from_millis(400);
-const _: () = assert!(READINESS_EVERY.as_millis() + (CUT_OFF_MS as u128) < 2000);
+const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(400);
+const _: () = assert!(READINESS_POLL_INTERVAL.as_millis() + (CUT_OFF_MS as u128) < 2000);
 
 /// The status text while the run loop runs. None before and after, when readiness must not replace it.
-static RUNNING: Mutex<Option<String>> = Mutex::new(None);
+static RUNNING_STATUS_TEXT: Mutex<Option<String>> = Mutex::new(None);
 
 /// Shows the answer of the page `/ready` in the status text, until the sender of `ends` is dropped. `ask` sends a
 /// request to the core.
-pub(crate) async fn show_readiness(ask: impl http::RequestFn, mut ends: oneshot::Receiver<()>) {
+pub(crate) async fn keep_status_text_current(
+    ask: impl http::RequestFn,
+    mut ends: oneshot::Receiver<()>,
+) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
-    while tokio::time::timeout(READINESS_EVERY, &mut ends).await.is_err() {
+    while tokio::time::timeout(READINESS_POLL_INTERVAL, &mut ends).await.is_err() {
         let state = match http::for_balancers(&ask, is_ready).await {
-            Ok(Ok(_)) => format!("{RUNNING_WORD}, serves clients"),
-            Ok(Err(ReadinessFailure::Witness)) => format!("{RUNNING_WORD} as a witness"),
+            Ok(Ok(_)) => format!("{RUNNING_STATUS_PREFIX}, serves clients"),
+            Ok(Err(ReadinessFailure::Witness)) => format!("{RUNNING_STATUS_PREFIX} as a witness"),
             Ok(Err(why)) => format!("not ready: {why}"),
             Err(why) => format!("not ready: {why}"),
         };
         let text = format!("{state}; `packmaster ctl status` shows the cluster").replace('\n', " ");
         // This blocks while systemd does not read. It fails only when the runtime ends.
         let _ = tokio::task::spawn_blocking(move || {
-            if let Some(current) = lock(&RUNNING).as_mut().filter(|current| **current != text) {
-                tell(&[Status(&text)]);
+            if let Some(current) =
+                lock(&RUNNING_STATUS_TEXT).as_mut().filter(|current| **current != text)
+            {
+                notify_systemd(&[Status(&text)]);
                 *current = text;
             }
         })
@@ -70,54 +75,54 @@ pub enum StatusKind {
     Other,
 }
 
-const RUNNING_WORD: &str = "running";
-const CANNOT_START: &str = "cannot start";
+const RUNNING_STATUS_PREFIX: &str = "running";
+const CANNOT_START_PREFIX: &str = "cannot start";
 /// How the status text of a node begins while the members do not admit it.
 pub const CANNOT_JOIN: &str = "cannot join yet";
 
 impl StatusKind {
     pub fn of(text: &str) -> StatusKind {
         match text {
-            _ if text.starts_with(RUNNING_WORD) => StatusKind::Running,
-            _ if text.starts_with(CANNOT_START) => StatusKind::CannotStart,
+            _ if text.starts_with(RUNNING_STATUS_PREFIX) => StatusKind::Running,
+            _ if text.starts_with(CANNOT_START_PREFIX) => StatusKind::CannotStart,
             _ if text.starts_with(CANNOT_JOIN) => StatusKind::CannotJoin,
             _ => StatusKind::Other,
         }
     }
 }
 
-pub(crate) fn cannot_start(why: &dyn std::fmt::Display) {
-    status(&format!("{CANNOT_START}: {why}"));
+pub(crate) fn report_start_failure(why: &dyn std::fmt::Display) {
+    status(&format!("{CANNOT_START_PREFIX}: {why}"));
 }
 
 /// Sets the line that `systemctl status` shows while the run loop does not run.
 pub fn status(text: &str) {
-    *lock(&RUNNING) = None;
+    *lock(&RUNNING_STATUS_TEXT) = None;
     // Each line would be a message of its own.
-    tell(&[Status(&text.replace('\n', " "))]);
+    notify_systemd(&[Status(&text.replace('\n', " "))]);
 }
 
 /// Reports that the process is ready but waits indefinitely outside its run loop. Suspends the watchdog.
 pub fn waiting(text: &str) {
     status(text);
-    tell(&[Ready]);
+    notify_systemd(&[Ready]);
     if sd_notify::watchdog_enabled().is_some() {
-        set_watchdog(WATCHDOG_SUSPENDED);
+        set_watchdog_timeout(SUSPENDED_WATCHDOG_TIMEOUT);
     }
 }
 
-fn set_watchdog(limit: Duration) {
+fn set_watchdog_timeout(limit: Duration) {
     // `WatchdogUsec` cannot hold more than 71 minutes.
-    tell(&[Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);
+    notify_systemd(&[Custom(&format!("WATCHDOG_USEC={}", limit.as_micros()))]);
 }
 
 /// Reports that the process is stopping. From now on the unit's `TimeoutStopSec` applies instead of the watchdog.
 pub fn stopping(why: &str) {
-    tell(&[Stopping]);
+    notify_systemd(&[Stopping]);
     status(&format!("stopping: {why}"));
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn notify_systemd(states: &[NotifyState<'_>]) {
     // A node continues even if its supervisor cannot be reached.
     let _ = sd_notify::notify(states);
 }
@@ -129,9 +134,9 @@ pub struct Watchdog(Option<WatchdogPinger>);
 /// The schedule and the channel for keepalives to systemd's watchdog.
 struct WatchdogPinger {
     /// The channel to a thread that notifies systemd, since notifying blocks while systemd does not read.
-    fed: SyncSender<()>,
-    every_us: u64,
-    due_us: u64,
+    ping_sender: SyncSender<()>,
+    ping_interval_us: u64,
+    next_ping_us: u64,
 }
 
 impl Watchdog {
@@ -139,32 +144,39 @@ impl Watchdog {
     pub fn start(text: &str) -> io::Result<Watchdog> {
         let mut watchdog = Watchdog::default();
         if let Some(limit) = sd_notify::watchdog_enabled() {
-            let feed = || tell(&[NotifyState::Watchdog]);
-            watchdog = Watchdog::calling(limit / FEEDS, feed)?;
-            set_watchdog(limit);
+            let feed = || notify_systemd(&[NotifyState::Watchdog]);
+            watchdog = Watchdog::with_ping_callback(limit / WATCHDOG_PINGS_PER_TIMEOUT, feed)?;
+            set_watchdog_timeout(limit);
         }
-        tell(&[Ready, Status(text)]);
-        *lock(&RUNNING) = Some(text.to_owned());
+        notify_systemd(&[Ready, Status(text)]);
+        *lock(&RUNNING_STATUS_TEXT) = Some(text.to_owned());
         Ok(watchdog)
     }
 
-    pub(crate) fn calling(every: Duration, feed: impl Fn() + Send + 'static) -> io::Result<Self> {
-        let (fed, feeds) = sync_channel(1);
+    pub(crate) fn with_ping_callback(
+        every: Duration,
+        feed: impl Fn() + Send + 'static,
+    ) -> io::Result<Self> {
+        let (ping_sender, feeds) = sync_channel(1);
         let pass_on = move || feeds.iter().for_each(|()| feed());
         std::thread::Builder::new().name("watchdog".into()).spawn(pass_on)?;
-        Ok(Watchdog(Some(WatchdogPinger { fed, every_us: every.as_micros() as u64, due_us: 0 })))
+        Ok(Watchdog(Some(WatchdogPinger {
+            ping_sender,
+            ping_interval_us: every.as_micros() as u64,
+            next_ping_us: 0,
+        })))
     }
 
     /// The time at which an idle loop must wake to feed the watchdog, in the time of `Now::mono_us`.
-    pub(crate) fn deadline(&self) -> u64 {
-        self.0.as_ref().map_or(u64::MAX, |feeder| feeder.due_us)
+    pub(crate) fn next_ping_us(&self) -> u64 {
+        self.0.as_ref().map_or(u64::MAX, |feeder| feeder.next_ping_us)
     }
 
     /// Feeds the watchdog if that is due. Called after each round of the loop.
-    pub(crate) fn on_round(&mut self, mono_us: u64) {
-        if let Some(feeder) = self.0.as_mut().filter(|feeder| mono_us >= feeder.due_us) {
-            feeder.due_us = mono_us.saturating_add(feeder.every_us);
-            let _ = feeder.fed.try_send(());
+    pub(crate) fn ping_if_due(&mut self, mono_us: u64) {
+        if let Some(feeder) = self.0.as_mut().filter(|feeder| mono_us >= feeder.next_ping_us) {
+            feeder.next_ping_us = mono_us.saturating_add(feeder.ping_interval_us);
+            let _ = feeder.ping_sender.try_send(());
         }
     }
 }

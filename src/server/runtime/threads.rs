@@ -37,18 +37,18 @@ pub trait RaftStore: Send {
     fn keep_names(&mut self) -> Result<bool, DiskError>;
 }
 
-const PROGRESS_EVERY: Duration = Duration::from_millis(100);
+const JOB_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How many times the disk's thread yields before a batch. If a processor is idle, this costs no time. If none is idle,
 /// a separate sync for each commit would use most of a processor.
-const YIELDS: usize = 4;
-const SAVE_TABLES_EVERY: Duration = Duration::from_secs(5);
+const YIELDS_BEFORE_DISK_BATCH: usize = 4;
+const CHECKSUM_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 const JOB_NICE: i32 = 15;
 
 /// A thread with its queue of work.
 pub struct Worker<T> {
     queue: Sender<T>,
     /// Receives whether all work succeeded, when the thread has ended.
-    ended: Receiver<bool>,
+    result_receiver: Receiver<bool>,
 }
 
 impl<T> Worker<T> {
@@ -60,7 +60,7 @@ impl<T> Worker<T> {
     /// longer than `within`.
     pub fn finish(self, within: Duration) -> Option<bool> {
         drop(self.queue);
-        self.ended.recv_timeout(within).ok()
+        self.result_receiver.recv_timeout(within).ok()
     }
 
     /// `work` gets the receiving end of the queue, and returns whether everything succeeded.
@@ -72,13 +72,13 @@ impl<T> Worker<T> {
         T: Send + 'static,
     {
         let (queue, queued) = mpsc::channel();
-        let (ending, ended) = mpsc::channel();
+        let (ending, result_receiver) = mpsc::channel();
         Builder::new().name(name.into()).spawn(move || {
             let has_succeeded = work(queued);
             // Fails if nothing waits for the result.
             let _ = ending.send(has_succeeded);
         })?;
-        Ok(Worker { queue, ended })
+        Ok(Worker { queue, result_receiver })
     }
 }
 
@@ -95,15 +95,15 @@ pub fn disk(
         while let Ok(mut batch) = tasks.recv() {
             batch.extend(tasks.try_iter().flatten());
             several |= batch.len() > 1;
-            let yields = if several { YIELDS } else { 0 };
+            let yields = if several { YIELDS_BEFORE_DISK_BATCH } else { 0 };
             for _ in 0..yields {
                 std::thread::yield_now();
                 batch.extend(tasks.try_iter().flatten());
             }
             several = batch.len() > 1;
-            syncs.begin();
+            syncs.on_sync_started();
             let done = performer.perform(&*disk, batch);
-            syncs.end();
+            syncs.on_sync_ended();
             to_core
                 .put_all(done.into_iter().map(|(task, result)| Input::DiskDone { task, result }));
         }
@@ -120,7 +120,10 @@ pub enum RaftWork {
 }
 
 /// Appends records to the log durably. After a failure the log refuses further records.
-pub fn raft(mut log: Box<dyn RaftStore>, to_core: InputSender) -> io::Result<Worker<RaftWork>> {
+pub fn start_raft_log(
+    mut log: Box<dyn RaftStore>,
+    to_core: InputSender,
+) -> io::Result<Worker<RaftWork>> {
     let work = move |queued: Receiver<RaftWork>| {
         let mut has_succeeded = true;
         while let Ok(work) = queued.recv() {
@@ -144,11 +147,11 @@ pub fn raft(mut log: Box<dyn RaftStore>, to_core: InputSender) -> io::Result<Wor
 
 /// Saves the tables of block checksums: regularly those with enough changes, and all on request. A table that cannot
 /// be saved affects only a later start that looks for damaged blocks.
-pub fn tables(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
+pub fn start_checksum_saver(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
     let work = move |wanted: Receiver<()>| {
         let mut has_succeeded = true;
         loop {
-            let all = match wanted.recv_timeout(SAVE_TABLES_EVERY) {
+            let all = match wanted.recv_timeout(CHECKSUM_SAVE_INTERVAL) {
                 Ok(()) => true,
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => return has_succeeded,
@@ -166,79 +169,85 @@ pub fn tables(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
 pub struct JobThreads {
     disk: Arc<dyn Disk>,
     to_core: InputSender,
-    rates: Arc<RwLock<JobRateLimits>>,
-    running: HashMap<u64, (Arc<AtomicBool>, JoinHandle<()>)>,
+    rate_limits: Arc<RwLock<JobRateLimits>>,
+    running_jobs: HashMap<u64, (Arc<AtomicBool>, JoinHandle<()>)>,
     nice_policy: Arc<NiceFailureLogger>,
 }
 
 impl JobThreads {
     pub fn new(disk: Arc<dyn Disk>, to_core: InputSender, log: Logger) -> JobThreads {
-        let nice_policy = Arc::new(NiceFailureLogger { log, said: AtomicBool::new(false) });
-        JobThreads { disk, to_core, rates: Arc::default(), running: HashMap::new(), nice_policy }
+        let nice_policy = Arc::new(NiceFailureLogger { log, has_logged: AtomicBool::new(false) });
+        JobThreads {
+            disk,
+            to_core,
+            rate_limits: Arc::default(),
+            running_jobs: HashMap::new(),
+            nice_policy,
+        }
     }
 
     pub fn start(&mut self, number: u64, job: Job) -> io::Result<()> {
-        self.running.retain(|_, (_, thread)| !thread.is_finished());
+        self.running_jobs.retain(|_, (_, thread)| !thread.is_finished());
         let cancelled = Arc::new(AtomicBool::new(false));
         let mut running = RunningJob {
-            number,
+            job_id: number,
             job,
             disk: self.disk.clone(),
             to_core: self.to_core.clone(),
-            rates: self.rates.clone(),
-            cancelled: cancelled.clone(),
-            pace: JobRateLimiter::default(),
-            began: Instant::now(),
-            reported: Instant::now(),
+            rate_limits: self.rate_limits.clone(),
+            is_cancelled: cancelled.clone(),
+            rate_limiter: JobRateLimiter::default(),
+            start_time: Instant::now(),
+            last_progress_report_time: Instant::now(),
             result: None,
         };
         let nice_policy = self.nice_policy.clone();
         let work = move || {
             while running.run_at_low_priority(&nice_policy).is_continue()
-                && running.run(Priority::Normal).is_continue()
+                && running.run_at_priority(Priority::Normal).is_continue()
             {}
-            running.end();
+            running.clean_up_and_report();
         };
         let thread = Builder::new().name(format!("job-{number}")).spawn(work)?;
-        self.running.insert(number, (cancelled, thread));
+        self.running_jobs.insert(number, (cancelled, thread));
         Ok(())
     }
 
     pub fn set_rates(&self, rates: JobRateLimits) {
-        *self.rates.write().expect("nobody panics while it holds this") = rates;
+        *self.rate_limits.write().expect("nobody panics while it holds this") = rates;
     }
 
     /// The job stops after its present step and reports nothing more.
     pub fn cancel(&mut self, number: u64) {
-        if let Some((cancelled, _)) = self.running.get(&number) {
+        if let Some((cancelled, _)) = self.running_jobs.get(&number) {
             cancelled.store(true, Ordering::Relaxed);
         }
     }
 
     /// Cancels all jobs without waiting for them. They leave the same partial files as a crash would.
     pub fn cancel_all(&self) {
-        for (cancelled, _) in self.running.values() {
+        for (cancelled, _) in self.running_jobs.values() {
             cancelled.store(true, Ordering::Relaxed);
         }
     }
 }
 
 /// Lowers the priority of this thread. On Linux each thread has its own nice value.
-pub(crate) fn stand_back(nice: i32) -> rustix::io::Result<()> {
+pub(crate) fn lower_thread_priority(nice: i32) -> rustix::io::Result<()> {
     rustix::process::setpriority_process(None, nice)
 }
 
 /// Logs once that jobs cannot run with a lower priority.
 struct NiceFailureLogger {
     log: Logger,
-    said: AtomicBool,
+    has_logged: AtomicBool,
 }
 
 impl NiceFailureLogger {
     /// Logs once if lowering the priority has failed, as in some sandboxes. Jobs then run with normal priority.
-    fn note(&self, stood_back: rustix::io::Result<()>) {
+    fn log_first_failure(&self, stood_back: rustix::io::Result<()>) {
         if let Err(error) = stood_back
-            && !self.said.swap(true, Ordering::Relaxed)
+            && !self.has_logged.swap(true, Ordering::Relaxed)
         {
             info!(self.log, "packs and other jobs run with the same priority as clients: this process may not lower \
                              it. Allow the system call setpriority"; "nice" => JOB_NICE, "why" => %error);
@@ -248,15 +257,15 @@ impl NiceFailureLogger {
 
 /// A job and its progress, as the job's thread holds them.
 struct RunningJob {
-    number: u64,
+    job_id: u64,
     job: Job,
     disk: Arc<dyn Disk>,
     to_core: InputSender,
-    rates: Arc<RwLock<JobRateLimits>>,
-    cancelled: Arc<AtomicBool>,
-    pace: JobRateLimiter,
-    began: Instant,
-    reported: Instant,
+    rate_limits: Arc<RwLock<JobRateLimits>>,
+    is_cancelled: Arc<AtomicBool>,
+    rate_limiter: JobRateLimiter,
+    start_time: Instant,
+    last_progress_report_time: Instant,
     /// None until the job has ended. Stays None if the job was cancelled.
     result: Option<Result<JobOutcome, JobError>>,
 }
@@ -264,11 +273,11 @@ struct RunningJob {
 impl RunningJob {
     /// Runs the job on a separate thread, since an unprivileged thread cannot raise its priority again.
     fn run_at_low_priority(&mut self, nice_policy: &NiceFailureLogger) -> ControlFlow<()> {
-        let builder = Builder::new().name(format!("job-{}", self.number));
+        let builder = Builder::new().name(format!("job-{}", self.job_id));
         std::thread::scope(|scope| {
             let thread = builder.spawn_scoped(scope, || {
-                nice_policy.note(stand_back(JOB_NICE));
-                self.run(Priority::Low)
+                nice_policy.log_first_failure(lower_thread_priority(JOB_NICE));
+                self.run_at_priority(Priority::Low)
             });
             // Without that thread, the job continues at normal priority.
             thread.map_or(ControlFlow::Continue(()), |thread| {
@@ -278,24 +287,25 @@ impl RunningJob {
     }
 
     /// Works until the job has ended, or is to continue with the other priority.
-    fn run(&mut self, priority: Priority) -> ControlFlow<()> {
-        let RunningJob { number, job, disk, to_core, .. } = self;
-        let mut quantum = JobTimeSlice::after(Duration::ZERO, Instant::now());
+    fn run_at_priority(&mut self, priority: Priority) -> ControlFlow<()> {
+        let RunningJob { job_id, job, disk, to_core, .. } = self;
+        let mut quantum = JobTimeSlice::after_waiting(Duration::ZERO, Instant::now());
         let mut usage = ThreadCpuSample::now();
         let result = loop {
-            if self.cancelled.load(Ordering::Relaxed) {
+            if self.is_cancelled.load(Ordering::Relaxed) {
                 return ControlFlow::Break(());
             }
-            let now_us = self.began.elapsed().as_micros() as u64;
-            let rate = job.rate(&self.rates.read().expect("nobody panics while it holds this"));
-            let wait_us = self.pace.wait_us(now_us, job.moved(), rate);
+            let now_us = self.start_time.elapsed().as_micros() as u64;
+            let rate =
+                job.rate(&self.rate_limits.read().expect("nobody panics while it holds this"));
+            let wait_us = self.rate_limiter.wait_us(now_us, job.moved(), rate);
             if wait_us > 0 && priority == Priority::Low {
                 // Sleeps in short intervals, since the job may be cancelled or its rate changed.
-                std::thread::sleep(Duration::from_micros(wait_us).min(PROGRESS_EVERY));
+                std::thread::sleep(Duration::from_micros(wait_us).min(JOB_PROGRESS_INTERVAL));
                 usage = ThreadCpuSample::now();
                 continue;
             }
-            if wait_us > 0 || usage.is_change_due(priority, ThreadCpuSample::now) {
+            if wait_us > 0 || usage.poll_priority_switch(priority, ThreadCpuSample::now) {
                 return ControlFlow::Continue(());
             }
             match job.step(&**disk) {
@@ -303,10 +313,10 @@ impl RunningJob {
                     if priority == Priority::Low {
                         quantum.yield_if_over();
                     }
-                    if self.reported.elapsed() >= PROGRESS_EVERY {
-                        self.reported = Instant::now();
+                    if self.last_progress_report_time.elapsed() >= JOB_PROGRESS_INTERVAL {
+                        self.last_progress_report_time = Instant::now();
                         let moved = job.moved();
-                        to_core.put(Input::JobProgress { job: *number, permille, moved });
+                        to_core.put(Input::JobProgress { job: *job_id, permille, moved });
                     }
                 }
                 Ok(JobStepResult::Done(outcome)) => break Ok(outcome),
@@ -317,12 +327,12 @@ impl RunningJob {
         ControlFlow::Break(())
     }
 
-    fn end(self) {
+    fn clean_up_and_report(self) {
         if !matches!(self.result, Some(Ok(_))) {
             self.job.abandon(&*self.disk);
         }
         if let Some(result) = self.result {
-            self.to_core.put(Input::JobDone { job: self.number, result });
+            self.to_core.put(Input::JobDone { job: self.job_id, result });
         }
     }
 }
@@ -470,7 +480,7 @@ mod tests {
     fn raft_records_are_appended_in_order_and_each_is_answered() {
         let (to_core, mut inputs) = InputSender::channel().unwrap();
         let (wrote, written) = mpsc::channel();
-        let worker = raft(Box::new(Noted(wrote)), to_core).unwrap();
+        let worker = start_raft_log(Box::new(Noted(wrote)), to_core).unwrap();
         let bad = RaftRecord { entries: vec![Default::default()], ..Default::default() };
         worker.give(RaftWork::Append(1, RaftRecord::default()));
         worker.give(RaftWork::Append(2, bad));
@@ -485,7 +495,7 @@ mod tests {
         let nice = || rustix::process::getpriority_process(None).unwrap();
         let before = nice();
         let inside = std::thread::spawn(move || {
-            stand_back(JOB_NICE).unwrap();
+            lower_thread_priority(JOB_NICE).unwrap();
             nice()
         });
         assert_eq!(inside.join().unwrap(), JOB_NICE.max(before));
@@ -495,11 +505,12 @@ mod tests {
     #[test]
     fn missing_permission_to_lower_the_priority_is_logged_once() {
         let lines = Lines::default();
-        let nice_policy = NiceFailureLogger { log: lines.logger(), said: AtomicBool::new(false) };
-        nice_policy.note(Ok(()));
+        let nice_policy =
+            NiceFailureLogger { log: lines.logger(), has_logged: AtomicBool::new(false) };
+        nice_policy.log_first_failure(Ok(()));
         assert_eq!(lines.text(), "");
-        nice_policy.note(Err(rustix::io::Errno::PERM));
-        nice_policy.note(Err(rustix::io::Errno::PERM));
+        nice_policy.log_first_failure(Err(rustix::io::Errno::PERM));
+        nice_policy.log_first_failure(Err(rustix::io::Errno::PERM));
         let text = lines.text();
         assert_eq!(text.lines().count(), 1, "{text}");
         assert!(text.contains("setpriority") && text.contains("not permitted"), "{text}");

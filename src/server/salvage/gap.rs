@@ -10,9 +10,9 @@ use packmaster_core::storage::DiskError;
 use packmaster_core::types::Oid;
 
 use super::proof::{BASE_START, TransactionVerifier, VerifiedTransaction};
-use super::record::{HEAD_BYTES, RecordHeader, is_readable, number};
+use super::record::{HEAD_BYTES, RecordHeader, has_consistent_pickles, read_u64_at};
 
-const PIECE: u64 = 64 << 10;
+const SEARCH_CHUNK_BYTES: u64 = 64 << 10;
 
 /// What was found between two verified transactions.
 #[derive(Default)]
@@ -20,13 +20,13 @@ pub struct UnverifiedRegion {
     pub range: Range<u64>,
     pub items: Vec<RecordOrJunk>,
     /// The offset map. Found only if the gap begins at the start of the file.
-    pub map: Option<OffsetMapLayout>,
+    pub offset_map: Option<OffsetMapLayout>,
     /// The number of chain records, the number of their unverified bytes, and the metadata of the last well-formed one.
-    pub chain_records: u64,
-    pub chain_bytes: u64,
-    pub claimed: Option<TxMeta>,
+    pub chain_record_count: u64,
+    pub unverified_chain_bytes: u64,
+    pub last_claimed_meta: Option<TxMeta>,
     /// The transaction after the gap; None at the end of the file.
-    pub next: Option<VerifiedTransaction>,
+    pub next_transaction: Option<VerifiedTransaction>,
 }
 
 pub enum RecordOrJunk {
@@ -43,12 +43,12 @@ pub struct UnchainedRecord {
     pub oid: Oid,
     pub range: Range<u64>,
     /// Whether saved checksums verify the record's head, and whether they verify the whole record.
-    pub is_head_proved: bool,
-    pub is_proved: bool,
+    pub is_header_verified: bool,
+    pub is_verified: bool,
     /// The result of the function `has_consistent_pickles`. False for a verified record, which is not checked.
-    pub is_readable: bool,
+    pub has_valid_pickles: bool,
     /// The record follows a transaction's length field.
-    pub is_first: bool,
+    pub is_first_in_transaction: bool,
 }
 
 enum RecordOrMapHead {
@@ -69,27 +69,27 @@ impl UnverifiedRegion {
         let mut at = start.max(BASE_START);
         let mut search = at;
         let mut after_chain = None;
-        while let Some((place, found)) = gap.find(verifier, search)? {
+        while let Some((place, found)) = gap.find_next_header(verifier, search)? {
             let tx = place - 8;
             let may_begin = tx >= at && tx > start && matches!(found, RecordOrMapHead::Record(_));
             if may_begin
-                && (after_chain == Some(tx) || verifier.announced_chained(tx)?.is_some())
-                && let Some(next) = verifier.transaction(tx, None)?.filter(follows)
+                && (after_chain == Some(tx) || verifier.declared_len_if_chained(tx)?.is_some())
+                && let Some(next) = verifier.verify_transaction_at(tx, None)?.filter(follows)
             {
                 gap.range.end = tx;
-                gap.next = Some(next);
+                gap.next_transaction = Some(next);
                 break;
             }
-            gap.pass(verifier, at..place)?;
+            gap.add_junk(verifier, at..place)?;
             let end = match found {
-                RecordOrMapHead::Map(shape) => gap.map.insert(shape).end(),
+                RecordOrMapHead::Map(shape) => gap.offset_map.insert(shape).end(),
                 RecordOrMapHead::Record(head) if head.oid == Oid::CHAIN => {
                     gap.add_chain_record(verifier, place..place + head.len)?;
                     *after_chain.insert(place + head.len)
                 }
                 RecordOrMapHead::Record(head) => {
                     let record = UnchainedRecord::read(verifier, place, head, place - at == 8)?;
-                    if !record.is_head_proved && !record.is_readable {
+                    if !record.is_header_verified && !record.has_valid_pickles {
                         at = place;
                         search = place + HEAD_BYTES;
                         continue;
@@ -101,26 +101,30 @@ impl UnverifiedRegion {
             at = end;
             search = end;
         }
-        gap.pass(verifier, at..gap.range.end)?;
+        gap.add_junk(verifier, at..gap.range.end)?;
         Ok(gap)
     }
 
     /// Finds the first head of a record or of the offset map at or after `from`.
-    fn find(
+    fn find_next_header(
         &self,
         verifier: &mut TransactionVerifier<'_>,
         from: u64,
     ) -> Result<Option<(u64, RecordOrMapHead)>, DiskError> {
         let len = verifier.source.len();
-        let lacks_map = self.range.start == 0 && self.map.is_none() && self.chain_records == 0;
-        for start in (from..len).step_by(PIECE as usize) {
-            let bytes = verifier.bytes(start, PIECE + HEAD_BYTES)?;
-            for at in start..len.min(start + PIECE) {
+        let lacks_map =
+            self.range.start == 0 && self.offset_map.is_none() && self.chain_record_count == 0;
+        for start in (from..len).step_by(SEARCH_CHUNK_BYTES as usize) {
+            let bytes = verifier.bytes(start, SEARCH_CHUNK_BYTES + HEAD_BYTES)?;
+            for at in start..len.min(start + SEARCH_CHUNK_BYTES) {
                 let bytes = &bytes[(at - start) as usize..];
-                if number(bytes, 0).is_none_or(|field| field == 0 || field > len - at) {
+                if read_u64_at(bytes, 0).is_none_or(|field| field == 0 || field > len - at) {
                     continue;
                 }
-                if lacks_map && let Some(shape) = map_at(at, bytes).filter(|map| map.end() <= len) {
+                if lacks_map
+                    && let Some(shape) =
+                        parse_offset_map_at(at, bytes).filter(|map| map.end() <= len)
+                {
                     return Ok(Some((at, RecordOrMapHead::Map(shape))));
                 }
                 if let Some(head) =
@@ -139,14 +143,14 @@ impl UnverifiedRegion {
         range: Range<u64>,
     ) -> Result<(), DiskError> {
         let parsed = parse_chain_record(verifier.bytes(range.start, range.end - range.start)?);
-        self.claimed = parsed.ok().map(|(meta, _)| meta).or(self.claimed);
-        self.chain_records += 1;
-        self.chain_bytes += verifier.source.unproved_bytes(range)?;
+        self.last_claimed_meta = parsed.ok().map(|(meta, _)| meta).or(self.last_claimed_meta);
+        self.chain_record_count += 1;
+        self.unverified_chain_bytes += verifier.source.unproved_bytes(range)?;
         Ok(())
     }
 
     /// Notes bytes in which no record was found.
-    fn pass(
+    fn add_junk(
         &mut self,
         verifier: &mut TransactionVerifier<'_>,
         mut range: Range<u64>,
@@ -157,11 +161,11 @@ impl UnverifiedRegion {
         let mut guesses = Vec::new();
         // The length of a transaction may come first.
         for at in [range.start, range.start + 8] {
-            let room = verifier.room(at);
+            let room = verifier.bytes_remaining(at);
             if guesses.is_empty()
-                && let Some(head) = RecordHeader::read(verifier.bytes(at, HEAD_BYTES)?)
+                && let Some(head) = RecordHeader::decode_unchecked(verifier.bytes(at, HEAD_BYTES)?)
             {
-                guesses = head.guesses(room);
+                guesses = head.candidate_oids(room);
             }
         }
         // A real record is followed by another record. If verified bytes contradict that, the records since the last
@@ -186,19 +190,27 @@ impl UnchainedRecord {
         verifier: &mut TransactionVerifier<'_>,
         at: u64,
         head: RecordHeader,
-        is_first: bool,
+        is_first_in_transaction: bool,
     ) -> Result<UnchainedRecord, DiskError> {
         let range = at..at + head.len;
-        let is_head_proved = verifier.source.unproved_bytes(at..at + HEAD_BYTES)? == 0;
-        let is_proved = is_head_proved && verifier.source.unproved_bytes(range.clone())? == 0;
-        let is_readable = !is_proved && is_readable(verifier.bytes(at + 16, head.len - 16)?);
+        let is_header_verified = verifier.source.unproved_bytes(at..at + HEAD_BYTES)? == 0;
+        let is_verified = is_header_verified && verifier.source.unproved_bytes(range.clone())? == 0;
+        let has_valid_pickles =
+            !is_verified && has_consistent_pickles(verifier.bytes(at + 16, head.len - 16)?);
         let oid = head.oid;
-        Ok(UnchainedRecord { oid, range, is_head_proved, is_proved, is_readable, is_first })
+        Ok(UnchainedRecord {
+            oid,
+            range,
+            is_header_verified,
+            is_verified,
+            has_valid_pickles,
+            is_first_in_transaction,
+        })
     }
 }
 
 /// The offset map at `at`, if it has the shape that a pack would give it there.
-fn map_at(at: u64, head: &[u8]) -> Option<OffsetMapLayout> {
+fn parse_offset_map_at(at: u64, head: &[u8]) -> Option<OffsetMapLayout> {
     let shape = OffsetMapLayout::parse(at, head)?;
     (OffsetMapLayout::new(at, shape.slots.checked_sub(2).map(Oid)) == Some(shape)).then_some(shape)
 }

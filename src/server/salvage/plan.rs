@@ -16,75 +16,78 @@ use packmaster_core::storage::task::generation_of;
 use packmaster_core::types::Oid;
 use roaring::RoaringTreemap;
 
-use super::record::{classes_of_references, number};
+use super::record::{classes_of_references, read_u64_at};
 use super::report::{AffectedObject, Loss, Report, SalvagedRecordOrigin, SalvagedVersionKind};
 use super::source::DamagedFileReader;
 use super::survey::DamageScanFindings;
 
 /// An unverified oid this far above the other oids counts as damaged: the offset map needs a slot per lower oid.
-const OIDS_AHEAD_MAX: u64 = 1 << 21;
+const UNVERIFIED_OID_EXCESS_MAX: u64 = 1 << 21;
 /// The report names at most this many of the objects that refer to an affected one.
 const REFERRERS_MAX: usize = 10;
 
 pub struct SalvagedFileContent {
     pub(super) source: Arc<DamagedFileReader>,
-    pub(super) survey: DamageScanFindings,
-    pub(super) kept: OidMap,
+    pub(super) findings: DamageScanFindings,
+    pub(super) kept_record_offsets: OidMap,
     /// Referenced objects without a usable version, each with the class that the references name.
-    pub(super) emptied: BTreeMap<Oid, Option<String>>,
-    reached: RoaringTreemap,
+    pub(super) emptied_object_classes: BTreeMap<Oid, Option<String>>,
+    reachable_oids: RoaringTreemap,
     /// Objects whose newest version is damaged. `possibly_outdated_oids` has those for which the damage may hide a
     /// newer version.
-    affected: RoaringTreemap,
-    doubted: RoaringTreemap,
+    damaged_oids: RoaringTreemap,
+    possibly_outdated_oids: RoaringTreemap,
 }
 
 impl SalvagedFileContent {
     /// Builds the plan, reading the whole source.
-    pub fn of(source: DamagedFileReader) -> Result<SalvagedFileContent, ShelfError> {
+    pub fn from_damaged_file(source: DamagedFileReader) -> Result<SalvagedFileContent, ShelfError> {
         let source = Arc::new(source);
-        let findings = DamageScanFindings::of(&source)?;
-        let has_nothing = findings.sound.is_empty() && findings.named.is_empty();
-        if source.len() == 0 || (findings.is_plain && has_nothing && !findings.damage.is_empty()) {
+        let findings = DamageScanFindings::scan_damaged_file(&source)?;
+        let has_nothing =
+            findings.newest_sound_records.is_empty() && findings.oids_with_later_damage.is_empty();
+        if source.len() == 0
+            || (findings.is_unchained_file && has_nothing && !findings.damage.is_empty())
+        {
             let what =
                 "has no record of a Durus file in the format SHELF-1, so nothing can be salvaged";
             return Err(ShelfError::NotShelf { name: source.name().to_owned(), what });
         }
-        let greatest = findings.sound.last().unwrap_or_default().0.max(source.len());
-        let oid_limit = greatest.saturating_add(OIDS_AHEAD_MAX);
-        let mut kept = OidMap::new();
-        let unproved = findings.unproved.iter().filter(|(oid, _)| oid.0 < oid_limit);
-        for (oid, offset) in unproved.chain(findings.sound.iter()) {
-            kept.insert(oid, offset);
+        let greatest = findings.newest_sound_records.last().unwrap_or_default().0.max(source.len());
+        let oid_limit = greatest.saturating_add(UNVERIFIED_OID_EXCESS_MAX);
+        let mut kept_record_offsets = OidMap::new();
+        let unproved = findings.unverified_records.iter().filter(|(oid, _)| oid.0 < oid_limit);
+        for (oid, offset) in unproved.chain(findings.newest_sound_records.iter()) {
+            kept_record_offsets.insert(oid, offset);
         }
         let mut plan = SalvagedFileContent {
             source,
-            survey: findings,
-            kept,
-            emptied: BTreeMap::new(),
-            reached: RoaringTreemap::new(),
-            affected: RoaringTreemap::new(),
-            doubted: RoaringTreemap::new(),
+            findings,
+            kept_record_offsets,
+            emptied_object_classes: BTreeMap::new(),
+            reachable_oids: RoaringTreemap::new(),
+            damaged_oids: RoaringTreemap::new(),
+            possibly_outdated_oids: RoaringTreemap::new(),
         };
-        plan.reached = plan.reach()?;
-        if plan.survey.has_doubts {
-            plan.find_affected(oid_limit)?;
+        plan.reachable_oids = plan.find_reachable_oids()?;
+        if plan.findings.has_unverified_records {
+            plan.find_affected_objects(oid_limit)?;
         }
         Ok(plan)
     }
 
-    pub(super) fn record(&self, offset: u64) -> Result<Vec<u8>, DiskError> {
-        let len = number(&self.source.read(offset..offset + 8)?, 0).unwrap_or_default();
+    pub(super) fn read_record_at(&self, offset: u64) -> Result<Vec<u8>, DiskError> {
+        let len = read_u64_at(&self.source.read(offset..offset + 8)?, 0).unwrap_or_default();
         self.source.read(offset + 16..offset + 8 + len)
     }
 
     /// The oids of all objects that the root reaches, including missing objects.
-    fn reach(&self) -> Result<RoaringTreemap, DiskError> {
+    fn find_reachable_oids(&self) -> Result<RoaringTreemap, DiskError> {
         let mut reached = RoaringTreemap::from_iter([0]);
         let mut waiting = vec![Oid::ROOT];
         while let Some(oid) = waiting.pop() {
-            if let Some(offset) = self.kept.get(oid) {
-                let record = self.record(offset)?;
+            if let Some(offset) = self.kept_record_offsets.get(oid) {
+                let record = self.read_record_at(offset)?;
                 waiting
                     .extend(refs(&record).into_iter().flatten().filter(|to| reached.insert(to.0)));
             }
@@ -92,26 +95,34 @@ impl SalvagedFileContent {
         Ok(reached)
     }
 
-    fn find_affected(&mut self, oid_limit: u64) -> Result<(), DiskError> {
-        let existing = self.kept.oids();
-        let DamageScanFindings { named, sound, hidden_to, .. } = &self.survey;
-        let older = sound.iter().filter(|(_, offset)| offset < hidden_to).map(|(oid, _)| oid.0);
-        let affected = (named & &existing) | (&self.reached - &existing);
+    fn find_affected_objects(&mut self, oid_limit: u64) -> Result<(), DiskError> {
+        let existing = self.kept_record_offsets.oids();
+        let DamageScanFindings {
+            oids_with_later_damage,
+            newest_sound_records,
+            opaque_damage_end,
+            ..
+        } = &self.findings;
+        let older = newest_sound_records
+            .iter()
+            .filter(|(_, offset)| offset < opaque_damage_end)
+            .map(|(oid, _)| oid.0);
+        let affected = (oids_with_later_damage & &existing) | (&self.reachable_oids - &existing);
         let doubted = older.collect::<RoaringTreemap>() - &affected;
-        if self.reached.is_disjoint(&affected) && self.reached.is_disjoint(&doubted) {
+        if self.reachable_oids.is_disjoint(&affected) && self.reachable_oids.is_disjoint(&doubted) {
             // Garbage is left out, because it may be out of date.
-            for oid in existing - &self.reached {
-                self.kept.remove(Oid(oid));
+            for oid in existing - &self.reachable_oids {
+                self.kept_record_offsets.remove(Oid(oid));
             }
             return Ok(());
         }
         // The new versions of affected objects may have referred to anything, so no object counts as garbage.
         let mut emptied: BTreeMap<Oid, Option<String>> = BTreeMap::new();
         let is_missing = |oid: &Oid| !existing.contains(oid.0) && oid.0 < oid_limit;
-        let lost = named.iter().chain([0]).map(Oid).filter(is_missing);
+        let lost = oids_with_later_damage.iter().chain([0]).map(Oid).filter(is_missing);
         emptied.extend(lost.map(|oid| (oid, None)));
-        for (_, offset) in self.kept.iter() {
-            let record = self.record(offset)?;
+        for (_, offset) in self.kept_record_offsets.iter() {
+            let record = self.read_record_at(offset)?;
             let missing: Vec<Oid> =
                 refs(&record).into_iter().flatten().filter(is_missing).collect();
             if !missing.is_empty() {
@@ -122,33 +133,40 @@ impl SalvagedFileContent {
                 }
             }
         }
-        self.affected = affected | emptied.keys().map(|oid| oid.0).collect::<RoaringTreemap>();
-        self.doubted = doubted;
-        self.emptied = emptied;
+        self.damaged_oids = affected | emptied.keys().map(|oid| oid.0).collect::<RoaringTreemap>();
+        self.possibly_outdated_oids = doubted;
+        self.emptied_object_classes = emptied;
         Ok(())
     }
 
     pub fn loss(&self) -> Loss {
-        let is_any = !self.affected.is_empty() || !self.doubted.is_empty();
-        Loss { objects: self.affected.len(), may_be_more: is_any && self.survey.hidden_to > 0 }
+        let is_any = !self.damaged_oids.is_empty() || !self.possibly_outdated_oids.is_empty();
+        Loss {
+            object_count: self.damaged_oids.len(),
+            may_be_more: is_any && self.findings.opaque_damage_end > 0,
+        }
     }
 
     /// The generation of the damaged file; 0 if it is not known.
-    pub fn generation(&self) -> u64 {
+    pub fn source_generation(&self) -> u64 {
         let name = self.source.name().trim_start_matches("orphans/");
         let named = generation_of(name.split("-damaged-").next().unwrap_or(name));
-        self.survey.generation.max(named.unwrap_or_default()).0
+        self.findings.generation.max(named.unwrap_or_default()).0
     }
 
     /// Builds the report, with at most `objects_max` objects. Those that are certainly affected come first.
     pub fn report(&self, objects_max: usize) -> Result<Report, DiskError> {
-        let listed: Vec<u64> =
-            self.affected.iter().chain(&self.doubted).take(objects_max).collect();
+        let listed: Vec<u64> = self
+            .damaged_oids
+            .iter()
+            .chain(&self.possibly_outdated_oids)
+            .take(objects_max)
+            .collect();
         let mut referrers: BTreeMap<u64, Vec<u64>> =
             listed.iter().map(|oid| (*oid, Vec::new())).collect();
         if !listed.is_empty() {
-            for (from, offset) in self.kept.iter() {
-                for to in refs(&self.record(offset)?).into_iter().flatten() {
+            for (from, offset) in self.kept_record_offsets.iter() {
+                for to in refs(&self.read_record_at(offset)?).into_iter().flatten() {
                     if let Some(all) =
                         referrers.get_mut(&to.0).filter(|all| all.len() < REFERRERS_MAX)
                     {
@@ -162,50 +180,53 @@ impl SalvagedFileContent {
         Ok(Report {
             file: self.source.name().to_owned(),
             bytes: self.source.len(),
-            generation: self.generation(),
-            epoch: self.survey.end.0.0,
-            seq: self.survey.end.1.0,
-            is_plain: self.survey.is_plain,
-            is_aside: self.source.is_aside,
-            damage: self.survey.damage.clone(),
+            generation: self.source_generation(),
+            epoch: self.findings.last_epoch_and_seq.0.0,
+            seq: self.findings.last_epoch_and_seq.1.0,
+            is_plain: self.findings.is_unchained_file,
+            is_aside: self.source.is_moved_to_orphans,
+            damage: self.findings.damage.clone(),
             accept_loss: self.loss().to_string(),
-            affected: self.affected.len(),
-            may_be_affected: self.doubted.len(),
+            affected: self.damaged_oids.len(),
+            may_be_affected: self.possibly_outdated_oids.len(),
             objects: listed.into_iter().map(describe).collect::<Result<_, _>>()?,
-            kept_objects: self.kept.len(),
-            unreachable_objects: (self.kept.oids() - &self.reached).len(),
+            kept_objects: self.kept_record_offsets.len(),
+            unreachable_objects: (self.kept_record_offsets.oids() - &self.reachable_oids).len(),
         })
     }
 
     fn describe(&self, oid: Oid, referrers: Vec<u64>) -> Result<AffectedObject, DiskError> {
-        let sound = self.survey.sound.get(oid);
-        let (fate, class) = match self.kept.get(oid) {
-            None => (SalvagedVersionKind::Emptied, self.emptied.get(&oid).cloned().flatten()),
+        let sound = self.findings.newest_sound_records.get(oid);
+        let (fate, class) = match self.kept_record_offsets.get(oid) {
+            None => (
+                SalvagedVersionKind::Emptied,
+                self.emptied_object_classes.get(&oid).cloned().flatten(),
+            ),
             Some(offset) => {
                 let fate = match sound {
                     None => SalvagedVersionKind::Unverified,
-                    Some(_) if self.affected.contains(oid.0) => SalvagedVersionKind::Older,
+                    Some(_) if self.damaged_oids.contains(oid.0) => SalvagedVersionKind::Older,
                     Some(_) => SalvagedVersionKind::MayBeOlder,
                 };
-                (fate, class_of(&self.record(offset)?))
+                (fate, class_of(&self.read_record_at(offset)?))
             }
         };
         Ok(AffectedObject {
             oid: oid.0,
             class: class.map(|class| printable(&class)),
             fate,
-            last_sound: sound.map(|offset| self.version(offset)),
+            last_sound: sound.map(|offset| self.record_origin(offset)),
             referrers,
-            is_reachable: self.reached.contains(oid.0),
+            is_reachable: self.reachable_oids.contains(oid.0),
         })
     }
 
-    fn version(&self, offset: u64) -> SalvagedRecordOrigin {
-        let DamageScanFindings { stamps, damage, .. } = &self.survey;
+    fn record_origin(&self, offset: u64) -> SalvagedRecordOrigin {
+        let DamageScanFindings { verified_txs, damage, .. } = &self.findings;
         let is_in_gap =
             damage.iter().any(|gap| !gap.is_restored && (gap.from..gap.to).contains(&offset));
-        let nth = stamps.partition_point(|stamp| stamp.end <= offset);
-        let stamp = if is_in_gap { None } else { stamps.get(nth) };
+        let nth = verified_txs.partition_point(|stamp| stamp.end <= offset);
+        let stamp = if is_in_gap { None } else { verified_txs.get(nth) };
         SalvagedRecordOrigin {
             offset,
             seq: stamp.map(|stamp| stamp.seq.0),

@@ -14,11 +14,11 @@ use packmaster_core::storage::DiskError;
 use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use sha1::{Digest, Sha1};
 
-use super::record::{HEAD_BYTES, RecordHeader, number};
+use super::record::{HEAD_BYTES, RecordHeader, read_u64_at};
 use super::source::DamagedFileReader;
 
 /// Length of the shortest chained transaction.
-pub const SHORTEST: u64 = 8 + CHAIN_RECORD_LEN as u64;
+pub const TX_BYTES_MIN: u64 = 8 + CHAIN_RECORD_LEN as u64;
 const SEAL_BYTES: u64 = 8 + SEAL_RECORD_LEN as u64;
 /// All seals begin with the same bytes, up to their kind.
 const SEAL_CONSTANT_BYTES: usize = 79;
@@ -28,54 +28,56 @@ pub const BASE_START: u64 = 16;
 /// by chance are 1 in 2^47.
 const EQUAL_BYTES_MIN: usize = 8;
 /// The search for a flipped bit can take a second, so it is limited to this many transactions, of at most this length.
-const SEARCHES_MAX: u32 = 16;
-const SEARCHED_BYTES_MAX: u64 = 16 << 10;
-const PIECE: u64 = 1 << 20;
+const BIT_FLIP_SEARCHES_MAX: u32 = 16;
+const BIT_FLIP_SEARCH_BYTES_MAX: u64 = 16 << 10;
+const HASH_CHUNK_BYTES: u64 = 1 << 20;
 
 pub struct VerifiedTransaction {
-    pub at: u64,
+    pub offset: u64,
     pub tx: ParsedTx,
     /// Some of its bytes are wrong in the file, and were reconstructed.
-    pub is_restored: bool,
+    pub was_reconstructed: bool,
 }
 
 /// Reads a damaged file from front to back, and verifies its transactions by their chain.
 pub struct TransactionVerifier<'a> {
     pub source: &'a DamagedFileReader,
     reader: Reader,
-    searches: u32,
+    bit_flip_search_count: u32,
 }
 
 impl<'a> TransactionVerifier<'a> {
     pub fn new(source: &'a std::sync::Arc<DamagedFileReader>) -> TransactionVerifier<'a> {
         let reader = Reader::new(source.as_file(), source.len());
-        TransactionVerifier { source, reader, searches: 0 }
+        TransactionVerifier { source, reader, bit_flip_search_count: 0 }
     }
 
     /// Up to `len` bytes; fewer at the end of the file.
     pub fn bytes(&mut self, at: u64, len: u64) -> Result<&[u8], DiskError> {
         let at = at.min(self.source.len());
-        self.reader.bytes(at, len.min(self.room(at)) as usize)
+        self.reader.bytes(at, len.min(self.bytes_remaining(at)) as usize)
     }
 
-    pub fn room(&self, at: u64) -> u64 {
+    pub fn bytes_remaining(&self, at: u64) -> u64 {
         self.source.len().saturating_sub(at)
     }
 
-    pub fn head(&mut self, at: u64) -> Result<Option<RecordHeader>, DiskError> {
-        let room = self.room(at);
+    pub fn read_record_header(&mut self, at: u64) -> Result<Option<RecordHeader>, DiskError> {
+        let room = self.bytes_remaining(at);
         Ok(RecordHeader::parse(self.bytes(at, HEAD_BYTES)?, room))
     }
 
     /// The length of the transaction at `at` according to its length field, if the file has room for it.
-    pub fn announced(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
-        let room = self.room(at);
+    pub fn declared_len(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+        let room = self.bytes_remaining(at);
         Ok(shelf::announced_len(self.bytes(at, 8)?).filter(|len| *len <= room))
     }
 
     /// Like `declared_len`, but only if the transaction ends with a chain record.
-    pub fn announced_chained(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
-        let Some(len) = self.announced(at)?.filter(|len| *len >= SHORTEST) else { return Ok(None) };
+    pub fn declared_len_if_chained(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+        let Some(len) = self.declared_len(at)?.filter(|len| *len >= TX_BYTES_MIN) else {
+            return Ok(None);
+        };
         let end = at + len;
         let record = self.source.read(end - CHAIN_RECORD_LEN as u64..end)?;
         let head = RecordHeader::parse(&record, CHAIN_RECORD_LEN as u64);
@@ -83,9 +85,9 @@ impl<'a> TransactionVerifier<'a> {
     }
 
     /// The length of the transaction at `at` according to its records.
-    fn walked(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+    fn len_from_records(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
         let mut end = at + 8;
-        while let Some(head) = self.head(end)? {
+        while let Some(head) = self.read_record_header(end)? {
             end += head.len;
             if head.oid == Oid::CHAIN {
                 return Ok(Some(end - at));
@@ -95,7 +97,7 @@ impl<'a> TransactionVerifier<'a> {
     }
 
     /// Verifies the transaction at `at`. `before`, if given, replaces the preceding chain that is stored in the file.
-    pub fn transaction(
+    pub fn verify_transaction_at(
         &mut self,
         at: u64,
         before: Option<Chain>,
@@ -103,33 +105,37 @@ impl<'a> TransactionVerifier<'a> {
         let Some(chain_at) = at.checked_sub(Chain::LEN as u64) else { return Ok(None) };
         let stored = Chain::from_slice(self.bytes(chain_at, Chain::LEN as u64)?);
         let Some(before) = before.or(stored) else { return Ok(None) };
-        let announced = self.announced(at)?.filter(|len| *len >= SHORTEST);
-        let searchable = announced.filter(|len| *len <= SEARCHED_BYTES_MAX);
-        for len in [self.walked(at)?, searchable].into_iter().flatten() {
+        let announced = self.declared_len(at)?.filter(|len| *len >= TX_BYTES_MIN);
+        let searchable = announced.filter(|len| *len <= BIT_FLIP_SEARCH_BYTES_MAX);
+        for len in [self.len_from_records(at)?, searchable].into_iter().flatten() {
             let stored = self.bytes(at, len)?.to_vec();
             let mut bytes = stored.clone();
             bytes[..8].copy_from_slice(&(len - 8).to_be_bytes());
-            let is_proved = self.restore_chain(&before, &mut bytes, at + len)?
-                || (Some(len) == announced && self.restore_bit(at, &before, &mut bytes));
+            let is_proved = self.verify_and_repair_chain(&before, &mut bytes, at + len)?
+                || (Some(len) == announced && self.repair_flipped_bit(at, &before, &mut bytes));
             if is_proved && let Ok(tx) = shelf::parse(&bytes) {
-                return Ok(Some(VerifiedTransaction { at, tx, is_restored: bytes != stored }));
+                return Ok(Some(VerifiedTransaction {
+                    offset: at,
+                    tx,
+                    was_reconstructed: bytes != stored,
+                }));
             }
         }
         Ok(None)
     }
 
     /// Whether the stored chain, or the transaction that begins at `end`, verifies `tx`. If so, corrects its chain.
-    fn restore_chain(
+    fn verify_and_repair_chain(
         &mut self,
         before: &Chain,
         tx: &mut [u8],
         end: u64,
     ) -> Result<bool, DiskError> {
-        let made = chain_of(before, tx);
-        let mut is_proved = resembles(&made, tx);
-        if !is_proved && let Some(len) = self.announced_chained(end)? {
+        let made = compute_chain(before, tx);
+        let mut is_proved = ends_with_similar_chain(&made, tx);
+        if !is_proved && let Some(len) = self.declared_len_if_chained(end)? {
             let next = self.bytes(end, len)?;
-            is_proved = resembles(&chain_of(&made, next), next);
+            is_proved = ends_with_similar_chain(&compute_chain(&made, next), next);
         }
         if is_proved {
             let chain_at = tx.len() - Chain::LEN;
@@ -139,29 +145,33 @@ impl<'a> TransactionVerifier<'a> {
     }
 
     /// Whether the chain verifies `tx` with one bit flipped. If so, corrects that bit in `tx` and in later reads.
-    fn restore_bit(&mut self, at: u64, before: &Chain, tx: &mut [u8]) -> bool {
-        if self.searches == SEARCHES_MAX || tx.len() as u64 > SEARCHED_BYTES_MAX {
+    fn repair_flipped_bit(&mut self, at: u64, before: &Chain, tx: &mut [u8]) -> bool {
+        if self.bit_flip_search_count == BIT_FLIP_SEARCHES_MAX
+            || tx.len() as u64 > BIT_FLIP_SEARCH_BYTES_MAX
+        {
             return false;
         }
-        self.searches += 1;
+        self.bit_flip_search_count += 1;
         let Some((place, bit)) = shelf::find_flipped_bit(before, tx) else { return false };
         tx[place] ^= bit;
-        self.source.patch(at + place as u64, vec![tx[place]]);
+        self.source.overlay_repaired_bytes(at + place as u64, vec![tx[place]]);
         true
     }
 
     /// Tries to reconstruct the beginning of the file, the offset map and the first seal. Returns the end of the seal
     /// if the seal verifies all records before it. Later reads of the source then return the reconstructed bytes.
-    pub fn restore_base(&mut self) -> Result<Option<u64>, DiskError> {
-        let (map_start, base) = self.base_records()?;
+    pub fn reconstruct_base(&mut self) -> Result<Option<u64>, DiskError> {
+        let (map_start, base) = self.scan_base_records()?;
         let Some(shape) = OffsetMapLayout::new(map_start, base.last()) else { return Ok(None) };
         let mut seal_at = shape.end();
-        while let Some(len) = self.announced(seal_at)?
-            && self.head(seal_at + 8)?.is_some_and(|head| head.oid != Oid::CHAIN && head.has_data())
+        while let Some(len) = self.declared_len(seal_at)?
+            && self
+                .read_record_header(seal_at + 8)?
+                .is_some_and(|head| head.oid != Oid::CHAIN && head.has_data())
         {
             seal_at += len;
         }
-        if self.room(seal_at) < SEAL_BYTES {
+        if self.bytes_remaining(seal_at) < SEAL_BYTES {
             return Ok(None);
         }
         let start = [&PREFIX[..], &(map_start - BASE_START).to_be_bytes()].concat();
@@ -169,26 +179,27 @@ impl<'a> TransactionVerifier<'a> {
         let mut stitch = SlotValueGenerator::new(shape);
         (0..shape.slots).for_each(|slot| stitch.push(slot, base.get(Oid(slot)), &mut map));
         let mut hash = Sha1::new_with_prefix(&start);
-        self.hash(BASE_START..map_start, &mut hash)?;
+        self.hash_range(BASE_START..map_start, &mut hash)?;
         hash.update(&map);
-        self.hash(shape.end()..seal_at, &mut hash)?;
-        let Some(seal) = self.restore_seal(seal_at, &Chain(hash.finalize().into()))? else {
+        self.hash_range(shape.end()..seal_at, &mut hash)?;
+        let Some(seal) = self.reconstruct_seal(seal_at, &Chain(hash.finalize().into()))? else {
             return Ok(None);
         };
         for (offset, bytes) in [(0, start), (map_start, map), (seal_at, seal)] {
-            self.source.patch(offset, bytes);
+            self.source.overlay_repaired_bytes(offset, bytes);
         }
         Ok(Some(seal_at + SEAL_BYTES))
     }
 
     /// The records that follow each other from the beginning of the base, and their end.
-    pub fn base_records(&mut self) -> Result<(u64, OidMap), DiskError> {
-        let announced = number(self.bytes(8, 8)?, 0).and_then(|len| len.checked_add(BASE_START));
+    pub fn scan_base_records(&mut self) -> Result<(u64, OidMap), DiskError> {
+        let announced =
+            read_u64_at(self.bytes(8, 8)?, 0).and_then(|len| len.checked_add(BASE_START));
         let mut at = BASE_START;
         let mut base = OidMap::new();
         // The offset map has a slot for each oid.
         let oid_limit = self.source.len();
-        while let Some(head) = self.head(at)?.filter(|head| head.oid.0 < oid_limit) {
+        while let Some(head) = self.read_record_header(at)?.filter(|head| head.oid.0 < oid_limit) {
             if Some(at) == announced
                 && OffsetMapLayout::parse(at, self.bytes(at, HEAD_BYTES)?).is_some()
             {
@@ -201,23 +212,23 @@ impl<'a> TransactionVerifier<'a> {
     }
 
     /// Reconstructs the seal at `at`. None unless it proves that the bytes before it have the hash `before`.
-    fn restore_seal(&mut self, at: u64, before: &Chain) -> Result<Option<Vec<u8>>, DiskError> {
+    fn reconstruct_seal(&mut self, at: u64, before: &Chain) -> Result<Option<Vec<u8>>, DiskError> {
         let first = shelf::build(before, &first_seal(), &[]).bytes.to_vec();
         let mut stored = self.bytes(at, SEAL_BYTES)?.to_vec();
         stored[..SEAL_CONSTANT_BYTES].copy_from_slice(&first[..SEAL_CONSTANT_BYTES]);
         let chain_at = stored.len() - Chain::LEN;
         let as_first = [&first[..chain_at], &stored[chain_at..]].concat();
         for mut seal in [stored.clone(), as_first] {
-            if self.restore_chain(before, &mut seal, at + SEAL_BYTES)? {
+            if self.verify_and_repair_chain(before, &mut seal, at + SEAL_BYTES)? {
                 return Ok(Some(seal));
             }
         }
-        Ok(self.restore_bit(at, before, &mut stored).then_some(stored))
+        Ok(self.repair_flipped_bit(at, before, &mut stored).then_some(stored))
     }
 
-    fn hash(&mut self, range: Range<u64>, hash: &mut Sha1) -> Result<(), DiskError> {
-        for at in range.clone().step_by(PIECE as usize) {
-            hash.update(self.bytes(at, PIECE.min(range.end - at))?);
+    fn hash_range(&mut self, range: Range<u64>, hash: &mut Sha1) -> Result<(), DiskError> {
+        for at in range.clone().step_by(HASH_CHUNK_BYTES as usize) {
+            hash.update(self.bytes(at, HASH_CHUNK_BYTES.min(range.end - at))?);
         }
         Ok(())
     }
@@ -235,14 +246,14 @@ fn first_seal() -> TxMeta {
     }
 }
 
-fn chain_of(before: &Chain, tx: &[u8]) -> Chain {
+fn compute_chain(before: &Chain, tx: &[u8]) -> Chain {
     let mut chain = ChainSoFar::new(before, tx.len() as u64);
-    chain.go_on(tx);
+    chain.hash_new_bytes(tx);
     chain.finish()
 }
 
 /// Whether `tx` ends in this chain, or in a damaged copy of it with enough matching bytes.
-fn resembles(chain: &Chain, tx: &[u8]) -> bool {
+fn ends_with_similar_chain(chain: &Chain, tx: &[u8]) -> bool {
     let stored = &tx[tx.len() - Chain::LEN..];
     chain.0.iter().zip(stored).filter(|(made, stored)| made == stored).count() >= EQUAL_BYTES_MIN
 }

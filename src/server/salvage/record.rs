@@ -24,24 +24,24 @@ pub struct RecordHeader {
 
 impl RecordHeader {
     /// Decodes a head without any checks. None if there are too few bytes.
-    pub fn read(bytes: &[u8]) -> Option<RecordHeader> {
+    pub fn decode_unchecked(bytes: &[u8]) -> Option<RecordHeader> {
         Some(RecordHeader {
-            len: number(bytes, 0)?.saturating_add(8),
-            oid: Oid(number(bytes, 8)?),
-            inner_oid: Oid(number(bytes, 16)?),
-            data_len: number(bytes, 20)? & u64::from(u32::MAX),
+            len: read_u64_at(bytes, 0)?.saturating_add(8),
+            oid: Oid(read_u64_at(bytes, 8)?),
+            inner_oid: Oid(read_u64_at(bytes, 16)?),
+            data_len: read_u64_at(bytes, 20)? & u64::from(u32::MAX),
         })
     }
 
     /// None if the head contradicts itself, or if the record is longer than `room`.
     pub fn parse(bytes: &[u8], room: u64) -> Option<RecordHeader> {
-        let head = RecordHeader::read(bytes)
-            .filter(|head| head.oid == head.inner_oid && head.fits(room))?;
+        let head = RecordHeader::decode_unchecked(bytes)
+            .filter(|head| head.oid == head.inner_oid && head.has_plausible_length(room))?;
         let is_chain_record = [CHAIN_RECORD_LEN, SEAL_RECORD_LEN].contains(&(head.len as usize));
         (head.oid != Oid::CHAIN || is_chain_record).then_some(head)
     }
 
-    fn fits(&self, room: u64) -> bool {
+    fn has_plausible_length(&self, room: u64) -> bool {
         let refs = self.len.checked_sub(HEAD_BYTES + self.data_len);
         self.len <= room && refs.is_some_and(|bytes| bytes.is_multiple_of(8))
     }
@@ -52,20 +52,21 @@ impl RecordHeader {
     }
 
     /// The objects to which a damaged head may belong, if a part of it is still right.
-    pub fn guesses(&self, room: u64) -> Vec<Oid> {
-        let is_head = self.has_data() && (self.fits(room) || self.oid == self.inner_oid);
+    pub fn candidate_oids(&self, room: u64) -> Vec<Oid> {
+        let is_head =
+            self.has_data() && (self.has_plausible_length(room) || self.oid == self.inner_oid);
         if is_head { vec![self.oid, self.inner_oid] } else { Vec::new() }
     }
 }
 
 /// The big-endian number at this place.
-pub fn number(bytes: &[u8], at: usize) -> Option<u64> {
+pub fn read_u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
 /// The two pickles of a pack-record. None if they are malformed, or if compressed data does not match its checksum.
-fn pickles(record: &[u8]) -> Option<pickle::Reader> {
-    let data_len = number(record, 4)? & u64::from(u32::MAX);
+fn parse_pickles(record: &[u8]) -> Option<pickle::Reader> {
+    let data_len = read_u64_at(record, 4)? & u64::from(u32::MAX);
     let mut reader = pickle::Reader::default();
     let (_, state) = reader.read(record.get(12..12 + data_len as usize)?)?;
     // The first byte of zlib data; no pickle begins with it.
@@ -75,12 +76,12 @@ fn pickles(record: &[u8]) -> Option<pickle::Reader> {
         state.to_vec()
     };
     let (_, rest) = reader.read(&state)?;
-    (rest.is_empty() && !reader.has_bad_text()).then_some(reader)
+    (rest.is_empty() && !reader.has_invalid_utf8()).then_some(reader)
 }
 
 /// Whether a pack-record has well-formed pickles, which refer to exactly the objects that it lists.
-pub fn is_readable(record: &[u8]) -> bool {
-    let Some(reader) = pickles(record) else { return false };
+pub fn has_consistent_pickles(record: &[u8]) -> bool {
+    let Some(reader) = parse_pickles(record) else { return false };
     let Ok(listed) = refs(record) else { return false };
     let pickled: BTreeSet<u64> = reader.references().map(|(oid, _)| oid).collect();
     pickled == listed.map(|oid| oid.0).collect()
@@ -88,13 +89,13 @@ pub fn is_readable(record: &[u8]) -> bool {
 
 /// The objects to which a pack-record refers, with the classes that it gives them.
 pub fn classes_of_references(record: &[u8]) -> Vec<(Oid, String)> {
-    let Some(reader) = pickles(record) else { return Vec::new() };
-    reader.references().map(|(oid, class)| (Oid(oid), reader.text(class))).collect()
+    let Some(reader) = parse_pickles(record) else { return Vec::new() };
+    reader.references().map(|(oid, class)| (Oid(oid), reader.format_value(class))).collect()
 }
 
 /// A pack-record of an object of this class without any content. Durus loads it, and it keeps the oid from being given
 /// out again.
-pub fn empty(oid: Oid, class: Option<&str>) -> Vec<u8> {
+pub fn empty_object_record(oid: Oid, class: Option<&str>) -> Vec<u8> {
     let named =
         class.filter(|class| !class.contains('\n')).and_then(|class| class.rsplit_once('.'));
     let (module, name) = named.unwrap_or(("durus.persistent_dict", "PersistentDict"));

@@ -6,9 +6,9 @@ use packmaster_core::admin::shell::printable;
 use serde::{Deserialize, Serialize};
 
 /// The text shows at most this many damaged places, affected objects, and objects that may be affected.
-const PLACES_SHOWN: usize = 10;
-const AFFECTED_SHOWN: usize = 100;
-const DOUBTED_SHOWN: usize = 20;
+const DAMAGED_RANGES_SHOWN_MAX: usize = 10;
+const AFFECTED_OBJECTS_SHOWN_MAX: usize = 100;
+const DOUBTFUL_OBJECTS_SHOWN_MAX: usize = 20;
 
 /// The result of reading a damaged file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,28 +84,31 @@ pub struct SalvagedRecordOrigin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
     /// Objects whose newest version is damaged or unverified.
-    pub objects: u64,
+    pub object_count: u64,
     /// The damage may hide versions of other objects.
     pub may_be_more: bool,
 }
 
 impl Loss {
-    pub const NONE: Loss = Loss { objects: 0, may_be_more: false };
+    pub const NONE: Loss = Loss { object_count: 0, may_be_more: false };
 
     pub fn parse(figure: &str) -> Option<Loss> {
         let figure = if figure == "unknown" { "0-or-more" } else { figure };
         let least = figure.strip_suffix("-or-more");
-        Some(Loss { objects: least.unwrap_or(figure).parse().ok()?, may_be_more: least.is_some() })
+        Some(Loss {
+            object_count: least.unwrap_or(figure).parse().ok()?,
+            may_be_more: least.is_some(),
+        })
     }
 
     pub fn is_within(self, accepted: Loss) -> bool {
-        self.objects <= accepted.objects && self.may_be_more <= accepted.may_be_more
+        self.object_count <= accepted.object_count && self.may_be_more <= accepted.may_be_more
     }
 }
 
 impl fmt::Display for Loss {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.objects, self.may_be_more) {
+        match (self.object_count, self.may_be_more) {
             (0, true) => write!(out, "unknown"),
             (objects, true) => write!(out, "{objects}-or-more"),
             (objects, false) => write!(out, "{objects}"),
@@ -119,32 +122,36 @@ impl Report {
     }
 
     /// The report as text for people. `subject` names the file.
-    pub fn text(&self, subject: &str) -> String {
+    pub fn to_text(&self, subject: &str) -> String {
         let mut text = if self.damage.is_empty() {
             format!("{subject} has no damage.")
         } else {
             format!("{subject} is damaged:")
         };
-        for Damage { from, to, is_restored } in self.damage.iter().take(PLACES_SHOWN) {
+        for Damage { from, to, is_restored } in self.damage.iter().take(DAMAGED_RANGES_SHOWN_MAX) {
             let intact_note =
                 if *is_restored { ", where every record is intact nevertheless" } else { "" };
             let _ = write!(text, "\n  between byte {from} and byte {to}{intact_note}");
         }
-        if self.damage.len() > PLACES_SHOWN {
-            let _ = write!(text, "\n  and in {} more places", self.damage.len() - PLACES_SHOWN);
+        if self.damage.len() > DAMAGED_RANGES_SHOWN_MAX {
+            let _ = write!(
+                text,
+                "\n  and in {} more places",
+                self.damage.len() - DAMAGED_RANGES_SHOWN_MAX
+            );
         }
         if self.is_plain {
             text += "\nA file of stock Durus has no hashes: damage is found only where a record contradicts itself.";
         }
         if self.has_loss() {
-            text += &self.losses();
+            text += &self.format_loss_table();
         } else if !self.damage.is_empty() {
             text += "\nNothing is lost: the newest version of every object that the root reaches is intact.";
         }
         text
     }
 
-    fn losses(&self) -> String {
+    fn format_loss_table(&self) -> String {
         let mut text = format!(
             "\nObjects whose newest version is damaged or cannot be verified: {}\nObjects of which the damage may hide \
              a newer version: {}\n",
@@ -155,8 +162,11 @@ impl Report {
         table.set_header(["OID", "CLASS", "REFERRED TO BY", "NEWEST VERSION", "A SALVAGE KEEPS"]);
         let (doubted, affected): (Vec<_>, Vec<_>) =
             self.objects.iter().partition(|object| object.fate == SalvagedVersionKind::MayBeOlder);
-        let shown = affected.iter().take(AFFECTED_SHOWN).chain(doubted.iter().take(DOUBTED_SHOWN));
-        let rows: Vec<[String; 5]> = shown.map(|object| object.row()).collect();
+        let shown = affected
+            .iter()
+            .take(AFFECTED_OBJECTS_SHOWN_MAX)
+            .chain(doubted.iter().take(DOUBTFUL_OBJECTS_SHOWN_MAX));
+        let rows: Vec<[String; 5]> = shown.map(|object| object.table_row()).collect();
         let hidden = (self.affected + self.may_be_affected).saturating_sub(rows.len() as u64);
         table.add_rows(rows);
         text += &table.trim_fmt();
@@ -177,7 +187,7 @@ impl Report {
 }
 
 impl AffectedObject {
-    fn row(&self) -> [String; 5] {
+    fn table_row(&self) -> [String; 5] {
         let referrers: Vec<String> = self.referrers.iter().map(u64::to_string).collect();
         let referrers = match (self.oid, referrers.is_empty()) {
             (0, _) => "(the root)".to_owned(),

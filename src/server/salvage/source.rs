@@ -11,26 +11,26 @@ use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, synced, t
 use crate::system::lock;
 
 /// Length of a file without objects and transactions: an empty base, an empty offset map and the seal.
-const BLANK_BYTES: u64 = (PREFIX.len() + 8 + 24 + 8 + SEAL_RECORD_LEN) as u64;
+const EMPTY_FILE_BYTES: u64 = (PREFIX.len() + 8 + 24 + 8 + SEAL_RECORD_LEN) as u64;
 /// After a failed read, pieces of this length are tried.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 /// A damaged file. Unreadable sectors read as zeros. A block must read the same each time, so that what was verified is
 /// what is copied.
 pub struct DamagedFileReader {
     name: String,
     /// The pieces in ascending order. Each piece is used from the end of the previous piece on.
-    pieces: Vec<FileSegment>,
+    segments: Vec<FileSegment>,
     len: u64,
     /// By block: the checksum from the table beside the file. The next field has the checksum of the first read.
-    saved: Vec<Option<u32>>,
-    seen: Mutex<Vec<Option<u32>>>,
+    saved_checksums: Vec<Option<u32>>,
+    first_read_checksums: Mutex<Vec<Option<u32>>>,
     /// Bytes that a hash has verified, which are read in place of those in the file.
-    patches: Mutex<Vec<(u64, Vec<u8>)>>,
+    repaired_bytes: Mutex<Vec<(u64, Vec<u8>)>>,
     /// Only for the file of a node: an incomplete transaction from this offset on was never acknowledged.
-    pub(super) synced: Option<u64>,
+    pub(super) synced_len: Option<u64>,
     /// The node has set the whole file aside, and serves none of it to other nodes.
-    pub(super) is_aside: bool,
+    pub(super) is_moved_to_orphans: bool,
 }
 
 /// A file that holds this range of the source's bytes.
@@ -41,63 +41,63 @@ struct FileSegment {
 
 impl DamagedFileReader {
     /// Opens any Durus file. If there is a table of checksums beside the file, it is used.
-    pub fn file(disk: &dyn Disk, name: &str) -> Result<DamagedFileReader, DiskError> {
+    pub fn open_file(disk: &dyn Disk, name: &str) -> Result<DamagedFileReader, DiskError> {
         let file = disk.open(name)?;
         let len = file.len()?;
         let target = disk.read_link(name)?.filter(|target| !target.contains('/'));
         Ok(DamagedFileReader {
             name: name.to_owned(),
-            pieces: vec![FileSegment { file, range: 0..len }],
+            segments: vec![FileSegment { file, range: 0..len }],
             len,
-            saved: table_file::sums(disk, target.as_deref().unwrap_or(name))?,
-            seen: Mutex::default(),
-            patches: Mutex::default(),
-            synced: None,
-            is_aside: false,
+            saved_checksums: table_file::sums(disk, target.as_deref().unwrap_or(name))?,
+            first_read_checksums: Mutex::default(),
+            repaired_bytes: Mutex::default(),
+            synced_len: None,
+            is_moved_to_orphans: false,
         })
     }
 
     /// Opens the data of a node. A start that has found damage may have moved the file, or its end, into `orphans/`,
     /// together with the earlier checksums.
-    pub fn of_node(disk: &dyn Disk) -> Result<DamagedFileReader, DiskError> {
+    pub fn open_node_data(disk: &dyn Disk) -> Result<DamagedFileReader, DiskError> {
         let current = disk.read_link(CURRENT)?.unwrap_or_else(|| CURRENT.to_owned());
         let names = disk.list()?;
         let is_recovering = disk.exists(RECOVERING)?;
-        let is_blank = DamagedFileReader::is_blank(disk, &current)?;
+        let is_blank = DamagedFileReader::is_missing_or_empty(disk, &current)?;
         let aside = if is_blank && (is_recovering || disk.exists(REJOINING)?) {
-            names.iter().filter_map(|name| kept_whole(name)).max()
+            names.iter().filter_map(|name| parse_set_aside_name(name)).max()
         } else {
             None
         };
         let (name, own_name) = aside
             .map_or((current.as_str(), current.as_str()), |file| (file.name, file.former_name));
-        let mut source = DamagedFileReader::file(disk, name)?;
-        source.is_aside = aside.is_some();
+        let mut source = DamagedFileReader::open_file(disk, name)?;
+        source.is_moved_to_orphans = aside.is_some();
         let mut synced = match generation_of(own_name) {
-            Some(generation) => synced::noted(disk, generation)?,
+            Some(generation) => synced::recorded_offset(disk, generation)?,
             None => 0,
         };
-        if is_recovering || source.is_aside {
-            source.add_cut_off(disk, &names, own_name, is_recovering)?;
+        if is_recovering || source.is_moved_to_orphans {
+            source.append_cut_off_tails(disk, &names, own_name, is_recovering)?;
             let before = table_file::sums(disk, &format!("orphans/{own_name}"))?;
-            if before.len() > source.saved.len() {
-                source.saved = before;
+            if before.len() > source.saved_checksums.len() {
+                source.saved_checksums = before;
             }
             // The start has lowered the recorded synced length to where it truncated the file.
             synced = synced.max(source.len);
         }
-        source.synced = Some(synced);
+        source.synced_len = Some(synced);
         Ok(source)
     }
 
     /// Whether the file is missing, or too short to contain any object.
-    pub fn is_blank(disk: &dyn Disk, name: &str) -> Result<bool, DiskError> {
-        Ok(!disk.exists(name)? || disk.open(name)?.len()? <= BLANK_BYTES)
+    pub fn is_missing_or_empty(disk: &dyn Disk, name: &str) -> Result<bool, DiskError> {
+        Ok(!disk.exists(name)? || disk.open(name)?.len()? <= EMPTY_FILE_BYTES)
     }
 
     /// Appends the tails that were cut off the file `name`, newest first. A node that `is_recovering` may have fetched
     /// a part of the newest tail again. Older tails that begin earlier are left from crashes, and were replaced.
-    fn add_cut_off(
+    fn append_cut_off_tails(
         &mut self,
         disk: &dyn Disk,
         names: &[String],
@@ -118,7 +118,7 @@ impl DamagedFileReader {
             let range = start..start.saturating_add(file.len()?);
             if start == self.len || (is_recovering && nth == 0 && range.contains(&self.len)) {
                 self.len = range.end;
-                self.pieces.push(FileSegment { file, range });
+                self.segments.push(FileSegment { file, range });
             }
         }
         Ok(())
@@ -133,8 +133,8 @@ impl DamagedFileReader {
     }
 
     /// Whether packmaster has written this file, as far as the files beside it show.
-    pub(super) fn is_of_node(&self) -> bool {
-        self.synced.is_some() || !self.saved.is_empty()
+    pub(super) fn is_written_by_packmaster(&self) -> bool {
+        self.synced_len.is_some() || !self.saved_checksums.is_empty()
     }
 
     /// The same bytes as a file, for the readers of `shelf`.
@@ -142,8 +142,8 @@ impl DamagedFileReader {
         Arc::new(ReadOnlyFileAdapter(DamagedFileView(self.clone())))
     }
 
-    pub(super) fn patch(&self, offset: u64, bytes: Vec<u8>) {
-        lock(&self.patches).push((offset, bytes));
+    pub(super) fn overlay_repaired_bytes(&self, offset: u64, bytes: Vec<u8>) {
+        lock(&self.repaired_bytes).push((offset, bytes));
     }
 
     pub(super) fn read(&self, range: Range<u64>) -> Result<Vec<u8>, DiskError> {
@@ -156,7 +156,7 @@ impl DamagedFileReader {
         let mut bytes = self.read_blocks(first..end.next_multiple_of(CHECK_BLOCK).min(self.len))?;
         bytes.truncate((end - first) as usize);
         bytes.drain(..(start - first) as usize);
-        for (offset, patch) in lock(&self.patches).iter() {
+        for (offset, patch) in lock(&self.repaired_bytes).iter() {
             let from = start.max(*offset);
             let to = end.min(offset + patch.len() as u64);
             if from < to {
@@ -170,15 +170,15 @@ impl DamagedFileReader {
     fn read_blocks(&self, range: Range<u64>) -> Result<Vec<u8>, DiskError> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         let mut at = range.start;
-        for piece in &self.pieces {
+        for piece in &self.segments {
             let to = piece.range.end.min(range.end);
             if at < to {
                 let part = &mut bytes[(at - range.start) as usize..(to - range.start) as usize];
-                piece.read(at - piece.range.start, part)?;
+                piece.read_zeroing_bad_sectors(at - piece.range.start, part)?;
                 at = to;
             }
         }
-        let mut seen = lock(&self.seen);
+        let mut seen = lock(&self.first_read_checksums);
         let blocks = seen.len().max(range.end.div_ceil(CHECK_BLOCK) as usize);
         seen.resize(blocks, None);
         for (nth, block) in (range.start / CHECK_BLOCK..).zip(bytes.chunks(CHECK_BLOCK as usize)) {
@@ -193,11 +193,11 @@ impl DamagedFileReader {
     }
 
     /// Whether the block matches its saved checksum; None if it has none.
-    fn matches(&self, block: u64) -> Result<Option<bool>, DiskError> {
-        let Some(saved) = self.saved.get(block as usize).copied().flatten() else {
+    fn block_matches_checksum(&self, block: u64) -> Result<Option<bool>, DiskError> {
+        let Some(saved) = self.saved_checksums.get(block as usize).copied().flatten() else {
             return Ok(None);
         };
-        let seen = || lock(&self.seen).get(block as usize).copied().flatten();
+        let seen = || lock(&self.first_read_checksums).get(block as usize).copied().flatten();
         let start = block * CHECK_BLOCK;
         if seen().is_none() && start < self.len {
             self.read_blocks(start..self.len.min(start + CHECK_BLOCK))?;
@@ -208,7 +208,7 @@ impl DamagedFileReader {
     pub(super) fn unproved_bytes(&self, range: Range<u64>) -> Result<u64, DiskError> {
         let mut bytes = 0;
         for block in range.start / CHECK_BLOCK..range.end.div_ceil(CHECK_BLOCK) {
-            if self.matches(block)? != Some(true) {
+            if self.block_matches_checksum(block)? != Some(true) {
                 let start = block * CHECK_BLOCK;
                 bytes += range.end.min(start + CHECK_BLOCK) - range.start.max(start);
             }
@@ -219,7 +219,7 @@ impl DamagedFileReader {
     /// Whether a whole block among these bytes contradicts its saved checksum.
     pub(super) fn has_bad_block(&self, range: Range<u64>) -> Result<bool, DiskError> {
         for block in range.start.div_ceil(CHECK_BLOCK)..range.end / CHECK_BLOCK {
-            if self.matches(block)? == Some(false) {
+            if self.block_matches_checksum(block)? == Some(false) {
                 return Ok(true);
             }
         }
@@ -228,11 +228,11 @@ impl DamagedFileReader {
 }
 
 impl FileSegment {
-    fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), DiskError> {
+    fn read_zeroing_bad_sectors(&self, offset: u64, bytes: &mut [u8]) -> Result<(), DiskError> {
         if self.file.read_unchecked(offset, bytes).is_ok() {
             return Ok(());
         }
-        for (at, sector) in (offset..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
+        for (at, sector) in (offset..).step_by(SECTOR_BYTES).zip(bytes.chunks_mut(SECTOR_BYTES)) {
             match self.file.read_unchecked(at, sector) {
                 Err(DiskError::Io { source, .. })
                     if source.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) =>
@@ -254,7 +254,7 @@ struct SetAsideName<'a> {
     former_name: &'a str,
 }
 
-fn kept_whole(name: &str) -> Option<SetAsideName<'_>> {
+fn parse_set_aside_name(name: &str) -> Option<SetAsideName<'_>> {
     let (former_name, time) = name.strip_prefix("orphans/")?.split_once("-damaged-")?;
     Some(SetAsideName { time: time.parse().ok()?, name, former_name })
 }

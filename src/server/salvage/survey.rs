@@ -11,7 +11,7 @@ use packmaster_core::types::{Chain, Epoch, Generation, Oid, Seq};
 use roaring::RoaringTreemap;
 
 use super::gap::{RecordOrJunk, UnchainedRecord, UnverifiedRegion};
-use super::proof::{SHORTEST, TransactionVerifier, VerifiedTransaction};
+use super::proof::{TX_BYTES_MIN, TransactionVerifier, VerifiedTransaction};
 use super::record::RecordHeader;
 use super::report::Damage;
 use super::source::DamagedFileReader;
@@ -22,24 +22,24 @@ const CLAIMED_MAX: u64 = 1 << 40;
 /// What a pass over a file has found. Versions are identified by the offsets of their records.
 #[derive(Default)]
 pub struct DamageScanFindings {
-    pub sound: OidMap,
+    pub newest_sound_records: OidMap,
     /// Objects of which a later record is damaged or unverified.
-    pub named: RoaringTreemap,
+    pub oids_with_later_damage: RoaringTreemap,
     /// For objects in `oids_with_later_damage`: the newest unverified record that shows no sign of damage.
-    pub unproved: OidMap,
+    pub unverified_records: OidMap,
     /// The end of the last bytes that may hide a newer version of any object; 0 if there are none.
-    pub hidden_to: u64,
+    pub opaque_damage_end: u64,
     /// Some bytes that may have been a record are not verified.
-    pub has_doubts: bool,
+    pub has_unverified_records: bool,
     pub damage: Vec<Damage>,
     /// The verified transactions, in the order of the file.
-    pub stamps: Vec<VerifiedTxPosition>,
-    chain: Chain,
+    pub verified_txs: Vec<VerifiedTxPosition>,
+    last_verified_chain: Chain,
     /// The epoch and seq at the end of the file, according to its chain records.
-    pub end: (Epoch, Seq),
+    pub last_epoch_and_seq: (Epoch, Seq),
     /// The generation in the last verified seal; 0 without one.
     pub generation: Generation,
-    pub is_plain: bool,
+    pub is_unchained_file: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -51,56 +51,67 @@ pub struct VerifiedTxPosition {
 }
 
 impl DamageScanFindings {
-    pub fn of(source: &Arc<DamagedFileReader>) -> Result<DamageScanFindings, ShelfError> {
-        let (mut findings, mut end) = DamageScanFindings::scan(source)?;
-        if findings.stamps.is_empty()
-            && let Some(to) = TransactionVerifier::new(source).restore_base()?
+    pub fn scan_damaged_file(
+        source: &Arc<DamagedFileReader>,
+    ) -> Result<DamageScanFindings, ShelfError> {
+        let (mut findings, mut end) = DamageScanFindings::scan_intact_prefix(source)?;
+        if findings.verified_txs.is_empty()
+            && let Some(to) = TransactionVerifier::new(source).reconstruct_base()?
         {
-            (findings, end) = DamageScanFindings::scan(source)?;
+            (findings, end) = DamageScanFindings::scan_intact_prefix(source)?;
             findings.damage.push(Damage { from: 0, to, is_restored: true });
         }
         let torn = end.as_ref().and_then(|end| end.torn.as_ref()).map(|torn| torn.offset);
-        let mut at = match (findings.stamps.last(), &end) {
+        let mut at = match (findings.verified_txs.last(), &end) {
             (None, _) => 0,
             (Some(_), Some(ScanResult { foreign: Some(_), .. })) => torn.unwrap_or(source.len()),
             (Some(last), _) => last.end,
         };
         let mut verifier = TransactionVerifier::new(source);
         while at < source.len() {
-            let is_next = findings.stamps.last().is_some_and(|last| last.end == at);
-            let next = if is_next { verifier.transaction(at, Some(findings.chain))? } else { None };
-            at = match next.filter(|next| findings.follows(next)) {
-                Some(next) => findings.add_proved(&next),
+            let is_next = findings.verified_txs.last().is_some_and(|last| last.end == at);
+            let next = if is_next {
+                verifier.verify_transaction_at(at, Some(findings.last_verified_chain))?
+            } else {
+                None
+            };
+            at = match next.filter(|next| findings.is_plausible_successor(next)) {
+                Some(next) => findings.add_verified_transaction(&next),
                 None => {
-                    let gap =
-                        UnverifiedRegion::read(&mut verifier, at, &|next| findings.follows(next))?;
+                    let gap = UnverifiedRegion::read(&mut verifier, at, &|next| {
+                        findings.is_plausible_successor(next)
+                    })?;
                     findings.add_gap(&gap, &mut verifier, torn)?;
-                    gap.next.map_or(source.len(), |next| findings.add_proved(&next))
+                    gap.next_transaction
+                        .map_or(source.len(), |next| findings.add_verified_transaction(&next))
                 }
             };
         }
         let is_whole = end.is_some() && torn.is_none();
-        if findings.is_plain && !findings.has_doubts && !(is_whole && has_right_map(source)?) {
+        if findings.is_unchained_file
+            && !findings.has_unverified_records
+            && !(is_whole && offset_map_matches_base(source)?)
+        {
             findings.damage.push(Damage { from: 0, to: source.len(), is_restored: true });
         }
-        if let Some(to) = source.synced.filter(|synced| *synced > source.len()) {
+        if let Some(to) = source.synced_len.filter(|synced| *synced > source.len()) {
             findings.damage.push(Damage { from: source.len(), to, is_restored: false });
-            findings.hidden_to = to;
-            findings.has_doubts = true;
+            findings.opaque_damage_end = to;
+            findings.has_unverified_records = true;
         }
         Ok(findings)
     }
 
     /// Collects what an ordinary scan verifies. Also returns how the file ends, unless it is corrupt.
-    fn scan(
+    fn scan_intact_prefix(
         source: &Arc<DamagedFileReader>,
     ) -> Result<(DamageScanFindings, Option<ScanResult>), ShelfError> {
         let mut findings = DamageScanFindings::default();
         // Transactions of stock Durus after a seal count only if no damage follows.
         let mut foreign: Vec<(u64, Vec<TxRecordLocation>)> = Vec::new();
         let scanned = Scan::new(source.as_file(), None)?.finish(&mut |found| match found {
-            ScanItem::Base { oid, offset } => findings.add_sound(oid, offset),
-            ScanItem::Plain { offset, records, .. } if findings.stamps.is_empty() => {
+            ScanItem::Base { oid, offset } => findings.add_sound_record(oid, offset),
+            ScanItem::Plain { offset, records, .. } if findings.verified_txs.is_empty() => {
                 findings.add_records(offset, records);
             }
             ScanItem::Plain { records: [], .. } => {}
@@ -109,11 +120,11 @@ impl DamageScanFindings {
                 foreign
                     .drain(..)
                     .for_each(|(offset, records)| findings.add_records(offset, &records));
-                findings.add_stamp(&meta, tip.offset, tip.chain);
+                findings.record_transaction_end(&meta, tip.offset, tip.chain);
             }
             ScanItem::Chained { offset, records, meta, tip, .. } => {
                 findings.add_records(offset, records);
-                findings.add_stamp(&meta, tip.offset, tip.chain);
+                findings.record_transaction_end(&meta, tip.offset, tip.chain);
             }
         });
         let end = match scanned {
@@ -121,7 +132,7 @@ impl DamageScanFindings {
             Err(ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. }) => None,
             Err(error) => return Err(error),
         };
-        if findings.stamps.is_empty() {
+        if findings.verified_txs.is_empty() {
             return Ok((DamageScanFindings::default(), end));
         }
         if end.as_ref().is_some_and(|end| end.foreign.is_some()) {
@@ -132,48 +143,48 @@ impl DamageScanFindings {
 
     /// Whether a verified transaction belongs at its offset. A disk may have written it to the wrong place, or it may
     /// be the content of an object.
-    fn follows(&self, next: &VerifiedTransaction) -> bool {
+    fn is_plausible_successor(&self, next: &VerifiedTransaction) -> bool {
         let meta = &next.tx.meta;
-        self.stamps.last().is_none_or(|last| {
+        self.verified_txs.last().is_none_or(|last| {
             let between = meta.seq.0.checked_sub(last.seq.0.saturating_add(1));
-            between.is_some_and(|count| count <= (next.at - last.end) / SHORTEST)
+            between.is_some_and(|count| count <= (next.offset - last.end) / TX_BYTES_MIN)
                 && meta.epoch >= last.epoch
                 && meta.time_us >= last.time_us
         })
     }
 
     /// Adds a verified transaction, and returns its end offset.
-    fn add_proved(
+    fn add_verified_transaction(
         &mut self,
-        VerifiedTransaction { at, tx, is_restored }: &VerifiedTransaction,
+        VerifiedTransaction { offset: at, tx, was_reconstructed }: &VerifiedTransaction,
     ) -> u64 {
         let end = at + tx.len;
         self.add_records(*at, &tx.records);
-        self.add_stamp(&tx.meta, end, tx.chain);
-        if *is_restored {
+        self.record_transaction_end(&tx.meta, end, tx.chain);
+        if *was_reconstructed {
             self.damage.push(Damage { from: *at, to: end, is_restored: true });
         }
         end
     }
 
-    fn add_stamp(&mut self, meta: &TxMeta, end: u64, chain: Chain) {
+    fn record_transaction_end(&mut self, meta: &TxMeta, end: u64, chain: Chain) {
         if let TransactionKind::Seal(seal) = meta.kind {
             self.generation = seal.generation;
         }
         let TxMeta { epoch, seq, time_us, .. } = *meta;
-        self.stamps.push(VerifiedTxPosition { end, epoch, seq, time_us });
-        self.chain = chain;
-        self.end = (epoch, seq);
+        self.verified_txs.push(VerifiedTxPosition { end, epoch, seq, time_us });
+        self.last_verified_chain = chain;
+        self.last_epoch_and_seq = (epoch, seq);
     }
 
     fn add_records(&mut self, tx: u64, records: &[TxRecordLocation]) {
-        records.iter().for_each(|record| self.add_sound(record.oid, tx + record.offset));
+        records.iter().for_each(|record| self.add_sound_record(record.oid, tx + record.offset));
     }
 
-    fn add_sound(&mut self, oid: Oid, offset: u64) {
-        self.sound.insert(oid, offset);
-        if self.named.remove(oid.0) {
-            self.unproved.remove(oid);
+    fn add_sound_record(&mut self, oid: Oid, offset: u64) {
+        self.newest_sound_records.insert(oid, offset);
+        if self.oids_with_later_damage.remove(oid.0) {
+            self.unverified_records.remove(oid);
         }
     }
 
@@ -186,40 +197,53 @@ impl DamageScanFindings {
     ) -> Result<(), DiskError> {
         let source = verifier.source;
         let start = gap.range.start;
-        let is_unchained_end = gap.next.is_none() && gap.chain_records == 0;
-        let is_short = verifier.announced(start)?.is_none();
-        if is_unchained_end && is_short && start > 0 && source.synced.is_some_and(|to| to <= start)
+        let is_unchained_end = gap.next_transaction.is_none() && gap.chain_record_count == 0;
+        let is_short = verifier.declared_len(start)?.is_none();
+        if is_unchained_end
+            && is_short
+            && start > 0
+            && source.synced_len.is_some_and(|to| to <= start)
         {
             return Ok(());
         }
-        self.is_plain = is_unchained_end && start == 0 && !source.is_of_node();
+        self.is_unchained_file =
+            is_unchained_end && start == 0 && !source.is_written_by_packmaster();
         let is_readable = |item: &RecordOrJunk| match item {
-            RecordOrJunk::Record(record) => record.is_readable,
+            RecordOrJunk::Record(record) => record.has_valid_pickles,
             RecordOrJunk::Junk { .. } => false,
         };
         let has_only_records = !gap.items.is_empty() && gap.items.iter().all(is_readable);
         let is_foreign = is_unchained_end && start > 0 && !is_short && has_only_records;
-        let believed_to = if self.is_plain || is_foreign { complete_to(gap, torn) } else { 0 };
+        let believed_to = if self.is_unchained_file || is_foreign {
+            end_of_complete_transactions(gap, torn)
+        } else {
+            0
+        };
         let mut has_doubts = self.add_gap_items(gap, verifier, believed_to)?;
         // The rest of a transaction is missing, or a hole in the disk has taken the end of the last one.
-        let is_cut_short = if self.is_plain {
-            gap.map.is_none() || believed_to < gap.range.end
+        let is_cut_short = if self.is_unchained_file {
+            gap.offset_map.is_none() || believed_to < gap.range.end
         } else {
             believed_to == 0 && (is_unchained_end || ends_in_record(gap))
         };
-        if gap.next.is_none() && is_cut_short {
-            self.hidden_to = gap.range.end;
+        if gap.next_transaction.is_none() && is_cut_short {
+            self.opaque_damage_end = gap.range.end;
             has_doubts = true;
         }
-        self.has_doubts |= has_doubts;
+        self.has_unverified_records |= has_doubts;
         if has_doubts || believed_to == 0 {
             self.damage.push(Damage { from: start, to: gap.range.end, is_restored: !has_doubts });
         }
-        if gap.next.is_none() {
+        if gap.next_transaction.is_none() {
             let is_plausible = |meta: &TxMeta| meta.epoch.0.max(meta.seq.0) < CLAIMED_MAX;
-            let claimed = gap.claimed.filter(|meta| self.stamps.is_empty() && is_plausible(meta));
-            let counted = (self.end.0, Seq(self.end.1.0 + gap.chain_records.max(1)));
-            self.end = claimed.map_or(counted, |meta| (meta.epoch, meta.seq));
+            let claimed = gap
+                .last_claimed_meta
+                .filter(|meta| self.verified_txs.is_empty() && is_plausible(meta));
+            let counted = (
+                self.last_epoch_and_seq.0,
+                Seq(self.last_epoch_and_seq.1.0 + gap.chain_record_count.max(1)),
+            );
+            self.last_epoch_and_seq = claimed.map_or(counted, |meta| (meta.epoch, meta.seq));
         }
         Ok(())
     }
@@ -233,33 +257,35 @@ impl DamageScanFindings {
     ) -> Result<bool, DiskError> {
         let source = verifier.source;
         // The base has each object once, so nothing in it hides a newer version of another of its records.
-        let base_end = gap.map.map_or(0, |map| map.start);
-        let suspect_bytes = source.unproved_bytes(gap.range.clone())? - gap.chain_bytes;
+        let base_end = gap.offset_map.map_or(0, |map| map.start);
+        let suspect_bytes = source.unproved_bytes(gap.range.clone())? - gap.unverified_chain_bytes;
         let mut has_doubts = false;
         for item in &gap.items {
             let (range, hides) = match item {
                 RecordOrJunk::Record(record)
-                    if record.is_proved || record.range.end <= believed_to =>
+                    if record.is_verified || record.range.end <= believed_to =>
                 {
-                    self.add_sound(record.oid, record.range.start);
+                    self.add_sound_record(record.oid, record.range.start);
                     continue;
                 }
                 RecordOrJunk::Record(record) => {
-                    self.named.insert(record.oid.0);
-                    if record.is_readable && !is_culprit(record, suspect_bytes, source)? {
-                        self.unproved.insert(record.oid, record.range.start);
+                    self.oids_with_later_damage.insert(record.oid.0);
+                    if record.has_valid_pickles
+                        && !is_likely_damaged(record, suspect_bytes, source)?
+                    {
+                        self.unverified_records.insert(record.oid, record.range.start);
                     }
-                    (&record.range, !record.is_head_proved)
+                    (&record.range, !record.is_header_verified)
                 }
                 RecordOrJunk::Junk { range, guesses } => {
-                    self.named
+                    self.oids_with_later_damage
                         .extend(guesses.iter().filter(|oid| **oid != Oid::CHAIN).map(|oid| oid.0));
-                    (range, !(self.is_plain && is_one_record(range, verifier)?))
+                    (range, !(self.is_unchained_file && is_one_record(range, verifier)?))
                 }
             };
             has_doubts = true;
             if hides && range.end > base_end {
-                self.hidden_to = range.end;
+                self.opaque_damage_end = range.end;
             }
         }
         Ok(has_doubts)
@@ -268,10 +294,10 @@ impl DamageScanFindings {
 
 /// The offset up to which the stock Durus transactions in a gap are complete. A transaction that looks torn but is
 /// followed by others only has a wrong length.
-fn complete_to(gap: &UnverifiedRegion, torn: Option<u64>) -> u64 {
+fn end_of_complete_transactions(gap: &UnverifiedRegion, torn: Option<u64>) -> u64 {
     let is_last = |torn: &u64| {
         !gap.items.iter().any(|item| {
-            matches!(item, RecordOrJunk::Record(record) if record.is_first && record.range.start > torn + 8)
+            matches!(item, RecordOrJunk::Record(record) if record.is_first_in_transaction && record.range.start > torn + 8)
         })
     };
     torn.filter(is_last).unwrap_or(gap.range.end)
@@ -279,12 +305,12 @@ fn complete_to(gap: &UnverifiedRegion, torn: Option<u64>) -> u64 {
 
 /// Whether the gap ends with an object's record, where a chain record should follow.
 fn ends_in_record(gap: &UnverifiedRegion) -> bool {
-    let is_last = |record: &UnchainedRecord| gap.range.end - record.range.end < SHORTEST - 8;
+    let is_last = |record: &UnchainedRecord| gap.range.end - record.range.end < TX_BYTES_MIN - 8;
     matches!(gap.items.last(), Some(RecordOrJunk::Record(record)) if is_last(record))
 }
 
 /// Whether the damage is probably in this record: it has a bad block, or more than half of the suspect bytes.
-fn is_culprit(
+fn is_likely_damaged(
     record: &UnchainedRecord,
     suspect_bytes: u64,
     source: &DamagedFileReader,
@@ -300,11 +326,11 @@ fn is_one_record(
 ) -> Result<bool, DiskError> {
     let fills =
         |head: RecordHeader| [0, 8].map(|more| range.start + head.len + more).contains(&range.end);
-    Ok(verifier.head(range.start)?.is_some_and(fills))
+    Ok(verifier.read_record_header(range.start)?.is_some_and(fills))
 }
 
-fn has_right_map(source: &Arc<DamagedFileReader>) -> Result<bool, DiskError> {
-    let (start, base) = TransactionVerifier::new(source).base_records()?;
+fn offset_map_matches_base(source: &Arc<DamagedFileReader>) -> Result<bool, DiskError> {
+    let (start, base) = TransactionVerifier::new(source).scan_base_records()?;
     let Some(map) = OffsetMap::open(&source.as_file(), start)? else { return Ok(false) };
     let places = map.places()?;
     Ok(places.len() as u64 == base.len()

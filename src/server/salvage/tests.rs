@@ -96,15 +96,15 @@ impl History {
         if let Some(table) = &self.table {
             put(&disk, &table_file::name_of(NAME), table);
         }
-        let report = self.check(&disk, DamagedFileReader::file(&disk, NAME).unwrap(), case);
+        let report = self.check(&disk, DamagedFileReader::open_file(&disk, NAME).unwrap(), case);
         assert!(get(&disk, NAME) == bytes, "{case}: the original is changed");
         report
     }
 
     /// What must hold after any damage.
     fn check(&self, disk: &MemDisk, source: DamagedFileReader, case: &str) -> Report {
-        let plan =
-            SalvagedFileContent::of(source).unwrap_or_else(|error| panic!("{case}: {error}"));
+        let plan = SalvagedFileContent::from_damaged_file(source)
+            .unwrap_or_else(|error| panic!("{case}: {error}"));
         let report = plan.report(usize::MAX).unwrap();
         plan.write(disk, "new", Generation(2)).unwrap();
         let new = objects(disk, "new");
@@ -121,7 +121,7 @@ impl History {
                     assert!(versions.contains(record), "{case}: {oid} never was like that");
                 }
                 Some(SalvagedVersionKind::Unverified | SalvagedVersionKind::Emptied) => {
-                    assert!(record::is_readable(record), "{case}")
+                    assert!(record::has_consistent_pickles(record), "{case}")
                 }
             }
             assert!(
@@ -142,7 +142,8 @@ fn objects(disk: &MemDisk, name: &str) -> BTreeMap<u64, Vec<u8>> {
     let (bytes, mut objects) = (get(disk, name), BTreeMap::new());
     let end = Scan::new(disk.open(name).unwrap(), None).unwrap().finish(&mut |found| {
         if let ScanItem::Base { oid, offset } = found {
-            let (at, len) = (offset as usize, record::number(&bytes, offset as usize).unwrap());
+            let (at, len) =
+                (offset as usize, record::read_u64_at(&bytes, offset as usize).unwrap());
             objects.insert(oid.0, bytes[at + 16..at + 8 + len as usize].to_vec());
         }
     });
@@ -359,7 +360,7 @@ fn the_pieces_of_a_node_are_read_as_one_file() {
         put(&disk, &format!("orphans/{NAME}-torn-at-{cut}-9"), b"of an earlier crash");
         put(&disk, RECOVERING, b"");
         disk.set_link(CURRENT, NAME).unwrap();
-        let report = history.check(&disk, DamagedFileReader::of_node(&disk).unwrap(), &kept);
+        let report = history.check(&disk, DamagedFileReader::open_node_data(&disk).unwrap(), &kept);
         assert_eq!((affected(&report), report.seq), (vec![(1, SalvagedVersionKind::Older)], 5));
     }
 }
@@ -376,7 +377,8 @@ fn a_node_may_end_inside_a_transaction_that_is_not_synced() {
     disk.set_link(CURRENT, NAME).unwrap();
     for (synced, has_loss) in [(end, false), (end + 1, true), (end + 1000, true)] {
         synced::begin(&disk, Generation(1), synced).unwrap();
-        let report = history.check(&disk, DamagedFileReader::of_node(&disk).unwrap(), "torn");
+        let report =
+            history.check(&disk, DamagedFileReader::open_node_data(&disk).unwrap(), "torn");
         assert_eq!(report.has_loss(), has_loss, "{report:#?}");
     }
 }

@@ -14,16 +14,16 @@ use rcgen::{
 };
 use rustls::pki_types::ServerName;
 
-use super::files::{forbid_core_dumps, no_key, refuse_exposed};
+use super::files::{check_key_permissions, forbid_core_dumps, no_key};
 use super::identity::{authority_uri, check_name, cluster_of_authority};
-use super::lists::LISTS;
+use super::lists::CRL_FILE_NAME;
 use super::pem::certificates;
-use super::revoke::ISSUED;
+use super::revoke::ISSUED_CERTS_FILE;
 use super::{Identity, PemFilePaths, Result, Role, SecurityError};
 
 pub const DAY: Duration = Duration::from_secs(86_400);
 /// The validity of a CA, which lives about as long as its cluster.
-pub(super) const AUTHORITY_DAYS: u32 = 3650;
+pub(super) const CA_VALIDITY_DAYS: u32 = 3650;
 
 /// A CA that was read from its directory.
 pub struct Authority {
@@ -42,33 +42,33 @@ pub struct NewCertificate {
 impl Authority {
     /// Creates a CA. Never replaces an existing one, since its certificates would become worthless.
     pub fn create(directory: &Path, cluster: &str) -> Result<()> {
-        Authority::create_after(directory, cluster, 0)
+        Authority::create_newer_than(directory, cluster, 0)
     }
 
     /// Like `create`, but the validity begins after `earlier_s` (seconds since 1970), whatever the clock says. Nodes
     /// recognize the newer of two CAs by that time.
-    pub(crate) fn create_after(directory: &Path, cluster: &str, earlier_s: u64) -> Result<()> {
+    pub(crate) fn create_newer_than(directory: &Path, cluster: &str, earlier_s: u64) -> Result<()> {
         check_name("a cluster", cluster)?;
         let key = new_key()?;
         // The name gets a random part, since CAs with the same name are confused when certificates are checked.
         let mut number = [0; 4];
         getrandom::fill(&mut number).map_err(|_| rcgen::Error::RingUnspecified)?;
         let name = format!("{cluster} authority {:08x}", u32::from_be_bytes(number));
-        let mut params = params(&name, DAY * AUTHORITY_DAYS);
+        let mut params = certificate_params(&name, DAY * CA_VALIDITY_DAYS);
         let earliest = SystemTime::UNIX_EPOCH + Duration::from_secs(earlier_s + 1);
         params.not_before = params.not_before.max(earliest.into());
         params.not_after = params.not_after.max(params.not_before + DAY);
-        params.subject_alt_names = vec![uri(&authority_uri(cluster))?];
+        params.subject_alt_names = vec![uri_alt_name(&authority_uri(cluster))?];
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?;
-        make_directory(directory)?;
+        create_private_directory(directory)?;
         if directory.join("ca.key").exists() {
             let why = "a CA already exists: use it, or choose another --dir";
             return Err(SecurityError::invalid(directory, why));
         }
-        write_new(&directory.join("ca.key"), &key.serialize_pem(), 0o600)?;
-        write_new(&directory.join("ca.pem"), &certificate.pem(), 0o644)
+        write_new_file(&directory.join("ca.key"), &key.serialize_pem(), 0o600)?;
+        write_new_file(&directory.join("ca.pem"), &certificate.pem(), 0o644)
     }
 
     pub fn open(directory: &Path) -> Result<Authority> {
@@ -88,7 +88,7 @@ impl Authority {
         forbid_core_dumps();
         let certificate = read(&cert)?;
         let secret = read(&key)?;
-        refuse_exposed(&key)?;
+        check_key_permissions(&key)?;
         let secret = KeyPair::from_pem(&secret).map_err(|_| no_key(&key))?;
         let cluster = cluster_of_authority(&certificates(&cert)?[0])?;
         let issuer = Issuer::from_ca_cert_pem(&certificate, secret)?;
@@ -114,11 +114,11 @@ impl Authority {
     ) -> Result<NewCertificate> {
         let identity = Identity { cluster: self.cluster.clone(), role, name: name.to_owned() };
         let key = new_key()?;
-        let pem = self.sign(&identity, &key, hosts, params(name, validity))?;
+        let pem = self.sign(&identity, &key, hosts, certificate_params(name, validity))?;
         let files = certificate_of(&self.directory, role, name);
-        let directory = self.directory.join(directory_name(role, name));
-        replace(&files.key, &key.serialize_pem(), 0o600)?;
-        replace(&files.cert, &pem, 0o644)?;
+        let directory = self.directory.join(owner_directory_name(role, name));
+        replace_file(&files.key, &key.serialize_pem(), 0o600)?;
+        replace_file(&files.cert, &pem, 0o644)?;
         Ok(NewCertificate { identity, directory })
     }
 
@@ -136,9 +136,9 @@ impl Authority {
         let owner = if role == Role::Node { "a member" } else { "an administrator or client" };
         check_name(owner, name)?;
 
-        params.subject_alt_names = vec![uri(&identity.uri())?];
+        params.subject_alt_names = vec![uri_alt_name(&identity.uri())?];
         for name in hosts {
-            params.subject_alt_names.push(host(name)?);
+            params.subject_alt_names.push(host_alt_name(name)?);
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -149,27 +149,27 @@ impl Authority {
         let certificate = params.signed_by(key, &self.issuer)?;
 
         // The certificate is recorded first, so that every certificate that exists can be revoked.
-        let issued = self.directory.join(ISSUED);
+        let issued = self.directory.join(ISSUED_CERTS_FILE);
         let pem = certificate.pem();
-        write(OpenOptions::new().append(true).create(true).mode(0o644), &issued, &pem)?;
+        write_and_sync(OpenOptions::new().append(true).create(true).mode(0o644), &issued, &pem)?;
         let files = certificate_of(&self.directory, role, name);
-        let directory = self.directory.join(directory_name(role, name));
-        make_directory(&directory)?;
-        if let Ok(revoked) = fs::read_to_string(self.directory.join(LISTS)) {
-            replace(&files.lists(), &revoked, 0o644)?;
+        let directory = self.directory.join(owner_directory_name(role, name));
+        create_private_directory(&directory)?;
+        if let Ok(revoked) = fs::read_to_string(self.directory.join(CRL_FILE_NAME)) {
+            replace_file(&files.lists(), &revoked, 0o644)?;
         }
-        replace(&files.ca, &self.certificate, 0o644)?;
+        replace_file(&files.ca, &self.certificate, 0o644)?;
         Ok(pem)
     }
 }
 
 /// The files that a CA in `directory` creates for this member or administrator.
 pub fn certificate_of(directory: &Path, role: Role, name: &str) -> PemFilePaths {
-    PemFilePaths::of_directory(&directory.join(directory_name(role, name)))
+    PemFilePaths::of_directory(&directory.join(owner_directory_name(role, name)))
 }
 
-fn directory_name(role: Role, name: &str) -> String {
-    format!("{}-{name}", role.kind())
+fn owner_directory_name(role: Role, name: &str) -> String {
+    format!("{}-{name}", role.name_namespace())
 }
 
 /// P-256 has the fastest signatures that all libraries know.
@@ -178,7 +178,7 @@ pub(super) fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
-pub(super) fn params(common_name: &str, validity: Duration) -> CertificateParams {
+pub(super) fn certificate_params(common_name: &str, validity: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::CommonName, common_name);
@@ -189,11 +189,11 @@ pub(super) fn params(common_name: &str, validity: Duration) -> CertificateParams
     params
 }
 
-fn uri(text: &str) -> Result<SanType> {
+fn uri_alt_name(text: &str) -> Result<SanType> {
     Ok(SanType::URI(Ia5String::try_from(text)?))
 }
 
-fn host(text: &str) -> Result<SanType> {
+fn host_alt_name(text: &str) -> Result<SanType> {
     match ServerName::try_from(text) {
         Ok(ServerName::IpAddress(address)) => Ok(SanType::IpAddress(address.into())),
         Ok(_) => Ok(SanType::DnsName(Ia5String::try_from(text)?)),
@@ -203,16 +203,16 @@ fn host(text: &str) -> Result<SanType> {
     }
 }
 
-pub(super) fn make_directory(path: &Path) -> Result<()> {
+pub(super) fn create_private_directory(path: &Path) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 
-fn write_new(path: &Path, text: &str, mode: u32) -> Result<()> {
-    write(OpenOptions::new().write(true).create_new(true).mode(mode), path, text)
+fn write_new_file(path: &Path, text: &str, mode: u32) -> Result<()> {
+    write_and_sync(OpenOptions::new().write(true).create_new(true).mode(mode), path, text)
 }
 
-fn write(options: &OpenOptions, path: &Path, text: &str) -> Result<()> {
+fn write_and_sync(options: &OpenOptions, path: &Path, text: &str) -> Result<()> {
     let written = options.open(path).and_then(|mut file: File| {
         file.write_all(text.as_bytes())?;
         file.sync_all()
@@ -220,11 +220,11 @@ fn write(options: &OpenOptions, path: &Path, text: &str) -> Result<()> {
     written.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 
-pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
+pub(crate) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     let new = path.with_extension("new");
     // An earlier attempt may have left the temporary file behind.
     let _ = fs::remove_file(&new);
-    write_new(&new, text, mode)?;
+    write_new_file(&new, text, mode)?;
     fs::rename(&new, path)
         .and_then(|()| sync_parent(path))
         .map_err(|source| SecurityError::Write { path: path.to_owned(), source })

@@ -7,12 +7,14 @@ use std::process::ExitCode;
 use packmaster_core::admin::shell::quoted;
 use time::OffsetDateTime;
 
-use super::lists::LISTS;
-use super::revoke::{CertificateSubject, is_kept_by_node, made, serials_of};
+use super::lists::CRL_FILE_NAME;
+use super::revoke::{
+    CertificateSubject, certificate_directories, is_managed_by_node, serials_of_owner,
+};
 use super::{
     Authority, DAY, NewCertificate, PemFilePaths, Result, Role, SecurityError, certificate_of,
 };
-use crate::system::fail;
+use crate::system::print_error_and_fail;
 use crate::terminal::EscapingWriter;
 
 #[derive(Debug, clap::Args)]
@@ -108,15 +110,17 @@ enum Verb {
 /// Exit status: 0, or 1 if something is wrong.
 pub fn run(args: Args) -> ExitCode {
     let done = match &args.verb {
-        Verb::Init { cluster } => init(&args.dir, cluster),
-        Verb::Node { name, hosts, days } => certify(&args.dir, Role::Node, name, hosts, *days),
-        Verb::Client { name, days } => certify(&args.dir, Role::Client, name, &[], *days),
-        Verb::Proxy { name, days } => certify(&args.dir, Role::Proxy, name, &[], *days),
-        Verb::Admin { name, role, days } => certify(&args.dir, *role, name, &[], *days),
+        Verb::Init { cluster } => create_authority(&args.dir, cluster),
+        Verb::Node { name, hosts, days } => {
+            issue_certificate(&args.dir, Role::Node, name, hosts, *days)
+        }
+        Verb::Client { name, days } => issue_certificate(&args.dir, Role::Client, name, &[], *days),
+        Verb::Proxy { name, days } => issue_certificate(&args.dir, Role::Proxy, name, &[], *days),
+        Verb::Admin { name, role, days } => issue_certificate(&args.dir, *role, name, &[], *days),
         Verb::Renew { of, days } => renew(&args.dir, of, *days),
         Verb::Revoke { of } => revoke(&args.dir, of),
-        Verb::Show { path: Some(path) } => show(path),
-        Verb::Show { path: None } => show_all(&args.dir),
+        Verb::Show { path: Some(path) } => describe_certificate(path),
+        Verb::Show { path: None } => describe_all_certificates(&args.dir),
     };
     match done {
         Ok(text) => {
@@ -124,12 +128,12 @@ pub fn run(args: Args) -> ExitCode {
             let _ = writeln!(EscapingWriter(std::io::stdout()), "{text}");
             ExitCode::SUCCESS
         }
-        Err(error) => fail("packmaster cert", error),
+        Err(error) => print_error_and_fail("packmaster cert", error),
     }
 }
 
 /// The `--dir` option for a suggested command; empty for the default directory.
-fn option(dir: &Path) -> String {
+fn dir_option_text(dir: &Path) -> String {
     if dir == Path::new("certs") {
         String::new()
     } else {
@@ -137,10 +141,10 @@ fn option(dir: &Path) -> String {
     }
 }
 
-fn init(dir: &Path, cluster: &str) -> Result<String> {
+fn create_authority(dir: &Path, cluster: &str) -> Result<String> {
     Authority::create(dir, cluster)?;
     let name = dir.display();
-    let option = option(dir);
+    let option = dir_option_text(dir);
     Ok(format!(
         "{name} has the certificate authority (CA) of cluster {cluster}. Anyone who reads {name}/ca.key can access the \
          cluster: keep it on a safe machine.\nNext, for each member and administrator:\n  packmaster cert{option} node \
@@ -148,7 +152,13 @@ fn init(dir: &Path, cluster: &str) -> Result<String> {
     ))
 }
 
-fn certify(dir: &Path, role: Role, name: &str, hosts: &[String], days: u32) -> Result<String> {
+fn issue_certificate(
+    dir: &Path,
+    role: Role,
+    name: &str,
+    hosts: &[String],
+    days: u32,
+) -> Result<String> {
     let is_first = !certificate_of(dir, role, name).cert.exists();
     let made = Authority::open(dir)?.certify_at(role, name, hosts, DAY * days)?;
     Ok(describe_new_certificate(&made, days, is_first))
@@ -194,7 +204,7 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String> {
         )));
     }
     // The validity of a certificate begins a day before it is issued.
-    let old = u32::try_from(owner.valid_s / 86_400 - 1).unwrap_or(1).clamp(1, 3650);
+    let old = u32::try_from(owner.validity_s / 86_400 - 1).unwrap_or(1).clamp(1, 3650);
     let days = days.unwrap_or(old);
     let made = authority.certify_at(identity.role, &identity.name, &owner.hosts, DAY * days)?;
     Ok(describe_new_certificate(&made, days, false))
@@ -202,9 +212,9 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String> {
 
 /// Revokes in a CA directory that a node manages. The nodes fetch the list by themselves, and the certificate may
 /// have been issued by another node.
-fn revoke_in_node(dir: &Path, of: &str) -> Result<String> {
+fn revoke_in_node_managed_ca(dir: &Path, of: &str) -> Result<String> {
     let authority = Authority::open(dir)?;
-    let serials = serials_of(dir, of);
+    let serials = serials_of_owner(dir, of);
     match CertificateSubject::find(dir, of).and_then(|owner| authority.revoke(&owner)) {
         Err(error) if serials.is_empty() => return Err(error),
         _ => authority.revoke_serials(&serials)?,
@@ -217,14 +227,14 @@ fn revoke_in_node(dir: &Path, of: &str) -> Result<String> {
 }
 
 fn revoke(dir: &Path, of: &str) -> Result<String> {
-    if is_kept_by_node(dir) {
-        return revoke_in_node(dir, of);
+    if is_managed_by_node(dir) {
+        return revoke_in_node_managed_ca(dir, of);
     }
     let owner = CertificateSubject::find(dir, of)?;
     let count = Authority::open(dir)?.revoke(&owner)?;
     let identity = &owner.identity;
-    let option = option(dir);
-    let list = dir.join(LISTS);
+    let option = dir_option_text(dir);
+    let list = dir.join(CRL_FILE_NAME);
     let all = match count {
         0 => "All of them were revoked before.".to_owned(),
         1 => "1 certificate is revoked.".to_owned(),
@@ -238,11 +248,11 @@ fn revoke(dir: &Path, of: &str) -> Result<String> {
     ))
 }
 
-fn show(path: &Path) -> Result<String> {
+fn describe_certificate(path: &Path) -> Result<String> {
     let files = PemFilePaths::of_directory(path);
     if !files.key.exists()
         && let Ok(issued) = super::issuing::CertificateFields::read(&files.cert)
-        && issued.renews_itself
+        && issued.is_auto_renewed
     {
         return Ok(format!(
             "{}: {}, was invited; renews itself, and has its key on its own host",
@@ -258,10 +268,11 @@ fn show(path: &Path) -> Result<String> {
     Ok(format!("{}: {}, valid {until}", path.display(), keys.identity))
 }
 
-fn show_all(dir: &Path) -> Result<String> {
-    let all = made(dir)?;
+fn describe_all_certificates(dir: &Path) -> Result<String> {
+    let all = certificate_directories(dir)?;
     let lines = all.iter().map(|path| {
-        show(path).unwrap_or_else(|error| format!("{}: not valid: {error}", path.display()))
+        describe_certificate(path)
+            .unwrap_or_else(|error| format!("{}: not valid: {error}", path.display()))
     });
     let lines: Vec<String> = lines.collect();
     if lines.is_empty() {

@@ -13,7 +13,7 @@ use rustls::{
 };
 
 pub use super::guard::any_name;
-use super::verify::{self, ClusterNodeVerifier, TrustStore, provider, wrong_name};
+use super::verify::{self, ClusterNodeVerifier, TrustStore, crypto_provider, wrong_name};
 use super::{Identity, LoadedTlsCredentials};
 
 /// The ALPN protocol name with which a caller on the peer port chooses the enrolment endpoint.
@@ -31,43 +31,51 @@ pub(super) fn server(
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ServerConfig>, Error> {
     let config =
-        verify::server(trust.clients_or_anonymous.clone(), [chain, authorities].concat(), key)?;
+        verify::server(trust.optional_client_verifier.clone(), [chain, authorities].concat(), key)?;
     let mut config = Arc::unwrap_or_clone(config);
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     Ok(Arc::new(config))
 }
 
 /// The client configuration for a caller with a certificate.
-pub fn certified(keys: &LoadedTlsCredentials) -> Arc<ClientConfig> {
+pub fn certified_client_config(keys: &LoadedTlsCredentials) -> Arc<ClientConfig> {
     let mut config = ClientConfig::clone(&keys.client);
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     Arc::new(config)
 }
 
 /// The client configuration for a caller whose certificate the nodes refuse. It shows none, but still checks theirs.
-pub(crate) fn anonymous(keys: &LoadedTlsCredentials) -> Result<Arc<ClientConfig>, Error> {
+pub(crate) fn anonymous_client_config(
+    keys: &LoadedTlsCredentials,
+) -> Result<Arc<ClientConfig>, Error> {
     without_certificate(Arc::new(ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust)))
 }
 
 /// Like `anonymous_client_config`, but whatever this host's clock says. It is only for reading the clock of another
 /// node.
-pub(crate) fn for_clock(keys: &LoadedTlsCredentials) -> Result<Arc<ClientConfig>, Error> {
+pub(crate) fn clock_ignoring_client_config(
+    keys: &LoadedTlsCredentials,
+) -> Result<Arc<ClientConfig>, Error> {
     let nodes = ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust);
     without_certificate(Arc::new(ClusterNodeVerifier { ignores_clock: true, ..nodes }))
 }
 
 /// The client configuration for an invited caller. Accepts only `node`, certified by the CA with this fingerprint.
-pub fn invited(authority: &[u8], cluster: &str, node: &str) -> Result<Arc<ClientConfig>, Error> {
+pub fn invited_client_config(
+    authority: &[u8],
+    cluster: &str,
+    node: &str,
+) -> Result<Arc<ClientConfig>, Error> {
     let pinned = PinnedVerifier {
-        authority: authority.to_vec(),
+        ca_fingerprint: authority.to_vec(),
         cluster: cluster.to_owned(),
-        node: node.to_owned(),
+        accepted_node_name: node.to_owned(),
     };
     without_certificate(Arc::new(pinned))
 }
 
 fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, Error> {
-    let mut config = ClientConfig::builder_with_provider(provider())
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
@@ -81,10 +89,10 @@ fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<Clie
 /// Accepts only one node's certificate, from the CA with the fingerprint `ca_fingerprint`.
 #[derive(Debug)]
 struct PinnedVerifier {
-    authority: Vec<u8>,
+    ca_fingerprint: Vec<u8>,
     cluster: String,
     /// The only accepted node. The caller has no revocation list, so it would otherwise trust a removed member.
-    node: String,
+    accepted_node_name: String,
 }
 
 impl ServerCertVerifier for PinnedVerifier {
@@ -96,7 +104,7 @@ impl ServerCertVerifier for PinnedVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let authority = others.iter().find(|other| sha256(other) == self.authority);
+        let authority = others.iter().find(|other| sha256(other) == self.ca_fingerprint);
         let authority = authority
             .ok_or_else(|| wrong_name("it does not have the CA that the token names".to_owned()))?;
         let mut roots = RootCertStore::empty();
@@ -104,8 +112,11 @@ impl ServerCertVerifier for PinnedVerifier {
         let nodes = ClusterNodeVerifier::new(&self.cluster, &TrustStore::new(roots, Vec::new())?);
         let verified = nodes.verify_server_cert(certificate, &[], name, ocsp, now)?;
         match Identity::of(certificate) {
-            Ok(identity) if identity.name == self.node => Ok(verified),
-            _ => Err(wrong_name(format!("it is not {}, which issued the invitation", self.node))),
+            Ok(identity) if identity.name == self.accepted_node_name => Ok(verified),
+            _ => Err(wrong_name(format!(
+                "it is not {}, which issued the invitation",
+                self.accepted_node_name
+            ))),
         }
     }
 
@@ -124,11 +135,11 @@ impl ServerCertVerifier for PinnedVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = provider().signature_verification_algorithms;
+        let algorithms = crypto_provider().signature_verification_algorithms;
         rustls::crypto::verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }

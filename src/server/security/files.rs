@@ -17,7 +17,7 @@ use rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, Role, parse};
 use super::issuing::CertificateFields;
-use super::lists::{self, LISTS};
+use super::lists::{self, CRL_FILE_NAME};
 use super::pem::{self, Expiry, certificates};
 use super::verify::{self, TrustStore};
 use super::{Result, SecurityError, words};
@@ -56,7 +56,7 @@ pub struct LoadedTlsCredentials {
     /// The server configuration, which only nodes have.
     pub server: Option<Arc<ServerConfig>>,
     /// The server configuration for the enrolment endpoint, which only nodes have.
-    pub(super) entry: Option<Arc<ServerConfig>>,
+    pub(super) enrolment_server_config: Option<Arc<ServerConfig>>,
 }
 
 impl PemFilePaths {
@@ -68,7 +68,7 @@ impl PemFilePaths {
 
     /// The revocation lists of the trusted CAs, beside their certificates. Most clusters have none.
     pub fn lists(&self) -> PathBuf {
-        self.ca.with_file_name(LISTS)
+        self.ca.with_file_name(CRL_FILE_NAME)
     }
 
     /// Reads and checks the files. Fails for certificates that peers would refuse too.
@@ -82,17 +82,17 @@ impl PemFilePaths {
         &self,
         present: Option<&LoadedTlsCredentials>,
     ) -> Result<LoadedTlsCredentials> {
-        let chain = pem::chain(&self.cert)?;
-        let key = private_key(&self.key)?;
+        let chain = pem::read_certificate_chain(&self.cert)?;
+        let key = read_private_key(&self.key)?;
         let identity = Identity::of(&chain[0])
             .map_err(|why| SecurityError::invalid(&self.cert, why.to_string()))?;
 
-        let (trust, mut unused_lists) = trust(&self.ca, &chain)?;
-        unused_lists.extend(lists::misplaced(self));
+        let (trust, mut unused_lists) = load_trust_store(&self.ca, &chain)?;
+        unused_lists.extend(lists::misplaced_list_warnings(self));
         let is_node = identity.role == Role::Node;
         let is_present = present.is_some_and(|present| present.certificate == chain[0]);
         let renews_itself =
-            CertificateFields::of(&chain[0]).is_ok_and(|issued| issued.renews_itself);
+            CertificateFields::from_der(&chain[0]).is_ok_and(|issued| issued.is_auto_renewed);
         let mut is_revoked = false;
         match trust.check_own(&chain, is_node) {
             Ok(()) => {}
@@ -104,14 +104,15 @@ impl PemFilePaths {
             Err(InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }))
                 if renews_itself && (is_node || identity.role == Role::Proxy) => {}
             Err(error @ Error::InvalidCertRevocationList(_)) => {
-                return Err(SecurityError::invalid(&self.lists(), words::of_own(&error)));
+                return Err(SecurityError::invalid(&self.lists(), words::own_cert_problem(&error)));
             }
             Err(error) => {
                 return Err(self.refused_certificate_error(&error, &identity, renews_itself));
             }
         }
         let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
-        let invalid_key = |error: Error| SecurityError::invalid(&self.key, words::of_own(&error));
+        let invalid_key =
+            |error: Error| SecurityError::invalid(&self.key, words::own_cert_problem(&error));
         let authorities = certificates(&self.ca)?;
         let entry =
             is_node.then(|| super::entry::server(&trust, &chain, &authorities, key.clone_key()));
@@ -119,7 +120,8 @@ impl PemFilePaths {
         let server = is_node.then(|| verify::server(trust.clients.clone(), chain.clone(), key));
         let server = server.transpose().map_err(invalid_key)?;
         let client = client.map_err(invalid_key)?;
-        let Expiry { at: expires, authority: limited_by } = pem::expiry(&chain, &authorities)?;
+        let Expiry { unix_s: expires, expiring_ca_name: limited_by } =
+            pem::expiry(&chain, &authorities)?;
         let serial = data_encoding::HEXLOWER.encode(parse(&chain[0])?.raw_serial());
         let certificate = chain[0].clone();
         Ok(LoadedTlsCredentials {
@@ -133,7 +135,7 @@ impl PemFilePaths {
             certificate,
             client,
             server,
-            entry,
+            enrolment_server_config: entry,
         })
     }
 
@@ -143,8 +145,8 @@ impl PemFilePaths {
         owner: &Identity,
         is_invited: bool,
     ) -> SecurityError {
-        let why = words::of_own(error);
-        let replacement = replacement(owner, is_invited);
+        let why = words::own_cert_problem(error);
+        let replacement = renewal_advice_for(owner, is_invited);
         let remedy = match error {
             InvalidCertificate(ExpiredContext { .. }) => format!(". {CHECK_CLOCK}. {replacement}"),
             InvalidCertificate(Revoked) => format!(". {replacement}"),
@@ -161,21 +163,21 @@ impl LoadedTlsCredentials {
         days_until(self.expires)
     }
 
-    fn renews_itself(&self) -> bool {
-        CertificateFields::of(&self.certificate).is_ok_and(|issued| issued.renews_itself)
+    fn is_auto_renewed(&self) -> bool {
+        CertificateFields::from_der(&self.certificate).is_ok_and(|issued| issued.is_auto_renewed)
     }
 
-    pub(crate) fn replacement(&self) -> String {
-        replacement(&self.identity, self.renews_itself())
+    pub(crate) fn renewal_advice(&self) -> String {
+        renewal_advice_for(&self.identity, self.is_auto_renewed())
     }
 
     /// A warning that says when the certificate expires and what to do; None unless it expires soon or has expired. The
     /// caller puts the name of the certificate before the text.
     pub fn expiry_warning(&self) -> Option<String> {
         let when = expiry_text(self.days_left(), self.limited_by.as_deref());
-        let remedy = match (&self.limited_by, self.renews_itself()) {
+        let remedy = match (&self.limited_by, self.is_auto_renewed()) {
             (None, true) => "It is renewed as soon as a member with the CA key answers".to_owned(),
-            (None, false) => self.replacement(),
+            (None, false) => self.renewal_advice(),
             (Some(_), true) => "To create a new CA: packmaster ctl authority --replace".to_owned(),
             (Some(_), false) => {
                 "Renew that CA, or change to a new CA: see guides/security.md".to_owned()
@@ -188,7 +190,7 @@ impl LoadedTlsCredentials {
     }
 }
 
-fn replacement(owner: &Identity, is_invited: bool) -> String {
+fn renewal_advice_for(owner: &Identity, is_invited: bool) -> String {
     let name = quoted(&owner.name);
     if !is_invited {
         return format!("To renew it: packmaster cert renew {name}, and copy the files here");
@@ -210,25 +212,28 @@ pub fn days_until(expires: i64) -> i64 {
 
 /// Loads the CAs in this file, with the revocation lists beside it. Also returns a sentence for each list that is not
 /// used. `chain` is this side's own certificate chain.
-pub fn trust(ca: &Path, chain: &[CertificateDer<'static>]) -> Result<(TrustStore, Vec<String>)> {
+pub fn load_trust_store(
+    ca: &Path,
+    chain: &[CertificateDer<'static>],
+) -> Result<(TrustStore, Vec<String>)> {
     let mut roots = RootCertStore::empty();
     let authorities = certificates(ca)?;
     for authority in &authorities {
         roots
             .add(authority.clone())
-            .map_err(|error| SecurityError::invalid(ca, words::of_own(&error)))?;
+            .map_err(|error| SecurityError::invalid(ca, words::own_cert_problem(&error)))?;
     }
-    let path = ca.with_file_name(LISTS);
+    let path = ca.with_file_name(CRL_FILE_NAME);
     let lists = lists::newest(&path, &[&authorities, chain].concat())?;
-    let trust = TrustStore::new(roots, lists.used)
-        .map_err(|error| SecurityError::Invalid { path, why: words::of_own(&error) })?;
-    Ok((trust, lists.unused))
+    let trust = TrustStore::new(roots, lists.lists_in_use)
+        .map_err(|error| SecurityError::Invalid { path, why: words::own_cert_problem(&error) })?;
+    Ok((trust, lists.unused_list_warnings))
 }
 
-pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
-    refuse_exposed(path)?;
+pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
+    check_key_permissions(path)?;
     forbid_core_dumps();
-    match pem::blocks(path) {
+    match pem::read_pem_blocks(path) {
         Ok(keys) => keys.into_iter().next().ok_or_else(|| no_key(path)),
         Err(SecurityError::Invalid { .. }) => Err(no_key(path)),
         Err(error) => Err(error),
@@ -248,7 +253,7 @@ pub fn forbid_core_dumps() {
 }
 
 /// As in PostgreSQL, refuses a key that anyone but its owner can read. If root owns it, a group may read it as well.
-pub fn refuse_exposed(key: &Path) -> Result<()> {
+pub fn check_key_permissions(key: &Path) -> Result<()> {
     let read = fs::metadata(key)
         .map_err(|error| SecurityError::Read { path: key.to_owned(), why: error.to_string() })?;
     let of_root = read.uid() == 0 && !rustix::process::getuid().is_root();

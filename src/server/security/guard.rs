@@ -16,9 +16,9 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 use super::{Identity, ReloadableTlsCredentials, SecurityError, TlsRecordCodec, entry, words};
 
 /// The first byte of every TLS connection. A frame begins with 0, the highest byte of its length.
-const TLS_BEGINS_WITH: u8 = 0x16;
+const TLS_FIRST_BYTE: u8 = 0x16;
 /// The reply to a TLS client that signals that this side does not use TLS.
-const NOT_TLS: [u8; 8] = [0; 8];
+const NO_TLS_REPLY: [u8; 8] = [0; 8];
 
 #[derive(Clone, Default)]
 pub enum TransportSecurity {
@@ -48,16 +48,16 @@ pub enum HandshakeError {
 
 impl HandshakeError {
     /// Whether a handshake has failed because no trusted CA has issued the other side's certificate.
-    pub(crate) fn is_other_authority(error: &io::Error) -> bool {
+    pub(crate) fn is_untrusted_issuer(error: &io::Error) -> bool {
         use rustls::CertificateError::{BadSignature, UnknownIssuer};
         let cause = error.get_ref().and_then(|inner| inner.downcast_ref());
         matches!(cause, Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)))
     }
 
-    pub(crate) fn of(error: io::Error) -> HandshakeError {
+    pub(crate) fn from_io_error(error: io::Error) -> HandshakeError {
         match error.get_ref().and_then(|inner| inner.downcast_ref()) {
             Some(rustls::Error::InvalidMessage(_)) => HandshakeError::Missing,
-            Some(tls) => HandshakeError::Refused(words::of_tls(tls)),
+            Some(tls) => HandshakeError::Refused(words::describe_tls_error(tls)),
             None => HandshakeError::Io(error),
         }
     }
@@ -70,7 +70,7 @@ impl TransportSecurity {
     }
 
     /// The same certificate, but connections without TLS are accepted as well.
-    pub(crate) fn lenient(&self) -> TransportSecurity {
+    pub(crate) fn also_accepting_plain(&self) -> TransportSecurity {
         let Self::Tls { keys, .. } = self else { return Self::Plain };
         Self::Tls { keys: keys.clone(), also_plain: true }
     }
@@ -82,27 +82,28 @@ impl TransportSecurity {
     /// Accepts a connection, with the TLS handshake if the other side starts one. The caller limits the time.
     pub async fn accept(&self, mut stream: TcpStream) -> Result<MaybeTlsStream, HandshakeError> {
         let mut first = [0];
-        let is_tls = stream.peek(&mut first).await? == 1 && first[0] == TLS_BEGINS_WITH;
+        let is_tls = stream.peek(&mut first).await? == 1 && first[0] == TLS_FIRST_BYTE;
         match self {
             TransportSecurity::Plain if is_tls => {
                 // Unread data would turn the end of the connection into an error, which hides the answer.
                 let _ = stream.read(&mut [0; 4096]).await;
-                stream.write_all(&NOT_TLS).await?;
+                stream.write_all(&NO_TLS_REPLY).await?;
                 Err(HandshakeError::Unexpected)
             }
             TransportSecurity::Tls { keys, .. } if is_tls => {
                 let begun = LazyConfigAcceptor::new(Acceptor::default(), stream)
                     .await
-                    .map_err(HandshakeError::of)?;
+                    .map_err(HandshakeError::from_io_error)?;
                 let asks_for_entry = begun
                     .client_hello()
                     .alpn()
                     .is_some_and(|mut names| names.any(|name| name == entry::PROTOCOL));
-                let is_entry = asks_for_entry && keys.has_entry.load(Ordering::Relaxed);
+                let is_entry = asks_for_entry && keys.accepts_enrolment.load(Ordering::Relaxed);
                 let keys = keys.get();
-                let config = if is_entry { &keys.entry } else { &keys.server };
+                let config = if is_entry { &keys.enrolment_server_config } else { &keys.server };
                 let config = config.clone().expect("a node's keys are for both sides");
-                let accepted = begun.into_stream(config).await.map_err(HandshakeError::of)?;
+                let accepted =
+                    begun.into_stream(config).await.map_err(HandshakeError::from_io_error)?;
                 Ok(MaybeTlsStream::Tls(Box::new(accepted.into())))
             }
             _ => Ok(MaybeTlsStream::Plain(stream)),
@@ -111,7 +112,7 @@ impl TransportSecurity {
 
     /// Protects a connection to another node. The caller limits the time.
     pub async fn connect(&self, stream: TcpStream) -> Result<MaybeTlsStream, HandshakeError> {
-        self.handshake(stream).await.map_err(HandshakeError::of)
+        self.handshake(stream).await.map_err(HandshakeError::from_io_error)
     }
 
     /// Like `connect`, with an error that still has the cause that rustls gave.
@@ -138,7 +139,7 @@ impl TransportSecurity {
 pub struct PeerCertificate(pub(super) Vec<CertificateDer<'static>>);
 
 impl PeerCertificate {
-    pub(crate) fn own(&self) -> Option<&CertificateDer<'static>> {
+    pub(crate) fn leaf_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.0.first()
     }
 }
@@ -161,7 +162,7 @@ impl MaybeTlsStream {
     }
 
     /// Whether the connection is for the enrolment endpoint, where the other side may have shown no certificate.
-    pub(crate) fn is_entry(&self) -> bool {
+    pub(crate) fn is_enrolment_connection(&self) -> bool {
         matches!(self, MaybeTlsStream::Tls(stream) if stream.get_ref().1.alpn_protocol() == Some(entry::PROTOCOL))
     }
 
@@ -179,7 +180,7 @@ impl MaybeTlsStream {
         begun: &mut BytesMut,
     ) -> io::Result<(TcpStream, Option<TlsRecordCodec>)> {
         let (stream, mut records) = self.into_writer();
-        records.as_mut().map_or(Ok(()), |tls| tls.take(begun))?;
+        records.as_mut().map_or(Ok(()), |tls| tls.drain_plaintext(begun))?;
         Ok((stream, records))
     }
 

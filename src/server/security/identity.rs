@@ -10,7 +10,7 @@ use x509_parser::prelude::X509Certificate;
 
 use super::{Result, SecurityError};
 
-const SCHEME: &str = "spiffe://";
+const SPIFFE_SCHEME: &str = "spiffe://";
 
 /// What the owner of a certificate may do. A later administrative role includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -49,11 +49,11 @@ impl Role {
     }
 
     /// The namespace of the role. A member, a client and an administrator with the same name are different owners.
-    pub(super) fn kind(self) -> &'static str {
+    pub(super) fn name_namespace(self) -> &'static str {
         if self.is_administrator() { "admin" } else { self.name() }
     }
 
-    fn of(name: &str) -> Option<Role> {
+    fn from_name(name: &str) -> Option<Role> {
         [Role::Client, Role::Proxy, Role::Viewer, Role::Operator, Role::Admin, Role::Node]
             .into_iter()
             .find(|role| role.name() == name)
@@ -75,21 +75,21 @@ impl fmt::Display for Identity {
 
 impl Identity {
     pub fn uri(&self) -> String {
-        format!("{SCHEME}{}/{}/{}", self.cluster, self.role.name(), self.name)
+        format!("{SPIFFE_SCHEME}{}/{}/{}", self.cluster, self.role.name(), self.name)
     }
 
-    pub(super) fn of_uri(uri: &str) -> Option<Identity> {
-        let mut parts = uri.strip_prefix(SCHEME)?.split('/');
+    pub(super) fn from_uri(uri: &str) -> Option<Identity> {
+        let mut parts = uri.strip_prefix(SPIFFE_SCHEME)?.split('/');
         let cluster = parts.next()?;
-        let role = Role::of(parts.next()?)?;
+        let role = Role::from_name(parts.next()?)?;
         let name = parts.next()?;
-        let whole = parts.next().is_none() && is_name(cluster) && is_name(name);
+        let whole = parts.next().is_none() && is_valid_name(cluster) && is_valid_name(name);
         whole.then(|| Identity { cluster: cluster.to_owned(), role, name: name.to_owned() })
     }
 
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Identity> {
         let uri = spiffe_uri(&parse(certificate)?)?;
-        Identity::of_uri(&uri).ok_or_else(|| {
+        Identity::from_uri(&uri).ok_or_else(|| {
             SecurityError::Name(format!(
                 "the certificate is for {uri:?}, which is not spiffe://CLUSTER/ROLE/NAME with the role node, proxy, \
                  client, viewer, operator or admin"
@@ -99,14 +99,14 @@ impl Identity {
 }
 
 /// Whether a certificate can have this as the name of a cluster, member or administrator.
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
     (1..=64).contains(&text.len()) && text.chars().all(fits)
 }
 
 /// Checks that a name can be used in a certificate. `what` is named in the error.
 pub fn check_name(what: &str, name: &str) -> Result<()> {
-    if is_name(name) {
+    if is_valid_name(name) {
         Ok(())
     } else {
         Err(SecurityError::Name(format!(
@@ -118,27 +118,30 @@ pub fn check_name(what: &str, name: &str) -> Result<()> {
 /// The cluster of a CA, whose certificate names `spiffe://CLUSTER`.
 pub fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<String> {
     let uri = spiffe_uri(&parse(certificate)?)?;
-    let cluster = uri.strip_prefix(SCHEME).filter(|cluster| !cluster.contains('/'));
+    let cluster = uri.strip_prefix(SPIFFE_SCHEME).filter(|cluster| !cluster.contains('/'));
     cluster.map(str::to_owned).ok_or_else(|| {
         SecurityError::Name(format!("the certificate is for {uri:?}, which is not a CA"))
     })
 }
 
 pub fn authority_uri(cluster: &str) -> String {
-    format!("{SCHEME}{cluster}")
+    format!("{SPIFFE_SCHEME}{cluster}")
 }
 
 /// The earliest end of validity in a chain, in seconds since 1970.
 pub fn earliest_expiry_s(chain: &[CertificateDer<'_>]) -> Option<u64> {
-    chain.iter().filter_map(|certificate| u64::try_from(expires(certificate).ok()?).ok()).min()
+    chain
+        .iter()
+        .filter_map(|certificate| u64::try_from(expiry_unix_s(certificate).ok()?).ok())
+        .min()
 }
 
 /// The end of a certificate's validity, in seconds since 1970.
-pub fn expires(certificate: &CertificateDer<'_>) -> Result<i64> {
+pub fn expiry_unix_s(certificate: &CertificateDer<'_>) -> Result<i64> {
     Ok(parse(certificate)?.validity().not_after.timestamp())
 }
 
-pub fn hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
+pub fn host_alt_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
     let host = |name: &GeneralName<'_>| match *name {
         GeneralName::DNSName(name) => Some(name.to_owned()),
@@ -163,7 +166,7 @@ fn spiffe_uri(certificate: &X509Certificate<'_>) -> Result<String> {
     let names = names.map_err(|why| SecurityError::Name(format!("the certificate: {why}")))?;
     let names = names.map_or(&[][..], |names| &names.value.general_names);
     let mut uris = names.iter().filter_map(|name| match name {
-        GeneralName::URI(uri) if uri.starts_with(SCHEME) => Some((*uri).to_owned()),
+        GeneralName::URI(uri) if uri.starts_with(SPIFFE_SCHEME) => Some((*uri).to_owned()),
         _ => None,
     });
     match (uris.next(), uris.next()) {
@@ -184,7 +187,7 @@ mod tests {
 
     #[test]
     fn names_are_read_exactly() {
-        let identity = Identity::of_uri("spiffe://shop/operator/ann@db1").unwrap();
+        let identity = Identity::from_uri("spiffe://shop/operator/ann@db1").unwrap();
         assert_eq!(identity.to_string(), "operator ann@db1 of cluster shop");
         assert_eq!(identity.uri(), "spiffe://shop/operator/ann@db1");
         for uri in [
@@ -200,7 +203,7 @@ mod tests {
             "spiffe://shop/node/n1\n",
             "https://shop/node/n1",
         ] {
-            assert_eq!(Identity::of_uri(uri), None, "{uri}");
+            assert_eq!(Identity::from_uri(uri), None, "{uri}");
         }
     }
 }

@@ -21,16 +21,16 @@ use super::{LoadedTlsCredentials, PemFilePaths, Result, SecurityError, words};
 
 /// How often an open connection is checked. This plus the time in which changed files are noticed must be less than the
 /// minute that deploy/guides/security.md promises.
-pub(super) const CHECK_EVERY: Duration = Duration::from_secs(5);
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The current keys for a node's handshakes. A reload never changes whose certificate it is.
 #[derive(Debug)]
 pub struct ReloadableTlsCredentials {
     files: PemFilePaths,
-    keys: RwLock<Arc<LoadedTlsCredentials>>,
+    credentials: RwLock<Arc<LoadedTlsCredentials>>,
     /// Whether the node accepts enrolment connections. They arrive on the peer port like all others, and the caller
     /// chooses the enrolment endpoint by ALPN (`entry::PROTOCOL`).
-    pub(super) has_entry: AtomicBool,
+    pub(super) accepts_enrolment: AtomicBool,
 }
 
 /// The file system metadata of a certificate's files. It differs after each change.
@@ -54,12 +54,16 @@ impl CertFilesStamp {
 
 impl ReloadableTlsCredentials {
     pub fn open(files: PemFilePaths) -> Result<ReloadableTlsCredentials> {
-        let keys = RwLock::new(Arc::new(files.load()?));
-        Ok(ReloadableTlsCredentials { files, keys, has_entry: AtomicBool::new(false) })
+        let credentials = RwLock::new(Arc::new(files.load()?));
+        Ok(ReloadableTlsCredentials {
+            files,
+            credentials,
+            accepts_enrolment: AtomicBool::new(false),
+        })
     }
 
-    pub(crate) fn open_entry(&self) {
-        self.has_entry.store(true, Ordering::Relaxed);
+    pub(crate) fn enable_enrolment(&self) {
+        self.accepts_enrolment.store(true, Ordering::Relaxed);
     }
 
     pub fn files(&self) -> &PemFilePaths {
@@ -67,7 +71,7 @@ impl ReloadableTlsCredentials {
     }
 
     pub fn get(&self) -> Arc<LoadedTlsCredentials> {
-        self.keys.read().expect("a thread panicked while it replaced the keys").clone()
+        self.credentials.read().expect("a thread panicked while it replaced the keys").clone()
     }
 
     /// Reads the files again. After an error the present keys stay in use.
@@ -81,7 +85,8 @@ impl ReloadableTlsCredentials {
             );
             return Err(SecurityError::Invalid { path: self.files.cert.clone(), why });
         }
-        *self.keys.write().expect("a thread panicked while it replaced the keys") = new.clone();
+        *self.credentials.write().expect("a thread panicked while it replaced the keys") =
+            new.clone();
         Ok(new)
     }
 
@@ -90,23 +95,23 @@ impl ReloadableTlsCredentials {
     pub async fn until_refused(&self, chain: &[CertificateDer<'_>], is_member: bool) -> String {
         let mut checked_by = None;
         loop {
-            sleep(CHECK_EVERY).await;
+            sleep(RECHECK_INTERVAL).await;
             let keys = self.get();
             // While the files are unchanged, only expiry can end a connection, and members are exempt from that.
             if is_member && checked_by.as_ref().is_some_and(|by| Arc::ptr_eq(by, &keys)) {
                 continue;
             }
-            if let Err(error) = check(&keys, chain, is_member, UnixTime::now()) {
+            if let Err(error) = check_peer_certificate(&keys, chain, is_member, UnixTime::now()) {
                 let whose = chain.first().and_then(|certificate| Identity::of(certificate).ok());
                 let whose = whose.map(|identity| format!("{identity}: ")).unwrap_or_default();
-                return whose + &words::of_tls(&error);
+                return whose + &words::describe_tls_error(&error);
             }
             checked_by = Some(keys);
         }
     }
 }
 
-fn check(
+fn check_peer_certificate(
     keys: &LoadedTlsCredentials,
     chain: &[CertificateDer<'_>],
     is_member: bool,

@@ -11,70 +11,73 @@ use rcgen::{DnType, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 
-pub(crate) use super::authority::replace;
-use super::authority::{Authority, DAY, certificate_of, make_directory, new_key, params};
+pub(crate) use super::authority::replace_file;
+use super::authority::{
+    Authority, DAY, certificate_of, certificate_params, create_private_directory, new_key,
+};
 use super::entry::sha256;
-use super::files::{days_until, no_key, private_key};
+use super::files::{days_until, no_key, read_private_key};
 pub(crate) use super::identity::check_name;
-use super::identity::{hosts, parse};
-use super::revoke::{ISSUED, NAMES};
+use super::identity::{host_alt_names, parse};
+use super::revoke::{ISSUED_CERTS_FILE, OWNER_NAMES_FILE};
 use super::{
     Identity, LoadedTlsCredentials, PemFilePaths, Result, Role, SecurityError, pem, words,
 };
 
-const VALID_DAYS: u32 = 365;
+const VALIDITY_DAYS: u32 = 365;
 /// A certificate is renewed when fewer days than this are left, so its host may be off for this long.
-const RENEW_DAYS: i64 = 180;
+const RENEW_BEFORE_EXPIRY_DAYS: i64 = 180;
 /// Certificates are valid from this fixed time (2020, in seconds since 1970), so an issuer whose clock is ahead cannot
 /// issue one that is not valid yet.
 const VALID_FROM_S: u64 = 1_577_836_800;
 /// Marks certificates that come from invitations. A short-lived certificate issued by hand must not renew itself.
-const RENEWS_ITSELF: &str = "renews itself";
+const AUTO_RENEWAL_MARKER: &str = "renews itself";
 
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateFields {
     pub identity: Identity,
-    pub serial: String,
-    pub renews_itself: bool,
+    pub serial_hex: String,
+    pub is_auto_renewed: bool,
     pub public_key: Vec<u8>,
     hosts: Vec<String>,
-    begins: i64,
-    expires: i64,
+    not_before_unix_s: i64,
+    expires_s: i64,
     issuer: Vec<u8>,
 }
 
 impl CertificateFields {
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<CertificateFields> {
+    pub fn from_der(certificate: &CertificateDer<'_>) -> Result<CertificateFields> {
         let parsed = parse(certificate)?;
         let mut units = parsed.subject().iter_organizational_unit();
-        let renews_itself = units.any(|unit| unit.as_str() == Ok(RENEWS_ITSELF));
+        let is_auto_renewed = units.any(|unit| unit.as_str() == Ok(AUTO_RENEWAL_MARKER));
         Ok(CertificateFields {
             identity: Identity::of(certificate)?,
-            serial: HEXLOWER.encode(parsed.raw_serial()),
-            renews_itself,
+            serial_hex: HEXLOWER.encode(parsed.raw_serial()),
+            is_auto_renewed,
             public_key: parsed.public_key().raw.to_vec(),
-            hosts: hosts(&parsed),
-            begins: parsed.validity().not_before.timestamp(),
-            expires: parsed.validity().not_after.timestamp(),
+            hosts: host_alt_names(&parsed),
+            not_before_unix_s: parsed.validity().not_before.timestamp(),
+            expires_s: parsed.validity().not_after.timestamp(),
             issuer: parsed.issuer().as_raw().to_vec(),
         })
     }
 
     pub fn read(path: &Path) -> Result<CertificateFields> {
-        CertificateFields::of(&pem::chain(path)?[0])
+        CertificateFields::from_der(&pem::read_certificate_chain(path)?[0])
     }
 
     pub fn parse(text: &str) -> Result<CertificateFields> {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
-        CertificateFields::of(&der)
+        CertificateFields::from_der(&der)
     }
 
     pub fn is_valid_now(&self) -> bool {
-        (self.begins..self.expires).contains(&(crate::system::wall_us() / 1_000_000).cast_signed())
+        (self.not_before_unix_s..self.expires_s)
+            .contains(&(crate::system::wall_us() / 1_000_000).cast_signed())
     }
 
-    pub fn is_due(&self) -> bool {
-        days_until(self.expires) < RENEW_DAYS || !self.is_valid_now()
+    pub fn is_due_for_renewal(&self) -> bool {
+        days_until(self.expires_s) < RENEW_BEFORE_EXPIRY_DAYS || !self.is_valid_now()
     }
 
     /// Checks a certificate as of its last valid second. So it may have expired, but it may not be forged or revoked.
@@ -83,13 +86,15 @@ impl CertificateFields {
         keys: &LoadedTlsCredentials,
     ) -> Result<CertificateFields> {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
-        let issued = CertificateFields::of(&der)?;
-        let end = UnixTime::since_unix_epoch(Duration::from_secs(issued.expires.unsigned_abs()));
+        let issued = CertificateFields::from_der(&der)?;
+        let end = UnixTime::since_unix_epoch(Duration::from_secs(issued.expires_s.unsigned_abs()));
         let checked = keys.trust.check(&[der], end);
-        checked.map(|()| issued).map_err(|error| SecurityError::Name(words::of_own(&error)))
+        checked
+            .map(|()| issued)
+            .map_err(|error| SecurityError::Name(words::own_cert_problem(&error)))
     }
 
-    pub fn is_from(&self, root: &CaCertificate) -> bool {
+    pub fn is_issued_by(&self, root: &CaCertificate) -> bool {
         self.issuer == root.subject
     }
 }
@@ -108,7 +113,7 @@ pub(crate) struct TrustBundle {
     /// The trusted CAs, newest first. There is at least one.
     roots: Vec<CaCertificate>,
     /// One revocation list for each CA that has revoked something.
-    lists: Vec<RevocationList>,
+    revocation_lists: Vec<RevocationList>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -121,18 +126,18 @@ struct RevocationList {
 impl TrustBundle {
     pub fn read(directory: &Path) -> Result<TrustBundle> {
         let files = PemFilePaths::of_directory(directory);
-        TrustBundle::of(pem::certificates(&files.ca)?, super::lists::all(&files.lists())?)
+        TrustBundle::from_der(pem::certificates(&files.ca)?, super::lists::all(&files.lists())?)
     }
 
     pub fn parse(authorities: &str, lists: &str) -> Result<TrustBundle> {
-        TrustBundle::of(blocks(authorities)?, blocks(lists)?)
+        TrustBundle::from_der(parse_pem_blocks(authorities)?, parse_pem_blocks(lists)?)
     }
 
-    fn of(
+    fn from_der(
         authorities: Vec<CertificateDer<'_>>,
         lists: Vec<CertificateRevocationListDer<'_>>,
     ) -> Result<TrustBundle> {
-        let mut bundle = TrustBundle { roots: Vec::new(), lists: Vec::new() };
+        let mut bundle = TrustBundle { roots: Vec::new(), revocation_lists: Vec::new() };
         for der in authorities {
             let parsed = parse(&der)?;
             bundle.roots.push(CaCertificate {
@@ -147,22 +152,22 @@ impl TrustBundle {
             let revoked = list.iter_revoked_certificates();
             let serials = revoked.map(|entry| entry.raw_serial().to_vec()).collect();
             let issuer = list.issuer().as_raw().to_vec();
-            bundle.lists.push(RevocationList { issuer, serials, der: der.to_vec() });
+            bundle.revocation_lists.push(RevocationList { issuer, serials, der: der.to_vec() });
         }
-        if bundle.roots.is_empty() { Err(not_pem()) } else { Ok(bundle.tidied()) }
+        if bundle.roots.is_empty() { Err(not_pem()) } else { Ok(bundle.sorted_and_deduplicated()) }
     }
 
     /// Sorts the CAs, and keeps only the newest list of each. Lists only grow, so the newest list is the longest.
-    fn tidied(mut self) -> TrustBundle {
+    fn sorted_and_deduplicated(mut self) -> TrustBundle {
         self.roots.sort_by(|one, other| {
             (other.since, &other.fingerprint).cmp(&(one.since, &one.fingerprint))
         });
         self.roots.dedup();
         let longest = |root: &CaCertificate| {
-            let own = self.lists.iter().filter(|list| list.issuer == root.subject);
+            let own = self.revocation_lists.iter().filter(|list| list.issuer == root.subject);
             own.max_by_key(|list| (list.serials.len(), &list.der)).cloned()
         };
-        self.lists = self.roots.iter().filter_map(longest).collect();
+        self.revocation_lists = self.roots.iter().filter_map(longest).collect();
         self
     }
 
@@ -178,60 +183,63 @@ impl TrustBundle {
         self.roots.iter().any(|root| other.roots.contains(root))
     }
 
-    pub fn has_older(&self) -> bool {
+    pub fn has_older_roots(&self) -> bool {
         self.roots.len() > 1
     }
 
-    pub fn without_older(mut self) -> TrustBundle {
+    pub fn without_older_roots(mut self) -> TrustBundle {
         self.roots.truncate(1);
-        self.tidied()
+        self.sorted_and_deduplicated()
     }
 
-    pub fn joined(mut self, other: TrustBundle) -> TrustBundle {
+    pub fn merged_with(mut self, other: TrustBundle) -> TrustBundle {
         self.roots.extend(other.roots);
-        self.lists.extend(other.lists);
-        self.tidied()
+        self.revocation_lists.extend(other.revocation_lists);
+        self.sorted_and_deduplicated()
     }
 
     /// This bundle, updated with `received` from a holder of the CA key, which may itself be out of date: a newer
     /// CA is adopted, but a dropped CA never returns, and no revocation is forgotten.
-    pub fn updated(mut self, received: TrustBundle) -> TrustBundle {
+    pub fn updated_from_issuer(mut self, received: TrustBundle) -> TrustBundle {
         if received.newest().since > self.newest().since {
             self.roots = received.roots;
         } else if received.newest() == self.newest() {
             self.roots.retain(|root| received.roots.contains(root));
         }
-        self.lists.extend(received.lists);
-        self.tidied()
+        self.revocation_lists.extend(received.revocation_lists);
+        self.sorted_and_deduplicated()
     }
 
     pub fn has_revoked(&self, issued: &CertificateFields) -> bool {
         let has = |list: &RevocationList| {
-            list.serials.iter().any(|serial| HEXLOWER.encode(serial) == issued.serial)
+            list.serials.iter().any(|serial| HEXLOWER.encode(serial) == issued.serial_hex)
         };
-        self.lists.iter().any(|list| list.issuer == issued.issuer && has(list))
+        self.revocation_lists.iter().any(|list| list.issuer == issued.issuer && has(list))
     }
 
     /// The serial numbers, in hexadecimal, that the newest CA has revoked according to these lists.
-    pub fn revoked_in(&self, lists: &str) -> Result<Vec<String>> {
-        let theirs = TrustBundle::of(vec![self.newest().der.clone().into()], blocks(lists)?)?;
-        let serials = theirs.lists.iter().flat_map(|list| &list.serials);
+    pub fn revoked_serials_in(&self, lists: &str) -> Result<Vec<String>> {
+        let theirs = TrustBundle::from_der(
+            vec![self.newest().der.clone().into()],
+            parse_pem_blocks(lists)?,
+        )?;
+        let serials = theirs.revocation_lists.iter().flat_map(|list| &list.serials);
         Ok(serials.map(|serial| HEXLOWER.encode(serial)).collect())
     }
 
-    pub fn authorities(&self) -> String {
+    pub fn roots_pem(&self) -> String {
         self.roots.iter().map(|root| to_pem("CERTIFICATE", &root.der)).collect()
     }
 
     pub fn lists(&self) -> String {
-        self.lists.iter().map(|list| to_pem("X509 CRL", &list.der)).collect()
+        self.revocation_lists.iter().map(|list| to_pem("X509 CRL", &list.der)).collect()
     }
 
     pub fn write(&self, directory: &Path) -> Result<()> {
         let files = PemFilePaths::of_directory(directory);
-        replace(&files.ca, &self.authorities(), 0o644)?;
-        if !self.lists.is_empty() {
-            return replace(&files.lists(), &self.lists(), 0o644);
+        replace_file(&files.ca, &self.roots_pem(), 0o644)?;
+        if !self.revocation_lists.is_empty() {
+            return replace_file(&files.lists(), &self.lists(), 0o644);
         }
         match std::fs::remove_file(files.lists()) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
@@ -265,72 +273,72 @@ impl Authority {
     ) -> Result<String> {
         let key = SubjectPublicKeyInfo::from_der(public_key)?;
         let identity = Identity { cluster: self.cluster().to_owned(), role, name: name.to_owned() };
-        let mut params = params(name, DAY * VALID_DAYS);
+        let mut params = certificate_params(name, DAY * VALIDITY_DAYS);
         let time = |seconds| (UNIX_EPOCH + Duration::from_secs(seconds)).into();
         params.not_before = params.not_before.min(time(VALID_FROM_S));
         params.not_after = params.not_after.max(time(expires_s));
-        params.distinguished_name.push(DnType::OrganizationalUnitName, RENEWS_ITSELF);
+        params.distinguished_name.push(DnType::OrganizationalUnitName, AUTO_RENEWAL_MARKER);
         let certificate = self.sign(&identity, &key, hosts, params)?;
         // `packmaster cert revoke` finds names by this file.
-        replace(&certificate_of(&self.directory, role, name).cert, &certificate, 0o644)?;
+        replace_file(&certificate_of(&self.directory, role, name).cert, &certificate, 0o644)?;
         Ok(certificate)
     }
 
     /// Renews a certificate. The new one never expires before the old one, even if this host's clock is behind.
     pub(crate) fn renew(&self, old: &CertificateFields) -> Result<String> {
         let Identity { role, name, .. } = &old.identity;
-        self.issue_until(*role, name, &old.public_key, &old.hosts, old.expires.unsigned_abs())
+        self.issue_until(*role, name, &old.public_key, &old.hosts, old.expires_s.unsigned_abs())
     }
 
     /// Like `renew`, but reuses an earlier renewal until that one is due for renewal too. So callers cannot make
     /// `issued.pem` grow.
-    pub(crate) fn renew_once(&self, old: &CertificateFields) -> Result<String> {
+    pub(crate) fn renew_or_reuse(&self, old: &CertificateFields) -> Result<String> {
         let file = certificate_of(&self.directory, old.identity.role, &old.identity.name).cert;
         let is_good = |text: &String| {
             CertificateFields::parse(text)
-                .is_ok_and(|last| last.serial == old.serial && !last.is_due())
+                .is_ok_and(|last| last.serial_hex == old.serial_hex && !last.is_due_for_renewal())
         };
         std::fs::read_to_string(file).ok().filter(is_good).map_or_else(|| self.renew(old), Ok)
     }
 
     /// All certificates that were issued with this copy of the key.
     pub(crate) fn issued(&self) -> Result<Vec<CertificateFields>> {
-        let file = self.directory.join(ISSUED);
+        let file = self.directory.join(ISSUED_CERTS_FILE);
         let all = if file.exists() { pem::certificates(&file)? } else { Vec::new() };
-        all.iter().map(CertificateFields::of).collect()
+        all.iter().map(CertificateFields::from_der).collect()
     }
 
     /// Stores the owners of all certificates of the cluster by serial number, for `packmaster cert revoke`.
-    pub(crate) fn store_names(&self, names: &BTreeMap<String, String>) -> Result<()> {
+    pub(crate) fn store_owner_names(&self, names: &BTreeMap<String, String>) -> Result<()> {
         let text =
             String::from_iter(names.iter().map(|(serial, name)| format!("{serial} {name}\n")));
-        let file = self.directory.join(NAMES);
+        let file = self.directory.join(OWNER_NAMES_FILE);
         if std::fs::read_to_string(&file).is_ok_and(|stored| stored == text) {
             return Ok(());
         }
-        replace(&file, &text, 0o644)
+        replace_file(&file, &text, 0o644)
     }
 
-    pub(crate) fn key(&self) -> String {
+    pub(crate) fn private_key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
     /// Fills a new directory with the newest CA of `trusted` and its key.
-    pub(crate) fn restore(directory: &Path, trusted: TrustBundle, key: &str) -> Result<()> {
-        let trusted = trusted.without_older();
+    pub(crate) fn create_from_key(directory: &Path, trusted: TrustBundle, key: &str) -> Result<()> {
+        let trusted = trusted.without_older_roots();
         let certificate = CertificateDer::from(trusted.newest().der.clone());
         let public_key = KeyPair::from_pem(key).map(|key| key.subject_public_key_info());
         if public_key.ok().as_deref() != Some(parse(&certificate)?.public_key().raw) {
             return Err(SecurityError::Name("this is not the key of the present CA".to_owned()));
         }
-        make_directory(directory)?;
-        replace(&directory.join("ca.key"), key, 0o600)?;
+        create_private_directory(directory)?;
+        replace_file(&directory.join("ca.key"), key, 0o600)?;
         trusted.write(directory)
     }
 
     /// Revokes certificates by their serial numbers in hexadecimal. Writes nothing if all are revoked already.
-    pub(crate) fn revoke_all(&self, serials: &[String]) -> Result<()> {
-        let list = TrustBundle::read(&self.directory)?.lists.pop();
+    pub(crate) fn revoke_hex_serials(&self, serials: &[String]) -> Result<()> {
+        let list = TrustBundle::read(&self.directory)?.revocation_lists.pop();
         let known = list.map(|list| list.serials).unwrap_or_default();
         let serials = BTreeSet::from_iter(
             serials.iter().filter_map(|serial| HEXLOWER.decode(serial.as_bytes()).ok()),
@@ -343,14 +351,14 @@ impl Authority {
 pub(crate) fn own_key(directory: &Path) -> Result<Vec<u8>> {
     let path = PemFilePaths::of_directory(directory).key;
     if !path.exists() {
-        make_directory(directory)?;
-        replace(&path, &new_key()?.serialize_pem(), 0o600)?;
+        create_private_directory(directory)?;
+        replace_file(&path, &new_key()?.serialize_pem(), 0o600)?;
     }
-    let key = KeyPair::try_from(&private_key(&path)?).map_err(|_| no_key(&path))?;
+    let key = KeyPair::try_from(&read_private_key(&path)?).map_err(|_| no_key(&path))?;
     Ok(key.subject_public_key_info())
 }
 
-fn blocks<T: PemObject>(text: &str) -> Result<Vec<T>> {
+fn parse_pem_blocks<T: PemObject>(text: &str) -> Result<Vec<T>> {
     T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|_| not_pem())
 }
 

@@ -12,14 +12,14 @@ use super::{PemFilePaths, Result, SecurityError, pem};
 use crate::disk::private::parent;
 
 /// The name of the file with revocation lists, in the directory of the CA certificates.
-pub const LISTS: &str = "crl.pem";
+pub const CRL_FILE_NAME: &str = "crl.pem";
 
 type List = CertificateRevocationListDer<'static>;
 
 pub struct SelectedRevocationLists {
-    pub used: Vec<List>,
+    pub lists_in_use: Vec<List>,
     /// A sentence for each list that has no effect, or may have none.
-    pub unused: Vec<String>,
+    pub unused_list_warnings: Vec<String>,
 }
 
 /// All revocation lists in the file. Empty if the file does not exist.
@@ -27,7 +27,7 @@ pub fn all(path: &Path) -> Result<Vec<List>> {
     if path.try_exists().is_ok_and(|exists| !exists) {
         return Ok(Vec::new());
     }
-    let all = Some(pem::blocks(path)?).filter(|all| !all.is_empty());
+    let all = Some(pem::read_pem_blocks(path)?).filter(|all| !all.is_empty());
     all.ok_or_else(|| {
         SecurityError::invalid(path, "there is no revocation list in PEM format in it")
     })
@@ -62,19 +62,19 @@ pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Selecte
         );
         by_scope.entry(scope).or_default().push((age, name, list.clone()));
     }
-    let mut used = Vec::new();
+    let mut lists_in_use = Vec::new();
     for mut lists in by_scope.into_values() {
         lists.sort_by(|(one, ..), (other, ..)| one.cmp(other));
-        used.extend(lists.pop().map(|(.., list)| list));
+        lists_in_use.extend(lists.pop().map(|(.., list)| list));
         for (_, name, _) in lists {
             unused.push(format!("{name} is not used, since there is a newer one"));
         }
     }
-    Ok(SelectedRevocationLists { used, unused })
+    Ok(SelectedRevocationLists { lists_in_use, unused_list_warnings: unused })
 }
 
 /// A sentence for each file that looks like a revocation list, and is in a place or has a name that is not read.
-pub fn misplaced(files: &PemFilePaths) -> Vec<String> {
+pub fn misplaced_list_warnings(files: &PemFilePaths) -> Vec<String> {
     let used = files.lists();
     let beside = |file: &PathBuf| fs::read_dir(parent(file)).into_iter().flatten().flatten();
     let is_list = |path: &PathBuf| {

@@ -39,13 +39,13 @@ pub use guard::{HandshakeError, MaybeTlsStream, PeerCertificate, TransportSecuri
 pub use identity::{Identity, Role};
 pub use in_use::{CertFilesStamp, ReloadableTlsCredentials};
 pub use permissions::Principal;
-pub use playground::{AdminCertSymlinks, published};
+pub use playground::{AdminCertSymlinks, playground_cert_directory};
 pub use port::{AcceptedCallerKind, PortFiles, PortTls};
 pub use records::TlsRecordCodec;
-pub use revoke::{revoke_removed, revoke_replaced};
+pub use revoke::{revoke_removed, revoke_replaced_disk_cert};
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
-pub(crate) use words::is_of_other_authority;
+pub(crate) use words::is_ca_mismatch;
 pub(crate) use words::turn_away_cause;
 
 /// What is wrong with a certificate, a key or their files. The text says what to do.

@@ -11,13 +11,13 @@ use super::identity::parse;
 use super::{Result, SecurityError};
 
 /// Enough for long revocation lists.
-const BYTES_MAX: u64 = 64 << 20;
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
-pub fn blocks<T: PemObject>(path: &Path) -> Result<Vec<T>> {
+pub fn read_pem_blocks<T: PemObject>(path: &Path) -> Result<Vec<T>> {
     let unread = |why: String| SecurityError::Read { path: path.to_owned(), why };
-    let bytes = read(path).map_err(|error| unread(error.to_string()))?;
+    let bytes = read_limited(path).map_err(|error| unread(error.to_string()))?;
     let why = match bytes[..] {
-        _ if bytes.len() as u64 > BYTES_MAX => "it is larger than 64 MiB",
+        _ if bytes.len() as u64 > FILE_BYTES_MAX => "it is larger than 64 MiB",
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "it is in UTF-16: save it as UTF-8",
         [0x30, 0x81..=0x84, ..] => {
             "it is in a binary format (DER or PKCS #12): convert it to PEM with openssl"
@@ -36,20 +36,20 @@ pub fn blocks<T: PemObject>(path: &Path) -> Result<Vec<T>> {
     Err(unread(why.to_owned()))
 }
 
-fn read(path: &Path) -> io::Result<Vec<u8>> {
+fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
 /// All certificates in the file. Fails if there is none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let all = Some(blocks(path)?).filter(|all| !all.is_empty());
+    let all = Some(read_pem_blocks(path)?).filter(|all| !all.is_empty());
     all.ok_or_else(|| SecurityError::invalid(path, "there is no certificate in it"))
 }
 
 /// The owner's certificate, followed by those of its CAs.
-pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+pub fn read_certificate_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let mut all = certificates(path)?;
     let is_owners = |certificate| parse(certificate).is_ok_and(|parsed| !parsed.is_ca());
     let own = all.iter().position(is_owners).unwrap_or(0);
@@ -60,16 +60,17 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
 /// The time at which a certificate chain expires, and the certificate that expires first.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Expiry {
-    pub at: i64,
+    pub unix_s: i64,
     /// The CA that expires at that time; None if it is the owner's certificate.
-    pub authority: Option<String>,
+    pub expiring_ca_name: Option<String>,
 }
 
 /// The earliest expiry on the path from the first certificate of `chain` to its root. For a CA with several
 /// certificates, the one that expires last is used.
 pub fn expiry(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Result<Expiry> {
     let mut link = parse(&chain[0])?;
-    let mut earliest = Expiry { at: link.validity().not_after.timestamp(), authority: None };
+    let mut earliest =
+        Expiry { unix_s: link.validity().not_after.timestamp(), expiring_ca_name: None };
     let others = chain[1..].iter().chain(roots);
     let mut others: Vec<_> =
         others.filter_map(|der| Some((roots.contains(der), parse(der).ok()?))).collect();
@@ -79,9 +80,9 @@ pub fn expiry(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Res
     {
         let is_root;
         (is_root, link) = others.remove(nth);
-        let at = link.validity().not_after.timestamp();
-        if at < earliest.at {
-            earliest = Expiry { at, authority: Some(link.subject().to_string()) };
+        let unix_s = link.validity().not_after.timestamp();
+        if unix_s < earliest.unix_s {
+            earliest = Expiry { unix_s, expiring_ca_name: Some(link.subject().to_string()) };
         }
         if is_root {
             break;

@@ -10,9 +10,9 @@ use packmaster_proto::admin::{AdminRequest, PlanRestore};
 
 use super::{Identity, Role};
 
-const CLAIM_MAX: usize = 64;
+const CLAIMED_NAME_CHARS_MAX: usize = 64;
 
-fn needed(verb: &Verb) -> (Role, &'static str) {
+fn required_role(verb: &Verb) -> (Role, &'static str) {
     match verb {
         Verb::Status(_) => (Role::Viewer, "status"),
         Verb::Top(_) => (Role::Viewer, "top"),
@@ -71,21 +71,26 @@ impl Principal {
             Principal::Certificate(identity, from) => format!("{} from {from}", identity.name),
             Principal::User(identity, uid) => format!("{} (uid {uid})", identity.name),
             Principal::Address(from) => {
-                let claimed: String = claimed.chars().take(CLAIM_MAX).collect();
+                let claimed: String = claimed.chars().take(CLAIMED_NAME_CHARS_MAX).collect();
                 format!("{from} (claims {})", printable(&claimed))
             }
         }
     }
 
     /// Why this administrator may not send this request; None if it is allowed.
-    pub fn refuse(&self, request: &AdminRequest) -> Option<String> {
+    pub fn why_forbidden(&self, request: &AdminRequest) -> Option<String> {
         self.refuse_in(request, false)
+    }
+
+    #[doc(hidden)]
+    pub fn refuse(&self, request: &AdminRequest) -> Option<String> {
+        self.why_forbidden(request)
     }
 
     /// Like `why_forbidden`. `invites` says whether the cluster issues certificates by invitation, which changes the
     /// advice.
     pub(crate) fn refuse_in(&self, request: &AdminRequest, invites: bool) -> Option<String> {
-        let (role, what) = needed(request.verb.as_ref()?);
+        let (role, what) = required_role(request.verb.as_ref()?);
         let (Principal::Certificate(identity, _) | Principal::User(identity, _)) = self else {
             return None;
         };
@@ -131,7 +136,7 @@ mod tests {
             let ann = Identity { cluster: "shop".into(), role, name: "ann".into() };
             let ann = Principal::Certificate(ann, [10, 0, 0, 7].into());
             let refused = verbs.clone().map(|verb| {
-                ann.refuse(&AdminRequest { verb: Some(verb), ..AdminRequest::default() })
+                ann.why_forbidden(&AdminRequest { verb: Some(verb), ..AdminRequest::default() })
             });
             assert_eq!(refused.iter().filter(|it| it.is_none()).count(), allowed, "{refused:?}");
         }

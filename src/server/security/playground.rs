@@ -9,22 +9,22 @@ use std::path::{Path, PathBuf};
 use rustix::process::getuid;
 
 /// The directory of the links. Another user can create a directory of this name first, so its owner is checked.
-fn place() -> PathBuf {
+fn links_directory() -> PathBuf {
     std::env::temp_dir().join(format!("packmaster-{}", getuid().as_raw()))
 }
 
-fn is_ours(place: &Path) -> bool {
+fn is_private_to_user(place: &Path) -> bool {
     fs::symlink_metadata(place).is_ok_and(|metadata| {
         metadata.is_dir() && metadata.uid() == getuid().as_raw() && metadata.mode() & 0o022 == 0
     })
 }
 
 /// The directory with the certificate for the node at this address, if a playground with TLS runs there.
-pub fn published(address: &str) -> Option<PathBuf> {
-    let place = place();
+pub fn playground_cert_directory(address: &str) -> Option<PathBuf> {
+    let place = links_directory();
     let link = place.join(address);
     // An address with a slash would leave the directory.
-    (!address.contains('/') && is_ours(&place) && link.exists()).then_some(link)
+    (!address.contains('/') && is_private_to_user(&place) && link.exists()).then_some(link)
 }
 
 /// Links that are removed when this is dropped.
@@ -33,9 +33,9 @@ pub struct AdminCertSymlinks(Vec<PathBuf>);
 impl AdminCertSymlinks {
     /// Replaces what earlier playgrounds have left for these addresses. Without a `directory`, there is no TLS.
     pub fn new(addresses: &[&str], directory: Option<&Path>) -> io::Result<AdminCertSymlinks> {
-        let place = place();
+        let place = links_directory();
         let links: Vec<PathBuf> = addresses.iter().map(|address| place.join(address)).collect();
-        if place.exists() && !is_ours(&place) {
+        if place.exists() && !is_private_to_user(&place) {
             return match directory {
                 Some(_) => Err(io::Error::other(format!(
                     "{} belongs to another user, or others may write into it: remove it",
@@ -59,6 +59,6 @@ impl Drop for AdminCertSymlinks {
     fn drop(&mut self) {
         self.0.iter().for_each(|link| _ = fs::remove_file(link));
         // Fails while another playground uses the directory.
-        let _ = fs::remove_dir(place());
+        let _ = fs::remove_dir(links_directory());
     }
 }

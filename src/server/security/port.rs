@@ -14,10 +14,10 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
-use super::files::{days_until, private_key, trust};
+use super::files::{days_until, load_trust_store, read_private_key};
 use super::identity::earliest_expiry_s;
-use super::in_use::CHECK_EVERY;
-use super::lists::LISTS;
+use super::in_use::RECHECK_INTERVAL;
+use super::lists::CRL_FILE_NAME;
 use super::pem;
 use super::verify::{self, TrustStore};
 use super::{
@@ -48,10 +48,10 @@ pub enum AcceptedCallerKind {
 /// The TLS settings of a Durus listener or the HTTP port, whose files can be reloaded.
 pub struct PortTls {
     files: PortFiles,
-    callers: AcceptedCallerKind,
+    accepted_callers: AcceptedCallerKind,
     cluster: String,
     /// The current configuration. A reload replaces it while connections are open.
-    loaded: RwLock<Arc<LoadedConfig>>,
+    current_config: RwLock<Arc<LoadedConfig>>,
 }
 
 /// The TLS configuration from one reading of a port's files.
@@ -59,41 +59,58 @@ struct LoadedConfig {
     server: Arc<ServerConfig>,
     trust: Option<TrustStore>,
     /// When the port's certificate chain expires, in seconds since 1970.
-    expires: i64,
-    unused_lists: Vec<String>,
-    stamp: CertFilesStamp,
+    expiry_unix_s: i64,
+    unused_crl_warnings: Vec<String>,
+    files_stamp: CertFilesStamp,
 }
 
 impl PortFiles {
     pub fn stamp(&self) -> CertFilesStamp {
-        let lists = self.ca.as_ref().map(|ca| ca.with_file_name(LISTS));
+        let lists = self.ca.as_ref().map(|ca| ca.with_file_name(CRL_FILE_NAME));
         CertFilesStamp::of_paths([&self.cert, &self.key].into_iter().chain(&self.ca).chain(&lists))
     }
 
     fn load(&self, callers: AcceptedCallerKind) -> Result<Arc<LoadedConfig>> {
         // The stamp is taken first, so that a change while the files are read is noticed later.
-        let stamp = self.stamp();
-        let chain = pem::chain(&self.cert)?;
+        let files_stamp = self.stamp();
+        let chain = pem::read_certificate_chain(&self.cert)?;
         let roots = self.ca.as_deref().map(pem::certificates).transpose()?;
-        let expires = pem::expiry(&chain, &roots.unwrap_or_default())?.at;
+        let expiry_unix_s = pem::expiry(&chain, &roots.unwrap_or_default())?.unix_s;
         let (trust, unused_lists) =
-            self.ca.as_deref().map(|ca| trust(ca, &chain)).transpose()?.unzip();
+            self.ca.as_deref().map(|ca| load_trust_store(ca, &chain)).transpose()?.unzip();
         let verifier = match (&trust, callers) {
             (None, _) => WebPkiClientVerifier::no_client_auth(),
             (Some(trust), AcceptedCallerKind::Clients) => trust.clients.clone(),
-            (Some(trust), AcceptedCallerKind::Administrators) => trust.clients_or_anonymous.clone(),
+            (Some(trust), AcceptedCallerKind::Administrators) => {
+                trust.optional_client_verifier.clone()
+            }
         };
-        let server = verify::server(verifier, chain, private_key(&self.key)?)
-            .map_err(|error| SecurityError::invalid(&self.key, words::of_own(&error)))?;
+        let server = verify::server(verifier, chain, read_private_key(&self.key)?)
+            .map_err(|error| SecurityError::invalid(&self.key, words::own_cert_problem(&error)))?;
         let unused_lists = unused_lists.unwrap_or_default();
-        Ok(Arc::new(LoadedConfig { server, trust, expires, unused_lists, stamp }))
+        Ok(Arc::new(LoadedConfig {
+            server,
+            trust,
+            expiry_unix_s,
+            unused_crl_warnings: unused_lists,
+            files_stamp,
+        }))
     }
 }
 
 impl PortTls {
-    pub fn open(files: &PortFiles, callers: AcceptedCallerKind, cluster: &str) -> Result<PortTls> {
-        let loaded = RwLock::new(files.load(callers)?);
-        Ok(PortTls { files: files.clone(), callers, cluster: cluster.to_owned(), loaded })
+    pub fn open(
+        files: &PortFiles,
+        accepted_callers: AcceptedCallerKind,
+        cluster: &str,
+    ) -> Result<PortTls> {
+        let current_config = RwLock::new(files.load(accepted_callers)?);
+        Ok(PortTls {
+            files: files.clone(),
+            accepted_callers,
+            cluster: cluster.to_owned(),
+            current_config,
+        })
     }
 
     pub fn files(&self) -> &PortFiles {
@@ -102,23 +119,23 @@ impl PortTls {
 
     /// The file system metadata that the files had when they were last loaded.
     pub fn stamp(&self) -> CertFilesStamp {
-        self.loaded().stamp.clone()
+        self.current_config().files_stamp.clone()
     }
 
     /// A sentence for each revocation list that has no effect.
     pub fn unused_lists(&self) -> Vec<String> {
-        self.loaded().unused_lists.clone()
+        self.current_config().unused_crl_warnings.clone()
     }
 
     /// Full days until the port's certificate expires; negative afterwards.
     pub fn days_left(&self) -> i64 {
-        days_until(self.loaded().expires)
+        days_until(self.current_config().expiry_unix_s)
     }
 
     /// Reads the files again. After an error the present ones stay in use.
     pub fn reload(&self) -> Result<()> {
-        let new = self.files.load(self.callers)?;
-        *self.loaded.write().expect("a thread panicked while it replaced the keys") = new;
+        let new = self.files.load(self.accepted_callers)?;
+        *self.current_config.write().expect("a thread panicked while it replaced the keys") = new;
         Ok(())
     }
 
@@ -127,12 +144,13 @@ impl PortTls {
         &self,
         stream: TcpStream,
     ) -> Result<(MaybeTlsStream, Option<Identity>), HandshakeError> {
-        let accepted = TlsAcceptor::from(self.loaded().server.clone()).accept(stream).await;
-        let socket = MaybeTlsStream::Tls(Box::new(accepted.map_err(HandshakeError::of)?.into()));
+        let accepted = TlsAcceptor::from(self.current_config().server.clone()).accept(stream).await;
+        let socket =
+            MaybeTlsStream::Tls(Box::new(accepted.map_err(HandshakeError::from_io_error)?.into()));
         let peer = socket.peer_certificate().0.first().map(Identity::of).transpose();
         let peer = peer.map_err(|why| HandshakeError::Refused(why.to_string()))?;
         let Some(identity) = peer else { return Ok((socket, None)) };
-        let (fits, wanted, verb) = match self.callers {
+        let (fits, wanted, verb) = match self.accepted_callers {
             AcceptedCallerKind::Clients => {
                 (identity.role == Role::Client, "a client", "client NAME")
             }
@@ -155,8 +173,8 @@ impl PortTls {
         let Some(ends) = earliest_expiry_s(&peer.0) else { return std::future::pending().await };
         let mut checked_by = None;
         loop {
-            sleep(CHECK_EVERY).await;
-            let loaded = self.loaded();
+            sleep(RECHECK_INTERVAL).await;
+            let loaded = self.current_config();
             let now = UnixTime::now();
             // There may be thousands of connections, so signatures are verified only if the result may have changed.
             let is_same = checked_by.is_some_and(|by| Arc::ptr_eq(&by, &loaded));
@@ -164,13 +182,13 @@ impl PortTls {
                 && let Some(trust) = &loaded.trust
                 && let Err(error) = trust.check(&peer.0, now)
             {
-                return words::of_tls(&error);
+                return words::describe_tls_error(&error);
             }
             checked_by = Some(loaded);
         }
     }
 
-    fn loaded(&self) -> Arc<LoadedConfig> {
-        self.loaded.read().expect("a thread panicked while it replaced the keys").clone()
+    fn current_config(&self) -> Arc<LoadedConfig> {
+        self.current_config.read().expect("a thread panicked while it replaced the keys").clone()
     }
 }

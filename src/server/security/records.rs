@@ -37,13 +37,13 @@ impl TlsRecordCodec {
                 // The other side has closed the TLS stream.
                 return Ok(());
             }
-            self.take(plain)?;
+            self.drain_plaintext(plain)?;
         }
         Ok(())
     }
 
     /// Appends the plaintext that has already arrived, for example together with the end of the handshake.
-    pub(super) fn take(&mut self, plain: &mut BytesMut) -> io::Result<()> {
+    pub(super) fn drain_plaintext(&mut self, plain: &mut BytesMut) -> io::Result<()> {
         let state = self.0.process_new_packets().map_err(io::Error::other)?;
         let mut left = state.plaintext_bytes_to_read();
         let mut reader = self.0.reader();

@@ -13,26 +13,26 @@ use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, Ser
 use rustls::pki_types::CertificateDer;
 use time::OffsetDateTime;
 
-use super::authority::{AUTHORITY_DAYS, Authority, DAY, replace};
-use super::identity::{Identity, hosts, parse};
-use super::lists::{self, LISTS};
+use super::authority::{Authority, CA_VALIDITY_DAYS, DAY, replace_file};
+use super::identity::{Identity, host_alt_names, parse};
+use super::lists::{self, CRL_FILE_NAME};
 use super::pem::{self, certificates};
 use super::{Result, SecurityError};
 
 /// The file in the CA's directory with all certificates that the CA has issued.
-pub const ISSUED: &str = "issued.pem";
+pub const ISSUED_CERTS_FILE: &str = "issued.pem";
 /// A file in the CA directory of a node created by `serve` or `join`. It has a line with the serial number and the
 /// owner's name for each certificate of the cluster, including those that other nodes have issued.
-pub(super) const NAMES: &str = "names.txt";
+pub(super) const OWNER_NAMES_FILE: &str = "names.txt";
 
 /// Whether a node manages this CA directory, and distributes its revocation list to the others.
-pub(super) fn is_kept_by_node(authority: &Path) -> bool {
-    authority.join(NAMES).exists()
+pub(super) fn is_managed_by_node(authority: &Path) -> bool {
+    authority.join(OWNER_NAMES_FILE).exists()
 }
 
 /// The serial numbers that `OWNER_NAMES_FILE` lists for this name.
-pub(super) fn serials_of(authority: &Path, name: &str) -> BTreeSet<Vec<u8>> {
-    let text = fs::read_to_string(authority.join(NAMES)).unwrap_or_default();
+pub(super) fn serials_of_owner(authority: &Path, name: &str) -> BTreeSet<Vec<u8>> {
+    let text = fs::read_to_string(authority.join(OWNER_NAMES_FILE)).unwrap_or_default();
     let rows = text.lines().filter_map(|line| line.split_once(' '));
     let own = rows.filter(|(_, owner)| *owner == name);
     own.filter_map(|(serial, _)| data_encoding::HEXLOWER.decode(serial.as_bytes()).ok()).collect()
@@ -44,7 +44,7 @@ pub struct CertificateSubject {
     /// The certificate, if a file was given. None if a name was given, which means all certificates of this owner.
     certificate: Option<CertificateDer<'static>>,
     /// The total length of the certificate's validity, in seconds.
-    pub valid_s: i64,
+    pub validity_s: i64,
     pub hosts: Vec<String>,
 }
 
@@ -66,8 +66,8 @@ impl CertificateSubject {
             [one] => (one.clone(), false),
             [] if Path::new(text).is_dir() => (Path::new(text).join("cert.pem"), true),
             [] if Path::new(text).exists() => (PathBuf::from(text), true),
-            [] if let Some(certificate) = issued_with_serial(authority, text) => {
-                return CertificateSubject::of(certificate, true);
+            [] if let Some(certificate) = find_issued_by_serial(authority, text) => {
+                return CertificateSubject::from_certificate(certificate, true);
             }
             [] => {
                 return Err(SecurityError::Name(format!(
@@ -77,17 +77,23 @@ impl CertificateSubject {
                 )));
             }
         };
-        CertificateSubject::of(pem::chain(&path)?.swap_remove(0), is_file)
+        CertificateSubject::from_certificate(
+            pem::read_certificate_chain(&path)?.swap_remove(0),
+            is_file,
+        )
     }
 
     /// The owner of `certificate`; with `is_single`, only this certificate of that owner.
-    fn of(certificate: CertificateDer<'static>, is_single: bool) -> Result<CertificateSubject> {
+    fn from_certificate(
+        certificate: CertificateDer<'static>,
+        is_single: bool,
+    ) -> Result<CertificateSubject> {
         let validity = parse(&certificate)?.validity().clone();
-        let valid_s = validity.not_after.timestamp() - validity.not_before.timestamp();
+        let validity_s = validity.not_after.timestamp() - validity.not_before.timestamp();
         let identity = Identity::of(&certificate)?;
-        let hosts = hosts(&parse(&certificate)?);
+        let hosts = host_alt_names(&parse(&certificate)?);
         let certificate = is_single.then_some(certificate);
-        Ok(CertificateSubject { identity, certificate, valid_s, hosts })
+        Ok(CertificateSubject { identity, certificate, validity_s, hosts })
     }
 }
 
@@ -95,14 +101,14 @@ impl Authority {
     /// Adds the owner's certificates to the revocation list, and writes the list to the CA's directory and to the
     /// directories of all certificates. Returns how many certificates were added.
     pub fn revoke(&self, owner: &CertificateSubject) -> Result<usize> {
-        self.revoke_serials(&self.serials(owner)?)
+        self.revoke_serials(&self.serials_to_revoke(owner)?)
     }
 
     /// Like `revoke`, for the certificates with these serial numbers.
     pub(super) fn revoke_serials(&self, serials: &BTreeSet<Vec<u8>>) -> Result<usize> {
-        let path = self.directory.join(LISTS);
+        let path = self.directory.join(CRL_FILE_NAME);
         let now = OffsetDateTime::from(SystemTime::now());
-        let mut revoked = self.revoked()?;
+        let mut revoked = self.read_revoked_entries()?;
         let known: BTreeSet<Vec<u8>> =
             revoked.iter().map(|entry| entry.serial_number.to_bytes()).collect();
         let new: BTreeSet<Vec<u8>> = serials.difference(&known).cloned().collect();
@@ -114,7 +120,7 @@ impl Authority {
         }));
         let params = CertificateRevocationListParams {
             this_update: now,
-            next_update: now + DAY * AUTHORITY_DAYS,
+            next_update: now + DAY * CA_VALIDITY_DAYS,
             // Must grow with each list.
             crl_number: SerialNumber::from(u64::try_from(now.unix_timestamp()).unwrap_or(0)),
             issuing_distribution_point: None,
@@ -122,15 +128,15 @@ impl Authority {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let list = params.signed_by(&self.issuer)?.pem()?;
-        replace(&path, &list, 0o644)?;
-        for directory in made(&self.directory)? {
-            replace(&directory.join(LISTS), &list, 0o644)?;
+        replace_file(&path, &list, 0o644)?;
+        for directory in certificate_directories(&self.directory)? {
+            replace_file(&directory.join(CRL_FILE_NAME), &list, 0o644)?;
         }
         Ok(new.len())
     }
 
-    fn revoked(&self) -> Result<Vec<RevokedCertParams>> {
-        let path = self.directory.join(LISTS);
+    fn read_revoked_entries(&self) -> Result<Vec<RevokedCertParams>> {
+        let path = self.directory.join(CRL_FILE_NAME);
         let mut revoked = Vec::new();
         for list in lists::all(&path)? {
             let (_, list) = x509_parser::parse_x509_crl(&list)
@@ -145,11 +151,11 @@ impl Authority {
         Ok(revoked)
     }
 
-    fn serials(&self, owner: &CertificateSubject) -> Result<BTreeSet<Vec<u8>>> {
+    fn serials_to_revoke(&self, owner: &CertificateSubject) -> Result<BTreeSet<Vec<u8>>> {
         let all = match &owner.certificate {
             Some(certificate) => vec![certificate.clone()],
             None => {
-                let issued = self.directory.join(ISSUED);
+                let issued = self.directory.join(ISSUED_CERTS_FILE);
                 // An older CA may have no such file.
                 let mut all = if issued.exists() { certificates(&issued)? } else { Vec::new() };
                 let Identity { role, name, .. } = &owner.identity;
@@ -165,7 +171,7 @@ impl Authority {
             let parsed = parse(certificate)?;
             let identity = Identity::of(certificate)?;
             let is_owners = identity.name == owner.identity.name
-                && identity.role.kind() == owner.identity.role.kind();
+                && identity.role.name_namespace() == owner.identity.role.name_namespace();
             if is_owners && parsed.issuer().as_raw() == ours.subject().as_raw() {
                 serials.insert(parsed.raw_serial().to_vec());
             }
@@ -179,20 +185,20 @@ impl Authority {
         };
         Err(SecurityError::Name(format!(
             "this certificate was issued by {issuer}, so the CA in {} cannot revoke it: add the revocation list of \
-             the issuer to {LISTS} beside the nodes' ca.pem",
+             the issuer to {CRL_FILE_NAME} beside the nodes' ca.pem",
             self.directory.display()
         )))
     }
 }
 
-/// Revokes the certificates of a removed member, if the CA in `directory` has issued one of these `serials`, which are
+/// Revokes the certificates of a removed member, if the CA in `directory` has issued one of these `serials_to_revoke`, which are
 /// those of the cluster's nodes. Returns the file of the new list; None if the directory has no such CA.
 pub fn revoke_removed(
     directory: &Path,
     member: &str,
     serials: &[String],
 ) -> Result<Option<PathBuf>> {
-    let issued = certificates(&directory.join(ISSUED)).unwrap_or_default();
+    let issued = certificates(&directory.join(ISSUED_CERTS_FILE)).unwrap_or_default();
     let has_node_serial =
         |certificate| serial_hex(certificate).is_some_and(|serial| serials.contains(&serial));
     if !issued.iter().any(has_node_serial) {
@@ -204,19 +210,20 @@ pub fn revoke_removed(
         ..CertificateSubject::find(directory, &file.to_string_lossy())?
     };
     Authority::open(directory)?.revoke(&owner)?;
-    Ok(Some(directory.join(LISTS)))
+    Ok(Some(directory.join(CRL_FILE_NAME)))
 }
 
 /// Revokes the certificate of a replaced disk, if the CA in `directory` has issued one with this serial number. Returns
 /// the file of the new list; None if the directory has no such CA.
-pub fn revoke_replaced(directory: &Path, serial: &str) -> Result<Option<PathBuf>> {
-    let Some(certificate) = issued_with_serial(directory, serial) else { return Ok(None) };
-    Authority::open(directory)?.revoke(&CertificateSubject::of(certificate, true)?)?;
-    Ok(Some(directory.join(LISTS)))
+pub fn revoke_replaced_disk_cert(directory: &Path, serial: &str) -> Result<Option<PathBuf>> {
+    let Some(certificate) = find_issued_by_serial(directory, serial) else { return Ok(None) };
+    Authority::open(directory)?
+        .revoke(&CertificateSubject::from_certificate(certificate, true)?)?;
+    Ok(Some(directory.join(CRL_FILE_NAME)))
 }
 
-fn issued_with_serial(authority: &Path, serial: &str) -> Option<CertificateDer<'static>> {
-    let issued = certificates(&authority.join(ISSUED)).ok()?;
+fn find_issued_by_serial(authority: &Path, serial: &str) -> Option<CertificateDer<'static>> {
+    let issued = certificates(&authority.join(ISSUED_CERTS_FILE)).ok()?;
     issued.into_iter().find(|certificate| serial_hex(certificate).as_deref() == Some(serial))
 }
 
@@ -225,7 +232,7 @@ fn serial_hex(certificate: &CertificateDer<'_>) -> Option<String> {
 }
 
 /// The directories of all certificates that a CA has issued, sorted by name.
-pub fn made(authority: &Path) -> Result<Vec<PathBuf>> {
+pub fn certificate_directories(authority: &Path) -> Result<Vec<PathBuf>> {
     let read = |source: std::io::Error| SecurityError::Read {
         path: authority.to_owned(),
         why: source.to_string(),

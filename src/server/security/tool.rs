@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::guard::any_name;
-use super::{LoadedTlsCredentials, PemFilePaths, Result, published};
+use super::{LoadedTlsCredentials, PemFilePaths, Result, playground_cert_directory};
 
 /// For tools that connect to nodes.
 #[derive(Debug, clap::Args)]
@@ -56,12 +56,12 @@ impl Credentials {
         Ok(Credentials(keys.map(Arc::new)))
     }
 
-    fn to(&self, address: &str) -> io::Result<Option<Arc<LoadedTlsCredentials>>> {
+    fn for_address(&self, address: &str) -> io::Result<Option<Arc<LoadedTlsCredentials>>> {
         if self.0.is_some() {
             return Ok(self.0.clone());
         }
-        let keys =
-            published(address).map(|directory| PemFilePaths::of_directory(&directory).load());
+        let keys = playground_cert_directory(address)
+            .map(|directory| PemFilePaths::of_directory(&directory).load());
         Ok(keys.transpose().map_err(io::Error::other)?.map(Arc::new))
     }
 
@@ -72,7 +72,7 @@ impl Credentials {
 
     /// Protects a connection to the node at `address`, if there is a certificate for it.
     pub fn connect(&self, address: &str, mut stream: TcpStream) -> io::Result<Stream> {
-        let Some(keys) = self.to(address)? else { return Ok(Stream::Plain(stream)) };
+        let Some(keys) = self.for_address(address)? else { return Ok(Stream::Plain(stream)) };
         let connection = ClientConnection::new(keys.client.clone(), any_name());
         let mut connection = connection.map_err(io::Error::other)?;
         while connection.is_handshaking() {

@@ -23,14 +23,14 @@ use rustls::{
     ServerConfig, SignatureScheme, version,
 };
 
-use super::identity::{Identity, Role, expires};
+use super::identity::{Identity, Role, expiry_unix_s};
 
 /// The fastest algorithms come first, because the nodes of a starting cluster connect to each other many times.
 ///
 /// rustls marks its provider for ring as deprecated, since ring has no key exchange that resists quantum computers. The
 /// library that has one, aws-lc, would be a second library of ciphers in this program.
 #[expect(deprecated)]
-pub(super) fn provider() -> Arc<CryptoProvider> {
+pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     use ring::cipher_suite::{
         TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
     };
@@ -52,8 +52,8 @@ pub struct TrustStore {
     /// Refuses a connection without a certificate.
     pub clients: Arc<dyn ClientCertVerifier>,
     /// Accepts a connection without a certificate, but none with an invalid one.
-    pub clients_or_anonymous: Arc<dyn ClientCertVerifier>,
-    has_lists: bool,
+    pub optional_client_verifier: Arc<dyn ClientCertVerifier>,
+    has_revocation_lists: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -63,8 +63,8 @@ impl TrustStore {
         lists: Vec<CertificateRevocationListDer<'static>>,
     ) -> Result<TrustStore, Error> {
         let roots = Arc::new(roots);
-        let has_lists = !lists.is_empty();
-        let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+        let has_revocation_lists = !lists.is_empty();
+        let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), crypto_provider())
             .with_crls(lists)
             .allow_unknown_revocation_status();
         let invalid = |error| match error {
@@ -72,9 +72,15 @@ impl TrustStore {
             other => Error::General(other.to_string()),
         };
         let clients = builder.clone().build().map_err(invalid)?;
-        let clients_or_anonymous = builder.allow_unauthenticated().build().map_err(invalid)?;
-        let algorithms = provider().signature_verification_algorithms;
-        Ok(TrustStore { roots, clients, clients_or_anonymous, has_lists, algorithms })
+        let optional_client_verifier = builder.allow_unauthenticated().build().map_err(invalid)?;
+        let algorithms = crypto_provider().signature_verification_algorithms;
+        Ok(TrustStore {
+            roots,
+            clients,
+            optional_client_verifier,
+            has_revocation_lists,
+            algorithms,
+        })
     }
 
     /// Checks a certificate, followed by intermediate ones, as that of a connecting side.
@@ -110,7 +116,7 @@ pub fn server(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ServerConfig>, Error> {
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&version::TLS13])?
         .with_client_cert_verifier(clients)
         .with_single_cert(chain, key)?;
@@ -126,7 +132,7 @@ pub fn client(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let mut config = ClientConfig::builder_with_provider(provider())
+    let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ClusterNodeVerifier::new(cluster, trust)))
@@ -169,7 +175,7 @@ impl ServerCertVerifier for ClusterNodeVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let now = match expires(certificate) {
+        let now = match expiry_unix_s(certificate) {
             Ok(end_s) if self.ignores_clock => {
                 UnixTime::since_unix_epoch(Duration::from_secs(end_s.unsigned_abs()))
             }
@@ -179,7 +185,7 @@ impl ServerCertVerifier for ClusterNodeVerifier {
         self.trust.check_node(&chain, now)?;
         // rustls checks revocation lists for a server only together with its host's name. A node also connects to
         // others, so its certificate passes the check of a client.
-        if self.trust.has_lists {
+        if self.trust.has_revocation_lists {
             self.trust.check(&chain, now)?;
         }
         let identity = Identity::of(certificate).map_err(|error| wrong_name(error.to_string()))?;

@@ -5,17 +5,17 @@ use std::io;
 use rustls::{AlertDescription, CertRevocationListError, CertificateError, Error, OtherError};
 
 use super::verify::WrongName;
-use packmaster_core::admin::maintenance::clock_time;
+use packmaster_core::admin::maintenance::rfc3339_whole_seconds;
 use packmaster_core::admin::sentences::{CERTIFICATE_REFUSED, REFUSED_AS_EXPIRED};
 use packmaster_proto::control::OddityKind;
 
 /// Explains the error if it is a TLS error; otherwise None. "It" in the text is the other side.
 pub fn explain(error: &io::Error) -> Option<String> {
-    error.get_ref()?.downcast_ref().map(of_tls)
+    error.get_ref()?.downcast_ref().map(describe_tls_error)
 }
 
 /// Whether a handshake has failed because one side does not trust the CA of the other.
-pub(crate) fn is_of_other_authority(error: &io::Error) -> bool {
+pub(crate) fn is_ca_mismatch(error: &io::Error) -> bool {
     matches!(
         error.get_ref().and_then(|inner| inner.downcast_ref()),
         Some(
@@ -42,9 +42,9 @@ pub(crate) fn turn_away_cause(error: &io::Error) -> OddityKind {
     }
 }
 
-pub fn of_tls(error: &Error) -> String {
+pub fn describe_tls_error(error: &Error) -> String {
     match error {
-        Error::AlertReceived(alert) => of_alert(*alert),
+        Error::AlertReceived(alert) => describe_alert(*alert),
         Error::InvalidCertificate(CertificateError::Other(OtherError(why)))
             if why.is::<WrongName>() =>
         {
@@ -53,16 +53,16 @@ pub fn of_tls(error: &Error) -> String {
         Error::InvalidCertificate(why) => format!("its certificate {}", of_certificate(why)),
         Error::NoCertificatesPresented => "it has shown no certificate".to_owned(),
         Error::InvalidMessage(_) => "it does not use TLS".to_owned(),
-        Error::InvalidCertRevocationList(why) => of_list(why),
+        Error::InvalidCertRevocationList(why) => describe_crl_error(why),
         other => format!("TLS failed: {other}"),
     }
 }
 
-pub fn of_own(error: &Error) -> String {
+pub fn own_cert_problem(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(why) => format!("this certificate {}", of_certificate(why)),
         Error::InconsistentKeys(_) => "this key does not belong to the certificate".to_owned(),
-        Error::InvalidCertRevocationList(why) => of_list(why),
+        Error::InvalidCertRevocationList(why) => describe_crl_error(why),
         Error::General(why) if why.contains("private key") => {
             "the algorithm of this key is not supported: use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to \
              4096 bits".to_owned()
@@ -71,7 +71,7 @@ pub fn of_own(error: &Error) -> String {
     }
 }
 
-fn of_list(why: &CertRevocationListError) -> String {
+fn describe_crl_error(why: &CertRevocationListError) -> String {
     match why {
         CertRevocationListError::UnsupportedCrlVersion => {
             "this revocation list has version 1: create one with version 2 (openssl: crl_extensions in its \
@@ -94,7 +94,7 @@ fn of_certificate(why: &CertificateError) -> String {
         Expired => "has expired".to_owned(),
         ExpiredContext { time, .. } => {
             // Only the day is shown, so that a repeated failure has the same text.
-            let now = clock_time(time.as_secs().saturating_mul(1_000_000));
+            let now = rfc3339_whole_seconds(time.as_secs().saturating_mul(1_000_000));
             let day = now.split_once('T').map_or(&now[..], |(day, _)| day);
             format!("has expired, unless the clock that shows {day} is wrong")
         }
@@ -117,12 +117,12 @@ fn of_certificate(why: &CertificateError) -> String {
         }
         CertificateError::BadEncoding => "is not a well-formed X.509 certificate".to_owned(),
         CertificateError::UnhandledCriticalExtension => "has a critical extension that is not known".to_owned(),
-        CertificateError::Other(OtherError(why)) if let Some(why) = why.downcast_ref() => of_path(why),
+        CertificateError::Other(OtherError(why)) if let Some(why) = why.downcast_ref() => describe_cert_path_error(why),
         other => format!("is invalid: {other}"),
     }
 }
 
-fn of_path(why: &webpki::Error) -> String {
+fn describe_cert_path_error(why: &webpki::Error) -> String {
     let words = match why {
         webpki::Error::CaUsedAsEndEntity => {
             "is that of a CA (basicConstraints CA:true): issue one with CA:false"
@@ -145,7 +145,7 @@ fn of_path(why: &webpki::Error) -> String {
     words.to_owned()
 }
 
-fn of_alert(alert: AlertDescription) -> String {
+fn describe_alert(alert: AlertDescription) -> String {
     match alert {
         // `DecryptError` occurs when another CA has the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {

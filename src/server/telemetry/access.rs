@@ -11,7 +11,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 
 /// Strict-Transport-Security is missing on purpose: it would apply to all other ports of the host as well.
-const HEADERS: [(&str, &str); 6] = [
+const SECURITY_HEADERS: [(&str, &str); 6] = [
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; base-uri 'none'; \
@@ -24,7 +24,7 @@ const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
-const FORBIDDEN: &str = "This page is for administrators. Add your address to http.administrators in the node's \
+const FORBIDDEN_MESSAGE: &str = "This page is for administrators. Add your address to http.administrators in the node's \
     configuration, or show an administrator's certificate (guides/security.md).\n";
 
 /// What the connection establishes about an HTTP client. No header of a request changes it.
@@ -35,10 +35,10 @@ pub struct HttpClientPrivilege {
 
 /// Adds the access check and the headers to `pages`. `open` are the paths that everybody may read.
 pub fn protect(pages: Router, open: &[String]) -> Router {
-    pages.layer(from_fn_with_state(Arc::<[String]>::from(open), answer))
+    pages.layer(from_fn_with_state(Arc::<[String]>::from(open), check_access_and_respond))
 }
 
-async fn answer(
+async fn check_access_and_respond(
     State(open): State<Arc<[String]>>,
     ConnectInfo(reader): ConnectInfo<HttpClientPrivilege>,
     request: Request,
@@ -48,13 +48,13 @@ async fn answer(
     let mut response = if reader.is_administrator || is_open {
         next.run(request).await
     } else {
-        (StatusCode::FORBIDDEN, FORBIDDEN).into_response()
+        (StatusCode::FORBIDDEN, FORBIDDEN_MESSAGE).into_response()
     };
     // The reason may contain chains, addresses and paths.
     if !reader.is_administrator && response.status().is_server_error() {
         response = (response.status(), "unavailable\n").into_response();
     }
-    for (name, value) in HEADERS {
+    for (name, value) in SECURITY_HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response

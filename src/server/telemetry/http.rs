@@ -28,13 +28,13 @@ use super::monitor::NodeTelemetryState;
 use super::page::{self as html, StatusPageContent};
 
 /// Load balancers ask often and give up early, so a core that needs longer counts as failed.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two requests for the status while waiting for a switch of generations.
 pub const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// Served separately from the page, so that the content security policy can forbid inline scripts.
-const SCRIPT: &str = include_str!("page.js");
-const STYLE: &str = include_str!("page.css");
-const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+const PAGE_SCRIPT: &str = include_str!("page.js");
+const PAGE_STYLESHEET: &str = include_str!("page.css");
+const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A function that hands a request to the core, and returns its reply.
 pub(crate) trait RequestFn: Fn(AdminRequest) -> <Self as RequestFn>::Reply {
@@ -59,26 +59,38 @@ where
         front_page(send, monitor, query.minutes)
     };
     Router::new()
-        .route("/", page(front))
+        .route("/", get_route(front))
         .route(
             "/page.js",
-            page(async || ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], SCRIPT)),
+            get_route(async || {
+                ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], PAGE_SCRIPT)
+            }),
         )
-        .route("/page.css", page(async || ([(header::CONTENT_TYPE, "text/css")], STYLE)))
-        .route("/status", page(async |State(send): State<A>| raw_status(send).await))
-        .route("/metrics", page(metrics))
+        .route(
+            "/page.css",
+            get_route(async || ([(header::CONTENT_TYPE, "text/css")], PAGE_STYLESHEET)),
+        )
+        .route("/status", get_route(async |State(send): State<A>| status_json_response(send).await))
+        .route("/metrics", get_route(metrics))
         .route(
             "/master",
-            page(async |State(send): State<A>| yes_or_no(for_balancers(send, is_master).await)),
+            get_route(async |State(send): State<A>| {
+                probe_response(for_balancers(send, is_master).await)
+            }),
         )
         .route(
             "/ready",
-            page(async |State(send): State<A>| yes_or_no(for_balancers(send, is_ready).await)),
+            get_route(async |State(send): State<A>| {
+                probe_response(for_balancers(send, is_ready).await)
+            }),
         )
-        .route("/health", page(async |State(send): State<A>| answer_probe(send, is_sound).await))
+        .route(
+            "/health",
+            get_route(async |State(send): State<A>| answer_probe(send, is_sound).await),
+        )
         .route(
             "/slave",
-            page(async |State(send): State<A>, Query(wanted): Query<LagQuery>| {
+            get_route(async |State(send): State<A>, Query(wanted): Query<LagQuery>| {
                 answer_probe(send, move |status| is_slave(status, wanted.lag_bytes)).await
             }),
         )
@@ -86,7 +98,7 @@ where
 }
 
 /// Accepts GET and HEAD, and OPTIONS, which some old load balancers use.
-fn page<H, T, S>(handler: H) -> MethodRouter<S>
+fn get_route<H, T, S>(handler: H) -> MethodRouter<S>
 where
     H: axum::handler::Handler<T, S>,
     T: 'static,
@@ -126,7 +138,8 @@ pub(crate) async fn for_balancers(
 ) -> Result<Judgement, NoStatus> {
     let began = Instant::now();
     loop {
-        let in_time = timeout_at(began + Duration::from_millis(CUT_OFF_MS), status(&send)).await;
+        let in_time =
+            timeout_at(began + Duration::from_millis(CUT_OFF_MS), request_status(&send)).await;
         let status = in_time.map_err(|_| NoStatus::NoAnswer)??;
         let may_wait = began.elapsed() < Duration::from_millis(SWITCH_PATIENCE_MS);
         match question(&status) {
@@ -137,35 +150,35 @@ pub(crate) async fn for_balancers(
 }
 
 async fn answer_probe(send: impl RequestFn, judge: impl FnOnce(&Status) -> Judgement) -> Response {
-    yes_or_no(status(send).await.map(|status| judge(&status)))
+    probe_response(request_status(send).await.map(|status| judge(&status)))
 }
 
-fn yes_or_no(answer: Result<Judgement, NoStatus>) -> Response {
+fn probe_response(answer: Result<Judgement, NoStatus>) -> Response {
     match answer {
         Ok(Ok(word)) => (StatusCode::OK, format!("{word}\n")).into_response(),
-        Ok(Err(why)) => unavailable(why),
-        Err(why) => unavailable(why),
+        Ok(Err(why)) => unavailable_response(why),
+        Err(why) => unavailable_response(why),
     }
 }
 
-fn unavailable(why: impl Display) -> Response {
+fn unavailable_response(why: impl Display) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
 }
 
-async fn raw_status(send: impl RequestFn) -> Response {
-    match reply(send, Verb::Status(admin::Status {})).await {
+async fn status_json_response(send: impl RequestFn) -> Response {
+    match request_from_core(send, Verb::Status(admin::Status {})).await {
         Ok(reply) => ([(header::CONTENT_TYPE, "application/json")], reply.json).into_response(),
-        Err(why) => unavailable(why),
+        Err(why) => unavailable_response(why),
     }
 }
 
 async fn metrics_page(send: impl RequestFn, monitor: Arc<NodeTelemetryState>) -> Response {
-    match status(send).await {
+    match request_status(send).await {
         Ok(status) => {
-            let text = monitor.metrics(Some(&status));
-            ([(header::CONTENT_TYPE, PROMETHEUS)], text).into_response()
+            let text = monitor.render_metrics(Some(&status));
+            ([(header::CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], text).into_response()
         }
-        Err(why) => unavailable(why),
+        Err(why) => unavailable_response(why),
     }
 }
 
@@ -174,9 +187,9 @@ async fn front_page(
     monitor: Arc<NodeTelemetryState>,
     minutes: Option<u64>,
 ) -> Response {
-    let history = read(&send, Verb::History(admin::History::default()));
-    let settings = read(&send, Verb::ConfigShow(admin::ConfigShow {}));
-    match tokio::try_join!(status(&send), history, settings) {
+    let history = request_json(&send, Verb::History(admin::History::default()));
+    let settings = request_json(&send, Verb::ConfigShow(admin::ConfigShow {}));
+    match tokio::try_join!(request_status(&send), history, settings) {
         Ok((status, history, settings)) => {
             let samples = super::lock(&monitor.timeline).samples();
             let wall_us = super::wall_us();
@@ -184,23 +197,27 @@ async fn front_page(
                 .into_response()
         }
         Err(why) => {
-            (StatusCode::SERVICE_UNAVAILABLE, Html(html::failure(&why.to_string()))).into_response()
+            (StatusCode::SERVICE_UNAVAILABLE, Html(html::render_failure_page(&why.to_string())))
+                .into_response()
         }
     }
 }
 
-pub(super) async fn status(send: impl RequestFn) -> Result<Status, NoStatus> {
-    read(send, Verb::Status(admin::Status {})).await
+pub(super) async fn request_status(send: impl RequestFn) -> Result<Status, NoStatus> {
+    request_json(send, Verb::Status(admin::Status {})).await
 }
 
-async fn read<T: DeserializeOwned>(send: impl RequestFn, verb: Verb) -> Result<T, NoStatus> {
-    let json = reply(send, verb).await?.json;
+async fn request_json<T: DeserializeOwned>(
+    send: impl RequestFn,
+    verb: Verb,
+) -> Result<T, NoStatus> {
+    let json = request_from_core(send, verb).await?.json;
     serde_json::from_slice(&json).map_err(NoStatus::Unreadable)
 }
 
-async fn reply(send: impl RequestFn, verb: Verb) -> Result<AdminReply, NoStatus> {
+async fn request_from_core(send: impl RequestFn, verb: Verb) -> Result<AdminReply, NoStatus> {
     let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
-    let in_time = tokio::time::timeout(ANSWER_MAX, send(request)).await;
+    let in_time = tokio::time::timeout(STATUS_TIMEOUT, send(request)).await;
     let reply = in_time.map_err(|_| NoStatus::NoAnswer)?;
     if reply.json.is_empty() { Err(NoStatus::Refused(reply.message)) } else { Ok(reply) }
 }

@@ -22,7 +22,7 @@ pub use line::Line;
 use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_proto::admin::{AdminReply, ReadLog, SetLogLevel};
 use rate::LogRateLimiter;
-use rooms::{Levels, level_name, parse_level, parse_room};
+use rooms::{Levels, level_name, parse_component, parse_level};
 pub use seldom::LogThrottle;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 pub use tail::Excerpt;
@@ -32,7 +32,7 @@ use super::lock;
 use crate::config::{Log, LogFormat};
 use crate::terminal::escaped;
 
-const QUEUE_MAX: usize = 8192;
+const QUEUED_RECORDS_MAX: usize = 8192;
 
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
@@ -56,7 +56,7 @@ pub struct Logging {
 pub struct SharedLogState {
     node: String,
     levels: Levels,
-    rates: Mutex<LogRateLimiter>,
+    rate_limiter: Mutex<LogRateLimiter>,
     tail: Mutex<Tail>,
 }
 
@@ -64,29 +64,34 @@ impl SharedLogState {
     pub fn new(node: &str, level: Level) -> Arc<SharedLogState> {
         let levels = Levels::new(level);
         let tail = Mutex::new(Tail::new(super::wall_us()));
-        Arc::new(SharedLogState { node: node.to_owned(), levels, rates: Mutex::default(), tail })
+        Arc::new(SharedLogState {
+            node: node.to_owned(),
+            levels,
+            rate_limiter: Mutex::default(),
+            tail,
+        })
     }
 
     /// Whether any component may log at debug level. Takes no lock.
-    pub(super) fn may_debug(&self) -> bool {
-        self.levels.may_pass(Level::Debug)
+    pub(super) fn is_debug_enabled(&self) -> bool {
+        self.levels.is_enabled_anywhere(Level::Debug)
     }
 
-    pub(super) fn suppressed(&self) -> u64 {
-        lock(&self.rates).suppressed
+    pub(super) fn suppressed_line_count(&self) -> u64 {
+        lock(&self.rate_limiter).suppressed_line_count
     }
 
-    pub(super) fn read(&self, id: u64, wanted: &ReadLog) -> AdminReply {
-        let excerpt = lock(&self.tail).read(wanted);
+    pub(super) fn answer_read_log(&self, id: u64, wanted: &ReadLog) -> AdminReply {
+        let excerpt = lock(&self.tail).read_excerpt(wanted);
         data_reply(id, &Excerpt { raised: self.levels.raised(Instant::now()), ..excerpt })
     }
 
     pub(super) fn set_level(&self, id: u64, wanted: &SetLogLevel) -> AdminReply {
         let room = Some(wanted.room.as_str()).filter(|room| !room.is_empty());
-        match (room.map(parse_room).transpose(), parse_level(&wanted.level)) {
+        match (room.map(parse_component).transpose(), parse_level(&wanted.level)) {
             (Ok(room), Ok(level)) => {
                 let time = Duration::from_secs(wanted.for_seconds.into());
-                self.levels.set(room, level, Instant::now() + time);
+                self.levels.raise_level_until(room, level, Instant::now() + time);
                 done_reply(id, level_name(level).to_owned(), Vec::new())
             }
             (Err(why), _) | (_, Err(why)) => refusal(id, why.to_string()),
@@ -100,8 +105,13 @@ pub struct LogReopenTrigger(Arc<AtomicBool>);
 
 impl LogReopenTrigger {
     /// The next record goes to the new file.
-    pub fn ask(&self) {
+    pub fn request_reopen(&self) {
         self.0.store(true, Ordering::Relaxed);
+    }
+
+    #[doc(hidden)]
+    pub fn ask(&self) {
+        self.request_reopen()
     }
 }
 
@@ -109,7 +119,7 @@ impl LogReopenTrigger {
 struct LogFile {
     path: PathBuf,
     file: File,
-    reopen: LogReopenTrigger,
+    reopen_trigger: LogReopenTrigger,
 }
 
 fn open_file(path: &Path) -> io::Result<File> {
@@ -118,7 +128,7 @@ fn open_file(path: &Path) -> io::Result<File> {
 
 impl Write for LogFile {
     fn write(&mut self, record: &[u8]) -> io::Result<usize> {
-        if self.reopen.0.swap(false, Ordering::Relaxed) {
+        if self.reopen_trigger.0.swap(false, Ordering::Relaxed) {
             match open_file(&self.path) {
                 Ok(file) => self.file = file,
                 // Continues with the old file.
@@ -138,12 +148,12 @@ impl Write for LogFile {
 
 /// Opens the log and connects the libraries' records to it. Must be called only once in a process.
 pub fn start(config: &Log, node: &str) -> Result<Logging, TelemetryError> {
-    start_for(config, node, false)
+    start_with_console(config, node, false)
 }
 
 /// Like [`start`]. `has_console`: the process was started by `serve` or `join`, and reports its progress in plain
 /// lines. A terminal then gets only warnings and errors from the log, unless the configuration asks for something else.
-pub(crate) fn start_for(
+pub(crate) fn start_with_console(
     config: &Log,
     node: &str,
     has_console: bool,
@@ -153,14 +163,14 @@ pub(crate) fn start_for(
     let is_brief = has_console && is_default && io::stderr().is_terminal();
     let reopen = LogReopenTrigger::default();
     let control = SharedLogState::new(node, config.level);
-    let (log, writer) = open(config, is_brief, &reopen, &control)?;
+    let (log, writer) = build_logger(config, is_brief, &reopen, &control)?;
     // After a reset, a library that logs while the process ends would panic.
     slog_scope::set_global_logger(log.new(slog::o!("from" => "library"))).cancel_reset();
     slog_stdlog::init().map_err(|_| TelemetryError::Twice)?;
     Ok(Logging { log, reopen, control, _writer: writer })
 }
 
-fn open(
+fn build_logger(
     config: &Log,
     is_brief: bool,
     reopen: &LogReopenTrigger,
@@ -172,21 +182,21 @@ fn open(
         Some(path) => {
             let failed = |source| TelemetryError::File { path: path.clone(), source };
             let file = open_file(path).map_err(failed)?;
-            Box::new(LogFile { path: path.clone(), file, reopen: reopen.clone() })
+            Box::new(LogFile { path: path.clone(), file, reopen_trigger: reopen.clone() })
         }
     };
     let format = match (config.format, plain) {
         _ if is_brief => Format::Brief,
         (LogFormat::Json, _) => Format::Json(Mutex::new(out)),
-        (LogFormat::Text, true) => text(slog_term::PlainSyncDecorator::new(out)),
-        (LogFormat::Text, false) => text(slog_term::TermDecorator::new().stderr().build()),
+        (LogFormat::Text, true) => text_format(slog_term::PlainSyncDecorator::new(out)),
+        (LogFormat::Text, false) => text_format(slog_term::TermDecorator::new().stderr().build()),
     };
-    let (queue, guard) = slog_async::Async::new(Writer { format, control: control.clone() })
-        .chan_size(QUEUE_MAX)
+    let (queue, guard) = slog_async::Async::new(Writer { format, log_state: control.clone() })
+        .chan_size(QUEUED_RECORDS_MAX)
         .overflow_strategy(slog_async::OverflowStrategy::Block)
         .thread_name("log".into())
         .build_with_guard();
-    let filter = Filter { queue: queue.ignore_res(), control: control.clone() };
+    let filter = Filter { queue: queue.ignore_res(), log_state: control.clone() };
     Ok((Logger::root(filter, slog::o!()), guard))
 }
 
@@ -198,7 +208,7 @@ enum Format {
     Json(Mutex<Box<dyn Write + Send>>),
 }
 
-fn text(decorator: impl slog_term::Decorator + Send + 'static) -> Format {
+fn text_format(decorator: impl slog_term::Decorator + Send + 'static) -> Format {
     let format = slog_term::FullFormat::new(decorator).use_utc_timestamp();
     Format::Text(Box::new(format.use_original_order().build()))
 }
@@ -206,7 +216,7 @@ fn text(decorator: impl slog_term::Decorator + Send + 'static) -> Format {
 /// Applies levels and rate limits, on the thread that creates the record.
 struct Filter {
     queue: slog::IgnoreResult<slog_async::Async>,
-    control: Arc<SharedLogState>,
+    log_state: Arc<SharedLogState>,
 }
 
 impl Drain for Filter {
@@ -214,20 +224,20 @@ impl Drain for Filter {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        let SharedLogState { levels, rates, .. } = &*self.control;
+        let SharedLogState { levels, rate_limiter, .. } = &*self.log_state;
         let level = record.level();
-        if !levels.may_pass(level) {
+        if !levels.is_enabled_anywhere(level) {
             return Ok(());
         }
-        let room = rooms::of(record.module());
+        let room = rooms::component_of_module(record.module());
         let now = Instant::now();
-        if !levels.passes(room, level, now) {
+        if !levels.expire_and_check_level(room, level, now) {
             return Ok(());
         }
-        let suppressed = if level == Level::Critical || room == rooms::DECISIONS {
+        let suppressed = if level == Level::Critical || room == rooms::DECISIONS_COMPONENT {
             Some(0)
         } else {
-            lock(rates).admit((record.file(), record.line()), level, now)
+            lock(rate_limiter).admit_line((record.file(), record.line()), level, now)
         };
         match suppressed {
             None => Ok(()),
@@ -248,7 +258,7 @@ fn record_location_and_level<'a>(record: &'a Record<'_>) -> slog::RecordStatic<'
 /// Formats and writes records, on the log's own thread.
 struct Writer {
     format: Format,
-    control: Arc<SharedLogState>,
+    log_state: Arc<SharedLogState>,
 }
 
 impl Drain for Writer {
@@ -256,24 +266,24 @@ impl Drain for Writer {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        let line = Line::new(&self.control.node, record, values);
+        let line = Line::new(&self.log_state.node, record, values);
         let json = line.json() + "\n";
         // A line that cannot be written, as on a full disk, is still there for `ctl log`.
         let _ = match &self.format {
             Format::Brief if record.level().is_at_least(Level::Warning) => {
-                writeln!(io::stderr(), "{}", line.brief())
+                writeln!(io::stderr(), "{}", line.brief_text())
             }
             Format::Brief => Ok(()),
             Format::Text(text) if line.needs_escaping() => {
                 let fixed = record_location_and_level(record);
-                let message = escaped(&line.message(), &[]).into_owned();
+                let message = escaped(&line.message_with_fields(), &[]).into_owned();
                 let no_values = slog::o!().into();
                 text.log(&Record::new(&fixed, &format_args!("{message}"), slog::b!()), &no_values)
             }
             Format::Text(text) => text.log(record, values),
             Format::Json(out) => lock(out).write_all(json.as_bytes()),
         };
-        lock(&self.control.tail).push(line, json.len());
+        lock(&self.log_state.tail).push(line, json.len());
         Ok(())
     }
 }
@@ -286,7 +296,7 @@ mod tests {
         config: &Log,
         reopen: &LogReopenTrigger,
     ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
-        super::open(config, false, reopen, &SharedLogState::new("n7", config.level))
+        super::build_logger(config, false, reopen, &SharedLogState::new("n7", config.level))
     }
 
     #[test]
@@ -300,9 +310,9 @@ mod tests {
         };
         let control = SharedLogState::new("n1", config.level);
         let (log, guard) =
-            super::open(&config, false, &LogReopenTrigger::default(), &control).unwrap();
+            super::build_logger(&config, false, &LogReopenTrigger::default(), &control).unwrap();
         let mut sent = 0;
-        while control.suppressed() < 50 {
+        while control.suppressed_line_count() < 50 {
             slog::warn!(log, "flood");
             slog::crit!(log, "grave");
             sent += 1;
@@ -360,7 +370,7 @@ mod tests {
                 std::thread::yield_now();
             }
             std::fs::rename(&path, &old).unwrap();
-            reopen.ask();
+            reopen.request_reopen();
             slog::info!(log, "second");
             drop((log, guard));
             let text = |path| std::fs::read_to_string(path).unwrap();

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 pub use measures::EventMetrics;
-pub(super) use measures::{BOUNDS, measure_syncs, reason_name};
+pub(super) use measures::{BUCKET_BOUNDS_S, install_fsync_observer, reason_name};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
@@ -111,7 +111,7 @@ impl Exposition {
     }
 
     /// Repeats a metric under its 0.1.0 name, with the label `method` renamed to `rung`. Both names omit the prefix.
-    fn deprecated(&mut self, old: &str, present: &str) {
+    fn add_deprecated_alias(&mut self, old: &str, present: &str) {
         let present = format!("packmaster_{present}");
         let Some(family) = self.0.iter().find(|family| family.name == present) else { return };
         let mut samples = family.samples.clone();

@@ -13,7 +13,7 @@ use super::log::{Logging, SharedLogState, TelemetryError};
 use super::metrics::{self, EventMetrics, Exposition};
 use super::observer::{Observer, TelemetrySinks};
 use super::otlp::Exporter;
-use super::timeline::{SAMPLE_EVERY, Timeline};
+use super::timeline::{SAMPLE_INTERVAL, Timeline};
 use super::{http, lock, wall_us};
 use crate::config::Config;
 
@@ -22,11 +22,11 @@ type ExtraMetrics = Box<dyn Fn(&mut Exposition) + Send + Sync>;
 
 /// Holds a node's metrics, timeline and log state, for the HTTP pages and `ctl`.
 pub struct NodeTelemetryState {
-    pub(super) measures: Arc<EventMetrics>,
+    pub(super) event_metrics: Arc<EventMetrics>,
     pub(super) timeline: Mutex<Timeline>,
-    control: Arc<SharedLogState>,
+    log_state: Arc<SharedLogState>,
     log: Logger,
-    more: ExtraMetrics,
+    add_extra_metrics: ExtraMetrics,
 }
 
 impl NodeTelemetryState {
@@ -40,26 +40,26 @@ impl NodeTelemetryState {
         let log = logging.log.clone();
         let node = &config.me().name;
         let monitor = NodeTelemetryState::new(control.clone(), log.clone(), more);
-        metrics::measure_syncs();
-        let measures = monitor.measures.clone();
-        let dropped = &measures.spans_dropped;
+        metrics::install_fsync_observer();
+        let event_metrics = monitor.event_metrics.clone();
+        let dropped = &event_metrics.spans_dropped;
         let export =
             |otlp| Exporter::start(otlp, &config.cluster, node, dropped.clone(), log.clone());
         let traces = config.log.otlp.as_ref().map(export).transpose()?;
-        Ok((monitor, Observer::new(node, TelemetrySinks { measures, log, control, traces })))
+        Ok((monitor, Observer::new(node, TelemetrySinks { event_metrics, log, control, traces })))
     }
 
     pub(super) fn new(
-        control: Arc<SharedLogState>,
+        log_state: Arc<SharedLogState>,
         log: Logger,
-        more: ExtraMetrics,
+        add_extra_metrics: ExtraMetrics,
     ) -> Arc<NodeTelemetryState> {
         Arc::new(NodeTelemetryState {
-            measures: Arc::default(),
+            event_metrics: Arc::default(),
             timeline: Mutex::default(),
-            control,
+            log_state,
             log,
-            more,
+            add_extra_metrics,
         })
     }
 
@@ -70,9 +70,13 @@ impl NodeTelemetryState {
         send: impl Fn(AdminRequest) -> F,
         mut ends: oneshot::Receiver<()>,
     ) {
-        while tokio::time::timeout(SAMPLE_EVERY, &mut ends).await.is_err() {
-            if let Ok(status) = http::status(&send).await {
-                lock(&self.timeline).push(wall_us(), &status, self.measures.take_latency());
+        while tokio::time::timeout(SAMPLE_INTERVAL, &mut ends).await.is_err() {
+            if let Ok(status) = http::request_status(&send).await {
+                lock(&self.timeline).add_sample(
+                    wall_us(),
+                    &status,
+                    self.event_metrics.take_latency(),
+                );
             }
         }
     }
@@ -85,31 +89,31 @@ impl NodeTelemetryState {
     ) -> Option<AdminReply> {
         let id = request.id;
         match request.verb.as_ref()? {
-            Verb::ReadLog(wanted) => Some(self.control.read(id, wanted)),
+            Verb::ReadLog(wanted) => Some(self.log_state.answer_read_log(id, wanted)),
             Verb::SetLogLevel(wanted) => {
                 let room = if wanted.room.is_empty() { "all" } else { &wanted.room };
                 info!(self.log, "a log level was requested"; "room" => room, "level" => &wanted.level,
                     "seconds" => wanted.for_seconds, "asked_by" => &request.asked_by);
-                Some(self.control.set_level(id, wanted))
+                Some(self.log_state.set_level(id, wanted))
             }
             Verb::Metrics(_) => {
-                let text = self.metrics(http::status(send).await.ok().as_ref());
+                let text = self.render_metrics(http::request_status(send).await.ok().as_ref());
                 Some(AdminReply { data: text.into(), ..done_reply(id, String::new(), Vec::new()) })
             }
             _ => None,
         }
     }
 
-    pub(super) fn metrics(&self, status: Option<&Status>) -> String {
+    pub(super) fn render_metrics(&self, status: Option<&Status>) -> String {
         let mut out = Exposition::default();
         if let Some(status) = status {
-            metrics::status::put(status, &mut out);
+            metrics::status::add_status_metrics(status, &mut out);
         }
-        (self.more)(&mut out);
+        (self.add_extra_metrics)(&mut out);
         crate::metrics! { out;
-            "log_suppressed_total", "Log lines that a rate limit has dropped." => self.control.suppressed();
+            "log_suppressed_total", "Log lines that a rate limit has dropped." => self.log_state.suppressed_line_count();
         }
-        metrics::process::put(self.measures.started_wall_us, &mut out);
-        out.text(&*self.measures)
+        metrics::process::add_process_metrics(self.event_metrics.started_wall_us, &mut out);
+        out.text(&*self.event_metrics)
     }
 }

@@ -25,17 +25,17 @@ use super::otlp::Exporter;
 
 /// Turns the core's steps and milestones into metrics, log lines and spans.
 pub struct Observer {
-    to: TelemetrySinks,
+    sinks: TelemetrySinks,
     /// The histogram for each kind of input, cached so that a step need not look it up in the shared family.
     steps: Vec<(&'static str, Histogram)>,
     commits: CommitTracer,
     decisions: DecisionLogger,
     /// On a proxy, the milestones go here instead.
-    unreported: Option<UnreportedProxyMetrics>,
+    unreported_proxy_metrics: Option<UnreportedProxyMetrics>,
 }
 
 pub(super) struct TelemetrySinks {
-    pub measures: Arc<EventMetrics>,
+    pub event_metrics: Arc<EventMetrics>,
     pub log: Logger,
     pub control: Arc<SharedLogState>,
     pub traces: Option<Exporter>,
@@ -46,50 +46,53 @@ impl Default for Observer {
     fn default() -> Observer {
         let log = Logger::root(slog::Discard, slog::o!());
         let control = SharedLogState::new("", Level::Info);
-        Observer::new("", TelemetrySinks { measures: Arc::default(), log, control, traces: None })
+        Observer::new(
+            "",
+            TelemetrySinks { event_metrics: Arc::default(), log, control, traces: None },
+        )
     }
 }
 
 impl Observer {
     pub(super) fn new(node: &str, sinks: TelemetrySinks) -> Observer {
-        let decisions = DecisionLogger::new(node, sinks.measures.started_wall_us);
+        let decisions = DecisionLogger::new(node, sinks.event_metrics.started_wall_us);
         let commits = CommitTracer::default();
-        Observer { to: sinks, steps: Vec::new(), commits, decisions, unreported: None }
+        Observer { sinks, steps: Vec::new(), commits, decisions, unreported_proxy_metrics: None }
     }
 
     pub fn of_proxy(unreported: UnreportedProxyMetrics) -> Observer {
-        Observer { unreported: Some(unreported), ..Observer::default() }
+        Observer { unreported_proxy_metrics: Some(unreported), ..Observer::default() }
     }
 
     /// Records a step in which the core has handled an input of this kind, and the milestones of that step.
     pub fn on_step(&mut self, input: &'static str, began: Now, ended: Now) {
         let at = self.steps.iter().position(|(kind, _)| *kind == input).unwrap_or_else(|| {
-            self.steps.push((input, self.to.measures.step(input)));
+            self.steps.push((input, self.sinks.event_metrics.step(input)));
             self.steps.len() - 1
         });
-        self.steps[at].1.observe(seconds(began, ended));
-        milestones::take(|milestone| self.on_milestone(milestone, began, ended));
+        self.steps[at].1.observe(seconds_between(began, ended));
+        milestones::drain_milestones(|milestone| self.on_milestone(milestone, began, ended));
     }
 
     /// Milestones that the input brings are dated at the step's beginning, and those that the step causes at its end.
     fn on_milestone(&mut self, milestone: Milestone, began: Now, ended: Now) {
-        if let Some(unreported) = &self.unreported {
-            return unreported.add(&milestone, ended);
+        if let Some(unreported) = &self.unreported_proxy_metrics {
+            return unreported.add_milestone(&milestone, ended);
         }
-        let Observer { to: sinks, commits, decisions, .. } = self;
+        let Observer { sinks, commits, decisions, .. } = self;
         match milestone {
             Milestone::Answered(DurusCommandKind::Load(objects), since) => {
-                sinks.measures.load.observe(seconds(since, ended));
-                sinks.measures.loads.inc_by(objects as u64);
+                sinks.event_metrics.load.observe(seconds_between(since, ended));
+                sinks.event_metrics.loads.inc_by(objects as u64);
             }
             Milestone::Answered(DurusCommandKind::Sync, since) => {
-                sinks.measures.sync.observe(seconds(since, ended))
+                sinks.event_metrics.sync.observe(seconds_between(since, ended))
             }
             Milestone::Answered(DurusCommandKind::Commit(id, seq), since) => {
                 commits.on_answered(id, seq, (since, ended), sinks)
             }
             Milestone::Proxied(measured) => {
-                proxied::count(&measured, commits.is_master, &sinks.measures)
+                proxied::add_proxy_measurements(&measured, commits.is_master, &sinks.event_metrics)
             }
             Milestone::Arrived(id) => commits.on_arrived(id, began),
             Milestone::Appended(id, seq) => commits.on_appended(id, seq, ended, sinks),
@@ -106,12 +109,12 @@ impl Observer {
     }
 }
 
-fn micros(from: Now, until: Now) -> u64 {
+fn micros_between(from: Now, until: Now) -> u64 {
     until.mono_us.saturating_sub(from.mono_us)
 }
 
-fn seconds(from: Now, until: Now) -> f64 {
-    micros(from, until) as f64 / 1e6
+fn seconds_between(from: Now, until: Now) -> f64 {
+    micros_between(from, until) as f64 / 1e6
 }
 
 #[cfg(test)]
@@ -131,7 +134,7 @@ mod tests {
             let now = Now { mono_us: second * 1_000_000, wall_us: 0 };
             observer.on_milestone(milestone, now, now);
         }
-        let text = Exposition::default().text(&*observer.to.measures);
+        let text = Exposition::default().text(&*observer.sinks.event_metrics);
         for line in expected {
             assert!(
                 text.contains(&format!("\npackmaster_{line}\n")),

@@ -21,18 +21,18 @@ use super::TelemetryError;
 use super::retry_after::retry_after;
 use crate::config::Otlp;
 
-const QUEUE_MAX: usize = 8192;
-const BATCH_MAX: usize = 256;
+const QUEUED_SPANS_MAX: usize = 8192;
+const SPANS_PER_BATCH_MAX: usize = 256;
 /// The pause after a batch that was not full.
-const COLLECT: Duration = Duration::from_millis(250);
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const BATCH_PAUSE: Duration = Duration::from_millis(250);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pauses before a batch is sent again, unless the collector asks for longer ones.
 const RETRY_PAUSES_MS: [u64; 4] = [500, 1000, 2000, 4000];
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// A finished span of a trace.
 pub(super) struct Span {
-    pub trace: u128,
+    pub trace_id: u128,
     pub name: &'static str,
     /// All other spans of the trace are children of this one.
     pub is_root: bool,
@@ -44,7 +44,7 @@ pub(super) struct Span {
 pub struct Exporter {
     queue: mpsc::Sender<Span>,
     commits_one_in: u64,
-    dropped: Counter,
+    dropped_spans: Counter,
 }
 
 impl Exporter {
@@ -53,14 +53,14 @@ impl Exporter {
         config: &Otlp,
         cluster: &str,
         node: &str,
-        dropped: Counter,
+        dropped_spans: Counter,
         log: Logger,
     ) -> Result<Exporter, TelemetryError> {
         #[allow(deprecated, reason = "the other library takes minutes to build")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Redirects are not followed: a gateway may redirect to its login page, which answers 200.
         let mut client =
-            reqwest::Client::builder().timeout(ANSWER_MAX).no_proxy().redirect(Policy::none());
+            reqwest::Client::builder().timeout(REQUEST_TIMEOUT).no_proxy().redirect(Policy::none());
         if config.endpoint.scheme() == "http" {
             // The host may have no root certificates.
             client = client.tls_certs_only([]);
@@ -71,20 +71,20 @@ impl Exporter {
             cluster: cluster.to_owned(),
             node: node.to_owned(),
         };
-        let (queue, queued) = mpsc::channel(QUEUE_MAX);
-        tokio::spawn(sender.run(queued, dropped.clone(), log));
-        Ok(Exporter { queue, commits_one_in: config.commits_one_in, dropped })
+        let (queue, queued) = mpsc::channel(QUEUED_SPANS_MAX);
+        tokio::spawn(sender.run(queued, dropped_spans.clone(), log));
+        Ok(Exporter { queue, commits_one_in: config.commits_one_in, dropped_spans })
     }
 
     /// Whether this commit is traced. The result is the same on every node.
-    pub(super) fn wants(&self, commit: CommitId) -> bool {
+    pub(super) fn is_commit_traced(&self, commit: CommitId) -> bool {
         // Commit ids also count syncs. Without a hash, a client with a regular pattern would be traced always or never.
         u64::from(crc32c::crc32c(&commit.0)).checked_rem(self.commits_one_in) == Some(0)
     }
 
-    pub(super) fn put(&self, span: Span) {
+    pub(super) fn enqueue_span(&self, span: Span) {
         if self.queue.try_send(span).is_err() {
-            self.dropped.inc();
+            self.dropped_spans.inc();
         }
     }
 }
@@ -111,8 +111,8 @@ impl OtlpHttpClient {
     async fn run(self, mut queued: mpsc::Receiver<Span>, dropped: Counter, log: Logger) {
         let mut batch = Vec::new();
         let mut worked = true;
-        while queued.recv_many(&mut batch, BATCH_MAX).await > 0 {
-            let result = self.export(&batch).await;
+        while queued.recv_many(&mut batch, SPANS_PER_BATCH_MAX).await > 0 {
+            let result = self.post_with_retries(&batch).await;
             match &result {
                 Ok(_) if !worked => info!(log, "traces are exported again"),
                 Err(why) if worked => {
@@ -128,15 +128,15 @@ impl OtlpHttpClient {
                 }
                 Err(_) => _ = dropped.inc_by(batch.len() as u64),
             }
-            if !worked || batch.len() < BATCH_MAX {
-                tokio::time::sleep(COLLECT).await;
+            if !worked || batch.len() < SPANS_PER_BATCH_MAX {
+                tokio::time::sleep(BATCH_PAUSE).await;
             }
             batch.clear();
         }
     }
 
-    async fn export(&self, batch: &[Span]) -> Result<(), ExportError> {
-        let body = self.body(batch).to_string();
+    async fn post_with_retries(&self, batch: &[Span]) -> Result<(), ExportError> {
+        let body = self.request_body(batch).to_string();
         for pause_ms in RETRY_PAUSES_MS {
             let requested_pause = match self.post(body.clone()).await {
                 Err(ExportError::Status { status, pause })
@@ -164,7 +164,7 @@ impl OtlpHttpClient {
             return Err(ExportError::Status { status, pause: retry_after(answer.headers()) });
         }
         let mut bytes = Vec::new();
-        while bytes.len() < ANSWER_BYTES_MAX
+        while bytes.len() < RESPONSE_BYTES_MAX
             && let Ok(Some(chunk)) = answer.chunk().await
         {
             bytes.extend_from_slice(&chunk);
@@ -182,23 +182,23 @@ impl OtlpHttpClient {
         }
     }
 
-    fn body(&self, batch: &[Span]) -> Value {
-        let resource = attributes(&[
+    fn request_body(&self, batch: &[Span]) -> Value {
+        let resource = attributes_to_json(&[
             ("service.name", "packmaster"),
             ("service.version", env!("CARGO_PKG_VERSION")),
             ("service.namespace", self.cluster.as_str()),
             ("service.instance.id", self.node.as_str()),
         ]);
-        let spans = Value::from_iter(batch.iter().map(|span| self.span(span)));
+        let spans = Value::from_iter(batch.iter().map(|span| self.span_to_json(span)));
         json!({"resourceSpans": [{
             "resource": {"attributes": resource},
             "scopeSpans": [{"scope": {"name": "packmaster"}, "spans": spans}],
         }]})
     }
 
-    fn span(&self, span: &Span) -> Value {
+    fn span_to_json(&self, span: &Span) -> Value {
         const INTERNAL: u8 = 1;
-        let Span { trace, name, wall_us: (start, end), .. } = span;
+        let Span { trace_id: trace, name, wall_us: (start, end), .. } = span;
         let id = |of: &str| HEXLOWER.encode(&Sha1::digest(format!("{trace} {of}"))[..8]);
         let (own, parent) = if span.is_root {
             (id("root"), String::new())
@@ -213,12 +213,12 @@ impl OtlpHttpClient {
             "kind": INTERNAL,
             "startTimeUnixNano": start.saturating_mul(1000).to_string(),
             "endTimeUnixNano": end.max(start).saturating_mul(1000).to_string(),
-            "attributes": attributes(&span.attributes),
+            "attributes": attributes_to_json(&span.attributes),
         })
     }
 }
 
-fn attributes(pairs: &[(&str, impl AsRef<str>)]) -> Value {
+fn attributes_to_json(pairs: &[(&str, impl AsRef<str>)]) -> Value {
     pairs
         .iter()
         .map(|(key, value)| json!({"key": key, "value": {"stringValue": value.as_ref()}}))
@@ -234,22 +234,22 @@ mod tests {
     #[test]
     fn a_share_of_the_commits_is_traced_and_a_full_queue_drops() {
         let (queue, _unread) = mpsc::channel(2);
-        let mut exporter = Exporter { queue, commits_one_in: 0, dropped: Counter::default() };
+        let mut exporter = Exporter { queue, commits_one_in: 0, dropped_spans: Counter::default() };
         for (one_in, expected) in [(0, 0..1), (1, 10_000..10_001), (100, 70..130)] {
             exporter.commits_one_in = one_in;
             let ids = (0..10_000).map(|nth| CommitId::new(BootId(9), 2 * nth + 1));
-            let traced = ids.filter(|id| exporter.wants(*id)).count();
+            let traced = ids.filter(|id| exporter.is_commit_traced(*id)).count();
             assert!(expected.contains(&traced), "one in {one_in}: {traced}");
         }
-        for trace in 0..5 {
-            exporter.put(Span {
-                trace,
+        for trace_id in 0..5 {
+            exporter.enqueue_span(Span {
+                trace_id,
                 name: "",
                 is_root: true,
                 wall_us: (0, 0),
                 attributes: Vec::new(),
             });
         }
-        assert_eq!(exporter.dropped.get(), 3);
+        assert_eq!(exporter.dropped_spans.get(), 3);
     }
 }

@@ -30,7 +30,7 @@ pub struct StatusPageContent {
 impl StatusPageContent {
     pub fn html(&self) -> String {
         let status = &self.status;
-        let events = events::of(&self.history);
+        let events = events::events_in_history(&self.history);
         let title =
             format!("{}: {} ({})", status.cluster, status.verdict.as_str(), status.answered_by);
         let content = html! {
@@ -40,11 +40,11 @@ impl StatusPageContent {
                     " sees it · last answer " time #answered { (clock(self.wall_us)) " UTC" } }
             }
             main {
-                div { (verdict(status)) (problems(status)) (advice(status)) }
-                (nodes::section(status))
+                div { (render_verdict(status)) (render_problems(status)) (render_advice(status)) }
+                (nodes::render_node_cards(status))
                 div.columns {
-                    (charts::section(self, &events))
-                    div { (proxies(status)) (backups(status)) (packs::section(self)) (events::section(&events,
+                    (charts::render_charts(self, &events))
+                    div { (render_proxies(status)) (render_backups(status)) (packs::render_pack_section(self)) (events::render_events(&events,
                         self.wall_us)) }
                 }
             }
@@ -53,12 +53,12 @@ impl StatusPageContent {
                 span { "packmaster " (env!("CARGO_PKG_VERSION")) }
             }
         };
-        document(&title, content)
+        render_document(&title, content)
     }
 }
 
 /// The page of a node that has no status.
-pub fn failure(why: &str) -> String {
+pub fn render_failure_page(why: &str) -> String {
     let content = html! {
         main.card.verdict.unavailable {
             h1 { "No status" }
@@ -66,10 +66,10 @@ pub fn failure(why: &str) -> String {
             p { "Open the page of another node, or run " code { "packmaster ctl status" } "." }
         }
     };
-    document("packmaster: no status", content)
+    render_document("packmaster: no status", content)
 }
 
-fn document(title: &str, content: Markup) -> String {
+fn render_document(title: &str, content: Markup) -> String {
     let document = html! {
         (DOCTYPE)
         html lang="en" {
@@ -86,7 +86,7 @@ fn document(title: &str, content: Markup) -> String {
     document.into_string()
 }
 
-fn verdict(status: &Status) -> Markup {
+fn render_verdict(status: &Status) -> Markup {
     let word = match status.verdict {
         Verdict::Healthy => "Healthy",
         Verdict::Degraded => "Degraded",
@@ -103,16 +103,16 @@ fn verdict(status: &Status) -> Markup {
                 @if status.pack.is_some() { ", packing" } }
             p { (summary) }
             dl.facts {
-                (fact("Master", status.master.as_deref().unwrap_or("none")))
+                (render_labelled_value("Master", status.master.as_deref().unwrap_or("none")))
                 @if status.master.is_some() && status.nodes.len() > 1 {
-                    (fact("If the master fails", successor.unwrap_or("nobody").to_owned() + " takes over"))
+                    (render_labelled_value("If the master fails", successor.unwrap_or("nobody").to_owned() + " takes over"))
                 }
-                (fact("Durability", &status.durability))
-                (fact("Epoch", status.epoch))
-                @if let Some(generation) = &status.generation { (fact("Generation", generation.number)) }
-                (fact("Raft leader", status.raft_leader.as_deref().unwrap_or("none")))
+                (render_labelled_value("Durability", &status.durability))
+                (render_labelled_value("Epoch", status.epoch))
+                @if let Some(generation) = &status.generation { (render_labelled_value("Generation", generation.number)) }
+                (render_labelled_value("Raft leader", status.raft_leader.as_deref().unwrap_or("none")))
                 @if status.has_durability(Durability::Local) {
-                    (fact("Transactions at risk", fate.transactions_at_risk)) }
+                    (render_labelled_value("Transactions at risk", fate.transactions_at_risk)) }
             }
             @if !status.has_durability(Durability::Majority) { p.note { (status.durability_now.permits) } }
             @for loss in &status.durability_now.losses {
@@ -126,7 +126,7 @@ fn verdict(status: &Status) -> Markup {
     }
 }
 
-fn proxies(status: &Status) -> Markup {
+fn render_proxies(status: &Status) -> Markup {
     html! {
         @if let Some(summary) = status.proxies.summary() {
             section.card aria-labelledby="proxies" {
@@ -139,7 +139,7 @@ fn proxies(status: &Status) -> Markup {
     }
 }
 
-fn backups(status: &Status) -> Markup {
+fn render_backups(status: &Status) -> Markup {
     html! {
         section.card aria-labelledby="backups" {
             div.title { h2 #backups { "If all hosts are lost" } }
@@ -148,7 +148,7 @@ fn backups(status: &Status) -> Markup {
     }
 }
 
-fn problems(status: &Status) -> Markup {
+fn render_problems(status: &Status) -> Markup {
     html! {
         @if !status.problems.is_empty() {
             section.card.problems aria-labelledby="problems" {
@@ -161,7 +161,7 @@ fn problems(status: &Status) -> Markup {
     }
 }
 
-fn advice(status: &Status) -> Markup {
+fn render_advice(status: &Status) -> Markup {
     html! {
         @if !status.next.is_empty() {
             section.card.advice aria-labelledby="advice" {
@@ -177,7 +177,7 @@ fn advice(status: &Status) -> Markup {
     }
 }
 
-fn fact(name: &str, value: impl maud::Render) -> Markup {
+fn render_labelled_value(name: &str, value: impl maud::Render) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
 }
 
@@ -192,12 +192,12 @@ fn clock(wall_us: u64) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
-pub(super) fn parse_time(rfc3339: Option<&str>) -> Option<u64> {
+pub(super) fn parse_rfc3339_us(rfc3339: Option<&str>) -> Option<u64> {
     let time = humantime::parse_rfc3339(rfc3339?).ok()?;
     Some(time.duration_since(std::time::UNIX_EPOCH).ok()?.as_micros() as u64)
 }
 
-fn span(seconds: u64) -> String {
+fn format_duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7200 => format!("{} min", seconds / 60),
@@ -207,10 +207,10 @@ fn span(seconds: u64) -> String {
 }
 
 /// Formats a number with thousands separators, such as "1,234,567".
-fn count(number: u64) -> String {
+fn format_with_commas(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),
-        _ => format!("{},{:03}", count(number / 1000), number % 1000),
+        _ => format!("{},{:03}", format_with_commas(number / 1000), number % 1000),
     }
 }
 

@@ -24,8 +24,8 @@ pub fn answer(request: &AdminRequest, view: &ClusterView) -> AdminReply {
 
 pub fn monitor() -> Arc<NodeTelemetryState> {
     let more = |out: &mut Exposition| {
-        process::limits(&[("clients_max", 4096.0, 3)], out);
-        process::denied(&[("peer", 0)], out);
+        process::add_limit_metrics(&[("clients_max", 4096.0, 3)], out);
+        process::add_denied_connections(&[("peer", 0)], out);
     };
     NodeTelemetryState::new(
         SharedLogState::new("n2", slog::Level::Info),

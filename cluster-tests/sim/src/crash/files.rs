@@ -95,7 +95,7 @@ fn first_start() -> Operation {
         let known = identity::read_or_make(&**disk, "crashed", id, new_uuid)?;
         let doubts = start_born(disk, known.born)?;
         ensure!(doubts.is_empty(), "a first start was taken for a loss: {doubts}");
-        identity::mark_born(&**disk, "crashed", id, known)?;
+        identity::mark_first_start_complete(&**disk, "crashed", id, known)?;
         *acked = 1;
         Ok(())
     };

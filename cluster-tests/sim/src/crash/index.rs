@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::ensure;
-use packmaster_core::datadir::import::import_with;
+use packmaster_core::datadir::import::import_with_index_threshold;
 use packmaster_core::node::FIRST;
 use packmaster_core::pack::Job;
 use packmaster_core::shelf::{INDEX, IndexWriter, Shelf};
@@ -143,7 +143,7 @@ fn damaged() -> Operation {
 fn imported() -> Operation {
     let import = |disk: &dyn Disk| {
         let plain = plain_file();
-        import_with(disk, &mut &plain[..], plain.len() as u64, 0)
+        import_with_index_threshold(disk, &mut &plain[..], plain.len() as u64, 0)
     };
     Operation {
         name: "first start: import with an index",

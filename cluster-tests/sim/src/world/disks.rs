@@ -137,7 +137,7 @@ impl World {
 
     pub(super) fn raft_look(&mut self, node: usize) {
         self.light_fuse(node);
-        let result = self.process(node).raft_log.keep_names();
+        let result = self.process(node).raft_log.repair_files_if_needed();
         if self.fuse_burnt(node) {
             return;
         }

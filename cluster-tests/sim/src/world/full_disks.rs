@@ -43,7 +43,7 @@ impl World {
         // The other program also gets what the node gives up, until little of the reserve is left.
         for reserve_bytes in [RESERVE_BYTES, RESERVE_BYTES / 2, RESERVE_BYTES / 8] {
             let disk = self.hosts[node].disk.clone().expect("the node runs");
-            reserve::release(&*disk, RESERVE_BYTES, reserve_bytes);
+            reserve::release_space(&*disk, RESERVE_BYTES, reserve_bytes);
             self.fill(node);
             self.until(self.now + NOTICED_US, |_| false);
             self.await_commits("with one full disk");

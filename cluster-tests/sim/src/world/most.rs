@@ -127,7 +127,8 @@ impl World {
     fn end_of(&self, node: usize) -> Option<DataFileEnd> {
         let medium = &self.hosts[node].medium;
         let mut end = end(medium.lock().durable_file("current.durus")?.durable())?;
-        let noted = synced::noted(&*medium.mount(), Generation(end.generation)).unwrap_or(0);
+        let noted =
+            synced::recorded_offset(&*medium.mount(), Generation(end.generation)).unwrap_or(0);
         let blocks = self.blocks_in_table(node).unwrap_or(0) as usize;
         // The table may be damaged itself.
         let covered = blocks.checked_mul(BLOCK).unwrap_or(0);

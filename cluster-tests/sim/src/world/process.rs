@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use packmaster_core::control::COMMAND_LEVEL;
 use packmaster_core::datadir::{identity, rescue};
-use packmaster_core::delays::FOUND_AFTER_MS;
+use packmaster_core::delays::CREATE_CLUSTER_AFTER_MS;
 use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES, Limits};
 use packmaster_core::node::{Setup, Timing, start};
 use packmaster_core::pack::JobRateLimits;
@@ -102,7 +102,7 @@ impl World {
                 },
                 ..usual
             },
-            found_after_ms: if self.options.spares > 0 { FOUND_AFTER_MS } else { 0 },
+            found_after_ms: if self.options.spares > 0 { CREATE_CLUSTER_AFTER_MS } else { 0 },
             keep_generations: self.keep_generations,
             block_bytes: self.block_bytes,
             fetch_bytes: if self.short_pieces { 400 } else { 1 << 20 },
@@ -166,7 +166,7 @@ impl World {
             setup.born = known.born;
             setup.kept = Arc::new(identity::kept(CLUSTER, id, known));
             let started = start(setup, now).map_err(|error| error.to_string())?;
-            let born = identity::mark_born(&*disk, CLUSTER, id, known);
+            let born = identity::mark_first_start_complete(&*disk, CLUSTER, id, known);
             born.map(|()| started).map_err(|error| error.to_string())
         });
         if self.script.is_some() && self.scripted_fuse_burnt(node) {
@@ -418,7 +418,7 @@ impl World {
         if well {
             // It does no harm if this marker cannot be written.
             let len = disk.open(CURRENT).and_then(|file| file.len());
-            let _ = len.and_then(|len| synced::end(&*disk, generation, len));
+            let _ = len.and_then(|len| synced::record_clean_exit(&*disk, generation, len));
         }
         self.look(node);
     }

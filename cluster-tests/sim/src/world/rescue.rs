@@ -50,9 +50,9 @@ impl World {
     fn remains(&self, nodes: impl Iterator<Item = usize>) -> Survivors {
         let read = |node: usize| {
             let disk = self.hosts[node].medium.mount();
-            Survivor::on_disk(&node.to_string(), &*disk).expect("a readable disk")
+            Survivor::read_from_disk(&node.to_string(), &*disk).expect("a readable disk")
         };
-        Survivors::of(nodes.map(read).collect())
+        Survivors::new(nodes.map(read).collect())
     }
 
     /// With a witness: the master continues alone, and fails. Its disk returns after the other data node took over.
@@ -111,8 +111,8 @@ impl World {
                 founders::write_founders(&*host.medium.mount(), &founders).expect("a sound disk");
             }
         }
-        if let Some(has_most) = self.remains(0..nodes).best() {
-            let has_most = has_most.place.parse().expect("the number of a node");
+        if let Some(has_most) = self.remains(0..nodes).with_newest_data() {
+            let has_most = has_most.location.parse().expect("the number of a node");
             self.rescue(behind.unwrap_or(has_most), has_most);
         }
         self.hosts.iter().for_each(|host| host.medium.lock().unmount());
@@ -129,7 +129,8 @@ impl World {
         let survivor = &remains.survivors[0];
         // The command refuses a file without objects.
         let Some(tip) = survivor.tip else { return };
-        let figure = remains.loss(survivor, tip).expect("readable disks").figure();
+        let figure =
+            remains.loss_if_chosen(survivor, tip).expect("readable disks").figure_to_accept();
         self.trace.line(format_args!(
             "FAULT most disks are lost; n{} is rescued, accepted loss: {figure}",
             chosen + 1
@@ -147,8 +148,10 @@ impl World {
         }
         let id = &mut self.hosts[chosen].disk_uuid;
         id[..8].copy_from_slice(&self.rng.number().to_be_bytes());
-        let consent = RescueConsent { id: *id, figure, asked_by: String::new() };
-        let decision = remains.decision(survivor, consent, OIDS_AHEAD).expect("a usable file");
+        let consent =
+            RescueConsent { new_cluster_id: *id, accepted_loss: figure, asked_by: String::new() };
+        let decision =
+            remains.build_rescue_decision(survivor, consent, OIDS_AHEAD).expect("a usable file");
         for &node in old {
             self.ledger.is_given_up(node);
             self.count("old disk after a rescue");
@@ -158,7 +161,8 @@ impl World {
             self.hosts[node].damaged = true;
             self.look(node);
         }
-        rescue::decide(&*self.hosts[chosen].medium.mount(), &decision).expect("a sound disk");
+        rescue::write_decision(&*self.hosts[chosen].medium.mount(), &decision)
+            .expect("a sound disk");
         self.ledger.on_rescue(chosen, decision.epoch);
         self.askers.on_rescue();
         self.count("rescue");

@@ -27,7 +27,7 @@ pub use held::{LATE_SEAL, LOST_ELSEWHERE, MessageKind};
 pub use lacking::{ELECTED_BEHIND, FILE_IS_LOST, LOG_IS_LOST, POWER_FAILS_IN_RAFT};
 pub use outdated::{OUTDATED, OUTDATED_RESTARTS};
 use packmaster_core::datadir::import;
-use packmaster_core::delays::ANNOUNCE_US;
+use packmaster_core::delays::COMMIT_NOTICE_DELAY_US;
 use packmaster_core::node::FIRST;
 use packmaster_core::shelf;
 use packmaster_core::shelf::{Shelf, TransactionKind, TxMeta};
@@ -324,7 +324,7 @@ impl World {
             Step::Hold(what) => {
                 if what == MessageKind::Appends {
                     // The slaves must know what is committed, or their clients could not even begin.
-                    self.wait_for(2 * ANNOUNCE_US, |_| false);
+                    self.wait_for(2 * COMMIT_NOTICE_DELAY_US, |_| false);
                 }
                 self.hold_back(what);
             }

@@ -12,10 +12,10 @@ use packmaster_server::errln;
 
 use crate::client::Client;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest wait while no node examines the damage and no pack runs, and the longest wait overall.
-const IDLE_PATIENCE: Duration = Duration::from_secs(30);
-const PATIENCE: Duration = Duration::from_secs(3600);
+const IDLE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+const REPAIR_WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) enum RepairWaitOutcome {
     /// The status shows no damage, or there is no status.
@@ -25,18 +25,18 @@ pub(super) enum RepairWaitOutcome {
     Stays(&'static str),
 }
 
-pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
+pub(super) fn wait_for_repair(client: &Client) -> RepairWaitOutcome {
     let begun = Instant::now();
     let mut last_activity = Instant::now();
     let mut last_content = None;
     loop {
         match client.status() {
             Ok(status) => {
-                let content = match content(&status) {
+                let content = match damaged_block_content(&status) {
                     None if last_content.is_some() => return RepairWaitOutcome::Gone,
                     None => return RepairWaitOutcome::NoDamage,
                     Some(content @ (Needed | Unknown)) => {
-                        return RepairWaitOutcome::Stays(way_on(content));
+                        return RepairWaitOutcome::Stays(advice_for_damage(content));
                     }
                     Some(content) => content,
                 };
@@ -53,20 +53,20 @@ pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
             Err(_) if last_content.is_none() => return RepairWaitOutcome::NoDamage,
             Err(_) => {}
         }
-        if last_activity.elapsed() >= IDLE_PATIENCE || begun.elapsed() >= PATIENCE {
-            return RepairWaitOutcome::Stays(way_on(last_content.unwrap_or_default()));
+        if last_activity.elapsed() >= IDLE_WAIT_TIMEOUT || begun.elapsed() >= REPAIR_WAIT_TIMEOUT {
+            return RepairWaitOutcome::Stays(advice_for_damage(last_content.unwrap_or_default()));
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(STATUS_POLL_INTERVAL);
     }
 }
 
 /// What the user should do, if the status shows damage now.
-pub(super) fn advice(client: &Client) -> Option<&'static str> {
-    content(&client.status().ok()?).map(way_on)
+pub(super) fn advice_if_damaged(client: &Client) -> Option<&'static str> {
+    damaged_block_content(&client.status().ok()?).map(advice_for_damage)
 }
 
 /// What the damaged blocks of the master's current file hold. No other node has more of that file.
-fn content(status: &Status) -> Option<DamageExaminationStatus> {
+fn damaged_block_content(status: &Status) -> Option<DamageExaminationStatus> {
     let generation = status.generation.as_ref()?.number;
     let master = status.master.as_deref();
     let nodes = status.nodes.iter().filter(|node| master.is_none_or(|name| name == node.name));
@@ -74,7 +74,7 @@ fn content(status: &Status) -> Option<DamageExaminationStatus> {
     damage.find(|bad| bad.generation == generation).map(|bad| bad.content)
 }
 
-fn way_on(content: DamageExaminationStatus) -> &'static str {
+fn advice_for_damage(content: DamageExaminationStatus) -> &'static str {
     match content {
         Garbage => {
             "The damaged blocks hold only garbage. Pack, and then try again.\nnext: packmaster ctl pack --wait"

@@ -20,7 +20,7 @@ use crate::tools::open_read_only;
 /// A backup file that ends with a chained transaction. Backups are ordered by their state, and then by name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Backup {
-    last: LastTransaction,
+    last_tx: LastTransaction,
     pub name: String,
     path: PathBuf,
 }
@@ -29,28 +29,30 @@ pub(super) struct Backup {
 pub(super) struct LineageChecker<'a> {
     source: SharedSource,
     plan: &'a TransferPlan,
-    restores: EarlierRestoreSeqs,
+    earlier_restores: EarlierRestoreSeqs,
 }
 
 impl Backup {
     pub fn open(path: &Path) -> Option<Backup> {
         let file = open_read_only(path).ok()?;
-        let last = last_of(&*file, file.len().ok()?)?;
-        Some(Backup { last, name: file.name().to_owned(), path: path.to_owned() })
+        let last_tx = read_last_transaction(&*file, file.len().ok()?)?;
+        Some(Backup { last_tx, name: file.name().to_owned(), path: path.to_owned() })
     }
 
-    pub fn seq(&self) -> Seq {
-        self.last.seq
+    pub fn last_seq(&self) -> Seq {
+        self.last_tx.seq
     }
 
-    fn begins_with(&self, other: &Backup) -> bool {
-        open_read_only(&self.path).ok().and_then(|file| last_of(&*file, other.last.len))
-            == Some(other.last)
+    fn has_as_prefix(&self, other: &Backup) -> bool {
+        open_read_only(&self.path)
+            .ok()
+            .and_then(|file| read_last_transaction(&*file, other.last_tx.len))
+            == Some(other.last_tx)
     }
 
     /// The chain of the backup's transaction at which the pack for `next` was cut.
     fn chain_at_cut(&self, next: &GenerationDescriptor) -> Option<Chain> {
-        let scan = Scan::up_to(open_read_only(&self.path).ok()?, self.last.len);
+        let scan = Scan::up_to(open_read_only(&self.path).ok()?, self.last_tx.len);
         let mut scan = scan.skipping_base().at_moment(Some(Moment::Seq(next.cut)));
         scan.finish(&mut |_| {}).ok()?;
         scan.sealed().map(|(_, tip)| tip.chain)
@@ -70,47 +72,48 @@ impl<'a> LineageChecker<'a> {
             (Seq(first), Seq(restore.source.as_ref().map_or(0, |source| source.seq)))
         };
         let restores = EarlierRestoreSeqs(restores.iter().rev().map(seqs_of).collect());
-        LineageChecker { source, plan, restores }
+        LineageChecker { source, plan, earlier_restores: restores }
     }
 
     /// Whether `backup` has commits that a restore has discarded. It may then be their only copy.
-    pub fn is_discarded(&self, backup: &Backup) -> bool {
-        self.restores.give_up(backup.last.seq)
+    pub fn has_discarded_commits(&self, backup: &Backup) -> bool {
+        self.earlier_restores.is_commit_discarded(backup.last_tx.seq)
     }
 
-    pub fn origin(&self) -> Option<Origin> {
+    pub fn cluster_origin(&self) -> Option<Origin> {
         self.plan.provenance.origin
     }
 
     /// Whether `backup` is from before a rescue or an accepted loss. It may then be the only copy of the lost commits.
-    pub fn may_be_given_up(&self, backup: &Backup) -> bool {
-        self.plan.provenance.rollback.is_some_and(|rollback| backup.last.epoch < rollback)
+    pub fn is_from_before_rollback(&self, backup: &Backup) -> bool {
+        self.plan.provenance.rollback.is_some_and(|rollback| backup.last_tx.epoch < rollback)
     }
 
     /// Whether `backup` is verified to be an earlier state of this database. False also if a file of the cluster cannot
     /// be read. `proved` are the backups that are already verified.
-    pub fn includes<'b>(
+    pub fn is_earlier_state<'b>(
         &self,
         backup: &Backup,
         mut proved: impl Iterator<Item = &'b Backup>,
     ) -> bool {
         // The backup ends with the seal of a first generation, which proves nothing.
-        if backup.last.time_us == 0 {
+        if backup.last_tx.time_us == 0 {
             return false;
         }
-        if proved.any(|known| known.begins_with(backup)) {
+        if proved.any(|known| known.has_as_prefix(backup)) {
             return true;
         }
-        let in_file =
-            |file| LastTransaction::offered(&mut *locked(&self.source), file, backup.last.len);
+        let in_file = |file| {
+            LastTransaction::read_from_source(&mut *locked(&self.source), file, backup.last_tx.len)
+        };
         for file in &self.plan.files {
             match in_file(file) {
-                Ok(last) if last == Some(backup.last) => return true,
+                Ok(last) if last == Some(backup.last_tx) => return true,
                 Ok(_) => {}
                 Err(_) => return false,
             }
         }
-        !self.may_be_given_up(backup) && self.is_of_removed_generation(backup)
+        !self.is_from_before_rollback(backup) && self.is_of_removed_generation(backup)
     }
 
     fn is_of_removed_generation(&self, backup: &Backup) -> bool {
@@ -120,7 +123,7 @@ impl<'a> LineageChecker<'a> {
             self.plan.provenance.bases.iter().find(|base| base.generation == Generation(number))
         };
         let Some(next) = known(generation.0.saturating_add(1)) else { return false };
-        if backup.last.seq >= next.cut && next.cut.0 > 0 {
+        if backup.last_tx.seq >= next.cut && next.cut.0 > 0 {
             return backup.chain_at_cut(next) == Some(next.cut_chain);
         }
         // If a node still has this generation, its file would have matched a genuine backup up to the cut.
@@ -132,6 +135,6 @@ impl<'a> LineageChecker<'a> {
     }
 }
 
-fn last_of(file: &dyn DiskFile, len: u64) -> Option<LastTransaction> {
+fn read_last_transaction(file: &dyn DiskFile, len: u64) -> Option<LastTransaction> {
     LastTransaction::read(len, |offset, buf| file.read_at(offset, buf)).ok()?
 }

@@ -36,17 +36,17 @@ pub(super) enum BackupNameKind {
 }
 
 impl BackupFreshness {
-    pub fn of(plan: &TransferPlan) -> BackupFreshness {
+    pub fn from_plan(plan: &TransferPlan) -> BackupFreshness {
         if !plan.provenance.confirmed {
             BackupFreshness::Stale
-        } else if plan.moment.is_some() {
+        } else if plan.point_in_time.is_some() {
             BackupFreshness::Earlier
         } else {
             BackupFreshness::Current
         }
     }
 
-    fn suffix(self) -> &'static str {
+    fn file_name_suffix(self) -> &'static str {
         match self {
             BackupFreshness::Current => "",
             BackupFreshness::Earlier => "-earlier",
@@ -55,31 +55,35 @@ impl BackupFreshness {
     }
 }
 
-pub(super) fn name(time: OffsetDateTime, origin: Option<Origin>, kind: BackupFreshness) -> String {
+pub(super) fn backup_file_name(
+    time: OffsetDateTime,
+    origin: Option<Origin>,
+    kind: BackupFreshness,
+) -> String {
     let stamp = time.format(STAMP).unwrap_or_default();
-    format!("backup-{stamp}-{}{}.durus", tag(origin), kind.suffix())
+    format!("backup-{stamp}-{}{}.durus", origin_tag(origin), kind.file_name_suffix())
 }
 
 /// Classifies a backup's name. `None` for names that users have chosen, and for those of other clusters.
-pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<BackupNameKind> {
+pub(super) fn classify_backup_name(name: &str, origin: Option<Origin>) -> Option<BackupNameKind> {
     let stem = name.strip_prefix("backup-")?.strip_suffix(".durus")?;
     let (stamp, rest) = stem.split_at_checked(stem.find('Z')? + 1)?;
     PrimitiveDateTime::parse(stamp, STAMP).ok()?;
     if rest.is_empty() {
         return Some(BackupNameKind::WithoutOrigin);
     }
-    let suffix = rest.strip_prefix('-')?.strip_prefix(&tag(Some(origin?)))?;
+    let suffix = rest.strip_prefix('-')?.strip_prefix(&origin_tag(Some(origin?)))?;
     let kinds = [BackupFreshness::Current, BackupFreshness::Earlier, BackupFreshness::Stale];
-    kinds.into_iter().find(|kind| kind.suffix() == suffix).map(BackupNameKind::Own)
+    kinds.into_iter().find(|kind| kind.file_name_suffix() == suffix).map(BackupNameKind::Own)
 }
 
-pub(super) fn day_of(name: &str) -> Date {
+pub(super) fn date_in_name(name: &str) -> Date {
     let stamp =
         name.split(['-', '.']).nth(1).and_then(|stamp| PrimitiveDateTime::parse(stamp, STAMP).ok());
     stamp.map_or(Date::MIN, PrimitiveDateTime::date)
 }
 
-fn tag(origin: Option<Origin>) -> String {
+fn origin_tag(origin: Option<Origin>) -> String {
     origin.map_or_else(|| "unknown".to_owned(), |origin| origin.to_string()[..TAG_LEN].to_owned())
 }
 
@@ -94,16 +98,19 @@ mod tests {
         let (own, other) = (Some(Origin([0x1f; 16])), Some(Origin([2; 16])));
         let time = datetime!(2026-12-19 03:15 UTC);
         assert_eq!(
-            name(time, own, BackupFreshness::Current),
+            backup_file_name(time, own, BackupFreshness::Current),
             "backup-20261219T031500Z-1f1f1f1f1f1f.durus"
         );
         for kind in [BackupFreshness::Current, BackupFreshness::Earlier, BackupFreshness::Stale] {
-            assert_eq!(recognise(&name(time, own, kind), own), Some(BackupNameKind::Own(kind)));
-            assert_eq!(recognise(&name(time, other, kind), own), None);
-            assert_eq!(recognise(&name(time, None, kind), None), None);
+            assert_eq!(
+                classify_backup_name(&backup_file_name(time, own, kind), own),
+                Some(BackupNameKind::Own(kind))
+            );
+            assert_eq!(classify_backup_name(&backup_file_name(time, other, kind), own), None);
+            assert_eq!(classify_backup_name(&backup_file_name(time, None, kind), None), None);
         }
         assert_eq!(
-            recognise("backup-20261219T031500Z.durus", own),
+            classify_backup_name("backup-20261219T031500Z.durus", own),
             Some(BackupNameKind::WithoutOrigin)
         );
         for of_a_person in [
@@ -114,7 +121,7 @@ mod tests {
             "backup-20261219T031500Z-1f1f1f1f1f1f.durus.gz",
             "backup-20269919T031500Z.durus",
         ] {
-            assert_eq!(recognise(of_a_person, own), None, "{of_a_person}");
+            assert_eq!(classify_backup_name(of_a_person, own), None, "{of_a_person}");
         }
     }
 }

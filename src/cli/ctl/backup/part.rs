@@ -17,30 +17,30 @@ use packmaster_server::system::with_suffix;
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use time::OffsetDateTime;
 
-use super::name::{BackupFreshness, name};
+use super::name::{BackupFreshness, backup_file_name};
 use crate::client::{Failure, refused};
 
-pub(super) const SUFFIX: &str = ".part";
+pub(super) const PART_SUFFIX: &str = ".part";
 /// On a share without locks, a part counts as abandoned if nothing was written to it for this long.
-const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+const ABANDONED_AFTER_IDLE_TIME: Duration = Duration::from_secs(3600);
 /// Bytes are sent to the disk in runs of this length, so that the final sync has little to do.
-const RUN_BYTES: u64 = 8 << 20;
+const WRITEBACK_CHUNK_BYTES: u64 = 8 << 20;
 
 /// An unfinished backup file, locked by this process. It is removed if it is dropped unfinished.
 pub(super) struct PartialBackupFile {
     file: File,
-    path: PathBuf,
-    dest: PathBuf,
-    written: u64,
+    part_path: PathBuf,
+    final_path: PathBuf,
+    written_bytes: u64,
     /// Writeback was requested for the bytes before this offset.
-    sent: u64,
+    writeback_offset: u64,
 }
 
 impl PartialBackupFile {
-    pub fn claim(dest: &Path) -> Result<PartialBackupFile, Failure> {
-        let path = with_suffix(dest, SUFFIX);
-        remove_abandoned(&path);
-        PartialBackupFile::create(dest)?.ok_or_else(|| {
+    pub fn create_locked(dest: &Path) -> Result<PartialBackupFile, Failure> {
+        let path = with_suffix(dest, PART_SUFFIX);
+        remove_if_abandoned(&path);
+        PartialBackupFile::try_create_locked(dest)?.ok_or_else(|| {
             refused(format!(
                 "{} is being written by another process: choose another name, or remove the file if no backup is \
                  running",
@@ -50,15 +50,17 @@ impl PartialBackupFile {
     }
 
     /// Creates and locks a part with a new name in `dir`. If this second's name is taken, waits for the next second.
-    pub fn claim_in(
+    pub fn create_with_dated_name(
         dir: &Path,
         origin: Option<Origin>,
         kind: BackupFreshness,
     ) -> Result<PartialBackupFile, Failure> {
         let mut time = OffsetDateTime::now_utc();
         loop {
-            let part = PartialBackupFile::create(&dir.join(name(time, origin, kind)))?;
-            if let Some(part) = part.filter(|part| part.dest.symlink_metadata().is_err()) {
+            let part = PartialBackupFile::try_create_locked(
+                &dir.join(backup_file_name(time, origin, kind)),
+            )?;
+            if let Some(part) = part.filter(|part| part.final_path.symlink_metadata().is_err()) {
                 return Ok(part);
             }
             let rest = Duration::from_secs(1) - Duration::from_nanos(time.nanosecond().into());
@@ -68,48 +70,54 @@ impl PartialBackupFile {
     }
 
     /// Creates and locks the part for `dest`. `None` if its name is in use.
-    fn create(dest: &Path) -> Result<Option<PartialBackupFile>, Failure> {
-        let path = with_suffix(dest, SUFFIX);
+    fn try_create_locked(dest: &Path) -> Result<Option<PartialBackupFile>, Failure> {
+        let path = with_suffix(dest, PART_SUFFIX);
         let file = match private::create_file(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(None),
-            created => created.map_err(|error| refused(failed("create", &path, &error)))?,
+            created => {
+                created.map_err(|error| refused(error_with_path("create", &path, &error)))?
+            }
         };
         // Until the file is locked, another process may consider it abandoned.
         let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        let is_ours = !is_taken && has_name(&file, &path);
+        let is_ours = !is_taken && is_file_at_path(&file, &path);
         Ok(is_ours.then(|| PartialBackupFile {
             file,
-            path,
-            dest: dest.to_owned(),
-            written: 0,
-            sent: 0,
+            part_path: path,
+            final_path: dest.to_owned(),
+            written_bytes: 0,
+            writeback_offset: 0,
         }))
     }
 
     /// Makes the file durable under its final name, and returns that name. No other file is replaced.
-    pub fn finish(self) -> Result<PathBuf, Failure> {
-        let PartialBackupFile { file, path, dest, .. } = &self;
-        file.sync_all().map_err(|error| refused(failed("sync", path, &error)))?;
-        if !has_name(file, path) {
+    pub fn sync_and_rename(self) -> Result<PathBuf, Failure> {
+        let PartialBackupFile { file, part_path: path, final_path: dest, .. } = &self;
+        file.sync_all().map_err(|error| refused(error_with_path("sync", path, &error)))?;
+        if !is_file_at_path(file, path) {
             let why = "was removed or replaced while it was written: run the command again";
             return Err(refused(format!("{} {why}", path.display())));
         }
-        rename_to_new(path, dest).map_err(|error| refused(failed("create", dest, &error)))?;
+        rename_without_replacing(path, dest)
+            .map_err(|error| refused(error_with_path("create", dest, &error)))?;
         let dir = private::parent(dest);
-        private::sync_dir(dir).map_err(|error| refused(failed("sync", dir, &error)))?;
+        private::sync_dir(dir).map_err(|error| refused(error_with_path("sync", dir, &error)))?;
         Ok(dest.clone())
     }
 }
 
 impl Write for PartialBackupFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let len = self.file.write(bytes).map_err(|error| failed("write", &self.path, &error))?;
-        self.written += len as u64;
-        if self.written >= self.sent + RUN_BYTES {
+        let len = self
+            .file
+            .write(bytes)
+            .map_err(|error| error_with_path("write", &self.part_path, &error))?;
+        self.written_bytes += len as u64;
+        if self.written_bytes >= self.writeback_offset + WRITEBACK_CHUNK_BYTES {
             // Linux begins to write these pages without waiting. If the hint fails, the sync takes longer.
-            let run = NonZeroU64::new(self.written - self.sent);
-            let _ = fadvise(&self.file, self.sent, run, Advice::DontNeed);
-            self.sent = self.written;
+            let run = NonZeroU64::new(self.written_bytes - self.writeback_offset);
+            let _ = fadvise(&self.file, self.writeback_offset, run, Advice::DontNeed);
+            self.writeback_offset = self.written_bytes;
         }
         Ok(len)
     }
@@ -121,15 +129,15 @@ impl Write for PartialBackupFile {
 
 impl Drop for PartialBackupFile {
     fn drop(&mut self) {
-        if has_name(&self.file, &self.path) {
+        if is_file_at_path(&self.file, &self.part_path) {
             // If this fails, the next backup removes it.
-            let _ = fs::remove_file(&self.path);
+            let _ = fs::remove_file(&self.part_path);
         }
     }
 }
 
 /// Removes a part if no process writes it any more. Returns whether it was removed.
-pub(super) fn remove_abandoned(path: &Path) -> bool {
+pub(super) fn remove_if_abandoned(path: &Path) -> bool {
     let Some(meta) = path.symlink_metadata().ok().filter(|meta| meta.is_file()) else {
         return false;
     };
@@ -139,20 +147,20 @@ pub(super) fn remove_abandoned(path: &Path) -> bool {
         Err(TryLockError::WouldBlock) => false,
         Err(TryLockError::Error(_)) => {
             let idle = meta.modified().ok().and_then(|modified| modified.elapsed().ok());
-            idle.is_some_and(|idle| idle >= ABANDONED_AFTER)
+            idle.is_some_and(|idle| idle >= ABANDONED_AFTER_IDLE_TIME)
         }
     };
-    is_abandoned && has_name(&file, path) && fs::remove_file(path).is_ok()
+    is_abandoned && is_file_at_path(&file, path) && fs::remove_file(path).is_ok()
 }
 
-fn has_name(file: &File, path: &Path) -> bool {
+fn is_file_at_path(file: &File, path: &Path) -> bool {
     match (file.metadata(), path.symlink_metadata()) {
         (Ok(open), Ok(named)) => (open.dev(), open.ino()) == (named.dev(), named.ino()),
         _ => false,
     }
 }
 
-fn rename_to_new(from: &Path, to: &Path) -> io::Result<()> {
+fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from) {
         // NFS and most FUSE shares do not know the flag.
         Err(error) if private::is_unsupported(&error) => match to.symlink_metadata() {
@@ -163,7 +171,7 @@ fn rename_to_new(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-fn failed(verb: &str, path: &Path, error: &io::Error) -> io::Error {
+fn error_with_path(verb: &str, path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot {verb} {}: {error}", path.display()))
 }
 
@@ -175,14 +183,18 @@ mod tests {
     fn a_part_is_removed_only_when_nobody_writes_it() {
         let dir = tempfile::tempdir().unwrap();
         let dest = dir.path().join("site.durus");
-        fs::write(with_suffix(&dest, SUFFIX), "left by a killed backup").unwrap();
-        let mut part = PartialBackupFile::claim(&dest).unwrap();
+        fs::write(with_suffix(&dest, PART_SUFFIX), "left by a killed backup").unwrap();
+        let mut part = PartialBackupFile::create_locked(&dest).unwrap();
         part.write_all(b"new").unwrap();
-        assert!(!remove_abandoned(&with_suffix(&dest, SUFFIX)));
+        assert!(!remove_if_abandoned(&with_suffix(&dest, PART_SUFFIX)));
         assert!(
-            PartialBackupFile::claim(&dest).err().unwrap().to_string().contains("another process")
+            PartialBackupFile::create_locked(&dest)
+                .err()
+                .unwrap()
+                .to_string()
+                .contains("another process")
         );
-        part.finish().unwrap();
+        part.sync_and_rename().unwrap();
         assert_eq!(fs::read(&dest).unwrap(), b"new");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
@@ -191,9 +203,9 @@ mod tests {
     fn a_file_that_appears_meanwhile_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let dest = dir.path().join("site.durus");
-        let part = PartialBackupFile::claim(&dest).unwrap();
+        let part = PartialBackupFile::create_locked(&dest).unwrap();
         fs::write(&dest, "precious").unwrap();
-        assert!(part.finish().is_err());
+        assert!(part.sync_and_rename().is_err());
         assert_eq!(fs::read(&dest).unwrap(), b"precious");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }

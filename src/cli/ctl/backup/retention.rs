@@ -24,17 +24,17 @@ pub(super) struct Retention {
 type Period = fn(Date) -> (i32, u16);
 
 impl Retention {
-    pub fn is_given(&self) -> bool {
+    pub fn has_any_keep_option(&self) -> bool {
         *self != Retention::default()
     }
 
     /// Whether the dates of the backups matter, and not only their number.
-    pub fn uses_dates(&self) -> bool {
+    pub fn has_calendar_rules(&self) -> bool {
         self.keep_daily.or(self.keep_weekly).or(self.keep_monthly).is_some()
     }
 
     /// Whether each backup stays. `days` are the dates of the backups, newest state first. The first always stays.
-    pub fn keeps(&self, days: &[Date]) -> Vec<bool> {
+    pub fn select_kept_backups(&self, days: &[Date]) -> Vec<bool> {
         let mut keeps =
             Vec::from_iter((0..days.len()).map(|nth| nth < self.keep.unwrap_or(1) as usize));
         let rules: [(Option<u32>, Period); 3] = [
@@ -73,7 +73,7 @@ mod tests {
         while day <= date!(2027 - 01 - 05) {
             for _ in 0..2 {
                 kept.insert(0, day);
-                let mut keeps = retention.keeps(&kept).into_iter();
+                let mut keeps = retention.select_kept_backups(&kept).into_iter();
                 kept.retain(|_| keeps.next().unwrap());
             }
             day = day.next_day().unwrap();

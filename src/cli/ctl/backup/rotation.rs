@@ -12,7 +12,7 @@ use packmaster_proto::admin::BackupNoted;
 use packmaster_server::system::wall_us;
 
 use super::lineage::{Backup, LineageChecker};
-use super::name::{BackupFreshness, BackupNameKind, day_of, recognise};
+use super::name::{BackupFreshness, BackupNameKind, classify_backup_name, date_in_name};
 use super::part;
 use super::retention::Retention;
 use super::transfer::{TransferPlan, VerifiedCopy};
@@ -21,22 +21,22 @@ use crate::client::{Failure, refused};
 /// The names of the files that a rotation has removed, and of those that it has left alone, by reason.
 #[derive(Default)]
 pub(super) struct RotationResult {
-    pub removed: Vec<String>,
+    pub removed_backups: Vec<String>,
     /// Backups that are not verified to be of this database: named by version 0.2.0, perhaps for another cluster, or
     /// from before a rescue.
-    pub unproved: Vec<String>,
+    pub kept_as_unverified: Vec<String>,
     /// Unreadable or incomplete files. They must not take the place of a good backup, and a person should look at them.
-    pub incomplete: Vec<String>,
-    pub discarded: Vec<String>,
+    pub kept_as_incomplete: Vec<String>,
+    pub kept_for_discarded_commits: Vec<String>,
     /// Backups whose dates do not fit the order of their states. They must not take the place of another day's backup.
-    pub misdated: Vec<String>,
+    pub kept_as_misdated: Vec<String>,
 }
 
 /// The tolerated difference between clocks. It puts a backup on the right day, or on an adjacent one.
-const CLOCKS_APART_US_MAX: u64 = 3_600_000_000;
+const CLOCK_SKEW_US_MAX: u64 = 3_600_000_000;
 
 /// Why no backup may be removed now. `noted` is empty if the node is older than 0.4.0.
-pub(super) fn why_not_now(
+pub(super) fn reason_to_skip_rotation(
     noted: &BackupNoted,
     plan: &TransferPlan,
     keep: Retention,
@@ -44,11 +44,11 @@ pub(super) fn why_not_now(
     let time = noted.time?;
     if noted.generation < u64::from(plan.files[0].id) {
         Some("the node that was asked is behind, and may not know of a restore")
-    } else if !keep.uses_dates() {
+    } else if !keep.has_calendar_rules() {
         None
-    } else if time.wall_us.abs_diff(wall_us()) > CLOCKS_APART_US_MAX {
+    } else if time.wall_us.abs_diff(wall_us()) > CLOCK_SKEW_US_MAX {
         Some("the clock of this host disagrees with the cluster's: check both with `date -u`")
-    } else if time.wall_us.saturating_sub(time.ages_wall_us) > CLOCKS_APART_US_MAX {
+    } else if time.wall_us.saturating_sub(time.ages_wall_us) > CLOCK_SKEW_US_MAX {
         Some(
             "the cluster's clock has jumped, or is not confirmed since a restart; a later backup will remove the old \
              ones",
@@ -59,7 +59,7 @@ pub(super) fn why_not_now(
 }
 
 /// The names of the regular files in `dir`, sorted.
-pub(super) fn files_in(dir: &Path) -> Result<Vec<String>, Failure> {
+pub(super) fn list_file_names(dir: &Path) -> Result<Vec<String>, Failure> {
     let listed = || -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
@@ -81,11 +81,12 @@ pub(super) fn clear_unfinished(
     origin: Option<Origin>,
 ) -> Vec<String> {
     let is_part = |name: &&String| {
-        name.strip_suffix(part::SUFFIX).is_some_and(|name| recognise(name, origin).is_some())
+        name.strip_suffix(part::PART_SUFFIX)
+            .is_some_and(|name| classify_backup_name(name, origin).is_some())
     };
     let mut cleared = Vec::new();
     for name in files.iter().filter(is_part) {
-        if part::remove_abandoned(&dir.join(name)) {
+        if part::remove_if_abandoned(&dir.join(name)) {
             // Version 0.2.0 writes a metadata file beside its part.
             let _ = fs::remove_file(dir.join(note_name(name)));
             cleared.push(name.clone());
@@ -96,22 +97,26 @@ pub(super) fn clear_unfinished(
 
 /// If the backup `own` is gone: the name of a backup with the same or a later state. A run that begins after `own` is
 /// complete may finish first, and remove `own` as its predecessor.
-pub(super) fn successor(dir: &Path, own: &Path, copied: &VerifiedCopy) -> Option<String> {
+pub(super) fn find_replacing_backup(
+    dir: &Path,
+    own: &Path,
+    copied: &VerifiedCopy,
+) -> Option<String> {
     /// The successor may itself be replaced between the listing and the read.
     const LISTINGS: usize = 3;
     if own.exists() {
         return None;
     }
     let is_successor = |name: &String| {
-        let kind = recognise(name, copied.plan.provenance.origin);
+        let kind = classify_backup_name(name, copied.plan.provenance.origin);
         matches!(kind, Some(BackupNameKind::Own(BackupFreshness::Current)))
-            && Backup::open(&dir.join(name)).is_some_and(|backup| backup.seq() >= copied.seq)
+            && Backup::open(&dir.join(name)).is_some_and(|backup| backup.last_seq() >= copied.seq)
     };
-    (0..LISTINGS).find_map(|_| files_in(dir).ok()?.into_iter().rfind(is_successor))
+    (0..LISTINGS).find_map(|_| list_file_names(dir).ok()?.into_iter().rfind(is_successor))
 }
 
 /// Removes the backups listed in `before` that `keep` does not retain. `new` always stays, and must be durable.
-pub(super) fn rotate(
+pub(super) fn remove_obsolete_backups(
     dir: &Path,
     before: &[String],
     new: &Path,
@@ -123,40 +128,43 @@ pub(super) fn rotate(
     let mut own = Vec::new();
     let mut doubtful = Vec::new();
     for name in before.iter().filter(|name| **name != new.name) {
-        let has_origin = match recognise(name, lineage.origin()) {
+        let has_origin = match classify_backup_name(name, lineage.cluster_origin()) {
             Some(BackupNameKind::Own(BackupFreshness::Current)) => true,
             Some(BackupNameKind::WithoutOrigin) => false,
             _ => continue,
         };
         let path = dir.join(name);
         match Backup::open(&path) {
-            Some(backup) if has_origin && !lineage.may_be_given_up(&backup) => own.push(backup),
+            Some(backup) if has_origin && !lineage.is_from_before_rollback(&backup) => {
+                own.push(backup)
+            }
             Some(backup) => doubtful.push(backup),
-            None if path.exists() => rotated.incomplete.push(name.clone()),
+            None if path.exists() => rotated.kept_as_incomplete.push(name.clone()),
             None => {}
         }
     }
     // The newest first, since a backup verifies the earlier ones of its generation.
     doubtful.sort_by(|a, b| b.cmp(a));
     for backup in doubtful {
-        if lineage.includes(&backup, own.iter().chain([&new])) {
+        if lineage.is_earlier_state(&backup, own.iter().chain([&new])) {
             own.push(backup);
         } else {
-            rotated.unproved.push(backup.name);
+            rotated.kept_as_unverified.push(backup.name);
         }
     }
-    rotated.unproved.sort();
+    rotated.kept_as_unverified.sort();
     own.sort();
-    rotated.discarded.extend(
-        own.extract_if(.., |backup| lineage.is_discarded(backup)).map(|backup| backup.name),
+    rotated.kept_for_discarded_commits.extend(
+        own.extract_if(.., |backup| lineage.has_discarded_commits(backup))
+            .map(|backup| backup.name),
     );
-    if keep.uses_dates() {
-        let today = day_of(&new.name);
+    if keep.has_calendar_rules() {
+        let today = date_in_name(&new.name);
         let mut previous_day = None;
         for backup in std::mem::take(&mut own) {
-            let day = day_of(&backup.name);
+            let day = date_in_name(&backup.name);
             if day > today || previous_day > Some(day) {
-                rotated.misdated.push(backup.name);
+                rotated.kept_as_misdated.push(backup.name);
             } else {
                 own.push(backup);
             }
@@ -166,12 +174,12 @@ pub(super) fn rotate(
         }
     }
     let days = Vec::from_iter(
-        [&new].into_iter().chain(own.iter().rev()).map(|backup| day_of(&backup.name)),
+        [&new].into_iter().chain(own.iter().rev()).map(|backup| date_in_name(&backup.name)),
     );
-    let oldest_first = own.into_iter().zip(keep.keeps(&days).into_iter().rev());
+    let oldest_first = own.into_iter().zip(keep.select_kept_backups(&days).into_iter().rev());
     for (Backup { name, .. }, _) in oldest_first.filter(|(_, is_kept)| !is_kept) {
         match fs::remove_file(dir.join(&name)) {
-            Ok(()) => rotated.removed.push(name),
+            Ok(()) => rotated.removed_backups.push(name),
             // A concurrent backup has removed it first.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {

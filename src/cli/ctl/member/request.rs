@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::{NEW_DISK, NodeStatus};
+use packmaster_core::admin::model::{NEW_DISK_STATE, NodeStatus};
 use packmaster_core::admin::sentences::is_leader_busy;
 use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin::admin_request::Verb as Request;
@@ -13,11 +13,11 @@ use packmaster_proto::admin::{AdminReply, TryAgain};
 use packmaster_server::errln;
 
 use super::SHOW_EVERY;
-use crate::client::{Client, Failure, accepted};
-use crate::ctl::POLL;
+use crate::client::{Client, Failure, require_success};
+use crate::ctl::POLL_INTERVAL;
 
 /// The Raft leader may hear a starting node this much later than the node whose status has suggested the command.
-const HEARD_WITHIN: Duration = Duration::from_secs(1);
+const STARTING_NODE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Retries temporary refusals until the timeout. With `may_be_starting`, also waits for the affected node to start.
 pub(super) fn request(
@@ -29,21 +29,21 @@ pub(super) fn request(
     let mut was_calm = false;
     let mut has_printed_notice = false;
     loop {
-        let reply = client.try_change(change.clone())?;
+        let reply = client.request_change_unchecked(change.clone())?;
         let try_again = reply.try_again();
-        let why = match accepted(reply) {
+        let why = match require_success(reply) {
             Err(Failure::Refused(why)) if began.elapsed() < client.timeout() => why,
             answer => return answer,
         };
         let may_be_temporary = match try_again {
             TryAgain::NoUse => false,
             TryAgain::Soon => true,
-            TryAgain::WhenItRuns => may_be_starting || began.elapsed() < HEARD_WITHIN,
+            TryAgain::WhenItRuns => may_be_starting || began.elapsed() < STARTING_NODE_GRACE_PERIOD,
             TryAgain::NotStated => {
                 // The status is read after the refusal, so the change that caused the refusal may have just ended. A
                 // refusal is final only if the status shows no change twice in a row.
-                let is_calm =
-                    !is_leader_busy(&why) && !shows_change(client, &change, may_be_starting);
+                let is_calm = !is_leader_busy(&why)
+                    && !is_change_in_progress(client, &change, may_be_starting);
                 let is_final = was_calm && is_calm;
                 was_calm = is_calm;
                 !is_final
@@ -56,15 +56,15 @@ pub(super) fn request(
             errln!("not yet, trying again for up to {} s: {why}", client.timeout().as_secs());
             has_printed_notice = true;
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Whether the status of any node of 0.2.0 shows a reason to wait.
-fn shows_change(client: &Client, change: &Request, may_be_starting: bool) -> bool {
+fn is_change_in_progress(client: &Client, change: &Request, may_be_starting: bool) -> bool {
     let is_awaited = |row: &NodeStatus| {
         matches!(change, Request::ReplaceDisk(replace) if replace.node == row.name)
-            && (row.state == NEW_DISK || (may_be_starting && !row.answering))
+            && (row.state == NEW_DISK_STATE || (may_be_starting && !row.answering))
     };
     let is_changing = |row: &NodeStatus| {
         is_awaited(row) || (row.answering && !row.is(NodeRole::Learner) && !row.has_its_role())

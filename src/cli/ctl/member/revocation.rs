@@ -7,10 +7,10 @@ use std::time::Instant;
 use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::shell::quoted;
-use packmaster_server::security::{revoke_removed, revoke_replaced};
+use packmaster_server::security::{revoke_removed, revoke_replaced_disk_cert};
 
 use crate::client::Client;
-use crate::ctl::POLL;
+use crate::ctl::POLL_INTERVAL;
 
 /// Revokes the certificate of `member` if possible, and describes the outcome. `before` is the status before the
 /// removal, and `own` the directory of the administrator's certificate. `None` if the cluster has no certificates.
@@ -23,7 +23,7 @@ pub(super) fn revoke(
 ) -> Option<String> {
     before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
     if let Some(authority) = &before.authority {
-        return Some(of_own_authority(member, before, authority));
+        return Some(removal_text_for_own_ca(member, before, authority));
     }
     let name = before
         .node(member)
@@ -32,10 +32,10 @@ pub(super) fn revoke(
     let serials = Vec::from_iter(
         before.nodes.iter().filter_map(|node| node.certificate.as_ref()?.serial.clone()),
     );
-    let places = authorities(own);
+    let places = local_ca_directories(own);
     let mut failure = String::new();
     // The member needs its certificate to hand over and to learn of its removal.
-    if may_revoke && !places.is_empty() && has_left(client, member) {
+    if may_revoke && !places.is_empty() && wait_until_member_left(client, member) {
         for place in places {
             match revoke_removed(&place, name, &serials) {
                 Ok(None) => {}
@@ -62,7 +62,7 @@ pub(super) fn revoke_old_disk(
 ) -> Option<String> {
     let node = before.node(member)?;
     if let Some(authority) = &before.authority {
-        return Some(old_disk_of_own_authority(&node.name, before, authority));
+        return Some(old_disk_text_for_own_ca(&node.name, before, authority));
     }
     before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
     let Some(old) = node.certificate.as_ref().and_then(|old| old.serial.as_ref()) else {
@@ -75,7 +75,7 @@ pub(super) fn revoke_old_disk(
         "run this on the host that has the CA directory (certs):\n  packmaster cert revoke {}",
         quoted(old)
     );
-    let Some(new) = serial_of_new_disk(client, node) else {
+    let Some(new) = await_new_certificate_serial(client, node) else {
         return Some(format!(
             "The new disk has not reported its certificate yet. If it has a new one, {advice}"
         ));
@@ -84,8 +84,8 @@ pub(super) fn revoke_old_disk(
         return None;
     }
     let mut failure = String::new();
-    for place in authorities(own) {
-        match revoke_replaced(&place, old) {
+    for place in local_ca_directories(own) {
+        match revoke_replaced_disk_cert(&place, old) {
             Ok(None) => {}
             Ok(Some(list)) => {
                 let next = copy_list(&list);
@@ -98,7 +98,7 @@ pub(super) fn revoke_old_disk(
 }
 
 /// Waits until the member that was `before` reports a certificate from another disk.
-fn serial_of_new_disk(client: &Client, before: &NodeStatus) -> Option<String> {
+fn await_new_certificate_serial(client: &Client, before: &NodeStatus) -> Option<String> {
     let reported = || {
         let status = client.status().ok()?;
         let node = status.node(&before.name).filter(|node| node.disk_id != before.disk_id)?;
@@ -117,12 +117,12 @@ fn serial_of_new_disk(client: &Client, before: &NodeStatus) -> Option<String> {
         if serial.is_some() || began.elapsed() >= client.timeout() {
             return serial;
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// The CA directories at hand: above the administrator's certificate, and `certs`, where `packmaster cert` creates one.
-fn authorities(own: Option<&Path>) -> Vec<PathBuf> {
+fn local_ca_directories(own: Option<&Path>) -> Vec<PathBuf> {
     let mut places = Vec::from_iter(own.and_then(Path::parent).map(Path::to_owned));
     places.push(PathBuf::from("certs"));
     places.retain(|place| place.join("ca.key").exists());
@@ -136,7 +136,7 @@ fn copy_list(list: &Path) -> String {
     )
 }
 
-fn old_disk_of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
+fn old_disk_text_for_own_ca(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
     let has_key = running_holders(before).any(|node| node.name != member);
     let when = if has_key { "automatically" } else { "when a member with the CA key runs" };
     let mut text =
@@ -158,7 +158,7 @@ fn old_disk_of_own_authority(member: &str, before: &Status, authority: &Authorit
 }
 
 /// The outcome in a cluster of `serve` and `join`, where the members with the CA key revoke the certificate themselves.
-fn of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
+fn removal_text_for_own_ca(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
     let member = before.node(member).map_or(member, |node| &node.name);
     // A running holder has passed its key on.
     let mut text = if running_holders(before).next().is_some() {
@@ -176,13 +176,13 @@ fn of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) 
     text
 }
 
-fn has_left(client: &Client, member: &str) -> bool {
+fn wait_until_member_left(client: &Client, member: &str) -> bool {
     let began = Instant::now();
     while began.elapsed() < client.timeout() {
         if client.status().is_ok_and(|status| status.node(member).is_none()) {
             return true;
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
     false
 }

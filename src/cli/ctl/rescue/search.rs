@@ -20,17 +20,17 @@ pub(super) struct SilentNode {
     /// The node's name, or its address if the name is not known.
     pub name: String,
     pub address: String,
-    pub why: String,
+    pub status_error: String,
 }
 
 pub(super) struct SearchResult {
-    pub remains: Survivors,
+    pub surviving_nodes: Survivors,
     /// Members at whose addresses nothing accepts a connection.
-    pub missing: Vec<String>,
+    pub unreachable_members: Vec<String>,
     /// Running nodes that cannot be asked. Empty unless a survivor has a master, since the search fails otherwise.
     pub unread: Vec<SilentNode>,
     /// Directory locks that keep the stopped nodes from starting in the meantime.
-    locks: Vec<DirLock>,
+    directory_locks: Vec<DirLock>,
 }
 
 impl From<RescueRefusal> for Failure {
@@ -42,35 +42,45 @@ impl From<RescueRefusal> for Failure {
 impl SearchResult {
     /// Searches for survivors, starting from `places`: data directories and peer addresses. Refuses if a running node
     /// cannot be asked, unless another node shows that the cluster works.
-    pub fn read(client: &Client, places: &[String]) -> Result<SearchResult, Failure> {
-        let remains = Survivors::of(Vec::new());
-        let mut search =
-            SearchResult { remains, missing: Vec::new(), unread: Vec::new(), locks: Vec::new() };
+    pub fn find_survivors(client: &Client, places: &[String]) -> Result<SearchResult, Failure> {
+        let surviving_nodes = Survivors::new(Vec::new());
+        let mut search = SearchResult {
+            surviving_nodes,
+            unreachable_members: Vec::new(),
+            unread: Vec::new(),
+            directory_locks: Vec::new(),
+        };
         let mut absent = Vec::new();
         for place in places {
             if Path::new(place).is_dir() {
-                search.read_stopped(place)?;
+                search.add_stopped_node(place)?;
             } else if host_and_port(place).is_none() {
                 return Err(Failure::Refused(format!(
                     "{place} is neither a data directory on this host nor the peer address HOST:PORT of a running node"
                 )));
             } else {
-                match client.status_of(place) {
-                    Ok(status) => search.remains.survivors.push(survivor::running(place, &status)),
+                match client.status_of_node(place) {
+                    Ok(status) => search
+                        .surviving_nodes
+                        .survivors
+                        .push(survivor::survivor_from_status(place, &status)),
                     Err(StatusRequestError::Absent(why)) => absent.push((place.clone(), why)),
-                    Err(StatusRequestError::Running(why)) => search.note_unread(place, place, why),
+                    Err(StatusRequestError::Running(why)) => {
+                        search.add_silent_node(place, place, why)
+                    }
                 }
             }
         }
         let mut tried_addresses: BTreeSet<String> = places.iter().cloned().collect();
-        while let Some((name, peer)) = search.next_member(&tried_addresses) {
-            search.ask_member(client, &name, &peer);
+        while let Some((name, peer)) = search.next_untried_member(&tried_addresses) {
+            search.add_member_if_running(client, &name, &peer);
             tried_addresses.insert(peer);
         }
-        if !search.unread.is_empty() && search.remains.works().is_none() {
-            return Err(refusal(&search.unread));
+        if !search.unread.is_empty() && search.surviving_nodes.running_node_with_master().is_none()
+        {
+            return Err(silent_nodes_failure(&search.unread));
         }
-        if search.remains.survivors.is_empty() {
+        if search.surviving_nodes.survivors.is_empty() {
             let troubles: Vec<_> = absent.iter().map(|(at, why)| format!("{at}: {why}")).collect();
             return Err(Failure::Unreachable(format!(
                 "no node could be reached ({})\nGive the peer addresses of running nodes, or the data directories of \
@@ -78,12 +88,12 @@ impl SearchResult {
                 troubles.join("; ")
             )));
         }
-        search.note_missing(absent.into_iter().map(|(place, _)| place));
+        search.record_missing_members(absent.into_iter().map(|(place, _)| place));
         Ok(search)
     }
 
     /// Reads a data directory, and keeps its node from starting meanwhile.
-    fn read_stopped(&mut self, place: &str) -> Result<(), Failure> {
+    fn add_stopped_node(&mut self, place: &str) -> Result<(), Failure> {
         let dir = Path::new(place);
         // A lock that is created here would belong to the wrong user. Without one, no node has ever run in the
         // directory.
@@ -91,68 +101,81 @@ impl SearchResult {
             let advice =
                 "Stop that node, or give its peer address HOST:PORT instead of the directory";
             let in_use = |error| Failure::Refused(format!("{place}: {error}. {advice}"));
-            self.locks.push(PosixDisk::new(dir).lock().map_err(in_use)?);
+            self.directory_locks.push(PosixDisk::new(dir).lock().map_err(in_use)?);
         }
-        let mut survivor = Survivor::on_disk(place, &PosixDisk::read_only(dir))?;
+        let mut survivor = Survivor::read_from_disk(place, &PosixDisk::read_only(dir))?;
         // A node that was down during its removal learns of it from another node, and not through its Raft log.
-        if let SurvivorRunState::Stopped(files) = &mut survivor.is {
+        if let SurvivorRunState::Stopped(files) = &mut survivor.run_state {
             files.is_removed |=
                 EnrolmentDirectory::new(dir).is_ok_and(|home| home.removal_notice().is_some());
         }
-        self.remains.survivors.push(survivor);
+        self.surviving_nodes.survivors.push(survivor);
         Ok(())
     }
 
-    fn has(&self, name: &str) -> bool {
-        self.remains.survivors.iter().any(|node| node.name == name)
+    fn has_survivor(&self, name: &str) -> bool {
+        self.surviving_nodes.survivors.iter().any(|node| node.name == name)
     }
 
     /// The name and address of a member that was not yet asked at that address. The member lists of all survivors
     /// count, since a stopped node may not know the members that have joined or moved since.
-    fn next_member(&self, tried_addresses: &BTreeSet<String>) -> Option<(String, String)> {
-        let lists = self.remains.survivors.iter().filter_map(|node| node.cluster.as_ref());
+    fn next_untried_member(&self, tried_addresses: &BTreeSet<String>) -> Option<(String, String)> {
+        let lists = self
+            .surviving_nodes
+            .survivors
+            .iter()
+            .filter_map(|node| node.cluster_knowledge.as_ref());
         let mut members = lists.flat_map(|known| &known.members);
-        members.find(|(name, peer)| !self.has(name) && !tried_addresses.contains(peer)).cloned()
+        members
+            .find(|(name, peer)| !self.has_survivor(name) && !tried_addresses.contains(peer))
+            .cloned()
     }
 
-    fn ask_member(&mut self, client: &Client, name: &str, peer: &str) {
-        match client.status_of(peer) {
+    fn add_member_if_running(&mut self, client: &Client, name: &str, peer: &str) {
+        match client.status_of_node(peer) {
             Ok(status) => {
                 // The member may have another name by now, and its address may belong to another cluster.
                 let is_ours = |node: &Survivor| {
                     node.cluster_name.as_ref().is_none_or(|cluster| *cluster == status.cluster)
                 };
-                let is_read =
-                    |node: &Survivor| node.name == status.answered_by && node.directory().is_none();
-                if self.remains.survivors.iter().any(is_ours)
-                    && !self.remains.survivors.iter().any(is_read)
+                let is_read = |node: &Survivor| {
+                    node.name == status.answered_by && node.stopped_files().is_none()
+                };
+                if self.surviving_nodes.survivors.iter().any(is_ours)
+                    && !self.surviving_nodes.survivors.iter().any(is_read)
                 {
-                    self.remains.survivors.push(survivor::running(peer, &status));
+                    self.surviving_nodes
+                        .survivors
+                        .push(survivor::survivor_from_status(peer, &status));
                 }
             }
             Err(StatusRequestError::Absent(_)) => {}
-            Err(StatusRequestError::Running(why)) => self.note_unread(name, peer, why),
+            Err(StatusRequestError::Running(why)) => self.add_silent_node(name, peer, why),
         }
     }
 
-    fn note_unread(&mut self, name: &str, address: &str, why: String) {
-        self.unread.push(SilentNode { name: name.to_owned(), address: address.to_owned(), why });
+    fn add_silent_node(&mut self, name: &str, address: &str, status_error: String) {
+        self.unread.push(SilentNode {
+            name: name.to_owned(),
+            address: address.to_owned(),
+            status_error,
+        });
     }
 
     /// Records which members are missing. `absent` are the given addresses at which nothing runs.
-    fn note_missing(&mut self, absent: impl Iterator<Item = String>) {
-        let members = self.remains.known().members;
+    fn record_missing_members(&mut self, absent: impl Iterator<Item = String>) {
+        let members = self.surviving_nodes.newest_cluster_knowledge().members;
         let runs = |peer: &str| self.unread.iter().any(|node| node.address == peer);
-        let gone = members.iter().filter(|(name, peer)| !self.has(name) && !runs(peer));
+        let gone = members.iter().filter(|(name, peer)| !self.has_survivor(name) && !runs(peer));
         let others = absent.filter(|place| members.iter().all(|(_, peer)| peer != place));
-        self.missing = gone.map(|(name, _)| name.clone()).chain(others).collect();
+        self.unreachable_members = gone.map(|(name, _)| name.clone()).chain(others).collect();
     }
 }
 
-fn refusal(unread: &[SilentNode]) -> Failure {
+fn silent_nodes_failure(unread: &[SilentNode]) -> Failure {
     let mut text =
         "these nodes accept connections, so they are running, but they cannot be asked:".to_owned();
-    for SilentNode { name, address, why } in unread {
+    for SilentNode { name, address, status_error: why } in unread {
         let at = if name == address { String::new() } else { format!(" at {address}") };
         text += &format!("\n  {name}{at}: {why}");
     }

@@ -24,27 +24,27 @@ use serde_json::{Value, json};
 
 use super::interrupt::InterruptGuard;
 use super::warnings;
-use crate::client::{Client, Failure, accepted, refused};
-use crate::ctl::POLL;
+use crate::client::{Client, Failure, refused, require_success};
+use crate::ctl::POLL_INTERVAL;
 use crate::tools::shelf::past::check_reached;
-use crate::tools::{error_text, open_read_only, progress};
+use crate::tools::{error_text, open_read_only, progress_callback};
 
-const REACHED_WITHIN: Duration = Duration::from_secs(3);
+const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A restore that is planned but not yet requested, with what the user is shown about it.
 pub(super) struct PreparedRestore {
     plan: RestorePreview,
-    what: String,
-    upload: Option<u64>,
+    state_description: String,
+    upload_id: Option<u64>,
     /// Whose database the source is, if it is known to be another one.
-    owner: Option<String>,
-    is_damaged: bool,
+    foreign_cluster: Option<String>,
+    is_present_file_damaged: bool,
     warnings: Vec<String>,
 }
 
 /// The voters that are in sync and accept this client, with their names. The master comes first if `master_first`, and
 /// otherwise last, to spare it the load.
-fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, Failure> {
+fn reachable_voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, Failure> {
     let status = client.status()?;
     let mut nodes =
         Vec::from_iter(status.nodes.iter().filter(|node| node.in_step && node.is_data_voter()));
@@ -54,7 +54,9 @@ fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, 
     let reach = |node: &NodeStatus| {
         let mut ways = [client.only(&node.addresses.peer)].into_iter().chain(given.iter().cloned());
         let leads_there = |way: &Client| {
-            way.within(REACHED_WITHIN).status().is_ok_and(|status| status.answered_by == node.name)
+            way.within(NODE_PROBE_TIMEOUT)
+                .status()
+                .is_ok_and(|status| status.answered_by == node.name)
         };
         let way = if given.len() == 1 && status.answered_by == node.name {
             client.clone()
@@ -89,27 +91,31 @@ impl From<NoPlan> for Failure {
     }
 }
 
-fn ask(node: &Client, state: State) -> Result<RestorePreview, NoPlan> {
+fn request_preview(node: &Client, state: State) -> Result<RestorePreview, NoPlan> {
     let request = PlanRestore { plan: fastrand::u64(1..), state: Some(state) };
     loop {
-        let reply = node.try_look(Verb::PlanRestore(request))?;
+        let reply = node.query_unchecked(Verb::PlanRestore(request))?;
         let is_state_too_old = refusal_code(&reply) == RefusalCode::StateTooOld;
-        let reply = accepted(reply).map_err(|failure| NoPlan { failure, is_state_too_old })?;
+        let reply =
+            require_success(reply).map_err(|failure| NoPlan { failure, is_state_too_old })?;
         if !reply.json.is_empty() {
             return serde_json::from_slice(&reply.json).map_err(|error| {
                 refused(format!("the node's answer cannot be read: {error}")).into()
             });
         }
-        std::thread::sleep(POLL / 5);
+        std::thread::sleep(POLL_INTERVAL / 5);
     }
 }
 
 /// The plan of the first node that has the state.
-pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<RestorePreview, NoPlan> {
+pub(in crate::ctl) fn first_preview(
+    client: &Client,
+    state: State,
+) -> Result<RestorePreview, NoPlan> {
     let mut causes: Vec<(Vec<String>, String)> = Vec::new();
     let mut is_state_too_old = false;
-    for (name, node) in voters(client, false)? {
-        let why = match ask(&node, state) {
+    for (name, node) in reachable_voters(client, false)? {
+        let why = match request_preview(&node, state) {
             Ok(plan) => return Ok(plan),
             Err(no_plan) => {
                 is_state_too_old |= no_plan.is_state_too_old;
@@ -130,34 +136,36 @@ pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<RestorePr
 }
 
 impl PreparedRestore {
-    pub fn in_cluster(client: &Client, state: State) -> Result<PreparedRestore, Failure> {
-        let plan = ask_any(client, state).map_err(|NoPlan { failure, is_state_too_old }| {
-            if !is_state_too_old {
-                return failure;
-            }
-            let archive = client.status().ok().and_then(|status| status.backups.archive);
-            let way = archive.map_or("FILE-OR-ARCHIVE".to_owned(), |archive| quoted(&archive.url));
-            refused(format!(
-                "{failure}\nOlder states are in backups and archives: add --from {way}"
-            ))
-        })?;
+    pub fn from_cluster_state(client: &Client, state: State) -> Result<PreparedRestore, Failure> {
+        let plan =
+            first_preview(client, state).map_err(|NoPlan { failure, is_state_too_old }| {
+                if !is_state_too_old {
+                    return failure;
+                }
+                let archive = client.status().ok().and_then(|status| status.backups.archive);
+                let way =
+                    archive.map_or("FILE-OR-ARCHIVE".to_owned(), |archive| quoted(&archive.url));
+                refused(format!(
+                    "{failure}\nOlder states are in backups and archives: add --from {way}"
+                ))
+            })?;
         let what = plan.state.as_ref().map(|state| words::point(state.last)).unwrap_or_default();
         Ok(PreparedRestore::new(plan, what))
     }
 
-    fn new(plan: RestorePreview, what: String) -> PreparedRestore {
+    fn new(plan: RestorePreview, state_description: String) -> PreparedRestore {
         PreparedRestore {
             plan,
-            what,
-            upload: None,
-            owner: None,
-            is_damaged: false,
+            state_description,
+            upload_id: None,
+            foreign_cluster: None,
+            is_present_file_damaged: false,
             warnings: Vec::new(),
         }
     }
 
     /// Prepares a restore from a file. `name` is the user's name for it, and `archive` the archive it came from.
-    pub fn of_file(
+    pub fn from_file(
         client: &Client,
         path: &Path,
         moment: Option<Moment>,
@@ -167,8 +175,8 @@ impl PreparedRestore {
     ) -> Result<PreparedRestore, Failure> {
         let read = || -> anyhow::Result<_> {
             let file = open_read_only(path)?;
-            false_times::check(&file, file.len()?, moment)?;
-            let mut scan = Scan::still(file.clone())?.at_moment(moment);
+            false_times::check_times_trusted(&file, file.len()?, moment)?;
+            let mut scan = Scan::of_unchanging_file(file.clone())?.at_moment(moment);
             let end = scan.finish(&mut |_| {})?;
             anyhow::ensure!(
                 end.torn.is_none(),
@@ -184,7 +192,7 @@ impl PreparedRestore {
         let last = tip.map(|tip| TransactionRef { seq: tip.seq.0, time_us: reached.time_us });
         let what =
             last.map_or(name.to_owned(), |last| format!("{} from {name}", words::point(last)));
-        let own = tip.and_then(|tip| ask_any(client, State::AtSeq(tip.seq.0)).ok());
+        let own = tip.and_then(|tip| first_preview(client, State::AtSeq(tip.seq.0)).ok());
         let own_state = own.as_ref().and_then(|plan| plan.state.as_ref());
         let is_in_cluster =
             own_state.zip(tip).is_some_and(|(state, tip)| state.chain == tip.chain.to_string());
@@ -194,11 +202,11 @@ impl PreparedRestore {
         if is_in_cluster && let Some(plan) = own {
             return Ok(PreparedRestore::new(plan, what));
         }
-        let (_, node) = voters(client, true)?.swap_remove(0);
+        let (_, node) = reachable_voters(client, true)?.swap_remove(0);
         let id = fastrand::u64(1..);
-        interrupt.leftovers().upload = Some((node.clone(), id));
-        send(&node, id, path, reached.end, interrupt)?;
-        let mut plan = ask(&node, State::Upload(id))?;
+        interrupt.lock_pending_cleanup().uploaded_file = Some((node.clone(), id));
+        upload_file(&node, id, path, reached.end, interrupt)?;
+        let mut plan = request_preview(&node, State::Upload(id))?;
         let listed =
             node.look(Verb::ListFiles(ListFiles { allow_stale: true, ..ListFiles::default() }))?;
         let cluster = Provenance::from(listed.provenance.unwrap_or_default());
@@ -210,40 +218,45 @@ impl PreparedRestore {
             .or(is_foreign.then(|| "another cluster, or of this one before a rescue".to_owned()));
         if let Some(since_us) = owner.as_ref().map(|_| 0).or(last.map(|last| last.time_us)) {
             // The transactions of a damaged file cannot be counted.
-            plan.given_up =
-                ask(&node, State::CommitsSinceWallUs(since_us)).ok().and_then(|plan| plan.given_up);
+            plan.given_up = request_preview(&node, State::CommitsSinceWallUs(since_us))
+                .ok()
+                .and_then(|plan| plan.given_up);
         }
-        Ok(PreparedRestore { upload: Some(id), owner, ..PreparedRestore::new(plan, what) })
+        Ok(PreparedRestore {
+            upload_id: Some(id),
+            foreign_cluster: owner,
+            ..PreparedRestore::new(plan, what)
+        })
     }
 
     pub fn add_warnings(&mut self, status: &Status) {
-        let owner = self.owner.as_ref().map(|owner| {
+        let owner = self.foreign_cluster.as_ref().map(|owner| {
             format!(
                 "That state is from the database of {owner}. It would replace all of this database."
             )
         });
-        let damage = warnings::damage(&self.plan, status);
-        self.is_damaged = damage.is_some();
+        let damage = warnings::present_file_damage(&self.plan, status);
+        self.is_present_file_damaged = damage.is_some();
         let damage = damage.map(|why| {
             format!("The present file is damaged ({why}), so not all changes may be listed.")
         });
         self.warnings.extend([owner, damage, warnings::dangling(&self.plan)].into_iter().flatten());
-        self.warnings.extend(warnings::space(&self.plan, status));
+        self.warnings.extend(warnings::disk_space_warnings(&self.plan, status));
     }
 
-    pub fn what(&self) -> &str {
-        &self.what
+    pub fn state_description(&self) -> &str {
+        &self.state_description
     }
 
     /// Whether the restore would have no effect. A restore of the present state still replaces a damaged file.
-    pub fn changes_nothing(&self) -> bool {
-        self.plan.is_present_state && !self.is_damaged
+    pub fn has_no_effect(&self) -> bool {
+        self.plan.is_present_state && !self.is_present_file_damaged
     }
 
     /// Adds what to do if damage may be the reason why the restore has failed.
-    pub fn with_way_out(&self, failure: Failure) -> Failure {
+    pub fn add_damage_advice(&self, failure: Failure) -> Failure {
         match failure {
-            Failure::Refused(why) if self.is_damaged => refused(format!(
+            Failure::Refused(why) if self.is_present_file_damaged => refused(format!(
                 "{why}\n\
                  If the damage prevents a restore, run `packmaster ctl salvage` first, or create a new cluster with \
                  `packmaster serve --restore ARCHIVE` or `packmaster serve --file BACKUP`."
@@ -252,13 +265,13 @@ impl PreparedRestore {
         }
     }
 
-    pub fn source(&self) -> RestoreSource {
+    pub fn to_restore_source(&self) -> RestoreSource {
         let bytes = |hex: &str| {
             Chain::from_hex(hex).map(|chain| chain.0.to_vec().into()).unwrap_or_default()
         };
         let sent = RestoreSource {
-            upload: self.upload.unwrap_or(0),
-            what: self.what.clone(),
+            upload: self.upload_id.unwrap_or(0),
+            what: self.state_description.clone(),
             ..Default::default()
         };
         let Some(state) = &self.plan.state else { return sent };
@@ -271,10 +284,10 @@ impl PreparedRestore {
         }
     }
 
-    pub fn text(&self) -> String {
+    pub fn preview_text(&self) -> String {
         let mut text = format!(
             "The present state, seq {}, would be replaced by {}.\n",
-            self.plan.present_seq, self.what
+            self.plan.present_seq, self.state_description
         );
         let discarded = self.plan.given_up.as_ref();
         text += &match discarded.map(|commits| (commits.count, commits.first.zip(commits.last))) {
@@ -284,20 +297,25 @@ impl PreparedRestore {
                 words::point(last)
             ),
             Some(_) => "No commit of the present state is discarded.".to_owned(),
-            None if self.is_damaged => "It is unknown which commits are discarded.".to_owned(),
+            None if self.is_present_file_damaged => {
+                "It is unknown which commits are discarded.".to_owned()
+            }
             None => "The file has no hash chain, so it is unknown which commits are discarded."
                 .to_owned(),
         };
-        if self.upload.is_some() && self.owner.is_none() && !self.is_damaged {
+        if self.upload_id.is_some()
+            && self.foreign_cluster.is_none()
+            && !self.is_present_file_damaged
+        {
             text += "\nNo node has that state: it is older than their files, or from another database. More commits \
                 may be discarded.";
         }
-        text += &self.changes_text();
+        text += &self.class_changes_table();
         text.extend(self.warnings.iter().map(|warning| format!("\nwarning: {warning}")));
         text
     }
 
-    fn changes_text(&self) -> String {
+    fn class_changes_table(&self) -> String {
         if self.plan.classes.is_empty() {
             return if self.plan.damage.is_some() { "" } else { "\nNo object differs." }.to_owned();
         }
@@ -314,7 +332,7 @@ impl PreparedRestore {
         text
     }
 
-    pub fn json(&self) -> Value {
+    pub fn preview_json(&self) -> Value {
         let state = self.plan.state.as_ref();
         let commits = self.plan.given_up.as_ref();
         let time = |point: Option<TransactionRef>| point.and_then(|point| rfc3339(point.time_us));
@@ -327,13 +345,13 @@ impl PreparedRestore {
             "given_up_from": time(commits.and_then(|commits| commits.first)),
             "given_up_to": time(commits.and_then(|commits| commits.last)),
             "classes": self.plan.classes,
-            "changes_nothing": self.changes_nothing(),
+            "changes_nothing": self.has_no_effect(),
             "warnings": self.warnings,
         })
     }
 }
 
-fn send(
+fn upload_file(
     node: &Client,
     id: u64,
     path: &Path,
@@ -343,13 +361,13 @@ fn send(
     let failed = |error| refused(format!("cannot read {}: {error}", path.display()));
     let mut file = File::open(path).map_err(failed)?;
     let mut offset = 0;
-    let mut progress = progress();
+    let mut progress = progress_callback();
     while offset < len {
         let mut data = vec![0; (len - offset).min(u64::from(ADMIN_BYTES_MAX) - 4096) as usize];
         file.read_exact(&mut data).map_err(failed)?;
         let end = offset + data.len() as u64;
         // The lock delays the cleanup after a signal. Otherwise a part could arrive after the upload was removed.
-        let _uninterrupted = interrupt.leftovers();
+        let _uninterrupted = interrupt.lock_pending_cleanup();
         node.change(Verb::Upload(Upload { id, offset, data: data.into() }))?;
         offset = end;
         progress(offset, len);

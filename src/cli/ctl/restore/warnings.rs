@@ -31,7 +31,7 @@ pub(super) fn has_foreign_base(file: &Arc<dyn DiskFile>, own: &Provenance) -> bo
 }
 
 /// Why the present state cannot be read completely, if it cannot.
-pub(super) fn damage(plan: &RestorePreview, status: &Status) -> Option<String> {
+pub(super) fn present_file_damage(plan: &RestorePreview, status: &Status) -> Option<String> {
     let current = status.generation.as_ref().map(|current| current.number);
     let mut unrepaired = status.nodes.iter().flat_map(|node| &node.rot.unrepaired);
     let known = unrepaired
@@ -49,13 +49,13 @@ pub(super) fn dangling(plan: &RestorePreview) -> Option<String> {
 }
 
 /// Warnings about the nodes whose disks cannot hold the present state beside the restored one.
-pub(super) fn space(plan: &RestorePreview, status: &Status) -> Vec<String> {
+pub(super) fn disk_space_warnings(plan: &RestorePreview, status: &Status) -> Vec<String> {
     let nodes = status.nodes.iter().filter(|node| node.answering && node.disk.file_bytes > 0);
     let warning = |name: &str, free: u64| {
         let left = free.saturating_sub(plan.bytes);
-        let when = if left < disk_space::for_commits(plan.bytes) {
+        let when = if left < disk_space::needed_for_commits(plan.bytes) {
             "at once"
-        } else if left < disk_space::for_base(plan.bytes) {
+        } else if left < disk_space::needed_for_base(plan.bytes) {
             "at the next pack"
         } else {
             return None;

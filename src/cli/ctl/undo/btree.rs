@@ -17,7 +17,7 @@ use packmaster_core::types::Oid;
 use super::search::UndoAnalysis;
 
 /// Whether this is a `BNode`. A subclass with another name is recognised by the names of its attributes.
-fn is_node(record: &[u8]) -> bool {
+fn is_btree_node(record: &[u8]) -> bool {
     let class = class_of(record).unwrap_or_default();
     if class.starts_with("durus.") {
         return class.starts_with("durus.btree.BNode");
@@ -37,8 +37,8 @@ fn is_node(record: &[u8]) -> bool {
     has(b"items") && has(b"nodes")
 }
 
-pub(super) fn node_classes(undo: &UndoAnalysis) -> BTreeSet<String> {
-    let nodes = undo.objects.values().filter(|object| is_node(&object.after));
+pub(super) fn stored_btree_node_classes(undo: &UndoAnalysis) -> BTreeSet<String> {
+    let nodes = undo.objects.values().filter(|object| is_btree_node(&object.record_after));
     nodes.map(|object| object.class()).collect()
 }
 
@@ -46,14 +46,17 @@ pub(super) fn node_classes(undo: &UndoAnalysis) -> BTreeSet<String> {
 #[derive(Default)]
 struct BTreeParentGraph {
     nodes: BTreeSet<Oid>,
-    parents: BTreeMap<Oid, Vec<Oid>>,
+    parents_by_child: BTreeMap<Oid, Vec<Oid>>,
 }
 
 impl BTreeParentGraph {
-    fn of(present: &mut ObjectLocations, classes: &BTreeSet<String>) -> Result<BTreeParentGraph> {
+    fn from_objects(
+        present: &mut ObjectLocations,
+        classes: &BTreeSet<String>,
+    ) -> Result<BTreeParentGraph> {
         // Sorted in the order of the file, which is read over the network.
         let mut oids = Vec::from_iter(present.oids());
-        oids.sort_by_cached_key(|oid| present.place(*oid));
+        oids.sort_by_cached_key(|oid| present.record_offset(*oid));
         let mut shape = BTreeParentGraph::default();
         for oid in &oids {
             let class = present.record(*oid)?.and_then(class_of);
@@ -64,7 +67,7 @@ impl BTreeParentGraph {
         for oid in oids {
             let Some(record) = present.record(oid)? else { continue };
             for child in refs(record)?.filter(|child| shape.nodes.contains(child)) {
-                shape.parents.entry(child).or_default().push(oid);
+                shape.parents_by_child.entry(child).or_default().push(oid);
             }
         }
         Ok(shape)
@@ -72,7 +75,7 @@ impl BTreeParentGraph {
 
     /// The BTree nodes above `node`, up to the root. `None` if it is in no tree.
     fn ancestors(&self, node: Oid, seen: &mut BTreeSet<Oid>) -> Option<Vec<Oid>> {
-        self.parents.get(&node)?.iter().find_map(|parent| {
+        self.parents_by_child.get(&node)?.iter().find_map(|parent| {
             if !self.nodes.contains(parent) {
                 return Some(Vec::new());
             }
@@ -85,26 +88,26 @@ impl BTreeParentGraph {
 
 /// Adds the obstacles in trees, and the nodes that must not change until the commit. `earlier` is the state before the
 /// transaction.
-pub(super) fn check(
+pub(super) fn find_btree_obstacles(
     undo: &mut UndoAnalysis,
     classes: &BTreeSet<String>,
     earlier: &mut ObjectLocations,
     present: &mut ObjectLocations,
 ) -> Result<()> {
-    let shape = BTreeParentGraph::of(present, classes)?;
+    let shape = BTreeParentGraph::from_objects(present, classes)?;
     let mut pending =
         Vec::from_iter(undo.objects.keys().copied().filter(|oid| shape.nodes.contains(oid)));
     let mut relied_on = BTreeSet::new();
     for node in &pending {
         // A node that the transaction itself has dropped comes back with its parent.
         let may_be_dropped =
-            undo.objects[node].before.is_none() || undo.referred.contains_key(node);
+            undo.objects[node].record_before.is_none() || undo.referred.contains_key(node);
         match shape.ancestors(*node, &mut BTreeSet::new()) {
             Some(ancestors) => relied_on.extend(ancestors),
-            None if may_be_dropped || undo.later.is_empty() => {}
+            None if may_be_dropped || undo.later_transactions.is_empty() => {}
             None => {
                 let why = format!("oid {node} is no longer a node of its BTree");
-                undo.obstacles.insert(*node, why);
+                undo.obstacle_by_oid.insert(*node, why);
             }
         }
     }
@@ -123,7 +126,7 @@ pub(super) fn check(
                 let why = format!(
                     "oid {child}, a BTree node below oid {node}, has changed since, so the tree could lose keys"
                 );
-                undo.obstacles.insert(child, why);
+                undo.obstacle_by_oid.insert(child, why);
             }
         }
     }

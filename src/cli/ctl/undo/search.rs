@@ -13,60 +13,61 @@ use packmaster_server::system::lock;
 use super::btree;
 use crate::client::Client;
 use crate::tools::replicate::nodes::ClusterSource;
-use crate::tools::shelf::past::{class_of, objects};
+use crate::tools::shelf::past::{class_name, scan_objects};
 use crate::tools::source_file;
 
 /// An object that the transaction has stored. Records begin with the oid.
 pub(super) struct ObjectBeforeAndAfter {
     /// The record before the transaction. `None` if the transaction has created the object.
-    pub before: Option<Vec<u8>>,
-    pub after: Vec<u8>,
+    pub record_before: Option<Vec<u8>>,
+    pub record_after: Vec<u8>,
 }
 
 /// What reverting a transaction would change, and what prevents it.
 #[derive(Default)]
 pub(super) struct UndoAnalysis {
-    pub time_us: u64,
+    pub transaction_time_us: u64,
     /// The objects that the transaction has stored, except new ones that a pack has removed since.
     pub objects: BTreeMap<Oid, ObjectBeforeAndAfter>,
     /// For each oid that the earlier versions refer to: one object that has such a reference.
     pub referred: BTreeMap<Oid, Oid>,
     /// Why the transaction cannot be reverted, by object.
-    pub obstacles: BTreeMap<Oid, String>,
+    pub obstacle_by_oid: BTreeMap<Oid, String>,
     /// The first later transaction that has stored each object.
-    changed_by: BTreeMap<Oid, Seq>,
+    first_later_change_by_oid: BTreeMap<Oid, Seq>,
     /// The later transactions with objects, without those that a restore has discarded.
-    pub later: BTreeSet<Seq>,
+    pub later_transactions: BTreeSet<Seq>,
     /// Other objects that must stay as they are until the commit, with their records.
     pub relied_on: BTreeMap<Oid, Vec<u8>>,
-    pub generation: u64,
+    pub newest_generation: u64,
 }
 
 impl ObjectBeforeAndAfter {
     pub fn class(&self) -> String {
-        class_of(&self.after).unwrap_or_default()
+        class_name(&self.record_after).unwrap_or_default()
     }
 }
 
-pub(super) fn packed_away(oid: Oid, from: Oid) -> String {
+pub(super) fn removed_by_pack_message(oid: Oid, from: Oid) -> String {
     format!("oid {oid}, to which oid {from} would refer, was removed by a pack")
 }
 
-pub(super) fn search(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
-    let (mut files, generation) = files_from(client, seq)?;
+pub(super) fn analyse_undo(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
+    let (mut files, newest_generation) = open_files_back_to_seq(client, seq)?;
     let newest = files[0].clone();
     let first = files.pop().expect("a file has the transaction");
-    let mut undo = UndoAnalysis { generation, ..UndoAnalysis::default() };
+    let mut undo = UndoAnalysis { newest_generation, ..UndoAnalysis::default() };
     let mut last = Seq(0);
     Scan::up_to(first.clone(), first.len()?).skipping_base().finish(&mut |found| {
-        undo.note_changes(&found, seq);
+        undo.record_later_changes(&found, seq);
         if let ScanItem::Chained { bytes, records, meta, .. } = found {
             last = meta.seq;
             if meta.seq == seq {
-                undo.time_us = meta.time_us;
+                undo.transaction_time_us = meta.time_us;
                 for at in records.iter() {
-                    let after = record_at(bytes, at.offset as usize);
-                    undo.objects.insert(at.oid, ObjectBeforeAndAfter { before: None, after });
+                    let record_after = record_at(bytes, at.offset as usize);
+                    undo.objects
+                        .insert(at.oid, ObjectBeforeAndAfter { record_before: None, record_after });
                 }
             }
         }
@@ -76,37 +77,42 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
         !undo.objects.is_empty(),
         "seq {seq} has stored no object: it is the start of an epoch, or a restore has discarded it"
     );
-    let mut earlier = objects(first, Some(Moment::Seq(Seq(seq.0 - 1))))?;
+    let mut earlier = scan_objects(first, Some(Moment::Seq(Seq(seq.0 - 1))))?;
     for (oid, object) in &mut undo.objects {
-        object.before = earlier.record(*oid)?.map(<[u8]>::to_vec);
-        if let Some(record) = &object.before {
+        object.record_before = earlier.record(*oid)?.map(<[u8]>::to_vec);
+        if let Some(record) = &object.record_before {
             undo.referred.extend(refs(record)?.map(|to| (to, *oid)));
         }
     }
     ensure!(
-        undo.objects.values().any(|object| object.before.is_some()),
+        undo.objects.values().any(|object| object.record_before.is_some()),
         "seq {seq} has only created objects, so they have no earlier state"
     );
-    files.into_iter().rev().try_for_each(|file| undo.follow_pack(file, seq))?;
+    files.into_iter().rev().try_for_each(|file| undo.scan_next_generation(file, seq))?;
     for (oid, object) in &undo.objects {
-        if let Some(by) = undo.changed_by.get(oid) {
+        if let Some(by) = undo.first_later_change_by_oid.get(oid) {
             let why = format!("oid {oid}, {}, was changed by seq {by}", object.class());
-            undo.obstacles.entry(*oid).or_insert(why);
+            undo.obstacle_by_oid.entry(*oid).or_insert(why);
         }
     }
-    let classes = btree::node_classes(&undo);
-    if undo.obstacles.is_empty() && !classes.is_empty() {
-        btree::check(&mut undo, &classes, &mut earlier, &mut objects(newest, None)?)?;
+    let classes = btree::stored_btree_node_classes(&undo);
+    if undo.obstacle_by_oid.is_empty() && !classes.is_empty() {
+        btree::find_btree_obstacles(
+            &mut undo,
+            &classes,
+            &mut earlier,
+            &mut scan_objects(newest, None)?,
+        )?;
     }
     Ok(undo)
 }
 
 /// Returns the node's files from the newest back to the one that has transaction `seq`, and the newest generation.
-fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)> {
+fn open_files_back_to_seq(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)> {
     let nodes = ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), false);
     let nodes = Arc::new(Mutex::new(nodes));
     let offers = lock(&nodes)
-        .list()
+        .list_files_of_usable_node()
         .map_err(|why| anyhow!("no node has a file that a majority confirms as current ({why})"))?;
     let bases = lock(&nodes).provenance().unwrap_or_default().bases;
     let newest = offers.first().map_or(0, |offer| u64::from(offer.id));
@@ -117,7 +123,7 @@ fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)
         if u64::from(offer.id) != generation {
             break;
         }
-        let file = source_file::open(&source, offer);
+        let file = source_file::open_offered_file(&source, offer);
         // In an imported file, transactions of stock Durus may lie between the base and the seal.
         oldest = match bases.iter().find(|base| base.generation.0 == generation) {
             Some(base) => base.cut,
@@ -141,23 +147,23 @@ fn record_at(transaction: &[u8], offset: usize) -> Vec<u8> {
 }
 
 impl UndoAnalysis {
-    fn note_changes(&mut self, found: &ScanItem<'_>, seq: Seq) {
+    fn record_later_changes(&mut self, found: &ScanItem<'_>, seq: Seq) {
         let ScanItem::Chained { records, meta, .. } = found else { return };
         if meta.seq > seq && !records.is_empty() {
-            self.later.insert(meta.seq);
+            self.later_transactions.insert(meta.seq);
         }
         for at in records.iter().filter(|at| meta.seq > seq && self.objects.contains_key(&at.oid)) {
-            self.changed_by.entry(at.oid).or_insert(meta.seq);
+            self.first_later_change_by_oid.entry(at.oid).or_insert(meta.seq);
         }
     }
 
     /// Follows the objects into the file after a pack. An oid that its base lacks is unused, or reused for a new
     /// object.
-    fn follow_pack(&mut self, file: Arc<dyn DiskFile>, seq: Seq) -> Result<()> {
+    fn scan_next_generation(&mut self, file: Arc<dyn DiskFile>, seq: Seq) -> Result<()> {
         if let Some(restored) = seal_of(&file)?.and_then(|(_, seal, _)| seal.restored_seq()) {
             ensure!(seq <= restored, "seq {seq} was discarded by a restore");
-            self.changed_by.retain(|_, by| *by <= restored);
-            self.later.retain(|later| *later <= restored);
+            self.first_later_change_by_oid.retain(|_, by| *by <= restored);
+            self.later_transactions.retain(|later| *later <= restored);
         }
         let mut gone =
             BTreeSet::from_iter(self.objects.keys().chain(self.referred.keys()).copied());
@@ -166,15 +172,15 @@ impl UndoAnalysis {
             ScanItem::Seal { .. } => {
                 for oid in std::mem::take(&mut gone) {
                     let removed = self.objects.remove(&oid);
-                    if let Some(object) = removed.filter(|object| object.before.is_some()) {
+                    if let Some(object) = removed.filter(|object| object.record_before.is_some()) {
                         let why = format!("oid {oid}, {}, was removed by a pack", object.class());
-                        self.obstacles.insert(oid, why);
+                        self.obstacle_by_oid.insert(oid, why);
                     } else if let Some(from) = self.referred.get(&oid) {
-                        self.obstacles.insert(oid, packed_away(oid, *from));
+                        self.obstacle_by_oid.insert(oid, removed_by_pack_message(oid, *from));
                     }
                 }
             }
-            _ => self.note_changes(&found, seq),
+            _ => self.record_later_changes(&found, seq),
         })?;
         Ok(())
     }

@@ -15,14 +15,14 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, RenderDirection, Row, Sparkline, Table};
 
 use super::{ScreenState, WatchLowerPane};
-use crate::ctl::history::{summary, time_of};
+use crate::ctl::history::{decision_summary, time_of};
 
 /// A status older than this is no longer shown as the verdict.
-const STALE_MS: u64 = 3000;
+const STATUS_STALE_AFTER_MS: u64 = 3000;
 const NAME_WIDTH_MAX: usize = 16;
 
-const KEYS: &str = "q quit   ? help   d decisions   ↑↓ scroll";
-const HELP: &str = "\
+const KEY_HINTS_LINE: &str = "q quit   ? help   d decisions   ↑↓ scroll";
+const HELP_TEXT: &str = "\
 q       quit; also Ctrl-C. No key changes the cluster.
 d       all decisions in full, the newest first
 ↑ ↓     scroll the text; also k and j
@@ -36,31 +36,31 @@ age     how old the figures of the row are
 graph   a column for each second: the slowest node's mean latency
 next    commands to run in another terminal, the most urgent first";
 
-pub(super) fn draw(state: &mut ScreenState, frame: &mut Frame<'_>) {
+pub(super) fn draw_screen(state: &mut ScreenState, frame: &mut Frame<'_>) {
     let [verdict, facts, mut body, keys] =
         Layout::vertical([Length(1), Length(1), Fill(1), Length(1)]).areas(frame.area());
     let width = usize::from(body.width);
-    frame.render_widget(headline(state, width), verdict);
-    frame.render_widget(Line::from(KEYS).reversed(), keys);
+    frame.render_widget(verdict_line(state, width), verdict);
+    frame.render_widget(Line::from(KEY_HINTS_LINE).reversed(), keys);
     if let Some(status) = &state.status {
         let Status { cluster, epoch, answered_by, .. } = status;
         let generation = status.generation_number();
-        let age = state.age_ms as f64 / 1000.0;
+        let age = state.status_age_ms as f64 / 1000.0;
         let line = format!(
             "{cluster} · epoch {epoch} · generation {generation} · from {answered_by}, {age:.1} s ago"
         );
         frame.render_widget(Line::from(printable(&line)), facts);
-        if state.page == WatchLowerPane::Overview {
-            body = overview(state, status, frame, body);
+        if state.lower_pane == WatchLowerPane::Overview {
+            body = draw_overview(state, status, frame, body);
         }
     }
-    let (title, text) = match state.page {
-        WatchLowerPane::Overview => ("details", details(state, width)),
+    let (title, text) = match state.lower_pane {
+        WatchLowerPane::Overview => ("details", details_text(state, width)),
         WatchLowerPane::Decisions => {
-            let newest_first = state.decisions.iter().rev().map(decision);
+            let newest_first = state.decisions.iter().rev().map(decision_line_with_age);
             ("decisions", newest_first.map(|line| wrap::labelled(&line, width)).collect())
         }
-        WatchLowerPane::Help => ("help", wrap::labelled(HELP, width)),
+        WatchLowerPane::Help => ("help", wrap::labelled(HELP_TEXT, width)),
     };
     // A word that is longer than a line continues in the next one.
     let mut lines = Vec::new();
@@ -75,16 +75,21 @@ pub(super) fn draw(state: &mut ScreenState, frame: &mut Frame<'_>) {
         0 => title.to_owned(),
         below => format!("{title} (↓ {below} more)"),
     };
-    let pane = Paragraph::new(lines).scroll((state.scroll, 0)).block(section(&title));
+    let pane = Paragraph::new(lines).scroll((state.scroll, 0)).block(titled_block(&title));
     frame.render_widget(pane, body);
 }
 
-fn headline(state: &ScreenState, width: usize) -> Line<'static> {
-    let age = seconds(state.age_ms);
+fn verdict_line(state: &ScreenState, width: usize) -> Line<'static> {
+    let age = seconds(state.status_age_ms);
     let (text, colour) = match &state.status {
-        None if state.failure.is_none() => ("Asking the cluster ...".to_owned(), Color::Yellow),
+        None if state.last_request_error.is_none() => {
+            ("Asking the cluster ...".to_owned(), Color::Yellow)
+        }
         None => (format!("NO ANSWER for {age}."), Color::Red),
-        Some(_) if state.failure.is_some() || state.age_ms > STALE_MS => {
+        Some(_)
+            if state.last_request_error.is_some()
+                || state.status_age_ms > STATUS_STALE_AFTER_MS =>
+        {
             (format!("NO ANSWER for {age}. What follows is out of date."), Color::Red)
         }
         Some(status) => {
@@ -100,22 +105,25 @@ fn headline(state: &ScreenState, width: usize) -> Line<'static> {
 }
 
 /// Draws nodes, latency and decisions. Returns the space that is left for the details.
-fn overview(state: &ScreenState, status: &Status, frame: &mut Frame<'_>, area: Rect) -> Rect {
+fn draw_overview(state: &ScreenState, status: &Status, frame: &mut Frame<'_>, area: Rect) -> Rect {
     let rows = 1 + status.nodes.len() as u16;
     let left = area.height.saturating_sub(rows);
     let heights = [Length(rows), Fill(1), Length((left / 4).min(6)), Length(left / 3)];
     let [table, details, graph, decisions] = Layout::vertical(heights).areas(area);
-    frame.render_widget(nodes(status, state.age_ms, area.width.into()), table);
-    frame.render_widget(latency(state, area.width.into()), graph);
+    frame.render_widget(node_table(status, state.status_age_ms, area.width.into()), table);
+    frame.render_widget(latency_sparkline(state, area.width.into()), graph);
     let newest = state.decisions.iter().rev().take(decisions.height.into());
     let lines: Vec<Line<'_>> = newest
-        .map(|entry| shorten(&decision(entry), usize::from(area.width).max(1)).into())
+        .map(|entry| shorten(&decision_line_with_age(entry), usize::from(area.width).max(1)).into())
         .collect();
-    frame.render_widget(Paragraph::new(lines).block(section("last decisions, by age")), decisions);
+    frame.render_widget(
+        Paragraph::new(lines).block(titled_block("last decisions, by age")),
+        decisions,
+    );
     details
 }
 
-fn nodes(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
+fn node_table(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
     let rows: Vec<_> = status.nodes.iter().map(|node| glance::row(node, age_ms)).collect();
     let widest = |column: usize| {
         rows.iter()
@@ -139,8 +147,8 @@ fn nodes(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
         .header(header)
 }
 
-fn latency(state: &ScreenState, width: usize) -> Sparkline<'static> {
-    let visible = || state.latencies.iter().take(width).copied();
+fn latency_sparkline(state: &ScreenState, width: usize) -> Sparkline<'static> {
+    let visible = || state.latency_samples_us.iter().take(width).copied();
     let span = visible().count();
     let most = visible().flatten().max();
     let title = match most {
@@ -152,11 +160,14 @@ fn latency(state: &ScreenState, width: usize) -> Sparkline<'static> {
     // Every second with commits has a bar, also beside a much slower one.
     let least = most.unwrap_or(0).div_ceil(8);
     let bars = visible().map(|us| us.map(|us| us.max(least)));
-    Sparkline::default().data(bars).direction(RenderDirection::RightToLeft).block(section(&title))
+    Sparkline::default()
+        .data(bars)
+        .direction(RenderDirection::RightToLeft)
+        .block(titled_block(&title))
 }
 
-fn details(state: &ScreenState, width: usize) -> String {
-    let failure = state.failure.iter().flat_map(|why| why.lines());
+fn details_text(state: &ScreenState, width: usize) -> String {
+    let failure = state.last_request_error.iter().flat_map(|why| why.lines());
     let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
     if let Some(status) = &state.status {
         // On a small screen, the suggested command matters most.
@@ -167,14 +178,14 @@ fn details(state: &ScreenState, width: usize) -> String {
     text
 }
 
-fn decision(decision: &Decision) -> String {
+fn decision_line_with_age(decision: &Decision) -> String {
     let age =
         time_of(decision).map(|time| SystemTime::now().duration_since(time).unwrap_or_default());
     let age = age.map_or("?".to_owned(), |age| seconds(age.as_millis().max(1000) as u64));
-    format!("{age:<7} {}", summary(decision))
+    format!("{age:<7} {}", decision_summary(decision))
 }
 
-fn section(title: &str) -> Block<'static> {
+fn titled_block(title: &str) -> Block<'static> {
     Block::new()
         .borders(Borders::TOP)
         .border_style(Style::new().dim())
@@ -200,14 +211,14 @@ mod tests {
         let status = Some(packmaster_core::admin::status::status(&view));
         ScreenState {
             status,
-            latencies: [Some(900), None, Some(80_000)].into(),
+            latency_samples_us: [Some(900), None, Some(80_000)].into(),
             ..ScreenState::default()
         }
     }
 
     fn lines(watched: &mut ScreenState, (width, height): (u16, u16)) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-        terminal.draw(|frame| draw(watched, frame)).unwrap();
+        terminal.draw(|frame| draw_screen(watched, frame)).unwrap();
         let rows = terminal.backend().buffer().content.chunks(width.into());
         rows.map(|row| row.iter().map(|cell| cell.symbol()).collect()).collect()
     }
@@ -237,7 +248,7 @@ mod tests {
 
     #[test]
     fn an_old_verdict_is_not_shown_as_the_present_one() {
-        let mut watched = ScreenState { age_ms: 5000, ..troubled() };
+        let mut watched = ScreenState { status_age_ms: 5000, ..troubled() };
         assert!(lines(&mut watched, (70, 20))[0].starts_with("NO ANSWER for 5 s."));
     }
 }

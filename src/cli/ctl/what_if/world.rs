@@ -25,17 +25,17 @@ use packmaster_server::telemetry::parse_status;
 
 use super::SECOND_US;
 use super::client::{ClientObservations, SimulatedCounterClient, record};
-use crate::client::durus::commit_data;
+use crate::client::durus::encode_commit_data;
 
-const CONN: ConnId = ConnId(1);
+const CLIENT_CONNECTION_ID: ConnId = ConnId(1);
 /// Time from a node's answer to the next bytes of its client.
-const CLIENT_US: u64 = 1000;
+const CLIENT_THINK_TIME_US: u64 = 1000;
 /// A killed node is dialled this often.
-const DIAL_EVERY_US: u64 = 250_000;
+const REDIAL_INTERVAL_US: u64 = 250_000;
 
 #[derive(Default)]
 pub struct SimulatedDelays {
-    pub sync_us: u64,
+    pub disk_sync_us: u64,
     pub one_way_us: u64,
 }
 
@@ -54,19 +54,19 @@ pub struct SimulatedCluster {
     delays: SimulatedDelays,
     now_us: u64,
     /// Inputs for the nodes, by time and number.
-    queue: BTreeMap<(u64, u64), (usize, Input)>,
-    queued: u64,
-    cuts: BTreeSet<(usize, usize)>,
+    pending_inputs: BTreeMap<(u64, u64), (usize, Input)>,
+    queued_input_count: u64,
+    cut_links: BTreeSet<(usize, usize)>,
     /// If set, only this node's requests for votes are delivered, so that it becomes the Raft leader.
-    favourite: Option<usize>,
+    forced_raft_leader: Option<usize>,
     reply: Option<AdminReply>,
 }
 
-fn id(index: usize) -> NodeId {
+fn node_id_at(index: usize) -> NodeId {
     NodeId(index as u64 + 1)
 }
 
-fn uuid(index: usize) -> [u8; 16] {
+fn disk_uuid_at(index: usize) -> [u8; 16] {
     [index as u8 + 1; 16]
 }
 
@@ -74,7 +74,7 @@ impl SimulatedCluster {
     /// New nodes with the names, roles and priorities of the live ones, in the same order.
     pub fn new(live: &Status, timing: &Timing, delays: SimulatedDelays) -> SimulatedCluster {
         let member = |(index, row): (usize, &NodeStatus)| Member {
-            id: id(index).0,
+            id: node_id_at(index).0,
             name: row.name.clone(),
             peer: row.addresses.peer.clone(),
             role: if row.is(NodeRole::Learner) || row.is(NodeRole::Witness) {
@@ -105,7 +105,7 @@ impl SimulatedCluster {
         SimulatedCluster { nodes, delays, now_us: 1, ..SimulatedCluster::default() }
     }
 
-    pub fn index(&self, name: &str) -> usize {
+    pub fn node_index(&self, name: &str) -> usize {
         let index = self.nodes.iter().position(|node| node.name == name);
         index.expect("the name is from the same status")
     }
@@ -115,19 +115,19 @@ impl SimulatedCluster {
     }
 
     /// Connects the nodes, and runs until they have a master, with this Raft leader.
-    pub fn form(&mut self, leader: usize) -> Result<()> {
+    pub fn run_until_healthy(&mut self, leader: usize) -> Result<()> {
         for node in 0..self.nodes.len() {
-            self.queue_for_other_nodes(node, 0, || Input::PeerUp { peer: id(node) });
+            self.queue_for_other_nodes(node, 0, || Input::PeerUp { peer: node_id_at(node) });
         }
-        self.favourite = Some(leader);
-        while self.status(leader)?.verdict != Verdict::Healthy {
+        self.forced_raft_leader = Some(leader);
+        while self.node_status(leader)?.verdict != Verdict::Healthy {
             ensure!(
                 self.now_us < 120 * SECOND_US,
                 "no cluster forms with these time limits and delays"
             );
-            self.run(SECOND_US);
+            self.run_for_us(SECOND_US);
         }
-        self.favourite = None;
+        self.forced_raft_leader = None;
         Ok(())
     }
 
@@ -136,97 +136,103 @@ impl SimulatedCluster {
         let with_data: Vec<usize> =
             (0..self.nodes.len()).filter(|node| !self.nodes[*node].is_witness).collect();
         with_data.iter().for_each(|node| {
-            self.put(*node, 0, Input::ClientOpened { conn: CONN, access: Default::default() })
+            self.put(
+                *node,
+                0,
+                Input::ClientOpened { conn: CLIENT_CONNECTION_ID, access: Default::default() },
+            )
         });
-        let given = self.exchange(master, vec![b'M', with_data.len() as u8 + 1]);
+        let given = self.exchange_client_bytes(master, vec![b'M', with_data.len() as u8 + 1]);
         let (chunks, _) = given.as_chunks();
         let oids = chunks.iter().map(|bytes| u64::from_be_bytes(*bytes)).filter(|oid| *oid != 0);
         let records: Vec<_> =
             oids.clone().map(|oid| record(oid, 0, &[])).chain([record(0, 0, &given)]).collect();
-        self.exchange(master, b"C".to_vec());
+        self.exchange_client_bytes(master, b"C".to_vec());
         ensure!(
-            self.exchange(master, commit_data(&records)?) == b"O",
+            self.exchange_client_bytes(master, encode_commit_data(&records)?) == b"O",
             "commits take too long with these delays"
         );
         for (node, oid) in with_data.into_iter().zip(oids) {
-            self.nodes[node].client.oid = Some(oid);
+            self.nodes[node].client.counter_oid = Some(oid);
             let bytes = self.nodes[node].client.begin_commit(self.now_us).into();
-            self.put(node, 0, Input::ClientData { conn: CONN, bytes });
+            self.put(node, 0, Input::ClientData { conn: CLIENT_CONNECTION_ID, bytes });
         }
         Ok(())
     }
 
-    fn exchange(&mut self, node: usize, bytes: Vec<u8>) -> Vec<u8> {
-        self.put(node, 0, Input::ClientData { conn: CONN, bytes: bytes.into() });
-        self.run(2 * SECOND_US);
-        std::mem::take(&mut self.nodes[node].client.received)
+    fn exchange_client_bytes(&mut self, node: usize, bytes: Vec<u8>) -> Vec<u8> {
+        self.put(node, 0, Input::ClientData { conn: CLIENT_CONNECTION_ID, bytes: bytes.into() });
+        self.run_for_us(2 * SECOND_US);
+        std::mem::take(&mut self.nodes[node].client.received_bytes)
     }
 
-    pub fn kill(&mut self, node: usize) {
+    pub fn kill_node(&mut self, node: usize) {
         self.nodes[node].core = None;
         self.nodes[node].client.is_closed = true;
         // The connections are reset, and the next attempt is refused.
         for (ways, refused) in [(1, false), (3, true)] {
             self.queue_for_other_nodes(node, ways * self.delays.one_way_us, || Input::PeerDown {
-                peer: id(node),
+                peer: node_id_at(node),
                 refused,
             });
         }
     }
 
-    pub fn cut(&mut self, one: usize, other: usize) {
-        self.cuts.extend([(one, other), (other, one)]);
+    pub fn cut_link(&mut self, one: usize, other: usize) {
+        self.cut_links.extend([(one, other), (other, one)]);
     }
 
     /// Resets the clients' longest waits. Returns the simulated time.
-    pub fn begin_to_watch(&mut self) -> u64 {
-        self.nodes.iter_mut().for_each(|node| node.client.longest_us = 0);
+    pub fn reset_client_wait_times(&mut self) -> u64 {
+        self.nodes.iter_mut().for_each(|node| node.client.longest_commit_us = 0);
         self.now_us
     }
 
-    pub fn seen_by_clients(&self) -> Vec<ClientObservations> {
+    pub fn client_observations(&self) -> Vec<ClientObservations> {
         let with_data = self.nodes.iter().filter(|node| !node.is_witness);
-        with_data.map(|node| node.client.seen(&node.name, self.now_us)).collect()
+        with_data.map(|node| node.client.observations(&node.name, self.now_us)).collect()
     }
 
     /// How many acknowledged commits are missing from this node's file.
-    pub fn lost_commits(&self, master: usize) -> Result<u64> {
+    pub fn count_lost_commits(&self, master: usize) -> Result<u64> {
         let shelf = Shelf::open(&self.nodes[master].disk, CURRENT)?.shelf;
         let mut lost = 0;
         for SimulatedNode { client, .. } in &self.nodes {
-            let Some(oid) = client.oid else { continue };
+            let Some(oid) = client.counter_oid else { continue };
             let stored = shelf.load(Oid(oid))?.and_then(|record| record.last_chunk().copied());
             lost += client.acknowledged.saturating_sub(stored.map_or(0, u64::from_be_bytes));
         }
         Ok(lost)
     }
 
-    pub fn ask(&mut self, node: usize, verb: Verb) -> Result<AdminReply> {
+    pub fn request(&mut self, node: usize, verb: Verb) -> Result<AdminReply> {
         let message = AdminRequest { id: 1, asked_by: "what-if".into(), verb: Some(verb) };
-        self.step(node, Input::Admin { request: 1, message });
+        self.deliver_input(node, Input::Admin { request: 1, message });
         let deadline_us = self.now_us + 10 * SECOND_US;
         while self.reply.is_none() && self.now_us < deadline_us {
-            self.run(1000);
+            self.run_for_us(1000);
         }
-        Ok(crate::client::accepted(self.reply.take().context("a simulated node does not answer")?)?)
+        Ok(crate::client::require_success(
+            self.reply.take().context("a simulated node does not answer")?,
+        )?)
     }
 
-    pub fn status(&mut self, node: usize) -> Result<Status> {
-        Ok(parse_status(&self.ask(node, Verb::Status(admin::Status {}))?.json)?)
+    pub fn node_status(&mut self, node: usize) -> Result<Status> {
+        Ok(parse_status(&self.request(node, Verb::Status(admin::Status {}))?.json)?)
     }
 
     /// The running node that knows the most decisions, with its status. Among equals, the master is preferred.
     pub fn newest_status(&mut self) -> Result<(usize, Status)> {
         let running: Vec<usize> =
             (0..self.nodes.len()).filter(|node| self.is_running(*node)).collect();
-        let all = running.into_iter().filter_map(|node| Some((node, self.status(node).ok()?)));
+        let all = running.into_iter().filter_map(|node| Some((node, self.node_status(node).ok()?)));
         let best = all.max_by_key(|(_, status)| {
             (status.decisions, status.master.as_ref() == Some(&status.answered_by))
         });
         best.context("no node would be left, so all clients would be disconnected")
     }
 
-    pub fn run(&mut self, us: u64) {
+    pub fn run_for_us(&mut self, us: u64) {
         let end_us = self.now_us + us;
         loop {
             let nodes = self.nodes.iter().enumerate();
@@ -234,35 +240,42 @@ impl SimulatedCluster {
             // A tick takes time, so that a core that is always due does not stop the clock.
             let (tick_us, due) =
                 timers.min().map_or((u64::MAX, 0), |(at, node)| (at.max(self.now_us + 10), node));
-            let input_us = self.queue.first_key_value().map_or(u64::MAX, |((at, _), _)| *at);
+            let input_us =
+                self.pending_inputs.first_key_value().map_or(u64::MAX, |((at, _), _)| *at);
             self.now_us = tick_us.min(input_us).min(end_us);
             if self.now_us == end_us {
                 return;
             }
-            let queued = (input_us <= tick_us).then(|| self.queue.pop_first()).flatten();
+            let queued = (input_us <= tick_us).then(|| self.pending_inputs.pop_first()).flatten();
             let (node, input) = queued.map_or((due, Input::Tick), |(_, entry)| entry);
-            self.step(node, input);
+            self.deliver_input(node, input);
         }
     }
 
-    fn step(&mut self, node: usize, input: Input) {
+    fn deliver_input(&mut self, node: usize, input: Input) {
         if let Input::PeerDown { peer, refused: true } = input {
-            self.put(node, DIAL_EVERY_US, Input::PeerDown { peer, refused: true });
+            self.put(node, REDIAL_INTERVAL_US, Input::PeerDown { peer, refused: true });
         }
         let Some(core) = &mut self.nodes[node].core else { return };
         let mut out = Vec::new();
         core.step(Now { mono_us: self.now_us, wall_us: self.now_us }, input, &mut out);
-        out.into_iter().for_each(|action| self.act(node, action));
+        out.into_iter().for_each(|action| self.perform_action(node, action));
     }
 
-    fn act(&mut self, node: usize, action: Action) {
+    fn perform_action(&mut self, node: usize, action: Action) {
         let disk = self.nodes[node].disk.clone();
-        let sync_us = self.delays.sync_us;
+        let sync_us = self.delays.disk_sync_us;
         match action {
-            Action::Send { to, message } => self.send(node, to.0 as usize - 1, message),
+            Action::Send { to, message } => {
+                self.send_peer_message(node, to.0 as usize - 1, message)
+            }
             Action::ClientSend { conn, bytes } => {
                 if let Some(next) = self.nodes[node].client.on_bytes(&bytes, self.now_us) {
-                    self.put(node, CLIENT_US, Input::ClientData { conn, bytes: next.into() });
+                    self.put(
+                        node,
+                        CLIENT_THINK_TIME_US,
+                        Input::ClientData { conn, bytes: next.into() },
+                    );
                 }
             }
             Action::ClientDrain { conn } => self.put(node, 0, Input::ClientDrained { conn }),
@@ -284,7 +297,7 @@ impl SimulatedCluster {
             Action::Job { job, work } => {
                 self.put(node, sync_us, Input::JobDone { job, result: work.run(&disk) })
             }
-            Action::Exit { .. } | Action::StartAgain { .. } => self.kill(node),
+            Action::Exit { .. } | Action::StartAgain { .. } => self.kill_node(node),
             Action::Connect { .. }
             | Action::ClientRead { .. }
             | Action::LinkSend { .. }
@@ -295,12 +308,13 @@ impl SimulatedCluster {
         }
     }
 
-    fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
+    fn send_peer_message(&mut self, from: usize, to: usize, message: PeerMessage) {
         let campaigns = matches!(&message.kind, Some(Kind::Raft(raft)) if asks_for_vote(raft));
-        let is_lost = self.cuts.contains(&(from, to))
-            || (campaigns && self.favourite.is_some_and(|favourite| favourite != from));
+        let is_lost = self.cut_links.contains(&(from, to))
+            || (campaigns && self.forced_raft_leader.is_some_and(|favourite| favourite != from));
         if !is_lost {
-            let input = Input::Peer { from: id(from), from_disk: uuid(from), message };
+            let input =
+                Input::Peer { from: node_id_at(from), from_disk: disk_uuid_at(from), message };
             self.put(to, self.delays.one_way_us, input);
         }
     }
@@ -312,7 +326,8 @@ impl SimulatedCluster {
     }
 
     fn put(&mut self, node: usize, after_us: u64, input: Input) {
-        self.queued += 1;
-        self.queue.insert((self.now_us + after_us, self.queued), (node, input));
+        self.queued_input_count += 1;
+        self.pending_inputs
+            .insert((self.now_us + after_us, self.queued_input_count), (node, input));
     }
 }

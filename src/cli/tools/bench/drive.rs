@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::client::durus::{ANSWER_WITHIN, RECORD_BYTES_MAX, Socket, broken, commit_data};
+use crate::client::durus::{
+    RECORD_BYTES_MAX, RESPONSE_TIMEOUT, Socket, bad_data, encode_commit_data,
+};
 
 /// How often `stop` is checked while no answers arrive.
-const POLL_EVERY: Duration = Duration::from_millis(100);
-const READ_BYTES: usize = 256 << 10;
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 pub enum Request {
     Load(Vec<u64>),
@@ -24,23 +26,23 @@ pub enum Request {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BenchRequestResult {
-    pub objects: u64,
+    pub object_count: u64,
     /// Total length of the records.
     pub bytes: u64,
-    pub conflict: bool,
+    pub is_conflict: bool,
 }
 
 /// The state of one client's protocol, which parses answers as their bytes arrive.
 #[derive(Default)]
 struct ClientProtocolState {
-    awaits: ExpectedAnswer,
-    done: BenchRequestResult,
+    expected_answer: ExpectedAnswer,
+    load_result: BenchRequestResult,
     /// For a commit: the data that is sent after the invalidations have arrived.
-    data: Vec<u8>,
-    stores: BenchRequestResult,
+    unsent_commit_data: Vec<u8>,
+    result_if_committed: BenchRequestResult,
     /// The answer so far, including the bytes that are parsed already.
     buf: Vec<u8>,
-    read: usize,
+    parsed_len: usize,
 }
 
 #[derive(Default)]
@@ -54,11 +56,11 @@ enum ExpectedAnswer {
 
 impl ClientProtocolState {
     /// Starts a request. Returns the first bytes to send.
-    fn begin(&mut self, request: Request) -> io::Result<Vec<u8>> {
-        self.done = BenchRequestResult::default();
+    fn encode_request(&mut self, request: Request) -> io::Result<Vec<u8>> {
+        self.load_result = BenchRequestResult::default();
         match request {
             Request::Load(oids) => {
-                self.awaits = ExpectedAnswer::Objects(oids.len());
+                self.expected_answer = ExpectedAnswer::Objects(oids.len());
                 let mut message = Vec::with_capacity(5 + 8 * oids.len());
                 if oids.len() == 1 {
                     message.push(b'L');
@@ -70,99 +72,107 @@ impl ClientProtocolState {
                 Ok(message)
             }
             Request::Commit(records) => {
-                self.awaits = ExpectedAnswer::Invalid;
-                self.data = commit_data(&records)?;
+                self.expected_answer = ExpectedAnswer::Invalid;
+                self.unsent_commit_data = encode_commit_data(&records)?;
                 let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
-                self.stores =
-                    BenchRequestResult { objects: records.len() as u64, bytes, conflict: false };
+                self.result_if_committed = BenchRequestResult {
+                    object_count: records.len() as u64,
+                    bytes,
+                    is_conflict: false,
+                };
                 Ok(vec![b'C'])
             }
         }
     }
 
     /// Takes more bytes of the answer. Returns what to send now, and the outcome if the answer is complete.
-    fn fed(&mut self, bytes: &[u8]) -> io::Result<(Vec<u8>, Option<BenchRequestResult>)> {
+    fn parse_answer_bytes(
+        &mut self,
+        bytes: &[u8],
+    ) -> io::Result<(Vec<u8>, Option<BenchRequestResult>)> {
         self.buf.extend_from_slice(bytes);
         let mut send = Vec::new();
         let outcome = loop {
-            match self.awaits {
-                ExpectedAnswer::Nothing if self.left() == 0 => break None,
+            match self.expected_answer {
+                ExpectedAnswer::Nothing if self.unparsed_len() == 0 => break None,
                 ExpectedAnswer::Nothing => {
-                    return Err(broken("the server sent an answer without a request".into()));
+                    return Err(bad_data("the server sent an answer without a request".into()));
                 }
-                ExpectedAnswer::Objects(0) => break Some(self.done),
+                ExpectedAnswer::Objects(0) => break Some(self.load_result),
                 ExpectedAnswer::Objects(missing) => {
-                    if !self.object()? {
+                    if !self.parse_loaded_object()? {
                         break None;
                     }
-                    self.awaits = ExpectedAnswer::Objects(missing - 1);
+                    self.expected_answer = ExpectedAnswer::Objects(missing - 1);
                 }
                 ExpectedAnswer::Invalid => {
-                    let Some(count) = self.number(0) else { break None };
+                    let Some(count) = self.peek_u32(0) else { break None };
                     let whole = 4 + 8 * count as usize;
-                    if self.left() < whole {
+                    if self.unparsed_len() < whole {
                         break None;
                     }
-                    self.read += whole;
-                    send = std::mem::take(&mut self.data);
-                    self.awaits = ExpectedAnswer::Stored;
+                    self.parsed_len += whole;
+                    send = std::mem::take(&mut self.unsent_commit_data);
+                    self.expected_answer = ExpectedAnswer::Stored;
                 }
                 ExpectedAnswer::Stored => {
-                    let Some(answer) = self.buf.get(self.read).copied() else { break None };
-                    self.read += 1;
+                    let Some(answer) = self.buf.get(self.parsed_len).copied() else { break None };
+                    self.parsed_len += 1;
                     break Some(match answer {
-                        b'O' => self.stores,
-                        b'I' => BenchRequestResult { objects: 0, bytes: 0, conflict: true },
+                        b'O' => self.result_if_committed,
+                        b'I' => BenchRequestResult { object_count: 0, bytes: 0, is_conflict: true },
                         other => {
-                            return Err(broken(format!("the answer to a commit was {other:#04x}")));
+                            return Err(bad_data(format!(
+                                "the answer to a commit was {other:#04x}"
+                            )));
                         }
                     });
                 }
             }
         };
-        if self.read == self.buf.len() {
+        if self.parsed_len == self.buf.len() {
             self.buf.clear();
-            self.read = 0;
+            self.parsed_len = 0;
         }
         if outcome.is_some() {
-            self.awaits = ExpectedAnswer::Nothing;
+            self.expected_answer = ExpectedAnswer::Nothing;
         }
         Ok((send, outcome))
     }
 
-    fn left(&self) -> usize {
-        self.buf.len() - self.read
+    fn unparsed_len(&self) -> usize {
+        self.buf.len() - self.parsed_len
     }
 
-    fn number(&self, at: usize) -> Option<u32> {
-        let bytes = self.buf.get(self.read + at..self.read + at + 4)?;
+    fn peek_u32(&self, at: usize) -> Option<u32> {
+        let bytes = self.buf.get(self.parsed_len + at..self.parsed_len + at + 4)?;
         Some(u32::from_be_bytes(bytes.try_into().expect("four")))
     }
 
     /// Consumes the answer for one object. Returns false if that answer has not arrived completely.
-    fn object(&mut self) -> io::Result<bool> {
-        match self.buf.get(self.read) {
+    fn parse_loaded_object(&mut self) -> io::Result<bool> {
+        match self.buf.get(self.parsed_len) {
             None => Ok(false),
             Some(b'K' | b'I') => {
-                self.read += 1;
-                self.done.objects += 1;
+                self.parsed_len += 1;
+                self.load_result.object_count += 1;
                 Ok(true)
             }
             Some(b'O') => {
-                let Some(len) = self.number(1) else { return Ok(false) };
+                let Some(len) = self.peek_u32(1) else { return Ok(false) };
                 if len > RECORD_BYTES_MAX {
-                    return Err(broken(format!("the server announced a record of {len} bytes")));
+                    return Err(bad_data(format!("the server announced a record of {len} bytes")));
                 }
                 let whole = 5 + len as usize;
-                if self.left() < whole {
+                if self.unparsed_len() < whole {
                     return Ok(false);
                 }
-                self.read += whole;
-                self.done.objects += 1;
-                self.done.bytes += u64::from(len);
+                self.parsed_len += whole;
+                self.load_result.object_count += 1;
+                self.load_result.bytes += u64::from(len);
                 Ok(true)
             }
-            Some(other) => Err(broken(format!("the answer to a load was {other:#04x}"))),
+            Some(other) => Err(bad_data(format!("the answer to a load was {other:#04x}"))),
         }
     }
 }
@@ -170,16 +180,16 @@ impl ClientProtocolState {
 /// One client's connection, and its request in progress.
 struct BenchClient {
     socket: Socket,
-    conversation: ClientProtocolState,
-    began: Option<Instant>,
+    protocol_state: ClientProtocolState,
+    request_start_time: Option<Instant>,
     /// Bytes that could not be sent at once.
-    unsent: VecDeque<u8>,
+    unsent_bytes: VecDeque<u8>,
 }
 
 impl BenchClient {
-    fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn send_or_buffer(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut rest = bytes;
-        while self.unsent.is_empty() && !rest.is_empty() {
+        while self.unsent_bytes.is_empty() && !rest.is_empty() {
             match self.socket.write(rest) {
                 Ok(len) => rest = &rest[len..],
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
@@ -187,25 +197,25 @@ impl BenchClient {
                 Err(error) => return Err(error),
             }
         }
-        self.unsent.extend(rest);
+        self.unsent_bytes.extend(rest);
         Ok(())
     }
 
     fn begin_request(&mut self, request: Request) -> io::Result<()> {
-        let first = self.conversation.begin(request)?;
-        self.began = Some(Instant::now());
-        self.send(&first)
+        let first = self.protocol_state.encode_request(request)?;
+        self.request_start_time = Some(Instant::now());
+        self.send_or_buffer(&first)
     }
 
-    fn send_rest(&mut self) -> io::Result<()> {
-        let rest: Vec<u8> = std::mem::take(&mut self.unsent).into();
-        self.send(&rest)
+    fn flush_unsent_bytes(&mut self) -> io::Result<()> {
+        let rest: Vec<u8> = std::mem::take(&mut self.unsent_bytes).into();
+        self.send_or_buffer(&rest)
     }
 }
 
 /// Keeps every client busy until `stop` is set, then waits for open requests. `next` returns the next request of the
 /// client with this number. `done` gets each outcome and its duration.
-pub fn drive(
+pub fn run_client_event_loop(
     sockets: Vec<Socket>,
     stop: &AtomicBool,
     requests: &AtomicU64,
@@ -214,13 +224,18 @@ pub fn drive(
 ) -> io::Result<()> {
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(256);
-    let mut scratch = vec![0; READ_BYTES];
+    let mut scratch = vec![0; READ_BUFFER_BYTES];
     let mut clients = Vec::with_capacity(sockets.len());
     for (nth, socket) in sockets.into_iter().enumerate() {
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut SourceFd(&socket.as_raw_fd()), Token(nth), interest)?;
-        let conversation = ClientProtocolState::default();
-        clients.push(BenchClient { socket, conversation, began: None, unsent: VecDeque::new() });
+        let protocol_state = ClientProtocolState::default();
+        clients.push(BenchClient {
+            socket,
+            protocol_state,
+            request_start_time: None,
+            unsent_bytes: VecDeque::new(),
+        });
     }
     for (nth, client) in clients.iter_mut().enumerate() {
         client.begin_request(next(nth))?;
@@ -228,21 +243,21 @@ pub fn drive(
     let mut busy = clients.len();
     let mut last_event_time = Instant::now();
     while busy > 0 {
-        poll.poll(&mut events, Some(POLL_EVERY)).or_else(|error| match error.kind() {
+        poll.poll(&mut events, Some(STOP_CHECK_INTERVAL)).or_else(|error| match error.kind() {
             ErrorKind::Interrupted => Ok(()),
             _ => Err(error),
         })?;
         if !events.is_empty() {
             last_event_time = Instant::now();
-        } else if last_event_time.elapsed() > ANSWER_WITHIN {
-            let why = format!("no answer for {} s", ANSWER_WITHIN.as_secs());
+        } else if last_event_time.elapsed() > RESPONSE_TIMEOUT {
+            let why = format!("no answer for {} s", RESPONSE_TIMEOUT.as_secs());
             return Err(io::Error::new(ErrorKind::TimedOut, why));
         }
         for event in &events {
             let nth = event.token().0;
             let client = &mut clients[nth];
-            if !client.unsent.is_empty() {
-                client.send_rest()?;
+            if !client.unsent_bytes.is_empty() {
+                client.flush_unsent_bytes()?;
             }
             loop {
                 let len = match client.socket.read(&mut scratch) {
@@ -252,10 +267,10 @@ pub fn drive(
                     Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                     Err(error) => return Err(error),
                 };
-                let (send, outcome) = client.conversation.fed(&scratch[..len])?;
-                client.send(&send)?;
+                let (send, outcome) = client.protocol_state.parse_answer_bytes(&scratch[..len])?;
+                client.send_or_buffer(&send)?;
                 if let Some(outcome) = outcome {
-                    let began = client.began.take().expect("a request was under way");
+                    let began = client.request_start_time.take().expect("a request was under way");
                     done(outcome, began.elapsed())?;
                     requests.fetch_add(1, Ordering::Relaxed);
                     if stop.load(Ordering::Relaxed) {
@@ -283,11 +298,11 @@ mod tests {
         let mut all = Vec::new();
         for cut in 0..answer.len() {
             let mut conversation = ClientProtocolState::default();
-            let mut sent = conversation.begin(request()).unwrap();
-            let (more, early) = conversation.fed(&answer[..cut]).unwrap();
+            let mut sent = conversation.encode_request(request()).unwrap();
+            let (more, early) = conversation.parse_answer_bytes(&answer[..cut]).unwrap();
             assert_eq!(early, None, "after {cut} bytes");
             sent.extend(more);
-            let (more, outcome) = conversation.fed(&answer[cut..]).unwrap();
+            let (more, outcome) = conversation.parse_answer_bytes(&answer[cut..]).unwrap();
             sent.extend(more);
             all.push((sent, outcome.expect("that was all")));
         }
@@ -299,27 +314,27 @@ mod tests {
     fn answers_are_understood_in_any_pieces() {
         let (sent, outcome) = converse(|| Request::Load(vec![7]), b"O\0\0\0\x03abc");
         assert_eq!(sent, b"L\0\0\0\0\0\0\0\x07");
-        assert_eq!(outcome, BenchRequestResult { objects: 1, bytes: 3, conflict: false });
+        assert_eq!(outcome, BenchRequestResult { object_count: 1, bytes: 3, is_conflict: false });
         let (sent, outcome) = converse(|| Request::Load(vec![1, 2, 3]), b"KO\0\0\0\x02abI");
         assert_eq!(sent[..6], *b"B\0\0\0\x03\0");
-        assert_eq!(outcome, BenchRequestResult { objects: 3, bytes: 2, conflict: false });
+        assert_eq!(outcome, BenchRequestResult { object_count: 3, bytes: 2, is_conflict: false });
         let store = || Request::Commit(vec![(5, b"record".to_vec())]);
         let (sent, outcome) = converse(store, b"\0\0\0\x01\0\0\0\0\0\0\0\x09O");
         assert_eq!(sent, b"C\0\0\0\x12\0\0\0\x0e\0\0\0\0\0\0\0\x05record");
-        assert_eq!(outcome, BenchRequestResult { objects: 1, bytes: 6, conflict: false });
+        assert_eq!(outcome, BenchRequestResult { object_count: 1, bytes: 6, is_conflict: false });
         let (_, outcome) = converse(store, b"\0\0\0\0I");
-        assert_eq!(outcome, BenchRequestResult { objects: 0, bytes: 0, conflict: true });
+        assert_eq!(outcome, BenchRequestResult { object_count: 0, bytes: 0, is_conflict: true });
     }
 
     #[test]
     fn invalid_answers_are_errors() {
         let mut conversation = ClientProtocolState::default();
-        assert!(conversation.fed(b"x").is_err());
+        assert!(conversation.parse_answer_bytes(b"x").is_err());
         let mut conversation = ClientProtocolState::default();
-        conversation.begin(Request::Load(vec![1])).unwrap();
-        assert!(conversation.fed(b"O\xff\xff\xff\xff").is_err());
+        conversation.encode_request(Request::Load(vec![1])).unwrap();
+        assert!(conversation.parse_answer_bytes(b"O\xff\xff\xff\xff").is_err());
         let mut conversation = ClientProtocolState::default();
-        conversation.begin(Request::Commit(vec![(1, vec![])])).unwrap();
-        assert!(conversation.fed(b"\0\0\0\0?").is_err());
+        conversation.encode_request(Request::Commit(vec![(1, vec![])])).unwrap();
+        assert!(conversation.parse_answer_bytes(b"\0\0\0\0?").is_err());
     }
 }

@@ -53,26 +53,26 @@ pub enum ClientJournalLine {
 #[derive(Debug, Default)]
 pub struct ClientHistory {
     pub is_paused: bool,
-    connections: usize,
+    connection_count: usize,
     reads: Vec<RecordedRead>,
     commits: Vec<RecordedCommit>,
-    errors: Vec<(Time, String)>,
+    connection_errors: Vec<(Time, String)>,
 }
 
 /// A read that a client has recorded, with the states of the books that it saw.
 #[derive(Debug)]
 struct RecordedRead {
-    connection: usize,
-    asked: Time,
-    answered: Time,
-    seen: Vec<BookState>,
+    connection_number: usize,
+    request_time: Time,
+    answer_time: Time,
+    seen_states: Vec<BookState>,
 }
 
 #[derive(Debug)]
 struct RecordedCommit {
     tag: Tag,
     sent: Time,
-    after: Vec<BookState>,
+    book_states_read_before: Vec<BookState>,
     outcome: RecordedCommitOutcome,
 }
 
@@ -91,7 +91,7 @@ pub struct TimePeriod {
 }
 
 impl TimePeriod {
-    fn has(self, time: Time) -> bool {
+    fn contains(self, time: Time) -> bool {
         self.from <= time && time < self.until
     }
 
@@ -104,10 +104,10 @@ impl TimePeriod {
 #[derive(Clone, Copy, Debug)]
 pub struct RecordedRestore {
     /// The time of the restored state. No commit was in progress then.
-    pub state: Time,
+    pub restored_state_time: Time,
     /// The time at which `ctl restore` was started.
-    pub asked: Time,
-    pub done: Time,
+    pub command_start_time: Time,
+    pub command_end_time: Time,
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -155,28 +155,43 @@ pub struct ClientStatistics {
 }
 
 impl ClientHistory {
-    pub fn add(&mut self, line: ClientJournalLine) {
+    pub fn add_journal_line(&mut self, line: ClientJournalLine) {
         match line {
             ClientJournalLine::Connected {} => {
-                self.connections += 1;
+                self.connection_count += 1;
                 self.is_paused = false;
             }
             ClientJournalLine::Paused {} => self.is_paused = true,
             ClientJournalLine::Read { asked, answered, seen } => {
-                let connection = self.connections;
-                self.reads.push(RecordedRead { connection, asked, answered, seen });
+                let connection_number = self.connection_count;
+                self.reads.push(RecordedRead {
+                    connection_number,
+                    request_time: asked,
+                    answer_time: answered,
+                    seen_states: seen,
+                });
             }
             ClientJournalLine::Send { at, tag } => {
-                let after = self.reads.last().map(|read| read.seen.clone()).unwrap_or_default();
-                self.commits.push(RecordedCommit { tag, sent: at, after, outcome: Unknown });
+                let book_states_read_before =
+                    self.reads.last().map(|read| read.seen_states.clone()).unwrap_or_default();
+                self.commits.push(RecordedCommit {
+                    tag,
+                    sent: at,
+                    book_states_read_before,
+                    outcome: Unknown,
+                });
             }
-            ClientJournalLine::Acknowledged { at } => self.answer(Acknowledged(at)),
-            ClientJournalLine::Conflict {} => self.answer(Conflict),
-            ClientJournalLine::Disconnected { at, error } => self.errors.push((at, error)),
+            ClientJournalLine::Acknowledged { at } => {
+                self.set_last_commit_outcome(Acknowledged(at))
+            }
+            ClientJournalLine::Conflict {} => self.set_last_commit_outcome(Conflict),
+            ClientJournalLine::Disconnected { at, error } => {
+                self.connection_errors.push((at, error))
+            }
         }
     }
 
-    fn answer(&mut self, outcome: RecordedCommitOutcome) {
+    fn set_last_commit_outcome(&mut self, outcome: RecordedCommitOutcome) {
         if let Some(commit) = self.commits.last_mut() {
             commit.outcome = outcome;
         }
@@ -185,58 +200,63 @@ impl ClientHistory {
     /// Whether any commit that the client sent after `time` was acknowledged.
     pub fn has_committed_since(&self, time: Time) -> bool {
         let mut newer = self.commits.iter().rev().take_while(|commit| commit.sent > time);
-        newer.any(|commit| commit.acknowledged().is_some())
+        newer.any(|commit| commit.acknowledgement_time().is_some())
     }
 }
 
 impl RecordedCommit {
-    fn acknowledged(&self) -> Option<Time> {
+    fn acknowledgement_time(&self) -> Option<Time> {
         match self.outcome {
             Acknowledged(at) => Some(at),
             Conflict | Unknown => None,
         }
     }
 
-    fn is_at_its_place(&self, books: &Books) -> bool {
-        self.after.iter().all(|&(book, length, last)| {
-            last_of(books, book, length) == Some(last)
-                && last_of(books, book, length + 1) == Some(self.tag)
+    fn is_stored_after_its_read(&self, books: &Books) -> bool {
+        self.book_states_read_before.iter().all(|&(book, length, last)| {
+            book_tag_at_length(books, book, length) == Some(last)
+                && book_tag_at_length(books, book, length + 1) == Some(self.tag)
         })
     }
 }
 
 /// The last entry that a book had when it was this long.
-fn last_of(books: &Books, book: usize, length: usize) -> Option<Tag> {
+fn book_tag_at_length(books: &Books, book: usize, length: usize) -> Option<Tag> {
     let entries = books.get(book)?.get(..length)?;
     Some(entries.last().copied().unwrap_or(0))
 }
 
 /// Counts the clients' events in a period, whether or not the records are consistent.
-pub fn tally(records: &[ClientHistory], books: &Books, period: TimePeriod) -> ClientStatistics {
+pub fn count_client_events(
+    records: &[ClientHistory],
+    books: &Books,
+    period: TimePeriod,
+) -> ClientStatistics {
     let mut tally = ClientStatistics::default();
     for record in records {
         let mut previous = None;
         for (index, commit) in record.commits.iter().enumerate() {
-            let found = || u64::from(commit.is_at_its_place(books));
+            let found = || u64::from(commit.is_stored_after_its_read(books));
             match commit.outcome {
-                Acknowledged(at) if period.has(at) => {
+                Acknowledged(at) if period.contains(at) => {
                     tally.acknowledged += 1;
                     tally.found += found();
                     let pause = (at - previous.unwrap_or(at)) as f64 / 1e9;
                     tally.longest_pause_seconds = tally.longest_pause_seconds.max(pause);
                 }
-                Conflict if period.has(commit.sent) => tally.conflicts += 1,
+                Conflict if period.contains(commit.sent) => tally.conflicts += 1,
                 // A client's last commit may still get its answer, so it is not counted.
-                Unknown if period.has(commit.sent) && index + 1 < record.commits.len() => {
+                Unknown if period.contains(commit.sent) && index + 1 < record.commits.len() => {
                     tally.unanswered += 1;
                     tally.unanswered_found += found();
                 }
                 _ => {}
             }
-            previous = commit.acknowledged().or(previous);
+            previous = commit.acknowledgement_time().or(previous);
         }
-        tally.reads += record.reads.iter().filter(|read| period.has(read.answered)).count() as u64;
-        for (_, error) in record.errors.iter().filter(|(at, _)| period.has(*at)) {
+        tally.reads +=
+            record.reads.iter().filter(|read| period.contains(read.answer_time)).count() as u64;
+        for (_, error) in record.connection_errors.iter().filter(|(at, _)| period.contains(*at)) {
             *tally.errors.entry(error.clone()).or_default() += 1;
         }
     }
@@ -248,27 +268,27 @@ pub fn tally(records: &[ClientHistory], books: &Books, period: TimePeriod) -> Cl
 ///
 /// A restore takes effect at one instant while its command runs. So the period ends as soon as a surviving commit is
 /// acknowledged.
-pub fn given_up_by(
+pub fn period_discarded_by_restore(
     restore: RecordedRestore,
     records: &[ClientHistory],
     books: &Books,
 ) -> Result<TimePeriod, Violation> {
     let stored: HashSet<&Tag> = books.iter().flatten().collect();
-    let mut until = restore.done;
+    let mut until = restore.command_end_time;
     for commit in records.iter().flat_map(|record| &record.commits) {
-        if commit.sent >= restore.state && stored.contains(&commit.tag) {
-            if commit.sent < restore.asked {
+        if commit.sent >= restore.restored_state_time && stored.contains(&commit.tag) {
+            if commit.sent < restore.command_start_time {
                 return Err(Violation::NotGivenUp(commit.tag));
             }
-            until = until.min(commit.acknowledged().unwrap_or(Time::MAX));
+            until = until.min(commit.acknowledgement_time().unwrap_or(Time::MAX));
         }
     }
-    Ok(TimePeriod { from: restore.state, until })
+    Ok(TimePeriod { from: restore.restored_state_time, until })
 }
 
 /// Checks every answer that the clients got before `until`. The `books` were read after that time, and the `records`
 /// after the books. Commits from the periods in `given_up`, which a rescue or a restore discarded, may be missing.
-pub fn check(
+pub fn check_client_histories(
     records: &[ClientHistory],
     books: &Books,
     until: Time,
@@ -283,7 +303,9 @@ pub fn check(
     for commit in commits() {
         let times = times_stored.get(&commit.tag).copied().unwrap_or(0);
         match commit.outcome {
-            _ if times > commit.after.len() => return Err(Violation::Twice(commit.tag)),
+            _ if times > commit.book_states_read_before.len() => {
+                return Err(Violation::Twice(commit.tag));
+            }
             Acknowledged(at) if times == 0 && at < until && !is_given_up(commit.sent, at) => {
                 return Err(Violation::Lost(commit.tag));
             }
@@ -294,17 +316,20 @@ pub fn check(
             _ => {}
         }
     }
-    let order =
-        ReadConstraints::of(books, &commits().map(|commit| (commit.tag, commit)).collect())?;
+    let order = ReadConstraints::from_stored_commits(
+        books,
+        &commits().map(|commit| (commit.tag, commit)).collect(),
+    )?;
     for record in records {
         let reads = record.reads.iter();
-        let reads =
-            reads.filter(|read| read.answered < until && !is_given_up(read.asked, read.answered));
+        let reads = reads.filter(|read| {
+            read.answer_time < until && !is_given_up(read.request_time, read.answer_time)
+        });
         let mut connection = 0;
         let mut lengths = Vec::new();
         for read in reads {
-            if read.connection != connection || lengths.is_empty() {
-                connection = read.connection;
+            if read.connection_number != connection || lengths.is_empty() {
+                connection = read.connection_number;
                 lengths = vec![0; books.len()];
             }
             order.check_read(read, &mut lengths)?;
@@ -315,75 +340,83 @@ pub fn check(
 
 /// The constraints that every read must satisfy, for each book and each length that the book has had.
 struct ReadConstraints<'a> {
-    books: &'a Books,
-    states: Vec<Vec<BookStateConstraints>>,
+    stored_books: &'a Books,
+    by_book_and_length: Vec<Vec<BookStateConstraints>>,
 }
 
 /// The constraints on a read that sees one book at one length.
 #[derive(Clone)]
 struct BookStateConstraints {
-    sent: Time,
+    last_entry_send_time: Time,
     /// The first time at which a later entry was acknowledged, and that entry.
-    outdated: (Time, Tag),
+    first_later_ack: (Time, Tag),
     /// Whoever sees this state must see at least these lengths of all books, since a commit is seen as a whole.
-    implies: Vec<usize>,
+    implied_book_lengths: Vec<usize>,
 }
 
 impl<'a> ReadConstraints<'a> {
-    fn of(
+    fn from_stored_commits(
         books: &'a Books,
         commits: &HashMap<Tag, &RecordedCommit>,
     ) -> Result<ReadConstraints<'a>, Violation> {
         let mut all = Vec::new();
         for entries in books {
             let mut state = BookStateConstraints {
-                sent: 0,
-                outdated: (Time::MAX, 0),
-                implies: vec![0; books.len()],
+                last_entry_send_time: 0,
+                first_later_ack: (Time::MAX, 0),
+                implied_book_lengths: vec![0; books.len()],
             };
             let mut states = vec![state.clone()];
             for tag in entries {
                 let commit = commits.get(tag).ok_or(Violation::NeverSent(*tag))?;
-                if !commit.is_at_its_place(books) {
+                if !commit.is_stored_after_its_read(books) {
                     return Err(Violation::NotAsSent(*tag));
                 }
-                state.sent = commit.sent;
-                for &(book, length, _) in &commit.after {
-                    state.implies[book] = state.implies[book].max(length + 1);
+                state.last_entry_send_time = commit.sent;
+                for &(book, length, _) in &commit.book_states_read_before {
+                    state.implied_book_lengths[book] =
+                        state.implied_book_lengths[book].max(length + 1);
                 }
                 states.push(state.clone());
             }
             for (length, tag) in entries.iter().enumerate().rev() {
-                let acknowledged = commits[tag].acknowledged().unwrap_or(Time::MAX);
-                states[length].outdated = states[length + 1].outdated.min((acknowledged, *tag));
+                let acknowledged = commits[tag].acknowledgement_time().unwrap_or(Time::MAX);
+                states[length].first_later_ack =
+                    states[length + 1].first_later_ack.min((acknowledged, *tag));
             }
             all.push(states);
         }
-        Ok(ReadConstraints { books, states: all })
+        Ok(ReadConstraints { stored_books: books, by_book_and_length: all })
     }
 
     /// Checks one read. `lengths` holds the book lengths that the same connection has seen before.
     fn check_read(&self, read: &RecordedRead, lengths: &mut [usize]) -> Result<(), Violation> {
-        for &(book, length, last) in &read.seen {
-            if last_of(self.books, book, length) != Some(last) {
+        for &(book, length, last) in &read.seen_states {
+            if book_tag_at_length(self.stored_books, book, length) != Some(last) {
                 return Err(Violation::ReadNotStored(last));
             }
         }
-        let entry = |book: usize, length: usize| self.books[book][length - 1];
-        for &(book, length, last) in &read.seen {
-            let BookStateConstraints { sent, outdated, implies } = &self.states[book][length];
-            if *sent > read.answered {
+        let entry = |book: usize, length: usize| self.stored_books[book][length - 1];
+        for &(book, length, last) in &read.seen_states {
+            let BookStateConstraints {
+                last_entry_send_time,
+                first_later_ack,
+                implied_book_lengths,
+            } = &self.by_book_and_length[book][length];
+            if *last_entry_send_time > read.answer_time {
                 return Err(Violation::ReadBeforeSent(last));
             }
-            if outdated.0 < read.asked {
-                return Err(Violation::StaleRead(outdated.1));
+            if first_later_ack.0 < read.request_time {
+                return Err(Violation::StaleRead(first_later_ack.1));
             }
             if length < lengths[book] {
                 return Err(Violation::ReadBackwards(entry(book, lengths[book])));
             }
             lengths[book] = length;
-            if let Some(&(other, ..)) = read.seen.iter().find(|seen| seen.1 < implies[seen.0]) {
-                return Err(Violation::ReadInPart(entry(other, implies[other])));
+            if let Some(&(other, ..)) =
+                read.seen_states.iter().find(|seen| seen.1 < implied_book_lengths[seen.0])
+            {
+                return Err(Violation::ReadInPart(entry(other, implied_book_lengths[other])));
             }
         }
         Ok(())

@@ -16,17 +16,17 @@ use super::check::{
 };
 use super::shell::DrillCommandRunner;
 
-const SCRIPT: &str = include_str!("client.py");
+const PYTHON_CLIENT_SCRIPT: &str = include_str!("client.py");
 /// The number of clients: one for each node of the largest cluster.
-pub const CLIENTS: usize = 5;
+pub const CLIENT_COUNT: usize = 5;
 /// Mean pause between two transactions of a client, in seconds. A drill is no benchmark.
-const PACE: &str = "0.02";
+const MEAN_COMMIT_PAUSE_S: &str = "0.02";
 /// The database is filled in portions of this size, since the time limit of a command is not meant to test speed.
-const FILL_MEGABYTES: u32 = 10;
-const POLL: Duration = Duration::from_millis(50);
+const FILL_PORTION_MEGABYTES: u32 = 10;
+const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time on the clock of the clients.
-pub fn now() -> Time {
+pub fn monotonic_now_ns() -> Time {
     let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
@@ -38,12 +38,12 @@ fn exception_first(traceback: &str) -> String {
 
 /// A Python that has Durus.
 pub struct Python {
-    path: PathBuf,
+    interpreter_path: PathBuf,
     pub durus_version: String,
 }
 
 impl Python {
-    pub fn find(given: &Path) -> Result<Python> {
+    pub fn find_with_durus(given: &Path) -> Result<Python> {
         const PROBE: &str = "import durus.client_storage, importlib.metadata as m\n\
             print(next((it.version for it in m.distributions(name='Durus')), 'of an unknown version'))";
         const REMEDY: &str = "Install it, and repeat the command with that Python:\n\n    \
@@ -52,13 +52,14 @@ impl Python {
             (On Debian and Ubuntu, the first line needs the package python3-venv.)";
         // The clients run in another directory. A link is not followed, since that would leave a virtual environment.
         let has_directory = given.components().count() > 1;
-        let path = if has_directory { std::path::absolute(given)? } else { given.to_owned() };
+        let interpreter_path =
+            if has_directory { std::path::absolute(given)? } else { given.to_owned() };
         let name = quoted(&given.to_string_lossy());
-        let probed = Command::new(&path).args(["-c", PROBE]).current_dir("/").output();
+        let probed = Command::new(&interpreter_path).args(["-c", PROBE]).current_dir("/").output();
         match probed {
             Ok(output) if output.status.success() => {
                 let durus_version = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-                Ok(Python { path, durus_version })
+                Ok(Python { interpreter_path, durus_version })
             }
             Ok(output) => {
                 let stderr = String::from_utf8_lossy(&output.stderr);
@@ -76,20 +77,20 @@ impl Python {
 pub struct Clients {
     python: Python,
     directory: PathBuf,
-    workers: Vec<PythonClientProcess>,
-    records: Vec<ClientHistory>,
-    books: Books,
+    processes: Vec<PythonClientProcess>,
+    histories: Vec<ClientHistory>,
+    last_content: Books,
     /// The time at which the database was last read. Everything before that time has been checked.
     pub checked_until: Time,
-    given_up: Vec<TimePeriod>,
-    restores: Vec<RecordedRestore>,
+    discarded_periods: Vec<TimePeriod>,
+    recorded_restores: Vec<RecordedRestore>,
 }
 
 /// The process of one client, which is killed when this is dropped.
 struct PythonClientProcess {
     child: Child,
-    record: BufReader<File>,
-    line: String,
+    journal_reader: BufReader<File>,
+    partial_journal_line: String,
     log: PathBuf,
 }
 
@@ -104,28 +105,33 @@ impl Clients {
     pub fn new(python: Python, home: &Path) -> Result<Clients> {
         let directory = home.join("clients");
         fs::create_dir(&directory)?;
-        fs::write(directory.join("client.py"), SCRIPT)?;
+        fs::write(directory.join("client.py"), PYTHON_CLIENT_SCRIPT)?;
         Ok(Clients {
             python,
             directory,
-            workers: Vec::new(),
-            records: Vec::new(),
-            books: Books::new(),
+            processes: Vec::new(),
+            histories: Vec::new(),
+            last_content: Books::new(),
             checked_until: 0,
-            given_up: Vec::new(),
-            restores: Vec::new(),
+            discarded_periods: Vec::new(),
+            recorded_restores: Vec::new(),
         })
     }
 
-    fn command(&self, verb: &str) -> Command {
-        let mut command = Command::new(&self.python.path);
+    fn script_command(&self, verb: &str) -> Command {
+        let mut command = Command::new(&self.python.interpreter_path);
         command.arg(self.directory.join("client.py")).arg(verb);
         command
     }
 
-    fn run(&self, shell: &DrillCommandRunner, verb: &str, arguments: &[String]) -> Result<String> {
+    fn run_script(
+        &self,
+        shell: &DrillCommandRunner,
+        verb: &str,
+        arguments: &[String],
+    ) -> Result<String> {
         let what = format!("a client to {verb} the database");
-        let output = shell.run(self.command(verb).args(arguments), &what)?;
+        let output = shell.run(self.script_command(verb).args(arguments), &what)?;
         if !output.succeeded {
             bail!("a client could not {verb} the database: {}", exception_first(&output.stderr));
         }
@@ -133,51 +139,56 @@ impl Clients {
     }
 
     /// Fills an empty database, and starts the clients.
-    pub fn start(
+    pub fn fill_database_and_start(
         &mut self,
         shell: &DrillCommandRunner,
         addresses: &[String],
         megabytes: u32,
     ) -> Result<()> {
-        for done in (0..megabytes).step_by(FILL_MEGABYTES as usize) {
-            let portion = FILL_MEGABYTES.min(megabytes - done);
-            self.run(shell, "fill", &[addresses[0].clone(), portion.to_string()])?;
+        for done in (0..megabytes).step_by(FILL_PORTION_MEGABYTES as usize) {
+            let portion = FILL_PORTION_MEGABYTES.min(megabytes - done);
+            self.run_script(shell, "fill", &[addresses[0].clone(), portion.to_string()])?;
         }
-        for number in 1..=CLIENTS {
+        for number in 1..=CLIENT_COUNT {
             let path = self.directory.join(format!("{number}.json"));
             let log = path.with_extension("log");
             File::create(&path)?;
-            let record = BufReader::new(File::open(&path)?);
-            let mut command = self.command("work");
-            command.args([&number.to_string(), PACE]).arg(path).process_group(0);
+            let journal_reader = BufReader::new(File::open(&path)?);
+            let mut command = self.script_command("work");
+            command.args([&number.to_string(), MEAN_COMMIT_PAUSE_S]).arg(path).process_group(0);
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(&log)?);
             let child = command.spawn().context("cannot start a client")?;
-            self.workers.push(PythonClientProcess { child, record, line: String::new(), log });
-            self.records.push(ClientHistory::default());
+            self.processes.push(PythonClientProcess {
+                child,
+                journal_reader,
+                partial_journal_line: String::new(),
+                log,
+            });
+            self.histories.push(ClientHistory::default());
         }
         self.spread(shell, addresses)
     }
 
     /// Gives every node a client, so that whatever happens to a node happens to a client.
     pub fn spread(&mut self, shell: &DrillCommandRunner, addresses: &[String]) -> Result<()> {
-        self.send_to(addresses);
-        self.work_for(shell, Duration::ZERO)
+        self.assign_addresses(addresses);
+        self.let_commit_for(shell, Duration::ZERO)
     }
 
     /// Pauses the clients, and waits until none has a commit in progress. They continue when they get addresses.
-    pub fn pause(&mut self, shell: &DrillCommandRunner) -> Result<()> {
-        self.send_to(&[]);
-        let mut wait = shell.wait("the clients to pause", POLL);
-        while !self.records.iter().all(|record| record.is_paused) {
-            wait.pause("")?;
-            self.read_records()?;
+    pub fn pause_and_wait(&mut self, shell: &DrillCommandRunner) -> Result<()> {
+        self.assign_addresses(&[]);
+        let mut wait = shell.new_poll_timer("the clients to pause", JOURNAL_POLL_INTERVAL);
+        while !self.histories.iter().all(|record| record.is_paused) {
+            wait.sleep_or_time_out("")?;
+            self.read_new_journal_lines()?;
         }
         Ok(())
     }
 
-    fn send_to(&mut self, addresses: &[String]) {
+    fn assign_addresses(&mut self, addresses: &[String]) {
         let mut addresses = addresses.to_vec();
-        for worker in &mut self.workers {
+        for worker in &mut self.processes {
             let stdin = worker.child.stdin.as_mut().expect("it is a pipe");
             // If the client has exited, the next read of its journal says why.
             let _ = writeln!(stdin, "{}", addresses.join(" "));
@@ -189,17 +200,17 @@ impl Clients {
 
     /// Runs an extra client that empties a list which the other clients do not use. No other commit stores a
     /// `PersistentList` meanwhile, so the deletion can be found in the history.
-    pub fn delete_list(&self, shell: &DrillCommandRunner, address: &str) -> Result<()> {
-        self.run(shell, "delete", &[address.to_owned()]).map(drop)
+    pub fn empty_test_list(&self, shell: &DrillCommandRunner, address: &str) -> Result<()> {
+        self.run_script(shell, "delete", &[address.to_owned()]).map(drop)
     }
 
     /// The hash of the content of the list that the extra client empties. It must be the same at all these addresses.
-    pub fn digest_of_list(
+    pub fn test_list_digest(
         &self,
         shell: &DrillCommandRunner,
         addresses: &[String],
     ) -> Result<String> {
-        let lines = self.run(shell, "digest", addresses)?;
+        let lines = self.run_script(shell, "digest", addresses)?;
         let first = lines.lines().next().unwrap_or_default();
         let all_agree = lines.lines().eq(addresses.iter().map(|_| first));
         ensure!(all_agree, "clients of {} read different data", addresses.join(", "));
@@ -207,29 +218,34 @@ impl Clients {
     }
 
     /// Waits this long, and then until every client has committed again.
-    pub fn work_for(&mut self, shell: &DrillCommandRunner, time: Duration) -> Result<()> {
-        let mut wait = shell.wait("a commit of every client", POLL);
+    pub fn let_commit_for(&mut self, shell: &DrillCommandRunner, time: Duration) -> Result<()> {
+        let mut wait = shell.new_poll_timer("a commit of every client", JOURNAL_POLL_INTERVAL);
         let began = Instant::now();
         while began.elapsed() < time {
-            wait.pause("")?;
+            wait.sleep_or_time_out("")?;
         }
-        let since = now();
-        while !self.records.iter().all(|record| record.has_committed_since(since)) {
-            wait.pause("")?;
-            self.read_records()?;
+        let since = monotonic_now_ns();
+        while !self.histories.iter().all(|record| record.has_committed_since(since)) {
+            wait.sleep_or_time_out("")?;
+            self.read_new_journal_lines()?;
         }
         Ok(())
     }
 
-    fn read_records(&mut self) -> Result<()> {
-        for (worker, record) in self.workers.iter_mut().zip(&mut self.records) {
+    fn read_new_journal_lines(&mut self) -> Result<()> {
+        for (worker, record) in self.processes.iter_mut().zip(&mut self.histories) {
             if let Some(status) = worker.child.try_wait()? {
                 let traceback = exception_first(&fs::read_to_string(&worker.log)?);
                 bail!("a client has exited with an unexpected error ({status}): {traceback}");
             }
-            while worker.record.read_line(&mut worker.line)? > 0 && worker.line.ends_with('\n') {
-                record.add(serde_json::from_str(&worker.line).context("a client's record")?);
-                worker.line.clear();
+            while worker.journal_reader.read_line(&mut worker.partial_journal_line)? > 0
+                && worker.partial_journal_line.ends_with('\n')
+            {
+                record.add_journal_line(
+                    serde_json::from_str(&worker.partial_journal_line)
+                        .context("a client's record")?,
+                );
+                worker.partial_journal_line.clear();
             }
         }
         Ok(())
@@ -237,39 +253,48 @@ impl Clients {
 
     /// Reads the database through each of these addresses, and checks everything that has happened so far against it.
     pub fn check(&mut self, shell: &DrillCommandRunner, addresses: &[String]) -> Result<()> {
-        let request_time = now();
-        let lines = self.run(shell, "read", addresses)?;
-        self.read_records()?;
+        let request_time = monotonic_now_ns();
+        let lines = self.run_script(shell, "read", addresses)?;
+        self.read_new_journal_lines()?;
         self.checked_until = request_time;
         ensure!(lines.lines().count() == addresses.len(), "a client has not read every node");
         for (line, address) in lines.lines().zip(addresses) {
-            self.books = serde_json::from_str(line).context("the content of the database")?;
-            self.check_books(request_time)
+            self.last_content =
+                serde_json::from_str(line).context("the content of the database")?;
+            self.check_histories_against_data(request_time)
                 .with_context(|| format!("the data at {address} is wrong"))?;
         }
         Ok(())
     }
 
-    fn check_books(&self, request_time: Time) -> Result<(), check::Violation> {
-        let mut given_up = self.given_up.clone();
-        for restore in &self.restores {
-            given_up.push(check::given_up_by(*restore, &self.records, &self.books)?);
+    fn check_histories_against_data(&self, request_time: Time) -> Result<(), check::Violation> {
+        let mut given_up = self.discarded_periods.clone();
+        for restore in &self.recorded_restores {
+            given_up.push(check::period_discarded_by_restore(
+                *restore,
+                &self.histories,
+                &self.last_content,
+            )?);
         }
-        check::check(&self.records, &self.books, request_time, &given_up)
+        check::check_client_histories(&self.histories, &self.last_content, request_time, &given_up)
     }
 
     /// Records a restore. From now on, the commits that it has discarded must be missing.
-    pub fn note_restore(&mut self, restore: RecordedRestore) {
-        self.restores.push(restore);
+    pub fn record_restore(&mut self, restore: RecordedRestore) {
+        self.recorded_restores.push(restore);
     }
 
     /// Allows the commits between `from` and now to be missing. No node may be running during this call.
-    pub fn give_up_since(&mut self, from: Time) {
-        self.given_up.push(TimePeriod { from, until: now() });
+    pub fn allow_lost_commits_since(&mut self, from: Time) {
+        self.discarded_periods.push(TimePeriod { from, until: monotonic_now_ns() });
     }
 
     /// What has happened between `from` and the last check.
-    pub fn tally_since(&self, from: Time) -> ClientStatistics {
-        check::tally(&self.records, &self.books, TimePeriod { from, until: self.checked_until })
+    pub fn statistics_since(&self, from: Time) -> ClientStatistics {
+        check::count_client_events(
+            &self.histories,
+            &self.last_content,
+            TimePeriod { from, until: self.checked_until },
+        )
     }
 }

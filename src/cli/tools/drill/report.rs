@@ -6,7 +6,7 @@ use packmaster_core::admin::wrap::paragraph;
 use serde::Serialize;
 
 use super::check::ClientStatistics;
-use super::site::SILENCE_MS;
+use super::site::NODE_SILENCE_TIMEOUT_MS;
 
 const WIDTH: usize = 100;
 const COLUMN_HEADINGS: [&str; 7] =
@@ -55,14 +55,14 @@ pub struct StepReport {
 }
 
 impl StepReport {
-    fn missing(&self) -> u64 {
+    fn lost_commit_count(&self) -> u64 {
         self.tally.acknowledged - self.tally.found
     }
 
     /// The result of the step, as shown at the end of its progress line.
-    pub fn outcome(&self) -> String {
+    pub fn progress_line_result(&self) -> String {
         let ClientStatistics { acknowledged, found, .. } = self.tally;
-        let commits = match (&self.error, self.missing()) {
+        let commits = match (&self.error, self.lost_commit_count()) {
             (Some(_), _) => return "not completed".to_owned(),
             (None, 0) => format!("all {acknowledged} acknowledged commits found"),
             (None, missing) => format!("{found} commits found, {missing} discarded as expected"),
@@ -72,7 +72,11 @@ impl StepReport {
 }
 
 /// The verdict in a few sentences.
-pub fn summary(verdict: DrillVerdict, steps: &[StepReport], total: &ClientStatistics) -> String {
+pub fn summarize_verdict(
+    verdict: DrillVerdict,
+    steps: &[StepReport],
+    total: &ClientStatistics,
+) -> String {
     let number = steps.len();
     let last = steps.last().expect("the first step is always begun");
     let name = last.name;
@@ -90,7 +94,8 @@ pub fn summary(verdict: DrillVerdict, steps: &[StepReport], total: &ClientStatis
             let kept: u64 = others.iter().map(|step| step.tally.found).sum();
             let pause =
                 others.iter().map(|step| step.tally.longest_pause_seconds).fold(0.0, f64::max);
-            let loss = |step: &&StepReport| format!("{} in \"{}\"", step.missing(), step.name);
+            let loss =
+                |step: &&StepReport| format!("{} in \"{}\"", step.lost_commit_count(), step.name);
             format!(
                 "PASSED. All {number} steps worked.\n\
                  In {} steps of maintenance and failures, none of {kept} acknowledged commits (saved changes) was \
@@ -108,9 +113,9 @@ pub fn summary(verdict: DrillVerdict, steps: &[StepReport], total: &ClientStatis
 }
 
 impl Report {
-    pub fn text(&self) -> String {
+    pub fn render_without_commands(&self) -> String {
         let mut text: String = self.summary.lines().map(|line| paragraph(line, WIDTH)).collect();
-        text += &format!("\n{}\n\n", self.table());
+        text += &format!("\n{}\n\n", self.render_step_table());
         text += &paragraph(
             "LONGEST PAUSE is the longest time that any client had to wait from one commit to its next. ACKNOWLEDGED \
              commits are those that a client was told are stored; FOUND are those that every node had after the step. \
@@ -122,7 +127,7 @@ impl Report {
         for (index, step) in self.steps.iter().enumerate() {
             text += &format!("{:2}. {}\n", index + 1, step.name);
             let error = step.error.iter().map(|error| format!("Not completed: {error}"));
-            for line in step.what_happened.iter().cloned().chain(error).flat_map(wrapped) {
+            for line in step.what_happened.iter().cloned().chain(error).flat_map(wrap_for_indent) {
                 text += &format!("    {line}\n");
             }
         }
@@ -130,7 +135,7 @@ impl Report {
             let not_run = format!("Not run: {}.", self.not_run.join(", "));
             text += &format!("\n{}", paragraph(&not_run, WIDTH));
         }
-        text += &format!("\n{}", paragraph(&self.conditions(), WIDTH));
+        text += &format!("\n{}", paragraph(&self.describe_test_conditions(), WIDTH));
         if let Some(directory) = &self.directory {
             text += &format!("\nThe logs and data of the nodes are kept in {directory}\n");
         }
@@ -140,7 +145,7 @@ impl Report {
         text
     }
 
-    pub fn commands(&self) -> String {
+    pub fn render_command_list(&self) -> String {
         let mut text =
             "The commands (db1, db2, ... are directories that stand for hosts)\n".to_owned();
         let numbered = self.steps.iter().enumerate();
@@ -151,7 +156,7 @@ impl Report {
         text
     }
 
-    fn table(&self) -> String {
+    fn render_step_table(&self) -> String {
         let mut table = plain_table();
         table.set_header(COLUMN_HEADINGS);
         for (index, step) in self.steps.iter().enumerate() {
@@ -164,7 +169,7 @@ impl Report {
                     format!("{:.2} s", tally.longest_pause_seconds),
                     tally.acknowledged.to_string(),
                     tally.found.to_string(),
-                    step.missing().to_string(),
+                    step.lost_commit_count().to_string(),
                     tally.errors.values().sum::<u64>().to_string(),
                 ]),
             }
@@ -176,7 +181,7 @@ impl Report {
         table.trim_fmt()
     }
 
-    fn conditions(&self) -> String {
+    fn describe_test_conditions(&self) -> String {
         let ClientStatistics { conflicts, unanswered, unanswered_found, .. } = self.total;
         format!(
             "This was the {} drill of packmaster {}, with unchanged clients of Durus {}. It began at {} and took {:.0} \
@@ -184,7 +189,7 @@ impl Report {
              {unanswered} got no answer because their connection broke; {unanswered_found} of those are stored. All \
              nodes ran on one machine, and a program ran the commands: the times do not include a network, or a person \
              who must notice a failure and decide. To tolerate a busy machine, `timing.silence_ms` was raised to \
-             {SILENCE_MS}, which lengthens the pause of the rescue.",
+             {NODE_SILENCE_TIMEOUT_MS}, which lengthens the pause of the rescue.",
             if self.short { "short" } else { "long" },
             self.version,
             self.durus_version,
@@ -195,7 +200,7 @@ impl Report {
 }
 
 /// Wraps a text into lines that leave room for an indent.
-fn wrapped(text: String) -> Vec<String> {
+fn wrap_for_indent(text: String) -> Vec<String> {
     let filled: String = text.lines().map(|line| paragraph(line, WIDTH - 4)).collect();
     filled.lines().map(str::to_owned).collect()
 }

@@ -14,8 +14,8 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::tools::playground::StopSignalCount;
 
 /// Time limit for one command or one wait. It only ends a drill that hangs, and says nothing about speed.
-const PATIENCE: Duration = Duration::from_secs(180);
-const LOG_LINES: usize = 8;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const LOG_TAIL_LINES: usize = 8;
 
 /// The error of every wait after a signal.
 #[derive(Debug, thiserror::Error)]
@@ -24,10 +24,10 @@ pub struct Interrupted;
 
 /// Runs command lines, and records them for the report.
 pub struct DrillCommandRunner {
-    home: PathBuf,
-    stop: StopSignalCount,
-    exported: Vec<(&'static str, OsString)>,
-    typed: Vec<String>,
+    working_directory: PathBuf,
+    stop_signals: StopSignalCount,
+    environment: Vec<(&'static str, OsString)>,
+    commands_for_report: Vec<String>,
 }
 
 pub struct CommandOutput {
@@ -50,75 +50,84 @@ impl Drop for ProcessGroupGuard {
 
 /// A server that a command line has started. It is killed when this is dropped.
 pub struct BackgroundProcess {
-    group: ProcessGroupGuard,
+    process_group: ProcessGroupGuard,
     line: String,
-    log: PathBuf,
+    log_path: PathBuf,
 }
 
 impl BackgroundProcess {
-    pub fn check(&mut self) -> Result<()> {
-        let Some(status) = self.group.0.try_wait()? else { return Ok(()) };
-        let log = text(File::open(&self.log)?)?;
+    pub fn ensure_still_running(&mut self) -> Result<()> {
+        let Some(status) = self.process_group.0.try_wait()? else { return Ok(()) };
+        let log = read_output_file(File::open(&self.log_path)?)?;
         let lines = Vec::from_iter(log.lines());
-        let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+        let last = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
         bail!("`{}` has exited unexpectedly ({status}). The end of its log:\n{last}", self.line)
     }
 }
 
 impl DrillCommandRunner {
     /// Programs in `home`/bin come first in `PATH`.
-    pub fn new(home: &Path, stop: StopSignalCount) -> Result<DrillCommandRunner> {
+    pub fn new(home: &Path, stop_signals: StopSignalCount) -> Result<DrillCommandRunner> {
         let inherited = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         let path = [home.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
         let path = std::env::join_paths(path).context("the directory cannot be part of PATH")?;
-        let exported = vec![("PATH", path)];
-        Ok(DrillCommandRunner { home: home.to_owned(), stop, exported, typed: Vec::new() })
+        let environment = vec![("PATH", path)];
+        Ok(DrillCommandRunner {
+            working_directory: home.to_owned(),
+            stop_signals,
+            environment,
+            commands_for_report: Vec::new(),
+        })
     }
 
-    pub fn export(&mut self, name: &'static str, value: &str) {
-        if !self.exported.iter().any(|variable| variable.0 == name && variable.1 == value) {
-            self.note(format!("export {name}={value}"));
-            self.exported.retain(|variable| variable.0 != name);
-            self.exported.push((name, value.into()));
+    pub fn set_environment_variable(&mut self, name: &'static str, value: &str) {
+        if !self.environment.iter().any(|variable| variable.0 == name && variable.1 == value) {
+            self.add_line_to_report(format!("export {name}={value}"));
+            self.environment.retain(|variable| variable.0 != name);
+            self.environment.push((name, value.into()));
         }
     }
 
     /// Lists a line in the report without running it.
-    pub fn note(&mut self, line: String) {
-        self.typed.push(line);
+    pub fn add_line_to_report(&mut self, line: String) {
+        self.commands_for_report.push(line);
     }
 
     /// Takes the command lines that were listed for the report since the last call.
-    pub fn take_typed(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.typed)
+    pub fn take_commands_for_report(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.commands_for_report)
     }
 
     /// Runs a line that must succeed, lists it in the report, and returns its standard output.
     pub fn type_line(&mut self, line: &str) -> Result<String> {
-        self.note(line.to_owned());
-        let CommandOutput { succeeded, stdout, stderr } = self.try_line(line)?;
-        ensure!(succeeded, "`{line}` has failed: {}", error_first(&(stdout + &stderr)));
+        self.add_line_to_report(line.to_owned());
+        let CommandOutput { succeeded, stdout, stderr } = self.run_unrecorded_line(line)?;
+        ensure!(succeeded, "`{line}` has failed: {}", move_error_to_front(&(stdout + &stderr)));
         Ok(stdout)
     }
 
     /// Starts a server, and lists its line in the report. Its output goes to the file `log` in the drill's directory.
-    pub fn start(&mut self, line: &str, log: &str) -> Result<BackgroundProcess> {
-        self.note(format!("{line} &"));
-        let log = self.home.join(log);
+    pub fn start_in_background(&mut self, line: &str, log: &str) -> Result<BackgroundProcess> {
+        self.add_line_to_report(format!("{line} &"));
+        let log = self.working_directory.join(log);
         let output = File::options().create(true).append(true).open(&log)?;
         // Standard input ends even if the drill is killed. Then the subshell kills its process group, which has only
         // the server.
         let script = format!("exec 3<&0; (read -r _ <&3; kill -KILL 0) & exec {line}");
         let mut command = Command::new("sh");
         command.args(["-c", &script]).process_group(0);
-        command.current_dir(&self.home).envs(self.exported.iter().cloned());
+        command.current_dir(&self.working_directory).envs(self.environment.iter().cloned());
         command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output);
         let child = command.spawn().with_context(|| format!("cannot start `{line}`"))?;
-        Ok(BackgroundProcess { group: ProcessGroupGuard(child), line: line.to_owned(), log })
+        Ok(BackgroundProcess {
+            process_group: ProcessGroupGuard(child),
+            line: line.to_owned(),
+            log_path: log,
+        })
     }
 
     /// Runs a read-only command line, which may fail. The report does not list it.
-    pub fn try_line(&self, line: &str) -> Result<CommandOutput> {
+    pub fn run_unrecorded_line(&self, line: &str) -> Result<CommandOutput> {
         self.run(Command::new("sh").args(["-c", line]), &format!("the end of `{line}`"))
     }
 
@@ -126,43 +135,54 @@ impl DrillCommandRunner {
     pub fn run(&self, command: &mut Command, what: &str) -> Result<CommandOutput> {
         let stdout = tempfile::tempfile()?;
         let stderr = tempfile::tempfile()?;
-        command.current_dir(&self.home).envs(self.exported.iter().cloned()).process_group(0);
+        command
+            .current_dir(&self.working_directory)
+            .envs(self.environment.iter().cloned())
+            .process_group(0);
         command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         let child = command.spawn();
         let name = command.get_program().display();
         let mut group = ProcessGroupGuard(child.with_context(|| format!("cannot start {name}"))?);
-        let mut wait = self.wait(what, Duration::from_millis(5));
+        let mut wait = self.new_poll_timer(what, Duration::from_millis(5));
         loop {
             if let Some(status) = group.0.try_wait()? {
-                let stdout = text(stdout)?;
-                let stderr = text(stderr)?;
+                let stdout = read_output_file(stdout)?;
+                let stderr = read_output_file(stderr)?;
                 return Ok(CommandOutput { succeeded: status.success(), stdout, stderr });
             }
-            wait.pause("")?;
+            wait.sleep_or_time_out("")?;
         }
     }
 
-    pub fn wait(&self, what: &str, interval: Duration) -> PollTimer {
-        let stop = self.stop.clone();
-        PollTimer { what: what.to_owned(), interval, since: Instant::now(), stop }
+    pub fn new_poll_timer(&self, what: &str, interval: Duration) -> PollTimer {
+        let stop_signals = self.stop_signals.clone();
+        PollTimer {
+            waiting_for: what.to_owned(),
+            interval,
+            start_time: Instant::now(),
+            stop_signals,
+        }
     }
 }
 
 /// Paces a polling loop, and ends the loop after a timeout or a signal.
 pub struct PollTimer {
-    what: String,
+    waiting_for: String,
     interval: Duration,
-    since: Instant,
-    stop: StopSignalCount,
+    start_time: Instant,
+    stop_signals: StopSignalCount,
 }
 
 impl PollTimer {
     /// Sleeps for one interval. Fails after a signal or a timeout, whose message includes the state `progress`.
-    pub fn pause(&mut self, progress: &str) -> Result<()> {
-        ensure!(!self.stop.asked(), Interrupted);
-        if self.since.elapsed() > PATIENCE {
-            let text =
-                format!("waited {} s in vain for {}. {progress}", PATIENCE.as_secs(), self.what);
+    pub fn sleep_or_time_out(&mut self, progress: &str) -> Result<()> {
+        ensure!(!self.stop_signals.is_stop_requested(), Interrupted);
+        if self.start_time.elapsed() > WAIT_TIMEOUT {
+            let text = format!(
+                "waited {} s in vain for {}. {progress}",
+                WAIT_TIMEOUT.as_secs(),
+                self.waiting_for
+            );
             bail!("{}", text.trim());
         }
         std::thread::sleep(self.interval);
@@ -171,12 +191,12 @@ impl PollTimer {
 }
 
 /// Moves the error message of `ctl` to the front of its output, since the verdict shows only the first line.
-fn error_first(output: &str) -> String {
+fn move_error_to_front(output: &str) -> String {
     let (before, error) = output.split_at(output.rfind("\npackmaster ctl: ").unwrap_or(0));
     format!("{}\n{before}", error.trim()).trim().to_owned()
 }
 
-fn text(mut file: File) -> Result<String> {
+fn read_output_file(mut file: File) -> Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;
@@ -190,7 +210,7 @@ mod tests {
     #[test]
     fn the_error_comes_before_earlier_output() {
         let output = "the plan\npackmaster ctl: refused\nnext: advice\n";
-        assert_eq!(error_first(output), "packmaster ctl: refused\nnext: advice\nthe plan");
-        assert_eq!(error_first("cp: no such file\nmore\n"), "cp: no such file\nmore");
+        assert_eq!(move_error_to_front(output), "packmaster ctl: refused\nnext: advice\nthe plan");
+        assert_eq!(move_error_to_front("cp: no such file\nmore\n"), "cp: no such file\nmore");
     }
 }

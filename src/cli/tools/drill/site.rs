@@ -13,37 +13,37 @@ use packmaster_server::telemetry::parse_status;
 
 use super::shell::{BackgroundProcess, DrillCommandRunner};
 use crate::tools::playground::StopSignalCount;
-use crate::tools::playground::nodes::{Node, NodePlan, stop_all};
+use crate::tools::playground::nodes::{Node, NodePlan, stop_all_nodes};
 
-pub const CLUSTER: &str = "drill";
+pub const CLUSTER_NAME: &str = "drill";
 /// The number of hosts that have their own ports: three initial hosts, one replacement, and two that are added. Later
 /// hosts and the proxy reuse the ports of hosts that are gone.
-const HOSTS: u16 = 6;
+const HOSTS_WITH_OWN_PORTS: u16 = 6;
 const PORTS_PER_HOST: u16 = 3;
 /// The nodes' `timing.silence_ms`. A busy machine stalls its processes, and an unplanned election would cancel a
 /// restore or get a command refused. Only the step `rescue` waits for this limit, since a killed node closes its ports.
-pub const SILENCE_MS: u64 = 5000;
-const POLL: Duration = Duration::from_millis(100);
+pub const NODE_SILENCE_TIMEOUT_MS: u64 = 5000;
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// At the end of the drill, nodes that have not stopped after this time are killed.
-const STOP_MAX: Duration = Duration::from_secs(10);
+const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The hosts and the proxy of a drill. All their processes are stopped when this is dropped.
 pub struct DrillDeployment {
-    pub shell: DrillCommandRunner,
+    pub runner: DrillCommandRunner,
     /// The hosts that are in use, in the order of their nodes' ids.
     pub hosts: Vec<SimulatedHostDirectory>,
-    proxy: Option<BackgroundProcess>,
-    home: PathBuf,
+    proxy_process: Option<BackgroundProcess>,
+    drill_directory: PathBuf,
     port_base: u16,
-    hosts_made: u16,
-    stop: StopSignalCount,
+    created_host_count: u16,
+    stop_signals: StopSignalCount,
 }
 
 /// A directory that acts as one host, and the node that runs in it.
 pub struct SimulatedHostDirectory {
     /// Its directory, relative to that of the drill.
-    pub dir: String,
-    pub plan: NodePlan,
+    pub relative_path: String,
+    pub node_plan: NodePlan,
     process: Option<Node>,
     /// The process, if `packmaster serve` has started the node.
     served: Option<BackgroundProcess>,
@@ -51,10 +51,10 @@ pub struct SimulatedHostDirectory {
 
 impl SimulatedHostDirectory {
     /// The option that points `ctl` at this host's node.
-    fn ctl_option(&self) -> String {
+    fn ctl_target_option(&self) -> String {
         match self.served {
-            Some(_) => format!("--config {}/data/packmaster.toml", self.dir),
-            None => format!("--node {}", self.plan.peer),
+            Some(_) => format!("--config {}/data/packmaster.toml", self.relative_path),
+            None => format!("--node {}", self.node_plan.peer),
         }
     }
 }
@@ -67,8 +67,8 @@ pub enum BootstrapMode<'a> {
     Import(&'a str),
 }
 
-pub fn check_ports(base: u16) -> Result<()> {
-    for port in base..base + HOSTS * PORTS_PER_HOST {
+pub fn ensure_ports_are_free(base: u16) -> Result<()> {
+    for port in base..base + HOSTS_WITH_OWN_PORTS * PORTS_PER_HOST {
         TcpListener::bind(("127.0.0.1", port)).with_context(|| {
             format!("port {port} cannot be used. Another drill may be running: choose other ports with --port-base")
         })?;
@@ -79,38 +79,39 @@ pub fn check_ports(base: u16) -> Result<()> {
 impl DrillDeployment {
     pub fn new(home: &Path, port_base: u16, stop: &StopSignalCount) -> Result<DrillDeployment> {
         Ok(DrillDeployment {
-            shell: DrillCommandRunner::new(home, stop.clone())?,
+            runner: DrillCommandRunner::new(home, stop.clone())?,
             hosts: Vec::new(),
-            proxy: None,
-            home: home.to_owned(),
+            proxy_process: None,
+            drill_directory: home.to_owned(),
             port_base,
-            hosts_made: 0,
-            stop: stop.clone(),
+            created_host_count: 0,
+            stop_signals: stop.clone(),
         })
     }
 
     /// Adds a host for the node with this id, replacing the node's previous host. Returns the index of the host.
     pub fn add_host(&mut self, id: usize) -> Result<usize> {
-        let first_port = self.port_base + self.hosts_made % HOSTS * PORTS_PER_HOST;
+        let first_port =
+            self.port_base + self.created_host_count % HOSTS_WITH_OWN_PORTS * PORTS_PER_HOST;
         let address = |offset: u16| format!("127.0.0.1:{}", first_port + offset);
-        self.hosts_made += 1;
-        let dir = format!("db{}", self.hosts_made);
-        let path = self.home.join(&dir);
+        self.created_host_count += 1;
+        let relative_path = format!("db{}", self.created_host_count);
+        let path = self.drill_directory.join(&relative_path);
         packmaster_server::disk::private::create_dir(&path)
             .with_context(|| format!("cannot create {}", path.display()))?;
-        let plan = NodePlan {
+        let node_plan = NodePlan {
             id: id as u64,
             name: format!("n{id}"),
-            durus: address(0),
+            client_address: address(0),
             peer: address(1),
-            http: address(2),
-            data: path.join("data"),
-            config: path.join("packmaster.toml"),
-            log: path.join("node.log"),
-            program: Some(self.home.join("bin/packmaster")),
-            is_restarted: false,
+            http_address: address(2),
+            data_dir: path.join("data"),
+            config_path: path.join("packmaster.toml"),
+            log_path: path.join("node.log"),
+            binary_path: Some(self.drill_directory.join("bin/packmaster")),
+            restarts_after_exit: false,
         };
-        let host = SimulatedHostDirectory { dir, plan, process: None, served: None };
+        let host = SimulatedHostDirectory { relative_path, node_plan, process: None, served: None };
         match self.hosts.get_mut(id - 1) {
             Some(old) => *old = host,
             None => self.hosts.push(host),
@@ -118,137 +119,142 @@ impl DrillDeployment {
         Ok(id - 1)
     }
 
-    pub fn configure(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
-        let SimulatedHostDirectory { dir, plan, .. } = &self.hosts[host];
-        let pem = |file: &str| Some(self.home.join(dir).join("tls").join(file));
+    pub fn write_node_config(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
+        let SimulatedHostDirectory { relative_path: dir, node_plan: plan, .. } = &self.hosts[host];
+        let pem = |file: &str| Some(self.drill_directory.join(dir).join("tls").join(file));
         let tls =
             RawTls { mode: None, ca: pem("ca.pem"), cert: pem("cert.pem"), key: pem("key.pem") };
         let mut config = RawConfig {
-            cluster: CLUSTER.to_owned(),
+            cluster: CLUSTER_NAME.to_owned(),
             node: plan.name.clone(),
-            data: plan.data.clone(),
+            data: plan.data_dir.clone(),
             tls,
-            member: self.hosts.iter().map(|host| host.plan.member()).collect(),
-            timing: RawTiming { silence_ms: Some(SILENCE_MS), ..RawTiming::default() },
+            member: self.hosts.iter().map(|host| host.node_plan.member_config_entry()).collect(),
+            timing: RawTiming { silence_ms: Some(NODE_SILENCE_TIMEOUT_MS), ..RawTiming::default() },
             ..RawConfig::default()
         };
         let what = match start {
             BootstrapMode::Listed => "the list of members".to_owned(),
             BootstrapMode::Import(file) => {
-                config.import = Some(self.home.join(file));
+                config.import = Some(self.drill_directory.join(file));
                 format!("import = {file}")
             }
             BootstrapMode::Join => {
                 let others = config.member.drain(..).filter(|member| member.id != plan.id);
                 config.join = Some(others.map(|member| member.peer).collect());
                 config.listen = RawListen {
-                    durus: Some(OneOrMore(vec![plan.durus.clone()])),
+                    durus: Some(OneOrMore(vec![plan.client_address.clone()])),
                     peer: Some(plan.peer.clone()),
-                    http: Some(plan.http.clone()),
+                    http: Some(plan.http_address.clone()),
                     ..RawListen::default()
                 };
                 "join".to_owned()
             }
         };
-        fs::write(&plan.config, config.to_toml())?;
-        self.shell.note(format!("# write {dir}/packmaster.toml, with {what}"));
+        fs::write(&plan.config_path, config.to_toml())?;
+        self.runner.add_line_to_report(format!("# write {dir}/packmaster.toml, with {what}"));
         Ok(())
     }
 
-    pub fn export_nodes(&mut self) {
-        let peers: Vec<&str> = self.hosts.iter().map(|host| host.plan.peer.as_str()).collect();
-        self.shell.export("PACKMASTER_NODES", &peers.join(","));
+    pub fn export_nodes_variable(&mut self) {
+        let peers: Vec<&str> = self.hosts.iter().map(|host| host.node_plan.peer.as_str()).collect();
+        self.runner.set_environment_variable("PACKMASTER_NODES", &peers.join(","));
     }
 
-    pub fn name(&self, host: usize) -> String {
-        self.hosts[host].plan.name.clone()
+    pub fn node_name(&self, host: usize) -> String {
+        self.hosts[host].node_plan.name.clone()
     }
 
-    pub fn dir(&self, host: usize) -> String {
-        self.hosts[host].dir.clone()
+    pub fn host_dir(&self, host: usize) -> String {
+        self.hosts[host].relative_path.clone()
     }
 
-    pub fn all(&self) -> std::ops::Range<usize> {
+    pub fn host_indexes(&self) -> std::ops::Range<usize> {
         0..self.hosts.len()
     }
 
     /// The client addresses of the running nodes and of the proxy.
     pub fn addresses(&self) -> Vec<String> {
         let runs = |host: &&SimulatedHostDirectory| host.process.is_some() || host.served.is_some();
-        let nodes = self.hosts.iter().filter(runs).map(|host| host.plan.durus.clone());
-        nodes.chain(self.proxy.as_ref().map(|_| self.proxy_address())).collect()
+        let nodes =
+            self.hosts.iter().filter(runs).map(|host| host.node_plan.client_address.clone());
+        nodes.chain(self.proxy_process.as_ref().map(|_| self.proxy_address())).collect()
     }
 
     /// Where the clients work: at the proxy if there is one, and otherwise at the nodes.
-    pub fn addresses_for_work(&self) -> Vec<String> {
-        if self.proxy.is_some() { vec![self.proxy_address()] } else { self.addresses() }
+    pub fn workload_addresses(&self) -> Vec<String> {
+        if self.proxy_process.is_some() { vec![self.proxy_address()] } else { self.addresses() }
     }
 
     pub fn proxy_address(&self) -> String {
-        format!("127.0.0.1:{}", self.port_base + HOSTS * PORTS_PER_HOST - 1)
+        format!("127.0.0.1:{}", self.port_base + HOSTS_WITH_OWN_PORTS * PORTS_PER_HOST - 1)
     }
 
     /// Starts the proxy with these options, and waits until it listens.
     pub fn start_proxy(&mut self, options: &str) -> Result<()> {
         let address = self.proxy_address();
         let line = format!("packmaster proxy {options} --listen {address}");
-        self.proxy = Some(self.shell.start(&line, "proxy.log")?);
-        let mut wait = self.shell.wait("the proxy to listen", POLL);
+        self.proxy_process = Some(self.runner.start_in_background(&line, "proxy.log")?);
+        let mut wait = self.runner.new_poll_timer("the proxy to listen", STATUS_POLL_INTERVAL);
         while TcpStream::connect(&address).is_err() {
-            self.check_processes()?;
-            wait.pause("")?;
+            self.ensure_no_process_exited()?;
+            wait.sleep_or_time_out("")?;
         }
         Ok(())
     }
 
     pub fn kill_proxy(&mut self) {
-        self.shell.note("# kill the proxy".to_owned());
-        self.proxy = None;
+        self.runner.add_line_to_report("# kill the proxy".to_owned());
+        self.proxy_process = None;
     }
 
     /// Creates a cluster on a new host, with `packmaster serve` and these options. The other hosts must be gone.
     /// Returns the option with which `ctl` finds the cluster.
-    pub fn serve(&mut self, options: &str) -> Result<String> {
+    pub fn start_cluster_with_serve(&mut self, options: &str) -> Result<String> {
         self.hosts.clear();
         self.add_host(1)?;
-        let SimulatedHostDirectory { dir, plan, served, .. } = &mut self.hosts[0];
-        let NodePlan { durus, peer, http, .. } = &plan;
-        let port = durus.rsplit(':').next().unwrap_or_default();
+        let SimulatedHostDirectory { relative_path: dir, node_plan, served, .. } =
+            &mut self.hosts[0];
+        let NodePlan { client_address, peer, http_address: http, .. } = &node_plan;
+        let port = client_address.rsplit(':').next().unwrap_or_default();
         let line = format!(
-            "packmaster serve {options} --file {dir}/{CLUSTER}.durus --data {dir}/data --port {port} --peer {peer} \
+            "packmaster serve {options} --file {dir}/{CLUSTER_NAME}.durus --data {dir}/data --port {port} --peer {peer} \
              --http {http}"
         );
-        *served = Some(self.shell.start(&line, &format!("{dir}/node.log"))?);
-        Ok(self.hosts[0].ctl_option())
+        *served = Some(self.runner.start_in_background(&line, &format!("{dir}/node.log"))?);
+        Ok(self.hosts[0].ctl_target_option())
     }
 
-    pub fn start(&mut self, host: usize) -> Result<()> {
+    pub fn start_node(&mut self, host: usize) -> Result<()> {
         let host = &mut self.hosts[host];
-        self.shell.note(format!("packmaster node --config {}/packmaster.toml &", host.dir));
-        host.process = Some(Node::start(&host.plan)?);
+        self.runner.add_line_to_report(format!(
+            "packmaster node --config {}/packmaster.toml &",
+            host.relative_path
+        ));
+        host.process = Some(Node::start(&host.node_plan)?);
         Ok(())
     }
 
-    pub fn signal(&mut self, signal: &str, hosts: &[usize]) -> Result<()> {
+    pub fn send_signal_to_nodes(&mut self, signal: &str, hosts: &[usize]) -> Result<()> {
         let processes = hosts.iter().filter_map(|host| self.hosts[*host].process.as_ref());
         let (pids, names): (Vec<_>, Vec<_>) =
             processes.map(|node| (node.pid().to_string(), node.plan.name.clone())).unzip();
         let line = format!("kill -{signal} {}  # {}", pids.join(" "), names.join(", "));
-        self.shell.type_line(&line).map(drop)
+        self.runner.type_line(&line).map(drop)
     }
 
     /// Sends a signal that terminates these nodes, and waits until they have exited.
-    pub fn end(&mut self, signal: &str, hosts: &[usize]) -> Result<()> {
-        self.signal(signal, hosts)?;
-        hosts.iter().try_for_each(|host| self.wait_for_end(*host))
+    pub fn terminate_nodes(&mut self, signal: &str, hosts: &[usize]) -> Result<()> {
+        self.send_signal_to_nodes(signal, hosts)?;
+        hosts.iter().try_for_each(|host| self.wait_for_node_exit(*host))
     }
 
-    pub fn wait_for_end(&mut self, host: usize) -> Result<()> {
-        let what = format!("the end of {}", self.name(host));
-        let mut wait = self.shell.wait(&what, Duration::from_millis(5));
+    pub fn wait_for_node_exit(&mut self, host: usize) -> Result<()> {
+        let what = format!("the end of {}", self.node_name(host));
+        let mut wait = self.runner.new_poll_timer(&what, Duration::from_millis(5));
         let process = &mut self.hosts[host].process;
         while process.as_mut().is_some_and(Node::is_alive) {
-            wait.pause("")?;
+            wait.sleep_or_time_out("")?;
         }
         *process = None;
         Ok(())
@@ -261,12 +267,12 @@ impl DrillDeployment {
         (host, options): (usize, &str),
         find: impl Fn(&Status) -> Option<T>,
     ) -> Result<T> {
-        let node = self.hosts[host].ctl_option();
+        let node = self.hosts[host].ctl_target_option();
         let line = format!("packmaster ctl {node} {options} status --output json");
-        let mut wait = self.shell.wait(what, POLL);
+        let mut wait = self.runner.new_poll_timer(what, STATUS_POLL_INTERVAL);
         loop {
-            self.check_processes()?;
-            let output = self.shell.try_line(&line)?;
+            self.ensure_no_process_exited()?;
+            let output = self.runner.run_unrecorded_line(&line)?;
             let progress = match parse_status(output.stdout.as_bytes()) {
                 Ok(status) => match find(&status) {
                     Some(found) => return Ok(found),
@@ -275,20 +281,20 @@ impl DrillDeployment {
                 Err(error) if output.succeeded => bail!("`{line}` has printed no status: {error}"),
                 Err(_) => output.stderr,
             };
-            wait.pause(&format!("{} says: {progress}", self.name(host)))?;
+            wait.sleep_or_time_out(&format!("{} says: {progress}", self.node_name(host)))?;
         }
     }
 
-    fn check_processes(&mut self) -> Result<()> {
+    fn ensure_no_process_exited(&mut self) -> Result<()> {
         for node in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
-            if let Some(how) = node.newly_dead()? {
+            if let Some(how) = node.poll_new_exit()? {
                 let name = &node.plan.name;
-                let last = node.last_words();
+                let last = node.log_tail();
                 bail!("{name} has exited unexpectedly ({how}). The end of its log:\n{last}");
             }
         }
         let served = self.hosts.iter_mut().filter_map(|host| host.served.as_mut());
-        served.chain(&mut self.proxy).try_for_each(BackgroundProcess::check)
+        served.chain(&mut self.proxy_process).try_for_each(BackgroundProcess::ensure_still_running)
     }
 
     /// Waits until every node says that the cluster is healthy, and that exactly these hosts are its voters.
@@ -308,17 +314,17 @@ impl DrillDeployment {
     }
 
     /// The host of the master, once the cluster is healthy.
-    pub fn master(&mut self) -> Result<usize> {
+    pub fn wait_for_master_host(&mut self) -> Result<usize> {
         let master = self.wait_until_healthy()?.master;
-        let host = self.all().find(|host| Some(self.name(*host)) == master);
+        let host = self.host_indexes().find(|host| Some(self.node_name(*host)) == master);
         host.context("the master is not one of the drill's nodes")
     }
 }
 
 impl Drop for DrillDeployment {
     fn drop(&mut self) {
-        self.proxy = None;
+        self.proxy_process = None;
         let mut nodes: Vec<Node> = self.hosts.drain(..).filter_map(|host| host.process).collect();
-        stop_all(&mut nodes, STOP_MAX, || self.stop.count() > 1);
+        stop_all_nodes(&mut nodes, NODE_STOP_TIMEOUT, || self.stop_signals.count() > 1);
     }
 }

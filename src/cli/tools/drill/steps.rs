@@ -15,14 +15,14 @@ use packmaster_core::admin::wrap::split_advice;
 
 use self::AllowedClientImpact::{Commits, Connections, OnlyCommits, Pause};
 use super::archive::{self, ArchiveLocations};
-use super::clients::{CLIENTS, Clients};
-use super::site::{BootstrapMode, CLUSTER, DrillDeployment};
+use super::clients::{CLIENT_COUNT, Clients};
+use super::site::{BootstrapMode, CLUSTER_NAME, DrillDeployment};
 
 /// One step of a drill, and the most that it may cost the clients.
 pub struct Step {
     pub name: &'static str,
     pub run: fn(&mut Drill) -> Result<String>,
-    pub cost: AllowedClientImpact,
+    pub allowed_impact: AllowedClientImpact,
 }
 
 /// The most that a step may cost the clients.
@@ -37,180 +37,198 @@ pub enum AllowedClientImpact {
 }
 
 pub const STEPS: [Step; 16] = [
-    Step { name: "deploy", run: deploy, cost: Pause },
-    Step { name: "load", run: load, cost: Pause },
-    Step { name: "rolling restart", run: rolling_restart, cost: Connections },
-    Step { name: "replace a node", run: replace_node, cost: Connections },
-    Step { name: "rotate certificates", run: rotate_certificates, cost: Pause },
-    Step { name: "pack", run: pack, cost: Pause },
-    Step { name: "promote", run: promote, cost: Pause },
-    Step { name: "lose a disk", run: lose_disk, cost: Connections },
-    Step { name: "grow to five", run: grow, cost: Pause },
-    Step { name: "shrink to three", run: shrink, cost: Connections },
-    Step { name: "upgrade", run: upgrade, cost: Connections },
-    Step { name: "rescue", run: rescue, cost: Commits },
-    Step { name: "restore a backup", run: restore, cost: Commits },
-    Step { name: "undo", run: ways_back::undo, cost: Pause },
-    Step { name: "go back", run: ways_back::go_back, cost: OnlyCommits },
-    Step { name: "lose all hosts", run: ways_back::lose_all_hosts, cost: Commits },
+    Step { name: "deploy", run: deploy_three_nodes, allowed_impact: Pause },
+    Step { name: "load", run: run_baseline_load, allowed_impact: Pause },
+    Step { name: "rolling restart", run: rolling_restart, allowed_impact: Connections },
+    Step { name: "replace a node", run: replace_node, allowed_impact: Connections },
+    Step { name: "rotate certificates", run: rotate_certificates, allowed_impact: Pause },
+    Step { name: "pack", run: pack_under_load, allowed_impact: Pause },
+    Step { name: "promote", run: promote_another_node, allowed_impact: Pause },
+    Step { name: "lose a disk", run: lose_master_disk, allowed_impact: Connections },
+    Step { name: "grow to five", run: grow_to_five_nodes, allowed_impact: Pause },
+    Step { name: "shrink to three", run: shrink_to_three_nodes, allowed_impact: Connections },
+    Step { name: "upgrade", run: rolling_upgrade, allowed_impact: Connections },
+    Step { name: "rescue", run: rescue_from_last_disk, allowed_impact: Commits },
+    Step { name: "restore a backup", run: restore_from_backup, allowed_impact: Commits },
+    Step { name: "undo", run: ways_back::delete_and_undo, allowed_impact: Pause },
+    Step { name: "go back", run: ways_back::restore_running_cluster, allowed_impact: OnlyCommits },
+    Step {
+        name: "lose all hosts",
+        run: ways_back::lose_all_hosts_and_restore,
+        allowed_impact: Commits,
+    },
 ];
 
 /// What differs between the short drill and the long one.
 #[derive(Clone, Copy)]
 pub struct DrillScale {
-    pub megabytes: u32,
+    pub database_megabytes: u32,
     /// How long the clients work in the step `load`.
-    pub load: Duration,
+    pub load_step_duration: Duration,
     /// How long they work after each step, and in the middle of those that leave the cluster weakened.
-    pub dwell: Duration,
+    pub work_time_between_steps: Duration,
 }
 
-pub const SHORT: DrillScale =
-    DrillScale { megabytes: 4, load: Duration::from_secs(2), dwell: Duration::from_millis(200) };
-pub const LONG: DrillScale =
-    DrillScale { megabytes: 200, load: Duration::from_secs(60), dwell: Duration::from_secs(10) };
+pub const SHORT_DRILL_SCALE: DrillScale = DrillScale {
+    database_megabytes: 4,
+    load_step_duration: Duration::from_secs(2),
+    work_time_between_steps: Duration::from_millis(200),
+};
+pub const LONG_DRILL_SCALE: DrillScale = DrillScale {
+    database_megabytes: 200,
+    load_step_duration: Duration::from_secs(60),
+    work_time_between_steps: Duration::from_secs(10),
+};
 
 /// The state of a drill. The clients are declared first, so that they are dropped before the nodes.
 pub struct Drill {
     pub clients: Clients,
     pub site: DrillDeployment,
-    pub archive: ArchiveLocations,
-    pub size: DrillScale,
+    pub archive_locations: ArchiveLocations,
+    pub scale: DrillScale,
     pub this_program: PathBuf,
     /// The binary to start with, if it differs from this program.
-    pub old_program: Option<PathBuf>,
+    pub pre_upgrade_binary_path: Option<PathBuf>,
 }
 
 impl Drill {
-    fn type_line(&mut self, line: impl AsRef<str>) -> Result<String> {
-        self.site.shell.type_line(line.as_ref())
+    fn run_line(&mut self, line: impl AsRef<str>) -> Result<String> {
+        self.site.runner.type_line(line.as_ref())
     }
 
-    pub fn work_for(&mut self, time: Duration) -> Result<()> {
-        self.clients.work_for(&self.site.shell, time)
+    pub fn let_clients_commit_for(&mut self, time: Duration) -> Result<()> {
+        self.clients.let_commit_for(&self.site.runner, time)
     }
 
-    pub fn spread_clients(&mut self) -> Result<()> {
-        self.clients.spread(&self.site.shell, &self.site.addresses_for_work())
+    pub fn spread_clients_over_nodes(&mut self) -> Result<()> {
+        self.clients.spread(&self.site.runner, &self.site.workload_addresses())
     }
 
-    pub fn check_data(&mut self) -> Result<()> {
-        self.clients.check(&self.site.shell, &self.site.addresses())
+    pub fn verify_data_on_all_nodes(&mut self) -> Result<()> {
+        self.clients.check(&self.site.runner, &self.site.addresses())
     }
 
-    fn install(&mut self, program: PathBuf) -> Result<()> {
+    fn symlink_binary(&mut self, program: PathBuf) -> Result<()> {
         let program = quoted(&program.to_string_lossy());
-        self.type_line(format!("mkdir -p bin && ln -sf {program} bin/packmaster")).map(drop)
+        self.run_line(format!("mkdir -p bin && ln -sf {program} bin/packmaster")).map(drop)
     }
 
     /// Gives a new host its certificate and configuration, and starts its node.
-    fn set_up(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
-        let name = self.site.name(host);
-        let dir = self.site.dir(host);
-        self.type_line(format!(
+    fn set_up_and_start_node(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
+        let name = self.site.node_name(host);
+        let dir = self.site.host_dir(host);
+        self.run_line(format!(
             "packmaster cert node {name} && cp -rp certs/node-{name} {dir}/tls"
         ))?;
-        self.site.configure(host, start)?;
-        self.type_line(format!("packmaster config check {dir}/packmaster.toml"))?;
-        self.site.start(host)
+        self.site.write_node_config(host, start)?;
+        self.run_line(format!("packmaster config check {dir}/packmaster.toml"))?;
+        self.site.start_node(host)
     }
 
     /// Waits until the node on `adviser` suggests this `ctl member` verb for the node on `host`, and runs that command.
-    fn let_in(&mut self, verb: &str, host: usize, adviser: usize) -> Result<()> {
-        let command = format!("member {verb} {}", self.site.name(host));
+    fn admit_member_as_advised(&mut self, verb: &str, host: usize, adviser: usize) -> Result<()> {
+        let command = format!("member {verb} {}", self.site.node_name(host));
         let suggests = |status: &Status| {
             status.next.iter().any(|line| split_advice(line).0.contains(&command)).then_some(())
         };
         let what = format!("the status to suggest `{command}`");
         self.site.wait_for(&what, (adviser, ""), suggests)?;
-        self.type_line(format!("packmaster ctl {command} --wait")).map(drop)
+        self.run_line(format!("packmaster ctl {command} --wait")).map(drop)
     }
 
     /// Restarts the nodes one by one, the master last. After each, waits for a healthy cluster and runs `check`.
-    fn restart_each(&mut self, check: Option<&str>) -> Result<()> {
-        let master = self.site.master()?;
-        for host in self.site.all().filter(|host| *host != master).chain([master]) {
-            self.site.end("TERM", &[host])?;
-            self.site.start(host)?;
+    fn restart_nodes_in_turn(&mut self, check: Option<&str>) -> Result<()> {
+        let master = self.site.wait_for_master_host()?;
+        for host in self.site.host_indexes().filter(|host| *host != master).chain([master]) {
+            self.site.terminate_nodes("TERM", &[host])?;
+            self.site.start_node(host)?;
             self.site.wait_until_healthy()?;
-            check.map(|line| self.type_line(line)).transpose()?;
-            self.work_for(self.size.dwell)?;
+            check.map(|line| self.run_line(line)).transpose()?;
+            self.let_clients_commit_for(self.scale.work_time_between_steps)?;
         }
         Ok(())
     }
 
     /// Copies files into the directory `tls` of each host, and makes the nodes read them. NODE stands for the node's
     /// name.
-    fn hand_out(&mut self, files: &str) -> Result<()> {
-        for host in self.site.all() {
-            let files = files.replace("NODE", &self.site.name(host));
-            self.type_line(format!("cp {files} {}/tls/", self.site.dir(host)))?;
+    fn distribute_tls_files(&mut self, files: &str) -> Result<()> {
+        for host in self.site.host_indexes() {
+            let files = files.replace("NODE", &self.site.node_name(host));
+            self.run_line(format!("cp {files} {}/tls/", self.site.host_dir(host)))?;
         }
-        self.site.signal("HUP", &Vec::from_iter(self.site.all()))
+        self.site.send_signal_to_nodes("HUP", &Vec::from_iter(self.site.host_indexes()))
     }
 
     /// Waits until each node uses a certificate that was issued for this many days.
     fn wait_for_certificates(&mut self, days: i64, options: &str) -> Result<()> {
         let is_new = |status: &Status| {
-            let left = status.own()?.certificate.as_ref()?.days_left;
+            let left = status.own_node()?.certificate.as_ref()?.days_left;
             (days - 1..=days).contains(&left).then_some(())
         };
         let what = "the node to use its new certificate";
-        self.site.all().try_for_each(|host| self.site.wait_for(what, (host, options), is_new))
+        self.site
+            .host_indexes()
+            .try_for_each(|host| self.site.wait_for(what, (host, options), is_new))
     }
 }
 
-fn deploy(drill: &mut Drill) -> Result<String> {
-    drill.install(drill.old_program.clone().unwrap_or_else(|| drill.this_program.clone()))?;
-    drill.type_line(format!("packmaster cert init {CLUSTER}"))?;
-    drill.type_line("packmaster cert admin ann --role admin")?;
-    drill.site.shell.export("PACKMASTER_TLS", "certs/admin-ann");
+fn deploy_three_nodes(drill: &mut Drill) -> Result<String> {
+    drill.symlink_binary(
+        drill.pre_upgrade_binary_path.clone().unwrap_or_else(|| drill.this_program.clone()),
+    )?;
+    drill.run_line(format!("packmaster cert init {CLUSTER_NAME}"))?;
+    drill.run_line("packmaster cert admin ann --role admin")?;
+    drill.site.runner.set_environment_variable("PACKMASTER_TLS", "certs/admin-ann");
     for id in 1..=3 {
         drill.site.add_host(id)?;
     }
-    for host in drill.site.all() {
-        drill.set_up(host, BootstrapMode::Listed)?;
+    for host in drill.site.host_indexes() {
+        drill.set_up_and_start_node(host, BootstrapMode::Listed)?;
     }
-    drill.site.export_nodes();
-    let version = versions(&drill.site.wait_until_healthy()?);
-    let megabytes = drill.size.megabytes;
-    drill.clients.start(&drill.site.shell, &drill.site.addresses(), megabytes)?;
+    drill.site.export_nodes_variable();
+    let version = node_versions_text(&drill.site.wait_until_healthy()?);
+    let megabytes = drill.scale.database_megabytes;
+    drill.clients.fill_database_and_start(
+        &drill.site.runner,
+        &drill.site.addresses(),
+        megabytes,
+    )?;
     // An older program may not support archives. Then the cluster gets its archive after the upgrade.
-    if drill.old_program.is_none() {
-        drill.archive.begin(&mut drill.site)?;
+    if drill.pre_upgrade_binary_path.is_none() {
+        drill.archive_locations.enable_new_archive(&mut drill.site)?;
     }
     Ok(format!(
         "Three nodes of packmaster {version} were set up with TLS between them, and filled with {megabytes} MB of data."
     ))
 }
 
-fn load(drill: &mut Drill) -> Result<String> {
-    drill.work_for(drill.size.load)?;
+fn run_baseline_load(drill: &mut Drill) -> Result<String> {
+    drill.let_clients_commit_for(drill.scale.load_step_duration)?;
     Ok(format!(
-        "{CLIENTS} clients worked undisturbed, as a basis for comparison. They continued through all further steps."
+        "{CLIENT_COUNT} clients worked undisturbed, as a basis for comparison. They continued through all further steps."
     ))
 }
 
 fn rolling_restart(drill: &mut Drill) -> Result<String> {
-    drill.restart_each(None)?;
+    drill.restart_nodes_in_turn(None)?;
     Ok("The nodes were stopped and started one after the other, the master last.".to_owned())
 }
 
 fn replace_node(drill: &mut Drill) -> Result<String> {
-    let lost = drill.site.master()?;
-    let name = drill.site.name(lost);
-    drill.site.end("KILL", &[lost])?;
-    drill.type_line(format!("rm -r {0}/data {0}/tls", drill.site.dir(lost)))?;
-    drill.work_for(drill.size.dwell)?;
+    let lost = drill.site.wait_for_master_host()?;
+    let name = drill.site.node_name(lost);
+    drill.site.terminate_nodes("KILL", &[lost])?;
+    drill.run_line(format!("rm -r {0}/data {0}/tls", drill.site.host_dir(lost)))?;
+    drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
     let host = drill.site.add_host(lost + 1)?;
-    drill.set_up(host, BootstrapMode::Listed)?;
-    let peer = drill.site.hosts[host].plan.peer.clone();
-    drill.type_line(format!("packmaster ctl member replace {name} --peer {peer} --wait"))?;
+    drill.set_up_and_start_node(host, BootstrapMode::Listed)?;
+    let peer = drill.site.hosts[host].node_plan.peer.clone();
+    drill.run_line(format!("packmaster ctl member replace {name} --peer {peer} --wait"))?;
     // The others need the new address when they start on an empty disk.
-    for other in drill.site.all().filter(|other| *other != host) {
-        drill.site.configure(other, BootstrapMode::Listed)?;
+    for other in drill.site.host_indexes().filter(|other| *other != host) {
+        drill.site.write_node_config(other, BootstrapMode::Listed)?;
     }
-    drill.site.export_nodes();
+    drill.site.export_nodes_variable();
     Ok(format!(
         "The master {name} was killed, and its host never came back. Another node took over by itself. A new host with \
          another address took the place of the lost one, and fetched all data."
@@ -219,39 +237,42 @@ fn replace_node(drill: &mut Drill) -> Result<String> {
 
 /// The guide waits ten seconds between the steps. The drill sends SIGHUP, and waits for the effect.
 fn rotate_certificates(drill: &mut Drill) -> Result<String> {
-    for host in drill.site.all() {
-        drill.type_line(format!("packmaster cert renew {} --days 400", drill.site.name(host)))?;
+    for host in drill.site.host_indexes() {
+        drill
+            .run_line(format!("packmaster cert renew {} --days 400", drill.site.node_name(host)))?;
     }
-    drill.hand_out("certs/node-NODE/*")?;
+    drill.distribute_tls_files("certs/node-NODE/*")?;
     drill.wait_for_certificates(400, "")?;
 
-    drill.type_line(format!("packmaster cert --dir new init {CLUSTER}"))?;
-    drill.type_line("packmaster cert --dir new admin ann --role admin")?;
-    drill.type_line("cat certs/ca.pem new/ca.pem >ca.pem")?;
-    drill.type_line("cp ca.pem certs/admin-ann/ && cp ca.pem new/admin-ann/")?;
-    drill.hand_out("ca.pem")?;
+    drill.run_line(format!("packmaster cert --dir new init {CLUSTER_NAME}"))?;
+    drill.run_line("packmaster cert --dir new admin ann --role admin")?;
+    drill.run_line("cat certs/ca.pem new/ca.pem >ca.pem")?;
+    drill.run_line("cp ca.pem certs/admin-ann/ && cp ca.pem new/admin-ann/")?;
+    drill.distribute_tls_files("ca.pem")?;
     // A node that accepts the new administrator trusts the new CA.
     drill.wait_for_certificates(400, "--tls new/admin-ann")?;
 
-    for host in drill.site.all() {
-        let name = drill.site.name(host);
-        drill.type_line(format!("packmaster cert --dir new node {name} --days 800"))?;
+    for host in drill.site.host_indexes() {
+        let name = drill.site.node_name(host);
+        drill.run_line(format!("packmaster cert --dir new node {name} --days 800"))?;
     }
-    drill.hand_out("new/node-NODE/cert.pem new/node-NODE/key.pem")?;
+    drill.distribute_tls_files("new/node-NODE/cert.pem new/node-NODE/key.pem")?;
     drill.wait_for_certificates(800, "")?;
 
-    drill.hand_out("new/ca.pem")?;
-    drill.type_line("mv certs old && mv new certs")?;
+    drill.distribute_tls_files("new/ca.pem")?;
+    drill.run_line("mv certs old && mv new certs")?;
     for host in &drill.site.hosts {
-        let line = format!("packmaster ctl --node {} --tls old/admin-ann status", host.plan.peer);
-        let shell = &drill.site.shell;
-        let mut wait = shell.wait("the old certificate to be refused", Duration::from_millis(100));
+        let line =
+            format!("packmaster ctl --node {} --tls old/admin-ann status", host.node_plan.peer);
+        let shell = &drill.site.runner;
+        let mut wait =
+            shell.new_poll_timer("the old certificate to be refused", Duration::from_millis(100));
         loop {
-            let output = shell.try_line(&line)?;
+            let output = shell.run_unrecorded_line(&line)?;
             if !output.succeeded && output.stderr.contains("certificate") {
                 break;
             }
-            wait.pause(&output.stderr)?;
+            wait.sleep_or_time_out(&output.stderr)?;
         }
     }
     Ok("The certificates of all nodes were renewed. Then the certificate authority (CA) was replaced, as after the \
@@ -259,13 +280,13 @@ fn rotate_certificates(drill: &mut Drill) -> Result<String> {
         .to_owned())
 }
 
-fn pack(drill: &mut Drill) -> Result<String> {
+fn pack_under_load(drill: &mut Drill) -> Result<String> {
     let before = drill.site.wait_until_healthy()?;
-    drill.type_line("packmaster ctl pack --wait")?;
+    drill.run_line("packmaster ctl pack --wait")?;
     let generation = |status: &Status| status.nodes.iter().map(|node| node.generation).min();
     let packed = |now: &Status| (generation(now) > generation(&before)).then(|| now.clone());
     let after = drill.site.wait_for("every node to use the packed file", (0, ""), packed)?;
-    let size = |status: &Status| bytes(status.own().map_or(0, |node| node.disk.file_bytes));
+    let size = |status: &Status| bytes(status.own_node().map_or(0, |node| node.disk.file_bytes));
     Ok(format!(
         "Data that is no longer used was removed while the clients worked. The file went from {} to {}.",
         size(&before),
@@ -273,12 +294,12 @@ fn pack(drill: &mut Drill) -> Result<String> {
     ))
 }
 
-fn promote(drill: &mut Drill) -> Result<String> {
-    let old = drill.site.master()?;
+fn promote_another_node(drill: &mut Drill) -> Result<String> {
+    let old = drill.site.wait_for_master_host()?;
     let new = (old + 1) % drill.site.hosts.len();
-    let old_name = drill.site.name(old);
-    let name = drill.site.name(new);
-    drill.type_line(format!("packmaster ctl promote {name}"))?;
+    let old_name = drill.site.node_name(old);
+    let name = drill.site.node_name(new);
+    drill.run_line(format!("packmaster ctl promote {name}"))?;
     let has_moved = |status: &Status| (status.master.as_ref() == Some(&name)).then_some(());
     drill.site.wait_for(&format!("{name} to be master"), (old, ""), has_moved)?;
     Ok(format!(
@@ -286,61 +307,61 @@ fn promote(drill: &mut Drill) -> Result<String> {
     ))
 }
 
-fn lose_disk(drill: &mut Drill) -> Result<String> {
-    let lost = drill.site.master()?;
-    drill.site.end("KILL", &[lost])?;
-    drill.type_line(format!("rm -r {}/data", drill.site.dir(lost)))?;
-    drill.work_for(drill.size.dwell)?;
-    drill.site.start(lost)?;
-    drill.let_in("replace", lost, (lost + 1) % drill.site.hosts.len())?;
+fn lose_master_disk(drill: &mut Drill) -> Result<String> {
+    let lost = drill.site.wait_for_master_host()?;
+    drill.site.terminate_nodes("KILL", &[lost])?;
+    drill.run_line(format!("rm -r {}/data", drill.site.host_dir(lost)))?;
+    drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
+    drill.site.start_node(lost)?;
+    drill.admit_member_as_advised("replace", lost, (lost + 1) % drill.site.hosts.len())?;
     Ok(format!(
         "The master {} was killed, and all its files were deleted. Another node took over by itself. The node was \
          started on an empty disk, and fetched all data.",
-        drill.site.name(lost)
+        drill.site.node_name(lost)
     ))
 }
 
-fn grow(drill: &mut Drill) -> Result<String> {
+fn grow_to_five_nodes(drill: &mut Drill) -> Result<String> {
     for id in [4, 5] {
         let host = drill.site.add_host(id)?;
-        drill.set_up(host, BootstrapMode::Join)?;
-        drill.let_in("add", host, 0)?;
+        drill.set_up_and_start_node(host, BootstrapMode::Join)?;
+        drill.admit_member_as_advised("add", host, 0)?;
     }
-    drill.site.export_nodes();
+    drill.site.export_nodes_variable();
     let survives_two = |status: &Status| (status.survives_failures == 2).then_some(());
     drill.site.wait_for("a cluster that survives two failures", (0, ""), survives_two)?;
     Ok("n4 and n5 joined and fetched all data. With five nodes, any two may fail.".to_owned())
 }
 
-fn shrink(drill: &mut Drill) -> Result<String> {
-    drill.type_line("packmaster ctl promote n5")?;
+fn shrink_to_three_nodes(drill: &mut Drill) -> Result<String> {
+    drill.run_line("packmaster ctl promote n5")?;
     for host in [4, 3] {
-        let name = drill.site.name(host);
-        drill.type_line(format!("packmaster ctl member remove {name} --wait"))?;
-        drill.site.wait_for_end(host)?;
+        let name = drill.site.node_name(host);
+        drill.run_line(format!("packmaster ctl member remove {name} --wait"))?;
+        drill.site.wait_for_node_exit(host)?;
         drill.site.hosts.pop();
         drill.site.wait_until_healthy()?;
     }
-    drill.site.export_nodes();
+    drill.site.export_nodes_variable();
     Ok("n5 was made master and then removed, and n4 after it. Both stopped by themselves."
         .to_owned())
 }
 
-fn upgrade(drill: &mut Drill) -> Result<String> {
+fn rolling_upgrade(drill: &mut Drill) -> Result<String> {
     const NEW: &str = env!("CARGO_PKG_VERSION");
-    let old = versions(&drill.site.wait_until_healthy()?);
+    let old = node_versions_text(&drill.site.wait_until_healthy()?);
     let new_program = quoted(&drill.this_program.to_string_lossy());
-    drill.type_line(format!("{new_program} ctl upgrade check"))?;
-    drill.install(drill.this_program.clone())?;
-    drill.restart_each(Some("packmaster ctl upgrade check"))?;
-    let is_new = |status: &Status| (versions(status) == NEW).then_some(());
+    drill.run_line(format!("{new_program} ctl upgrade check"))?;
+    drill.symlink_binary(drill.this_program.clone())?;
+    drill.restart_nodes_in_turn(Some("packmaster ctl upgrade check"))?;
+    let is_new = |status: &Status| (node_versions_text(status) == NEW).then_some(());
     drill.site.wait_for(&format!("all nodes to report version {NEW}"), (0, ""), is_new)?;
-    if drill.old_program.is_some() {
-        drill.archive.begin(&mut drill.site)?;
+    if drill.pre_upgrade_binary_path.is_some() {
+        drill.archive_locations.enable_new_archive(&mut drill.site)?;
     }
     // The archive has followed the cluster through all steps so far.
-    archive::wait_until_current(&mut drill.site, drill.clients.checked_until)?;
-    Ok(match drill.old_program {
+    archive::wait_until_archived(&mut drill.site, drill.clients.checked_until)?;
+    Ok(match drill.pre_upgrade_binary_path {
         None => format!(
             "No upgrade was tested: its commands were run, but the nodes were restarted on the same version, {NEW}. \
              `--from OLD_BINARY` tests a real upgrade."
@@ -354,33 +375,33 @@ fn upgrade(drill: &mut Drill) -> Result<String> {
 }
 
 /// The worst case: the only disk that is left had fallen behind.
-fn rescue(drill: &mut Drill) -> Result<String> {
+fn rescue_from_last_disk(drill: &mut Drill) -> Result<String> {
     let safe_until = drill.clients.checked_until;
-    let last = (drill.site.master()? + 1) % drill.site.hosts.len();
-    let others: Vec<usize> = drill.site.all().filter(|host| *host != last).collect();
-    drill.site.end("KILL", &[last])?;
+    let last = (drill.site.wait_for_master_host()? + 1) % drill.site.hosts.len();
+    let others: Vec<usize> = drill.site.host_indexes().filter(|host| *host != last).collect();
+    drill.site.terminate_nodes("KILL", &[last])?;
     let failed = Instant::now();
-    drill.work_for(drill.size.dwell)?;
-    drill.check_data()?;
-    drill.site.end("KILL", &others)?;
+    drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
+    drill.verify_data_on_all_nodes()?;
+    drill.site.terminate_nodes("KILL", &others)?;
     let behind = failed.elapsed().as_secs_f64();
-    drill.clients.give_up_since(safe_until);
+    drill.clients.allow_lost_commits_since(safe_until);
     for host in &others {
-        drill.type_line(format!("rm -r {}/data", drill.site.dir(*host)))?;
+        drill.run_line(format!("rm -r {}/data", drill.site.host_dir(*host)))?;
     }
 
     let output =
-        drill.type_line(format!("packmaster ctl rescue show {}/data", drill.site.dir(last)))?;
+        drill.run_line(format!("packmaster ctl rescue show {}/data", drill.site.host_dir(last)))?;
     let advice = output.lines().find_map(|line| line.strip_prefix("next: "));
     let advice = advice.with_context(|| format!("`rescue show` suggests no command: {output}"))?;
     ensure!(advice.ends_with(" unknown"), "`rescue show` does not warn of the loss: {output}");
-    drill.type_line(advice)?;
-    drill.site.start(last)?;
+    drill.run_line(advice)?;
+    drill.site.start_node(last)?;
     for host in others {
-        drill.site.start(host)?;
-        drill.let_in("replace", host, last)?;
+        drill.site.start_node(host)?;
+        drill.admit_member_as_advised("replace", host, last)?;
     }
-    let name = drill.site.name(last);
+    let name = drill.site.node_name(last);
     Ok(format!(
         "{name} was killed, and {behind:.1} s later the other two nodes were destroyed with their disks. A new cluster \
          was created from the disk of {name}, which lacks the commits made in between. The command warned of a \
@@ -388,24 +409,24 @@ fn rescue(drill: &mut Drill) -> Result<String> {
     ))
 }
 
-fn restore(drill: &mut Drill) -> Result<String> {
+fn restore_from_backup(drill: &mut Drill) -> Result<String> {
     const BACKUP: &str = "backup.durus";
     let safe_until = drill.clients.checked_until;
     let backed_up = Instant::now();
-    drill.type_line(format!("packmaster ctl backup {BACKUP}"))?;
-    drill.type_line(format!("packmaster shelf verify --restore-check {BACKUP}"))?;
-    drill.work_for(drill.size.dwell)?;
-    drill.check_data()?;
-    drill.site.end("TERM", &Vec::from_iter(drill.site.all()))?;
+    drill.run_line(format!("packmaster ctl backup {BACKUP}"))?;
+    drill.run_line(format!("packmaster shelf verify --restore-check {BACKUP}"))?;
+    drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
+    drill.verify_data_on_all_nodes()?;
+    drill.site.terminate_nodes("TERM", &Vec::from_iter(drill.site.host_indexes()))?;
     let age = backed_up.elapsed().as_secs_f64();
-    drill.clients.give_up_since(safe_until);
-    for host in drill.site.all() {
-        drill.type_line(format!("mv {0}/data {0}/data.old", drill.site.dir(host)))?;
-        drill.site.configure(host, BootstrapMode::Import(BACKUP))?;
+    drill.clients.allow_lost_commits_since(safe_until);
+    for host in drill.site.host_indexes() {
+        drill.run_line(format!("mv {0}/data {0}/data.old", drill.site.host_dir(host)))?;
+        drill.site.write_node_config(host, BootstrapMode::Import(BACKUP))?;
     }
-    drill.site.all().try_for_each(|host| drill.site.start(host))?;
+    drill.site.host_indexes().try_for_each(|host| drill.site.start_node(host))?;
     drill.site.wait_until_healthy()?;
-    drill.archive.begin(&mut drill.site)?;
+    drill.archive_locations.enable_new_archive(&mut drill.site)?;
     Ok(format!(
         "A backup was made and verified while the clients worked. {age:.1} s later all nodes were stopped, and a new \
          cluster was created from the backup alone, which lacks the commits made in between. That cluster got a new \
@@ -413,7 +434,7 @@ fn restore(drill: &mut Drill) -> Result<String> {
     ))
 }
 
-fn versions(status: &Status) -> String {
+fn node_versions_text(status: &Status) -> String {
     let mut versions: Vec<&str> = status.nodes.iter().map(|node| node.version.as_str()).collect();
     versions.sort_unstable();
     versions.dedup();

@@ -20,14 +20,14 @@ use serde_json::json;
 use super::nodes::NodePlan;
 use super::relay::Relays;
 use super::writers::{CommitAuditCounts, Writers};
-use super::{ASK_MAX, PlaygroundOutputFormat, StopSignalCount, TICK};
+use super::{PROCESS_CHECK_INTERVAL, PlaygroundOutputFormat, STATUS_TIMEOUT, StopSignalCount};
 use crate::client::Client;
 
 /// How long a node stays stopped, or a link cut, in milliseconds.
-const FAULT_MS: std::ops::Range<u64> = 1000..3000;
-const REST: Duration = Duration::from_secs(1);
+const FAULT_DURATION_RANGE_MS: std::ops::Range<u64> = 1000..3000;
+const PAUSE_BETWEEN_ROUNDS: Duration = Duration::from_secs(1);
 /// A cluster that is not healthy this long after a fault has failed.
-const RECOVERY_MAX: Duration = Duration::from_secs(120);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A message from the chaos thread to the supervisor.
 pub enum ChaosThreadMessage {
@@ -55,14 +55,14 @@ enum Fault {
 struct RandomFaultChoice {
     fault: Fault,
     /// The affected node, counted from the master, which is 0.
-    victim: usize,
+    victim_offset_from_master: usize,
     /// The node at the other end of a cut link, counted from the victim.
-    partner: usize,
-    lasts: Duration,
+    partner_offset_from_victim: usize,
+    duration: Duration,
 }
 
 /// Deals the faults like cards, so that each comes once before any comes again.
-fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = RandomFaultChoice> {
+fn random_fault_sequence(seed: u64, nodes: usize) -> impl Iterator<Item = RandomFaultChoice> {
     let mut rng = Rng::with_seed(seed);
     let mut deck = Vec::new();
     std::iter::from_fn(move || {
@@ -73,171 +73,191 @@ fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = RandomFaultChoice> {
             }
             rng.shuffle(&mut deck);
         }
-        let victim = if rng.bool() { 0 } else { rng.usize(..nodes) };
-        let partner = rng.usize(1..nodes.max(2));
-        let lasts = Duration::from_millis(rng.u64(FAULT_MS));
-        Some(RandomFaultChoice { fault: deck.pop()?, victim, partner, lasts })
+        let victim_offset_from_master = if rng.bool() { 0 } else { rng.usize(..nodes) };
+        let partner_offset_from_victim = rng.usize(1..nodes.max(2));
+        let duration = Duration::from_millis(rng.u64(FAULT_DURATION_RANGE_MS));
+        Some(RandomFaultChoice {
+            fault: deck.pop()?,
+            victim_offset_from_master,
+            partner_offset_from_victim,
+            duration,
+        })
     })
 }
 
 pub struct Options {
     pub seed: u64,
     /// The number of rounds. `None` runs until a signal arrives.
-    pub rounds: Option<usize>,
+    pub round_limit: Option<usize>,
     pub restart_after: Duration,
-    pub output: PlaygroundOutputFormat,
+    pub output_format: PlaygroundOutputFormat,
 }
 
 /// Injects one fault in each round, while the writers commit.
 struct ChaosRunner {
     options: Options,
-    nodes: Vec<NodePlan>,
-    relays: Arc<Relays>,
+    node_plans: Vec<NodePlan>,
+    network_relays: Arc<Relays>,
     writers: Writers,
     stop: StopSignalCount,
-    events: Sender<ChaosThreadMessage>,
+    to_supervisor: Sender<ChaosThreadMessage>,
 }
 
 /// Starts the writers and the chaos thread. The cluster must be serving, and empty.
-pub fn start(
+pub fn start_chaos_thread(
     options: Options,
     nodes: &[NodePlan],
-    relays: Arc<Relays>,
+    network_relays: Arc<Relays>,
     stop: StopSignalCount,
 ) -> Result<Receiver<ChaosThreadMessage>> {
-    let writers = Writers::start(nodes.iter().map(|node| node.durus.clone()).collect());
+    let writers = Writers::start(nodes.iter().map(|node| node.client_address.clone()).collect());
     let writers = writers.context("cannot start the clients of --chaos")?;
-    let (events, received) = mpsc::channel();
-    let chaos = ChaosRunner { options, nodes: nodes.to_vec(), relays, writers, stop, events };
+    let (to_supervisor, received) = mpsc::channel();
+    let chaos = ChaosRunner {
+        options,
+        node_plans: nodes.to_vec(),
+        network_relays,
+        writers,
+        stop,
+        to_supervisor,
+    };
     std::thread::Builder::new().name("chaos".to_owned()).spawn(move || {
         let seed = chaos.options.seed;
-        let result = chaos.run().with_context(|| format!("chaos with --seed {seed} has failed"));
-        chaos.send(ChaosThreadMessage::Ended(result));
+        let result = chaos
+            .run_fault_rounds()
+            .with_context(|| format!("chaos with --seed {seed} has failed"));
+        chaos.send_to_supervisor(ChaosThreadMessage::Ended(result));
     })?;
     Ok(received)
 }
 
 impl ChaosRunner {
-    fn run(&self) -> Result<()> {
-        let Options { seed, rounds, .. } = self.options;
+    fn run_fault_rounds(&self) -> Result<()> {
+        let Options { seed, round_limit, .. } = self.options;
         let heading = format!(
             "Chaos with --seed {seed}. {} clients commit all the time. After each fault, every node is searched for \
              every commit that\n\
              was ever acknowledged. PAUSE is the longest time in the round without any commit.\n\
              \n\
              ROUND  {:44}  MASTER  {:>7}  {:>12}  {:>8}",
-            self.nodes.len(),
+            self.node_plans.len(),
             "FAULT",
             "PAUSE",
             "ACKNOWLEDGED",
             "FOUND"
         );
-        self.print(heading, json!({"seed": seed}));
+        self.print_text_or_json(heading, json!({"seed": seed}));
         let mut done = 0;
         let mut tally = CommitAuditCounts::default();
-        for draw in draws(seed, self.nodes.len()).take(rounds.unwrap_or(usize::MAX)) {
-            self.sleep(REST);
-            if self.stop.asked() {
-                self.until_healthy()?;
-                tally = self.count()?;
+        for draw in random_fault_sequence(seed, self.node_plans.len())
+            .take(round_limit.unwrap_or(usize::MAX))
+        {
+            self.sleep_unless_stopped(PAUSE_BETWEEN_ROUNDS);
+            if self.stop.is_stop_requested() {
+                self.wait_until_healthy()?;
+                tally = self.audit_commits_on_all_nodes()?;
                 break;
             }
-            let before = self.until_healthy()?;
+            let before = self.wait_until_healthy()?;
             self.writers.take_longest_pause();
-            let what = self.inflict(&draw, &before)?;
-            let Status { master, epoch, .. } = self.until_healthy()?;
+            let what = self.inject_fault(&draw, &before)?;
+            let Status { master, epoch, .. } = self.wait_until_healthy()?;
             let master = master.unwrap_or_default();
             done += 1;
-            tally = self.count()?;
+            tally = self.audit_commits_on_all_nodes()?;
             let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
             let pause = self.writers.take_longest_pause().as_secs_f64();
-            self.print(
+            self.print_text_or_json(
                 format!("{done:5}  {what:44}  {master:6}  {pause:5.2} s  {acknowledged:12}  {found:8}"),
                 json!({"round": done, "fault": draw.fault, "what": what, "master": master, "epoch": epoch,
                     "pause_seconds": pause,
                     "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
             );
-            if check_tally(tally).is_err() {
+            if ensure_no_loss_or_duplicate(tally).is_err() {
                 break;
             }
         }
         let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
-        self.print(
+        self.print_text_or_json(
             format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} were stored \
                 twice. Rounds: {done}."),
             json!({"rounds": done, "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
         );
-        check_tally(tally)
+        ensure_no_loss_or_duplicate(tally)
     }
 
     /// Injects the fault, waits until it is over, and returns its description.
-    fn inflict(&self, draw: &RandomFaultChoice, status: &Status) -> Result<String> {
-        let master = self.nodes.iter().position(|node| status.master.as_ref() == Some(&node.name));
-        let victim = (master.unwrap_or(0) + draw.victim) % self.nodes.len();
-        let partner = (victim + draw.partner) % self.nodes.len();
+    fn inject_fault(&self, draw: &RandomFaultChoice, status: &Status) -> Result<String> {
+        let master =
+            self.node_plans.iter().position(|node| status.master.as_ref() == Some(&node.name));
+        let victim = (master.unwrap_or(0) + draw.victim_offset_from_master) % self.node_plans.len();
+        let partner = (victim + draw.partner_offset_from_victim) % self.node_plans.len();
         let name = |node: usize| {
             let role = if Some(node) == master { " (master)" } else { "" };
-            format!("{}{role}", self.nodes[node].name)
+            format!("{}{role}", self.node_plans[node].name)
         };
-        let line = |other: &NodePlan| [self.nodes[victim].id, other.id];
+        let line = |other: &NodePlan| [self.node_plans[victim].id, other.id];
         let cut = |lines, replaced| {
-            self.relays.cut(lines);
-            let lasted = self.hold(draw.lasts, replaced);
-            self.relays.cut(Vec::new());
+            self.network_relays.set_cut_links(lines);
+            let lasted = self.wait_out_fault(draw.duration, replaced);
+            self.network_relays.set_cut_links(Vec::new());
             lasted
         };
-        let is_replaced = Some(victim) == master && self.nodes.len() > 2;
+        let is_replaced = Some(victim) == master && self.node_plans.len() > 2;
         let replaced = is_replaced.then_some((partner, status.epoch));
         Ok(match draw.fault {
             Fault::Kill => {
-                self.send(ChaosThreadMessage::Signal(victim, Signal::KILL));
-                self.sleep(self.options.restart_after.max(REST));
+                self.send_to_supervisor(ChaosThreadMessage::Signal(victim, Signal::KILL));
+                self.sleep_unless_stopped(self.options.restart_after.max(PAUSE_BETWEEN_ROUNDS));
                 format!("kill {}", name(victim))
             }
             Fault::Stop => {
-                self.send(ChaosThreadMessage::Signal(victim, Signal::STOP));
-                let lasted = self.hold(draw.lasts, replaced);
-                self.send(ChaosThreadMessage::Signal(victim, Signal::CONT));
+                self.send_to_supervisor(ChaosThreadMessage::Signal(victim, Signal::STOP));
+                let lasted = self.wait_out_fault(draw.duration, replaced);
+                self.send_to_supervisor(ChaosThreadMessage::Signal(victim, Signal::CONT));
                 format!("freeze {} {}", name(victim), lasted?)
             }
             Fault::Isolate => {
-                let lasted = cut(self.nodes.iter().map(line).collect(), replaced)?;
+                let lasted = cut(self.node_plans.iter().map(line).collect(), replaced)?;
                 format!("cut {} from all others {lasted}", name(victim))
             }
             Fault::Cut => {
-                let lasted = cut(vec![line(&self.nodes[partner])], None)?;
+                let lasted = cut(vec![line(&self.node_plans[partner])], None)?;
                 format!("cut {} from {} {lasted}", name(victim), name(partner))
             }
-            Fault::Pack => self.pack(status)?,
+            Fault::Pack => self.run_pack_and_wait(status)?,
         })
     }
 
     /// Lets a fault last for `time`, and returns the actual duration as text. If `replaced` gives a node and an epoch,
     /// the fault also lasts until that node reports a master of a later epoch.
-    fn hold(&self, time: Duration, replaced: Option<(usize, u64)>) -> Result<String> {
+    fn wait_out_fault(&self, time: Duration, replaced: Option<(usize, u64)>) -> Result<String> {
         let began = Instant::now();
-        self.sleep(time);
+        self.sleep_unless_stopped(time);
         if let Some((node, epoch)) = replaced {
-            self.retry("replaced its master", || {
-                let status = Client::new(vec![self.nodes[node].peer.clone()], ASK_MAX).status()?;
+            self.retry_until_timeout("replaced its master", || {
+                let status = Client::new(vec![self.node_plans[node].peer.clone()], STATUS_TIMEOUT)
+                    .status()?;
                 let has_new = status.epoch > epoch && status.master.is_some();
-                ensure!(has_new || status.paused || self.stop.asked(), status.summary);
+                ensure!(has_new || status.paused || self.stop.is_stop_requested(), status.summary);
                 Ok(())
             })?;
         }
         Ok(format!("for {:.1} s", began.elapsed().as_secs_f64()))
     }
 
-    fn pack(&self, before: &Status) -> Result<String> {
+    fn run_pack_and_wait(&self, before: &Status) -> Result<String> {
         let generation =
             |status: &Status| status.generation.as_ref().map_or(0, |generation| generation.number);
-        let client =
-            Client::new(self.nodes.iter().map(|node| node.peer.clone()).collect(), ASK_MAX);
+        let client = Client::new(
+            self.node_plans.iter().map(|node| node.peer.clone()).collect(),
+            STATUS_TIMEOUT,
+        );
         // A user may be playing with the cluster as well, and may have started a pack.
         if let Err(refusal) = client.change(Verb::Pack(Pack { verb: PackVerb::Start.into() })) {
             return Ok(format!("pack, which has not begun: {refusal}"));
         }
-        self.retry("finished its pack", || {
+        self.retry_until_timeout("finished its pack", || {
             let status = client.status()?;
             ensure!(generation(&status) > generation(before), status.summary);
             Ok(format!("pack, to generation {}", generation(&status)))
@@ -245,27 +265,29 @@ impl ChaosRunner {
     }
 
     /// The worst tally of all nodes, once the cluster has taken another commit.
-    fn count(&self) -> Result<CommitAuditCounts> {
+    fn audit_commits_on_all_nodes(&self) -> Result<CommitAuditCounts> {
         let began = Instant::now();
-        self.retry("taken a commit", || {
+        self.retry_until_timeout("taken a commit", || {
             self.writers.have_committed_since(began).then_some(()).context("no client was answered")
         })?;
         let mut tally = CommitAuditCounts::default();
-        for node in &self.nodes {
+        for node in &self.node_plans {
             let what = format!("served a client at {}", node.name);
-            tally = self.retry(&what, || Ok(self.writers.count_at(&node.durus)?))?;
-            if check_tally(tally).is_err() {
+            tally = self.retry_until_timeout(&what, || {
+                Ok(self.writers.audit_commits_at(&node.client_address)?)
+            })?;
+            if ensure_no_loss_or_duplicate(tally).is_err() {
                 break;
             }
         }
         Ok(tally)
     }
 
-    fn until_healthy(&self) -> Result<Status> {
-        self.retry("become healthy", || {
+    fn wait_until_healthy(&self) -> Result<Status> {
+        self.retry_until_timeout("become healthy", || {
             let mut last = Err(anyhow!("there is no node"));
-            for node in &self.nodes {
-                let status = Client::new(vec![node.peer.clone()], ASK_MAX).status()?;
+            for node in &self.node_plans {
+                let status = Client::new(vec![node.peer.clone()], STATUS_TIMEOUT).status()?;
                 let is_healthy = status.verdict == Verdict::Healthy;
                 ensure!(is_healthy, "{} says: {}", node.name, status.summary);
                 last = Ok(status);
@@ -274,41 +296,41 @@ impl ChaosRunner {
         })
     }
 
-    fn retry<T>(&self, what: &str, attempt: impl Fn() -> Result<T>) -> Result<T> {
+    fn retry_until_timeout<T>(&self, what: &str, attempt: impl Fn() -> Result<T>) -> Result<T> {
         let began = Instant::now();
         loop {
             match attempt() {
                 Ok(done) => return Ok(done),
-                Err(error) if began.elapsed() > RECOVERY_MAX + self.options.restart_after => {
+                Err(error) if began.elapsed() > RECOVERY_TIMEOUT + self.options.restart_after => {
                     let seconds = began.elapsed().as_secs();
                     bail!("the cluster has not {what} within {seconds} s: {error}");
                 }
-                Err(_) => std::thread::sleep(TICK),
+                Err(_) => std::thread::sleep(PROCESS_CHECK_INTERVAL),
             }
         }
     }
 
-    fn sleep(&self, time: Duration) {
+    fn sleep_unless_stopped(&self, time: Duration) {
         let began = Instant::now();
-        while began.elapsed() < time && !self.stop.asked() {
-            std::thread::sleep(TICK);
+        while began.elapsed() < time && !self.stop.is_stop_requested() {
+            std::thread::sleep(PROCESS_CHECK_INTERVAL);
         }
     }
 
-    fn print(&self, text: String, json: serde_json::Value) {
-        self.send(ChaosThreadMessage::Line(match self.options.output {
+    fn print_text_or_json(&self, text: String, json: serde_json::Value) {
+        self.send_to_supervisor(ChaosThreadMessage::Line(match self.options.output_format {
             PlaygroundOutputFormat::Human => text,
             PlaygroundOutputFormat::Json => json.to_string(),
         }));
     }
 
-    fn send(&self, event: ChaosThreadMessage) {
+    fn send_to_supervisor(&self, event: ChaosThreadMessage) {
         // Fails only while the playground ends.
-        let _ = self.events.send(event);
+        let _ = self.to_supervisor.send(event);
     }
 }
 
-fn check_tally(tally: CommitAuditCounts) -> Result<()> {
+fn ensure_no_loss_or_duplicate(tally: CommitAuditCounts) -> Result<()> {
     let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
     let missing = acknowledged - found;
     ensure!(missing == 0, "{missing} of {acknowledged} acknowledged commits are missing");
@@ -322,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_seed_determines_the_faults_and_every_kind_comes_in_five_rounds() {
-        let rounds = |seed, nodes| draws(seed, nodes).take(20).collect::<Vec<_>>();
+        let rounds = |seed, nodes| random_fault_sequence(seed, nodes).take(20).collect::<Vec<_>>();
         assert_eq!(rounds(7, 3), rounds(7, 3));
         assert_ne!(rounds(7, 3), rounds(8, 3));
         for five in rounds(7, 3).chunks(5) {

@@ -15,7 +15,10 @@ pub enum PlaygroundDirectory {
 
 impl PlaygroundDirectory {
     /// Uses `data`, or else creates a temporary directory that is named after `command`.
-    pub fn of(command: &str, data: Option<&Path>) -> anyhow::Result<PlaygroundDirectory> {
+    pub fn given_or_temporary(
+        command: &str,
+        data: Option<&Path>,
+    ) -> anyhow::Result<PlaygroundDirectory> {
         let Some(path) = data else {
             let made = tempfile::Builder::new()
                 .prefix(&format!("packmaster-{command}-"))
@@ -25,7 +28,7 @@ impl PlaygroundDirectory {
             return Ok(PlaygroundDirectory::Temporary(made));
         };
         let name = path.display();
-        create_dirs(path)?;
+        create_private_dirs(path)?;
         let path = path.canonicalize().with_context(|| format!("cannot open {name}"))?;
         // Taken before anything is written, since another playground may run here.
         let lock = PosixDisk::new(&path).lock()?;
@@ -33,7 +36,10 @@ impl PlaygroundDirectory {
     }
 
     /// Refuses a `data` directory that is not empty. For commands that overwrite data.
-    pub fn empty(command: &str, data: Option<&Path>) -> anyhow::Result<PlaygroundDirectory> {
+    pub fn empty_or_temporary(
+        command: &str,
+        data: Option<&Path>,
+    ) -> anyhow::Result<PlaygroundDirectory> {
         if let Some(path) = data {
             let is_of_volume = |name: &str| name == "lost+found" || name.starts_with('.');
             let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();
@@ -44,7 +50,7 @@ impl PlaygroundDirectory {
                 "{name} is not empty, and the {command} needs a new cluster: use another --data directory"
             );
         }
-        PlaygroundDirectory::of(command, data)
+        PlaygroundDirectory::given_or_temporary(command, data)
     }
 
     pub fn path(&self) -> &Path {
@@ -55,7 +61,7 @@ impl PlaygroundDirectory {
     }
 
     /// Leaves even a temporary directory in place.
-    pub fn keep(&mut self) -> &Path {
+    pub fn keep_after_exit(&mut self) -> &Path {
         if let PlaygroundDirectory::Temporary(dir) = self {
             dir.disable_cleanup(true);
         }
@@ -64,7 +70,7 @@ impl PlaygroundDirectory {
 }
 
 /// Creates a directory and its missing parents, for this user alone.
-pub fn create_dirs(path: &Path) -> anyhow::Result<()> {
+pub fn create_private_dirs(path: &Path) -> anyhow::Result<()> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.with_context(|| format!("cannot create {}", path.display()))
 }
@@ -77,9 +83,11 @@ mod tests {
     fn a_temporary_directory_is_removed_and_a_given_one_stays() {
         let kept = tempfile::tempdir().unwrap();
         let wanted = kept.path().join("a/b");
-        assert!(PlaygroundDirectory::of("test", Some(&wanted)).unwrap().path().is_dir());
+        assert!(
+            PlaygroundDirectory::given_or_temporary("test", Some(&wanted)).unwrap().path().is_dir()
+        );
         assert!(wanted.is_dir());
-        let home = PlaygroundDirectory::of("test", None).unwrap();
+        let home = PlaygroundDirectory::given_or_temporary("test", None).unwrap();
         let path = home.path().to_owned();
         for dir in [&path, &wanted] {
             assert_eq!(dir.metadata().unwrap().permissions().mode() & 0o777, 0o700);

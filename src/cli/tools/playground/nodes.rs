@@ -18,26 +18,26 @@ use packmaster_server::security::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::home::create_dirs;
+use super::home::create_private_dirs;
 use super::relay;
 
-pub const CLUSTER: &str = "playground";
-const HOST: &str = "127.0.0.1";
+pub const CLUSTER_NAME: &str = "playground";
+const LOOPBACK_HOST: &str = "127.0.0.1";
 /// The name in the administrator's certificate, which the history shows.
-const ADMINISTRATOR: &str = "playground";
-const CERTIFIED: Duration = DAY.saturating_mul(365);
-const LAST_WORDS_LINES: usize = 8;
-const LAST_WORDS_BYTES: u64 = 8192;
+const ADMIN_CERTIFICATE_NAME: &str = "playground";
+const CERTIFICATE_LIFETIME: Duration = DAY.saturating_mul(365);
+const LOG_TAIL_LINES_MAX: usize = 8;
+const LOG_TAIL_BYTES_MAX: u64 = 8192;
 
 /// Everything about the nodes, decided before any is started.
 #[derive(Debug)]
 pub struct PlaygroundPlan {
     pub nodes: Vec<NodePlan>,
-    import: Option<PathBuf>,
+    import_file: Option<PathBuf>,
     /// The directory of the CA. `None` means that TLS is off.
-    authority: Option<PathBuf>,
+    ca_directory: Option<PathBuf>,
     /// The nodes reach each other through relays.
-    pub is_relayed: bool,
+    pub uses_network_relays: bool,
 }
 
 /// The name, addresses and paths of one node, decided before it is started.
@@ -45,16 +45,16 @@ pub struct PlaygroundPlan {
 pub struct NodePlan {
     pub id: u64,
     pub name: String,
-    pub durus: String,
+    pub client_address: String,
     pub peer: String,
-    pub http: String,
-    pub data: PathBuf,
-    pub config: PathBuf,
-    pub log: PathBuf,
+    pub http_address: String,
+    pub data_dir: PathBuf,
+    pub config_path: PathBuf,
+    pub log_path: PathBuf,
     /// The binary to run. `None` means this program.
-    pub program: Option<PathBuf>,
+    pub binary_path: Option<PathBuf>,
     /// The playground restarts the node when it exits, and the status says so.
-    pub is_restarted: bool,
+    pub restarts_after_exit: bool,
 }
 
 pub const NODES_MAX: u16 = 7;
@@ -78,28 +78,33 @@ impl PlaygroundPlan {
             );
         }
         let import = import.map(|file| checked_import_path(file, &nodes)).transpose()?;
-        Ok(PlaygroundPlan { nodes, import, authority: None, is_relayed: false })
+        Ok(PlaygroundPlan {
+            nodes,
+            import_file: import,
+            ca_directory: None,
+            uses_network_relays: false,
+        })
     }
 
     /// Issues certificates for all nodes, a proxy and an administrator. Returns the administrator's directory.
-    pub fn certify(&mut self, home: &Path) -> Result<PathBuf, SecurityError> {
+    pub fn issue_certificates(&mut self, home: &Path) -> Result<PathBuf, SecurityError> {
         let directory = home.join("certs");
         if !directory.exists() {
-            Authority::create(&directory, CLUSTER)?;
+            Authority::create(&directory, CLUSTER_NAME)?;
         }
         let authority = Authority::open(&directory)?;
         for node in &self.nodes {
-            authority.certify(Role::Node, &node.name, CERTIFIED)?;
+            authority.certify(Role::Node, &node.name, CERTIFICATE_LIFETIME)?;
         }
-        authority.certify(Role::Proxy, "app", CERTIFIED)?;
-        self.authority = Some(directory);
-        Ok(authority.certify(Role::Admin, ADMINISTRATOR, CERTIFIED)?.directory)
+        authority.certify(Role::Proxy, "app", CERTIFICATE_LIFETIME)?;
+        self.ca_directory = Some(directory);
+        Ok(authority.certify(Role::Admin, ADMIN_CERTIFICATE_NAME, CERTIFICATE_LIFETIME)?.directory)
     }
 
     /// Checks all ports before anything is started, since a partial cluster would be confusing.
-    pub fn check_ports(&self) -> anyhow::Result<()> {
+    pub fn ensure_ports_are_free(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
-            for address in [&node.durus, &node.peer, &node.http] {
+            for address in [&node.client_address, &node.peer, &node.http_address] {
                 TcpListener::bind(address).with_context(|| {
                     format!(
                         "port {address} of {} cannot be used; `ss -ltnp` shows which program has it. Choose other \
@@ -114,27 +119,27 @@ impl PlaygroundPlan {
 
     pub fn write_configurations(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
-            create_dirs(&node.data)?;
-            fs::write(&node.config, self.configuration(node).to_toml())
-                .with_context(|| format!("cannot write {}", node.config.display()))?;
+            create_private_dirs(&node.data_dir)?;
+            fs::write(&node.config_path, self.node_configuration(node).to_toml())
+                .with_context(|| format!("cannot write {}", node.config_path.display()))?;
         }
         Ok(())
     }
 
-    fn configuration(&self, node: &NodePlan) -> RawConfig {
+    fn node_configuration(&self, node: &NodePlan) -> RawConfig {
         let member = |other: &NodePlan| {
-            if self.is_relayed && other.id != node.id {
-                RawMember { peer: relay::address(node, other), ..other.member() }
+            if self.uses_network_relays && other.id != node.id {
+                RawMember { peer: relay::relay_address(node, other), ..other.member_config_entry() }
             } else {
-                other.member()
+                other.member_config_entry()
             }
         };
         RawConfig {
-            cluster: CLUSTER.to_owned(),
+            cluster: CLUSTER_NAME.to_owned(),
             node: node.name.clone(),
-            data: node.data.clone(),
-            import: self.import.clone(),
-            tls: self.authority.as_deref().map_or_else(RawTls::default, |authority| {
+            data: node.data_dir.clone(),
+            import: self.import_file.clone(),
+            tls: self.ca_directory.as_deref().map_or_else(RawTls::default, |authority| {
                 let PemFilePaths { ca, cert, key } =
                     certificate_of(authority, Role::Node, &node.name);
                 RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) }
@@ -146,8 +151,8 @@ impl PlaygroundPlan {
 }
 
 fn checked_import_path(file: &Path, nodes: &[NodePlan]) -> anyhow::Result<PathBuf> {
-    if let Some(old) = nodes.iter().find(|node| node.data.exists()) {
-        bail!("{} already has data: import into a new --data directory", old.data.display());
+    if let Some(old) = nodes.iter().find(|node| node.data_dir.exists()) {
+        bail!("{} already has data: import into a new --data directory", old.data_dir.display());
     }
     let readable = File::open(file).and_then(|_| file.canonicalize());
     readable.with_context(|| format!("cannot read {}", file.display()))
@@ -156,28 +161,28 @@ fn checked_import_path(file: &Path, nodes: &[NodePlan]) -> anyhow::Result<PathBu
 impl NodePlan {
     fn new(index: u16, port_base: u16, home: &Path) -> NodePlan {
         let name = format!("n{}", index + 1);
-        let address = |offset: u16| format!("{HOST}:{}", port_base + offset + index);
+        let address = |offset: u16| format!("{LOOPBACK_HOST}:{}", port_base + offset + index);
         NodePlan {
             id: u64::from(index) + 1,
-            durus: address(0),
+            client_address: address(0),
             peer: address(1000),
-            http: address(2000),
-            data: home.join(&name),
-            config: home.join(format!("{name}.toml")),
-            log: home.join(&name).join("node.log"),
+            http_address: address(2000),
+            data_dir: home.join(&name),
+            config_path: home.join(format!("{name}.toml")),
+            log_path: home.join(&name).join("node.log"),
             name,
-            program: None,
-            is_restarted: false,
+            binary_path: None,
+            restarts_after_exit: false,
         }
     }
 
-    pub fn member(&self) -> RawMember {
+    pub fn member_config_entry(&self) -> RawMember {
         RawMember {
             id: self.id,
             name: self.name.clone(),
-            durus: self.durus.clone(),
+            durus: self.client_address.clone(),
             peer: self.peer.clone(),
-            http: self.http.clone(),
+            http: self.http_address.clone(),
             ..RawMember::default()
         }
     }
@@ -187,29 +192,35 @@ impl NodePlan {
 pub struct Node {
     pub plan: NodePlan,
     child: Child,
-    died: Option<Instant>,
+    exit_noticed_at: Option<Instant>,
     /// The process has exited because the node was removed from the cluster.
     pub removed: bool,
     /// The playground itself has killed the present process.
-    pub was_killed: bool,
+    pub was_killed_by_playground: bool,
 }
 
 impl Node {
     pub fn start(plan: &NodePlan) -> anyhow::Result<Node> {
-        let child = spawn(plan)?;
-        Ok(Node { plan: plan.clone(), child, died: None, removed: false, was_killed: false })
+        let child = spawn_node_process(plan)?;
+        Ok(Node {
+            plan: plan.clone(),
+            child,
+            exit_noticed_at: None,
+            removed: false,
+            was_killed_by_playground: false,
+        })
     }
 
-    pub fn start_again(&mut self) -> anyhow::Result<()> {
-        self.child = spawn(&self.plan)?;
-        self.died = None;
-        self.was_killed = false;
+    pub fn restart(&mut self) -> anyhow::Result<()> {
+        self.child = spawn_node_process(&self.plan)?;
+        self.exit_noticed_at = None;
+        self.was_killed_by_playground = false;
         Ok(())
     }
 
     /// Whether another process holds the lock of the data directory, such as a node that was started by hand.
-    pub fn runs_elsewhere(&self) -> bool {
-        let lock = File::open(self.plan.data.join("lock"));
+    pub fn is_data_directory_locked(&self) -> bool {
+        let lock = File::open(self.plan.data_dir.join("lock"));
         lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
 
@@ -218,62 +229,63 @@ impl Node {
     }
 
     /// Returns how the process died, only once.
-    pub fn newly_dead(&mut self) -> anyhow::Result<Option<String>> {
-        if self.died.is_some() {
+    pub fn poll_new_exit(&mut self) -> anyhow::Result<Option<String>> {
+        if self.exit_noticed_at.is_some() {
             return Ok(None);
         }
         let status =
             self.child.try_wait().with_context(|| format!("waiting for {}", self.plan.name))?;
-        self.died = status.map(|_| Instant::now());
+        self.exit_noticed_at = status.map(|_| Instant::now());
         self.removed = status.is_some_and(|status| status.success()) && self.has_logged_removal();
-        Ok(status.map(how))
+        Ok(status.map(describe_exit_status))
     }
 
     fn has_logged_removal(&self) -> bool {
-        self.last_words().contains(REMOVED)
+        self.log_tail().contains(REMOVED)
     }
 
     /// How long the process has been dead. `None` while it runs.
-    pub fn dead_for(&self) -> Option<Duration> {
-        self.died.map(|died| died.elapsed())
+    pub fn time_since_exit(&self) -> Option<Duration> {
+        self.exit_noticed_at.map(|died| died.elapsed())
     }
 
-    pub fn last_words(&self) -> String {
-        tail(&self.plan.log).unwrap_or_else(|error| format!("(cannot read its log: {error})"))
+    pub fn log_tail(&self) -> String {
+        read_log_tail(&self.plan.log_path)
+            .unwrap_or_else(|error| format!("(cannot read its log: {error})"))
     }
 
-    pub fn signal(&mut self, signal: Signal) {
+    pub fn send_signal(&mut self, signal: Signal) {
         // The pid of a process that has been waited for may belong to another one by now.
         if self.is_alive() {
-            self.was_killed |= signal == Signal::KILL;
+            self.was_killed_by_playground |= signal == Signal::KILL;
             let _ = kill_process(Pid::from_child(&self.child), signal);
         }
     }
 
     pub fn is_alive(&mut self) -> bool {
-        self.died.is_none() && matches!(self.child.try_wait(), Ok(None))
+        self.exit_noticed_at.is_none() && matches!(self.child.try_wait(), Ok(None))
     }
 }
 
 /// Starts a process in its own process group, so that Ctrl-C on the terminal only reaches the playground.
-fn spawn(plan: &NodePlan) -> anyhow::Result<Child> {
+fn spawn_node_process(plan: &NodePlan) -> anyhow::Result<Child> {
     // Somebody may have removed the directory, to see what happens.
-    create_dirs(&plan.data)?;
-    let program = plan.program.clone().map_or_else(std::env::current_exe, Ok);
+    create_private_dirs(&plan.data_dir)?;
+    let program = plan.binary_path.clone().map_or_else(std::env::current_exe, Ok);
     let program = program.context("cannot find the path of this program")?;
-    let open = || OpenOptions::new().append(true).create(true).open(&plan.log);
-    let log = open().with_context(|| format!("cannot open {}", plan.log.display()))?;
+    let open = || OpenOptions::new().append(true).create(true).open(&plan.log_path);
+    let log = open().with_context(|| format!("cannot open {}", plan.log_path.display()))?;
     let mut command = Command::new(program);
-    command.arg("node").arg("--config").arg(&plan.config).arg("--exit-with-stdin");
+    command.arg("node").arg("--config").arg(&plan.config_path).arg("--exit-with-stdin");
     command.env(IN_PLAYGROUND, "1");
-    if plan.is_restarted {
+    if plan.restarts_after_exit {
         command.env(PLAYGROUND_RESTARTS, "1");
     }
     command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).process_group(0);
     command.spawn().with_context(|| format!("cannot start {}", plan.name))
 }
 
-fn how(status: ExitStatus) -> String {
+fn describe_exit_status(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(signal)) => format!("signal {signal}"),
@@ -281,26 +293,26 @@ fn how(status: ExitStatus) -> String {
     }
 }
 
-fn tail(path: &Path) -> std::io::Result<String> {
+fn read_log_tail(path: &Path) -> std::io::Result<String> {
     let mut file = File::open(path)?;
     let len = file.metadata()?.len();
-    file.seek(SeekFrom::Start(len.saturating_sub(LAST_WORDS_BYTES)))?;
+    file.seek(SeekFrom::Start(len.saturating_sub(LOG_TAIL_BYTES_MAX)))?;
     let mut bytes = Vec::new();
-    file.take(LAST_WORDS_BYTES).read_to_end(&mut bytes)?;
+    file.take(LOG_TAIL_BYTES_MAX).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     if lines.is_empty() {
         return Ok("(nothing)".to_owned());
     }
-    Ok(lines[lines.len().saturating_sub(LAST_WORDS_LINES)..].join("\n"))
+    Ok(lines[lines.len().saturating_sub(LOG_TAIL_LINES_MAX)..].join("\n"))
 }
 
 /// Asks all processes to stop, and kills those that still run after `within`, or as soon as `hurry` returns true.
-pub fn stop_all(nodes: &mut [Node], within: Duration, hurry: impl Fn() -> bool) {
-    for node in nodes.iter_mut().filter(|node| node.died.is_none()) {
-        node.signal(Signal::TERM);
+pub fn stop_all_nodes(nodes: &mut [Node], within: Duration, hurry: impl Fn() -> bool) {
+    for node in nodes.iter_mut().filter(|node| node.exit_noticed_at.is_none()) {
+        node.send_signal(Signal::TERM);
         // A suspended process handles SIGTERM only after SIGCONT.
-        node.signal(Signal::CONT);
+        node.send_signal(Signal::CONT);
     }
     let deadline = Instant::now() + within;
     while Instant::now() < deadline && !hurry() && nodes.iter_mut().any(Node::is_alive) {
@@ -308,9 +320,9 @@ pub fn stop_all(nodes: &mut [Node], within: Duration, hurry: impl Fn() -> bool) 
     }
     for node in nodes {
         if node.is_alive() {
-            let NodePlan { name, log, .. } = &node.plan;
-            errln!("{name} did not stop and was killed (see {})", log.display());
-            node.signal(Signal::KILL);
+            let NodePlan { name, log_path, .. } = &node.plan;
+            errln!("{name} did not stop and was killed (see {})", log_path.display());
+            node.send_signal(Signal::KILL);
         }
         let _ = node.child.wait();
     }
@@ -330,9 +342,12 @@ mod tests {
     fn ports_are_those_of_the_interface() {
         let plan = plan(Path::new("/home"), 2972);
         let n3 = &plan.nodes[2];
-        assert_eq!((n3.name.as_str(), n3.durus.as_str()), ("n3", "127.0.0.1:2974"));
-        assert_eq!((n3.peer.as_str(), n3.http.as_str()), ("127.0.0.1:3974", "127.0.0.1:4974"));
-        assert_eq!(n3.log, Path::new("/home/n3/node.log"));
+        assert_eq!((n3.name.as_str(), n3.client_address.as_str()), ("n3", "127.0.0.1:2974"));
+        assert_eq!(
+            (n3.peer.as_str(), n3.http_address.as_str()),
+            ("127.0.0.1:3974", "127.0.0.1:4974")
+        );
+        assert_eq!(n3.log_path, Path::new("/home/n3/node.log"));
     }
 
     #[test]
@@ -341,10 +356,10 @@ mod tests {
         let plan = plan(home.path(), 2972);
         plan.write_configurations().unwrap();
         for node in &plan.nodes {
-            let config = Config::load(&node.config, &[]).unwrap();
+            let config = Config::load(&node.config_path, &[]).unwrap();
             assert_eq!((config.me().name.as_str(), config.members.len()), (node.name.as_str(), 3));
-            assert_eq!(config.listen.durus[0].to_string(), node.durus);
-            assert_eq!(config.data, node.data);
+            assert_eq!(config.listen.durus[0].to_string(), node.client_address);
+            assert_eq!(config.data, node.data_dir);
         }
     }
 
@@ -353,7 +368,7 @@ mod tests {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
         // It must be the first one that is checked, since other tests may use the neighbours.
-        let why = plan(Path::new("/home"), port).check_ports().unwrap_err().to_string();
+        let why = plan(Path::new("/home"), port).ensure_ports_are_free().unwrap_err().to_string();
         assert!(why.contains(&port.to_string()) && why.contains("--port-base"), "{why}");
     }
 
@@ -383,10 +398,10 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let log = home.path().join("log");
         fs::write(&log, "").unwrap();
-        assert_eq!(tail(&log).unwrap(), "(nothing)");
+        assert_eq!(read_log_tail(&log).unwrap(), "(nothing)");
         let lines: Vec<String> = (0..5000).map(|n| format!("line {n}\n")).collect();
         fs::write(&log, lines.concat()).unwrap();
-        let words = tail(&log).unwrap();
+        let words = read_log_tail(&log).unwrap();
         assert!(words.starts_with("line 4992\n") && words.ends_with("line 4999"), "{words}");
     }
 
@@ -395,9 +410,9 @@ mod tests {
         Node {
             plan: NodePlan::new(0, 2972, Path::new("/home")),
             child,
-            died: None,
+            exit_noticed_at: None,
             removed: false,
-            was_killed: false,
+            was_killed_by_playground: false,
         }
     }
 
@@ -405,14 +420,14 @@ mod tests {
     fn a_death_is_reported_once_with_its_cause() {
         let mut node = process("exit 3");
         let how = loop {
-            if let Some(how) = node.newly_dead().unwrap() {
+            if let Some(how) = node.poll_new_exit().unwrap() {
                 break how;
             }
             std::thread::sleep(Duration::from_millis(5));
         };
         assert_eq!(how, "exit status 3");
-        assert!(node.dead_for().is_some());
-        assert_eq!(node.newly_dead().unwrap(), None);
+        assert!(node.time_since_exit().is_some());
+        assert_eq!(node.poll_new_exit().unwrap(), None);
     }
 
     #[test]
@@ -420,12 +435,12 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let mut node = process("exit 0");
         node.child.wait().unwrap();
-        node.plan.data = home.path().to_owned();
-        assert!(!node.runs_elsewhere(), "the directory is empty");
+        node.plan.data_dir = home.path().to_owned();
+        assert!(!node.is_data_directory_locked(), "the directory is empty");
         let lock = packmaster_server::disk::posix::PosixDisk::new(home.path()).lock().unwrap();
-        assert!(node.runs_elsewhere());
+        assert!(node.is_data_directory_locked());
         drop(lock);
-        assert!(!node.runs_elsewhere());
+        assert!(!node.is_data_directory_locked());
     }
 
     #[test]
@@ -440,7 +455,7 @@ mod tests {
             std::thread::sleep(Duration::from_millis(5));
         }
         let mut nodes = [stubborn, docile];
-        stop_all(&mut nodes, Duration::from_millis(300), || false);
+        stop_all_nodes(&mut nodes, Duration::from_millis(300), || false);
         let signals = nodes.map(|mut node| node.child.wait().unwrap().signal());
         assert_eq!(signals, [Some(9), Some(15)]);
     }

@@ -19,19 +19,19 @@ use super::nodes::NodePlan;
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// Interval between attempts to reach a node whose port refuses.
-const PROBE_EVERY: Duration = Duration::from_millis(10);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Pairs of node ids. Both directions are cut.
 type Cuts = Vec<[u64; 2]>;
 
 /// The TCP relays between all pairs of nodes, and the set of links that are cut.
 pub struct Relays {
-    cuts: watch::Sender<Cuts>,
+    cut_links: watch::Sender<Cuts>,
     _runtime: Runtime,
 }
 
 /// The address at which `from` reaches the peer port of `to`.
-pub fn address(from: &NodePlan, to: &NodePlan) -> String {
+pub fn relay_address(from: &NodePlan, to: &NodePlan) -> String {
     let (_, port) = to.peer.rsplit_once(':').expect("we made it");
     format!("127.0.72.{}:{port}", from.id)
 }
@@ -40,38 +40,39 @@ impl Relays {
     pub fn start(nodes: &[NodePlan]) -> anyhow::Result<Relays> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).thread_name("relays").enable_all().build()?;
-        let cuts = watch::Sender::default();
+        let cut_links = watch::Sender::default();
         for from in nodes {
             for to in nodes.iter().filter(|to| to.id != from.id) {
-                let address = address(from, to);
+                let address = relay_address(from, to);
                 let listener = runtime.block_on(TcpListener::bind(&address));
                 let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
-                let line = CuttableLink { ends: [from.id, to.id], cuts: cuts.subscribe() };
+                let line =
+                    CuttableLink { node_ids: [from.id, to.id], cut_links: cut_links.subscribe() };
                 runtime.spawn(relay(listener, address, to.peer.clone(), line));
             }
         }
-        Ok(Relays { cuts, _runtime: runtime })
+        Ok(Relays { cut_links, _runtime: runtime })
     }
 
     /// Cuts exactly these links, and reconnects all others.
-    pub fn cut(&self, cuts: Cuts) {
-        self.cuts.send_replace(cuts);
+    pub fn set_cut_links(&self, cuts: Cuts) {
+        self.cut_links.send_replace(cuts);
     }
 }
 
 /// The link between two nodes, as its relay sees it: whole or cut.
 #[derive(Clone)]
 struct CuttableLink {
-    ends: [u64; 2],
-    cuts: watch::Receiver<Cuts>,
+    node_ids: [u64; 2],
+    cut_links: watch::Receiver<Cuts>,
 }
 
 impl CuttableLink {
-    async fn until_whole(&mut self) {
-        let [a, b] = self.ends;
+    async fn wait_until_not_cut(&mut self) {
+        let [a, b] = self.node_ids;
         let is_whole = |cuts: &Cuts| !cuts.contains(&[a, b]) && !cuts.contains(&[b, a]);
         // Fails only when the playground ends.
-        let _ = self.cuts.wait_for(is_whole).await;
+        let _ = self.cut_links.wait_for(is_whole).await;
     }
 }
 
@@ -81,22 +82,22 @@ async fn relay(mut listener: TcpListener, address: String, target: String, line:
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => _ = connections.spawn(carry(stream, target.clone(), line.clone())),
-                Err(_) => tokio::time::sleep(PROBE_EVERY).await,
+                Ok((stream, _)) => _ = connections.spawn(relay_connection(stream, target.clone(), line.clone())),
+                Err(_) => tokio::time::sleep(RECONNECT_INTERVAL).await,
             },
             Some(ended) = connections.join_next() => {
                 if matches!(ended, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused) {
                     drop(listener);
-                    listener = listen_again(&address, &target).await;
+                    listener = rebind_when_target_is_up(&address, &target).await;
                 }
             }
         }
     }
 }
 
-async fn listen_again(address: &str, target: &str) -> TcpListener {
+async fn rebind_when_target_is_up(address: &str, target: &str) -> TcpListener {
     loop {
-        tokio::time::sleep(PROBE_EVERY).await;
+        tokio::time::sleep(RECONNECT_INTERVAL).await;
         if TcpStream::connect(target).await.is_ok()
             && let Ok(listener) = TcpListener::bind(address).await
         {
@@ -105,18 +106,25 @@ async fn listen_again(address: &str, target: &str) -> TcpListener {
     }
 }
 
-async fn carry(mut near: TcpStream, target: String, mut line: CuttableLink) -> std::io::Result<()> {
-    line.until_whole().await;
+async fn relay_connection(
+    mut near: TcpStream,
+    target: String,
+    mut line: CuttableLink,
+) -> std::io::Result<()> {
+    line.wait_until_not_cut().await;
     let mut far = TcpStream::connect(target).await?;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
     let (near_read, near_write) = near.split();
     let (far_read, far_write) = far.split();
-    tokio::try_join!(pump(near_read, far_write, line.clone()), pump(far_read, near_write, line))?;
+    tokio::try_join!(
+        copy_while_link_is_up(near_read, far_write, line.clone()),
+        copy_while_link_is_up(far_read, near_write, line)
+    )?;
     Ok(())
 }
 
-async fn pump(
+async fn copy_while_link_is_up(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     mut line: CuttableLink,
@@ -124,7 +132,7 @@ async fn pump(
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let read = from.read(&mut buffer).await;
-        line.until_whole().await;
+        line.wait_until_not_cut().await;
         match read? {
             0 => return to.shutdown().await,
             len => to.write_all(&buffer[..len]).await?,

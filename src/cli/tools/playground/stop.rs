@@ -11,7 +11,7 @@ pub struct StopSignalCount(Arc<AtomicU32>);
 
 impl StopSignalCount {
     /// Catches SIGINT and SIGTERM from here on, but not SIGHUP, so that `nohup` works.
-    pub fn on_signals() -> anyhow::Result<StopSignalCount> {
+    pub fn install_signal_handlers() -> anyhow::Result<StopSignalCount> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         let stop = StopSignalCount(Arc::default());
         let guard = runtime.enter();
@@ -37,7 +37,7 @@ impl StopSignalCount {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub fn asked(&self) -> bool {
+    pub fn is_stop_requested(&self) -> bool {
         self.count() > 0
     }
 }

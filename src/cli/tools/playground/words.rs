@@ -4,26 +4,26 @@ use packmaster_core::admin::model::Status;
 use packmaster_core::admin::shell::quoted;
 use serde_json::json;
 
-use super::nodes::{CLUSTER, Node, NodePlan};
+use super::nodes::{CLUSTER_NAME, Node, NodePlan};
 
 /// The line that scripts wait for.
-pub fn json(nodes: &[Node]) -> String {
-    let nodes: Vec<_> = nodes.iter().map(|node| line(&node.plan, node.pid())).collect();
-    json!({"cluster": CLUSTER, "nodes": nodes}).to_string()
+pub fn cluster_ready_json(nodes: &[Node]) -> String {
+    let nodes: Vec<_> = nodes.iter().map(|node| node_json(&node.plan, node.pid())).collect();
+    json!({"cluster": CLUSTER_NAME, "nodes": nodes}).to_string()
 }
 
-fn line(plan: &NodePlan, pid: u32) -> serde_json::Value {
+fn node_json(plan: &NodePlan, pid: u32) -> serde_json::Value {
     json!({
-        "name": plan.name, "durus": plan.durus, "peer": plan.peer, "http": plan.http, "pid": pid,
-        "data": plan.data.display().to_string()
+        "name": plan.name, "durus": plan.client_address, "peer": plan.peer, "http": plan.http_address, "pid": pid,
+        "data": plan.data_dir.display().to_string()
     })
 }
 
 /// The nodes, how to connect, and what to try next.
-pub fn welcome(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String {
+pub fn welcome_message(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String {
     let present = nodes.iter().filter(|node| !node.removed);
     let processes: Vec<(&NodePlan, u32)> = present.map(|node| (&node.plan, node.pid())).collect();
-    let mut text = text(&processes, status, kept);
+    let mut text = getting_started_text(&processes, status, kept);
     if tls {
         text.push_str(
             "\nThe peer ports use TLS. ctl finds its certificate by itself, as long as the same user runs it on this \
@@ -34,23 +34,23 @@ pub fn welcome(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String
 }
 
 /// The welcome text for `--chaos`. It gives little advice, since process ids and the master change too soon.
-pub fn chaos_welcome(nodes: &[Node], status: &Status) -> String {
+pub fn chaos_welcome_message(nodes: &[Node], status: &Status) -> String {
     let processes: Vec<(&NodePlan, u32)> =
         nodes.iter().map(|node| (&node.plan, node.pid())).collect();
-    let node = node_option(&processes);
+    let node = ctl_node_option(&processes);
     format!(
         "{}\nWatch it with: packmaster ctl {node}status --watch\nCtrl-C counts the commits a last time, and stops all \
          nodes.\n",
-        list(&processes, status)
+        node_list_text(&processes, status)
     )
 }
 
-fn list(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
+fn node_list_text(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     let mut out = format!("A cluster of {} is up; {master} is master.\n\n", nodes.len());
     for (plan, pid) in nodes {
-        let NodePlan { name, durus, http, .. } = plan;
-        let data = plan.data.display();
+        let NodePlan { name, client_address: durus, http_address: http, .. } = plan;
+        let data = plan.data_dir.display();
         out += &format!("  {name}  durus {durus}  http://{http}/  pid {pid}  {data}\n");
     }
     if cfg!(debug_assertions) {
@@ -59,9 +59,9 @@ fn list(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
     out
 }
 
-fn text(nodes: &[(&NodePlan, u32)], status: &Status, kept: bool) -> String {
-    let mut out = list(nodes, status);
-    let (host, port) = nodes[0].0.durus.split_once(':').expect("we made it");
+fn getting_started_text(nodes: &[(&NodePlan, u32)], status: &Status, kept: bool) -> String {
+    let mut out = node_list_text(nodes, status);
+    let (host, port) = nodes[0].0.client_address.split_once(':').expect("we made it");
     out.push_str(&format!(
         "
 From Python (pip install durus); every node serves every client:
@@ -77,7 +77,7 @@ Try next:
 
 "
     ));
-    out.push_str(&next(nodes, status));
+    out.push_str(&suggested_commands_text(nodes, status));
     if !kept {
         out.push_str("\nThe data is deleted when the playground exits; --data DIR keeps it. ");
     }
@@ -86,7 +86,7 @@ Try next:
 }
 
 /// The `--node` option that `ctl` needs to find these nodes, if any.
-fn node_option(nodes: &[(&NodePlan, u32)]) -> String {
+fn ctl_node_option(nodes: &[(&NodePlan, u32)]) -> String {
     let peers: Vec<&str> = nodes.iter().map(|(plan, _)| plan.peer.as_str()).collect();
     // ctl tries the first three default ports by itself.
     let usual = ["127.0.0.1:3972", "127.0.0.1:3973", "127.0.0.1:3974"];
@@ -97,8 +97,8 @@ fn node_option(nodes: &[(&NodePlan, u32)]) -> String {
     }
 }
 
-fn next(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
-    let node = node_option(nodes);
+fn suggested_commands_text(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
+    let node = ctl_node_option(nodes);
     let mut tries = vec![
         (format!("packmaster ctl {node}status --watch"), "show the cluster, every second"),
         (format!("packmaster ctl {node}pack --wait"), "remove garbage while clients continue"),
@@ -109,7 +109,8 @@ fn next(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
     // The last slave, since another one may become master after the `kill` in the line above.
     let slave = nodes.iter().rev().find(|(plan, _)| !is_master(plan));
     if let (Some((_, pid)), Some((plan, slave_pid))) = (master, slave) {
-        let lose = format!("kill -9 {slave_pid}; rm -rf {}", quoted(&plan.data.to_string_lossy()));
+        let lose =
+            format!("kill -9 {slave_pid}; rm -rf {}", quoted(&plan.data_dir.to_string_lossy()));
         tries.insert(1, (lose, "lose a slave's disk; the status then shows what to run"));
         let promote = format!("packmaster ctl {node}promote {}", plan.name);
         tries.insert(1, (promote, "make another node the master"));
@@ -120,7 +121,7 @@ fn next(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
 }
 
 /// The part of a status that must change before another line is written outside a terminal.
-pub fn gist(status: &Status) -> String {
+pub fn status_change_key(status: &Status) -> String {
     let nodes: Vec<_> =
         status.nodes.iter().map(|node| (&node.name, node.answering, node.in_step)).collect();
     let generation = status.generation.as_ref().map(|generation| generation.number);
@@ -144,7 +145,7 @@ mod tests {
         let nodes: Vec<(&NodePlan, u32)> = plan.nodes.iter().zip(501..).collect();
         let mut status = status(&ClusterView::default());
         status.master = Some(master.to_owned());
-        text(&nodes, &status, false)
+        getting_started_text(&nodes, &status, false)
     }
 
     #[test]
@@ -174,7 +175,7 @@ mod tests {
     #[test]
     fn the_json_line_has_the_promised_fields() {
         let plan = PlaygroundPlan::new(1, 2972, Path::new("/play"), None).unwrap();
-        let json = line(&plan.nodes[0], 7);
+        let json = node_json(&plan.nodes[0], 7);
         assert_eq!(
             json,
             json!({"name": "n1", "durus": "127.0.0.1:2972", "peer": "127.0.0.1:3972", "http": "127.0.0.1:4972",
@@ -185,10 +186,10 @@ mod tests {
     #[test]
     fn new_transactions_alone_cause_no_line() {
         let mut current = status(&ClusterView::default());
-        let before = gist(&current);
+        let before = status_change_key(&current);
         current.decisions += 1;
-        assert_eq!(gist(&current), before);
+        assert_eq!(status_change_key(&current), before);
         current.epoch += 1;
-        assert_ne!(gist(&current), before);
+        assert_ne!(status_change_key(&current), before);
     }
 }

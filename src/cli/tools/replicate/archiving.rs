@@ -17,66 +17,66 @@ use super::waiting::{ArchiveQueue, ArchiverWakeReason, NextUpload};
 use crate::tools::archive::{
     self, ArchiveEncryptionKeys, ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer,
 };
-use crate::tools::command_with;
+use crate::tools::own_command_with_flag;
 
 /// While nobody commits, the archive records at this interval that it is still current.
-const IDLE_EVERY: Duration = Duration::from_secs(60);
-const PRUNE_EVERY: Duration = Duration::from_secs(3600);
+const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 /// A failed update is repeated after this time at most.
-const RETRY_WITHIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Delay before an update is repeated after `WriteOutcome::Undecided`. By then, `--follow` has asked its source again.
-const DECIDE_AFTER: Duration = Duration::from_millis(1500);
+const UNDECIDED_RETRY_DELAY: Duration = Duration::from_millis(1500);
 
 /// Writes a replica's files to the archive. `ArchiverHandle` is the replica's side.
 pub struct Archiver {
     /// The archive's directory or URL, as the user has given it.
-    place: String,
+    archive_location: String,
     writer: Writer,
     /// The user has given `--rebase`. It applies only once each time the replica is created or replaced. Otherwise two
     /// writers would take the archive from each other again and again.
-    rebase: bool,
+    may_start_new_timeline: bool,
     /// The `copy` number (how often the replica was created or replaced) of the last file that the archive accepted.
-    accepted: Option<u64>,
-    handover: ArchiverHandle,
-    added: u64,
+    last_accepted_copy_number: Option<u64>,
+    replica_handle: ArchiverHandle,
+    unreported_added_bytes: u64,
     /// How far back restores must reach; None: nothing is removed.
-    pub keep: Option<Duration>,
-    pruned: Option<Instant>,
+    pub retention_period: Option<Duration>,
+    last_prune_time: Option<Instant>,
 }
 
 /// The replica's handle for passing files to the `Archiver`.
 #[derive(Clone)]
 pub struct ArchiverHandle {
-    pub waiting: ArchiveQueue,
-    /// The latest result of `Writer::archived`.
-    archived: Arc<Mutex<Option<(u64, String)>>>,
+    pub upload_queue: ArchiveQueue,
+    /// The latest result of `Writer::last_archived_piece`.
+    last_archived_position: Arc<Mutex<Option<(u64, String)>>>,
 }
 
 impl ArchiverHandle {
     /// Offers the replica's file to the writer. `provenance` and `current` come from the last successful round.
-    pub fn offer(
+    pub fn queue_replica_file(
         &self,
         replica: &Replica,
         provenance: Option<&Provenance>,
-        current: Option<UpToDateAt>,
+        up_to_date_at: Option<UpToDateAt>,
     ) {
-        let Some(held) = replica.held() else { return };
+        let Some(held) = replica.undamaged_file() else { return };
         let cluster = provenance.map(|source| source.cluster.clone());
         let confirmed = provenance.filter(|source| source.confirmed);
-        let rollback = confirmed.and_then(|source| source.rollback);
-        self.waiting.offer(ArchiveUpdateRequest {
-            held,
+        let rollback_epoch = confirmed.and_then(|source| source.rollback);
+        self.upload_queue.set_current_file(ArchiveUpdateRequest {
+            replica: held,
             cluster,
-            rollback,
-            current,
-            rebase: false,
-            is_replaced: false,
+            rollback_epoch,
+            up_to_date_at,
+            allows_new_timeline: false,
+            is_file_replaced: false,
         });
     }
 
     /// Records in the replica's metadata how far the replica is archived.
-    pub fn inform(&self, replica: &mut Replica) {
-        if let Some((copy, object)) = lock(&self.archived).take() {
+    pub fn record_archived_position(&self, replica: &mut Replica) {
+        if let Some((copy, object)) = lock(&self.last_archived_position).take() {
             replica.note_archived(copy, object);
         }
     }
@@ -88,65 +88,68 @@ impl Archiver {
         place: &str,
         keys: ArchiveEncryptionKeys,
         replica: &Path,
-        rebase: bool,
+        may_start_new_timeline: bool,
         verify_all: bool,
     ) -> anyhow::Result<Archiver> {
         let place = place.strip_prefix("archive:").unwrap_or(place);
         let mut writer = Writer::new(archive::open(place, true, keys)?);
         writer.verifies_all = verify_all;
-        let waiting = ArchiveQueue::of_earlier_run(replica)?;
+        let upload_queue = ArchiveQueue::load_leftover_files(replica)?;
         Ok(Archiver {
-            place: place.to_owned(),
+            archive_location: place.to_owned(),
             writer,
-            rebase,
-            accepted: None,
-            handover: ArchiverHandle { waiting, archived: Arc::default() },
-            added: 0,
-            keep: None,
-            pruned: None,
+            may_start_new_timeline,
+            last_accepted_copy_number: None,
+            replica_handle: ArchiverHandle { upload_queue, last_archived_position: Arc::default() },
+            unreported_added_bytes: 0,
+            retention_period: None,
+            last_prune_time: None,
         })
     }
 
-    pub fn handover(&self) -> ArchiverHandle {
-        self.handover.clone()
+    pub fn handle_for_replica(&self) -> ArchiverHandle {
+        self.replica_handle.clone()
     }
 
     /// Uploads all waiting files. Returns whether the archive has the current file, or `None` if none was offered.
-    pub fn update(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
-        let updated = self.upload_waiting(idle);
+    pub fn upload_pruning_if_full(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
+        let updated = self.upload_queued_files(idle);
         // The store may be full.
         if matches!(updated, Err(WriteError::Failed(_)))
             && self.writer.may_prune()
-            && let Some(held) = self.handover.waiting.newest()
+            && let Some(held) = self.replica_handle.upload_queue.newest_queued_file()
             && self.prune_if_due(&held)
         {
-            return self.upload_waiting(idle);
+            return self.upload_queued_files(idle);
         }
         updated
     }
 
-    fn upload_waiting(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
+    fn upload_queued_files(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
         loop {
-            match self.handover.waiting.next() {
+            match self.replica_handle.upload_queue.peek_next_upload() {
                 None => return Ok(None),
                 Some(NextUpload::Retired(number, update)) => {
-                    match self.write(&update, Duration::MAX) {
+                    match self.upload_file(&update, Duration::MAX) {
                         Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
-                            let place = &self.place;
+                            let place = &self.archive_location;
                             errln!("{place}: a file from before a pack was not archived: {error}");
                         }
                         written => _ = written?,
                     }
-                    self.handover.waiting.done(number);
+                    self.replica_handle.upload_queue.remove_replaced_file(number);
                 }
                 Some(NextUpload::Present(update)) => {
-                    let copy = Some(update.held.copy);
-                    let rebase = self.rebase && self.accepted != copy;
-                    let held = update.held.clone();
-                    let is_archived =
-                        self.write(&ArchiveUpdateRequest { rebase, ..update }, idle)?;
+                    let copy = Some(update.replica.copy);
+                    let allows_new_timeline =
+                        self.may_start_new_timeline && self.last_accepted_copy_number != copy;
+                    let held = update.replica.clone();
+                    let is_archived = self.upload_file(
+                        &ArchiveUpdateRequest { allows_new_timeline, ..update },
+                        idle,
+                    )?;
                     if is_archived {
-                        self.accepted = copy;
+                        self.last_accepted_copy_number = copy;
                         self.prune_if_due(&held);
                     }
                     return Ok(Some(is_archived));
@@ -155,52 +158,62 @@ impl Archiver {
         }
     }
 
-    fn write(&mut self, update: &ArchiveUpdateRequest, idle: Duration) -> Result<bool, WriteError> {
-        let written = self.writer.update(update, idle.as_micros().try_into().unwrap_or(u64::MAX));
+    fn upload_file(
+        &mut self,
+        update: &ArchiveUpdateRequest,
+        idle: Duration,
+    ) -> Result<bool, WriteError> {
+        let written =
+            self.writer.upload_missing(update, idle.as_micros().try_into().unwrap_or(u64::MAX));
         self.print_remarks();
-        *lock(&self.handover.archived) = self.writer.archived();
+        *lock(&self.replica_handle.last_archived_position) = self.writer.last_archived_object();
         let WriteOutcome::Added(bytes) = written? else { return Ok(false) };
-        self.added += bytes;
+        self.unreported_added_bytes += bytes;
         Ok(true)
     }
 
     /// Removes old folders from the archive when that is due. A failure costs only space, so it is only reported.
     /// Returns whether the pruning was due and has succeeded.
     fn prune_if_due(&mut self, held: &ReplicaFile) -> bool {
-        let is_due =
-            |keep: &Duration| self.pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY.min(*keep));
-        let Some(keep) = self.keep.filter(is_due) else { return false };
-        self.pruned = Some(Instant::now());
+        let is_due = |keep: &Duration| {
+            self.last_prune_time.is_none_or(|at| at.elapsed() >= PRUNE_INTERVAL.min(*keep))
+        };
+        let Some(keep) = self.retention_period.filter(is_due) else { return false };
+        self.last_prune_time = Some(Instant::now());
         let last = LastTransaction::read(held.end, |offset, buf| held.file.read_at(offset, buf));
         let last_us = last.ok().flatten().map_or(0, |last| last.time_us);
         let pruned = self.writer.prune(keep.as_micros() as u64, last_us);
         if let Err(error) = &pruned {
-            errln!("{}: old folders are not removed: {error}", self.place);
+            errln!("{}: old folders are not removed: {error}", self.archive_location);
         }
         self.print_remarks();
         pruned.is_ok()
     }
 
     fn print_remarks(&mut self) {
-        for remark in self.writer.take_remarks() {
-            errln!("{}: {remark}", self.place);
+        for remark in self.writer.take_user_messages() {
+            errln!("{}: {remark}", self.archive_location);
         }
     }
 
     /// Reports the bytes that were added since the last report.
-    pub fn tell_added(&mut self) {
-        errln!("{}: {} added", self.place, HumanBytes(std::mem::take(&mut self.added)));
+    pub fn print_added_bytes(&mut self) {
+        errln!(
+            "{}: {} added",
+            self.archive_location,
+            HumanBytes(std::mem::take(&mut self.unreported_added_bytes))
+        );
     }
 
     /// Prints the cause of an error, and returns the failure with advice for the user.
-    pub(super) fn failure(&self, error: &WriteError) -> Failure {
-        let why = format!("{}: {error}", self.place);
+    pub(super) fn report_write_error(&self, error: &WriteError) -> Failure {
+        let why = format!("{}: {error}", self.archive_location);
         errln!("packmaster replicate: {why}");
         let advice = match error {
             WriteError::NeedsRebase(_) => format!(
                 "The replica was not archived. If the source was rolled back on purpose, start a new timeline in the \
                  archive; the old timeline is kept:\nnext: {}",
-                command_with("--rebase")
+                own_command_with_flag("--rebase")
             ),
             WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),
             WriteError::Missing(_) | WriteError::Failed(_) => {
@@ -217,37 +230,41 @@ impl Archiver {
         every: Duration,
         lag: SharedLagMetrics,
     ) -> JoinHandle<Result<(), Failure>> {
-        lag.with_archive(every);
+        lag.enable_archive_metrics(every);
         std::thread::spawn(move || {
             let mut due = Instant::now() + every;
             let mut was_undecided = false;
             let mut has_reported = false;
             let mut last_error_kind: Option<String> = None;
             loop {
-                let call = self.handover.waiting.wait(due);
+                let call = self.replica_handle.upload_queue.wait_for_wake_up(due);
                 let is_last = call == Some(ArchiverWakeReason::Last);
                 let began = Instant::now();
                 let records_time = call >= Some(ArchiverWakeReason::SourceLost);
-                let updated = self.update(if records_time { Duration::ZERO } else { IDLE_EVERY });
+                let updated = self.upload_pruning_if_full(if records_time {
+                    Duration::ZERO
+                } else {
+                    IDLE_HEARTBEAT_INTERVAL
+                });
                 due = began + every;
                 match &updated {
                     Ok(None) => {}
                     Ok(Some(true)) => {
-                        lag.archived(began, self.added);
+                        lag.record_archive_update(began, self.unreported_added_bytes);
                         if last_error_kind.is_some() || !has_reported {
-                            self.tell_added();
+                            self.print_added_bytes();
                         }
-                        self.added = 0;
+                        self.unreported_added_bytes = 0;
                         has_reported = true;
                         last_error_kind = None;
                     }
                     Ok(Some(false)) if was_undecided => {}
-                    Ok(Some(false)) => due = due.min(Instant::now() + DECIDE_AFTER),
-                    Err(error) if is_last => return Err(self.failure(error)),
+                    Ok(Some(false)) => due = due.min(Instant::now() + UNDECIDED_RETRY_DELAY),
+                    Err(error) if is_last => return Err(self.report_write_error(error)),
                     Err(error) => {
-                        lag.archive_failed();
-                        due = due.min(Instant::now() + RETRY_WITHIN);
-                        self.tell_once(error, &mut last_error_kind);
+                        lag.record_archive_failure();
+                        due = due.min(Instant::now() + RETRY_DELAY_MAX);
+                        self.report_error_if_new(error, &mut last_error_kind);
                     }
                 }
                 if is_last {
@@ -259,13 +276,13 @@ impl Archiver {
     }
 
     /// Reports an error unless it is of the same kind as the last one.
-    fn tell_once(&self, error: &WriteError, last: &mut Option<String>) {
+    fn report_error_if_new(&self, error: &WriteError, last: &mut Option<String>) {
         let text = error.to_string();
         // The rest of the text differs from one request to the next.
         let kind = text.split(['(', ',', '/']).next().unwrap_or_default().to_owned();
         let previous = last.replace(kind.clone());
         if previous != Some(kind)
-            && let Failure::Advised { advice, .. } = self.failure(error)
+            && let Failure::Advised { advice, .. } = self.report_write_error(error)
         {
             errln!("{advice}");
         }

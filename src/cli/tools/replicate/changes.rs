@@ -12,16 +12,16 @@ use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
 use packmaster_server::disk::private::parent;
 
 /// How often a file is checked if the system does not report changes.
-const POLL_EVERY: Duration = Duration::from_millis(200);
+const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Notices changes of a file, of the file that it links to, and new files in their place.
 pub struct FileChangeWatcher {
-    path: PathBuf,
-    heard: Option<(RecommendedWatcher, Receiver<OsString>)>,
+    watched_path: PathBuf,
+    watcher_and_events: Option<(RecommendedWatcher, Receiver<OsString>)>,
 }
 
 impl FileChangeWatcher {
-    pub fn of(path: &Path) -> FileChangeWatcher {
+    pub fn watch(path: &Path) -> FileChangeWatcher {
         let (sender, events) = channel();
         let watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
             let event = event.ok().filter(|event| !event.kind.is_access());
@@ -30,20 +30,22 @@ impl FileChangeWatcher {
                 let _ = sender.send(path.file_name().unwrap_or_default().to_owned());
             }
         });
-        let heard = watcher.ok().and_then(|mut watcher| {
-            let paths = with_target(path);
+        let watcher_and_events = watcher.ok().and_then(|mut watcher| {
+            let paths = path_and_link_target(path);
             for dir in BTreeSet::from_iter(paths.iter().map(|path| parent(path))) {
                 watcher.watch(dir, RecursiveMode::NonRecursive).ok()?;
             }
             Some((watcher, events))
         });
-        FileChangeWatcher { path: path.to_owned(), heard }
+        FileChangeWatcher { watched_path: path.to_owned(), watcher_and_events }
     }
 
     /// Returns after a change, or after `within`.
-    pub fn wait(&self, within: Duration) {
-        let Some((_, events)) = &self.heard else { return sleep(within.min(POLL_EVERY)) };
-        let paths = with_target(&self.path);
+    pub fn wait_for_change(&self, within: Duration) {
+        let Some((_, events)) = &self.watcher_and_events else {
+            return sleep(within.min(FALLBACK_POLL_INTERVAL));
+        };
+        let paths = path_and_link_target(&self.watched_path);
         let until = Instant::now() + within;
         while let Ok(name) = events.recv_timeout(until.saturating_duration_since(Instant::now())) {
             if paths.iter().any(|path| path.file_name() == Some(&name)) {
@@ -56,6 +58,6 @@ impl FileChangeWatcher {
 }
 
 /// The path, and that of the file to which it leads if it is a link.
-fn with_target(path: &Path) -> Vec<PathBuf> {
+fn path_and_link_target(path: &Path) -> Vec<PathBuf> {
     [path.to_owned()].into_iter().chain(fs::canonicalize(path)).collect()
 }

@@ -20,22 +20,22 @@ use signal_hook::{flag, low_level};
 
 use super::archiving::{Archiver, ArchiverHandle};
 use super::lag::SharedLagMetrics;
-use super::tell::tell;
+use super::tell::print_round;
 use super::waiting::ArchiverWakeReason;
-use super::{Args, Failure, node, reach};
+use super::{Args, Failure, connect_to_source, source_cluster_addresses};
 use crate::tools::archive::UpToDateAt;
 
 /// Shortest time between two updates. Changes in between are copied together.
-const ROUNDS_APART: Duration = Duration::from_millis(50);
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// The source is checked at least this often, even without a notification about changes.
-const POLL_AT_LEAST: Duration = Duration::from_secs(1);
+const SOURCE_POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Pauses between attempts to reach a lost source.
-const RETRY: Backoff = Backoff::from_millis(200, 3000);
+const RECONNECT_BACKOFF: Backoff = Backoff::from_millis(200, 3000);
 /// How often the durable position of the replica is recorded.
-const NOTE_EVERY: Duration = Duration::from_secs(5);
-const REREAD_RATE: f64 = (8 << 20) as f64;
+const SAVE_POSITION_INTERVAL: Duration = Duration::from_secs(5);
+const SCRUB_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
 /// The pause after a scrub pass: a multiple of the duration of the pass, and a minimum.
-const REREAD_REST: (u32, Duration) = (10, Duration::from_secs(20));
+const SCRUB_PAUSE_FACTOR_AND_MIN: (u32, Duration) = (10, Duration::from_secs(20));
 /// How long the round under way may take after a signal.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
@@ -43,18 +43,18 @@ const STOP_WITHIN: Duration = Duration::from_secs(2);
 struct ReplicaUpdateLoop {
     args: Args,
     replica: Replica,
-    archive: Option<ArchiverHandle>,
-    lag: SharedLagMetrics,
-    stops: Arc<AtomicBool>,
+    archiver_handle: Option<ArchiverHandle>,
+    lag_metrics: SharedLagMetrics,
+    stop_requested: Arc<AtomicBool>,
     source: Option<SharedSource>,
-    provenance: Option<Provenance>,
-    current: Option<UpToDateAt>,
+    last_source_provenance: Option<Provenance>,
+    last_up_to_date_at: Option<UpToDateAt>,
     /// The next pause between attempts. It is set only while the source is lost.
-    pause: Option<Backoff>,
+    reconnect_backoff: Option<Backoff>,
     /// In the last round, the replica was ahead of the source.
-    is_ahead: bool,
-    noted: Instant,
-    rereading: ScrubState,
+    is_ahead_of_source: bool,
+    last_position_save_time: Instant,
+    scrub_state: ScrubState,
 }
 
 /// Whether the replica is being scrubbed, or waits for its next scrub.
@@ -67,30 +67,30 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
     let refused = |why: &dyn std::fmt::Display| ReplicaError::Refused(why.to_string());
     let lag = SharedLagMetrics::default();
     if let Some(address) = &args.http {
-        lag.serve(address).map_err(|why| refused(&why))?;
+        lag.start_http_server(address).map_err(|why| refused(&why))?;
     }
-    let (stops, signal) = catch_signals().map_err(|why| refused(&why))?;
-    let archive = archiver.as_ref().map(Archiver::handover);
+    let (stops, signal) = catch_stop_signals().map_err(|why| refused(&why))?;
+    let archive = archiver.as_ref().map(Archiver::handle_for_replica);
     let writer = archiver.map(|archiver| archiver.spawn(args.archive_every, lag.clone()));
     let mut follower = ReplicaUpdateLoop {
         args,
         replica,
-        archive: archive.clone(),
-        lag,
-        stops: stops.clone(),
+        archiver_handle: archive.clone(),
+        lag_metrics: lag,
+        stop_requested: stops.clone(),
         source: None,
-        provenance: None,
-        current: None,
-        pause: None,
-        is_ahead: false,
-        noted: Instant::now(),
-        rereading: ScrubState::Resting { until: Instant::now() + REREAD_REST.1 },
+        last_source_provenance: None,
+        last_up_to_date_at: None,
+        reconnect_backoff: None,
+        is_ahead_of_source: false,
+        last_position_save_time: Instant::now(),
+        scrub_state: ScrubState::Resting { until: Instant::now() + SCRUB_PAUSE_FACTOR_AND_MIN.1 },
     };
     let (end, ended) = channel();
     std::thread::spawn(move || end.send((follower.follow(), follower.replica)).is_ok());
     let ended = loop {
         let is_stopping = stops.load(Ordering::SeqCst);
-        match ended.recv_timeout(if is_stopping { STOP_WITHIN } else { ROUNDS_APART }) {
+        match ended.recv_timeout(if is_stopping { STOP_WITHIN } else { ROUND_INTERVAL_MIN }) {
             Ok(ended) => break Some(ended),
             Err(RecvTimeoutError::Timeout) if is_stopping => break None,
             Err(RecvTimeoutError::Timeout) => {}
@@ -101,12 +101,12 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         errln!(
             "packmaster replicate: updating the archive one last time; send another signal to exit at once"
         );
-        archive.waiting.call(ArchiverWakeReason::Last);
+        archive.upload_queue.wake_archiver(ArchiverWakeReason::Last);
     }
     let archived =
         writer.map_or(Ok(()), |writer| writer.join().expect("the writer does not panic"));
     if let Some((followed, mut replica)) = ended {
-        archive.iter().for_each(|archive| archive.inform(&mut replica));
+        archive.iter().for_each(|archive| archive.record_archived_position(&mut replica));
         followed.and(replica.keep_note().map_err(ReplicaError::from))?;
     }
     archived?;
@@ -116,7 +116,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
 }
 
 /// Catches SIGINT and SIGTERM. Returns cells for whether one has arrived, and which. A second signal kills the process.
-fn catch_signals() -> std::io::Result<(Arc<AtomicBool>, Arc<AtomicUsize>)> {
+fn catch_stop_signals() -> std::io::Result<(Arc<AtomicBool>, Arc<AtomicUsize>)> {
     let stops = Arc::new(AtomicBool::new(false));
     let which = Arc::new(AtomicUsize::new(0));
     for signal in [SIGINT, SIGTERM] {
@@ -128,68 +128,80 @@ fn catch_signals() -> std::io::Result<(Arc<AtomicBool>, Arc<AtomicUsize>)> {
 }
 
 impl ReplicaUpdateLoop {
-    fn is_stopped(&self) -> bool {
-        self.stops.load(Ordering::SeqCst)
+    fn is_stop_requested(&self) -> bool {
+        self.stop_requested.load(Ordering::SeqCst)
     }
 
     fn follow(&mut self) -> Result<(), ReplicaError> {
         // The replica's data is archived even if the source never answers. If loading fails, the first round says so.
-        if self.archive.is_some() && self.replica.load().is_ok() {
-            self.offer();
+        if self.archiver_handle.is_some() && self.replica.load().is_ok() {
+            self.offer_replica_to_archiver();
         }
-        while !self.is_stopped() {
-            match self.round() {
-                Err(ReplicaError::Source(SourceError::Lost(why))) => self.on_lost(&why),
+        while !self.is_stop_requested() {
+            match self.update_replica_once() {
+                Err(ReplicaError::Source(SourceError::Lost(why))) => self.on_source_lost(&why),
                 ended => ended?,
             }
-            if self.noted.elapsed() >= NOTE_EVERY {
-                self.archive.iter().for_each(|archive| archive.inform(&mut self.replica));
+            if self.last_position_save_time.elapsed() >= SAVE_POSITION_INTERVAL {
+                self.archiver_handle
+                    .iter()
+                    .for_each(|archive| archive.record_archived_position(&mut self.replica));
                 self.replica.keep_note()?;
-                self.noted = Instant::now();
+                self.last_position_save_time = Instant::now();
             }
         }
         Ok(())
     }
 
-    fn offer(&self) {
-        if let Some(archive) = &self.archive {
-            archive.offer(&self.replica, self.provenance.as_ref(), self.current);
+    fn offer_replica_to_archiver(&self) {
+        if let Some(archive) = &self.archiver_handle {
+            archive.queue_replica_file(
+                &self.replica,
+                self.last_source_provenance.as_ref(),
+                self.last_up_to_date_at,
+            );
         }
     }
 
-    fn round(&mut self) -> Result<(), ReplicaError> {
+    fn update_replica_once(&mut self) -> Result<(), ReplicaError> {
         let current = UpToDateAt::now();
         let source = match &self.source {
             Some(source) => source.clone(),
-            None => self.source.insert(reach(&self.args)?).clone(),
+            None => self.source.insert(connect_to_source(&self.args)?).clone(),
         };
         let round = self.replica.round(&source);
         if let Some(remark) = self.replica.take_remark() {
             errln!("packmaster replicate: {remark}");
         }
         let provenance = locked(&source).provenance();
-        self.on_in_step(&round?, provenance, current);
-        self.reread(&source)?;
-        sleep(ROUNDS_APART.saturating_sub(current.at.elapsed()));
-        if !self.is_stopped() && locked(&source).wait(POLL_AT_LEAST).is_err() {
+        self.on_round_succeeded(&round?, provenance, current);
+        self.continue_scrub(&source)?;
+        sleep(ROUND_INTERVAL_MIN.saturating_sub(current.instant.elapsed()));
+        if !self.is_stop_requested() && locked(&source).wait(SOURCE_POLL_INTERVAL_MAX).is_err() {
             // The next attempt reports the reason.
-            self.drop_source();
+            self.disconnect_unless_cluster();
         }
         Ok(())
     }
 
-    fn on_in_step(&mut self, report: &Report, provenance: Option<Provenance>, current: UpToDateAt) {
+    fn on_round_succeeded(
+        &mut self,
+        report: &Report,
+        provenance: Option<Provenance>,
+        current: UpToDateAt,
+    ) {
         // A source that was rolled back is behind the replica, so the replica is not known to be current.
-        let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == UpdateMethod::Ahead);
-        if self.is_ahead {
-            self.lag.lost();
+        let was_ahead =
+            std::mem::replace(&mut self.is_ahead_of_source, report.way == UpdateMethod::Ahead);
+        if self.is_ahead_of_source {
+            self.lag_metrics.record_source_lost();
             if !was_ahead {
-                tell(&self.args, report, provenance.as_ref(), current.at.elapsed());
+                print_round(&self.args, report, provenance.as_ref(), current.instant.elapsed());
             }
             return;
         }
-        self.lag.in_step(report, current.at);
-        if let (Some(before), Some(now)) = (&self.provenance, &provenance)
+        self.lag_metrics.record_replica_in_sync(report, current.instant);
+        if let (Some(before), Some(now)) = (&self.last_source_provenance, &provenance)
             && before.node != now.node
         {
             let [before, now] = [&before.node, &now.node].map(|name| printable(name));
@@ -200,61 +212,67 @@ impl ReplicaUpdateLoop {
         // After the first round, appended transactions are not reported one by one.
         let is_news =
             !matches!(report.way, UpdateMethod::InStep | UpdateMethod::Appended) || was_ahead;
-        if is_news || report.cut.is_some() || self.pause.is_some() || self.current.is_none() {
-            tell(&self.args, report, provenance.as_ref(), current.at.elapsed());
+        if is_news
+            || report.cut.is_some()
+            || self.reconnect_backoff.is_some()
+            || self.last_up_to_date_at.is_none()
+        {
+            print_round(&self.args, report, provenance.as_ref(), current.instant.elapsed());
         }
-        let is_first = self.current.is_none();
-        self.provenance = provenance;
-        self.current = Some(current);
-        self.pause = None;
-        self.offer();
-        if is_first && let Some(archive) = &self.archive {
-            archive.waiting.call(ArchiverWakeReason::Soon);
+        let is_first = self.last_up_to_date_at.is_none();
+        self.last_source_provenance = provenance;
+        self.last_up_to_date_at = Some(current);
+        self.reconnect_backoff = None;
+        self.offer_replica_to_archiver();
+        if is_first && let Some(archive) = &self.archiver_handle {
+            archive.upload_queue.wake_archiver(ArchiverWakeReason::Soon);
         }
     }
 
-    fn on_lost(&mut self, why: &str) {
-        self.lag.lost();
-        if self.pause.is_none() {
+    fn on_source_lost(&mut self, why: &str) {
+        self.lag_metrics.record_source_lost();
+        if self.reconnect_backoff.is_none() {
             errln!("packmaster replicate: {why}; retrying until the source answers");
         }
         // The round may have made some progress. If loading fails, the next round reports the error.
-        if self.archive.is_some() && self.replica.load().is_ok() {
-            self.offer();
+        if self.archiver_handle.is_some() && self.replica.load().is_ok() {
+            self.offer_replica_to_archiver();
         }
-        if self.pause.is_none()
-            && let Some(archive) = &self.archive
+        if self.reconnect_backoff.is_none()
+            && let Some(archive) = &self.archiver_handle
         {
-            archive.waiting.call(ArchiverWakeReason::SourceLost);
+            archive.upload_queue.wake_archiver(ArchiverWakeReason::SourceLost);
         }
-        self.drop_source();
-        let retry = self.pause.unwrap_or(RETRY);
-        self.pause = Some(retry.doubled());
+        self.disconnect_unless_cluster();
+        let retry = self.reconnect_backoff.unwrap_or(RECONNECT_BACKOFF);
+        self.reconnect_backoff = Some(retry.doubled());
         let until = Instant::now() + retry.pause;
-        while !self.is_stopped() && Instant::now() < until {
-            sleep(ROUNDS_APART);
+        while !self.is_stop_requested() && Instant::now() < until {
+            sleep(ROUND_INTERVAL_MIN);
         }
     }
 
     /// Drops the source, unless it is a cluster: that source reconnects by itself, and remembers the members.
-    fn drop_source(&mut self) {
-        if node(&self.args).is_none() {
+    fn disconnect_unless_cluster(&mut self) {
+        if source_cluster_addresses(&self.args).is_none() {
             self.source = None;
         }
     }
 
     /// Continues the scrub: rereads as much of the replica as is due.
-    fn reread(&mut self, source: &SharedSource) -> Result<(), ReplicaError> {
+    fn continue_scrub(&mut self, source: &SharedSource) -> Result<(), ReplicaError> {
         let now = Instant::now();
-        self.rereading = match self.rereading {
+        self.scrub_state = match self.scrub_state {
             ScrubState::Resting { until } if now < until && !self.replica.is_doubtful() => {
                 return Ok(());
             }
             ScrubState::Resting { .. } => ScrubState::Reading { began: now, last_step: now },
             ScrubState::Reading { began, last_step } => {
-                let budget = (now - last_step).min(POLL_AT_LEAST).as_secs_f64() * REREAD_RATE;
+                let budget = (now - last_step).min(SOURCE_POLL_INTERVAL_MAX).as_secs_f64()
+                    * SCRUB_BYTES_PER_SECOND;
                 if self.replica.reread(source, budget as u64 + 1)? {
-                    let rest = (began.elapsed() * REREAD_REST.0).max(REREAD_REST.1);
+                    let rest = (began.elapsed() * SCRUB_PAUSE_FACTOR_AND_MIN.0)
+                        .max(SCRUB_PAUSE_FACTOR_AND_MIN.1);
                     ScrubState::Resting { until: now + rest }
                 } else {
                     ScrubState::Reading { began, last_step: now }

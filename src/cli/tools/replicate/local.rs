@@ -19,24 +19,24 @@ use super::changes::FileChangeWatcher;
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 /// How long the path may be missing: a pack of stock Durus removes the name before it gives it to the new file.
-const NAMELESS_MAX: Duration = Duration::from_secs(1);
+const MISSING_FILE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Bytes hashed at a time.
-const READ_BYTES: u64 = 1 << 20;
+const HASH_BUFFER_BYTES: u64 = 1 << 20;
 
 /// A local Durus file as a source. Files are only read and not locked, since a server may use them.
 pub struct LocalFileSource {
     path: PathBuf,
-    open: Vec<(PathBuf, File)>,
-    changes: Option<FileChangeWatcher>,
+    open_files: Vec<(PathBuf, File)>,
+    change_watcher: Option<FileChangeWatcher>,
 }
 
 impl LocalFileSource {
     pub fn new(path: &Path) -> LocalFileSource {
-        LocalFileSource { path: path.to_owned(), open: Vec::new(), changes: None }
+        LocalFileSource { path: path.to_owned(), open_files: Vec::new(), change_watcher: None }
     }
 
     /// Files from before packs: `shelf pack` and stock Durus keep one, a node keeps older generations.
-    fn older(&self) -> Vec<PathBuf> {
+    fn paths_from_before_packs(&self) -> Vec<PathBuf> {
         let mut older = vec![with_suffix(&self.path, ".prepack")];
         // In a node's data directory, current.durus is a link to the newest generation.
         let real = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
@@ -53,33 +53,34 @@ impl LocalFileSource {
         older
     }
 
-    fn newest(&self) -> Result<File> {
-        let until = Instant::now() + NAMELESS_MAX;
+    fn open_current_file(&self) -> Result<File> {
+        let until = Instant::now() + MISSING_FILE_WAIT_MAX;
         loop {
             match File::open(&self.path) {
                 Err(error) if error.kind() == ErrorKind::NotFound && Instant::now() < until => {
-                    let is_packing = self.older().iter().any(|path| path.exists());
+                    let is_packing =
+                        self.paths_from_before_packs().iter().any(|path| path.exists());
                     if !is_packing {
-                        return Err(failed(&self.path, &error));
+                        return Err(source_error_from_io(&self.path, &error));
                     }
                     sleep(Duration::from_millis(5));
                 }
-                opened => return opened.map_err(|error| failed(&self.path, &error)),
+                opened => return opened.map_err(|error| source_error_from_io(&self.path, &error)),
             }
         }
     }
 
-    fn file(&self, file: u32) -> Result<&(PathBuf, File)> {
-        let open = self.open.get(file as usize);
+    fn open_file_by_id(&self, file: u32) -> Result<&(PathBuf, File)> {
+        let open = self.open_files.get(file as usize);
         open.ok_or_else(|| SourceError::Refused(format!("the source has no file {file}")))
     }
 }
 
-fn identity(file: &File) -> String {
+fn device_and_inode(file: &File) -> String {
     file.metadata().map(|meta| format!("{}:{}", meta.dev(), meta.ino())).unwrap_or_default()
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> SourceError {
+fn source_error_from_io(path: &Path, error: &std::io::Error) -> SourceError {
     let why = format!("{}: {error}", path.display());
     match error.kind() {
         ErrorKind::PermissionDenied | ErrorKind::IsADirectory => SourceError::Refused(why),
@@ -89,29 +90,29 @@ fn failed(path: &Path, error: &std::io::Error) -> SourceError {
 
 impl Source for LocalFileSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
-        let newest = self.newest()?;
-        let before = std::mem::replace(&mut self.open, vec![(self.path.clone(), newest)]);
-        for path in self.older() {
+        let newest = self.open_current_file()?;
+        let before = std::mem::replace(&mut self.open_files, vec![(self.path.clone(), newest)]);
+        for path in self.paths_from_before_packs() {
             // Missing or unreadable files cannot help.
             if let Ok(file) = File::open(&path) {
-                self.open.push((path, file));
+                self.open_files.push((path, file));
             }
         }
         // After two packs, the file that used to be the newest is unlinked, but still open here. It has the
         // transactions that lead from the replica to the file before the last pack.
         let is_known = |(_, file): &(PathBuf, File)| {
-            before.iter().any(|(_, old)| identity(old) == identity(file))
+            before.iter().any(|(_, old)| device_and_inode(old) == device_and_inode(file))
         };
-        if self.open.len() > 1 && !self.open.iter().any(is_known) {
-            self.open.extend(before.into_iter().next());
+        if self.open_files.len() > 1 && !self.open_files.iter().any(is_known) {
+            self.open_files.extend(before.into_iter().next());
         }
         let mut offers: Vec<FileOffer> = Vec::new();
-        for (id, (path, file)) in self.open.iter().enumerate() {
-            let meta = file.metadata().map_err(|error| failed(path, &error))?;
+        for (id, (path, file)) in self.open_files.iter().enumerate() {
+            let meta = file.metadata().map_err(|error| source_error_from_io(path, &error))?;
             if !meta.is_file() {
                 return Err(SourceError::Refused(format!("{} is not a file", path.display())));
             }
-            let identity = identity(file);
+            let identity = device_and_inode(file);
             // During a pack one file may have two names.
             if offers.iter().all(|offer| offer.identity != identity) {
                 let name = path.display().to_string();
@@ -122,21 +123,21 @@ impl Source for LocalFileSource {
     }
 
     fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _upto: u64) -> Result<()> {
-        let (path, file) = self.file(file)?;
-        file.read_exact_at(buf, offset).map_err(|error| failed(path, &error))
+        let (path, file) = self.open_file_by_id(file)?;
+        file.read_exact_at(buf, offset).map_err(|error| source_error_from_io(path, &error))
     }
 
     fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
-        let (path, file) = self.file(file)?;
-        let mut buf = vec![0; READ_BYTES as usize];
+        let (path, file) = self.open_file_by_id(file)?;
+        let mut buf = vec![0; HASH_BUFFER_BYTES as usize];
         let mut hashes = Vec::new();
         let mut sha = Sha1::new();
         let mut at = range.start;
         while at < range.end {
             let end = range.end.min(at + piece.max(1));
             while at < end {
-                let read = &mut buf[..(end - at).min(READ_BYTES) as usize];
-                file.read_exact_at(read, at).map_err(|error| failed(path, &error))?;
+                let read = &mut buf[..(end - at).min(HASH_BUFFER_BYTES) as usize];
+                file.read_exact_at(read, at).map_err(|error| source_error_from_io(path, &error))?;
                 sha.update(&*read);
                 at += read.len() as u64;
             }
@@ -146,7 +147,9 @@ impl Source for LocalFileSource {
     }
 
     fn wait(&mut self, within: Duration) -> Result<()> {
-        self.changes.get_or_insert_with(|| FileChangeWatcher::of(&self.path)).wait(within);
+        self.change_watcher
+            .get_or_insert_with(|| FileChangeWatcher::watch(&self.path))
+            .wait_for_change(within);
         Ok(())
     }
 }

@@ -30,30 +30,30 @@ mod tests;
 #[derive(Default)]
 pub struct ClusterSource {
     /// Peer addresses that the user has named.
-    given: Vec<String>,
+    given_addresses: Vec<String>,
     /// Peer addresses of the members with data, as a node of this cluster has named them.
-    learned: Vec<String>,
-    origin: Option<Origin>,
+    discovered_addresses: Vec<String>,
+    cluster_origin: Option<Origin>,
     /// Addresses that have failed, the most recent last. They are tried after the others.
-    failed: Vec<String>,
+    failed_addresses: Vec<String>,
     credentials: Credentials,
     allow_stale: bool,
     /// For this long after a given node has listed its files, no other address is tried.
-    patience: Duration,
-    given_listed: Option<Instant>,
-    current: Option<ConnectedSourceNode>,
-    provenance: Option<Provenance>,
+    given_nodes_wait_max: Duration,
+    last_given_node_listing_time: Option<Instant>,
+    connected_node: Option<ConnectedSourceNode>,
+    last_listing_provenance: Option<Provenance>,
 }
 
 /// Why no node has offered its files.
 #[derive(Debug, Default)]
 pub struct NoSourceNodeError {
     /// For each node, its address and the cause.
-    causes: Vec<String>,
+    failure_messages: Vec<String>,
     /// A node has accepted the connection, and has not refused the user's role.
-    pub was_reached: bool,
+    pub was_any_node_reached: bool,
     /// A node accepts no requests from here.
-    pub was_turned_away: bool,
+    pub was_access_refused: bool,
 }
 
 /// The node that currently acts as the source, and the connection to it.
@@ -76,104 +76,115 @@ impl ClusterSource {
         credentials: Credentials,
         allow_stale: bool,
     ) -> ClusterSource {
-        ClusterSource { given: addresses, credentials, allow_stale, ..ClusterSource::default() }
+        ClusterSource {
+            given_addresses: addresses,
+            credentials,
+            allow_stale,
+            ..ClusterSource::default()
+        }
     }
 
     /// Tries learned addresses only when the given nodes have offered nothing for this long. They were chosen for a
     /// reason, such as proximity, and a follower never switches back, so a mere restart should not make it switch.
-    pub fn waiting_for_given(self, patience: Duration) -> ClusterSource {
-        ClusterSource { patience, ..self }
+    pub fn with_wait_for_given_nodes(self, given_nodes_wait_max: Duration) -> ClusterSource {
+        ClusterSource { given_nodes_wait_max, ..self }
     }
 
     /// As `Source::files`, with the details of a failure.
-    pub fn list(&mut self) -> Result<Vec<FileOffer>, NoSourceNodeError> {
-        if let Some(node) = &mut self.current {
+    pub fn list_files_of_usable_node(&mut self) -> Result<Vec<FileOffer>, NoSourceNodeError> {
+        if let Some(node) = &mut self.connected_node {
             match node.list(&self.credentials, false) {
-                Ok(listing) => return Ok(self.accept(listing)),
+                Ok(listing) => return Ok(self.adopt_listing(listing)),
                 // This node may still be the one with the most data.
-                Err(_) if self.allow_stale => self.current = None,
-                Err(_) => self.pass_over(),
+                Err(_) if self.allow_stale => self.connected_node = None,
+                Err(_) => self.drop_node_as_failed(),
             }
         }
-        let (node, listing) = self.search()?;
-        self.failed.retain(|address| *address != node.address);
-        self.current = Some(node);
-        Ok(self.accept(listing))
+        let (node, listing) = self.find_usable_node()?;
+        self.failed_addresses.retain(|address| *address != node.address);
+        self.connected_node = Some(node);
+        Ok(self.adopt_listing(listing))
     }
 
     /// Disconnects from the node of the last list. It is used again only if no other node can list its files.
-    pub fn pass_over(&mut self) {
-        if let Some(node) = self.current.take() {
-            self.failed.push(node.address);
+    pub fn drop_node_as_failed(&mut self) {
+        if let Some(node) = self.connected_node.take() {
+            self.failed_addresses.push(node.address);
         }
     }
 
-    pub fn count(&self) -> usize {
-        self.given.len().max(self.learned.len())
+    pub fn known_node_count(&self) -> usize {
+        self.given_addresses.len().max(self.discovered_addresses.len())
     }
 
-    fn accept(&mut self, listing: SourceNodeListing) -> Vec<FileOffer> {
+    fn adopt_listing(&mut self, listing: SourceNodeListing) -> Vec<FileOffer> {
         let SourceNodeListing { files, provenance } = listing;
-        if let (Some(origin), Some(node)) = (provenance.origin, &self.current) {
-            let peers = usable(&node.address, provenance.peers.iter());
+        if let (Some(origin), Some(node)) = (provenance.origin, &self.connected_node) {
+            let peers = usable_addresses(&node.address, provenance.peers.iter());
             // Keep the loopback addresses learned from another node if this one, reached by its public address, adds
             // none.
-            if self.origin != Some(origin) || !peers.is_empty() {
-                self.origin = Some(origin);
-                self.learned = peers;
+            if self.cluster_origin != Some(origin) || !peers.is_empty() {
+                self.cluster_origin = Some(origin);
+                self.discovered_addresses = peers;
             }
         }
-        if self.current.as_ref().is_some_and(|node| self.given.contains(&node.address)) {
-            self.given_listed = Some(Instant::now());
+        if self
+            .connected_node
+            .as_ref()
+            .is_some_and(|node| self.given_addresses.contains(&node.address))
+        {
+            self.last_given_node_listing_time = Some(Instant::now());
         }
-        self.provenance = Some(provenance);
+        self.last_listing_provenance = Some(provenance);
         files
     }
 
     /// Asks one node after the other, until one lists usable files.
-    fn search(&mut self) -> Result<(ConnectedSourceNode, SourceNodeListing), NoSourceNodeError> {
+    fn find_usable_node(
+        &mut self,
+    ) -> Result<(ConnectedSourceNode, SourceNodeListing), NoSourceNodeError> {
         let mut no_node = NoSourceNodeError::default();
         let mut tried = Vec::new();
         let mut met = BTreeSet::new();
         let mut unconfirmed = Vec::new();
         let mut other_database = None;
         let mut has_met_own = false;
-        while let Some(address) = self.next_address(&tried) {
+        while let Some(address) = self.next_untried_address(&tried) {
             tried.push(address.clone());
             let mut node = match ConnectedSourceNode::connect(&address, &self.credentials) {
                 Ok(node) => node,
                 Err(error) => {
-                    no_node.was_turned_away |=
-                        self.given.contains(&address) && matches!(error, SourceError::Refused(_));
-                    no_node.causes.push(error.to_string());
+                    no_node.was_access_refused |= self.given_addresses.contains(&address)
+                        && matches!(error, SourceError::Refused(_));
+                    no_node.failure_messages.push(error.to_string());
                     continue;
                 }
             };
-            let hello = node.remote.hello();
+            let hello = node.remote.received_hello();
             // One node may have several addresses.
             if !met.insert((hello.node, hello.boot)) {
                 continue;
             }
-            self.learn(&address, hello);
-            has_met_own |= self.origin.is_some() && origin_of(hello) == self.origin;
+            self.learn_members_from_hello(&address, hello);
+            has_met_own |= self.cluster_origin.is_some() && origin_of(hello) == self.cluster_origin;
             let listed = node.list(&self.credentials, false);
-            no_node.was_reached |= !node.remote.is_role_too_low();
+            no_node.was_any_node_reached |= !node.remote.was_refused_for_role();
             match listed {
-                Ok(listing) if self.is_own(&listing) => return Ok((node, listing)),
+                Ok(listing) if self.is_from_same_cluster(&listing) => return Ok((node, listing)),
                 Ok(listing) => {
-                    no_node.causes.push(format!("{address}: belongs to another cluster"));
-                    if self.given.contains(&address) {
+                    no_node.failure_messages.push(format!("{address}: belongs to another cluster"));
+                    if self.given_addresses.contains(&address) {
                         other_database.get_or_insert((node, listing));
                     }
                 }
-                Err(error) if node.remote.is_role_too_low() => {
-                    no_node.was_turned_away = true;
-                    no_node.causes.push(error.to_string());
+                Err(error) if node.remote.was_refused_for_role() => {
+                    no_node.was_access_refused = true;
+                    no_node.failure_messages.push(error.to_string());
                     // All nodes refuse a certificate with the same sentence.
-                    no_node.causes.dedup();
+                    no_node.failure_messages.dedup();
                 }
                 Err(error) => {
-                    no_node.causes.push(error.to_string());
+                    no_node.failure_messages.push(error.to_string());
                     unconfirmed.push(address);
                 }
             }
@@ -181,60 +192,68 @@ impl ClusterSource {
         match other_database {
             // The cluster was replaced, as by a restore. The caller compares its copy with the new one.
             Some(found) if !has_met_own => Ok(found),
-            _ if self.allow_stale && !unconfirmed.is_empty() => self.fullest(&unconfirmed),
+            _ if self.allow_stale && !unconfirmed.is_empty() => {
+                self.find_node_with_most_data(&unconfirmed)
+            }
             _ => Err(no_node),
         }
     }
 
-    fn next_address(&self, tried: &[String]) -> Option<String> {
-        let waits = self.given_listed.is_some_and(|listed| listed.elapsed() < self.patience);
-        let learned = if waits { &[][..] } else { &self.learned };
-        let untried = self.given.iter().chain(learned).filter(|at| !tried.contains(at));
-        untried.min_by_key(|at| self.failed.iter().position(|failed| failed == *at)).cloned()
+    fn next_untried_address(&self, tried: &[String]) -> Option<String> {
+        let waits = self
+            .last_given_node_listing_time
+            .is_some_and(|listed| listed.elapsed() < self.given_nodes_wait_max);
+        let learned = if waits { &[][..] } else { &self.discovered_addresses };
+        let untried = self.given_addresses.iter().chain(learned).filter(|at| !tried.contains(at));
+        untried
+            .min_by_key(|at| self.failed_addresses.iter().position(|failed| failed == *at))
+            .cloned()
     }
 
     /// Learns the members from the first hello with an origin. A node that cannot list its files still knows its peers.
-    fn learn(&mut self, address: &str, hello: &Hello) {
+    fn learn_members_from_hello(&mut self, address: &str, hello: &Hello) {
         let origin = origin_of(hello);
-        if self.origin.is_none() && origin.is_some() {
+        if self.cluster_origin.is_none() && origin.is_some() {
             let with_data =
                 hello.members.iter().filter(|member| Role::of(member) != Some(Role::Witness));
-            self.learned = usable(address, with_data.map(|member| &member.peer));
-            self.origin = origin;
+            self.discovered_addresses =
+                usable_addresses(address, with_data.map(|member| &member.peer));
+            self.cluster_origin = origin;
         }
     }
 
-    fn is_own(&self, listing: &SourceNodeListing) -> bool {
-        self.origin.is_none() || listing.provenance.origin == self.origin
+    fn is_from_same_cluster(&self, listing: &SourceNodeListing) -> bool {
+        self.cluster_origin.is_none() || listing.provenance.origin == self.cluster_origin
     }
 
     /// The node with the most data, and all its files. A node whose file could not be read ranks last.
-    fn fullest(
+    fn find_node_with_most_data(
         &self,
         addresses: &[String],
     ) -> Result<(ConnectedSourceNode, SourceNodeListing), NoSourceNodeError> {
-        let mut no_node = NoSourceNodeError { was_reached: true, ..NoSourceNodeError::default() };
+        let mut no_node =
+            NoSourceNodeError { was_any_node_reached: true, ..NoSourceNodeError::default() };
         let mut found = Vec::new();
         for address in addresses {
             let connected = ConnectedSourceNode::connect(address, &self.credentials);
             let listed = connected.and_then(|mut node| {
                 let listing = node.list(&self.credentials, true)?;
                 let newest = &listing.files[0];
-                let last = LastTransaction::offered(&mut node.remote, newest, newest.len)?;
-                let is_readable = !self.failed.contains(address);
+                let last = LastTransaction::read_from_source(&mut node.remote, newest, newest.len)?;
+                let is_readable = !self.failed_addresses.contains(address);
                 Ok(((is_readable, last.map(|last| (last.epoch, last.seq))), node, listing))
             });
             match listed {
                 // A node that has lost its Raft log knows no origin, and may have the only data that is left.
                 Ok((.., listing))
-                    if !self.is_own(&listing)
+                    if !self.is_from_same_cluster(&listing)
                         && (listing.provenance.origin.is_some()
-                            || !self.given.contains(address)) =>
+                            || !self.given_addresses.contains(address)) =>
                 {
-                    no_node.causes.push(format!("{address}: belongs to another cluster"));
+                    no_node.failure_messages.push(format!("{address}: belongs to another cluster"));
                 }
                 Ok(listed) => found.push(listed),
-                Err(error) => no_node.causes.push(error.to_string()),
+                Err(error) => no_node.failure_messages.push(error.to_string()),
             }
         }
         // On a tie the first node should win. `max_by_key` takes the last one, so the order is reversed.
@@ -243,33 +262,38 @@ impl ClusterSource {
     }
 
     /// Runs a request on the node of the last list. After a failure the connection may be out of step, so it is closed.
-    fn on_current<T>(&mut self, request: impl FnOnce(&mut RemoteSource) -> Result<T>) -> Result<T> {
-        let node = self.current.as_mut();
+    fn request_from_connected_node<T>(
+        &mut self,
+        request: impl FnOnce(&mut RemoteSource) -> Result<T>,
+    ) -> Result<T> {
+        let node = self.connected_node.as_mut();
         let node = node.ok_or_else(|| SourceError::Lost("no node is connected".to_owned()))?;
-        request(&mut node.remote).inspect_err(|_| self.pass_over())
+        request(&mut node.remote).inspect_err(|_| self.drop_node_as_failed())
     }
 }
 
 impl ConnectedSourceNode {
     fn connect(address: &str, credentials: &Credentials) -> Result<ConnectedSourceNode> {
-        let remote = RemoteSource::node(address, credentials)?;
+        let remote = RemoteSource::connect_to_node(address, credentials)?;
         Ok(ConnectedSourceNode { address: address.to_owned(), remote, others: Default::default() })
     }
 
     /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
     fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<SourceNodeListing> {
-        self.remote.allow_stale(allow_stale);
+        self.remote.set_allow_stale(allow_stale);
         let files = self.remote.files()?;
         let listing = match self.remote.provenance() {
             Some(provenance) => SourceNodeListing { files, provenance },
-            None if allow_stale => old_version::list_stale(self)?,
-            None => old_version::list_confirmed(self, credentials)?,
+            None if allow_stale => old_version::list_unconfirmed_files(self)?,
+            None => old_version::list_majority_confirmed_files(self, credentials)?,
         };
         if listing.files.is_empty() {
-            return Err(self.remote.lost("has no file"));
+            return Err(self.remote.lost_error("has no file"));
         }
         if !listing.provenance.confirmed && !allow_stale {
-            return Err(self.remote.lost("no majority has confirmed that its file is current"));
+            return Err(self
+                .remote
+                .lost_error("no majority has confirmed that its file is current"));
         }
         Ok(listing)
     }
@@ -280,7 +304,7 @@ fn origin_of(hello: &Hello) -> Option<Origin> {
 }
 
 /// Those `peers`, as named by the node at `informant`, whose addresses mean the same host when used from this machine.
-fn usable<'a>(informant: &str, peers: impl Iterator<Item = &'a String>) -> Vec<String> {
+fn usable_addresses<'a>(informant: &str, peers: impl Iterator<Item = &'a String>) -> Vec<String> {
     let is_informant_local = informant.starts_with('/') || is_loopback(informant);
     let peers = peers.filter(|peer| host_and_port(peer).is_some());
     peers.filter(|peer| is_informant_local || !is_loopback(peer)).cloned().collect()
@@ -295,13 +319,13 @@ fn is_loopback(address: &str) -> bool {
 
 impl fmt::Display for NoSourceNodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.causes.join("; "))
+        f.write_str(&self.failure_messages.join("; "))
     }
 }
 
 impl From<NoSourceNodeError> for SourceError {
     fn from(no_node: NoSourceNodeError) -> SourceError {
-        if no_node.was_turned_away && !no_node.was_reached {
+        if no_node.was_access_refused && !no_node.was_any_node_reached {
             SourceError::Refused(no_node.to_string())
         } else {
             SourceError::Lost(no_node.to_string())
@@ -311,22 +335,22 @@ impl From<NoSourceNodeError> for SourceError {
 
 impl Source for ClusterSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
-        Ok(self.list()?)
+        Ok(self.list_files_of_usable_node()?)
     }
 
     fn provenance(&self) -> Option<Provenance> {
-        self.provenance.clone()
+        self.last_listing_provenance.clone()
     }
 
     fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], upto: u64) -> Result<()> {
-        self.on_current(|node| node.read(file, offset, buf, upto))
+        self.request_from_connected_node(|node| node.read(file, offset, buf, upto))
     }
 
     fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
-        self.on_current(|node| node.hashes(file, range, piece))
+        self.request_from_connected_node(|node| node.hashes(file, range, piece))
     }
 
     fn wait(&mut self, within: Duration) -> Result<()> {
-        self.on_current(|node| node.wait(within))
+        self.request_from_connected_node(|node| node.wait(within))
     }
 }

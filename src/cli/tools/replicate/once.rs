@@ -11,24 +11,27 @@ use packmaster_server::errln;
 use packmaster_server::system::lock;
 
 use super::archiving::Archiver;
-use super::tell::tell;
-use super::{Args, Failure, archived, node, reach, read_archive};
+use super::tell::print_round;
+use super::{
+    Args, Failure, connect_to_source, open_archive_reader, source_archive_location,
+    source_cluster_addresses,
+};
 use crate::tools::archive::{self, RestoreError, UpToDateAt, VerifiedState};
-use crate::tools::command_replacing;
-use crate::tools::source_file::check_times;
+use crate::tools::own_command_replacing;
+use crate::tools::source_file::check_commit_times_trusted;
 
 /// Number of nodes that are tried, if each is lost in the middle of the copy.
-const ATTEMPTS: usize = 3;
+const SOURCE_NODE_ATTEMPTS_MAX: usize = 3;
 
-pub(super) fn run(
+pub(super) fn replicate_once(
     args: &Args,
     mut replica: Replica,
     archiver: Option<Archiver>,
 ) -> Result<(), Failure> {
     let current = UpToDateAt::now();
-    let copied = match archived(args) {
-        Some(place) => restore(args, place, &mut replica),
-        None => copy(args, &mut replica),
+    let copied = match source_archive_location(args) {
+        Some(place) => restore_from_archive(args, place, &mut replica),
+        None => copy_from_source(args, &mut replica),
     };
     if let Some(remark) = replica.take_remark() {
         errln!("packmaster replicate: {remark}");
@@ -36,7 +39,7 @@ pub(super) fn run(
     let (source, report) = match copied {
         Ok(copied) => copied,
         Err(failure) => {
-            if failure.is_of_source()
+            if failure.is_caused_by_source()
                 && let Some(archiver) = archiver
             {
                 archive_last_commits(&mut replica, archiver);
@@ -55,17 +58,17 @@ pub(super) fn run(
         );
         return Err(ReplicaError::Diverged(why).into());
     }
-    tell(args, &report, locked(&source).provenance().as_ref(), current.at.elapsed());
+    print_round(args, &report, locked(&source).provenance().as_ref(), current.instant.elapsed());
     archiver.map_or(Ok(()), |archiver| update_archive(&source, &mut replica, archiver, current))
 }
 
-fn copy(args: &Args, replica: &mut Replica) -> Result<(SharedSource, Report), Failure> {
-    let source = reach(args).map_err(ReplicaError::from)?;
+fn copy_from_source(args: &Args, replica: &mut Replica) -> Result<(SharedSource, Report), Failure> {
+    let source = connect_to_source(args).map_err(ReplicaError::from)?;
     // Errors of the source are ignored here, since the round below reports them.
     if let Some(moment @ Moment::Time(_)) = args.at.moment() {
         let offers = locked(&source).files().unwrap_or_default();
         if let Ok(offer) = file_at(&source, &offers, moment) {
-            check_times(&source, offer, moment)
+            check_commit_times_trusted(&source, offer, moment)
                 .map_err(|why| ReplicaError::Refused(why.to_string()))?;
         }
     }
@@ -75,54 +78,55 @@ fn copy(args: &Args, replica: &mut Replica) -> Result<(SharedSource, Report), Fa
         let has_listed = locked(&source).provenance().is_some();
         match round {
             Err(ReplicaError::Source(SourceError::Lost(_)))
-                if has_listed && attempts < ATTEMPTS =>
+                if has_listed && attempts < SOURCE_NODE_ATTEMPTS_MAX =>
             {
                 attempts += 1;
             }
             Err(ReplicaError::Source(SourceError::Lost(why)))
-                if node(args).is_some() && !args.allow_stale =>
+                if source_cluster_addresses(args).is_some() && !args.allow_stale =>
             {
-                return Err(no_majority(args, &why));
+                return Err(report_no_majority(args, &why));
             }
             round => return Ok((source, round?)),
         }
     }
 }
 
-fn no_majority(args: &Args, causes: &str) -> Failure {
+fn report_no_majority(args: &Args, causes: &str) -> Failure {
     let unarchived = if args.archive.is_some() { " and is therefore not archived" } else { "" };
     let why = format!("no node provides a current copy ({causes})");
     errln!("packmaster replicate: {why}");
     let advice = format!(
         "Try again when a majority of the nodes is running. If that is not possible, copy the data of one running \
          node, which may be out of date{unarchived}:\nnext: {}",
-        command_replacing(&["--archive"], "--allow-stale")
+        own_command_replacing(&["--archive"], "--allow-stale")
     );
     Failure::Advised { why, advice }
 }
 
-fn restore(
+fn restore_from_archive(
     args: &Args,
     place: &str,
     replica: &mut Replica,
 ) -> Result<(SharedSource, Report), Failure> {
-    let reader = read_archive(args, place).map_err(ReplicaError::from)?;
+    let reader = open_archive_reader(args, place).map_err(ReplicaError::from)?;
     match archive::restore(&reader, replica, &mut |why| errln!("packmaster replicate: {why}")) {
         Ok(report) => {
-            if let Some(remark) = lock(&reader).remark() {
+            if let Some(remark) = lock(&reader).warning_about_state() {
                 errln!("packmaster replicate: {remark}");
             }
             Ok((reader, report))
         }
-        Err(RestoreError::Lacks { why, whole }) => {
-            Err(Failure::Advised { why, advice: advice(args, place, whole.as_deref()) })
-        }
+        Err(RestoreError::Lacks { why, whole }) => Err(Failure::Advised {
+            why,
+            advice: refused_restore_advice(args, place, whole.as_deref()),
+        }),
         Err(RestoreError::Other(error)) => Err(error.into()),
     }
 }
 
 /// Advice on how to proceed after a restore was refused.
-fn advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
+fn refused_restore_advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
     let Some(whole) = whole else {
         let place = quoted(place);
         return format!(
@@ -135,7 +139,7 @@ fn advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
         flags += &format!(" -d {}", quoted(&format!("{}.whole", args.dest.display())));
         replaced.extend(["-d", "--dest"]);
     }
-    let command = command_replacing(&replaced, &flags);
+    let command = own_command_replacing(&replaced, &flags);
     format!(
         "Nothing was restored. The newest complete state before that is {whole}. To restore it:\nnext: {command}"
     )
@@ -147,13 +151,13 @@ fn update_archive(
     mut archiver: Archiver,
     mut current: UpToDateAt,
 ) -> Result<(), Failure> {
-    let handover = archiver.handover();
+    let handover = archiver.handle_for_replica();
     loop {
-        handover.offer(replica, locked(source).provenance().as_ref(), Some(current));
-        let updated = archiver.update(Duration::ZERO);
-        handover.inform(replica);
+        handover.queue_replica_file(replica, locked(source).provenance().as_ref(), Some(current));
+        let updated = archiver.upload_pruning_if_full(Duration::ZERO);
+        handover.record_archived_position(replica);
         replica.keep_note().map_err(ReplicaError::from)?;
-        match updated.map_err(|error| archiver.failure(&error))? {
+        match updated.map_err(|error| archiver.report_write_error(&error))? {
             Some(true) => break,
             // Either the source is older than the archive, or another writer was faster. A second round shows which.
             Some(false) => {
@@ -166,7 +170,7 @@ fn update_archive(
             }
         }
     }
-    archiver.tell_added();
+    archiver.print_added_bytes();
     Ok(())
 }
 
@@ -175,10 +179,10 @@ fn archive_last_commits(replica: &mut Replica, mut archiver: Archiver) {
     if replica.load().is_err() {
         return;
     }
-    archiver.handover().offer(replica, None, None);
-    match archiver.update(Duration::MAX) {
-        Ok(Some(true)) => archiver.tell_added(),
+    archiver.handle_for_replica().queue_replica_file(replica, None, None);
+    match archiver.upload_pruning_if_full(Duration::MAX) {
+        Ok(Some(true)) => archiver.print_added_bytes(),
         Ok(_) => {}
-        Err(error) => _ = archiver.failure(&error),
+        Err(error) => _ = archiver.report_write_error(&error),
     }
 }

@@ -28,18 +28,18 @@ use crate::client::{self, GreetingError};
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
-pub const READ_BYTES: u32 = 1 << 20;
-const AHEAD_BYTES: u64 = 8 << 20;
+pub const READ_REQUEST_BYTES: u32 = 1 << 20;
+const READ_AHEAD_BYTES: u64 = 8 << 20;
 /// How often a node is asked whether it has new data.
-const POLL_EVERY: Duration = Duration::from_millis(100);
+const NEW_DATA_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that does not greet within this time counts as unreachable.
-const GREETING_MAX: Duration = Duration::from_secs(10);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that sends nothing for this long after a read counts as lost. Its disk may be busy.
-const READ_SILENCE_MAX: Duration = Duration::from_secs(15);
+const READ_REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The silence limit for requests other than reads. A node that cannot reach a majority says so within about 2 s.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a process may take to exit after its input was closed.
-const GOING_MAX: Duration = Duration::from_secs(2);
+const SSH_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Transport {
     Node(Stream),
@@ -77,7 +77,7 @@ impl Drop for Transport {
             Transport::Node(stream) => stream.close(),
             Transport::Ssh(child) => {
                 drop(child.stdin.take());
-                if ended(child, GOING_MAX).is_none() {
+                if wait_for_exit_code(child, SSH_EXIT_TIMEOUT).is_none() {
                     // The process hangs on a dead connection.
                     let _ = child.kill();
                     let _ = child.wait();
@@ -88,7 +88,7 @@ impl Drop for Transport {
 }
 
 /// The exit status, if the process exits within that time.
-fn ended(child: &mut Child, within: Duration) -> Option<i32> {
+fn wait_for_exit_code(child: &mut Child, within: Duration) -> Option<i32> {
     let until = Instant::now() + within;
     loop {
         match child.try_wait() {
@@ -101,39 +101,47 @@ fn ended(child: &mut Child, within: Duration) -> Option<i32> {
 
 /// A connection to a remote source: a node, or `packmaster source` over ssh.
 pub struct RemoteSource {
-    line: Transport,
+    transport: Transport,
     /// Name of the source in messages.
-    name: String,
-    hello: Hello,
-    is_role_too_low: bool,
+    display_name: String,
+    received_hello: Hello,
+    was_refused_for_role: bool,
     count: u64,
     /// Reads that are not answered yet: number of the request, offset and length.
-    under_way: VecDeque<(u64, u64, u32)>,
+    outstanding_reads: VecDeque<(u64, u64, u32)>,
     /// File and offset of the next byte to be received.
-    at: (u32, u64),
-    have: Bytes,
+    next_file_and_offset: (u32, u64),
+    unread_bytes: Bytes,
     allow_stale: bool,
-    provenance: Option<Provenance>,
+    last_listing_provenance: Option<Provenance>,
 }
 
 impl RemoteSource {
     /// Connects to a node, by its peer address.
-    pub fn node(address: &str, credentials: &Credentials) -> Result<RemoteSource> {
+    pub fn connect_to_node(address: &str, credentials: &Credentials) -> Result<RemoteSource> {
         let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
-        let greeted = client::greet(address, Instant::now() + GREETING_MAX, credentials);
-        let (stream, hello) = greeted.map_err(|why| match why {
+        let greeted = client::greet(address, Instant::now() + HELLO_TIMEOUT, credentials);
+        let (stream, received_hello) = greeted.map_err(|why| match why {
             GreetingError::Unreachable(why)
             | GreetingError::Failed(why)
             | GreetingError::Starting(why) => lost(why),
             GreetingError::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
         })?;
-        Ok(RemoteSource { hello, ..RemoteSource::on(Transport::Node(stream), address) })
+        Ok(RemoteSource {
+            received_hello,
+            ..RemoteSource::from_transport(Transport::Node(stream), address)
+        })
     }
 
     /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to
     /// run on that host.
-    pub fn ssh(ssh: &str, host: &str, packmaster: &str, file: &str) -> Result<RemoteSource> {
-        let mut words = command_words(ssh)?.into_iter();
+    pub fn connect_by_ssh(
+        ssh: &str,
+        host: &str,
+        packmaster: &str,
+        file: &str,
+    ) -> Result<RemoteSource> {
+        let mut words = split_ssh_command(ssh)?.into_iter();
         let program = words.next().unwrap_or_else(|| "ssh".to_owned());
         let mut command = Command::new(&program);
         command.args(words);
@@ -141,115 +149,118 @@ impl RemoteSource {
             // A dead connection is noticed after 15 s.
             command.args(["-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3"]);
         }
-        command.args(["--", host]).arg(format!("{packmaster} source {}", remote_path(file)));
+        command.args(["--", host]).arg(format!("{packmaster} source {}", quote_remote_path(file)));
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let child = child
             .map_err(|error| SourceError::Refused(format!("cannot run {program}: {error}")))?;
         let mut line = Transport::Ssh(child);
-        if let Err(why) = client::hello(&mut line) {
-            return Err(no_greeting(&mut line, host, packmaster, &why.to_string()));
+        if let Err(why) = client::exchange_hellos(&mut line) {
+            return Err(explain_missing_hello(&mut line, host, packmaster, &why.to_string()));
         }
-        Ok(RemoteSource::on(line, host))
+        Ok(RemoteSource::from_transport(line, host))
     }
 
-    fn on(line: Transport, name: &str) -> RemoteSource {
+    fn from_transport(transport: Transport, name: &str) -> RemoteSource {
         RemoteSource {
-            line,
-            name: name.to_owned(),
-            hello: Hello::default(),
-            is_role_too_low: false,
+            transport,
+            display_name: name.to_owned(),
+            received_hello: Hello::default(),
+            was_refused_for_role: false,
             count: 0,
-            under_way: VecDeque::new(),
-            at: (0, 0),
-            have: Bytes::new(),
+            outstanding_reads: VecDeque::new(),
+            next_file_and_offset: (0, 0),
+            unread_bytes: Bytes::new(),
             allow_stale: false,
-            provenance: None,
+            last_listing_provenance: None,
         }
     }
 
     /// Sets whether the node should offer all the data that it has, without asking a majority.
-    pub fn allow_stale(&mut self, allow: bool) {
+    pub fn set_allow_stale(&mut self, allow: bool) {
         self.allow_stale = allow;
     }
 
-    pub(super) fn hello(&self) -> &Hello {
-        &self.hello
+    pub(super) fn received_hello(&self) -> &Hello {
+        &self.received_hello
     }
 
     /// Whether the node has refused the last request because of the user's role.
-    pub(super) fn is_role_too_low(&self) -> bool {
-        self.is_role_too_low
+    pub(super) fn was_refused_for_role(&self) -> bool {
+        self.was_refused_for_role
     }
 
     /// The cluster as the node sees it.
-    pub(super) fn status(&mut self) -> Result<Status> {
-        let reply = self.ask(Verb::Status(Default::default()))?;
+    pub(super) fn fetch_cluster_status(&mut self) -> Result<Status> {
+        let reply = self.request_and_wait(Verb::Status(Default::default()))?;
         packmaster_server::telemetry::parse_status(&reply.json)
-            .map_err(|error| self.lost(&format!("cannot read its status ({error})")))
+            .map_err(|error| self.lost_error(&format!("cannot read its status ({error})")))
     }
 
-    pub(super) fn lost(&self, why: &str) -> SourceError {
-        SourceError::Lost(format!("{}: {why}", self.name))
+    pub(super) fn lost_error(&self, why: &str) -> SourceError {
+        SourceError::Lost(format!("{}: {why}", self.display_name))
     }
 
     fn send(&mut self, verb: Verb) -> Result<u64> {
         self.count += 1;
         let request = AdminRequest { id: self.count, verb: Some(verb), ..Default::default() };
-        client::send(&mut self.line, &request).map_err(|why| self.lost(&why.to_string()))?;
+        client::send(&mut self.transport, &request)
+            .map_err(|why| self.lost_error(&why.to_string()))?;
         Ok(self.count)
     }
 
-    fn receive(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply> {
-        if let Transport::Node(stream) = &self.line {
-            stream.set_read_timeout(silence_max).map_err(|error| self.lost(&error.to_string()))?;
+    fn receive_reply(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply> {
+        if let Transport::Node(stream) = &self.transport {
+            stream
+                .set_read_timeout(silence_max)
+                .map_err(|error| self.lost_error(&error.to_string()))?;
         }
-        let reply: AdminReply =
-            client::receive(&mut self.line).map_err(|why| self.lost(&why.to_string()))?;
+        let reply: AdminReply = client::receive(&mut self.transport)
+            .map_err(|why| self.lost_error(&why.to_string()))?;
         if reply.id != id {
-            return Err(self.lost("answered a different request"));
+            return Err(self.lost_error("answered a different request"));
         }
-        self.is_role_too_low = refusal_code(&reply) == RefusalCode::RoleTooLow;
+        self.was_refused_for_role = refusal_code(&reply) == RefusalCode::RoleTooLow;
         match reply.outcome() {
             Outcome::Done => Ok(reply),
             Outcome::Refused => Err(SourceError::Refused(reply.message)),
-            Outcome::Unknown | Outcome::Elsewhere => Err(self.lost(&reply.message)),
+            Outcome::Unknown | Outcome::Elsewhere => Err(self.lost_error(&reply.message)),
         }
     }
 
-    fn ask(&mut self, verb: Verb) -> Result<AdminReply> {
-        self.forget()?;
+    fn request_and_wait(&mut self, verb: Verb) -> Result<AdminReply> {
+        self.discard_outstanding_reads()?;
         let id = self.send(verb)?;
-        self.receive(id, SILENCE_MAX)
+        self.receive_reply(id, REPLY_TIMEOUT)
     }
 
     /// Receives and discards the answers to all outstanding reads.
-    fn forget(&mut self) -> Result<()> {
-        self.have = Bytes::new();
-        while let Some((id, ..)) = self.under_way.pop_front() {
-            self.receive(id, READ_SILENCE_MAX)?;
+    fn discard_outstanding_reads(&mut self) -> Result<()> {
+        self.unread_bytes = Bytes::new();
+        while let Some((id, ..)) = self.outstanding_reads.pop_front() {
+            self.receive_reply(id, READ_REPLY_TIMEOUT)?;
         }
         Ok(())
     }
 
     /// Sends more read requests until enough are outstanding.
-    fn ask_ahead(&mut self, upto: u64) -> Result<()> {
-        let (file, next) = self.at;
+    fn send_read_ahead_requests(&mut self, upto: u64) -> Result<()> {
+        let (file, next) = self.next_file_and_offset;
         loop {
-            let last = self.under_way.back();
+            let last = self.outstanding_reads.back();
             let offset = last.map_or(next, |(_, offset, len)| offset + u64::from(*len));
-            if offset >= upto || offset >= next + AHEAD_BYTES {
+            if offset >= upto || offset >= next + READ_AHEAD_BYTES {
                 return Ok(());
             }
-            let len = (upto - offset).min(u64::from(READ_BYTES)) as u32;
+            let len = (upto - offset).min(u64::from(READ_REQUEST_BYTES)) as u32;
             let id =
                 self.send(Verb::ReadFile(ReadFile { file, offset, len, ..ReadFile::default() }))?;
-            self.under_way.push_back((id, offset, len));
+            self.outstanding_reads.push_back((id, offset, len));
         }
     }
 }
 
 /// Splits the value of `--ssh` as a shell does. No shell sees it, so a leading `~/` is expanded here.
-fn command_words(command: &str) -> Result<Vec<String>> {
+fn split_ssh_command(command: &str) -> Result<Vec<String>> {
     let words = shlex::split(command).ok_or_else(|| {
         SourceError::Refused(format!("--ssh has a quote that is not closed: {command}"))
     })?;
@@ -261,7 +272,7 @@ fn command_words(command: &str) -> Result<Vec<String>> {
 }
 
 /// A path as one word for the remote shell, which expands a leading `~/` or `~user/` and nothing else.
-fn remote_path(path: &str) -> String {
+fn quote_remote_path(path: &str) -> String {
     let is_home = |first: &str| {
         let is_of_name = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         first.strip_prefix('~').is_some_and(|user| user.chars().all(is_of_name))
@@ -273,9 +284,14 @@ fn remote_path(path: &str) -> String {
     }
 }
 
-fn no_greeting(line: &mut Transport, host: &str, packmaster: &str, why: &str) -> SourceError {
+fn explain_missing_hello(
+    line: &mut Transport,
+    host: &str,
+    packmaster: &str,
+    why: &str,
+) -> SourceError {
     let status = match line {
-        Transport::Ssh(child) => ended(child, GOING_MAX),
+        Transport::Ssh(child) => wait_for_exit_code(child, SSH_EXIT_TIMEOUT),
         Transport::Node(_) => None,
     };
     match status {
@@ -298,39 +314,44 @@ fn no_greeting(line: &mut Transport, host: &str, packmaster: &str, why: &str) ->
 impl Source for RemoteSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
         let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
-        let reply = self.ask(Verb::ListFiles(list))?;
-        self.provenance = reply.provenance.map(Provenance::from);
+        let reply = self.request_and_wait(Verb::ListFiles(list))?;
+        self.last_listing_provenance = reply.provenance.map(Provenance::from);
         let offer = |OfferedFile { id, name, identity, len }| FileOffer { id, name, identity, len };
         Ok(reply.files.into_iter().map(offer).collect())
     }
 
     fn provenance(&self) -> Option<Provenance> {
-        self.provenance.clone()
+        self.last_listing_provenance.clone()
     }
 
     fn read(&mut self, file: u32, offset: u64, mut buf: &mut [u8], upto: u64) -> Result<()> {
-        if self.at != (file, offset) {
-            self.forget()?;
-            self.at = (file, offset);
+        if self.next_file_and_offset != (file, offset) {
+            self.discard_outstanding_reads()?;
+            self.next_file_and_offset = (file, offset);
         }
         let upto = upto.max(offset + buf.len() as u64);
         while !buf.is_empty() {
-            if self.have.is_empty() {
+            if self.unread_bytes.is_empty() {
                 // An earlier answer was shorter than requested, so the next outstanding read would leave a gap.
-                if self.under_way.front().is_some_and(|(_, offset, _)| *offset != self.at.1) {
-                    self.forget()?;
+                if self
+                    .outstanding_reads
+                    .front()
+                    .is_some_and(|(_, offset, _)| *offset != self.next_file_and_offset.1)
+                {
+                    self.discard_outstanding_reads()?;
                 }
-                self.ask_ahead(upto)?;
-                let (id, ..) = self.under_way.pop_front().expect("there is something to read");
-                self.have = self.receive(id, READ_SILENCE_MAX)?.data;
-                if self.have.is_empty() {
-                    return Err(self.lost("has less data than it reported"));
+                self.send_read_ahead_requests(upto)?;
+                let (id, ..) =
+                    self.outstanding_reads.pop_front().expect("there is something to read");
+                self.unread_bytes = self.receive_reply(id, READ_REPLY_TIMEOUT)?.data;
+                if self.unread_bytes.is_empty() {
+                    return Err(self.lost_error("has less data than it reported"));
                 }
             }
-            let len = buf.len().min(self.have.len());
+            let len = buf.len().min(self.unread_bytes.len());
             let (now, later) = buf.split_at_mut(len);
-            self.have.copy_to_slice(now);
-            self.at.1 += len as u64;
+            self.unread_bytes.copy_to_slice(now);
+            self.next_file_and_offset.1 += len as u64;
             buf = later;
         }
         Ok(())
@@ -338,7 +359,7 @@ impl Source for RemoteSource {
 
     fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
         let Range { start: from, end: to } = range;
-        let data = self.ask(Verb::HashFile(HashFile { file, from, to, piece }))?.data;
+        let data = self.request_and_wait(Verb::HashFile(HashFile { file, from, to, piece }))?.data;
         let (hashes, rest) = data.as_chunks::<{ Chain::LEN }>();
         if from < to && data.is_empty() {
             return Ok(None);
@@ -346,16 +367,16 @@ impl Source for RemoteSource {
         if rest.is_empty() && hashes.len() as u64 == (to - from).div_ceil(piece.max(1)) {
             Ok(Some(hashes.iter().map(|hash| Chain(*hash)).collect()))
         } else {
-            Err(self.lost("sent different hashes than requested"))
+            Err(self.lost_error("sent different hashes than requested"))
         }
     }
 
     fn wait(&mut self, within: Duration) -> Result<()> {
-        match &self.line {
-            Transport::Node(_) => sleep(POLL_EVERY.min(within)),
+        match &self.transport {
+            Transport::Node(_) => sleep(NEW_DATA_POLL_INTERVAL.min(within)),
             Transport::Ssh(_) => {
                 let within_ms = within.as_millis().min(u32::MAX.into()) as u32;
-                self.ask(Verb::WaitFiles(WaitFiles { within_ms }))?;
+                self.request_and_wait(Verb::WaitFiles(WaitFiles { within_ms }))?;
             }
         }
         Ok(())
@@ -375,15 +396,15 @@ mod tests {
             ("~a b/site", "'~a b/site'"),
             ("-site", "./-site"),
         ] {
-            assert_eq!(remote_path(path), word);
+            assert_eq!(quote_remote_path(path), word);
         }
     }
 
     #[test]
     fn the_ssh_command_is_split_as_by_a_shell() {
-        let words = command_words("ssh -o 'ConnectTimeout 5' -F ~/config").unwrap();
+        let words = split_ssh_command("ssh -o 'ConnectTimeout 5' -F ~/config").unwrap();
         let config = std::env::home_dir().unwrap().join("config");
         assert_eq!(words, ["ssh", "-o", "ConnectTimeout 5", "-F", config.to_str().unwrap()]);
-        assert!(command_words("ssh -o 'Port").unwrap_err().to_string().contains("not closed"));
+        assert!(split_ssh_command("ssh -o 'Port").unwrap_err().to_string().contains("not closed"));
     }
 }

@@ -11,14 +11,14 @@ use packmaster_core::replica::{FileOffer, Source, SourceError};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, HashFile, OfferedFile, Outcome, ReadFile};
 use packmaster_proto::control::Hello;
-use packmaster_server::system::fail;
+use packmaster_server::system::print_error_and_fail;
 
 use super::local::LocalFileSource;
-use super::remote::READ_BYTES;
+use super::remote::READ_REQUEST_BYTES;
 use crate::client;
 
 /// Greatest number of hashes in one answer, which is 20 MiB.
-const HASHES_MAX: u64 = 1 << 20;
+const HASHES_PER_REPLY_MAX: u64 = 1 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -28,14 +28,14 @@ pub struct Args {
 pub fn run(args: Args) -> ExitCode {
     let input = io::stdin().lock();
     let output = BufWriter::new(io::stdout().lock());
-    match serve(&mut LocalFileSource::new(&args.file), input, output) {
+    match serve_file_requests(&mut LocalFileSource::new(&args.file), input, output) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(why) => fail("packmaster source", why),
+        Err(why) => print_error_and_fail("packmaster source", why),
     }
 }
 
 /// Answers requests until the input ends.
-fn serve(
+fn serve_file_requests(
     source: &mut dyn Source,
     mut input: impl Read,
     mut output: impl Write,
@@ -44,9 +44,9 @@ fn serve(
     // The other side compares the versions.
     client::send(&mut output, &packmaster_core::versions::hello())?;
     output.flush()?;
-    while let Some(request) = client::receive_next::<AdminRequest>(&mut input)? {
+    while let Some(request) = client::receive_frame_or_eof::<AdminRequest>(&mut input)? {
         let id = request.id;
-        let reply = answer(source, request).unwrap_or_else(|error| match error {
+        let reply = answer_file_request(source, request).unwrap_or_else(|error| match error {
             SourceError::Refused(why) => refusal(id, why),
             SourceError::Lost(why) => {
                 AdminReply { outcome: Outcome::Elsewhere.into(), ..refusal(id, why) }
@@ -58,7 +58,10 @@ fn serve(
     Ok(())
 }
 
-fn answer(source: &mut dyn Source, request: AdminRequest) -> Result<AdminReply, SourceError> {
+fn answer_file_request(
+    source: &mut dyn Source,
+    request: AdminRequest,
+) -> Result<AdminReply, SourceError> {
     let mut reply = AdminReply { id: request.id, ..AdminReply::default() };
     match request.verb {
         Some(Verb::ListFiles(_)) => {
@@ -67,12 +70,12 @@ fn answer(source: &mut dyn Source, request: AdminRequest) -> Result<AdminReply, 
             reply.files = source.files()?.into_iter().map(offer).collect();
         }
         Some(Verb::ReadFile(ReadFile { file, offset, len, .. })) => {
-            let mut bytes = vec![0; len.min(READ_BYTES) as usize];
+            let mut bytes = vec![0; len.min(READ_REQUEST_BYTES) as usize];
             source.read(file, offset, &mut bytes, offset)?;
             reply.data = bytes.into();
         }
         Some(Verb::HashFile(HashFile { file, from, to, piece })) => {
-            if to.saturating_sub(from) / piece.max(1) >= HASHES_MAX {
+            if to.saturating_sub(from) / piece.max(1) >= HASHES_PER_REPLY_MAX {
                 return Err(SourceError::Refused("too many hashes in one request".to_owned()));
             }
             let hashes = source.hashes(file, from..to, piece)?.unwrap_or_default();

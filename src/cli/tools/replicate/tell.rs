@@ -11,16 +11,21 @@ use packmaster_server::system::wall_us;
 use serde_json::json;
 
 use super::{Args, ReplicateOutputFormat};
-use crate::tools::{command_with, print};
+use crate::tools::{own_command_with_flag, print};
 
 /// Prints the result of a round. `provenance` is what a node has sent with its files.
-pub(super) fn tell(args: &Args, report: &Report, provenance: Option<&Provenance>, took: Duration) {
+pub(super) fn print_round(
+    args: &Args,
+    report: &Report,
+    provenance: Option<&Provenance>,
+    took: Duration,
+) {
     let stale = provenance.filter(|provenance| args.allow_stale && !provenance.confirmed);
     let newest = report.newest;
     let time = newest.and_then(|(_, time_us)| rfc3339(time_us));
     if let Some(provenance) = stale {
         let time_us = newest.map_or(0, |(_, time_us)| time_us);
-        errln!("packmaster replicate: {}", warning(provenance, time_us));
+        errln!("packmaster replicate: {}", stale_copy_warning(provenance, time_us));
     }
     if args.output == ReplicateOutputFormat::Json {
         let (way, kept) = match &report.way {
@@ -66,15 +71,15 @@ pub(super) fn tell(args: &Args, report: &Report, provenance: Option<&Provenance>
         HumanBytes(saved),
         took.as_secs_f64(),
     ));
-    print_remarks(args, report);
+    print_round_warnings(args, report);
 }
 
-fn print_remarks(args: &Args, report: &Report) {
+fn print_round_warnings(args: &Args, report: &Report) {
     if report.way == UpdateMethod::Ahead && !args.allow_stale {
         errln!(
             "if the source was rolled back on purpose, copy it again, and keep the current replica beside the new \
              one:\nnext: {}",
-            command_with("--rebase")
+            own_command_with_flag("--rebase")
         );
     }
     if report.unfinished > 0 && !args.follow {
@@ -93,7 +98,7 @@ fn print_remarks(args: &Args, report: &Report) {
 }
 
 /// The warning about a stale copy whose last transaction has this time.
-fn warning(provenance: &Provenance, time_us: u64) -> String {
+fn stale_copy_warning(provenance: &Provenance, time_us: u64) -> String {
     let age = HumanDuration(Duration::from_micros(wall_us().saturating_sub(time_us)));
     let lacks = match rfc3339(time_us) {
         Some(time) => format!("it may lack the commits of the last {age}, since {time}"),

@@ -16,10 +16,10 @@ use packmaster_server::errln;
 use packmaster_server::system::{lock, with_suffix};
 
 use crate::tools::archive::ArchiveUpdateRequest;
-use crate::tools::place;
+use crate::tools::split_dir_and_name;
 
 /// Limit of waiting old files. The oldest is also dropped if the disk has no room for two more files of the replica.
-const RETIRED_MAX: usize = 16;
+const QUEUED_OLD_FILES_MAX: usize = 16;
 
 /// The queue of files between the replica and the archive's writer.
 #[derive(Clone)]
@@ -29,16 +29,16 @@ pub struct ArchiveQueue(Arc<SharedArchiveQueue>);
 struct SharedArchiveQueue {
     replica: PathBuf,
     state: Mutex<ArchiveQueueState>,
-    changed: Condvar,
+    wake_condvar: Condvar,
 }
 
 /// The files in the queue, and any pending reason to wake the writer.
 struct ArchiveQueueState {
     /// The old files that wait, oldest first.
-    retired: VecDeque<RetiredFile>,
-    count: u64,
-    present: Option<ArchiveUpdateRequest>,
-    call: Option<ArchiverWakeReason>,
+    replaced_files: VecDeque<RetiredFile>,
+    last_replaced_file_number: u64,
+    current_file_upload: Option<ArchiveUpdateRequest>,
+    wake_reason: Option<ArchiverWakeReason>,
 }
 
 /// A reason to wake the writer before its interval is over. A later variant includes the earlier ones.
@@ -53,8 +53,8 @@ pub enum ArchiverWakeReason {
 
 /// A replica's file that has been replaced, and is kept until the archive has it.
 struct RetiredFile {
-    number: u64,
-    held: ReplicaFile,
+    queue_number: u64,
+    open_file: ReplicaFile,
     link: Option<PathBuf>,
 }
 
@@ -65,7 +65,7 @@ pub enum NextUpload {
 }
 
 impl RetiredFile {
-    fn unlink(&mut self) {
+    fn remove_hard_link(&mut self) {
         if let Some(link) = self.link.take() {
             // If the link stays, the next run finds that the archive does not need the file.
             let _ = fs::remove_file(link);
@@ -75,8 +75,8 @@ impl RetiredFile {
 
 impl ArchiveQueue {
     /// Finds the old files that an earlier run has left.
-    pub fn of_earlier_run(replica: &Path) -> anyhow::Result<ArchiveQueue> {
-        let (dir, name) = place(replica)?;
+    pub fn load_leftover_files(replica: &Path) -> anyhow::Result<ArchiveQueue> {
+        let (dir, name) = split_dir_and_name(replica)?;
         let prefix = format!("{name}.unarchived-");
         let mut left = Vec::new();
         for entry in fs::read_dir(dir)? {
@@ -84,99 +84,122 @@ impl ArchiveQueue {
             if let Some(number) = name.strip_prefix(&prefix).and_then(|number| number.parse().ok())
             {
                 let file = PosixDisk::read_only(dir).open(&name)?;
-                let held =
+                let open_file =
                     ReplicaFile { end: file.len()?, file, origin: None, copy: 0, archived: None };
-                left.push(RetiredFile { number, held, link: Some(dir.join(name)) });
+                left.push(RetiredFile {
+                    queue_number: number,
+                    open_file,
+                    link: Some(dir.join(name)),
+                });
             }
         }
-        left.sort_by_key(|retired| retired.number);
-        let count = left.last().map_or(0, |last| last.number);
-        let state = ArchiveQueueState { retired: left.into(), count, present: None, call: None };
+        left.sort_by_key(|retired| retired.queue_number);
+        let last_replaced_file_number = left.last().map_or(0, |last| last.queue_number);
+        let state = ArchiveQueueState {
+            replaced_files: left.into(),
+            last_replaced_file_number,
+            current_file_upload: None,
+            wake_reason: None,
+        };
         let replica = replica.to_owned();
         let shared =
-            SharedArchiveQueue { replica, state: Mutex::new(state), changed: Condvar::new() };
+            SharedArchiveQueue { replica, state: Mutex::new(state), wake_condvar: Condvar::new() };
         Ok(ArchiveQueue(Arc::new(shared)))
     }
 
     /// Queues the replica's file just before a new file replaces it.
-    pub fn retire(&self, held: ReplicaFile) {
+    pub fn queue_replaced_file(&self, open_file: ReplicaFile) {
         let mut state = lock(&self.0.state);
-        let dir = place(&self.0.replica).ok();
+        let dir = split_dir_and_name(&self.0.replica).ok();
         let free = dir.and_then(|(dir, _)| PosixDisk::read_only(dir).free_bytes().ok());
-        let is_short = free.is_some_and(|free| free < 2 * held.end);
-        let is_full = is_short || state.retired.len() >= RETIRED_MAX;
-        if is_full && let Some(mut oldest) = state.retired.pop_front() {
+        let is_short = free.is_some_and(|free| free < 2 * open_file.end);
+        let is_full = is_short || state.replaced_files.len() >= QUEUED_OLD_FILES_MAX;
+        if is_full && let Some(mut oldest) = state.replaced_files.pop_front() {
             errln!(
                 "packmaster replicate: too many files from before packs are waiting to be archived, so the oldest is \
                  discarded: the archive may have a gap"
             );
-            oldest.unlink();
+            oldest.remove_hard_link();
         }
-        state.count += 1;
-        let link = with_suffix(&self.0.replica, &format!(".unarchived-{}", state.count));
+        state.last_replaced_file_number += 1;
+        let link = with_suffix(
+            &self.0.replica,
+            &format!(".unarchived-{}", state.last_replaced_file_number),
+        );
         let link = fs::hard_link(&self.0.replica, &link).ok().map(|()| link);
-        let number = state.count;
-        state.retired.push_back(RetiredFile { number, held, link });
-        state.present = None;
+        let queue_number = state.last_replaced_file_number;
+        state.replaced_files.push_back(RetiredFile { queue_number, open_file, link });
+        state.current_file_upload = None;
     }
 
     /// Offers the replica's current file to the writer.
-    pub fn offer(&self, update: ArchiveUpdateRequest) {
+    pub fn set_current_file(&self, update: ArchiveUpdateRequest) {
         let mut state = lock(&self.0.state);
         // Unlink the files of another copy: a later run could not tell that their history is not the replica's.
-        let replaced =
-            state.retired.iter_mut().filter(|retired| retired.held.copy != update.held.copy);
-        replaced.for_each(RetiredFile::unlink);
-        let previous = state.present.replace(update);
+        let replaced = state
+            .replaced_files
+            .iter_mut()
+            .filter(|retired| retired.open_file.copy != update.replica.copy);
+        replaced.for_each(RetiredFile::remove_hard_link);
+        let previous = state.current_file_upload.replace(update);
         if previous.is_none() {
-            state.call = state.call.max(Some(ArchiverWakeReason::Soon));
-            self.0.changed.notify_all();
+            state.wake_reason = state.wake_reason.max(Some(ArchiverWakeReason::Soon));
+            self.0.wake_condvar.notify_all();
         }
     }
 
-    pub fn call(&self, call: ArchiverWakeReason) {
+    pub fn wake_archiver(&self, call: ArchiverWakeReason) {
         let mut state = lock(&self.0.state);
-        state.call = state.call.max(Some(call));
-        self.0.changed.notify_all();
+        state.wake_reason = state.wake_reason.max(Some(call));
+        self.0.wake_condvar.notify_all();
     }
 
     /// Waits until `until` or until the writer is woken, and returns the reason for waking it.
-    pub fn wait(&self, until: Instant) -> Option<ArchiverWakeReason> {
+    pub fn wait_for_wake_up(&self, until: Instant) -> Option<ArchiverWakeReason> {
         let left = until.saturating_duration_since(Instant::now());
         let state = lock(&self.0.state);
-        let waited = self.0.changed.wait_timeout_while(state, left, |state| state.call.is_none());
-        waited.unwrap_or_else(PoisonError::into_inner).0.call.take()
+        let waited = self
+            .0
+            .wake_condvar
+            .wait_timeout_while(state, left, |state| state.wake_reason.is_none());
+        waited.unwrap_or_else(PoisonError::into_inner).0.wake_reason.take()
     }
 
     /// The next file to upload, old files first. `None` if there is no replica yet.
-    pub fn next(&self) -> Option<NextUpload> {
+    pub fn peek_next_upload(&self) -> Option<NextUpload> {
         let state = lock(&self.0.state);
-        let present = state.present.clone();
-        let Some(RetiredFile { number, held, .. }) = state.retired.front() else {
+        let present = state.current_file_upload.clone();
+        let Some(RetiredFile { queue_number, open_file, .. }) = state.replaced_files.front() else {
             return present.map(NextUpload::Present);
         };
-        let is_replaced = present.as_ref().is_some_and(|present| present.held.copy != held.copy);
+        let is_file_replaced =
+            present.as_ref().is_some_and(|present| present.replica.copy != open_file.copy);
         let update = ArchiveUpdateRequest {
-            held: held.clone(),
-            cluster: if is_replaced { None } else { present.and_then(|present| present.cluster) },
-            rollback: None,
-            current: None,
-            rebase: false,
-            is_replaced,
+            replica: open_file.clone(),
+            cluster: if is_file_replaced {
+                None
+            } else {
+                present.and_then(|present| present.cluster)
+            },
+            rollback_epoch: None,
+            up_to_date_at: None,
+            allows_new_timeline: false,
+            is_file_replaced,
         };
-        Some(NextUpload::Retired(*number, update))
+        Some(NextUpload::Retired(*queue_number, update))
     }
 
-    pub fn newest(&self) -> Option<ReplicaFile> {
+    pub fn newest_queued_file(&self) -> Option<ReplicaFile> {
         let state = lock(&self.0.state);
-        let present = state.present.as_ref().map(|present| &present.held);
-        present.or(state.retired.back().map(|retired| &retired.held)).cloned()
+        let present = state.current_file_upload.as_ref().map(|present| &present.replica);
+        present.or(state.replaced_files.back().map(|retired| &retired.open_file)).cloned()
     }
 
     /// Drops the old file with this number, because the archive has it or cannot use it.
-    pub fn done(&self, number: u64) {
-        let done = lock(&self.0.state).retired.pop_front_if(|oldest| oldest.number == number);
+    pub fn remove_replaced_file(&self, number: u64) {
+        let done =
+            lock(&self.0.state).replaced_files.pop_front_if(|oldest| oldest.queue_number == number);
         // Freeing a large file takes a while, so this is outside of the lock.
-        done.into_iter().for_each(|mut done| done.unlink());
+        done.into_iter().for_each(|mut done| done.remove_hard_link());
     }
 }

@@ -4,13 +4,13 @@ use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
 use packmaster_server::config::{RawConfig, host_and_port};
-use packmaster_server::enrolment::address::{joined, listening};
+use packmaster_server::enrolment::address::{format_host_port, listen_address_for};
 
 /// The addresses on the command line. If an option is not given, the node keeps its current address.
 pub(super) struct AddressOptions<'a> {
-    pub advertise: Option<&'a str>,
-    pub peer: Option<&'a str>,
-    pub http: Option<&'a str>,
+    pub advertised_host: Option<&'a str>,
+    pub peer_address: Option<&'a str>,
+    pub http_address: Option<&'a str>,
 }
 
 fn split<'a>(option: &str, address: &'a str) -> Result<(&'a str, u16)> {
@@ -24,10 +24,10 @@ fn is_ip(host: &str, test: fn(&IpAddr) -> bool) -> bool {
 
 impl AddressOptions<'_> {
     /// Validates the options. Call this before anything is created.
-    pub fn check(&self) -> Result<()> {
-        self.http.map(|http| split("--http", http)).transpose()?;
-        let peer = self.peer.map(|peer| split("--peer", peer)).transpose()?;
-        if let Some(((host, port), advertise)) = peer.zip(self.advertise) {
+    pub fn validate(&self) -> Result<()> {
+        self.http_address.map(|http| split("--http", http)).transpose()?;
+        let peer = self.peer_address.map(|peer| split("--peer", peer)).transpose()?;
+        if let Some(((host, port), advertise)) = peer.zip(self.advertised_host) {
             ensure!(
                 host == advertise
                     || is_ip(host, IpAddr::is_unspecified)
@@ -39,12 +39,12 @@ impl AddressOptions<'_> {
     }
 
     /// Applies the options to `raw`, which has a peer address already, and lists only this node or has `join`.
-    pub fn apply(&self, raw: &mut RawConfig) -> Result<()> {
-        if let Some(http) = self.http {
+    pub fn apply_to_config(&self, raw: &mut RawConfig) -> Result<()> {
+        if let Some(http) = self.http_address {
             raw.listen.http = Some(http.to_owned());
             raw.member.iter_mut().for_each(|member| http.clone_into(&mut member.http));
         }
-        if self.advertise.is_none() && self.peer.is_none() {
+        if self.advertised_host.is_none() && self.peer_address.is_none() {
             return Ok(());
         }
         let present = raw.member.first().map(|member| &member.peer).or(raw.listen.peer.as_ref());
@@ -54,20 +54,24 @@ impl AddressOptions<'_> {
             Some(advertised) if is_ip(listening_host, IpAddr::is_unspecified) => advertised,
             _ => listening_host.to_owned(),
         };
-        let (given_host, port) = match self.peer.map(|peer| split("--peer", peer)).transpose()? {
-            // The first invitation moves a loopback port to the network. Repeating the command must not move it back.
-            Some((host, port)) if is_ip(host, IpAddr::is_loopback) || host == "localhost" => {
-                (None, port)
-            }
-            Some((host, port)) => (Some(host), port),
-            None => (None, present_port),
-        };
+        let (given_host, port) =
+            match self.peer_address.map(|peer| split("--peer", peer)).transpose()? {
+                // The first invitation moves a loopback port to the network. Repeating the command must not move it back.
+                Some((host, port)) if is_ip(host, IpAddr::is_loopback) || host == "localhost" => {
+                    (None, port)
+                }
+                Some((host, port)) => (Some(host), port),
+                None => (None, present_port),
+            };
         let specific = given_host.filter(|host| !is_ip(host, IpAddr::is_unspecified));
-        let host = self.advertise.or(specific).unwrap_or(&present_host);
+        let host = self.advertised_host.or(specific).unwrap_or(&present_host);
         raw.listen.peer =
-            Some(given_host.map_or_else(|| listening(host, port), |given| joined(given, port)));
+            Some(given_host.map_or_else(
+                || listen_address_for(host, port),
+                |given| format_host_port(given, port),
+            ));
         match raw.member.first_mut() {
-            Some(member) => member.peer = joined(host, port),
+            Some(member) => member.peer = format_host_port(host, port),
             None => raw.advertise = Some(host.to_owned()),
         }
         Ok(())

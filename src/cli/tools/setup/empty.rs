@@ -8,36 +8,36 @@ use packmaster_server::errln;
 use packmaster_server::node::datadir::creation_mark::{self, CreationMarker};
 use packmaster_server::node::peers::former_members;
 
-use super::{has_database, word};
-use crate::tools::command_replacing;
+use super::{has_database, quoted_path};
+use crate::tools::own_command_replacing;
 
-pub(super) const LOST_DISK: &str = "If the directory is lost and the cluster has other members, \
+pub(super) const LOST_DISK_ADVICE: &str = "If the directory is lost and the cluster has other members, \
     follow \"A lost disk\" in guides/trouble.md.";
 
 /// Checks the markers of earlier databases, before a new one is created in `home`. An existing `file` is imported with
 /// a warning, since it may be a backup. With `names_directory`, a database that is intact elsewhere is no obstacle.
-pub(super) fn check_markers(
+pub(super) fn check_earlier_database_markers(
     file: &Path,
     home: &EnrolmentDirectory,
     names_directory: bool,
 ) -> Result<()> {
     let is_empty = is_missing_or_empty(file);
     let mut obstacles = Vec::new();
-    for marker in creation_mark::find(file, home.path()) {
-        if is_empty && !(names_directory && has_database(&marker.data)) {
-            EnrolmentDirectory::new(&marker.data)?.check_access()?;
+    for marker in creation_mark::find_markers(file, home.path()) {
+        if is_empty && !(names_directory && has_database(&marker.data_directory)) {
+            EnrolmentDirectory::new(&marker.data_directory)?.check_access()?;
             obstacles.push(marker);
         } else {
             errln!(
                 "warning: an earlier database of {} was created in {}. The new one has none of its later commits.",
                 file.display(),
-                marker.data.display()
+                marker.data_directory.display()
             );
         }
     }
     let Some(first) = obstacles.first() else { return Ok(()) };
-    let paths = Vec::from_iter(obstacles.iter().map(|marker| word(&marker.path)));
-    let advice = way_to_database(file, first);
+    let paths = Vec::from_iter(obstacles.iter().map(|marker| quoted_path(&marker.path)));
+    let advice = advice_for_earlier_database(file, first);
     bail!("{advice}\nTo start over with an empty database: rm {}", paths.join(" "))
 }
 
@@ -46,25 +46,26 @@ pub(super) fn is_missing_or_empty(file: &Path) -> bool {
     !file.metadata().is_ok_and(|file| file.len() > 0)
 }
 
-fn way_to_database(file: &Path, marker: &CreationMarker) -> String {
-    let place = format!("the database of {} is in {}", file.display(), marker.data.display());
-    if has_database(&marker.data) {
-        let option = format!("--data {}", word(&marker.data));
-        return format!("{place}. To serve it: {}", command_replacing(&["--data"], &option));
+fn advice_for_earlier_database(file: &Path, marker: &CreationMarker) -> String {
+    let place =
+        format!("the database of {} is in {}", file.display(), marker.data_directory.display());
+    if has_database(&marker.data_directory) {
+        let option = format!("--data {}", quoted_path(&marker.data_directory));
+        return format!("{place}. To serve it: {}", own_command_replacing(&["--data"], &option));
     }
     format!(
-        "{place}, but that directory is missing or empty: mount its disk, or put it back.\n{LOST_DISK}"
+        "{place}, but that directory is missing or empty: mount its disk, or put it back.\n{LOST_DISK_ADVICE}"
     )
 }
 
 /// Refuses if the members of a cluster still look for a node on this peer port. Takes a few seconds otherwise.
-pub(super) fn check_former_members(port: u16, home: &EnrolmentDirectory) -> Result<()> {
+pub(super) fn refuse_if_old_members_connect(port: u16, home: &EnrolmentDirectory) -> Result<()> {
     let caller = former_members::listen(port).context("cannot listen for former members")?;
     let Some(caller) = caller else { return Ok(()) };
     bail!(
         "no empty database is created, because a member of an existing cluster seems to have run here: a node, proxy \
          or `ctl` at {caller} connects to port {port}. If {} was its data directory, mount its disk, or put it \
-         back.\n{LOST_DISK}\nTo start over with an empty database, stop the nodes and proxies of the old cluster, or \
+         back.\n{LOST_DISK_ADVICE}\nTo start over with an empty database, stop the nodes and proxies of the old cluster, or \
          choose another port with --port or --peer.",
         home.path().display()
     )

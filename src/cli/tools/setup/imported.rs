@@ -15,26 +15,26 @@ use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_impor
 use packmaster_server::node::datadir::prepare::FIRST;
 use packmaster_server::system::with_suffix;
 
-use super::empty::LOST_DISK;
-use super::{has_database, word};
-use crate::tools::{command_replacing, open_read_only};
+use super::empty::LOST_DISK_ADVICE;
+use super::{has_database, quoted_path};
+use crate::tools::{open_read_only, own_command_replacing};
 
 /// The `mv` command that renames the directory out of the way, and keeps its files.
-pub(super) fn move_away(home: &EnrolmentDirectory) -> String {
+pub(super) fn move_away_command(home: &EnrolmentDirectory) -> String {
     let mut names = (1..).map(|nth| with_suffix(home.path(), &format!(".old{nth}")));
     let free = names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default();
-    format!("mv {} {}", word(home.path()), word(&free))
+    format!("mv {} {}", quoted_path(home.path()), quoted_path(&free))
 }
 
 /// Checks for earlier imports of `file`, before it is imported into `home` or, without `home`, served as it is. With
 /// `is_deliberate`, an import into another directory only causes a warning.
-pub(super) fn check_earlier(
+pub(super) fn check_earlier_imports(
     file: &Path,
     home: Option<&EnrolmentDirectory>,
     is_deliberate: bool,
 ) -> Result<()> {
     for earlier in earlier_imports(file) {
-        let other = EnrolmentDirectory::new(&earlier.data)?;
+        let other = EnrolmentDirectory::new(&earlier.data_directory)?;
         if !earlier.is_unchanged && other.left().exists() {
             continue;
         }
@@ -43,10 +43,10 @@ pub(super) fn check_earlier(
         }
         let text = format!(
             "{} was imported into {}, and {} all commits since. {}",
-            earlier.file.display(),
-            earlier.data.display(),
+            earlier.imported_file.display(),
+            earlier.data_directory.display(),
             if earlier.is_unchanged { "lacks" } else { "may lack" },
-            way_to_present_data(&earlier, &other)
+            advice_for_current_data(&earlier, &other)
         );
         let is_same_home = home.is_some_and(|home| home.path() == other.path());
         // Without the file and without that directory, this would be an empty database in place of a lost one.
@@ -57,29 +57,33 @@ pub(super) fn check_earlier(
             } else {
                 "start over with an empty database"
             };
-            bail!("{text}\nTo {purpose}: rm {}", word(&earlier.mark));
+            bail!("{text}\nTo {purpose}: rm {}", quoted_path(&earlier.marker_path));
         }
         errln!("warning: {text}");
     }
     Ok(())
 }
 
-fn way_to_present_data(earlier: &EarlierImport, home: &EnrolmentDirectory) -> String {
+fn advice_for_current_data(earlier: &EarlierImport, home: &EnrolmentDirectory) -> String {
     if home.left().exists() {
         return "Those commits are in the file that `packmaster leave` has written.".to_owned();
     }
     if !has_database(home.path()) {
         return format!(
-            "That directory is missing or empty: mount its disk, or put it back.\n{LOST_DISK}"
+            "That directory is missing or empty: mount its disk, or put it back.\n{LOST_DISK_ADVICE}"
         );
     }
-    let options = format!("--file {} --data {}", word(&earlier.file), word(home.path()));
-    format!("To serve the current data: {}", command_replacing(&["--file", "--data"], &options))
+    let options = format!(
+        "--file {} --data {}",
+        quoted_path(&earlier.imported_file),
+        quoted_path(home.path())
+    );
+    format!("To serve the current data: {}", own_command_replacing(&["--file", "--data"], &options))
 }
 
 /// Refuses to import a node's own data file, which would fork its database. With another `--data` it is allowed, and
 /// creates a new cluster on purpose.
-pub(super) fn check_not_a_node(
+pub(super) fn refuse_node_data_file(
     file: &Path,
     home: &EnrolmentDirectory,
     names_directory: bool,
@@ -97,13 +101,13 @@ pub(super) fn check_not_a_node(
         "{} belongs to {}. To start that node: packmaster join --data {}",
         file.display(),
         node.title(),
-        word(node.path())
+        quoted_path(node.path())
     );
     Ok(())
 }
 
 /// Whether `file` is the one that was imported into `home`. The two may have been moved or copied together.
-pub(super) fn is_original(
+pub(super) fn is_the_imported_file(
     original: &ImportedFileStamp,
     file: &Path,
     home: &EnrolmentDirectory,
@@ -116,8 +120,8 @@ pub(super) fn is_original(
 }
 
 /// Refuses a stale copy: a first start failed after its import, and stock Durus has changed the file since.
-pub(super) fn check_unused_copy(file: &Path, home: &EnrolmentDirectory) -> Result<()> {
-    let note = home.note()?;
+pub(super) fn refuse_stale_unserved_import(file: &Path, home: &EnrolmentDirectory) -> Result<()> {
+    let note = home.metadata()?;
     let now = ImportedFileStamp::of(file);
     let has_changed = note.original.zip(now).is_some_and(|(then, now)| !then.is_same_version(&now));
     ensure!(
@@ -126,7 +130,7 @@ pub(super) fn check_unused_copy(file: &Path, home: &EnrolmentDirectory) -> Resul
          this command after you run: {}",
         file.display(),
         home.path().display(),
-        move_away(home)
+        move_away_command(home)
     );
     Ok(())
 }

@@ -9,7 +9,9 @@ use anyhow::{Context, Result, anyhow, ensure};
 use packmaster_core::storage::task::FIRST;
 use packmaster_proto::entry::Token;
 use packmaster_server::config::{DURUS_PORT, OneOrMore, RawConfig, host_and_port};
-use packmaster_server::enrolment::address::{self, HTTP_PLUS, LOOPBACK, PEER_PLUS, joined};
+use packmaster_server::enrolment::address::{
+    self, HTTP_PLUS, LOOPBACK, PEER_PORT_OFFSET, format_host_port,
+};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::redeem::{belongs_to, has_redeemed, redeem};
 use packmaster_server::enrolment::token::{self, certified_role, role_name};
@@ -17,11 +19,11 @@ use packmaster_server::security::Role as Certified;
 use packmaster_server::{errln, outln, proxy};
 
 use super::addresses::AddressOptions;
-use super::empty::LOST_DISK;
+use super::empty::LOST_DISK_ADVICE;
 use super::{
-    check_addresses, claim_to_start, exit, exit_preferring_root, has_database, imported,
-    missing_directories, refuse_if_left, refuse_if_removed, remove_unused, service, word,
-    write_node,
+    check_addresses, claim_to_start, directories_to_be_created, exit_code_advising_root,
+    exit_code_of, has_database, imported, quoted_path, refuse_if_left, refuse_if_node_was_removed,
+    remove_unused, service, write_node_config,
 };
 use crate::client::here;
 use crate::client::units::{self, SystemdUnit};
@@ -73,22 +75,22 @@ pub struct Args {
 }
 
 impl Args {
-    fn addresses(&self) -> AddressOptions<'_> {
+    fn address_options(&self) -> AddressOptions<'_> {
         AddressOptions {
-            advertise: self.advertise.as_deref(),
-            peer: self.peer.as_deref(),
-            http: self.http.as_deref(),
+            advertised_host: self.advertise.as_deref(),
+            peer_address: self.peer.as_deref(),
+            http_address: self.http.as_deref(),
         }
     }
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let exit = if args.service { exit_preferring_root } else { exit };
-    exit("join", join(args))
+    let exit = if args.service { exit_code_advising_root } else { exit_code_of };
+    exit("join", join_cluster(args))
 }
 
-fn join(args: &Args) -> Result<()> {
-    args.addresses().check()?;
+fn join_cluster(args: &Args) -> Result<()> {
+    args.address_options().validate()?;
     let given = args.token_file.as_ref().or(args.token.as_ref()).filter(|given| !given.is_empty());
     let token = given.map(|given| token::read(given)).transpose()?;
     let is_administrator =
@@ -98,16 +100,16 @@ fn join(args: &Args) -> Result<()> {
             !is_administrator,
             "this token is for an administrator, who needs no service: leave out --service"
         );
-        service::check_systemd()?;
+        service::check_systemd_is_usable()?;
     }
     let home = match &token {
-        Some(token) => home_for(token, args)?,
-        None => existing_home(args.data.as_deref())?,
+        Some(token) => directory_for_token(token, args)?,
+        None => find_directory_without_token(args.data.as_deref())?,
     };
     let role = token.as_ref().map(|token| certified_role(token.role())).or(home.role());
-    let created = missing_directories(&home);
+    let created = directories_to_be_created(&home);
     let started = match &token {
-        Some(token) if is_administrator => certify(&home, token),
+        Some(token) if is_administrator => fetch_admin_certificate(&home, token),
         _ if role == Some(Certified::Proxy) => start_proxy(&home, token.as_ref(), args),
         _ => start_node(&home, token.as_ref(), args),
     };
@@ -115,20 +117,23 @@ fn join(args: &Args) -> Result<()> {
 }
 
 /// Finds the directory to start without a token. Unless one is given, a node's is preferred to a proxy's.
-fn existing_home(data: Option<&Path>) -> Result<EnrolmentDirectory> {
-    data.into_iter().try_for_each(check_without_token)?;
-    let has_node = data.is_none() && !here::homes(EnrolmentDirectory::is_node).is_empty();
+fn find_directory_without_token(data: Option<&Path>) -> Result<EnrolmentDirectory> {
+    data.into_iter().try_for_each(refuse_empty_or_left_directory)?;
+    let has_node = data.is_none() && !here::node_dirs(EnrolmentDirectory::is_node).is_empty();
     let runs =
         |home: &EnrolmentDirectory| matches!(home.role(), Some(Certified::Node | Certified::Proxy));
-    let found =
-        here::home(data, |home| if has_node { home.is_node() } else { runs(home) }, "--data ");
+    let found = here::choose_node_dir(
+        data,
+        |home| if has_node { home.is_node() } else { runs(home) },
+        "--data ",
+    );
     found.map_err(|why| {
         anyhow!("a new node needs a token, which `packmaster invite` prints. Without one, {why}")
     })
 }
 
 /// Refuses a directory in which nothing can be started without a token.
-fn check_without_token(data: &Path) -> Result<()> {
+fn refuse_empty_or_left_directory(data: &Path) -> Result<()> {
     refuse_if_left(&EnrolmentDirectory::new(data)?)?;
     let is_empty = match std::fs::read_dir(data) {
         Ok(entries) => entries.flatten().all(|entry| entry.file_name() == "lost+found"),
@@ -137,14 +142,14 @@ fn check_without_token(data: &Path) -> Result<()> {
     ensure!(
         !is_empty,
         "{} is missing or empty, and a new node needs a token, which `packmaster invite` prints. If a node has been \
-         here, mount its disk, or put the directory back.\n{LOST_DISK}",
+         here, mount its disk, or put the directory back.\n{LOST_DISK_ADVICE}",
         data.display()
     );
     Ok(())
 }
 
 /// Chooses the directory: the given one, or one that this member or proxy already has on this host, or a new one.
-fn home_for(token: &Token, args: &Args) -> Result<EnrolmentDirectory> {
+fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory> {
     let role = certified_role(token.role());
     let suffix = match role {
         Certified::Node => "packmaster",
@@ -156,13 +161,14 @@ fn home_for(token: &Token, args: &Args) -> Result<EnrolmentDirectory> {
         return Ok(EnrolmentDirectory::new(args.data.as_ref().unwrap_or(&usual))?);
     }
     let is_of_token = |home: &EnrolmentDirectory| belongs_to(home, token);
-    let earlier = here::homes(|home| is_of_token(home) && home.removal_notice().is_none()).pop();
+    let earlier =
+        here::node_dirs(|home| is_of_token(home) && home.removal_notice().is_none()).pop();
     // The disk of an installed service may not be mounted.
     let name = format!("packmaster-{}-{}.service", token.cluster, token.name);
     let unmounted = units::installed()
         .into_iter()
-        .find(|unit| unit.name == name && unit.missing_directory().is_some());
-    if let Some(earlier) = earlier.or(unmounted.map(|unit| unit.home)) {
+        .find(|unit| unit.name == name && unit.missing_directory_message().is_some());
+    if let Some(earlier) = earlier.or(unmounted.map(|unit| unit.node_dir)) {
         return Ok(earlier);
     }
     let packaged = if args.service { service::packaged_directory(role, is_of_token) } else { None };
@@ -174,31 +180,31 @@ fn start_proxy(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) ->
     let mut listen = args.listen.clone();
     if args.host.is_some() || args.port.is_some() {
         let host = args.host.as_deref().unwrap_or(LOOPBACK);
-        listen.push(joined(host, args.port.unwrap_or(DURUS_PORT)));
+        listen.push(format_host_port(host, args.port.unwrap_or(DURUS_PORT)));
     }
-    if args.service || SystemdUnit::of(home).is_some() {
+    if args.service || SystemdUnit::find_for_directory(home).is_some() {
         claim_to_start(home, args.service)?;
     }
     proxy::set_up(home, token, &listen, args.http.as_deref())?;
     if args.service {
-        return service::start(home);
+        return service::install_start_and_wait(home);
     }
     outln!(
         "The same command starts this proxy again. To run it under systemd: packmaster service {}",
-        word(home.path())
+        quoted_path(home.path())
     );
     let options = Vec::from_iter(args.overrides.iter().map(|given| format!("--set={given}")));
     Err(home.exec("proxy", &options).into())
 }
 
-fn certify(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
+fn fetch_admin_certificate(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     if !has_redeemed(home, token) {
         redeem(home, token)?;
     }
     let role = role_name(token.role());
     errln!("{} is {role} of {}. To use `packmaster ctl`, run:", token.name, token.cluster);
-    let nodes = packmaster_core::admin::shell::quoted(&home.note()?.nodes.join(","));
-    outln!("export PACKMASTER_TLS={} PACKMASTER_NODES={nodes}", word(&home.tls()));
+    let nodes = packmaster_core::admin::shell::quoted(&home.metadata()?.nodes.join(","));
+    outln!("export PACKMASTER_TLS={} PACKMASTER_NODES={nodes}", quoted_path(&home.tls()));
     Ok(())
 }
 
@@ -207,20 +213,20 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
         args.listen.is_empty() && args.overrides.is_empty(),
         "--listen and --set are for a proxy: give a node's address with --host and --port"
     );
-    refuse_if_removed(home)?;
+    refuse_if_node_was_removed(home)?;
     let is_new = !home.configuration().exists();
     let has_data = has_database(home.path());
     ensure!(
-        !has_data || home.has_note(),
+        !has_data || home.has_metadata(),
         "{} has the data of a node that was configured by hand, or that has lost its tls directory: name a new \
          directory with --data",
         home.path().display()
     );
     let lock = claim_to_start(home, args.service)?;
-    if let Some(original) = home.note()?.original
+    if let Some(original) = home.metadata()?.original
         && lock.is_some()
     {
-        imported::check_unused_copy(&original.path, home)?;
+        imported::refuse_stale_unserved_import(&original.path, home)?;
     }
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
         redeem(home, token)?;
@@ -229,9 +235,9 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
         Some(token) if is_new => RawConfig {
             cluster: token.cluster.clone(),
             node: token.name.clone(),
-            join: Some(home.note()?.nodes),
+            join: Some(home.metadata()?.nodes),
             role: Some(role_name(token.role())),
-            advertise: home.note()?.own_address.map(|ip| ip.to_string()),
+            advertise: home.metadata()?.own_address.map(|ip| ip.to_string()),
             ..RawConfig::default()
         },
         _ => home.read_node()?,
@@ -242,12 +248,12 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
          backup as guides/backup.md describes",
         home.path().display()
     );
-    let raw = with_addresses(raw, args)?;
+    let raw = with_listen_addresses(raw, args)?;
     if is_new {
-        check_peer_port(&raw)?;
+        ensure_peer_port_is_free(&raw)?;
     }
     check_addresses(home, &raw, args.service)?;
-    write_node(home, raw)?;
+    write_node_config(home, raw)?;
     if is_new {
         warn_of_shared_host(home)?;
     }
@@ -257,14 +263,14 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
     outln!("{} has its files in {}.", home.title(), home.path().display());
     drop(lock);
     if args.service {
-        return service::start(home);
+        return service::install_start_and_wait(home);
     }
-    outln!("To run it under systemd: packmaster service {}", word(home.path()));
+    outln!("To run it under systemd: packmaster service {}", quoted_path(home.path()));
     Err(home.exec("node", &[]).into())
 }
 
 /// Refuses a peer port that is in use. The cluster would reach the other program there, and never admit this node.
-fn check_peer_port(raw: &RawConfig) -> Result<()> {
+fn ensure_peer_port_is_free(raw: &RawConfig) -> Result<()> {
     let Some(peer) = &raw.listen.peer else { return Ok(()) };
     ensure!(
         !is_in_use(peer),
@@ -283,7 +289,7 @@ fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
     // After a reinstallation the cluster still lists this host's former node, but nothing has that node's port.
     let runs_here =
         |peer: &String| host_and_port(peer).is_some_and(|(host, _)| host == own) && is_in_use(peer);
-    if own != LOOPBACK && home.note()?.nodes.iter().any(runs_here) {
+    if own != LOOPBACK && home.metadata()?.nodes.iter().any(runs_here) {
         errln!(
             "warning: the cluster already has a member at {own}. If this host fails, the cluster loses both members."
         );
@@ -292,7 +298,7 @@ fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
 }
 
 /// Chooses the addresses of a new node. Those of an existing one change only with an option.
-fn with_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
+fn with_listen_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
     let is_new = raw.join.is_some() && raw.listen.peer.is_none();
     if raw.join.is_some() && (is_new || args.host.is_some() || args.port.is_some()) {
         let present = raw.listen.durus.as_ref().and_then(|all| host_and_port(all.0.first()?));
@@ -303,9 +309,9 @@ fn with_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
             args.host.as_deref().or(present.map(|(host, _)| host)).unwrap_or(LOOPBACK).to_owned();
         let addresses = |port: u16| {
             [
-                joined(&host, port),
-                address::listening(&advertise, port.saturating_add(PEER_PLUS)),
-                joined(LOOPBACK, port.saturating_add(HTTP_PLUS)),
+                format_host_port(&host, port),
+                address::listen_address_for(&advertise, port.saturating_add(PEER_PORT_OFFSET)),
+                format_host_port(LOOPBACK, port.saturating_add(HTTP_PLUS)),
             ]
         };
         let present_port = present.map(|(_, port)| port);
@@ -321,6 +327,6 @@ fn with_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
         }
         raw.advertise = Some(advertise);
     }
-    args.addresses().apply(&mut raw)?;
+    args.address_options().apply_to_config(&mut raw)?;
     Ok(raw)
 }

@@ -27,17 +27,17 @@ use packmaster_server::system::{user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
-use super::{claim, exit_preferring_root, refuse_if_left, word};
+use super::{create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_if_left};
 use crate::client::here::{self, RunningNode};
 use crate::client::process;
 use crate::client::units::{self, SystemdUnit};
 use crate::tools::destination::check_new_file;
 use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::{export, verify};
-use crate::tools::{command_with, open_read_only, place};
+use crate::tools::{open_read_only, own_command_with_flag, split_dir_and_name};
 
-const POLL: Duration = Duration::from_millis(100);
-const REMOVAL_MAX: Duration = Duration::from_secs(30);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const MEMBER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -56,29 +56,29 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    exit_preferring_root("leave", leave(args))
+    exit_code_advising_root("leave", dissolve_cluster_and_export(args))
 }
 
-fn leave(args: &Args) -> Result<()> {
+fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     args.data.iter().try_for_each(|data| refuse_if_left(&EnrolmentDirectory::new(data)?))?;
-    let home = here::home(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
-    refuse_if_copy(&home)?;
+    let home = here::choose_node_dir(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
+    refuse_copied_node_directory(&home)?;
     let raw = home.read_node()?;
     let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
     let file = args.file.clone().unwrap_or_else(usual);
     check_new_file(&file)?;
-    tempfile::tempfile_in(place(&file)?.0)
+    tempfile::tempfile_in(split_dir_and_name(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
-    let mut leftovers = Leftovers::saved(&home);
+    let mut leftovers = Leftovers::load_saved(&home);
     if let Some(node) = here::running_in(&home) {
-        check_others(&node, args.yes)?;
-        try_writing(&home, &file)?;
-        leftovers.update(&node);
+        check_may_remove_members(&node, args.yes)?;
+        run_trial_export(&home, &file)?;
+        leftovers.update_from_node_status(&node);
         leftovers.save(&home)?;
-        remove_others(&node)?;
-        process::stop(&home)?;
+        remove_other_members(&node)?;
+        process::stop_process_using(&home)?;
     }
-    let _lock = claim(&home)?;
+    let _lock = create_and_lock_directory(&home)?;
     let state = known_state(&PosixDisk::read_only(home.path()))?;
     let members = Vec::from_iter(state.iter().flat_map(|state| state.members()));
     ensure!(
@@ -87,62 +87,64 @@ fn leave(args: &Args) -> Result<()> {
          command, or run `packmaster leave` on another host",
         raw.node
     );
-    let described = write(&home.path().join(CURRENT), &file)?;
+    let described = export_and_verify(&home.path().join(CURRENT), &file)?;
     // The stock server will run as the user who ran it before, or else as the node's user.
-    let imported = home.note()?.original.and_then(|original| original.path.metadata().ok());
+    let imported = home.metadata()?.original.and_then(|original| original.path.metadata().ok());
     let has_stock_owner = imported.is_some();
     let owner = imported.map_or_else(|| home.path().metadata(), Ok)?;
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid()))?;
     }
     // If the new file has the name of the imported file, remove the marker file of that import.
-    for earlier in earlier_imports(&file).iter().filter(|earlier| earlier.data == home.path()) {
-        let _ = std::fs::remove_file(&earlier.mark);
+    for earlier in
+        earlier_imports(&file).iter().filter(|earlier| earlier.data_directory == home.path())
+    {
+        let _ = std::fs::remove_file(&earlier.marker_path);
     }
-    let original = home.note()?.original;
+    let original = home.metadata()?.original;
     std::fs::rename(home.configuration(), home.left())?;
     packmaster_server::disk::private::sync_dir(home.path())?;
     if let Some(original) = original {
-        creation_mark::remove(&original.path, home.path());
+        creation_mark::remove_markers(&original.path, home.path());
     }
-    let address = stock_address(&raw).unwrap_or_default();
+    let address = stock_server_address_option(&raw).unwrap_or_default();
     outln!(
         "The node has stopped. {} has {described}, and is verified. To serve it:\n  durus -s --file {}{address}",
         file.display(),
-        word(&file)
+        quoted_path(&file)
     );
     if !has_stock_owner {
         outln!(
             "The file belongs to the user {}. If the stock server runs as another user: sudo chown USER {}",
             user_name(file.metadata()?.uid()),
-            word(&file)
+            quoted_path(&file)
         );
     }
-    print_leftovers(&home, leftovers);
-    Leftovers::forget(&home);
+    print_cleanup_commands(&home, leftovers);
+    Leftovers::delete_saved_file(&home);
     Ok(())
 }
 
-fn refuse_if_copy(home: &EnrolmentDirectory) -> Result<()> {
+fn refuse_copied_node_directory(home: &EnrolmentDirectory) -> Result<()> {
     let is_original = |other: &EnrolmentDirectory| !other.is_same(home) && other.is_copy_of(home);
-    let services = units::installed().into_iter().map(|unit| unit.home);
+    let services = units::installed().into_iter().map(|unit| unit.node_dir);
     if here::running_in(home).is_none()
         && let Some(original) =
-            here::running().into_iter().map(|node| node.home).chain(services).find(is_original)
+            here::running().into_iter().map(|node| node.directory).chain(services).find(is_original)
     {
         bail!(
             "{} is a copy of the directory of {}, and may lack commits. To leave: packmaster leave --data {}",
             home.path().display(),
             original.title(),
-            word(original.path())
+            quoted_path(original.path())
         );
     }
     Ok(())
 }
 
-fn print_leftovers(home: &EnrolmentDirectory, leftovers: Leftovers) {
-    let mut leftovers = leftovers.into_lines();
-    if let Some(unit) = SystemdUnit::of(home) {
+fn print_cleanup_commands(home: &EnrolmentDirectory, leftovers: Leftovers) {
+    let mut leftovers = leftovers.into_cleanup_commands();
+    if let Some(unit) = SystemdUnit::find_for_directory(home) {
         let command = unit.removal_command();
         leftovers
             .insert(0, format!("{command}  # on this host: the service, which no longer starts"));
@@ -157,7 +159,7 @@ fn print_leftovers(home: &EnrolmentDirectory, leftovers: Leftovers) {
 
 /// The option with which a stock server takes over the node's port or socket. It names no host, since a stock server
 /// would admit clients there that the node has kept out.
-fn stock_address(raw: &RawConfig) -> Option<String> {
+fn stock_server_address_option(raw: &RawConfig) -> Option<String> {
     let listener = raw.listen.durus.as_ref().and_then(|all| all.0.first());
     let member = raw.member.iter().find(|member| member.name == raw.node);
     let address = listener.or(member.map(|member| &member.durus))?;
@@ -167,16 +169,16 @@ fn stock_address(raw: &RawConfig) -> Option<String> {
     host_and_port(address).map(|(_, port)| format!(" --port {port}"))
 }
 
-fn others(node: &RunningNode) -> Vec<&NodeStatus> {
+fn other_members(node: &RunningNode) -> Vec<&NodeStatus> {
     node.status.nodes.iter().filter(|other| other.name != node.status.answered_by).collect()
 }
 
 /// Writes the file once while the cluster still runs, so that whatever can fail does so now.
-fn try_writing(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
+fn run_trial_export(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
     let trial = with_suffix(file, ".trial");
     // An interrupted command may have left the trial file behind.
     let _ = std::fs::remove_file(&trial);
-    let written = write(&home.path().join(CURRENT), &trial);
+    let written = export_and_verify(&home.path().join(CURRENT), &trial);
     let _ = std::fs::remove_file(&trial);
     let file = file.display();
     written.map(drop).with_context(|| {
@@ -184,15 +186,15 @@ fn try_writing(home: &EnrolmentDirectory, file: &Path) -> Result<()> {
     })
 }
 
-fn check_others(node: &RunningNode, is_confirmed: bool) -> Result<()> {
+fn check_may_remove_members(node: &RunningNode, is_confirmed: bool) -> Result<()> {
     let me = &node.status.answered_by;
     let status = &node.status;
-    let others = others(node);
+    let others = other_members(node);
     if others.is_empty() {
         return Ok(());
     }
     ensure!(
-        status.own().is_some_and(|own| own.is_data_voter() && own.in_step),
+        status.own_node().is_some_and(|own| own.is_data_voter() && own.in_step),
         "{me} is not a voter that is in sync: run `packmaster leave` on another host"
     );
     let names = Vec::from_iter(others.iter().map(|other| other.name.as_str())).join(", ");
@@ -200,13 +202,13 @@ fn check_others(node: &RunningNode, is_confirmed: bool) -> Result<()> {
         is_confirmed,
         "this shuts down the whole cluster {}, and removes {names}. To do that: {}",
         status.cluster,
-        command_with("--yes")
+        own_command_with_flag("--yes")
     );
     Ok(())
 }
 
-fn remove_others(node: &RunningNode) -> Result<()> {
-    let mut others = others(node);
+fn remove_other_members(node: &RunningNode) -> Result<()> {
+    let mut others = other_members(node);
     // A majority must remain at each step.
     others.sort_by_key(|other| (other.answering, !other.is(NodeRole::Witness)));
     for other in others {
@@ -223,13 +225,13 @@ fn remove_others(node: &RunningNode) -> Result<()> {
                 let refusal = node.client.change(Verb::RemoveMember(remove)).err();
                 why = refusal.map(|why| format!(" ({why})")).unwrap_or_default();
             }
-            if began.elapsed() > REMOVAL_MAX {
+            if began.elapsed() > MEMBER_REMOVAL_TIMEOUT {
                 bail!(
                     "{} is still a member{why}: see `packmaster status`, and repeat this command",
                     other.name
                 );
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(STATUS_POLL_INTERVAL);
         }
         errln!("{} is removed", other.name);
     }
@@ -237,9 +239,9 @@ fn remove_others(node: &RunningNode) -> Result<()> {
 }
 
 /// Exports `source` to `file`, verifying the chain of the source. Returns a description of the new file, for people.
-fn write(source: &Path, file: &Path) -> Result<String> {
-    let objects = past::open(source, &PointInTime::default())?;
-    let (directory, name) = place(file)?;
+fn export_and_verify(source: &Path, file: &Path) -> Result<String> {
+    let objects = past::open_objects_as_of(source, &PointInTime::default())?;
+    let (directory, name) = split_dir_and_name(file)?;
     let disk = PosixDisk::new(directory).for_copies().writing_behind();
     let committed = FilePrefix::of(open_read_only(source)?, objects.reached().end);
     let built = export::write(&committed, &disk, name)?;

@@ -21,25 +21,25 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     /// What an interrupted command has saved; otherwise nothing.
-    pub fn saved(home: &EnrolmentDirectory) -> Leftovers {
-        let json = std::fs::read(path(home)).unwrap_or_default();
+    pub fn load_saved(home: &EnrolmentDirectory) -> Leftovers {
+        let json = std::fs::read(saved_list_path(home)).unwrap_or_default();
         serde_json::from_slice(&json).unwrap_or_default()
     }
 
     pub fn save(&self, home: &EnrolmentDirectory) -> Result<()> {
-        let path = path(home);
+        let path = saved_list_path(home);
         // The file may be another user's, who has interrupted the command.
         let _ = std::fs::remove_file(&path);
         std::fs::write(&path, serde_json::to_vec(self)?)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    pub fn forget(home: &EnrolmentDirectory) {
-        let _ = std::fs::remove_file(path(home));
+    pub fn delete_saved_file(home: &EnrolmentDirectory) {
+        let _ = std::fs::remove_file(saved_list_path(home));
     }
 
     /// Adds the present members, and replaces the proxies by the present ones.
-    pub fn update(&mut self, node: &RunningNode) {
+    pub fn update_from_node_status(&mut self, node: &RunningNode) {
         let status = &node.status;
         for other in status.nodes.iter().filter(|other| other.name != status.answered_by) {
             let directory = other.data_dir.as_deref().map(|path| format!(" {}", quoted(path)));
@@ -67,11 +67,11 @@ impl Leftovers {
         }
     }
 
-    pub fn into_lines(self) -> Vec<String> {
+    pub fn into_cleanup_commands(self) -> Vec<String> {
         self.members.into_values().chain(self.proxies).collect()
     }
 }
 
-fn path(home: &EnrolmentDirectory) -> PathBuf {
+fn saved_list_path(home: &EnrolmentDirectory) -> PathBuf {
     home.tls().join("leaving.json")
 }

@@ -10,10 +10,10 @@ use packmaster_server::outln;
 
 use crate::tools::archive::{self, FolderUpToPiece, RestorePoint, SecretKeyFileArg};
 use crate::tools::destination::check_file;
-use crate::tools::from_archive::take_state;
+use crate::tools::from_archive::restore_archive_to_file;
 use crate::tools::last::LastTransaction;
 use crate::tools::shelf::past::PointInTime;
-use crate::tools::{command_replacing, open_read_only};
+use crate::tools::{open_read_only, own_command_replacing};
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to",
@@ -36,22 +36,22 @@ pub(super) struct ServeRestoreArgs {
 }
 
 impl ServeRestoreArgs {
-    fn place(&self) -> Option<&str> {
+    fn archive_location(&self) -> Option<&str> {
         self.restore.as_deref().map(|place| place.strip_prefix("archive:").unwrap_or(place))
     }
 
     /// The default for `--file`, named after the archive. `None` without `--restore`.
-    pub fn default_file(&self) -> Option<PathBuf> {
-        let name = self.place()?.trim_end_matches('/').rsplit('/').next();
+    pub fn default_restore_file(&self) -> Option<PathBuf> {
+        let name = self.archive_location()?.trim_end_matches('/').rsplit('/').next();
         let name = name.filter(|name| !name.is_empty() && !name.starts_with('.'));
         Some(format!("{}.durus", name.unwrap_or("restored")).into())
     }
 
     /// Refuses `--restore` for an existing node, which may have newer commits, or come from another point in time.
-    pub fn refuse_again(&self, data: &Path, file: &Path) -> Result<()> {
-        let again = command_replacing(
+    pub fn refuse_for_existing_node(&self, data: &Path, file: &Path) -> Result<()> {
+        let again = own_command_replacing(
             &["--restore", "--at-seq", "--at-time", "--up-to", "--identity", "--file"],
-            &format!("--file {}", super::word(file)),
+            &format!("--file {}", super::quoted_path(file)),
         )
         .replace(" --take-over-archive", "");
         ensure!(
@@ -64,18 +64,19 @@ impl ServeRestoreArgs {
     }
 
     /// Restores into `file`, and returns the settings of the new cluster. Does nothing without `--restore`.
-    pub fn write(&self, file: &Path) -> Result<Vec<(String, String)>> {
-        let Some(archive) = self.place() else { return Ok(Vec::new()) };
+    pub fn restore_into_file(&self, file: &Path) -> Result<Vec<(String, String)>> {
+        let Some(archive) = self.archive_location() else { return Ok(Vec::new()) };
         check_file(file)?;
         ensure!(
             file.symlink_metadata().is_err(),
             "{} exists: name a new file with --file, or leave out --restore to serve the existing file",
             file.display()
         );
-        let url = self.take_over_archive.then(|| own_url(archive)).transpose()?;
+        let url = self.take_over_archive.then(|| archive_url_setting(archive)).transpose()?;
         let restore_point =
-            RestorePoint { moment: self.at.moment(), up_to: self.up_to.clone(), with_older: false };
-        let summary = take_state("serve", archive, restore_point, &self.identity, file)?;
+            RestorePoint { moment: self.at.moment(), up_to: self.up_to.clone(), has_older: false };
+        let summary =
+            restore_archive_to_file("serve", archive, restore_point, &self.identity, file)?;
         let mut settings = summary.settings;
         // An archive says when this setting was on. It is on by default in the new cluster.
         let was_off = settings.remove(PACK_ON_LOW_SPACE).is_none_or(|value| value != "on");
@@ -133,7 +134,7 @@ impl ServeRestoreArgs {
 }
 
 /// The archive's location as a value of the setting `archive.url`.
-fn own_url(archive: &str) -> Result<String> {
+fn archive_url_setting(archive: &str) -> Result<String> {
     let absolute =
         if archive.contains("://") { archive.into() } else { std::path::absolute(archive)? };
     Ok(check_setting(ARCHIVE_URL, &absolute.to_string_lossy())?.unwrap_or_default())

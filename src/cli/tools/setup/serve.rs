@@ -16,27 +16,27 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::enrolment::{address, issuer};
-use packmaster_server::node::admin::archiver::TAKES_OVER;
+use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::node::datadir::prepare::{FIRST, check_import};
 use packmaster_server::node::init::import_now;
 use packmaster_server::outln;
 use packmaster_server::security::Role;
-use packmaster_server::system::normalised;
+use packmaster_server::system::normalise_path;
 
 use super::addresses::AddressOptions;
 use super::restore::ServeRestoreArgs;
 use super::{
-    check_addresses, check_service, claim_to_start, empty, exit, exit_preferring_root,
-    has_database, imported, missing_directories, refuse_if_removed, remove_unused, service, word,
-    write_node,
+    check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created, empty,
+    exit_code_advising_root, exit_code_of, has_database, imported, quoted_path,
+    refuse_if_node_was_removed, remove_unused, service, write_node_config,
 };
 use crate::client::{here, process, units};
-use crate::tools::place;
 use crate::tools::shelf::{past, serve, verify};
+use crate::tools::split_dir_and_name;
 
 /// How many ports are tried in place of a default one that is taken.
-const OTHER_PORTS: u16 = 20;
+const FALLBACK_PORT_COUNT: u16 = 20;
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -69,7 +69,7 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["readonly", "stop"])]
     service: bool,
     /// Pack when this much was committed since the last pack; it becomes the setting pack.bytes
-    #[arg(long, value_name = "BYTES", value_parser = parse::bytes)]
+    #[arg(long, value_name = "BYTES", value_parser = parse::byte_size)]
     gcbytes: Option<u64>,
     /// Has no effect: an incomplete last transaction is always left out
     #[arg(long)]
@@ -86,92 +86,94 @@ pub struct Args {
     #[command(flatten)]
     restore: ServeRestoreArgs,
     #[arg(skip)]
-    names_directory: bool,
+    has_data_option: bool,
 }
 
 pub fn run(mut args: Args) -> ExitCode {
-    args.single.file = args.single.file.or_else(|| args.restore.default_file());
-    args.names_directory = args.single.data.is_some();
+    args.single.file = args.single.file.or_else(|| args.restore.default_restore_file());
+    args.has_data_option = args.single.data.is_some();
     if args.service
-        && !args.names_directory
+        && !args.has_data_option
         && let Some(file) = &args.single.file
     {
-        args.single.data = packaged_directory(file);
+        args.single.data = package_data_dir_for_file(file);
     }
-    let exit = if args.service || args.stop { exit_preferring_root } else { exit };
+    let exit = if args.service || args.stop { exit_code_advising_root } else { exit_code_of };
     let result = match args.single.file.as_deref() {
         Some(file) if args.readonly => serve_read_only(&args.single, file),
-        Some(file) if !args.stop => start(&args, file),
-        _ => stop(&args.single),
+        Some(file) if !args.stop => set_up_and_start_node(&args, file),
+        _ => stop_running_node(&args.single),
     };
     exit("serve", result)
 }
 
 /// The data directory of the packages, unless this file has its own directory already or another node uses it.
-fn packaged_directory(file: &Path) -> Option<PathBuf> {
+fn package_data_dir_for_file(file: &Path) -> Option<PathBuf> {
     let is_of_file = |home: &EnrolmentDirectory| {
-        let original = home.note().ok().and_then(|note| note.original);
-        original.is_some_and(|original| Some(original.path) == normalised(file).ok())
+        let original = home.metadata().ok().and_then(|note| note.original);
+        original.is_some_and(|original| Some(original.path) == normalise_path(file).ok())
     };
     let packaged = service::packaged_directory(Role::Node, is_of_file)?;
     (!file.with_extension("packmaster").exists()).then_some(packaged)
 }
 
 impl Args {
-    fn addresses(&self) -> AddressOptions<'_> {
+    fn address_options(&self) -> AddressOptions<'_> {
         AddressOptions {
-            advertise: self.advertise.as_deref(),
-            peer: self.single.peer.as_deref(),
-            http: self.single.http.as_deref(),
+            advertised_host: self.advertise.as_deref(),
+            peer_address: self.single.peer.as_deref(),
+            http_address: self.single.http.as_deref(),
         }
     }
 }
 
-fn start(args: &Args, file: &Path) -> Result<()> {
-    args.addresses().check()?;
+fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
+    args.address_options().validate()?;
     if args.service {
-        service::check_systemd()?;
+        service::check_systemd_is_usable()?;
     }
     let is_served = |class: &str| class.ends_with("FileStorage") || class.ends_with("ShelfStorage");
     if let Some(class) = args.storage_class.as_deref().filter(|class| !is_served(class)) {
         bail!(
             "{class} is not served. Convert the storage first: packmaster shelf import {} NEW.durus",
-            word(file)
+            quoted_path(file)
         );
     }
-    let home = EnrolmentDirectory::new(&single::raw(&args.single)?.data)?;
-    imported::check_not_a_node(file, &home, args.names_directory)?;
+    let home = EnrolmentDirectory::new(&single::build_raw_config(&args.single)?.data)?;
+    imported::refuse_node_data_file(file, &home, args.has_data_option)?;
     ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
     if home.configuration().exists() || has_database(home.path()) {
-        args.restore.refuse_again(home.path(), file)?;
+        args.restore.refuse_for_existing_node(home.path(), file)?;
     }
-    let settings = args.restore.write(file)?;
-    let file = normalised(file)?;
-    let mut given = single::raw(&args.single)?;
+    let settings = args.restore.restore_into_file(file)?;
+    let file = normalise_path(file)?;
+    let mut given = single::build_raw_config(&args.single)?;
     given.cluster = given.cluster.trim_start_matches(['.', '-']).to_owned();
-    check_paths(&given.clone().check()?, &file, &home)?;
-    refuse_if_removed(&home)?;
-    if is_new(&home) && (!home.configuration().exists() || home.read_node()?.join.is_none()) {
-        check_new_database(args, &given, &file, &home)?;
+    check_file_and_log_paths(&given.clone().check()?, &file, &home)?;
+    refuse_if_node_was_removed(&home)?;
+    if has_no_data_yet(&home)
+        && (!home.configuration().exists() || home.read_node()?.join.is_none())
+    {
+        check_may_create_database(args, &given, &file, &home)?;
     }
-    let created = missing_directories(&home);
-    let imports =
-        configure(args, given, &file, &home, &settings).inspect_err(|_| remove_unused(&created))?;
+    let created = directories_to_be_created(&home);
+    let imports = write_node_setup(args, given, &file, &home, &settings)
+        .inspect_err(|_| remove_unused(&created))?;
     if !args.service {
         return Err(home.exec("node", &[]).into());
     }
     if imports {
         import_now(&home.read_node()?.check()?)?;
     }
-    service::start(&home)
+    service::install_start_and_wait(&home)
 }
 
 /// Whether the directory has no data: an import creates `FIRST`, and the node's first start the link `CURRENT`.
-fn is_new(home: &EnrolmentDirectory) -> bool {
+fn has_no_data_yet(home: &EnrolmentDirectory) -> bool {
     !has_database(home.path()) && home.path().join(FIRST).symlink_metadata().is_err()
 }
 
-fn check_paths(config: &Config, file: &Path, home: &EnrolmentDirectory) -> Result<()> {
+fn check_file_and_log_paths(config: &Config, file: &Path, home: &EnrolmentDirectory) -> Result<()> {
     ensure!(
         home.path() != file,
         "the node's directory must not have the same name as the file: name another directory with --data"
@@ -197,7 +199,7 @@ fn check_paths(config: &Config, file: &Path, home: &EnrolmentDirectory) -> Resul
 }
 
 /// Refuses to create a database from a stale or unfit file, or an empty one where a node has been. Creates nothing.
-fn check_new_database(
+fn check_may_create_database(
     args: &Args,
     given: &RawConfig,
     file: &Path,
@@ -208,24 +210,24 @@ fn check_new_database(
         packmaster_server::sudo::note_needs_owner_of(file);
     }
     check_import(&config)?;
-    imported::check_earlier(file, Some(home), args.names_directory)?;
-    config.import.iter().try_for_each(|file| check_kind(file))?;
-    check_service(home, args.service)?;
-    check_no_service_has_it(&config, home)?;
-    empty::check_markers(file, home, args.names_directory)?;
+    imported::check_earlier_imports(file, Some(home), args.has_data_option)?;
+    config.import.iter().try_for_each(|file| check_file_format(file))?;
+    check_service_conflicts(home, args.service)?;
+    refuse_duplicate_of_service(&config, home)?;
+    empty::check_earlier_database_markers(file, home, args.has_data_option)?;
     // A node that still has the certificate of a member can check the others itself.
-    let can_check_members = home.configuration().exists() && !home.note()?.is_private;
+    let can_check_members = home.configuration().exists() && !home.metadata()?.is_private;
     if !empty::is_missing_or_empty(file) || can_check_members {
         return Ok(());
     }
     let mut chosen = given.clone();
-    choose_ports(&args.single, &mut chosen, home, false);
+    choose_free_ports(&args.single, &mut chosen, home, false);
     let peer = chosen.member.first().and_then(|member| host_and_port(&member.peer));
-    peer.map_or(Ok(()), |(_, port)| empty::check_former_members(port, home))
+    peer.map_or(Ok(()), |(_, port)| empty::refuse_if_old_members_connect(port, home))
 }
 
 /// Refuses a second database with the name and the port of a service, as `serve` in a wrong directory would create it.
-fn check_no_service_has_it(new: &Config, home: &EnrolmentDirectory) -> Result<()> {
+fn refuse_duplicate_of_service(new: &Config, home: &EnrolmentDirectory) -> Result<()> {
     let port = |address: &DurusAddress| match address {
         DurusAddress::Tcp(address) => host_and_port(address).map(|(_, port)| port),
         _ => None,
@@ -234,8 +236,8 @@ fn check_no_service_has_it(new: &Config, home: &EnrolmentDirectory) -> Result<()
         let mut addresses = new.listen.durus.iter();
         addresses.any(|ours| ours == theirs || port(ours).is_some() && port(ours) == port(theirs))
     };
-    for unit in units::installed().into_iter().filter(|unit| !unit.home.is_same(home)) {
-        let Some(other) = unit.home.read_node().ok().and_then(|raw| raw.check().ok()) else {
+    for unit in units::installed().into_iter().filter(|unit| !unit.node_dir.is_same(home)) {
+        let Some(other) = unit.node_dir.read_node().ok().and_then(|raw| raw.check().ok()) else {
             continue;
         };
         ensure!(
@@ -244,8 +246,8 @@ fn check_no_service_has_it(new: &Config, home: &EnrolmentDirectory) -> Result<()
              To see it: {}\nFor a second database, choose another port with --port.",
             home.path().display(),
             new.cluster,
-            unit.home.path().display(),
-            unit.command("status")
+            unit.node_dir.path().display(),
+            unit.systemctl_command_line("status")
         );
     }
     Ok(())
@@ -253,7 +255,7 @@ fn check_no_service_has_it(new: &Config, home: &EnrolmentDirectory) -> Result<()
 
 /// Writes the node's certificate and configuration, after all checks of the options. Returns whether the node's next
 /// start creates the database.
-fn configure(
+fn write_node_setup(
     args: &Args,
     mut given: RawConfig,
     file: &Path,
@@ -261,20 +263,20 @@ fn configure(
     settings: &[(String, String)],
 ) -> Result<bool> {
     let lock = claim_to_start(home, args.service)?;
-    let is_new = is_new(home);
+    let is_new = has_no_data_yet(home);
     let is_first = !home.configuration().exists();
     if !is_new && !is_first {
-        imported::check_unused_copy(file, home)?;
+        imported::refuse_stale_unserved_import(file, home)?;
     }
-    choose_ports(&args.single, &mut given, home, lock.is_none());
+    choose_free_ports(&args.single, &mut given, home, lock.is_none());
     let import = given.import.clone();
-    let mut raw = if is_first { given } else { resume(home, given, file)? };
-    if args.advertise.is_some() || !(is_first || home.note()?.is_private) {
-        args.addresses().apply(&mut raw)?;
+    let mut raw = if is_first { given } else { merge_with_saved_config(home, given, file)? };
+    if args.advertise.is_some() || !(is_first || home.metadata()?.is_private) {
+        args.address_options().apply_to_config(&mut raw)?;
     }
     check_addresses(home, &raw, args.service)?;
     if is_first {
-        begin(home, &raw)?;
+        create_ca_and_certificate(home, &raw)?;
     }
     let imports = is_new && raw.join.is_none();
     home.change_note(|note| {
@@ -294,14 +296,14 @@ fn configure(
         note.settings.extend(settings.iter().cloned());
     })?;
     if let Some((_, url)) = settings.iter().find(|(name, _)| name == ARCHIVE_URL) {
-        std::fs::write(home.path().join(TAKES_OVER), url)?;
+        std::fs::write(home.path().join(TAKEOVER_MARKER_FILE), url)?;
     }
     let has_file = import.is_some();
     if imports {
         raw.import = import;
-        creation_mark::remove(file, home.path());
+        creation_mark::remove_markers(file, home.path());
     }
-    write_node(home, raw)?;
+    write_node_config(home, raw)?;
     let data = home.path().display();
     let file = file.display();
     match (imports, has_file) {
@@ -318,7 +320,7 @@ fn configure(
 
 /// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
 /// node keeps the ports that it has chosen, so that a script does not reach the other database after a restart.
-fn choose_ports(
+fn choose_free_ports(
     single: &SingleNodeArgs,
     given: &mut RawConfig,
     home: &EnrolmentDirectory,
@@ -335,8 +337,8 @@ fn choose_ports(
             continue;
         }
         let Some((_, first)) = host_and_port(wanted) else { continue };
-        let all = (first..first.saturating_add(OTHER_PORTS))
-            .map(|port| address::joined(address::LOOPBACK, port));
+        let all = (first..first.saturating_add(FALLBACK_PORT_COUNT))
+            .map(|port| address::format_host_port(address::LOOPBACK, port));
         let mut all = Vec::from_iter(all);
         all.sort_by_key(|address| address != before);
         let is_free = |address: &String| {
@@ -349,8 +351,8 @@ fn choose_ports(
 }
 
 /// Refuses a file of another format by its first bytes, before a directory is created for it.
-fn check_kind(file: &Path) -> Result<()> {
-    let (directory, name) = place(file)?;
+fn check_file_format(file: &Path) -> Result<()> {
+    let (directory, name) = split_dir_and_name(file)?;
     let mut head = Vec::new();
     File::open(file)?.take(8).read_to_end(&mut head)?;
     if head.is_empty() || head == b"SHELF-1\n" {
@@ -360,7 +362,7 @@ fn check_kind(file: &Path) -> Result<()> {
     }
 }
 
-fn begin(home: &EnrolmentDirectory, raw: &RawConfig) -> Result<()> {
+fn create_ca_and_certificate(home: &EnrolmentDirectory, raw: &RawConfig) -> Result<()> {
     let members =
         known_state(&PosixDisk::read_only(home.path()))?.map_or(0, |state| state.members().count());
     ensure!(
@@ -368,17 +370,21 @@ fn begin(home: &EnrolmentDirectory, raw: &RawConfig) -> Result<()> {
         "{} belongs to a cluster that was configured by hand: start it with `packmaster node`",
         home.path().display()
     );
-    issuer::found(home, &raw.cluster, &raw.node)?;
+    issuer::create_ca_and_first_cert(home, &raw.cluster, &raw.node)?;
     Ok(home.change_note(|note| note.is_private = true)?)
 }
 
 /// Applies the options to the existing configuration. Once other nodes know the peer address, only `AddressOptions`
 /// changes that address.
-fn resume(home: &EnrolmentDirectory, given: RawConfig, file: &Path) -> Result<RawConfig> {
+fn merge_with_saved_config(
+    home: &EnrolmentDirectory,
+    given: RawConfig,
+    file: &Path,
+) -> Result<RawConfig> {
     let mut raw = home.read_node()?;
-    let note = home.note()?;
+    let note = home.metadata()?;
     match note.original {
-        Some(original) if imported::is_original(&original, file, home) => {}
+        Some(original) if imported::is_the_imported_file(&original, file, home) => {}
         Some(original) => bail!(
             "{} has the data of {}: name another directory with --data",
             home.path().display(),
@@ -386,7 +392,7 @@ fn resume(home: &EnrolmentDirectory, given: RawConfig, file: &Path) -> Result<Ra
         ),
         None => bail!(
             "{0} has joined a cluster. To start it: packmaster join --data {0}",
-            word(home.path())
+            quoted_path(home.path())
         ),
     }
     let me = given.member.first().context("a single node is a member")?;
@@ -403,33 +409,33 @@ fn resume(home: &EnrolmentDirectory, given: RawConfig, file: &Path) -> Result<Ra
     Ok(raw)
 }
 
-fn stop(single: &SingleNodeArgs) -> Result<()> {
+fn stop_running_node(single: &SingleNodeArgs) -> Result<()> {
     let directory = match &single.file {
-        Some(_) => Some(single::raw(single)?.data),
+        Some(_) => Some(single::build_raw_config(single)?.data),
         None => single.data.clone(),
     };
     let listens = |node: &here::RunningNode| {
-        let address = node.status.own().map_or("", |own| &own.addresses.durus);
+        let address = node.status.own_node().map_or("", |own| &own.addresses.durus);
         match single.address.first() {
-            Some(given) => single::socket(given).is_ok_and(|given| given == address),
+            Some(given) => single::socket_address(given).is_ok_and(|given| given == address),
             None => host_and_port(address).is_some_and(|(_, port)| port == single.port),
         }
     };
     let home = match directory {
         Some(directory) => Some(EnrolmentDirectory::new(&directory)?),
-        None => here::running().into_iter().find(listens).map(|node| node.home),
+        None => here::running().into_iter().find(listens).map(|node| node.directory),
     };
     match home {
-        Some(home) if process::stop(&home)? => {
+        Some(home) if process::stop_process_using(&home)? => {
             outln!("{} has stopped. Its directory is {}", home.title(), home.path().display())
         }
         Some(home) => {
             home.check_access()?;
-            here::check_access_to_services()?;
+            here::check_service_dirs_readable()?;
             bail!("no such node runs on this host, or it belongs to another user")
         }
         None => {
-            here::check_access_to_services()?;
+            here::check_service_dirs_readable()?;
             bail!(
                 "no node of this user answers at that address: name the node's directory with --data, or its file \
                  with --file"
@@ -441,17 +447,17 @@ fn stop(single: &SingleNodeArgs) -> Result<()> {
 
 fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     // After an import, the file itself is stale.
-    let home = EnrolmentDirectory::new(&single::raw(single)?.data)?;
+    let home = EnrolmentDirectory::new(&single::build_raw_config(single)?.data)?;
     let current = home.path().join(CURRENT);
     let file = if current.exists() && !home.left().exists() {
         &current
     } else {
-        imported::check_earlier(file, None, true)?;
+        imported::check_earlier_imports(file, None, true)?;
         file
     };
-    let address = address::joined(&single.host, single.port);
+    let address = address::format_host_port(&single.host, single.port);
     let listener = std::net::TcpListener::bind(&address)
         .with_context(|| format!("cannot listen on {address}"))?;
-    let objects = past::open(file, &past::PointInTime::default())?;
-    serve::run(&listener, objects, &file.display().to_string())
+    let objects = past::open_objects_as_of(file, &past::PointInTime::default())?;
+    serve::announce_and_serve(&listener, objects, &file.display().to_string())
 }

@@ -22,15 +22,15 @@ use packmaster_server::{errln, outln, sudo};
 use rustix::process::{Pid, geteuid};
 use sha1::{Digest, Sha1};
 
-pub(super) use self::host::check_systemd;
+pub(super) use self::host::check_systemd_is_usable;
 pub(super) use self::place::packaged_directory;
 use self::text::SystemdUnitSpec;
-use super::{exit_preferring_root, word};
+use super::{exit_code_advising_root, quoted_path};
 use crate::client::units::{self, SystemdUnit};
 use crate::client::{here, process};
 
 /// The file in the directory `tls` that has the hash of everything with which the service was last started.
-const STARTED_WITH: &str = "service.sha1";
+const START_INPUTS_HASH_FILE: &str = "service.sha1";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -58,46 +58,51 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let result = if args.remove { remove(args.data.as_deref()) } else { install(args) };
-    exit_preferring_root("service", result)
+    let result =
+        if args.remove { uninstall_service(args.data.as_deref()) } else { install_service(args) };
+    exit_code_advising_root("service", result)
 }
 
-fn install(args: &Args) -> Result<()> {
+fn install_service(args: &Args) -> Result<()> {
     let is_server =
         |home: &EnrolmentDirectory| matches!(home.role(), Some(Role::Node | Role::Proxy));
-    let home = here::home(args.data.as_deref(), is_server, "")?;
+    let home = here::choose_node_dir(args.data.as_deref(), is_server, "")?;
     if args.print {
-        let plan = SystemdUnitSpec::new(place::unit(&home)?, user::present_user(&home)?)?;
-        outln!("{}", plan.text()?.trim_end());
+        let plan = SystemdUnitSpec::new(
+            place::existing_or_new_unit(&home)?,
+            user::data_directory_owner(&home)?,
+        )?;
+        outln!("{}", plan.render_unit_file()?.trim_end());
         return Ok(());
     }
-    super::refuse_if_removed(&home)?;
+    super::refuse_if_node_was_removed(&home)?;
     if args.common_user {
-        check_system_service(&home)?;
+        check_common_user_allowed(&home)?;
     }
-    SystemdUnit::of(&home).iter().try_for_each(check_installer)?;
-    check_systemd()?;
+    SystemdUnit::find_for_directory(&home).iter().try_for_each(check_user_may_change_unit)?;
+    check_systemd_is_usable()?;
     if home.is_node() {
         // The directory may have been moved.
-        super::write_node(&home, home.read_node()?)?;
+        super::write_node_config(&home, home.read_node()?)?;
     }
-    let installed = SystemdUnit::of(&home);
+    let installed = SystemdUnit::find_for_directory(&home);
     let is_first = installed.is_none();
     let was_running =
         installed.is_some_and(|unit| unit.state().is_ok_and(|state| state.is_running));
     if args.common_user {
         change_to_common_user(&home)?;
     }
-    let plan = write(&home, false)?;
+    let plan = write_and_enable_unit(&home, false)?;
     let unit = &plan.unit;
     let title = home.title();
-    if is_in_terminal(unit) {
+    if is_running_outside_systemd(unit) {
         start_unit(&plan)?;
         let file = unit.file.display();
         outln!("{file} is enabled. Press Ctrl-C in the terminal that runs {title}.");
     } else if restart_if_changed(&plan)? {
         // Do not wait for the cluster: the caller may be about to start the other nodes.
-        wait::until_ready(unit, false).map_err(|error| after_failure(unit, is_first, &error))?;
+        wait::until_ready(unit, false)
+            .map_err(|error| handle_failed_start(unit, is_first, &error))?;
         if was_running {
             wait::until_ready(unit, true).unwrap_or_else(|error| errln!("warning: {error}"));
         }
@@ -105,22 +110,22 @@ fn install(args: &Args) -> Result<()> {
     } else {
         outln!("{title} runs as a service, and nothing has changed.");
     }
-    outln!("  {}", unit.command("status"));
+    outln!("  {}", unit.systemctl_command_line("status"));
     Ok(())
 }
 
 /// Refuses `--common-user` for anything but a node in a system unit.
-fn check_system_service(home: &EnrolmentDirectory) -> Result<()> {
+fn check_common_user_allowed(home: &EnrolmentDirectory) -> Result<()> {
     ensure!(home.is_node(), "--common-user is for nodes: a proxy does not use the archive");
-    if let Some(unit) = SystemdUnit::of(home)
+    if let Some(unit) = SystemdUnit::find_for_directory(home)
         && let Some(user) = &unit.user
     {
         bail!(
             "{} is a service in the systemd instance of {user}, which cannot change to another user. Run this as \
              {user}:\n  {} service --remove {directory} && sudo {1} service --common-user {directory}",
             home.title(),
-            sudo::program(),
-            directory = word(home.path())
+            sudo::program_path_for_sudo(),
+            directory = quoted_path(home.path())
         );
     }
     if !geteuid().is_root() {
@@ -132,14 +137,17 @@ fn check_system_service(home: &EnrolmentDirectory) -> Result<()> {
 
 /// Stops the node, and gives its directory to the user `packmaster`, unless that user has it already.
 fn change_to_common_user(home: &EnrolmentDirectory) -> Result<()> {
-    check_directory(home)?;
-    let former = user::present_user(home)?;
-    let common = user::common_user(&SystemdUnitSpec::new(place::unit(home)?, former)?)?;
+    check_directory_fits_service(home)?;
+    let former = user::data_directory_owner(home)?;
+    let common = user::ensure_packmaster_user(&SystemdUnitSpec::new(
+        place::existing_or_new_unit(home)?,
+        former,
+    )?)?;
     if former.uid == common.uid {
         return Ok(());
     }
-    SystemdUnit::of(home).iter().try_for_each(stop_unit)?;
-    process::stop(home)?;
+    SystemdUnit::find_for_directory(home).iter().try_for_each(stop_unit)?;
+    process::stop_process_using(home)?;
     user::change_owner(&home.path().canonicalize()?, former.uid, common)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
     let directory = home.path().display();
@@ -147,16 +155,16 @@ fn change_to_common_user(home: &EnrolmentDirectory) -> Result<()> {
     Ok(())
 }
 
-fn is_in_terminal(unit: &SystemdUnit) -> bool {
+fn is_running_outside_systemd(unit: &SystemdUnit) -> bool {
     let is_other = |pid: Pid| {
         unit.state().is_ok_and(|state| state.pid.cast_signed() != pid.as_raw_nonzero().get())
     };
-    process::find(&unit.home).is_some_and(is_other)
+    process::find_pid_using(&unit.node_dir).is_some_and(is_other)
 }
 
 /// A new service that cannot start is removed. Otherwise it could take a port later, and serve old data there.
-fn after_failure(unit: &SystemdUnit, is_first: bool, error: &anyhow::Error) -> anyhow::Error {
-    let has_failed = unit.state().is_ok_and(|state| !state.has_started);
+fn handle_failed_start(unit: &SystemdUnit, is_first: bool, error: &anyhow::Error) -> anyhow::Error {
+    let has_failed = unit.state().is_ok_and(|state| !state.has_reported_ready);
     if is_first && has_failed && remove_unit(unit).is_ok() {
         return anyhow!(
             "{error}\nNo service was installed. Fix the cause, and repeat the command."
@@ -164,42 +172,44 @@ fn after_failure(unit: &SystemdUnit, is_first: bool, error: &anyhow::Error) -> a
     }
     anyhow!(
         "{error}\nThe service stays installed. Its log: {}\nTo remove it: {}",
-        unit.command("status"),
+        unit.systemctl_command_line("status"),
         unit.removal_command()
     )
 }
 
 /// Installs and starts the service for `--service`, and waits until it is ready.
-pub(super) fn start(home: &EnrolmentDirectory) -> Result<()> {
-    let is_first = SystemdUnit::of(home).is_none();
-    let plan = write(home, is_first)?;
+pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
+    let is_first = SystemdUnit::find_for_directory(home).is_none();
+    let plan = write_and_enable_unit(home, is_first)?;
     let unit = &plan.unit;
-    if is_in_terminal(unit) {
-        process::stop(home)?;
+    if is_running_outside_systemd(unit) {
+        process::stop_process_using(home)?;
     }
     restart_if_changed(&plan)?;
-    wait::until_ready(unit, true).map_err(|error| after_failure(unit, is_first, &error))?;
-    mark_creation(home);
+    wait::until_ready(unit, true).map_err(|error| handle_failed_start(unit, is_first, &error))?;
+    write_creation_marker(home);
     // A new member learns the archive's directory from the cluster.
-    if SystemdUnitSpec::new(unit.clone(), plan.user)?.text()? != plan.text()? {
-        restart_if_changed(&write(home, false)?)?;
-        wait::until_ready(unit, true).map_err(|error| after_failure(unit, false, &error))?;
+    if SystemdUnitSpec::new(unit.clone(), plan.user)?.render_unit_file()?
+        != plan.render_unit_file()?
+    {
+        restart_if_changed(&write_and_enable_unit(home, false)?)?;
+        wait::until_ready(unit, true).map_err(|error| handle_failed_start(unit, false, &error))?;
     }
     let user = user_name(plan.user.uid);
-    let status = unit.command("status");
+    let status = unit.systemctl_command_line("status");
     outln!("Ready: {} runs as a service of the user {user}.\n  {status}", home.title());
     Ok(())
 }
 
 /// Writes the node's marker file, which the sandbox of the service forbids. If that fails, the unit still keeps `serve`
 /// from replacing a missing directory.
-fn mark_creation(home: &EnrolmentDirectory) {
+fn write_creation_marker(home: &EnrolmentDirectory) {
     let _ = creation_mark::write(home);
 }
 
 /// Refuses a directory with unrelated files, which the service's user would get too, and a copy of a service's
 /// directory.
-pub(super) fn check_directory(home: &EnrolmentDirectory) -> Result<()> {
+pub(super) fn check_directory_fits_service(home: &EnrolmentDirectory) -> Result<()> {
     let entries = std::fs::read_dir(home.path()).into_iter().flatten().flatten();
     let names =
         Vec::from_iter(entries.map(|entry| entry.file_name()).filter(|name| name != "lost+found"));
@@ -208,13 +218,14 @@ pub(super) fn check_directory(home: &EnrolmentDirectory) -> Result<()> {
         "{} has other files, and a service needs a directory of its own: name a new one with --data",
         home.path().display()
     );
-    let is_copy = |unit: &SystemdUnit| !unit.home.is_same(home) && unit.home.is_copy_of(home);
+    let is_copy =
+        |unit: &SystemdUnit| !unit.node_dir.is_same(home) && unit.node_dir.is_copy_of(home);
     if let Some(original) = units::installed().into_iter().find(is_copy) {
         bail!(
             "{} is already a service, in {}. Two copies must not both run. If {} replaces that directory, first run: \
              {}",
             home.title(),
-            original.home.path().display(),
+            original.node_dir.path().display(),
             home.path().display(),
             original.removal_command()
         );
@@ -222,10 +233,10 @@ pub(super) fn check_directory(home: &EnrolmentDirectory) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn check_installer(unit: &SystemdUnit) -> Result<()> {
+pub(super) fn check_user_may_change_unit(unit: &SystemdUnit) -> Result<()> {
     let file = unit.file.display();
     match &unit.user {
-        Some(user) if unit.is_foreign() => bail!(
+        Some(user) if unit.belongs_to_other_user() => bail!(
             "{file} was already installed by {user}: run this command as {user}. For a service of the system instead, \
              first run this as {user}: {}",
             unit.removal_command()
@@ -239,31 +250,34 @@ pub(super) fn check_installer(unit: &SystemdUnit) -> Result<()> {
 }
 
 /// Writes and enables the unit. With `chooses_user`, a directory of root may be given to another user.
-fn write(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpec> {
-    check_directory(home)?;
-    let unit = place::unit(home)?;
-    check_installer(&unit)?;
+fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpec> {
+    check_directory_fits_service(home)?;
+    let unit = place::existing_or_new_unit(home)?;
+    check_user_may_change_unit(&unit)?;
     if unit.is_packaged() {
         user::create_packaged_users()?;
         place::warn_if_installed_twice();
     }
-    let mut user = user::present_user(home)?;
+    let mut user = user::data_directory_owner(home)?;
     if chooses_user {
-        user = user::new_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
+        user = user::choose_non_root_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
     }
-    mark_creation(home);
-    environment::update(&environment::file(&unit))?;
+    write_creation_marker(home);
+    environment::save_aws_variables(&environment::file(&unit))?;
     let plan = SystemdUnitSpec::new(unit, user)?;
-    user::hand_over(&home.path().canonicalize()?, user)
+    user::give_root_files_to_user(&home.path().canonicalize()?, user)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
     let unit = &plan.unit;
-    for (file, text) in [(unit.file.clone(), plan.text()?)].into_iter().chain(plan.socket()?) {
-        environment::store(&file, &text, 0o644)?;
+    for (file, text) in [(unit.file.clone(), plan.render_unit_file()?)]
+        .into_iter()
+        .chain(plan.render_socket_drop_in()?)
+    {
+        environment::write_file_atomically(&file, &text, 0o644)?;
     }
-    unit.systemctl(&["daemon-reload"])?;
+    unit.run_systemctl(&["daemon-reload"])?;
     // Only its socket starts a packaged proxy.
-    let enabled = text::socket_unit(unit).unwrap_or_else(|| unit.name.clone());
-    unit.systemctl(&["enable", "--quiet", &enabled])?;
+    let enabled = text::proxy_socket_unit_name(unit).unwrap_or_else(|| unit.name.clone());
+    unit.run_systemctl(&["enable", "--quiet", &enabled])?;
     if let Some(user) = &unit.user {
         let mut linger = Command::new("loginctl");
         linger.args(["--no-ask-password", "enable-linger", user]).stderr(Stdio::null());
@@ -280,13 +294,18 @@ fn write(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpe
 }
 
 /// A hash of the files and settings that the service reads at its start, and that a repeated command may change.
-fn inputs(plan: &SystemdUnitSpec) -> Result<String> {
+fn hash_service_inputs(plan: &SystemdUnitSpec) -> Result<String> {
     let unit = &plan.unit;
-    let program = plan.program.metadata()?;
-    let text = plan.text()?;
+    let program = plan.binary_path.metadata()?;
+    let text = plan.render_unit_file()?;
     let mut hash = Sha1::new();
-    hash.update(format!("{text} {} {} {:?}", plan.settings, program.len(), program.modified()?));
-    for file in [environment::file(unit), unit.home.files().key] {
+    hash.update(format!(
+        "{text} {} {} {:?}",
+        plan.config_fingerprint,
+        program.len(),
+        program.modified()?
+    ));
+    for file in [environment::file(unit), unit.node_dir.files().key] {
         hash.update(std::fs::read(file)?);
     }
     Ok(String::from_iter(hash.finalize().iter().map(|byte| format!("{byte:02x}"))))
@@ -295,19 +314,19 @@ fn inputs(plan: &SystemdUnitSpec) -> Result<String> {
 fn start_unit(plan: &SystemdUnitSpec) -> Result<()> {
     let unit = &plan.unit;
     // This fails if systemd has not loaded the unit. It also resets the count of restarts.
-    let _ = unit.systemctl(&["reset-failed", &unit.name]);
-    unit.systemctl(&["start", "--no-block", &unit.name])?;
-    let file = unit.home.tls().join(STARTED_WITH);
-    environment::store(&file, &inputs(plan)?, 0o644)?;
-    Ok(user::hand_over(&file, plan.user)?)
+    let _ = unit.run_systemctl(&["reset-failed", &unit.name]);
+    unit.run_systemctl(&["start", "--no-block", &unit.name])?;
+    let file = unit.node_dir.tls().join(START_INPUTS_HASH_FILE);
+    environment::write_file_atomically(&file, &hash_service_inputs(plan)?, 0o644)?;
+    Ok(user::give_root_files_to_user(&file, plan.user)?)
 }
 
 /// Starts or restarts the unit, unless it runs with unchanged inputs. Returns whether it was started.
 fn restart_if_changed(plan: &SystemdUnitSpec) -> Result<bool> {
     let unit = &plan.unit;
-    let started_with =
-        std::fs::read_to_string(unit.home.tls().join(STARTED_WITH)).unwrap_or_default();
-    if unit.state()?.is_running && started_with == inputs(plan)? {
+    let started_with = std::fs::read_to_string(unit.node_dir.tls().join(START_INPUTS_HASH_FILE))
+        .unwrap_or_default();
+    if unit.state()?.is_running && started_with == hash_service_inputs(plan)? {
         return Ok(false);
     }
     stop_unit(unit)?;
@@ -315,31 +334,31 @@ fn restart_if_changed(plan: &SystemdUnitSpec) -> Result<bool> {
 }
 
 fn stop_unit(unit: &SystemdUnit) -> Result<()> {
-    for name in text::socket_unit(unit).iter().chain([&unit.name]) {
-        unit.systemctl(&["stop", name])?;
+    for name in text::proxy_socket_unit_name(unit).iter().chain([&unit.name]) {
+        unit.run_systemctl(&["stop", name])?;
     }
     Ok(())
 }
 
-fn remove(given: Option<&Path>) -> Result<()> {
+fn uninstall_service(given: Option<&Path>) -> Result<()> {
     let home = match given {
         Some(directory) => EnrolmentDirectory::new(directory)?,
         None => {
-            let found = here::homes(|home| SystemdUnit::of(home).is_some());
+            let found = here::node_dirs(|home| SystemdUnit::find_for_directory(home).is_some());
             if found.is_empty() {
-                here::check_access_to_services()?;
+                here::check_service_dirs_readable()?;
                 bail!(
                     "no service of `packmaster serve` or `join` is installed here, for this user"
                 );
             }
-            here::only(&found, "")?
+            here::require_single_directory(&found, "")?
         }
     };
-    let Some(unit) = SystemdUnit::of(&home) else {
+    let Some(unit) = SystemdUnit::find_for_directory(&home) else {
         ensure!(
-            home.has_note(),
+            home.has_metadata(),
             "{} is not a directory of `packmaster serve` or `join`, or this user cannot read it",
-            word(home.path())
+            quoted_path(home.path())
         );
         outln!("{} is not installed as a service.", home.title());
         return Ok(());
@@ -356,8 +375,8 @@ fn remove(given: Option<&Path>) -> Result<()> {
         outln!(
             "{} stays as it is. To make it a service again:\n  {sudo}{} service {}",
             home.path().display(),
-            sudo::program(),
-            word(home.path())
+            sudo::program_path_for_sudo(),
+            quoted_path(home.path())
         );
     }
     Ok(())
@@ -365,13 +384,13 @@ fn remove(given: Option<&Path>) -> Result<()> {
 
 fn remove_unit(unit: &SystemdUnit) -> Result<()> {
     // After `apt remove`, only the drop-in of a packaged unit is left.
-    if !unit.is_packaged() || place::has_packaged(&unit.name) {
+    if !unit.is_packaged() || place::is_packaged_unit_installed(&unit.name) {
         stop_unit(unit)?;
-        let enabled = text::socket_unit(unit).unwrap_or_else(|| unit.name.clone());
-        unit.systemctl(&["disable", "--quiet", &enabled])?;
+        let enabled = text::proxy_socket_unit_name(unit).unwrap_or_else(|| unit.name.clone());
+        unit.run_systemctl(&["disable", "--quiet", &enabled])?;
     }
     let files =
-        [Some(environment::file(unit)), text::socket_drop_in(unit), Some(unit.file.clone())];
+        [Some(environment::file(unit)), text::socket_drop_in_path(unit), Some(unit.file.clone())];
     for file in files.into_iter().flatten() {
         match std::fs::remove_file(&file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -384,5 +403,5 @@ fn remove_unit(unit: &SystemdUnit) -> Result<()> {
             _ => {}
         }
     }
-    unit.systemctl(&["daemon-reload"]).map(drop)
+    unit.run_systemctl(&["daemon-reload"]).map(drop)
 }

@@ -9,10 +9,10 @@ use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::{errln, outln};
 
-use crate::tools::place;
+use crate::tools::split_dir_and_name;
 
 pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
-    let (dir, name) = place(file)?;
+    let (dir, name) = split_dir_and_name(file)?;
     let disk = PosixDisk::new(dir).for_copies();
     // Kept open to the end, since it holds the lock of the file.
     let _open = disk.open(name)?;

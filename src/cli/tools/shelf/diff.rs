@@ -12,7 +12,7 @@ use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::OutputFormat;
-use super::past::{self, PointInTime, class_of};
+use super::past::{self, PointInTime, class_name};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -49,15 +49,16 @@ impl ObjectChangeKind {
     }
 }
 
-pub fn diff(args: &Args) -> Result<()> {
-    let mut old = past::open(&args.old, &args.at)?;
-    let mut new = past::open(args.new.as_ref().unwrap_or(&args.old), &PointInTime::default())?;
+pub fn print_object_differences(args: &Args) -> Result<()> {
+    let mut old = past::open_objects_as_of(&args.old, &args.at)?;
+    let mut new =
+        past::open_objects_as_of(args.new.as_ref().unwrap_or(&args.old), &PointInTime::default())?;
     if args.output == OutputFormat::Table {
         errln!("from {} to {}", past::describe(&old), past::describe(&new));
     }
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     let mut classes: BTreeMap<String, [u64; 3]> = BTreeMap::new();
-    compare(&mut old, &mut new, &mut |oid, change, class| {
+    for_each_changed_object(&mut old, &mut new, &mut |oid, change, class| {
         classes.entry(class.clone()).or_default()[change as usize] += 1;
         match (args.objects, args.output) {
             (false, _) => Ok(()),
@@ -69,12 +70,12 @@ pub fn diff(args: &Args) -> Result<()> {
         }
     })?;
     if !args.objects {
-        print(&mut out, &classes, args.output)?;
+        print_counts_by_class(&mut out, &classes, args.output)?;
     }
     Ok(out.flush()?)
 }
 
-fn compare(
+fn for_each_changed_object(
     old: &mut ObjectLocations,
     new: &mut ObjectLocations,
     on_change: &mut dyn FnMut(Oid, ObjectChangeKind, String) -> Result<()>,
@@ -84,10 +85,10 @@ fn compare(
     oids.dedup();
     for oid in oids {
         match (old.record(oid)?, new.record(oid)?) {
-            (None, Some(after)) => on_change(oid, ObjectChangeKind::Added, class_of(after)?)?,
-            (Some(before), None) => on_change(oid, ObjectChangeKind::Gone, class_of(before)?)?,
+            (None, Some(after)) => on_change(oid, ObjectChangeKind::Added, class_name(after)?)?,
+            (Some(before), None) => on_change(oid, ObjectChangeKind::Gone, class_name(before)?)?,
             (Some(before), Some(after)) if before != after => {
-                on_change(oid, ObjectChangeKind::Changed, class_of(after)?)?
+                on_change(oid, ObjectChangeKind::Changed, class_name(after)?)?
             }
             _ => {}
         }
@@ -95,7 +96,7 @@ fn compare(
     Ok(())
 }
 
-fn print(
+fn print_counts_by_class(
     out: &mut dyn Write,
     classes: &BTreeMap<String, [u64; 3]>,
     output: OutputFormat,
@@ -141,7 +142,7 @@ mod tests {
         let mut changes = Vec::new();
         let (mut old, mut new) =
             (objects("a", plain_file(a, &[])), objects("b", plain_file(b, &[])));
-        compare(&mut old, &mut new, &mut |oid, change, class| {
+        for_each_changed_object(&mut old, &mut new, &mut |oid, change, class| {
             changes.push(format!("{} {oid} {class}", change.name()));
             Ok(())
         })

@@ -16,10 +16,10 @@ use packmaster_server::outln;
 
 use super::past::{self, PointInTime};
 use crate::tools::destination::check_new_file;
-use crate::tools::{open_read_only, place, style};
+use crate::tools::{bar_style, open_read_only, split_dir_and_name};
 
 /// Name of the source while it is read. No file can have this name.
-const SOURCE: &str = "";
+const SOURCE_PLACEHOLDER_NAME: &str = "";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -32,9 +32,9 @@ pub struct Args {
 
 pub fn export(args: &Args) -> Result<()> {
     check_new_file(&args.dest)?;
-    let (dir, name) = place(&args.dest)?;
+    let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();
-    let objects = past::open(&args.file, &args.at)?;
+    let objects = past::open_objects_as_of(&args.file, &args.at)?;
     let file = open_read_only(&args.file)?;
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let built = write(&FilePrefix::of(file, objects.reached().end), &disk, name)
@@ -50,8 +50,12 @@ pub fn export(args: &Args) -> Result<()> {
 
 /// Packs `from` into a new plain file. The file gets its name when it is complete and durable.
 pub fn write(from: &Arc<dyn DiskFile>, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
-    let reading = DiskWithExtraFile { disk, name: SOURCE, file: from.clone() };
-    finish(BuildBaseJob::plain(SOURCE.to_owned(), part(name)), &reading, name)
+    let reading = DiskWithExtraFile { disk, name: SOURCE_PLACEHOLDER_NAME, file: from.clone() };
+    build_and_rename(
+        BuildBaseJob::plain(SOURCE_PLACEHOLDER_NAME.to_owned(), part(name)),
+        &reading,
+        name,
+    )
 }
 
 /// Name of a new file until it is complete.
@@ -60,7 +64,11 @@ pub(super) fn part(name: &str) -> String {
 }
 
 /// Runs a build into a partial file, and renames that to `name`.
-pub(super) fn finish(build: BuildBaseJob, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
+pub(super) fn build_and_rename(
+    build: BuildBaseJob,
+    disk: &dyn Disk,
+    name: &str,
+) -> Result<FinishedBase> {
     let part = part(name);
     let built = run(build, disk).inspect_err(|_| {
         // The partial file is useless. If it cannot be removed, the next run replaces it.
@@ -73,7 +81,8 @@ pub(super) fn finish(build: BuildBaseJob, disk: &dyn Disk, name: &str) -> Result
 
 /// Writes a base, with a progress bar.
 pub fn run(build: BuildBaseJob, disk: &dyn Disk) -> Result<FinishedBase> {
-    let bar = ProgressBar::new(1000).with_style(style("{bar:40} {percent}% {elapsed}, {eta} left"));
+    let bar =
+        ProgressBar::new(1000).with_style(bar_style("{bar:40} {percent}% {elapsed}, {eta} left"));
     let mut job = Job::Build(build);
     loop {
         match job.step(disk)? {

@@ -23,20 +23,20 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::{errln, outln};
 use roaring::RoaringTreemap;
 
-use super::export::{finish, part};
+use super::export::{build_and_rename, part};
 use crate::client::durus::{DurusClient, LoadResponse};
 use crate::tools::destination::check_new_file;
-use crate::tools::place;
+use crate::tools::split_dir_and_name;
 
 mod sqlite;
 
 /// The first bytes of the older file format, and the offset of its first record.
-const DFS20: &[u8; 6] = b"DFS20\0";
-const DFS20_RECORDS: u64 = 14;
-const SQLITE: &[u8; 6] = b"SQLite";
-const BATCH: usize = 500;
+const DFS20_MAGIC: &[u8; 6] = b"DFS20\0";
+const DFS20_FIRST_RECORD_OFFSET: u64 = 14;
+const SQLITE_MAGIC: &[u8; 6] = b"SQLite";
+const OBJECTS_PER_LOAD_REQUEST: usize = 500;
 /// Length of a transaction in the intermediate file, in bytes.
-const GATHER_BYTES: usize = 1 << 20;
+const STAGING_TRANSACTION_BYTES: usize = 1 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -48,7 +48,7 @@ pub struct Args {
 
 pub fn import(args: &Args) -> Result<()> {
     check_new_file(&args.dest)?;
-    let (dir, name) = place(&args.dest)?;
+    let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let built =
@@ -60,8 +60,9 @@ pub fn import(args: &Args) -> Result<()> {
 /// Creates a plain file with the objects of `source`. The file gets its name when it is complete and durable.
 pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let loose = format!("{name}.loose");
-    let built = gather(source, disk, &loose)
-        .and_then(|()| finish(BuildBaseJob::plain(loose.clone(), part(name)), disk, name));
+    let built = copy_source_to_staging_file(source, disk, &loose).and_then(|()| {
+        build_and_rename(BuildBaseJob::plain(loose.clone(), part(name)), disk, name)
+    });
     match disk.remove(&loose) {
         Err(error) if built.is_ok() => Err(error.into()),
         _ => built,
@@ -69,26 +70,26 @@ pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> 
 }
 
 /// Writes all objects of the source into a file, in any order. It may contain several versions of an object.
-fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
+fn copy_source_to_staging_file(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
     let path = Path::new(source);
     let is_socket = || path.metadata().is_ok_and(|meta| meta.file_type().is_socket());
     let is_server = source.starts_with('@') || is_socket();
     let create = || ImportStagingFile::create(disk, name);
     if is_server || (!path.exists() && host_and_port(source).is_some()) {
         let mut loose = create()?;
-        from_server(&mut DurusClient::connect(source)?, &mut loose)?;
-        return loose.finish();
+        copy_objects_from_server(&mut DurusClient::connect(source)?, &mut loose)?;
+        return loose.write_last_transaction();
     }
     let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
     let mut head = [0; 6];
     let _ = file.read(&mut head)?;
     match &head {
-        DFS20 => {
+        DFS20_MAGIC => {
             let mut loose = create()?;
-            from_dfs20(file, &mut loose)?;
-            loose.finish()
+            copy_objects_from_dfs20(file, &mut loose)?;
+            loose.write_last_transaction()
         }
-        SQLITE => sqlite::read(path, create)?.finish(),
+        SQLITE_MAGIC => sqlite::copy_consistent_snapshot(path, create)?.write_last_transaction(),
         _ if head.starts_with(&PREFIX[..6]) => {
             bail!("it already has the current Durus format: there is nothing to import")
         }
@@ -98,7 +99,7 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
 
 /// Loads every object that the root reaches, all as of one point in time: the last sync after which no load was
 /// refused.
-fn from_server(client: &mut DurusClient, to: &mut ImportStagingFile) -> Result<()> {
+fn copy_objects_from_server(client: &mut DurusClient, to: &mut ImportStagingFile) -> Result<()> {
     let mut seen = RoaringTreemap::new();
     let mut todo = BTreeSet::from([Oid::ROOT.0]);
     seen.insert(Oid::ROOT.0);
@@ -108,14 +109,15 @@ fn from_server(client: &mut DurusClient, to: &mut ImportStagingFile) -> Result<(
         let mut is_changed = false;
         let mut gone = BTreeSet::new();
         while !todo.is_empty() {
-            let batch: Vec<u64> = std::iter::from_fn(|| todo.pop_first()).take(BATCH).collect();
-            client.load_all(&batch, |oid, answer| {
+            let batch: Vec<u64> =
+                std::iter::from_fn(|| todo.pop_first()).take(OBJECTS_PER_LOAD_REQUEST).collect();
+            client.load_pipelined(&batch, |oid, answer| {
                 match answer {
                     LoadResponse::Invalid => is_changed = true,
                     // The object may have been packed away. Then the objects that referred to it have changed.
                     LoadResponse::Missing => _ = gone.insert(oid),
                     LoadResponse::Record(record) => {
-                        to.put(oid, record).map_err(io::Error::other)?;
+                        to.append_object(oid, record).map_err(io::Error::other)?;
                         let refs = refs(record).map_err(io::Error::other)?;
                         for Oid(oid) in refs {
                             if seen.insert(oid) {
@@ -138,7 +140,7 @@ fn from_server(client: &mut DurusClient, to: &mut ImportStagingFile) -> Result<(
 
 /// Reads files of Durus 3.7 and older: records with a length of 4 bytes, a 0 after each transaction, and an index
 /// somewhere between them.
-fn from_dfs20(mut file: BufReader<File>, to: &mut ImportStagingFile) -> Result<()> {
+fn copy_objects_from_dfs20(mut file: BufReader<File>, to: &mut ImportStagingFile) -> Result<()> {
     let number = |file: &mut BufReader<File>, len: usize| -> io::Result<u64> {
         let mut bytes = [0; 8];
         file.read_exact(&mut bytes[8 - len..])?;
@@ -146,7 +148,7 @@ fn from_dfs20(mut file: BufReader<File>, to: &mut ImportStagingFile) -> Result<(
     };
     let index = number(&mut file, 8)?;
     let end = file.get_ref().metadata()?.len();
-    let mut at: u64 = DFS20_RECORDS;
+    let mut at: u64 = DFS20_FIRST_RECORD_OFFSET;
     let mut record: Vec<u8> = Vec::new();
     // A transaction counts only when it is complete.
     let mut transaction: Vec<(u64, Vec<u8>)> = Vec::new();
@@ -164,7 +166,7 @@ fn from_dfs20(mut file: BufReader<File>, to: &mut ImportStagingFile) -> Result<(
         at += 4 + len;
         if len == 0 {
             for (oid, record) in transaction.drain(..) {
-                to.put(oid, &record)?;
+                to.append_object(oid, &record)?;
             }
             continue;
         }
@@ -182,9 +184,9 @@ fn from_dfs20(mut file: BufReader<File>, to: &mut ImportStagingFile) -> Result<(
 /// A file with an empty base, to which objects are appended as they arrive.
 struct ImportStagingFile {
     file: Arc<dyn DiskFile>,
-    at: u64,
+    write_offset: u64,
     /// A transaction that is not written yet, beginning with its length.
-    gathered: Vec<u8>,
+    pending_transaction: Vec<u8>,
 }
 
 impl ImportStagingFile {
@@ -192,28 +194,32 @@ impl ImportStagingFile {
         let file = disk.create(name)?;
         let map = OffsetMapLayout::new(16, None).context("an empty map")?;
         file.write_at(0, &[&PREFIX[..], &[0; 8], &map.head()].concat())?;
-        Ok(ImportStagingFile { file, at: map.end(), gathered: vec![0; 8] })
+        Ok(ImportStagingFile { file, write_offset: map.end(), pending_transaction: vec![0; 8] })
     }
 
-    fn put(&mut self, oid: u64, record: &[u8]) -> Result<()> {
+    fn append_object(&mut self, oid: u64, record: &[u8]) -> Result<()> {
         check_record(Oid(oid), record).with_context(|| format!("object {oid}"))?;
-        self.gathered.extend_from_slice(&(8 + record.len() as u64).to_be_bytes());
-        self.gathered.extend_from_slice(&oid.to_be_bytes());
-        self.gathered.extend_from_slice(record);
-        if self.gathered.len() >= GATHER_BYTES { self.flush() } else { Ok(()) }
+        self.pending_transaction.extend_from_slice(&(8 + record.len() as u64).to_be_bytes());
+        self.pending_transaction.extend_from_slice(&oid.to_be_bytes());
+        self.pending_transaction.extend_from_slice(record);
+        if self.pending_transaction.len() >= STAGING_TRANSACTION_BYTES {
+            self.write_pending_transaction()
+        } else {
+            Ok(())
+        }
     }
 
-    fn flush(&mut self) -> Result<()> {
-        let len = self.gathered.len() as u64 - 8;
-        self.gathered[..8].copy_from_slice(&len.to_be_bytes());
-        self.file.write_at(self.at, &self.gathered)?;
-        self.at += self.gathered.len() as u64;
-        self.gathered.truncate(8);
+    fn write_pending_transaction(&mut self) -> Result<()> {
+        let len = self.pending_transaction.len() as u64 - 8;
+        self.pending_transaction[..8].copy_from_slice(&len.to_be_bytes());
+        self.file.write_at(self.write_offset, &self.pending_transaction)?;
+        self.write_offset += self.pending_transaction.len() as u64;
+        self.pending_transaction.truncate(8);
         Ok(())
     }
 
-    fn finish(mut self) -> Result<()> {
-        if self.gathered.len() > 8 { self.flush() } else { Ok(()) }
+    fn write_last_transaction(mut self) -> Result<()> {
+        if self.pending_transaction.len() > 8 { self.write_pending_transaction() } else { Ok(()) }
     }
 }
 
@@ -238,7 +244,7 @@ mod tests {
         };
         let first = [put(0, b"root", &[1]), put(1, b"one", &[]), vec![0; 4]].concat();
         let index = 14 + first.len() as u64;
-        let mut bytes = [&DFS20[..], &index.to_be_bytes(), &first].concat();
+        let mut bytes = [&DFS20_MAGIC[..], &index.to_be_bytes(), &first].concat();
         bytes.extend([&5_u64.to_be_bytes()[..], b"index"].concat());
         bytes.extend([put(1, b"uno", &[]), vec![0; 4], put(1, b"torn", &[])].concat());
         fs::write(&old, bytes)?;
@@ -261,7 +267,7 @@ mod tests {
         let objects = ObjectLocations::of(disk.open("f")?, None, &mut |_, _| {})?;
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?.to_string();
-        std::thread::spawn(move || serve::run(&listener, objects, "a test"));
+        std::thread::spawn(move || serve::announce_and_serve(&listener, objects, "a test"));
         let dir = tempfile::tempdir()?;
         let new = dir.path().join("new");
         import(&Args { source: address, dest: new.clone() })?;

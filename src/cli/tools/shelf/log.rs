@@ -13,13 +13,13 @@ use packmaster_core::types::Tip;
 use packmaster_server::terminal::EscapingWriter;
 use serde::Serialize;
 
-use super::past::{PointInTime, class_of, parse_oid};
+use super::past::{PointInTime, class_name, parse_oid};
 use super::{OutputFormat, progress_bar, scan_at};
 use crate::tools::moments::parse_time_us;
 use crate::tools::open_read_only;
 
 /// Bytes that are read of a record to find its class.
-const CLASS_BYTES: u64 = 512;
+const CLASS_NAME_READ_BYTES: u64 = 512;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct Args {
@@ -46,14 +46,14 @@ pub struct Args {
 }
 
 impl Args {
-    fn wants_time(&self, meta: Option<&TxMeta>) -> bool {
+    fn matches_time_filter(&self, meta: Option<&TxMeta>) -> bool {
         let Some(meta) = meta else { return self.since.is_none() && self.until.is_none() };
         self.since.is_none_or(|since| meta.time_us >= since)
             && self.until.is_none_or(|until| meta.time_us <= until)
     }
 
     /// Whether one of `records` passes the filters for oid and class. `offset` is the offset of their transaction.
-    fn wants_one_of(
+    fn matches_object_filters(
         &self,
         file: &Arc<dyn DiskFile>,
         offset: u64,
@@ -61,10 +61,10 @@ impl Args {
     ) -> bool {
         let is_of_class = |at: &TxRecordLocation| {
             let Some(wanted) = &self.class else { return true };
-            let mut record = vec![0; at.len.saturating_sub(8).min(CLASS_BYTES) as usize];
+            let mut record = vec![0; at.len.saturating_sub(8).min(CLASS_NAME_READ_BYTES) as usize];
             // The scan reports read errors.
             let read = file.read_at(offset + at.offset + 16, &mut record);
-            let class = read.ok().and_then(|()| class_of(&record).ok()).unwrap_or_default();
+            let class = read.ok().and_then(|()| class_name(&record).ok()).unwrap_or_default();
             class == *wanted || class.strip_suffix(wanted).is_some_and(|rest| rest.ends_with('.'))
         };
         let is_wanted =
@@ -97,7 +97,7 @@ struct TransactionJsonRow {
 }
 
 impl TransactionJsonRow {
-    fn chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> TransactionJsonRow {
+    fn from_chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> TransactionJsonRow {
         let generation = match meta.kind {
             TransactionKind::Seal(info) => Some(info.generation.0),
             _ => None,
@@ -115,12 +115,12 @@ impl TransactionJsonRow {
         }
     }
 
-    fn plain(offset: u64, bytes: u64, objects: usize) -> TransactionJsonRow {
+    fn for_stock_transaction(offset: u64, bytes: u64, objects: usize) -> TransactionJsonRow {
         let kind = "plain".to_owned();
         Self { kind, objects: objects as u64, offset, bytes, ..Self::default() }
     }
 
-    fn cells(&self) -> [String; 7] {
+    fn table_cells(&self) -> [String; 7] {
         let number = |number: Option<u64>| number.map_or("-".to_owned(), |n| n.to_string());
         let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
         let kind = match self.generation {
@@ -135,25 +135,29 @@ impl TransactionJsonRow {
     }
 }
 
-pub fn log(args: &Args) -> Result<()> {
+pub fn list_transactions(args: &Args) -> Result<()> {
     let limit = args.limit.unwrap_or(usize::MAX);
     let file = open_read_only(&args.file)?;
     let mut rows = VecDeque::new();
     let scanned = scan_at(&file, &PointInTime::default(), &progress_bar(), &mut |found| {
         let (row, meta, records) = match &found {
             ScanItem::Base { .. } => return,
-            ScanItem::Plain { offset, bytes, records } => {
-                (TransactionJsonRow::plain(*offset, *bytes, records.len()), None, *records)
-            }
+            ScanItem::Plain { offset, bytes, records } => (
+                TransactionJsonRow::for_stock_transaction(*offset, *bytes, records.len()),
+                None,
+                *records,
+            ),
             ScanItem::Seal { offset, meta, tip } => {
-                (TransactionJsonRow::chained(*offset, 0, meta, tip), Some(meta), &[][..])
+                (TransactionJsonRow::from_chained(*offset, 0, meta, tip), Some(meta), &[][..])
             }
             ScanItem::Chained { offset, records, meta, tip, .. } => {
-                let row = TransactionJsonRow::chained(*offset, records.len(), meta, tip);
+                let row = TransactionJsonRow::from_chained(*offset, records.len(), meta, tip);
                 (row, Some(meta), *records)
             }
         };
-        if !args.wants_time(meta) || !args.wants_one_of(&file, row.offset, records) {
+        if !args.matches_time_filter(meta)
+            || !args.matches_object_filters(&file, row.offset, records)
+        {
             return;
         }
         rows.push_back(row);
@@ -161,7 +165,7 @@ pub fn log(args: &Args) -> Result<()> {
             rows.pop_front();
         }
     });
-    print(&rows, args.output)?;
+    print_transaction_rows(&rows, args.output)?;
     // Everything that could be read is shown before an error.
     let (_, end) = scanned?;
     if let Some(TornTail { offset, len }) = end.torn {
@@ -170,7 +174,7 @@ pub fn log(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn print(rows: &VecDeque<TransactionJsonRow>, output: OutputFormat) -> Result<()> {
+fn print_transaction_rows(rows: &VecDeque<TransactionJsonRow>, output: OutputFormat) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     match output {
         OutputFormat::Json => {
@@ -183,7 +187,7 @@ fn print(rows: &VecDeque<TransactionJsonRow>, output: OutputFormat) -> Result<()
             let mut table = comfy_table::Table::new();
             table.load_preset(comfy_table::presets::NOTHING);
             table.set_header(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
-            table.add_rows(rows.iter().map(TransactionJsonRow::cells));
+            table.add_rows(rows.iter().map(TransactionJsonRow::table_cells));
             writeln!(out, "{}", table.trim_fmt())?;
         }
     }
@@ -201,7 +205,7 @@ mod tests {
 
     #[test]
     fn rows_leave_out_what_stock_transactions_do_not_have() -> Result<()> {
-        let row = serde_json::to_string(&TransactionJsonRow::plain(40, 8, 0))?;
+        let row = serde_json::to_string(&TransactionJsonRow::for_stock_transaction(40, 8, 0))?;
         assert_eq!(row, r#"{"kind":"plain","objects":0,"offset":40,"bytes":8}"#);
         assert_eq!(rfc3339(1_700_000_000_000_000).as_deref(), Some("2023-11-14T22:13:20Z"));
         Ok(())
@@ -224,12 +228,12 @@ mod tests {
         assert_eq!(records[0].oid, Oid(7));
         let wants = |oid, class: Option<&str>| {
             let args = Args { oid, class: class.map(str::to_owned), ..Args::default() };
-            args.wants_one_of(&file, offset, &records)
+            args.matches_object_filters(&file, offset, &records)
         };
         assert!(wants(None, None) && wants(Some(7), None) && !wants(Some(8), None));
         assert!(wants(None, Some("Page")) && wants(Some(7), Some("app.pages.Page")));
         assert!(!wants(None, Some("age")) && !wants(Some(8), Some("Page")));
         let late = Args { since: Some(1), ..Args::default() };
-        assert!(!late.wants_time(None), "stock Durus does not say when");
+        assert!(!late.matches_time_filter(None), "stock Durus does not say when");
     }
 }

@@ -18,10 +18,10 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::{errln, outln};
 
 use super::export::run;
-use crate::tools::place;
+use crate::tools::split_dir_and_name;
 
-pub(super) fn pack(file: &Path) -> Result<()> {
-    let (dir, name) = place(file)?;
+pub(super) fn pack_file_offline(file: &Path) -> Result<()> {
+    let (dir, name) = split_dir_and_name(file)?;
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     if disk.read_link(CURRENT)?.is_some() {
         bail!(
@@ -37,7 +37,7 @@ pub(super) fn pack(file: &Path) -> Result<()> {
     // The partial file is useless. If it cannot be removed, the next pack replaces it.
     let built = run(BuildBaseJob::whole(name.to_owned(), fresh.clone()), &disk)
         .inspect_err(|_| _ = disk.remove(&fresh))?;
-    let kept = take_the_name(&disk, dir, name, &fresh)?;
+    let kept = swap_in_packed_file(&disk, dir, name, &fresh)?;
     outln!(
         "{name}: packed in {:.2} s: {} became {}, {} objects removed; generation {}, base hash {}; the old file is \
          {kept}",
@@ -53,7 +53,7 @@ pub(super) fn pack(file: &Path) -> Result<()> {
 
 /// Keeps the old file as NAME.prepack, as stock Durus does, and renames the new file to NAME. Returns the name of the
 /// kept file.
-fn take_the_name(disk: &PosixDisk, dir: &Path, name: &str, fresh: &str) -> Result<String> {
+fn swap_in_packed_file(disk: &PosixDisk, dir: &Path, name: &str, fresh: &str) -> Result<String> {
     let kept = format!("{name}.prepack");
     match fs::remove_file(dir.join(&kept)) {
         Ok(()) => errln!("replacing {kept} of an earlier pack"),
@@ -81,7 +81,7 @@ mod tests {
         let file = dir.path().join("site.durus");
         let plain = plain_file(&[(0, b"root", &[2]), (1, b"garbage", &[0])], &[&[(2, b"", &[])]]);
         fs::write(&file, &plain)?;
-        pack(&file)?;
+        pack_file_offline(&file)?;
         assert_eq!(fs::read(dir.path().join("site.durus.prepack"))?, plain);
         let disk = PosixDisk::new(dir.path());
         let packed = Shelf::open(&disk, "site.durus")?.shelf;
@@ -92,7 +92,7 @@ mod tests {
         assert!(!dir.path().join("site.durus.pack").exists());
         // Packed again, there is nothing to remove: the result is another generation with the same base.
         let before = fs::read(&file)?;
-        pack(&file)?;
+        pack_file_offline(&file)?;
         let again = Shelf::open(&disk, "site.durus")?.shelf;
         assert_eq!(again.generation(), first.0.next());
         assert_eq!(again.seal().previous_chain, first.1.chain);
@@ -110,7 +110,7 @@ mod tests {
             fs::write(dir.path().join(name), &plain)?;
         }
         shelf::adopt(&disk, "adopted")?;
-        pack(&dir.path().join("packed"))?;
+        pack_file_offline(&dir.path().join("packed"))?;
         let read = |name: &str| fs::read(dir.path().join(name));
         assert_eq!(read("adopted")?, read("packed")?);
         Ok(())
@@ -127,14 +127,14 @@ mod tests {
             (b"something else".to_vec(), "not a Durus file"),
         ] {
             fs::write(&file, &bytes)?;
-            let refused = pack(&file).unwrap_err();
+            let refused = pack_file_offline(&file).unwrap_err();
             assert!(refused.to_string().contains(why), "{refused}");
             assert_eq!(fs::read(&file)?, bytes);
             assert_eq!(fs::read_dir(dir.path())?.count(), 1);
         }
         fs::write(&file, &whole)?;
         std::os::unix::fs::symlink("site.durus", dir.path().join(CURRENT))?;
-        assert!(pack(&file).unwrap_err().to_string().contains("packmaster ctl pack"));
+        assert!(pack_file_offline(&file).unwrap_err().to_string().contains("packmaster ctl pack"));
         Ok(())
     }
 }

@@ -40,7 +40,7 @@ impl PointInTime {
     }
 
     /// Refuses a time such as "2h" if this host's clock disagrees with the cluster's.
-    pub(crate) fn check_clock(&self, client: &Client) -> Result<(), Failure> {
+    pub(crate) fn refuse_if_clocks_disagree(&self, client: &Client) -> Result<(), Failure> {
         if !self.at_time.is_some_and(|time| time.is_relative) {
             return Ok(());
         }
@@ -58,13 +58,13 @@ impl PointInTime {
     }
 
     /// Fails unless a scan of `file` has `reached` exactly the state of this point in time.
-    pub fn check(&self, file: &Path, reached: &ScanResumePoint) -> Result<()> {
+    pub fn check_scan_reached_it(&self, file: &Path, reached: &ScanResumePoint) -> Result<()> {
         let Some(moment) = self.moment() else { return Ok(()) };
         if reached.sealed.is_none() {
-            bail!("{}", no_such_moment(file)?);
+            bail!("{}", explain_unavailable_state(file)?);
         }
         let opened = open_read_only(file)?;
-        false_times::check(&opened, opened.len()?, Some(moment))?;
+        false_times::check_times_trusted(&opened, opened.len()?, Some(moment))?;
         check_reached(moment, reached).map_err(|why| anyhow!("{} {why}", file.display()))
     }
 }
@@ -92,14 +92,17 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanResumePoint) -> Result
 }
 
 /// Reads the objects of a file as of the point in time `at`.
-pub fn open(file: &Path, at: &PointInTime) -> Result<ObjectLocations> {
-    let objects = objects(open_read_only(file)?, at.moment())?;
-    at.check(file, objects.reached())?;
+pub fn open_objects_as_of(file: &Path, at: &PointInTime) -> Result<ObjectLocations> {
+    let objects = scan_objects(open_read_only(file)?, at.moment())?;
+    at.check_scan_reached_it(file, objects.reached())?;
     Ok(objects)
 }
 
 /// Reads the objects of an open file, up to a point in time or to its end.
-pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result<ObjectLocations> {
+pub(crate) fn scan_objects(
+    file: Arc<dyn DiskFile>,
+    moment: Option<Moment>,
+) -> Result<ObjectLocations> {
     let bar = progress_bar();
     let scan = Scan::new(file, None)?.expecting_chain()?.hashed_by(HashBehind::start());
     let objects = ObjectLocations::found_by(scan.at_moment(moment), &mut |done, whole| {
@@ -111,8 +114,8 @@ pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result
 }
 
 /// Why the file cannot be shown as of the requested point in time.
-fn no_such_moment(file: &Path) -> Result<String> {
-    let now = open(file, &PointInTime::default())?;
+fn explain_unavailable_state(file: &Path) -> Result<String> {
+    let now = open_objects_as_of(file, &PointInTime::default())?;
     let name = file.display();
     let Some((seal, _)) = now.reached().sealed else {
         return Ok(format!(
@@ -145,7 +148,7 @@ pub fn parse_oid(text: &str) -> Result<u64> {
 }
 
 /// The class in a record's first pickle, such as "durus.persistent_dict.PersistentDict".
-pub fn class_of(record: &[u8]) -> Result<String> {
+pub fn class_name(record: &[u8]) -> Result<String> {
     record.get(12..).context("the record has no data")?;
     Ok(packmaster_core::admin::top::class_of(record).unwrap_or_else(|| "?".to_owned()))
 }
@@ -156,8 +159,8 @@ mod tests {
 
     #[test]
     fn classes_are_named_with_their_module() {
-        let root = crate::client::durus::root();
-        assert_eq!(class_of(&root).unwrap(), "durus.persistent_dict.PersistentDict");
-        assert_eq!(class_of(&root[..12]).unwrap(), "?");
+        let root = crate::client::durus::empty_root_record();
+        assert_eq!(class_name(&root).unwrap(), "durus.persistent_dict.PersistentDict");
+        assert_eq!(class_name(&root[..12]).unwrap(), "?");
     }
 }

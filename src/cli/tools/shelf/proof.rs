@@ -22,16 +22,16 @@ use packmaster_server::system::lock;
 use sha1::{Digest, Sha1};
 
 /// Bytes read and hashed at a time, few enough for the processor's cache.
-const HASH_BYTES: u64 = 256 << 10;
-const RUN_BYTES: u64 = 4 << 20;
+const HASH_BUFFER_BYTES: u64 = 256 << 10;
+const TRANSACTION_RUN_BYTES: u64 = 4 << 20;
 /// Bytes read between two messages to the other threads.
-const STEP_BYTES: u64 = 4 << 20;
+const SCAN_STEP_BYTES: u64 = 4 << 20;
 
 pub struct FileVerificationResult {
-    pub scan: Scan,
-    pub end: ScanResult,
+    pub finished_scan: Scan,
+    pub scan_result: ScanResult,
     /// The parts that do not match their hashes, in the order of the file.
-    pub bad: Vec<HashMismatch>,
+    pub hash_mismatches: Vec<HashMismatch>,
 }
 
 /// A part of a file that does not match its hash.
@@ -65,16 +65,16 @@ enum SealHasherMessage {
 /// Successive transactions, and the chain before the first one.
 struct TransactionRun {
     range: Range<u64>,
-    before: Chain,
+    preceding_chain: Chain,
 }
 
 /// Verifies all hashes of a file. Returns an error if the file cannot be read, or its structure is invalid.
-pub fn prove(
+pub fn verify_hashes_in_parallel(
     file: &Arc<dyn DiskFile>,
     bar: &ProgressBar,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<FileVerificationResult> {
-    let mut still = Scan::still(file.clone())?;
+    let mut still = Scan::of_unchanging_file(file.clone())?;
     let ends_in_chain = still.whole_hash().is_some();
     let mut scan = still.believing();
     bar.set_length(scan.position().1);
@@ -83,9 +83,9 @@ pub fn prove(
     let of_runs = Mutex::new(of_runs);
     let cores = thread::available_parallelism().map_or(2, NonZero::get);
     let (end, mut bad) = thread::scope(|scope| {
-        let mut threads = vec![scope.spawn(move || prove_seals(file, &of_seals, bar))];
+        let mut threads = vec![scope.spawn(move || verify_seal_hashes(file, &of_seals, bar))];
         threads.extend((1..cores.max(2)).map(|_| scope.spawn(|| prove_runs(file, &of_runs, bar))));
-        let end = read(&mut scan, ends_in_chain, &seals, &runs, visit);
+        let end = scan_and_distribute_work(&mut scan, ends_in_chain, &seals, &runs, visit);
         drop((seals, runs));
         let mut bad = Vec::new();
         for thread in threads {
@@ -95,20 +95,20 @@ pub fn prove(
     })?;
     bar.finish_and_clear();
     bad.sort_by_key(HashMismatch::offset);
-    Ok(FileVerificationResult { scan, end, bad })
+    Ok(FileVerificationResult { finished_scan: scan, scan_result: end, hash_mismatches: bad })
 }
 
-fn read(
+fn scan_and_distribute_work(
     scan: &mut Scan,
     ends_in_chain: bool,
     seals: &Sender<SealHasherMessage>,
     runs: &Sender<TransactionRun>,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<ScanResult> {
-    let mut run = TransactionRun { range: 0..0, before: Chain::ZERO };
+    let mut run = TransactionRun { range: 0..0, preceding_chain: Chain::ZERO };
     // Sending fails if a thread has ended with an error, which is reported when it is joined.
     let hand_out = |run: &mut TransactionRun, tip: &Tip| {
-        let next = TransactionRun { range: tip.offset..tip.offset, before: tip.chain };
+        let next = TransactionRun { range: tip.offset..tip.offset, preceding_chain: tip.chain };
         let whole = std::mem::replace(run, next);
         if !whole.range.is_empty() {
             let _ = runs.send(whole);
@@ -116,7 +116,7 @@ fn read(
     };
     let mut last = Tip::default();
     loop {
-        let progress = scan.step(STEP_BYTES, &mut |found| {
+        let progress = scan.step(SCAN_STEP_BYTES, &mut |found| {
             match &found {
                 ScanItem::Seal { offset, tip, .. } => {
                     hand_out(&mut run, tip);
@@ -126,7 +126,7 @@ fn read(
                 ScanItem::Chained { tip, .. } => {
                     run.range.end = tip.offset;
                     last = *tip;
-                    if tip.offset - run.range.start >= RUN_BYTES {
+                    if tip.offset - run.range.start >= TRANSACTION_RUN_BYTES {
                         hand_out(&mut run, tip);
                     }
                 }
@@ -149,7 +149,7 @@ fn read(
     }
 }
 
-fn prove_seals(
+fn verify_seal_hashes(
     file: &Arc<dyn DiskFile>,
     seals: &Receiver<SealHasherMessage>,
     bar: &ProgressBar,
@@ -157,11 +157,11 @@ fn prove_seals(
     let mut sha = Sha1::new();
     let mut at = 0;
     let mut bad = Vec::new();
-    let mut bytes = vec![0; HASH_BYTES as usize];
+    let mut bytes = vec![0; HASH_BUFFER_BYTES as usize];
     for before in seals {
         let (SealHasherMessage::Offset(upto) | SealHasherMessage::Seal(upto, _)) = before;
         while at < upto {
-            let piece = &mut bytes[..(upto - at).min(HASH_BYTES) as usize];
+            let piece = &mut bytes[..(upto - at).min(HASH_BUFFER_BYTES) as usize];
             file.read_at(at, piece)?;
             sha.update(&*piece);
             at += piece.len() as u64;
@@ -187,7 +187,9 @@ fn prove_runs(
     let mut bad = Vec::new();
     loop {
         let next = lock(runs).recv();
-        let Ok(TransactionRun { range, mut before }) = next else { return Ok(bad) };
+        let Ok(TransactionRun { range, preceding_chain: mut before }) = next else {
+            return Ok(bad);
+        };
         let mut bytes = vec![0; (range.end - range.start) as usize];
         file.read_at(range.start, &mut bytes)?;
         let mut offset = range.start;
@@ -227,9 +229,11 @@ mod tests {
             put(&disk, "f", bytes);
             let mut found = 0;
             let file = disk.open("f").unwrap();
-            let proved = prove(&file, &ProgressBar::hidden(), &mut |_| found += 1).unwrap();
+            let proved =
+                verify_hashes_in_parallel(&file, &ProgressBar::hidden(), &mut |_| found += 1)
+                    .unwrap();
             assert_eq!(found, 6, "a seal and five commits");
-            proved.bad
+            proved.hash_mismatches
         };
         let good = get(&disk, "f");
         assert_eq!(prove(&good), []);
@@ -260,12 +264,17 @@ mod tests {
         put(&disk, "f", &[get(&disk, "f"), plain_transaction(&[(0, b"root", &[])])].concat());
         adopt(&disk, "f").unwrap();
         let file = disk.open("f").unwrap();
-        assert_eq!(prove(&file, &ProgressBar::hidden(), &mut |_| {}).unwrap().bad, []);
+        assert_eq!(
+            verify_hashes_in_parallel(&file, &ProgressBar::hidden(), &mut |_| {})
+                .unwrap()
+                .hash_mismatches,
+            []
+        );
         let at = file.len().unwrap() - 400;
         let mut byte = [0];
         file.read_at(at, &mut byte).unwrap();
         file.write_at(at, &[byte[0] ^ 1]).unwrap();
-        let proved = prove(&file, &ProgressBar::hidden(), &mut |_| {});
-        assert!(proved.is_err() || !proved.unwrap().bad.is_empty());
+        let proved = verify_hashes_in_parallel(&file, &ProgressBar::hidden(), &mut |_| {});
+        assert!(proved.is_err() || !proved.unwrap().hash_mismatches.is_empty());
     }
 }

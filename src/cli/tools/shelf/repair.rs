@@ -13,7 +13,7 @@ use packmaster_core::storage::{Disk, DiskFile, set_aside};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
-use crate::tools::{open_read_only, place};
+use crate::tools::{open_read_only, split_dir_and_name};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -23,8 +23,8 @@ pub struct Args {
     pub from: Option<PathBuf>,
 }
 
-pub fn repair(args: &Args) -> Result<()> {
-    let (dir, name) = place(&args.file)?;
+pub fn repair_damaged_file(args: &Args) -> Result<()> {
+    let (dir, name) = split_dir_and_name(&args.file)?;
     let path = args.file.display();
     let disk = PosixDisk::new(dir);
     let is_of_node = disk.read_link(CURRENT)?.is_some();
@@ -44,7 +44,7 @@ pub fn repair(args: &Args) -> Result<()> {
         && let Some(kept) = set_aside::read(&disk)?.filter(|kept| kept.is_all)
         && let Some(copy) = &copy
     {
-        return restore_kept(&disk, &kept, copy, &path.to_string());
+        return reconstruct_set_aside_file(&disk, &kept, copy, &path.to_string());
     }
     let repair = if is_of_node { shelf::repair_uncut } else { shelf::repair };
     let repaired = repair(&disk, name, copy.as_ref());
@@ -76,7 +76,7 @@ pub fn repair(args: &Args) -> Result<()> {
 }
 
 /// Uses `copy` to reconstruct the file of a node that found the damage at its start, and set the damaged part aside.
-fn restore_kept(
+fn reconstruct_set_aside_file(
     disk: &dyn Disk,
     kept: &SetAsideFile,
     copy: &Arc<dyn DiskFile>,

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::OutputFormat;
 use super::export::part;
 use crate::tools::destination::check_new_file;
-use crate::tools::place;
+use crate::tools::split_dir_and_name;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -32,8 +32,8 @@ pub struct Args {
     output: OutputFormat,
 }
 
-pub fn salvage(args: &Args) -> Result<()> {
-    let (dir, name) = place(&args.file)?;
+pub fn salvage_damaged_file(args: &Args) -> Result<()> {
+    let (dir, name) = split_dir_and_name(&args.file)?;
     let writes = args.dest.is_some() || args.accept_loss.is_some();
     let dest =
         args.dest.clone().unwrap_or_else(|| args.file.with_file_name(format!("{name}.salvaged")));
@@ -43,10 +43,10 @@ pub fn salvage(args: &Args) -> Result<()> {
     let disk = PosixDisk::read_only(dir);
     let current = disk.read_link(CURRENT)?;
     let is_of_node = current.is_some_and(|target| name == CURRENT || name == target);
-    let plan = SalvagedFileContent::of(if is_of_node {
-        DamagedFileReader::of_node(&disk)?
+    let plan = SalvagedFileContent::from_damaged_file(if is_of_node {
+        DamagedFileReader::open_node_data(&disk)?
     } else {
-        DamagedFileReader::file(&disk, name)?
+        DamagedFileReader::open_file(&disk, name)?
     })?;
     let report = plan.report(usize::MAX)?;
     let quote = |path: &Path| quoted(&path.to_string_lossy());
@@ -54,13 +54,13 @@ pub fn salvage(args: &Args) -> Result<()> {
     if report.has_loss() {
         command += &format!(" --accept-loss {}", report.accept_loss);
     }
-    let mut text = report.text(&args.file.to_string_lossy());
+    let mut text = report.to_text(&args.file.to_string_lossy());
     let mut json = serde_json::to_value(&report)?;
     let is_accepted = args.accept_loss.as_deref().unwrap_or("0") == report.accept_loss;
     let is_done = writes && is_accepted;
     let next = (!is_done && (writes || !report.damage.is_empty())).then_some(&command);
     if is_done {
-        write(&plan, &dest)?;
+        write_salvaged_file(&plan, &dest)?;
         text += &format!("\n{}: the salvaged file is written", dest.display());
         json["dest"] = json!(dest.to_string_lossy());
     }
@@ -91,10 +91,10 @@ pub fn salvage(args: &Args) -> Result<()> {
 }
 
 /// Writes the salvaged file, which gets its name when it is complete and durable.
-fn write(plan: &SalvagedFileContent, dest: &Path) -> Result<()> {
-    let (dir, name) = place(dest)?;
+fn write_salvaged_file(plan: &SalvagedFileContent, dest: &Path) -> Result<()> {
+    let (dir, name) = split_dir_and_name(dest)?;
     let disk = PosixDisk::new(dir).for_copies();
-    plan.write(&disk, &part(name), Generation(plan.generation() + 1))?;
+    plan.write(&disk, &part(name), Generation(plan.source_generation() + 1))?;
     disk.rename(&part(name), name)?;
     Ok(disk.sync_dir()?)
 }

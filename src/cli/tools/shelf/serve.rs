@@ -24,9 +24,9 @@ use packmaster_server::{errln, outln};
 
 use super::past::{self, PointInTime};
 
-const READ_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// A long answer is sent in pieces of about this length.
-const SEND_BYTES: usize = 1 << 20;
+const SEND_CHUNK_BYTES: usize = 1 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -40,35 +40,44 @@ pub struct Args {
 
 /// What all clients share.
 struct ServerState {
-    objects: Mutex<ObjectLocations>,
+    object_locations: Mutex<ObjectLocations>,
     /// Oids for new objects of clients, which are never stored.
     next_oid: AtomicU64,
     has_refused: AtomicBool,
 }
 
-pub fn serve(args: &Args) -> Result<()> {
+pub fn serve_file_read_only(args: &Args) -> Result<()> {
     let listener = TcpListener::bind(&args.listen)
         .with_context(|| format!("cannot listen on {}", args.listen))?;
-    run(&listener, past::open(&args.file, &args.at)?, &args.file.display().to_string())
+    announce_and_serve(
+        &listener,
+        past::open_objects_as_of(&args.file, &args.at)?,
+        &args.file.display().to_string(),
+    )
 }
 
 /// Reports what is served and where, and serves it until the process exits.
-pub fn run(listener: &TcpListener, objects: ObjectLocations, whose: &str) -> Result<()> {
+pub fn announce_and_serve(
+    listener: &TcpListener,
+    objects: ObjectLocations,
+    whose: &str,
+) -> Result<()> {
     let what = past::describe(&objects);
     let address = listener.local_addr()?;
     outln!("{whose} as of {what}, read-only, at {address}");
-    accept(listener, objects)
+    accept_clients(listener, objects)
 }
 
-fn accept(listener: &TcpListener, objects: ObjectLocations) -> Result<()> {
+fn accept_clients(listener: &TcpListener, objects: ObjectLocations) -> Result<()> {
     let next_oid = objects.oids().last().map_or(0, |oid| oid.0 + 1).into();
     let has_refused = AtomicBool::new(false);
-    let served = Arc::new(ServerState { objects: Mutex::new(objects), next_oid, has_refused });
+    let served =
+        Arc::new(ServerState { object_locations: Mutex::new(objects), next_oid, has_refused });
     loop {
         let (stream, from) = listener.accept().context("accept a client")?;
         let served = served.clone();
         let serving = thread::Builder::new().name("client".to_owned()).spawn(move || {
-            if let Err(error) = answer(&served, stream) {
+            if let Err(error) = serve_client_connection(&served, stream) {
                 errln!("lost the client at {from}: {error}");
             }
         });
@@ -78,13 +87,13 @@ fn accept(listener: &TcpListener, objects: ObjectLocations) -> Result<()> {
     }
 }
 
-fn answer(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
+fn serve_client_connection(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let limits = Limits::default();
     let broken = |reason: packmaster_core::durus::CloseReason| io::Error::other(reason.to_string());
     let mut input = BytesMut::new();
     let mut output = BytesMut::new();
-    let mut read = vec![0; READ_BYTES];
+    let mut read = vec![0; READ_BUFFER_BYTES];
     let mut is_committing = false;
     loop {
         if is_committing {
@@ -112,11 +121,11 @@ fn answer(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
                     let first = served.next_oid.fetch_add(count.into(), Ordering::Relaxed);
                     (first..first + u64::from(count)).for_each(|oid| output.put_u64(oid));
                 }
-                Command::Load(oid) => load(served, oid, &mut output)?,
+                Command::Load(oid) => write_load_reply(served, oid, &mut output)?,
                 Command::Bulk(oids) => {
                     for oid in oids {
-                        load(served, oid, &mut output)?;
-                        if output.len() >= SEND_BYTES {
+                        write_load_reply(served, oid, &mut output)?;
+                        if output.len() >= SEND_CHUNK_BYTES {
                             stream.write_all(&output.split())?;
                         }
                     }
@@ -140,8 +149,8 @@ fn answer(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
     }
 }
 
-fn load(served: &ServerState, oid: Oid, output: &mut BytesMut) -> io::Result<()> {
-    let mut objects = lock(&served.objects);
+fn write_load_reply(served: &ServerState, oid: Oid, output: &mut BytesMut) -> io::Result<()> {
+    let mut objects = lock(&served.object_locations);
     match objects.record(oid).map_err(|error| io::Error::other(error.to_string()))? {
         Some(record) => {
             put_record_header(output, record);
@@ -160,7 +169,7 @@ mod tests {
     use packmaster_core::types::Seq;
 
     use super::*;
-    use crate::client::durus::{CommitAnswer, DurusClient, record};
+    use crate::client::durus::{CommitAnswer, DurusClient, text_object_record};
 
     #[test]
     fn clients_read_an_earlier_state_and_cannot_change_it() {
@@ -172,13 +181,16 @@ mod tests {
         let objects = ObjectLocations::of(shelf.file(), then, &mut |_, _| {}).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        thread::spawn(move || accept(&listener, objects));
+        thread::spawn(move || accept_clients(&listener, objects));
         let mut client = DurusClient::connect(&address).unwrap();
-        assert_eq!(client.load(1).unwrap().record().map(<[u8]>::len), Some(12 + 9));
-        assert_eq!(client.load(2).unwrap().record(), None);
-        assert_eq!(client.new_oids(2).unwrap(), [2, 3]);
-        assert_eq!(client.commit(&[(1, record(1, 3, &[]))]).unwrap(), CommitAnswer::Conflict);
-        assert_eq!(client.load(1).unwrap().record().map(<[u8]>::len), Some(12 + 9));
+        assert_eq!(client.load(1).unwrap().into_record().map(<[u8]>::len), Some(12 + 9));
+        assert_eq!(client.load(2).unwrap().into_record(), None);
+        assert_eq!(client.allocate_oids(2).unwrap(), [2, 3]);
+        assert_eq!(
+            client.commit(&[(1, text_object_record(1, 3, &[]))]).unwrap(),
+            CommitAnswer::Conflict
+        );
+        assert_eq!(client.load(1).unwrap().into_record().map(<[u8]>::len), Some(12 + 9));
         assert!(client.sync().unwrap().is_empty());
     }
 }

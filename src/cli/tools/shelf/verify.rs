@@ -20,19 +20,19 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::terminal::EscapingWriter;
 
-use super::past::{self, PointInTime, class_of};
-use super::proof::{FileVerificationResult, HashMismatch, prove};
+use super::past::{self, PointInTime, class_name};
+use super::proof::{FileVerificationResult, HashMismatch, verify_hashes_in_parallel};
 use super::{progress_bar, scan_at};
-use crate::tools::{error_text, open_read_only, place};
+use crate::tools::{error_text, open_read_only, split_dir_and_name};
 
-const TORN: u8 = 3;
-const APPENDED_TO: u8 = 4;
-pub const NO_CHAIN: u8 = 5;
-const DAMAGED: u8 = 6;
+const EXIT_STATUS_TORN_TAIL: u8 = 3;
+const EXIT_STATUS_STOCK_APPENDED: u8 = 4;
+pub const EXIT_STATUS_NO_CHAIN: u8 = 5;
+const EXIT_STATUS_DAMAGED: u8 = 6;
 /// Only this many entries of a long list are shown, and the others counted.
-const SHOWN: usize = 10;
+const LISTED_MAX: usize = 10;
 /// The command that adds the chain after stock Durus has appended.
-const ADOPT: &str = "adopt";
+const ADOPT_SUBCOMMAND: &str = "adopt";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -63,24 +63,24 @@ pub enum SuggestedRemedy {
 
 #[derive(Default)]
 struct FileContentSummary {
-    transactions: u64,
-    objects: u64,
+    transactions_since_seal: u64,
+    object_record_count: u64,
     /// Base hash of the last seal.
     base_hash: Option<Chain>,
 }
 
 impl FileContentSummary {
-    fn add(&mut self, found: &ScanItem<'_>) {
+    fn count_scan_item(&mut self, found: &ScanItem<'_>) {
         match found {
-            ScanItem::Base { .. } => self.objects += 1,
-            ScanItem::Plain { records, .. } => self.objects += records.len() as u64,
+            ScanItem::Base { .. } => self.object_record_count += 1,
+            ScanItem::Plain { records, .. } => self.object_record_count += records.len() as u64,
             ScanItem::Seal { tip, .. } => {
                 self.base_hash = Some(tip.chain);
-                self.transactions = 0;
+                self.transactions_since_seal = 0;
             }
             ScanItem::Chained { records, .. } => {
-                self.transactions += 1;
-                self.objects += records.len() as u64;
+                self.transactions_since_seal += 1;
+                self.object_record_count += records.len() as u64;
             }
         }
     }
@@ -88,22 +88,33 @@ impl FileContentSummary {
 
 /// Reads and verifies a whole file. Returns an error if it cannot be read or is corrupt.
 pub fn examine(disk: &dyn Disk, name: &str) -> Result<FileDiagnosis> {
-    examined(&disk.open(name)?, &ProgressBar::hidden())
+    verify_and_diagnose_file(&disk.open(name)?, &ProgressBar::hidden())
 }
 
-fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<FileDiagnosis> {
+fn verify_and_diagnose_file(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<FileDiagnosis> {
     let mut counts = FileContentSummary::default();
-    let (scan, end) = match prove(file, bar, &mut |found| counts.add(&found)) {
-        Ok(FileVerificationResult { scan, end, bad }) if bad.is_empty() => (scan, end),
-        // To distinguish damage from an incomplete write at the end, the file is read again from the beginning, step by
-        // step.
-        _ => {
-            counts = FileContentSummary::default();
-            bar.reset();
-            scan_at(file, &PointInTime::default(), bar, &mut |found| counts.add(&found))?
-        }
-    };
-    let FileContentSummary { transactions, objects, base_hash } = counts;
+    let (scan, end) =
+        match verify_hashes_in_parallel(file, bar, &mut |found| counts.count_scan_item(&found)) {
+            Ok(FileVerificationResult {
+                finished_scan: scan,
+                scan_result: end,
+                hash_mismatches,
+            }) if hash_mismatches.is_empty() => (scan, end),
+            // To distinguish damage from an incomplete write at the end, the file is read again from the beginning, step by
+            // step.
+            _ => {
+                counts = FileContentSummary::default();
+                bar.reset();
+                scan_at(file, &PointInTime::default(), bar, &mut |found| {
+                    counts.count_scan_item(&found)
+                })?
+            }
+        };
+    let FileContentSummary {
+        transactions_since_seal: transactions,
+        object_record_count: objects,
+        base_hash,
+    } = counts;
     let state = match (scan.sealed(), base_hash) {
         (Some((info, tip)), Some(base_hash)) => format!(
             "generation {} (base hash {base_hash}, cut {}), {transactions} transactions after its seal, \
@@ -112,12 +123,12 @@ fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<FileDiagnosis
         ),
         _ => format!("a plain Durus file, {objects} object records"),
     };
-    let (verdict, next) = diagnose(&scan, &end);
+    let (verdict, next) = verdict_and_remedy(&scan, &end);
     Ok(FileDiagnosis { verdict, state, next })
 }
 
 /// The state of a file in a few words, and what to do with it.
-fn diagnose(scan: &Scan, end: &ScanResult) -> (String, Option<SuggestedRemedy>) {
+fn verdict_and_remedy(scan: &Scan, end: &ScanResult) -> (String, Option<SuggestedRemedy>) {
     if let Some(TornTail { offset, len }) = &end.torn {
         let what = format!(
             "incomplete, {len} bytes from offset {offset} on are an unfinished transaction"
@@ -126,7 +137,7 @@ fn diagnose(scan: &Scan, end: &ScanResult) -> (String, Option<SuggestedRemedy>) 
     }
     if let Some(offset) = end.foreign {
         let what = format!("stock Durus has appended from offset {offset} on");
-        return (what, Some(SuggestedRemedy::Mend(ADOPT)));
+        return (what, Some(SuggestedRemedy::Mend(ADOPT_SUBCOMMAND)));
     }
     match scan.sealed() {
         Some(_) => ("complete and verified".to_owned(), None),
@@ -137,29 +148,34 @@ fn diagnose(scan: &Scan, end: &ScanResult) -> (String, Option<SuggestedRemedy>) 
 }
 
 /// Prints the result and returns the exit status.
-pub fn verify(args: &Args) -> Result<u8> {
+pub fn verify_and_print_result(args: &Args) -> Result<u8> {
     let Args { file: path, restore_check } = args;
     let file = open_read_only(path)?;
     let mut out = EscapingWriter(io::stdout().lock());
-    let FileDiagnosis { verdict, state, next } = match examined(&file, &progress_bar()) {
-        Err(error) => match error.downcast_ref() {
-            Some(ShelfError::Corrupt { offset, seq, .. }) => {
-                errln!("{}", error_text(&error));
-                tell_damage(path, &file, (*offset, *seq), &mut out)?;
-                return Ok(DAMAGED);
-            }
-            _ => return Err(error),
-        },
-        Ok(examined) => examined,
-    };
+    let FileDiagnosis { verdict, state, next } =
+        match verify_and_diagnose_file(&file, &progress_bar()) {
+            Err(error) => match error.downcast_ref() {
+                Some(ShelfError::Corrupt { offset, seq, .. }) => {
+                    errln!("{}", error_text(&error));
+                    print_damage_report(path, &file, (*offset, *seq), &mut out)?;
+                    return Ok(EXIT_STATUS_DAMAGED);
+                }
+                _ => return Err(error),
+            },
+            Ok(examined) => examined,
+        };
     let name = path.display().to_string();
     writeln!(out, "{name}: {verdict}: {state}")?;
     match next {
-        None if *restore_check => check_restore(path, &mut out),
+        None if *restore_check => check_references_from_root(path, &mut out),
         None => Ok(0),
         Some(SuggestedRemedy::Mend(verb)) => {
             writeln!(out, "next: packmaster shelf {verb} {}", quoted(&name))?;
-            Ok(if verb == ADOPT { APPENDED_TO } else { TORN })
+            Ok(if verb == ADOPT_SUBCOMMAND {
+                EXIT_STATUS_STOCK_APPENDED
+            } else {
+                EXIT_STATUS_TORN_TAIL
+            })
         }
         Some(SuggestedRemedy::Import) => {
             writeln!(
@@ -168,15 +184,16 @@ pub fn verify(args: &Args) -> Result<u8> {
                  it; for a cluster, add to the configuration: import = {name:?}",
                 quoted(&name)
             )?;
-            let restored = if *restore_check { check_restore(path, &mut out)? } else { 0 };
-            Ok(if restored == 0 { NO_CHAIN } else { restored })
+            let restored =
+                if *restore_check { check_references_from_root(path, &mut out)? } else { 0 };
+            Ok(if restored == 0 { EXIT_STATUS_NO_CHAIN } else { restored })
         }
     }
 }
 
 /// Follows every reference, as the clients of a restored file would do sooner or later.
-fn check_restore(file: &Path, out: &mut dyn Write) -> Result<u8> {
-    let objects = past::open(file, &PointInTime::default())?;
+fn check_references_from_root(file: &Path, out: &mut dyn Write) -> Result<u8> {
+    let objects = past::open_objects_as_of(file, &PointInTime::default())?;
     let mut dangling = Vec::new();
     let reached = objects.walk(&mut |from, to| dangling.push((from, to)))?;
     let all = objects.oids().count();
@@ -184,52 +201,56 @@ fn check_restore(file: &Path, out: &mut dyn Write) -> Result<u8> {
     let is_empty = all == 0 && objects.reached().sealed.is_some_and(|(_, tip)| tip.seq > Seq(0));
     if !reached.contains(Oid::ROOT.0) && !is_empty {
         writeln!(out, "the file has no root object: nothing was ever stored in it")?;
-        return Ok(DAMAGED);
+        return Ok(EXIT_STATUS_DAMAGED);
     }
     let state = past::describe(&objects);
     writeln!(out, "restore check: {state}; {all} objects, {} of them in use", reached.len())?;
     let line =
         |(from, to): &(Oid, Oid)| format!("object {from} refers to {to}, which does not exist");
-    tell_some(&dangling.iter().map(line).collect::<Vec<_>>(), out)?;
-    Ok(if dangling.is_empty() { 0 } else { DAMAGED })
+    print_truncated_list(&dangling.iter().map(line).collect::<Vec<_>>(), out)?;
+    Ok(if dangling.is_empty() { 0 } else { EXIT_STATUS_DAMAGED })
 }
 
-fn tell_some(lines: &[String], out: &mut dyn Write) -> Result<()> {
-    for line in lines.iter().take(SHOWN) {
+fn print_truncated_list(lines: &[String], out: &mut dyn Write) -> Result<()> {
+    for line in lines.iter().take(LISTED_MAX) {
         writeln!(out, "{line}")?;
     }
-    if lines.len() > SHOWN {
-        writeln!(out, "and {} more", lines.len() - SHOWN)?;
+    if lines.len() > LISTED_MAX {
+        writeln!(out, "and {} more", lines.len() - LISTED_MAX)?;
     }
     Ok(())
 }
 
 /// Describes the damage: which part is affected, which objects it contains, and what is intact. `first` is the first
 /// fault from the beginning of the file.
-fn tell_damage(
+fn print_damage_report(
     path: &Path,
     file: &Arc<dyn DiskFile>,
     first: (u64, Seq),
     out: &mut dyn Write,
 ) -> Result<()> {
     let mut transactions = 0;
-    let proved = prove(file, &ProgressBar::hidden(), &mut |found| {
+    let proved = verify_hashes_in_parallel(file, &ProgressBar::hidden(), &mut |found| {
         transactions += u64::from(matches!(found, ScanItem::Chained { .. }));
     });
     let mut repairs_itself = false;
     match proved {
-        Ok(FileVerificationResult { bad, .. }) if !bad.is_empty() => {
+        Ok(FileVerificationResult { hash_mismatches: bad, .. }) if !bad.is_empty() => {
             let mut lines = Vec::new();
             repairs_itself = true;
             for bad in &bad {
                 let (line, is_one_bit) = match bad {
-                    HashMismatch::Transaction { offset } => tell_transaction(file, *offset)?,
-                    HashMismatch::Base { seal } => (tell_base(path, file, seal)?, false),
+                    HashMismatch::Transaction { offset } => {
+                        describe_damaged_transaction(file, *offset)?
+                    }
+                    HashMismatch::Base { seal } => {
+                        (describe_damaged_base(path, file, seal)?, false)
+                    }
                 };
                 repairs_itself &= is_one_bit;
                 lines.push(line);
             }
-            tell_some(&lines, out)?;
+            print_truncated_list(&lines, out)?;
             let base = bad.iter().any(|bad| matches!(bad, HashMismatch::Base { .. }));
             let good = transactions - (bad.len() - usize::from(base)) as u64;
             let base = if base { "" } else { "the packed part and " };
@@ -258,7 +279,7 @@ fn tell_damage(
 }
 
 /// Describes a damaged transaction. Also returns whether a single flipped bit is all that is wrong.
-fn tell_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bool)> {
+fn describe_damaged_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bool)> {
     let mut before = Chain::ZERO;
     file.read_at(offset - Chain::LEN as u64, &mut before.0)?;
     let mut head = [0; 8];
@@ -273,10 +294,10 @@ fn tell_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bo
     let what = match parse(&bytes) {
         Ok(tx) => {
             let named = |at: &packmaster_core::shelf::TxRecordLocation| {
-                format!("{} ({})", at.oid, class_of(at.record(&bytes)).unwrap_or_default())
+                format!("{} ({})", at.oid, class_name(at.record(&bytes)).unwrap_or_default())
             };
-            let objects: Vec<String> = tx.records.iter().take(SHOWN).map(named).collect();
-            let more = match tx.records.len().saturating_sub(SHOWN) {
+            let objects: Vec<String> = tx.records.iter().take(LISTED_MAX).map(named).collect();
+            let more = match tx.records.len().saturating_sub(LISTED_MAX) {
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
@@ -289,8 +310,12 @@ fn tell_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bo
 }
 
 /// The base has a single hash. The table of checksums that a node keeps beside its file shows the damaged blocks.
-fn tell_base(path: &Path, file: &Arc<dyn DiskFile>, seal: &Range<u64>) -> Result<String> {
-    let (dir, name) = place(path)?;
+fn describe_damaged_base(
+    path: &Path,
+    file: &Arc<dyn DiskFile>,
+    seal: &Range<u64>,
+) -> Result<String> {
+    let (dir, name) = split_dir_and_name(path)?;
     let packed = format!("the packed part of {} bytes is damaged", seal.start);
     let disk = CheckedDisk::new(Arc::new(PosixDisk::read_only(dir)));
     let Ok(Some(shelf)) = Shelf::open_with_bad_base(&disk, name) else {
@@ -308,9 +333,9 @@ fn tell_base(path: &Path, file: &Arc<dyn DiskFile>, seal: &Range<u64>) -> Result
         // The last object before the block may extend into it.
         let first = places.partition_point(|(offset, _)| *offset <= block).saturating_sub(1);
         let inside = places[first..].iter().take_while(|(offset, _)| *offset < block + CHECK_BLOCK);
-        inside.take(SHOWN).map(|(_, oid)| oid.to_string()).collect::<Vec<_>>().join(" ")
+        inside.take(LISTED_MAX).map(|(_, oid)| oid.to_string()).collect::<Vec<_>>().join(" ")
     };
-    let lines = blocks.iter().take(SHOWN).map(|block| {
+    let lines = blocks.iter().take(LISTED_MAX).map(|block| {
         let oids = objects(*block);
         format!("\n  {CHECK_BLOCK} bytes at offset {block}, which contain the objects {oids}")
     });
@@ -327,7 +352,7 @@ mod tests {
     use crate::tools::shelf::adopt::adopt;
 
     fn status(file: &Path) -> Result<u8> {
-        verify(&Args { file: file.to_owned(), restore_check: false })
+        verify_and_print_result(&Args { file: file.to_owned(), restore_check: false })
     }
 
     #[test]
@@ -336,20 +361,20 @@ mod tests {
         let file = dir.path().join("site.durus");
         let plain = plain_file(&[(0, b"root", &[])], &[&[(1, b"one", &[0])]]);
         fs::write(&file, &plain)?;
-        assert_eq!(status(&file)?, NO_CHAIN);
+        assert_eq!(status(&file)?, EXIT_STATUS_NO_CHAIN);
         fs::write(&file, [&plain[..], b"\0\0\0\0\0\0\0\x50piece"].concat())?;
-        assert_eq!(status(&file)?, TORN);
+        assert_eq!(status(&file)?, EXIT_STATUS_TORN_TAIL);
         fs::write(&file, &plain)?;
         adopt(&file, false)?;
         assert_eq!(status(&file)?, 0);
         let whole = fs::read(&file)?;
         let stock = packmaster_core::shelf::testing::plain_transaction(&[(1, b"stock", &[])]);
         fs::write(&file, [&whole[..], &stock].concat())?;
-        assert_eq!(status(&file)?, APPENDED_TO);
+        assert_eq!(status(&file)?, EXIT_STATUS_STOCK_APPENDED);
         let mut bad = whole.clone();
         bad[60] ^= 1;
         fs::write(&file, &bad)?;
-        assert_eq!(status(&file)?, DAMAGED);
+        assert_eq!(status(&file)?, EXIT_STATUS_DAMAGED);
         Ok(())
     }
 
@@ -368,7 +393,7 @@ mod tests {
         bytes[at as usize] ^= 16;
         fs::write(&path, bytes)?;
         let mut output = Vec::new();
-        tell_damage(&path, &disk.open("site.durus")?, (0, Seq(2)), &mut output)?;
+        print_damage_report(&path, &disk.open("site.durus")?, (0, Seq(2)), &mut output)?;
         let output = String::from_utf8(output)?;
         assert!(
             output.contains(&format!("one bit of the byte at offset {at} is wrong")),

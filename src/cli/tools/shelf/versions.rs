@@ -11,7 +11,7 @@ use packmaster_server::pickle::Reader;
 use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
-use super::past::{PointInTime, class_of, parse_oid};
+use super::past::{PointInTime, class_name, parse_oid};
 use super::{OutputFormat, progress_bar, scan_at};
 use crate::tools::open_read_only;
 
@@ -39,7 +39,7 @@ struct ObjectVersion {
 }
 
 impl ObjectVersion {
-    fn by(&self) -> String {
+    fn describe_storing_commit(&self) -> String {
         match (self.seq, &self.time) {
             (Some(seq), Some(time)) => format!("by seq {seq} of {time}"),
             (Some(seq), None) => format!("by seq {seq}"),
@@ -48,8 +48,8 @@ impl ObjectVersion {
     }
 
     /// The class, and one line for each entry of its state.
-    fn lines(&self) -> (String, Vec<String>) {
-        let class = class_of(&self.record).unwrap_or_default();
+    fn class_and_state_lines(&self) -> (String, Vec<String>) {
+        let class = class_name(&self.record).unwrap_or_default();
         let data_len = self.record[8..12].iter().fold(0, |n, byte| n << 8 | usize::from(*byte));
         let mut reader = Reader::default();
         let state = reader.read(&self.record[12..12 + data_len]).and_then(|(_, state)| {
@@ -59,7 +59,7 @@ impl ObjectVersion {
                 _ => state.to_vec(),
             };
             let (state, _) = reader.read(&unpacked)?;
-            Some(reader.lines(state))
+            Some(reader.format_entries(state))
         });
         let unread = || vec![format!("<{data_len} bytes that are not a known kind of pickle>")];
         (class, state.unwrap_or_else(unread))
@@ -67,7 +67,7 @@ impl ObjectVersion {
 }
 
 /// Every state of the object in the file, the oldest first.
-fn versions(args: &Args) -> Result<Vec<ObjectVersion>> {
+fn read_object_versions(args: &Args) -> Result<Vec<ObjectVersion>> {
     let file = open_read_only(&args.file)?;
     let oid = Oid(args.oid);
     let mut places = Vec::new();
@@ -83,7 +83,7 @@ fn versions(args: &Args) -> Result<Vec<ObjectVersion>> {
         }
         _ => {}
     })?;
-    args.at.check(&args.file, &scan.reached().unwrap_or_default())?;
+    args.at.check_scan_reached_it(&args.file, &scan.reached().unwrap_or_default())?;
     let mut versions = Vec::new();
     for (offset, meta) in places {
         let mut len = [0; 8];
@@ -103,10 +103,10 @@ fn versions(args: &Args) -> Result<Vec<ObjectVersion>> {
     Ok(versions)
 }
 
-pub fn show(args: &Args) -> Result<()> {
-    let versions = versions(args)?;
+pub fn print_object_state(args: &Args) -> Result<()> {
+    let versions = read_object_versions(args)?;
     let version = versions.last().expect("there is at least one");
-    let (class, lines) = version.lines();
+    let (class, lines) = version.class_and_state_lines();
     let refs: Vec<u64> = refs(&version.record)?.map(|oid| oid.0).collect();
     let bytes = version.record.len();
     let mut out = EscapingWriter(io::stdout().lock());
@@ -117,7 +117,12 @@ pub fn show(args: &Args) -> Result<()> {
         });
         return Ok(writeln!(out, "{object}")?);
     }
-    writeln!(out, "oid {}: {class}, {bytes} bytes, stored {}", args.oid, version.by())?;
+    writeln!(
+        out,
+        "oid {}: {class}, {bytes} bytes, stored {}",
+        args.oid,
+        version.describe_storing_commit()
+    )?;
     for line in lines {
         writeln!(out, "  {line}")?;
     }
@@ -128,10 +133,10 @@ pub fn show(args: &Args) -> Result<()> {
     Ok(())
 }
 
-pub fn history(args: &Args) -> Result<()> {
+pub fn print_object_history(args: &Args) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
-    for version in versions(args)? {
-        let class = class_of(&version.record)?;
+    for version in read_object_versions(args)? {
+        let class = class_name(&version.record)?;
         let bytes = version.record.len();
         if args.output == OutputFormat::Json {
             let ObjectVersion { seq, epoch, time, .. } = &version;
@@ -139,19 +144,19 @@ pub fn history(args: &Args) -> Result<()> {
                 "bytes": bytes});
             writeln!(out, "{row}")?;
         } else {
-            writeln!(out, "{class}, {bytes} bytes, stored {}", version.by())?;
+            writeln!(out, "{class}, {bytes} bytes, stored {}", version.describe_storing_commit())?;
         }
     }
     Ok(out.flush()?)
 }
 
 /// Shows each line of the newest state with the transaction that stored it.
-pub fn blame(args: &Args) -> Result<()> {
-    let versions = versions(args)?;
+pub fn print_line_origins(args: &Args) -> Result<()> {
+    let versions = read_object_versions(args)?;
     let mut blamed: Vec<(usize, String)> = Vec::new();
     for (nth, version) in versions.iter().enumerate() {
         let mut before = std::mem::take(&mut blamed);
-        for line in version.lines().1 {
+        for line in version.class_and_state_lines().1 {
             // The same line may occur several times.
             let known = before.iter().position(|(_, its)| *its == line);
             blamed.push(known.map_or((nth, line), |known| before.remove(known)));
@@ -164,7 +169,7 @@ pub fn blame(args: &Args) -> Result<()> {
             let row = json!({"seq": version.seq, "time": version.time, "line": line});
             writeln!(out, "{row}")?;
         } else {
-            writeln!(out, "{:<50}  {line}", version.by())?;
+            writeln!(out, "{:<50}  {line}", version.describe_storing_commit())?;
         }
     }
     Ok(out.flush()?)
@@ -193,18 +198,18 @@ mod tests {
             at: PointInTime::at_seq(at_seq),
             output: OutputFormat::Table,
         };
-        let found = versions(&args(3))?;
+        let found = read_object_versions(&args(3))?;
         assert_eq!(found.iter().map(|version| version.seq).collect::<Vec<_>>(), [Some(1), Some(3)]);
         assert_eq!(
-            found[1].lines(),
+            found[1].class_and_state_lines(),
             ("m.C".to_owned(), vec!["a: 1".to_owned(), "b: 3".to_owned()])
         );
-        assert_eq!(versions(&args(2))?.len(), 1);
-        for verb in [show, history, blame] {
+        assert_eq!(read_object_versions(&args(2))?.len(), 1);
+        for verb in [print_object_state, print_object_history, print_line_origins] {
             verb(&args(3))?;
         }
         let missing = Args { oid: 9, ..args(3) };
-        assert!(show(&missing).unwrap_err().to_string().contains("has no object 9"));
+        assert!(print_object_state(&missing).unwrap_err().to_string().contains("has no object 9"));
         Ok(())
     }
 }

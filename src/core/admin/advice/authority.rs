@@ -4,46 +4,49 @@ use packmaster_proto::control::OddityKind;
 
 use super::{Advice, NodeLocation};
 use crate::admin::authority::{
-    AuthorityStatus, CLOCKS_APART_S_MIN, clock_readings, differing_clocks, lacks_ledger, report,
-    running_holders,
+    AuthorityStatus, CLOCKS_APART_S_MIN, clock_readings, predates_ca_key_sharing, report,
+    running_holders, skewed_clock_readings,
 };
-use crate::admin::maintenance::clock_time;
+use crate::admin::maintenance::rfc3339_whole_seconds;
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 
 /// Replaces the advice that assumes certificates issued by hand, and adds what only a cluster with its own CA needs.
-pub(super) fn add_advice(view: &ClusterView, status: &Status, all_advice: &mut Vec<Advice>) {
+pub(super) fn add_own_ca_advice(view: &ClusterView, status: &Status, all_advice: &mut Vec<Advice>) {
     let Some(authority) = &status.authority else { return };
-    *all_advice = all_advice.drain(..).filter_map(|advice| adapted(view, status, advice)).collect();
+    *all_advice =
+        all_advice.drain(..).filter_map(|advice| adapt_to_own_ca(view, status, advice)).collect();
     all_advice.dedup();
     let has_key = running_holders(status).next().is_some();
-    all_advice.extend(inaccessible_copies(view, status, authority));
-    if differing_clocks(view).next().is_some() {
-        return put_clocks_first(view, all_advice);
+    all_advice.extend(advise_on_unreadable_ca_keys(view, status, authority));
+    if skewed_clock_readings(view).next().is_some() {
+        return prioritise_clock_advice(view, all_advice);
     }
     if authority.changing && has_key {
-        let nodes = status.nodes.iter().filter(|node| is_left_behind(status, authority, node));
+        let nodes = status.nodes.iter().filter(|node| cannot_fetch_new_ca(status, authority, node));
         // A node that runs on a new disk has been invited already.
         let nodes = nodes.filter(|node| !view.other_disks.contains_key(&NodeId(node.id)));
-        let left = Vec::from_iter(nodes.filter_map(|node| at(view, node)));
+        let left = Vec::from_iter(nodes.filter_map(|node| location_of_node(view, node)));
         all_advice.retain(|advice| !matches!(advice, Advice::InviteAgain { .. }));
         let why = "is from the CA that was replaced. If the node is gone for good, remove it instead. If the other \
             nodes work without this host, run `packmaster invite` on one of them for this host instead";
         all_advice
             .splice(..0, left.into_iter().map(|at| Advice::InviteAgain { at, why: why.into() }));
     } else if has_key {
-        all_advice.extend(second_copy(view, status, authority));
+        all_advice.extend(advise_second_ca_key_copy(view, status, authority));
     } else if !authority.inaccessible.is_empty() {
         all_advice.retain(|advice| !matches!(advice, Advice::ReplaceAuthority { .. }));
-    } else if let Some(own) = status.own().filter(|own| has_expired(own))
-        && !is_time_confirmed(view, status)
+    } else if let Some(own) = status.own_node().filter(|own| has_expired_certificate(own))
+        && !is_clock_confirmed_by_peer(view, status)
     {
         let otherwise = "start the member that has the CA key, which renews the certificate. If that key is lost, see \
             \"The CA key is lost\" in guides/security.md";
-        all_advice
-            .splice(..0, at(view, own).map(|at| check_date(view, at, "has expired", otherwise)));
-    } else if status.own().is_some_and(has_expired) {
+        all_advice.splice(
+            ..0,
+            location_of_node(view, own).map(|at| check_date(view, at, "has expired", otherwise)),
+        );
+    } else if status.own_node().is_some_and(has_expired_certificate) {
         let why = format!(
             "the certificate of {} has expired, and no running member has the CA key. Start the member that has \
              the key. Only if the key is lost, run this on one host",
@@ -58,12 +61,13 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, all_advice: &mut V
 }
 
 /// Adapts one piece of advice to a cluster with its own CA. `None` if the problem resolves itself.
-fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice> {
+fn adapt_to_own_ca(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice> {
     let is_enrolled = |node: &&NodeStatus| report(view, NodeId(node.id)).is_some();
     let enrolled = |at: &NodeLocation| status.node(&at.name).filter(is_enrolled);
     Some(match advice {
         Advice::RenewAuthority { at, .. }
-            if enrolled(&at).is_some_and(has_expired) && !is_time_confirmed(view, status) =>
+            if enrolled(&at).is_some_and(has_expired_certificate)
+                && !is_clock_confirmed_by_peer(view, status) =>
         {
             check_date(
                 view,
@@ -95,9 +99,9 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
             if let Some(
                 cause @ (OddityKind::RefusesCertificate | OddityKind::RefusesAsExpired),
             ) = turn_away_cause(view, status, peer)
-                && let Some(own) = status.own().filter(is_enrolled) =>
+                && let Some(own) = status.own_node().filter(is_enrolled) =>
         {
-            if has_expired(own) {
+            if has_expired_certificate(own) {
                 return None;
             }
             // Only the other side's clock says that the certificate has expired.
@@ -105,7 +109,7 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
                 return Some(advice);
             }
             let why = format!("is refused by {} ({why})", peer.name);
-            Advice::InviteAgain { at: at(view, own)?, why }
+            Advice::InviteAgain { at: location_of_node(view, own)?, why }
         }
         Advice::CheckConfiguration { at, .. }
             if turn_away_cause(view, status, &at) == Some(OddityKind::IsRevoked)
@@ -131,7 +135,7 @@ fn turn_away_cause(view: &ClusterView, status: &Status, at: &NodeLocation) -> Op
 }
 
 /// Advice for the members that cannot use their copy of the CA key because of its owner or its mode.
-fn inaccessible_copies(
+fn advise_on_unreadable_ca_keys(
     view: &ClusterView,
     status: &Status,
     authority: &AuthorityStatus,
@@ -143,14 +147,14 @@ fn inaccessible_copies(
              that runs the node, and only that user may read ca.key",
             report(view, NodeId(node.id))?.key_error
         );
-        Some(Advice::LookAtDirectory { at: at(view, node)?, why })
+        Some(Advice::LookAtDirectory { at: location_of_node(view, node)?, why })
     };
     nodes.filter(|node| node.answering).filter_map(advice).collect()
 }
 
 /// Members run, but cannot connect because their clocks differ. Names the clocks that differ from most, and drops the
 /// advice that takes those members or their certificates for lost.
-fn put_clocks_first(view: &ClusterView, all_advice: &mut Vec<Advice>) {
+fn prioritise_clock_advice(view: &ClusterView, all_advice: &mut Vec<Advice>) {
     let read = Vec::from_iter(clock_readings(view).map(|reading| (reading.ahead_s, reading.node)));
     let is_read = |at: &NodeLocation| read.iter().any(|(_, id)| view.name(NodeId(*id)) == at.name);
     all_advice.retain(|advice| match advice {
@@ -176,7 +180,7 @@ fn put_clocks_first(view: &ClusterView, all_advice: &mut Vec<Advice>) {
 }
 
 /// Whether another member's clock agrees with the time by which the answering node judges certificates.
-fn is_time_confirmed(view: &ClusterView, status: &Status) -> bool {
+fn is_clock_confirmed_by_peer(view: &ClusterView, status: &Status) -> bool {
     let is_in_doubt = view.beat(view.own).is_some_and(|beat| !beat.report().clock_doubt.is_empty());
     let is_connected = status.nodes.iter().any(|node| node.answering && node.id != view.own.0);
     !is_in_doubt && (is_connected || clock_readings(view).any(|reading| reading.ahead_s == 0))
@@ -187,35 +191,39 @@ fn check_date(view: &ClusterView, at: NodeLocation, problem: &str, otherwise: &s
     let why = format!(
         "the clock shows {}, and by that time its certificate {problem}. If the clock is wrong, correct it. Otherwise \
          {otherwise}",
-        clock_time(view.now_wall_us)
+        rfc3339_whole_seconds(view.now_wall_us)
     );
     Advice::CheckConfiguration { at, why }
 }
 
-fn at(view: &ClusterView, node: &NodeStatus) -> Option<NodeLocation> {
+fn location_of_node(view: &ClusterView, node: &NodeStatus) -> Option<NodeLocation> {
     Some(NodeLocation::new(view, view.member(NodeId(node.id))?))
 }
 
-fn has_expired(node: &NodeStatus) -> bool {
+fn has_expired_certificate(node: &NodeStatus) -> bool {
     node.certificate.as_ref().is_some_and(|certificate| certificate.days_left < 0)
 }
 
 /// Whether a member cannot fetch a new CA, because it and the answering node no longer accept each other.
-fn is_left_behind(status: &Status, authority: &AuthorityStatus, node: &NodeStatus) -> bool {
+fn cannot_fetch_new_ca(status: &Status, authority: &AuthorityStatus, node: &NodeStatus) -> bool {
     authority.not_trusting.contains(&node.name)
         && !authority.not_certified.contains(&status.answered_by)
 }
 
-fn second_copy(view: &ClusterView, status: &Status, authority: &AuthorityStatus) -> Option<Advice> {
+fn advise_second_ca_key_copy(
+    view: &ClusterView,
+    status: &Status,
+    authority: &AuthorityStatus,
+) -> Option<Advice> {
     let [holder] = &authority.holders[..] else { return None };
-    let from = status.node(holder).filter(|node| !lacks_ledger(node))?;
+    let from = status.node(holder).filter(|node| !predates_ca_key_sharing(node))?;
     let can_take = |node: &&NodeStatus| {
         node.name != *holder
             && node.answering
             && node.is_data_voter()
             && !authority.not_trusting.contains(&node.name)
-            && !lacks_ledger(node)
+            && !predates_ca_key_sharing(node)
     };
-    let to = at(view, status.nodes.iter().find(can_take)?)?;
-    Some(Advice::CopyAuthority { at: at(view, from)?, to })
+    let to = location_of_node(view, status.nodes.iter().find(can_take)?)?;
+    Some(Advice::CopyAuthority { at: location_of_node(view, from)?, to })
 }

@@ -6,8 +6,8 @@ use packmaster_proto::control::container::Manager;
 use packmaster_proto::control::{Member, Process};
 
 use super::NodeLocation;
-use crate::admin::authority::CONFIGURATION;
-use crate::admin::secrets::public_override;
+use crate::admin::authority::CONFIG_FILE_NAME;
+use crate::admin::secrets::redact_set_argument;
 use crate::admin::shell::quoted;
 use crate::admin::view::ClusterView;
 use crate::storage::task::CURRENT;
@@ -37,17 +37,17 @@ impl NodeLocation {
         }
     }
 
-    pub(super) fn data_dir(&self) -> Option<String> {
+    pub(super) fn quoted_data_dir(&self) -> Option<String> {
         let dir = self.process.as_ref().map(|process| quoted(&process.data_dir));
         dir.filter(|dir| dir != "''")
     }
 
     pub(super) fn data_dir_or_current(&self) -> String {
-        self.data_dir().unwrap_or_else(|| ".".to_owned())
+        self.quoted_data_dir().unwrap_or_else(|| ".".to_owned())
     }
 
-    pub(in crate::admin) fn show_free_space(&self) -> String {
-        self.data_dir().map_or_else(|| "df -h".to_owned(), |dir| format!("df -h {dir}"))
+    pub(in crate::admin) fn free_space_command(&self) -> String {
+        self.quoted_data_dir().map_or_else(|| "df -h".to_owned(), |dir| format!("df -h {dir}"))
     }
 
     pub(super) fn list_directory(&self) -> String {
@@ -55,16 +55,16 @@ impl NodeLocation {
         format!("ls -la {dir}; df -h {dir}")
     }
 
-    pub(super) fn verify_file(&self) -> String {
-        match self.data_dir() {
+    pub(super) fn verify_file_command(&self) -> String {
+        match self.quoted_data_dir() {
             Some(dir) => format!("packmaster shelf verify {dir}/current.durus"),
             None => format!("packmaster ctl verify {} --wait", quoted(&self.name)),
         }
     }
 
     /// The end of a sentence that names the options with which the node joins again.
-    pub(super) fn join_options(&self) -> String {
-        match (&self.process, self.data_dir()) {
+    pub(super) fn join_options_text(&self) -> String {
+        match (&self.process, self.quoted_data_dir()) {
             (Some(process), Some(dir)) if !process.unit.is_empty() => {
                 format!(" with --data {dir} --service")
             }
@@ -79,11 +79,15 @@ impl NodeLocation {
             return "packmaster config check --help".to_owned();
         };
 
-        format!("packmaster config check {}{}", quoted(&process.config), overrides(process))
+        format!(
+            "packmaster config check {}{}",
+            quoted(&process.config),
+            public_set_options(process)
+        )
     }
 
     /// The command that makes systemd or the container manager start, stop or restart the node.
-    fn supervised(&self, verb: &str) -> Option<String> {
+    fn supervisor_command(&self, verb: &str) -> Option<String> {
         let process = self.process.as_ref()?;
         if let Some(container) = &process.container {
             let name = quoted(container.name.trim_start_matches('-'));
@@ -101,12 +105,12 @@ impl NodeLocation {
     }
 
     /// Whether `serve` or `join` has written the node's configuration.
-    pub(super) fn is_enrolled(&self) -> bool {
-        self.process.as_ref().is_some_and(has_own_configuration)
+    pub(super) fn is_set_up_by_serve_or_join(&self) -> bool {
+        self.process.as_ref().is_some_and(has_generated_configuration)
     }
 
     /// The command that asks the node itself for its status, on its host.
-    pub(super) fn ask(&self) -> String {
+    pub(super) fn status_command(&self) -> String {
         match &self.process {
             Some(Process { container: Some(container), .. }) => {
                 let name = quoted(container.name.trim_start_matches('-'));
@@ -117,7 +121,7 @@ impl NodeLocation {
                 }
             }
             // Its peer port needs a certificate. The command finds the node of the working directory.
-            Some(process) if self.is_enrolled() => {
+            Some(process) if self.is_set_up_by_serve_or_join() => {
                 format!("(cd {} && packmaster status)", quoted(&process.data_dir))
             }
             _ => format!("packmaster ctl status --node {}", quoted(&self.peer)),
@@ -125,7 +129,7 @@ impl NodeLocation {
     }
 
     /// A further sentence for a node in a container, whose id is valid only until the container is removed.
-    pub(super) fn if_container_is_gone(&self) -> &'static str {
+    pub(super) fn removed_container_hint(&self) -> &'static str {
         let container = self.process.as_ref().and_then(|process| process.container.as_ref());
         if container.is_some_and(|container| container.manager() != Manager::Kubernetes) {
             ". If that container was removed, create a new one with the same volume, as `docker compose up -d` does"
@@ -135,9 +139,9 @@ impl NodeLocation {
     }
 
     /// Further sentences on what to do if the command of `start` finds nothing to start.
-    pub(super) fn if_start_fails(&self) -> String {
-        let mut text = self.if_container_is_gone().to_owned();
-        if self.is_enrolled() {
+    pub(super) fn failed_start_hint(&self) -> String {
+        let mut text = self.removed_container_hint().to_owned();
+        if self.is_set_up_by_serve_or_join() {
             text += ". If its data directory is lost, follow \"A lost disk\" in guides/trouble.md";
         }
         text
@@ -147,50 +151,50 @@ impl NodeLocation {
         self.process.as_ref().is_some_and(|process| process.playground_restarts)
     }
 
-    pub(super) fn start(&self) -> String {
-        self.supervised("start").unwrap_or_else(|| match &self.process {
+    pub(super) fn start_command(&self) -> String {
+        self.supervisor_command("start").unwrap_or_else(|| match &self.process {
             _ if self.is_restarted_by_playground() => "packmaster ctl status --watch".to_owned(),
-            Some(process) => node_command(process),
+            Some(process) => foreground_start_command(process),
             // Run in the directory of a stopped node, this prints the command that starts the node.
             None => "packmaster status".to_owned(),
         })
     }
 
-    pub(super) fn restart(&self) -> String {
-        self.supervised("restart").unwrap_or_else(|| match self.process {
-            Some(_) => format!("{}; {}", self.stop(), self.start()),
-            None => self.start(),
+    pub(super) fn restart_command(&self) -> String {
+        self.supervisor_command("restart").unwrap_or_else(|| match self.process {
+            Some(_) => format!("{}; {}", self.stop_command(), self.start_command()),
+            None => self.start_command(),
         })
     }
 
     /// The command that stops the node. It never uses the reported pid, which another program may have after a reboot.
-    pub(super) fn stop(&self) -> String {
-        self.supervised("stop").unwrap_or_else(|| match self.data_dir() {
+    pub(super) fn stop_command(&self) -> String {
+        self.supervisor_command("stop").unwrap_or_else(|| match self.quoted_data_dir() {
             Some(directory) => format!("packmaster serve --stop --data {directory}"),
-            None => self.ask(),
+            None => self.status_command(),
         })
     }
 }
 
-fn has_own_configuration(process: &Process) -> bool {
-    process.config == format!("{}/{CONFIGURATION}", process.data_dir)
+fn has_generated_configuration(process: &Process) -> bool {
+    process.config == format!("{}/{CONFIG_FILE_NAME}", process.data_dir)
 }
 
 /// The command that starts the node in the foreground as it was started before.
-fn node_command(process: &Process) -> String {
-    format!("packmaster node --config {}{}", quoted(&process.config), overrides(process))
+fn foreground_start_command(process: &Process) -> String {
+    format!("packmaster node --config {}{}", quoted(&process.config), public_set_options(process))
 }
 
 /// The node's `--set` options, with secrets left out: viewers read the advice, and nodes of 0.2.0 report all values.
-fn overrides(process: &Process) -> String {
-    let option = |given: &String| format!(" --set {}", quoted(&public_override(given)));
+fn public_set_options(process: &Process) -> String {
+    let option = |given: &String| format!(" --set {}", quoted(&redact_set_argument(given)));
     process.overrides.iter().map(option).collect()
 }
 
 /// The command that creates a new cluster from a stopped node's present file, and keeps the node's old directory.
-pub fn begin_anew(process: &Process) -> String {
+pub fn recreate_cluster_command(process: &Process) -> String {
     let old = format!("{}.old", process.data_dir);
-    if has_own_configuration(process) {
+    if has_generated_configuration(process) {
         let data = quoted(&process.data_dir);
         let file = quoted(&format!("{old}/{CURRENT}"));
         return format!(
@@ -199,6 +203,6 @@ pub fn begin_anew(process: &Process) -> String {
         );
     }
     let import = quoted(&format!("import={old}/{CURRENT}"));
-    let start = node_command(process);
+    let start = foreground_start_command(process);
     format!("mv {} {} && {start} --set {import}", quoted(&process.data_dir), quoted(&old))
 }

@@ -12,13 +12,13 @@ use crate::policy::quorums::{self, VoterCounts};
 use crate::types::NodeId;
 
 /// Whether `ctl rescue` has created a new cluster from the one that the answering node knows.
-pub fn has_successor(view: &ClusterView) -> bool {
+pub fn is_replaced_by_rescue(view: &ClusterView) -> bool {
     view.fresh_beats()
         .any(|(_, beat)| is_successor(&beat.rescues, &view.state.rescues) && beat.raft_leader != 0)
 }
 
 /// Whether no node that answers shows a sign of an earlier cluster.
-pub(super) fn is_first_start(view: &ClusterView) -> bool {
+pub(super) fn is_first_cluster_start(view: &ClusterView) -> bool {
     view.state.epoch == 0
         && view
             .fresh_beats()
@@ -42,14 +42,14 @@ pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
 
 /// Whether the member's process accepts connections or is starting, but sends no heartbeats, and no other disk was seen
 /// under its name. Such a process may be frozen, or its TLS settings or version may not match.
-fn runs_unheard(view: &ClusterView, id: NodeId) -> bool {
-    (view.accepting.contains(&id) || view.is_starting(id))
+fn is_running_without_heartbeats(view: &ClusterView, id: NodeId) -> bool {
+    (view.accepting.contains(&id) || view.is_member_starting(id))
         && view.fresh_beat(id).is_none()
         && !view.other_disks.contains_key(&id)
 }
 
 /// Advice for a member at whose address a process with another CA answers.
-pub(super) fn other_database(at: NodeLocation) -> Advice {
+pub(super) fn advise_on_foreign_database(at: NodeLocation) -> Advice {
     let why = format!(
         "is not what answers at {}: that process has a certificate of another CA. If `serve` has created a new \
          database there, stop it, since its commits do not reach this cluster. Then mount the old disk, or follow \"A \
@@ -60,8 +60,8 @@ pub(super) fn other_database(at: NodeLocation) -> Advice {
 }
 
 /// Advises a rescue, the last resort, if the nodes that answer can elect no Raft leader or master, and no others run.
-pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
-    if view.raft_voters().into_iter().any(|id| runs_unheard(view, id)) {
+pub(super) fn advise_rescue(view: &ClusterView) -> Option<Advice> {
+    if view.raft_voters().into_iter().any(|id| is_running_without_heartbeats(view, id)) {
         return None;
     }
     let raft = VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id));
@@ -69,7 +69,7 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
         |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.quarantined.is_none());
     let data = VoterCounts::count(&view.voters(), has_data);
     let is_stuck = match &view.state.mastership {
-        Some(_) => quorums::survives(raft, data, view.has_witness()).is_none(),
+        Some(_) => quorums::tolerated_failures(raft, data, view.has_witness()).is_none(),
         // There was a cluster, but no Raft log remembers it.
         None => {
             let has_lost_log = |beat: &Beat| beat.rejoins && !beat.raft_blank;
@@ -77,11 +77,11 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
         }
     };
     let peer = view.member(view.own)?.peer.clone();
-    (is_stuck && !has_successor(view)).then_some(Advice::Rescue { peer })
+    (is_stuck && !is_replaced_by_rescue(view)).then_some(Advice::Rescue { peer })
 }
 
 /// Advises `promote --accept-loss` in place of a rescue, if two data nodes and a witness still have a Raft leader.
-pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
+pub(super) fn advise_accepting_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
     let dropped = status.nodes.iter().find(|node| node.is(NodeRole::Dropped))?;
     let is_possible = view.raft_leader.is_some() && view.raft_voters().len() == 3;
     let has_more = |node: &NodeStatus| {
@@ -92,15 +92,15 @@ pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice>
 }
 
 /// Advice for a node whose file was damaged or lost. Its recovery is certain only if the master's file is undamaged.
-pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> {
-    let is_stuck = |member: &&Member| view.is_unrestored(NodeId(member.id));
+pub(super) fn advise_recovering_node(view: &ClusterView, member: &Member) -> Option<Advice> {
+    let is_stuck = |member: &&Member| view.has_unrepairable_file(NodeId(member.id));
     if is_stuck(&member) {
         // Advise only the first such node: one repaired file is enough for all nodes with the same damage.
         let first = view.data_members().find(is_stuck)?;
         return (first.id == member.id)
             .then(|| Advice::RepairFromBackup { at: NodeLocation::new(view, member) });
     }
-    let master = view.open_master().and_then(|id| view.fresh_beat(id));
+    let master = view.serving_master().and_then(|id| view.fresh_beat(id));
     if master.is_some_and(|beat| eligible::damage(beat).is_none()) {
         return Some(Advice::Watch { at: NodeLocation::new(view, member) });
     }
@@ -113,9 +113,9 @@ pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> 
 }
 
 /// Advises a repair from a backup if all nodes share the damage. Prefers a node that is stopped already, then a slave.
-pub(super) fn repair_from_backup(view: &ClusterView) -> Option<Advice> {
-    view.common_damage()?;
-    let cost = |id| (view.fresh_beat(id).is_some(), view.open_master() == Some(id));
+pub(super) fn advise_repair_from_backup(view: &ClusterView) -> Option<Advice> {
+    view.offset_damaged_on_all_nodes()?;
+    let cost = |id| (view.fresh_beat(id).is_some(), view.serving_master() == Some(id));
     let member = view.data_members().min_by_key(|member| cost(NodeId(member.id)))?;
     Some(Advice::RepairFromBackup { at: NodeLocation::new(view, member) })
 }

@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::{Member, OddityKind, QuarantineCause};
 
-use super::lost::{self, has_successor, is_first_start, others_suffice};
+use super::lost::{self, is_first_cluster_start, is_replaced_by_rescue, others_suffice};
 use super::{Advice, NodeLocation, signs};
 use crate::admin::certificate::expiry_text;
 use crate::admin::model::{CertificateStatus, NodeStatus};
@@ -12,7 +12,11 @@ use crate::policy::disk_space;
 use crate::types::{NodeId, bytes_text};
 
 /// The most urgent advice for this node.
-pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Advice> {
+pub(super) fn most_urgent_node_advice(
+    view: &ClusterView,
+    member: &Member,
+    node: &NodeStatus,
+) -> Option<Advice> {
     let id = NodeId(member.id);
     let at = NodeLocation::new(view, member);
     if let Some(why) = node.stopped.clone() {
@@ -33,19 +37,19 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         Some(false) => return Some(Advice::Watch { at }),
         None => {}
     }
-    if view.is_starting(id) {
+    if view.is_member_starting(id) {
         return Some(Advice::AskHowFar { at });
     }
     if view.has_other_database_at(id) {
-        return Some(lost::other_database(at));
+        return Some(lost::advise_on_foreign_database(at));
     }
     if !node.answering {
-        return Some(for_silent_node(view, node, at));
+        return Some(advice_for_silent_node(view, node, at));
     }
     let beat = view.beat(id);
     if let Some(quarantine) = beat.and_then(|beat| beat.quarantined.as_ref()) {
         return Some(match quarantine.cause() {
-            QuarantineCause::Recovering => return lost::recovering(view, member),
+            QuarantineCause::Recovering => return lost::advise_recovering_node(view, member),
             QuarantineCause::AwaitsEpoch => Advice::Watch { at },
             // The other nodes readmit it, if they can continue without it.
             QuarantineCause::Forgotten if others_suffice(view, member) => Advice::Watch { at },
@@ -56,11 +60,11 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         });
     }
     if !beat.is_some_and(|beat| beat.rejoins) {
-        return for_disk_or_certificate(view, member, node, at);
+        return disk_or_certificate_advice(view, member, node, at);
     }
-    if (id == view.own && view.own_disk_is_strange) || has_successor(view) {
+    if (id == view.own && view.own_disk_is_strange) || is_replaced_by_rescue(view) {
         Some(Advice::ReplaceDisk { at })
-    } else if is_first_start(view) {
+    } else if is_first_cluster_start(view) {
         // The node has lost nothing, and only waits for the others.
         None
     } else if others_suffice(view, member) {
@@ -70,7 +74,7 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     }
 }
 
-fn for_silent_node(view: &ClusterView, node: &NodeStatus, at: NodeLocation) -> Advice {
+fn advice_for_silent_node(view: &ClusterView, node: &NodeStatus, at: NodeLocation) -> Advice {
     // The other nodes refuse a node whose certificate has expired.
     if let Some(certificate) = &node.certificate
         && certificate.days_left < 0
@@ -87,7 +91,7 @@ fn for_silent_node(view: &ClusterView, node: &NodeStatus, at: NodeLocation) -> A
     } else if let Some(report) = node.disbelieved.iter().find(|odd| odd.is(OddityKind::TurnsAway)) {
         let why = format!("{} cannot connect to it: {}", report.seen_by, report.what);
         Advice::CheckConfiguration { at, why }
-    } else if signs::is_only_cut_off(view, NodeId(node.id)) {
+    } else if signs::is_probably_partitioned(view, NodeId(node.id)) {
         Advice::AskIt { at }
     } else {
         Advice::Restart { at }
@@ -95,7 +99,7 @@ fn for_silent_node(view: &ClusterView, node: &NodeStatus, at: NodeLocation) -> A
 }
 
 /// The most urgent advice for a node that answers and has its votes.
-fn for_disk_or_certificate(
+fn disk_or_certificate_advice(
     view: &ClusterView,
     member: &Member,
     node: &NodeStatus,
@@ -111,7 +115,7 @@ fn for_disk_or_certificate(
     }
     // A node only reports `failing` about its disk.
     if let Some(mut why) = node.failing.clone() {
-        if let Some(needed_bytes) = space_for_missed_pack(view, node) {
+        if let Some(needed_bytes) = bytes_needed_for_missed_pack(view, node) {
             why += &format!(", and it needs {} free for the packed file", bytes_text(needed_bytes));
         }
         return Some(Advice::LookAtDisk { at, why });
@@ -132,10 +136,10 @@ fn for_disk_or_certificate(
 }
 
 /// The free bytes that the node needs for the current generation's file. None if it has that file.
-fn space_for_missed_pack(view: &ClusterView, node: &NodeStatus) -> Option<u64> {
-    let master = view.fresh_beat(view.open_master()?)?;
+fn bytes_needed_for_missed_pack(view: &ClusterView, node: &NodeStatus) -> Option<u64> {
+    let master = view.fresh_beat(view.serving_master()?)?;
     let has_missed_pack = (1..master.position.as_ref()?.generation).contains(&node.generation);
-    has_missed_pack.then(|| disk_space::for_base(master.file_bytes))
+    has_missed_pack.then(|| disk_space::needed_for_base(master.file_bytes))
 }
 
 fn certificate_advice(at: NodeLocation, certificate: &CertificateStatus) -> Advice {

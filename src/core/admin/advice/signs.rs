@@ -7,23 +7,23 @@ use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
 use crate::admin::sentences::without_pack_id;
 use crate::admin::view::ClusterView;
 use crate::control::{AUTOMATIC, DecisionKind, Settings};
-use crate::policy::patience::INTERRUPTIONS_ALARMING;
+use crate::policy::patience::PACK_INTERRUPTIONS_ALARM_AT;
 use crate::types::NodeId;
 
 /// Tolerated clock difference. A heartbeat may have waited for some seconds, which looks like a clock that is behind.
-const CLOCKS_APART_S_MAX: u64 = 30;
+const CLOCK_SKEW_S_MAX: u64 = 30;
 /// A duplicate process of a member counts as running if it was seen this recently, since it connects more often.
 pub(in crate::admin) const TWIN_SEEN_S_MAX: f64 = 10.0;
 /// For how long a failed pack is mentioned.
-const FAILED_PACK_US: u64 = 3_600_000_000;
+const FAILED_PACK_MENTIONED_US: u64 = 3_600_000_000;
 /// Conflicts are mentioned if there were this many recently, and they are this share of all transactions.
-const CONFLICTS_MIN: u128 = 50;
+const REPORTED_CONFLICTS_MIN: u128 = 50;
 const CONFLICTS_PERCENT_MIN: u64 = 25;
 
-pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
+pub(super) fn advise_on_warning_signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let mut all_advice = Vec::new();
     let stalled = view.stalled_links();
-    all_advice.extend(stalled_node(view, &stalled));
+    all_advice.extend(advise_on_stalled_links(view, &stalled));
     for ends in view.broken_links().into_iter().filter(|ends| !stalled.contains(ends)) {
         let [name, other] = ends.map(|id| view.name(id));
         let why = format!(
@@ -36,30 +36,33 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
             oddity.is(OddityKind::Stranger) && oddity.seconds_ago < TWIN_SEEN_S_MAX
         });
         let newest = sightings.min_by(|one, other| one.seconds_ago.total_cmp(&other.seconds_ago));
-        all_advice.extend(newest.map(|sighting| stop_twin(node, sighting)));
+        all_advice.extend(newest.map(|sighting| advise_stop_twin(node, sighting)));
     }
     all_advice.extend(
-        view.slow_disks()
+        view.slow_disk_delays_ms()
             .map(|(member, ms)| Advice::MeasureDisk { at: NodeLocation::new(view, member), ms }),
     );
-    all_advice.extend(many_conflicts(view));
-    all_advice.extend(wrong_clocks(view));
-    all_advice.extend(failed_pack(view, status));
+    all_advice.extend(advise_on_many_conflicts(view));
+    all_advice.extend(advise_on_wrong_clocks(view));
+    all_advice.extend(advise_on_failed_pack(view, status));
     all_advice.extend(endless_pack(view));
     all_advice
 }
 
 /// Advice about a second process that claims to be `node`.
-pub(in crate::admin) fn stop_twin(node: &NodeStatus, sighting: &NodeAnomalyStatus) -> Advice {
+pub(in crate::admin) fn advise_stop_twin(
+    node: &NodeStatus,
+    sighting: &NodeAnomalyStatus,
+) -> Advice {
     let why = format!("shows where a second process claims to be {}: stop that process", node.name);
     Advice::ReadLog { name: sighting.seen_by.clone(), why }
 }
 
 /// Advice about the node with the most stalled links, which is their likely cause.
-fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
+fn advise_on_stalled_links(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
     let links_of = |id: NodeId| stalled.iter().filter(move |ends| ends.contains(&id));
     let ends = stalled.iter().flatten().copied();
-    let id = ends.max_by_key(|id| (links_of(*id).count(), view.open_master() != Some(*id)))?;
+    let id = ends.max_by_key(|id| (links_of(*id).count(), view.serving_master() != Some(*id)))?;
     let others =
         links_of(id).flatten().filter(|other| **other != id).map(|other| view.name(*other));
     let name = view.name(id);
@@ -73,10 +76,11 @@ fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
 }
 
 pub(in crate::admin) fn endless_pack(view: &ClusterView) -> Option<Advice> {
-    let count = Some(view.pack_interruptions()).filter(|count| *count >= INTERRUPTIONS_ALARMING)?;
+    let count = Some(view.pack_interruption_count())
+        .filter(|count| *count >= PACK_INTERRUPTIONS_ALARM_AT)?;
     let name = view.name(view.own);
     // A pause of the whole cluster would also hold back the election with which a pack ends.
-    let master = view.open_master().map_or_else(|| "MASTER".to_owned(), |id| view.name(id));
+    let master = view.serving_master().map_or_else(|| "MASTER".to_owned(), |id| view.name(id));
     let is_limited = Settings::from_texts(&view.state.settings).rate > 0;
     let raise_rate = if is_limited { "raise pack.rate, or " } else { "" };
     let why = format!(
@@ -86,7 +90,7 @@ pub(in crate::admin) fn endless_pack(view: &ClusterView) -> Option<Advice> {
     Some(Advice::ReadLog { name, why })
 }
 
-fn many_conflicts(view: &ClusterView) -> Option<Advice> {
+fn advise_on_many_conflicts(view: &ClusterView) -> Option<Advice> {
     let mut commits = 0;
     let mut conflicts = 0;
     for (_, beat) in view.fresh_beats() {
@@ -94,12 +98,12 @@ fn many_conflicts(view: &ClusterView) -> Option<Advice> {
         conflicts += u128::from(beat.report().recent_conflicts);
     }
     let percent = (100 * conflicts).checked_div(commits + conflicts)? as u64;
-    (conflicts >= CONFLICTS_MIN && percent >= CONFLICTS_PERCENT_MIN)
+    (conflicts >= REPORTED_CONFLICTS_MIN && percent >= CONFLICTS_PERCENT_MIN)
         .then_some(Advice::FindConflicts { percent })
 }
 
 /// Advice for clocks that differ from the median of all clocks, since the answering node's may be the wrong one.
-fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
+fn advise_on_wrong_clocks(view: &ClusterView) -> Vec<Advice> {
     let mut clocks = Vec::new();
     for (member, beat) in view.fresh_beats() {
         let sent_s = (beat.report().wall_us / 1_000_000) as i64;
@@ -110,7 +114,7 @@ fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
     }
     clocks.sort_by_key(|(ahead, _)| *ahead);
     let median = clocks.get(clocks.len() / 2).map_or(0, |(ahead, _)| *ahead);
-    clocks.retain(|(ahead, _)| ahead.abs_diff(median) > CLOCKS_APART_S_MAX);
+    clocks.retain(|(ahead, _)| ahead.abs_diff(median) > CLOCK_SKEW_S_MAX);
     clocks
         .into_iter()
         .map(|(ahead, member)| Advice::CheckClock {
@@ -120,10 +124,10 @@ fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
         .collect()
 }
 
-fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
+fn advise_on_failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
     let history = &view.state.history;
     let last = history.iter().rfind(|decision| DecisionKind::of(&decision.what).is_of_pack())?;
-    let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_US;
+    let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_MENTIONED_US;
     let has_failed = DecisionKind::of(&last.what) == DecisionKind::PackCancel
         && last.asked_by == AUTOMATIC
         && status.pack_again.is_none();
@@ -133,7 +137,7 @@ fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
 
 /// Whether a silent node is probably only cut off from this one: a voter has heard it recently, or most voters are
 /// silent here without refusing connections.
-pub(super) fn is_only_cut_off(view: &ClusterView, silent: NodeId) -> bool {
+pub(super) fn is_probably_partitioned(view: &ClusterView, silent: NodeId) -> bool {
     let voters = view.raft_voters();
     let is_silent = |id: &&NodeId| view.fresh_beat(**id).is_none() && !view.refused.contains(id);
     voters.iter().any(|by| view.silent_ms(*by, silent).is_some_and(|ms| ms < view.silence_ms / 2))

@@ -22,60 +22,60 @@ impl Advice {
     fn command_and_reason(&self) -> (String, String) {
         match self {
             Advice::FreeSpaceToStart { at, why } => (
-                at.show_free_space(),
+                at.free_space_command(),
                 format!(
                     "{at} has stopped: {why}. It waits for free disk space when it restarts. Unless a supervisor such \
                      as systemd has restarted it, run: {}",
-                    at.start()
+                    at.start_command()
                 ),
             ),
             Advice::Start { at } if at.is_restarted_by_playground() => (
-                at.start(),
+                at.start_command(),
                 format!("{} is not running, and the playground will start it again", at.name),
             ),
             Advice::Start { at } if at.process.is_none() => (
-                at.start(),
+                at.start_command(),
                 format!(
                     "{at} does not answer. Run this on its host, in the node's directory unless it is a service: the \
                      output shows how to start the node"
                 ),
             ),
             Advice::Start { at } => (
-                at.start(),
+                at.start_command(),
                 format!(
                     "{at} does not answer: its port refuses connections, so it is not running{}",
-                    at.if_start_fails()
+                    at.failed_start_hint()
                 ),
             ),
             Advice::Restart { at } => (
-                at.restart(),
+                at.restart_command(),
                 format!(
                     "{at} does not answer: it hangs, or its host or the network is down. If `{}` works on that host, \
                      check the network instead{}",
-                    at.ask(),
-                    at.if_container_is_gone()
+                    at.status_command(),
+                    at.removed_container_hint()
                 ),
             ),
             Advice::AskIt { at } if at.process.is_some() => (
-                at.ask(),
+                at.status_command(),
                 format!(
                     "{at} does not answer the node that was asked, which may itself be cut off: if this command works, \
                      check the network"
                 ),
             ),
             Advice::AskIt { at } => (
-                at.ask(),
+                at.status_command(),
                 format!(
                     "{at} does not answer, and has not answered since the node that was asked started: check whether \
                      it runs"
                 ),
             ),
-            Advice::AskHowFar { at } if at.is_enrolled() => (
-                at.ask(),
+            Advice::AskHowFar { at } if at.is_set_up_by_serve_or_join() => (
+                at.status_command(),
                 format!("{at} is starting: shows its progress"),
             ),
             Advice::AskHowFar { at } => (
-                at.ask(),
+                at.status_command(),
                 format!("{} is starting: shows its progress", at.name),
             ),
             Advice::Watch { at } => (
@@ -83,11 +83,11 @@ impl Advice {
                 format!("{} recovers automatically", at.name),
             ),
             Advice::PutDirectoryBack { at } => (
-                at.stop(),
+                at.stop_command(),
                 format!(
                     "{at} has lost votes or promises (its election records); stop it, wait until its process has \
                      exited, put its data directory back exactly as it last was, and start it: {}",
-                    at.start()
+                    at.start_command()
                 ),
             ),
             Advice::ReplaceDisk { at } => (
@@ -108,7 +108,7 @@ impl Advice {
                      configuration, or else becomes a voter"
                 ),
             ),
-            Advice::VerifyFile { at, why } => (at.verify_file(), format!("{at}: {why}")),
+            Advice::VerifyFile { at, why } => (at.verify_file_command(), format!("{at}: {why}")),
             Advice::KeepRunning { at, why } => (
                 at.list_directory(),
                 format!(
@@ -118,7 +118,7 @@ impl Advice {
             ),
             Advice::LookAtDirectory { at, why } => (at.list_directory(), format!("{at} {why}")),
             Advice::LookAtDisk { at, why } => (
-                at.show_free_space(),
+                at.free_space_command(),
                 format!(
                     "{at} is failing: {why}. Free space on that file system, but delete nothing in the data directory. \
                      If there is enough, look for a slow disk in dmesg"
@@ -154,7 +154,7 @@ impl Advice {
                 format!(
                     "the certificate of {} {why}. Run this command on another member's host. Then run the printed \
                      command on {}{}",
-                    at.name, at.host, at.join_options()
+                    at.name, at.host, at.join_options_text()
                 ),
             ),
             Advice::CopyAuthority { at, to } => (
@@ -169,7 +169,7 @@ impl Advice {
                 format!("{why}: this creates a new CA"),
             ),
             Advice::CheckConfiguration { at, why } => (at.check(), format!("{at}: {why}")),
-            Advice::FreeSpaceToPack { at, why } => (at.show_free_space(), format!("{at} {why}")),
+            Advice::FreeSpaceToPack { at, why } => (at.free_space_command(), format!("{at} {why}")),
             Advice::GoOnWithMajority { away } => (
                 "packmaster ctl config set durability majority".to_owned(),
                 format!("commits continue without {away}"),
@@ -219,7 +219,7 @@ impl Advice {
                     "{at} must be stopped for this, but no other node: `{}`. BACKUP is a backup or replica made since \
                      the last pack (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then \
                      start the node, and the others repair themselves: `{}`",
-                    at.stop(), at.start()
+                    at.stop_command(), at.start_command()
                 ),
             ),
             Advice::PackPastDamage { at } => (

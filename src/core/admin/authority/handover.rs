@@ -1,6 +1,6 @@
 //! Decides what must happen to the CA key before a member is removed.
 
-use super::{AuthorityStatus, lacks_ledger, running_holders};
+use super::{AuthorityStatus, predates_ca_key_sharing, running_holders};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::shell::quoted;
 use crate::admin::words::NodeRole;
@@ -22,7 +22,7 @@ pub enum KeyHandover<'a> {
 }
 
 /// What the removal of the member `name` needs. `force` gives up only a key that is out of reach.
-pub fn key_handover<'a>(status: &'a Status, name: &str, force: bool) -> KeyHandover<'a> {
+pub fn plan_ca_key_handover<'a>(status: &'a Status, name: &str, force: bool) -> KeyHandover<'a> {
     let Some(authority) = &status.authority else { return KeyHandover::NotNeeded };
     let Some(member) = status.node(name) else { return KeyHandover::NotNeeded };
     let stays = |node: &NodeStatus| node.id != member.id && !node.is(NodeRole::Leaving);
@@ -31,7 +31,7 @@ pub fn key_handover<'a>(status: &'a Status, name: &str, force: bool) -> KeyHando
     }
     // A holder that is down may never return, so the key is also copied if only such holders stay.
     if member.answering && authority.holders.contains(&member.name) {
-        return copy_from(member, status, authority);
+        return choose_ca_key_recipient(member, status, authority);
     }
     if authority.holders.iter().filter_map(|holder| status.node(holder)).any(stays) {
         return KeyHandover::NotNeeded;
@@ -53,25 +53,25 @@ pub fn key_handover<'a>(status: &'a Status, name: &str, force: bool) -> KeyHando
         "{name} {} the only copy of the CA key, and does not answer. Start {name}, and repeat this command, which then \
          passes the key on. Only if {name} is gone for good: {}",
         if is_holder { "has" } else { "may have" },
-        removal_of_lost_holder(name)
+        lost_key_holder_commands(name)
     ))
 }
 
 /// The commands that remove a member that is lost with the only CA key, and create a new CA.
-pub fn removal_of_lost_holder(name: &str) -> String {
+pub fn lost_key_holder_commands(name: &str) -> String {
     format!(
         "packmaster ctl member remove {} --force --reason lost --wait && packmaster ctl authority --replace",
         quoted(name)
     )
 }
 
-fn copy_from<'a>(
+fn choose_ca_key_recipient<'a>(
     from: &'a NodeStatus,
     status: &'a Status,
     authority: &AuthorityStatus,
 ) -> KeyHandover<'a> {
     let name = &from.name;
-    if lacks_ledger(from) {
+    if predates_ca_key_sharing(from) {
         return KeyHandover::Refused(format!(
             "{name} alone has the CA key, and runs a release that cannot pass it on: upgrade it first"
         ));
@@ -82,7 +82,7 @@ fn copy_from<'a>(
             && node.raft_voter
             && !node.is(NodeRole::Leaving)
             && !authority.not_trusting.contains(&node.name)
-            && !lacks_ledger(node)
+            && !predates_ca_key_sharing(node)
     };
     // `packmaster leave` removes all members but the one that it asks.
     let preference = |node: &&NodeStatus| (!node.is_data_voter(), node.name != status.answered_by);

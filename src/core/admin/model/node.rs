@@ -6,10 +6,10 @@ use super::integrity::{CorruptionStatus, MissingFilesStatus, ScrubStatus, Verifi
 use super::rebase::RebaseStatus;
 
 /// The `state` of a member that waits for `ctl member replace`.
-pub const NEW_DISK: &str = "has a new disk, which waits to be let in";
+pub const NEW_DISK_STATE: &str = "has a new disk, which waits to be let in";
 
 /// Why a node that has no core yet refuses connections.
-pub const STARTING: &str = "it is starting";
+pub const STARTING_REFUSAL: &str = "it is starting";
 
 /// One member: what it last reported about itself, and how it looks to the answering node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,25 +1,25 @@
 //! The archive and backups. The limits are those of the alerts in `deploy/monitoring/alerts.yml`.
 
-use super::{Facts, Finding, read_log};
-use crate::admin::backups::{ArchiveStatus, age, newest_report};
+use super::{Facts, Finding, advise_log};
+use crate::admin::backups::{ArchiveStatus, age, newest_archive_report};
 use crate::admin::shell::quoted;
 use crate::control::ARCHIVE_URL;
 
 const HOUR_S: f64 = 3600.0;
 const DAY_S: f64 = 24.0 * HOUR_S;
 /// The archive may be behind by twice `archive.every`, and by this much more.
-const BEHIND_SLACK_S: f64 = 60.0;
+const ARCHIVE_LAG_SLACK_S: f64 = 60.0;
 /// The time that a new archive has for its first upload.
-const FIRST_UPLOAD_S: f64 = 600.0;
+const FIRST_UPLOAD_GRACE_S: f64 = 600.0;
 /// The time that a new archive has for its first verification.
 const FIRST_VERIFICATION_S: f64 = 12.0 * HOUR_S;
 const VERIFIED_AGE_S_MAX: f64 = 90.0 * DAY_S;
 /// Nobody can close a gap, so it is a problem for this long.
-const GAP_LISTED_US: u64 = 6 * 3_600_000_000;
+const GAP_REPORT_DURATION_US: u64 = 6 * 3_600_000_000;
 const BACKUP_AGE_S_MAX: f64 = 2.0 * DAY_S;
 
 /// The finding of `examine`, if the cluster has an archive.
-fn of_archive(
+fn examine_archive_if_any(
     facts: &Facts<'_>,
     examine: impl Fn(&ArchiveStatus) -> Option<Finding>,
 ) -> Vec<Finding> {
@@ -27,8 +27,8 @@ fn of_archive(
 }
 
 /// The advice to read the log of the node that writes the archive.
-fn archiver_log(facts: &Facts<'_>, archive: &ArchiveStatus, why: &str) -> String {
-    read_log(archive.node.as_ref().unwrap_or(&facts.status.answered_by), why).to_string()
+fn advise_reading_archiver_log(facts: &Facts<'_>, archive: &ArchiveStatus, why: &str) -> String {
+    advise_log(archive.node.as_ref().unwrap_or(&facts.status.answered_by), why).to_string()
 }
 
 /// Seconds since `archive.url` was set. If the history no longer has that decision, it was before the oldest one.
@@ -41,17 +41,17 @@ fn archive_age_s(facts: &Facts<'_>) -> f64 {
     })
 }
 
-pub(super) fn failing(facts: &Facts<'_>) -> Vec<Finding> {
-    of_archive(facts, |archive| {
+pub(super) fn find_archive_error(facts: &Facts<'_>) -> Vec<Finding> {
+    examine_archive_if_any(facts, |archive| {
         let place = archive.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         let text = format!("The archive has an error{place} ({}).", archive.error.as_ref()?);
         let why = "shows the attempts. Check that the archive's store is reachable, has space, and accepts the keys";
-        Some(Finding::new(text, archiver_log(facts, archive, why)))
+        Some(Finding::new(text, advise_reading_archiver_log(facts, archive, why)))
     })
 }
 
-pub(super) fn damaged(facts: &Facts<'_>) -> Vec<Finding> {
-    of_archive(facts, |archive| {
+pub(super) fn find_archive_damage(facts: &Facts<'_>) -> Vec<Finding> {
+    examine_archive_if_any(facts, |archive| {
         // A missing directory is reported as both, and is listed once.
         if archive.fault == archive.error {
             return None;
@@ -65,35 +65,35 @@ fn list_archive(archive: &ArchiveStatus, why: &str) -> String {
     format!("packmaster archive list {}  # {why}", quoted(&archive.url))
 }
 
-pub(super) fn behind(facts: &Facts<'_>) -> Vec<Finding> {
-    of_archive(facts, |archive| {
-        let limit_s = 2.0 * archive.every_seconds + BEHIND_SLACK_S;
+pub(super) fn find_archive_lag(facts: &Facts<'_>) -> Vec<Finding> {
+    examine_archive_if_any(facts, |archive| {
+        let limit_s = 2.0 * archive.every_seconds + ARCHIVE_LAG_SLACK_S;
         let text = match archive.behind_seconds {
             Some(behind_s) if behind_s > limit_s => {
                 format!("The archive may lack the commits of the last {}.", age(behind_s))
             }
-            None if archive.fault.is_none() && archive_age_s(facts) > FIRST_UPLOAD_S => {
+            None if archive.fault.is_none() && archive_age_s(facts) > FIRST_UPLOAD_GRACE_S => {
                 "The archive has no complete copy yet.".to_owned()
             }
             _ => return None,
         };
         let why = "shows the uploads. Unless a large file is being uploaded, check the connection to the store";
-        Some(Finding::new(text, archiver_log(facts, archive, why)))
+        Some(Finding::new(text, advise_reading_archiver_log(facts, archive, why)))
     })
 }
 
-pub(super) fn new_gap(facts: &Facts<'_>) -> Vec<Finding> {
-    of_archive(facts, |archive| {
+pub(super) fn find_recent_archive_gap(facts: &Facts<'_>) -> Vec<Finding> {
+    examine_archive_if_any(facts, |archive| {
         let text = format!("The archive has a new gap {}.", archive.gap.as_ref()?);
-        let found_us = newest_report(facts.view)?.gap_found_wall_us;
+        let found_us = newest_archive_report(facts.view)?.gap_found_wall_us;
         let why = "shows what can be restored. To prevent further gaps, raise keep.bytes, or enlarge the disks";
-        (facts.view.now_wall_us.abs_diff(found_us) < GAP_LISTED_US)
+        (facts.view.now_wall_us.abs_diff(found_us) < GAP_REPORT_DURATION_US)
             .then(|| Finding::new(text, list_archive(archive, why)))
     })
 }
 
-pub(super) fn unverified(facts: &Facts<'_>) -> Vec<Finding> {
-    of_archive(facts, |archive| {
+pub(super) fn find_overdue_verification(facts: &Facts<'_>) -> Vec<Finding> {
+    examine_archive_if_any(facts, |archive| {
         let text = match archive.verified_seconds_ago {
             Some(ago_s) if ago_s > VERIFIED_AGE_S_MAX => {
                 format!("The archive was last verified {:.0} days ago.", ago_s / DAY_S)
@@ -109,7 +109,7 @@ pub(super) fn unverified(facts: &Facts<'_>) -> Vec<Finding> {
     })
 }
 
-pub(super) fn backup_old(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_outdated_backup(facts: &Facts<'_>) -> Vec<Finding> {
     let backups = &facts.status.backups;
     match backups.last_backup_seconds_ago {
         Some(ago_s) if backups.archive.is_none() && ago_s > BACKUP_AGE_S_MAX => vec![Finding::new(

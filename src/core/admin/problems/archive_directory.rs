@@ -5,7 +5,7 @@ use std::path::Path;
 use packmaster_proto::control::{ArchiveDirectory, DirectoryAccess, NodeReport};
 
 use super::{Facts, Finding};
-use crate::admin::backups::newest_report;
+use crate::admin::backups::newest_archive_report;
 use crate::admin::shell::quoted;
 use crate::admin::view::ClusterView;
 use crate::control::ARCHIVE_URL;
@@ -22,17 +22,17 @@ enum Obstacle {
 }
 
 /// The node's check of the present archive. None for a node before 0.5.0, and for an archive in S3.
-fn check_of(view: &ClusterView, report: &NodeReport) -> Option<ArchiveDirectory> {
+fn current_directory_check(view: &ClusterView, report: &NodeReport) -> Option<ArchiveDirectory> {
     let url_changed = view.state.settings_changed.get(ARCHIVE_URL);
     report.archive_directory.filter(|check| Some(&check.url_changed) == url_changed)
 }
 
-fn obstacle(view: &ClusterView, report: &NodeReport) -> Option<Obstacle> {
+fn directory_obstacle(view: &ClusterView, report: &NodeReport) -> Option<Obstacle> {
     let exists_elsewhere = view.fresh_beats().any(|(_, beat)| {
-        let access = check_of(view, beat.report()).map(|check| check.access());
+        let access = current_directory_check(view, beat.report()).map(|check| check.access());
         matches!(access, Some(DirectoryAccess::InUse | DirectoryAccess::Writable))
     });
-    match check_of(view, report).map(|check| check.access()) {
+    match current_directory_check(view, report).map(|check| check.access()) {
         Some(DirectoryAccess::OutsideSandbox) => Some(Obstacle::OutsideSandbox),
         Some(DirectoryAccess::ReadOnly) => Some(Obstacle::ReadOnly),
         Some(DirectoryAccess::Denied) => Some(Obstacle::Denied),
@@ -46,21 +46,20 @@ fn obstacle(view: &ClusterView, report: &NodeReport) -> Option<Obstacle> {
 }
 
 /// The value of `NodeStatus::can_use_archive`.
-pub(in crate::admin) fn can_use(view: &ClusterView, report: &NodeReport) -> Option<bool> {
-    let check = check_of(view, report)?;
-    if obstacle(view, report).is_some() {
+pub(in crate::admin) fn can_use_directory(view: &ClusterView, report: &NodeReport) -> Option<bool> {
+    let check = current_directory_check(view, report)?;
+    if directory_obstacle(view, report).is_some() {
         return Some(false);
     }
     (check.access() == DirectoryAccess::InUse).then_some(true)
 }
 
-pub(super) fn unusable(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_unusable_directory(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
     let Some(archive) = &facts.status.backups.archive else { return Vec::new() };
-    let obstacles =
-        Vec::from_iter(view.fresh_beats().filter_map(|(member, beat)| {
-            Some((obstacle(view, beat.report())?, member.name.as_str()))
-        }));
+    let obstacles = Vec::from_iter(view.fresh_beats().filter_map(|(member, beat)| {
+        Some((directory_obstacle(view, beat.report())?, member.name.as_str()))
+    }));
     let Some(&(first, _)) = obstacles.iter().min() else { return Vec::new() };
     let hindered = obstacles.iter().filter(|(obstacle, _)| *obstacle == first);
     let names = Vec::from_iter(hindered.map(|(_, name)| *name)).join(", ");
@@ -89,18 +88,17 @@ pub(super) fn unusable(facts: &Facts<'_>) -> Vec<Finding> {
             ),
         ),
         Obstacle::Denied | Obstacle::NotWritable | Obstacle::NotCreatable => {
-            no_permission(view, first, &names, path)
+            permission_finding(view, first, &names, path)
         }
     };
     vec![finding]
 }
 
 /// Only its owner can use an archive, so the nodes need one user id before the directory can be given to that user.
-fn no_permission(view: &ClusterView, obstacle: Obstacle, names: &str, path: &str) -> Finding {
-    let checks =
-        Vec::from_iter(view.fresh_beats().filter_map(|(member, beat)| {
-            Some((member.name.as_str(), check_of(view, beat.report())?))
-        }));
+fn permission_finding(view: &ClusterView, obstacle: Obstacle, names: &str, path: &str) -> Finding {
+    let checks = Vec::from_iter(view.fresh_beats().filter_map(|(member, beat)| {
+        Some((member.name.as_str(), current_directory_check(view, beat.report())?))
+    }));
     let uid = checks.first().map_or(0, |(_, check)| check.uid);
     let text = format!("The archive's directory is not writable for {names}");
     if checks.iter().any(|(_, check)| check.uid != uid) {
@@ -118,7 +116,7 @@ fn no_permission(view: &ClusterView, obstacle: Obstacle, names: &str, path: &str
     }
     let below = quoted(&format!("{}/{}", path.trim_end_matches('/'), view.cluster));
     let path = quoted(path);
-    let has_archive = newest_report(view).is_some_and(|report| !report.folder.is_empty());
+    let has_archive = newest_archive_report(view).is_some_and(|report| !report.folder.is_empty());
     // A directory that this cluster has never written to may have other people's files, so it keeps its owner.
     let advice = match obstacle {
         Obstacle::NotCreatable => {

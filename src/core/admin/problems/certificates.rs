@@ -1,36 +1,36 @@
 //! Certificates, and the key of the cluster's own certificate authority (CA).
 
-use super::{Facts, Finding, read_log};
+use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
-use crate::admin::authority::{differing_clocks, running_holders};
+use crate::admin::authority::{running_holders, skewed_clock_readings};
 use crate::admin::certificate::expiry_text;
 use crate::admin::model::NodeStatus;
 
 const SHOW_HOLDERS: &str = "packmaster ctl authority  # shows which members have the CA key, which renews \
                             certificates. One of them must run";
 
-fn is_new_authority(advice: &Advice) -> bool {
+fn is_advice_to_replace_ca(advice: &Advice) -> bool {
     matches!(advice, Advice::ReplaceAuthority { .. })
 }
 
 /// Only a cluster that issues its own certificates needs the key.
-pub(super) fn ca_key_missing(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_missing_ca_key(facts: &Facts<'_>) -> Vec<Finding> {
     let Some(authority) = &facts.status.authority else { return Vec::new() };
     // A member that a wrong clock keeps away may have the key.
     if running_holders(facts.status).next().is_some()
-        || differing_clocks(facts.view).next().is_some()
+        || skewed_clock_readings(facts.view).next().is_some()
     {
         return Vec::new();
     }
     let (place, advice) = match authority.holders.first() {
         Some(holder) => (
             format!(" (it is on {})", authority.holders.join(" and ")),
-            facts.advice_or(|advice| advice.node() == Some(holder), SHOW_HOLDERS),
+            facts.advice_or(|advice| advice.affected_member() == Some(holder), SHOW_HOLDERS),
         ),
         None if let Some(name) = authority.inaccessible.first() => {
             (String::new(), facts.advice_about(name))
         }
-        None => (String::new(), facts.advice_or(is_new_authority, SHOW_HOLDERS)),
+        None => (String::new(), facts.advice_or(is_advice_to_replace_ca, SHOW_HOLDERS)),
     };
     let text = format!(
         "No running member has the CA key{place}, so no certificate is issued, renewed or revoked."
@@ -38,7 +38,7 @@ pub(super) fn ca_key_missing(facts: &Facts<'_>) -> Vec<Finding> {
     vec![Finding::new(text, advice)]
 }
 
-pub(super) fn ca_key_unusable(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_unusable_ca_keys(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (member, beat) in facts.view.fresh_beats() {
         let error = beat.report().enrolment.as_ref().map_or("", |report| &report.key_error);
@@ -52,25 +52,25 @@ pub(super) fn ca_key_unusable(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// The advice for the certificate of a member.
-fn renewal(facts: &Facts<'_>, name: &str) -> String {
-    let otherwise = read_log(name, "shows why its certificate is not renewed");
+fn renewal_advice(facts: &Facts<'_>, name: &str) -> String {
+    let otherwise = advise_log(name, "shows why its certificate is not renewed");
     facts.advice_or(
-        |advice| advice.node() == Some(name),
-        facts.advice_or(is_new_authority, otherwise),
+        |advice| advice.affected_member() == Some(name),
+        facts.advice_or(is_advice_to_replace_ca, otherwise),
     )
 }
 
-pub(super) fn invalid(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_invalid_certificates(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |node: &NodeStatus| {
         let name = &node.name;
         let text =
             format!("The certificate of {name} {}.", node.certificate.as_ref()?.wrong.as_ref()?);
-        Some(Finding::new(text, renewal(facts, name)).about(name).only_listed())
+        Some(Finding::new(text, renewal_advice(facts, name)).about(name).omit_from_summary())
     };
     facts.status.nodes.iter().filter_map(finding).collect()
 }
 
-pub(super) fn expiring(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_expiring_certificates(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |node: &NodeStatus| {
         let certificate = node.certificate.as_ref()?;
         if certificate.wrong.is_some() || !certificate.expires_soon() {
@@ -79,12 +79,12 @@ pub(super) fn expiring(facts: &Facts<'_>) -> Vec<Finding> {
         let name = &node.name;
         let expiry = expiry_text(certificate.days_left, certificate.limited_by.as_deref());
         let text = format!("The certificate of {name} {expiry}.");
-        Some(Finding::new(text, renewal(facts, name)).about(name))
+        Some(Finding::new(text, renewal_advice(facts, name)).about(name))
     };
     facts.status.nodes.iter().filter_map(finding).collect()
 }
 
-pub(super) fn expiring_on_proxy(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_expiring_proxy_certs(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(name, days_left): (&String, i64)| {
         let text = format!("The certificate of the proxy {name} {}.", expiry_text(days_left, None));
         let is_renewal = |advice: &Advice| match advice {

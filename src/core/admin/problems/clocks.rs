@@ -2,10 +2,10 @@
 
 use super::{Facts, Finding};
 use crate::admin::advice::Advice;
-use crate::admin::maintenance::clock_time;
-use crate::clock::TOLERANCE_US;
+use crate::admin::maintenance::rfc3339_whole_seconds;
+use crate::clock::CLOCK_SKEW_US_MAX;
 
-pub(super) fn wrong(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_wrong_clocks(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |advice: &Advice| {
         let Advice::CheckClock { at, ahead_s } = advice else { return None };
         let text = format!("The clock of {} differs from the others by {ahead_s:+} s.", at.name);
@@ -14,7 +14,7 @@ pub(super) fn wrong(facts: &Facts<'_>) -> Vec<Finding> {
     facts.advice.iter().filter_map(finding).collect()
 }
 
-pub(super) fn jumped(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_clock_jump(facts: &Facts<'_>) -> Vec<Finding> {
     let mut beats = facts.view.fresh_beats();
     let Some((member, beat)) = beats.find(|(_, beat)| !beat.report().clock_doubt.is_empty()) else {
         return Vec::new();
@@ -29,16 +29,16 @@ pub(super) fn jumped(facts: &Facts<'_>) -> Vec<Finding> {
     vec![Finding::new(text, advice)]
 }
 
-pub(super) fn misdated_commits(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_future_dated_commits(facts: &Facts<'_>) -> Vec<Finding> {
     let times = facts.view.fresh_beats().map(|(_, beat)| beat.report().tip_wall_us);
     let newest_us = times.max().unwrap_or(0);
-    if newest_us <= facts.view.now_wall_us.saturating_add(2 * TOLERANCE_US) {
+    if newest_us <= facts.view.now_wall_us.saturating_add(2 * CLOCK_SKEW_US_MAX) {
         return Vec::new();
     }
     let text = format!(
         "A wrong clock has dated commits in the future, up to {}. Until then new commits get that time too, so \
          restore with --at-seq, not --at-time.",
-        clock_time(newest_us)
+        rfc3339_whole_seconds(newest_us)
     );
     vec![Finding::new(text, "date -u  # on each host: check that the clock is right now")]
 }

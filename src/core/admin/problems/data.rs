@@ -2,41 +2,41 @@
 
 use packmaster_proto::control::Imported;
 
-use super::nodes::of_members;
-use super::{Facts, Finding, read_log};
+use super::nodes::findings_per_member;
+use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
 use crate::admin::model::NodeStatus;
-use crate::admin::past::ways_back;
+use crate::admin::past::pre_restore_files_to_keep;
 use crate::admin::shell::quoted;
 
 /// Nobody can undo a loss, so it is a problem for this long. The alert `PackmasterTransactionsLost` lasts as long.
-const LOSS_LISTED_US: u64 = 3_600_000_000;
+const LOSS_REPORT_DURATION_US: u64 = 3_600_000_000;
 
-pub(super) fn file_removed(facts: &Facts<'_>) -> Vec<Finding> {
-    of_members(facts, |node| {
+pub(super) fn find_removed_data_files(facts: &Facts<'_>) -> Vec<Finding> {
+    findings_per_member(facts, |node| {
         let is_removed = node.answering && node.files.nameless.is_some();
         is_removed.then(|| "runs on a data file that was removed. Do not stop this node".to_owned())
     })
 }
 
-pub(super) fn files_missing(facts: &Facts<'_>) -> Vec<Finding> {
-    of_members(facts, |node| {
+pub(super) fn find_unrecreatable_files(facts: &Facts<'_>) -> Vec<Finding> {
+    findings_per_member(facts, |node| {
         let is_missing = node.answering && node.files.failed.is_some();
         is_missing.then(|| "cannot recreate files that were removed".to_owned())
     })
 }
 
-pub(super) fn pack_result_differs(facts: &Facts<'_>) -> Vec<Finding> {
-    of_members(facts, |node| {
+pub(super) fn find_differing_pack_results(facts: &Facts<'_>) -> Vec<Finding> {
+    findings_per_member(facts, |node| {
         node.odd_build.as_ref()?;
         Some("has built a different file than the other nodes in its last pack".to_owned())
     })
 }
 
-pub(super) fn transactions_lost(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
     let mut losses = view.state.losses.iter();
-    if !losses.any(|loss| view.now_wall_us.abs_diff(loss.at_wall_us) < LOSS_LISTED_US) {
+    if !losses.any(|loss| view.now_wall_us.abs_diff(loss.at_wall_us) < LOSS_REPORT_DURATION_US) {
         return Vec::new();
     }
     let count = view.state.lost_transactions;
@@ -46,7 +46,7 @@ pub(super) fn transactions_lost(facts: &Facts<'_>) -> Vec<Finding> {
     )]
 }
 
-pub(super) fn damaged(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_damaged_files(facts: &Facts<'_>) -> Vec<Finding> {
     let is_repair = |advice: &Advice| {
         matches!(advice, Advice::PackPastDamage { .. } | Advice::RepairFromBackup { .. })
     };
@@ -58,12 +58,12 @@ pub(super) fn damaged(facts: &Facts<'_>) -> Vec<Finding> {
             format!("The file of {name} has damaged blocks that are not repaired.")
         };
         let advice = facts.advice_or(is_repair, facts.advice_about(name));
-        Some(Finding::new(text, advice).about(name).only_listed())
+        Some(Finding::new(text, advice).about(name).omit_from_summary())
     };
     facts.status.nodes.iter().filter(|node| node.answering).filter_map(finding).collect()
 }
 
-pub(super) fn original_used(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_imported_file_still_used(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (member, beat) in facts.view.fresh_beats() {
         let file = beat.report().enrolment.as_ref().map_or("", |report| &report.original_used);
@@ -86,8 +86,10 @@ pub(super) fn original_used(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// A single node cannot always tell a new data directory from a missing one.
-pub(super) fn doubtful_import(facts: &Facts<'_>) -> Vec<Finding> {
-    let Some(Imported { file, doubt, .. }) = facts.view.own_import() else { return Vec::new() };
+pub(super) fn find_suspicious_import(facts: &Facts<'_>) -> Vec<Finding> {
+    let Some(Imported { file, doubt, .. }) = facts.view.own_imported_file() else {
+        return Vec::new();
+    };
     // A node that other members have accepted has the cluster's data.
     if doubt.is_empty() || facts.status.nodes.len() > 1 {
         return Vec::new();
@@ -97,14 +99,17 @@ pub(super) fn doubtful_import(facts: &Facts<'_>) -> Vec<Finding> {
         "{name} started with an empty data directory, and imported {file}: {doubt}. If {name} had data before, it \
          serves OLD data now: stop it, and mount its disk or put its directory back."
     );
-    vec![Finding::new(text, read_log(name, "shows what was imported")).about(name)]
+    vec![Finding::new(text, advise_log(name, "shows what was imported")).about(name)]
 }
 
-pub(super) fn restore_states_deleted(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_deleted_restore_states(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (member, beat) in facts.view.fresh_beats() {
         let evicted = beat.report().evicted_generation;
-        if ways_back(facts.view, beat).iter().any(|way| way.generations.contains(&evicted)) {
+        if pre_restore_files_to_keep(facts.view, beat)
+            .iter()
+            .any(|way| way.generations.contains(&evicted))
+        {
             let text = format!(
                 "{} was short of disk space, and has deleted the states from before restores (up to generation \
                  {evicted}).",

@@ -1,6 +1,6 @@
 //! Members that do not take part, and what else keeps the cluster from committing or failing over.
 
-use super::{Facts, Finding, read_log};
+use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
 use crate::admin::model::{NodeStatus, Verdict};
 use crate::admin::safety::{self, DegradedReason};
@@ -8,28 +8,32 @@ use crate::admin::summary::degraded_reason_text;
 use crate::admin::words::NodeRole;
 use crate::types::NodeId;
 
-pub(super) fn unavailable(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_cluster_unavailable(facts: &Facts<'_>) -> Vec<Finding> {
     if facts.status.verdict != Verdict::Unavailable {
         return Vec::new();
     }
     let advice = facts.advice.first().unwrap_or(&Advice::ReadHistory);
-    vec![Finding::new("The cluster is unavailable.", advice).only_listed()]
+    vec![Finding::new("The cluster is unavailable.", advice).omit_from_summary()]
 }
 
 /// A finding for each member of which `describe` says something. The text follows the member's name.
-pub(super) fn of_members(
+pub(super) fn findings_per_member(
     facts: &Facts<'_>,
     describe: impl Fn(&NodeStatus) -> Option<String>,
 ) -> Vec<Finding> {
     let finding = |node: &NodeStatus| {
         let text = format!("{} {}.", node.name, describe(node)?);
-        Some(Finding::new(text, facts.advice_about(&node.name)).about(&node.name).only_listed())
+        Some(
+            Finding::new(text, facts.advice_about(&node.name))
+                .about(&node.name)
+                .omit_from_summary(),
+        )
     };
     facts.status.nodes.iter().filter_map(finding).collect()
 }
 
-pub(super) fn down(facts: &Facts<'_>) -> Vec<Finding> {
-    of_members(facts, |node| {
+pub(super) fn find_down_nodes(facts: &Facts<'_>) -> Vec<Finding> {
+    findings_per_member(facts, |node| {
         let is_needed = !node.is(NodeRole::Learner) && !node.is(NodeRole::Leaving);
         let text = if facts.view.has_other_database_at(NodeId(node.id)) {
             format!("does not answer: {}", node.state)
@@ -40,24 +44,24 @@ pub(super) fn down(facts: &Facts<'_>) -> Vec<Finding> {
     })
 }
 
-pub(super) fn quarantined(facts: &Facts<'_>) -> Vec<Finding> {
-    of_members(facts, |node| {
+pub(super) fn find_quarantined_nodes(facts: &Facts<'_>) -> Vec<Finding> {
+    findings_per_member(facts, |node| {
         let is_quarantined = node.answering && node.quarantined.is_some();
         is_quarantined.then(|| "neither votes nor acknowledges commits".to_owned())
     })
 }
 
-pub(super) fn failing(facts: &Facts<'_>) -> Vec<Finding> {
-    of_members(facts, |node| {
+pub(super) fn find_failing_nodes(facts: &Facts<'_>) -> Vec<Finding> {
+    findings_per_member(facts, |node| {
         let why = node.failing.as_ref()?;
         node.answering.then(|| format!("is failing: {why}"))
     })
 }
 
 /// Voters that run, and for which no other problem explains why they are not in sync.
-pub(super) fn not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_voters_not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
     // Without a master, no node is in sync.
-    if facts.view.open_master().is_none() {
+    if facts.view.serving_master().is_none() {
         return Vec::new();
     }
     let finding = |reason: &DegradedReason| {
@@ -73,29 +77,33 @@ pub(super) fn not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
             return None;
         }
         let text = format!("{}.", degraded_reason_text(facts.view, facts.status, reason));
-        Some(Finding::new(text, facts.advice_about(&node.name)).about(&node.name).only_listed())
+        Some(
+            Finding::new(text, facts.advice_about(&node.name))
+                .about(&node.name)
+                .omit_from_summary(),
+        )
     };
-    safety::shortfalls(facts.view).iter().filter_map(finding).collect()
+    safety::degraded_reasons(facts.view).iter().filter_map(finding).collect()
 }
 
-pub(super) fn learner_not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
-    of_members(facts, |node| {
+pub(super) fn find_learners_not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
+    findings_per_member(facts, |node| {
         let is_apart = !node.answering || (facts.status.master.is_some() && !node.in_step);
         (node.is(NodeRole::Learner) && is_apart)
             .then(|| format!("is a learner, and is not in sync ({})", node.state_in_words()))
     })
 }
 
-pub(super) fn no_raft_leader(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_missing_raft_leader(facts: &Facts<'_>) -> Vec<Finding> {
     let status = facts.status;
     if status.verdict != Verdict::Degraded || status.raft_leader.is_some() {
         return Vec::new();
     }
-    let advice = read_log(&status.answered_by, "shows why the elections of Raft fail");
-    vec![Finding::new("There is no Raft leader.", advice).only_listed()]
+    let advice = advise_log(&status.answered_by, "shows why the elections of Raft fail");
+    vec![Finding::new("There is no Raft leader.", advice).omit_from_summary()]
 }
 
-pub(super) fn failover_paused(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_paused_failover(facts: &Facts<'_>) -> Vec<Finding> {
     let advice = match facts.view.mastership() {
         _ if facts.status.paused => Advice::Resume,
         Some(elect) if facts.view.is_failover_paused() => {
@@ -103,5 +111,5 @@ pub(super) fn failover_paused(facts: &Facts<'_>) -> Vec<Finding> {
         }
         _ => return Vec::new(),
     };
-    vec![Finding::new("Automatic failover is paused.", advice).only_listed()]
+    vec![Finding::new("Automatic failover is paused.", advice).omit_from_summary()]
 }

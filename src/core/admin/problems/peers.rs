@@ -4,28 +4,28 @@ use std::collections::BTreeSet;
 
 use packmaster_proto::control::OddityKind;
 
-use super::{Facts, Finding, read_log};
-use crate::admin::advice::{Advice, TWIN_SEEN_S_MAX, stop_twin};
+use super::{Facts, Finding, advise_log};
+use crate::admin::advice::{Advice, TWIN_SEEN_S_MAX, advise_stop_twin};
 use crate::admin::authority;
 use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
 use crate::types::NodeId;
 
 /// For how long an implausible message is listed. The node's row keeps it longer.
-const IMPLAUSIBLE_LISTED_S: f64 = 3600.0;
+const IMPLAUSIBLE_REPORT_DURATION_S: f64 = 3600.0;
 
 /// For each member, the newest report of this kind about it. A member that does not answer cannot withdraw its reports,
 /// so they do not count.
-fn newest_reports(
+fn newest_anomaly_per_member(
     status: &Status,
     kind: OddityKind,
 ) -> impl Iterator<Item = (&NodeStatus, &NodeAnomalyStatus)> {
     status.nodes.iter().filter_map(move |node| {
-        let reports = current_reports(status, node, kind);
+        let reports = anomalies_from_live_reporters(status, node, kind);
         Some((node, reports.min_by(|one, other| one.seconds_ago.total_cmp(&other.seconds_ago))?))
     })
 }
 
-fn current_reports<'a>(
+fn anomalies_from_live_reporters<'a>(
     status: &'a Status,
     node: &'a NodeStatus,
     kind: OddityKind,
@@ -36,7 +36,7 @@ fn current_reports<'a>(
 }
 
 /// A single node that others keep calling may have created its database in place of a lost member.
-pub(super) fn unknown_caller(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_unknown_caller(facts: &Facts<'_>) -> Vec<Finding> {
     let [member] = &facts.view.state.members[..] else { return Vec::new() };
     let Some(report) = authority::report(facts.view, NodeId(member.id)) else { return Vec::new() };
     if report.refused_caller.is_empty() {
@@ -56,42 +56,44 @@ pub(super) fn unknown_caller(facts: &Facts<'_>) -> Vec<Finding> {
     vec![Finding::new(text, advice).about(name)]
 }
 
-pub(super) fn broken_links(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_broken_links(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |[one, other]: &[String; 2]| {
         let text = format!("The connection between {one} and {other} does not work.");
-        let otherwise = read_log(one, "check the network and the firewalls between the two nodes");
+        let otherwise =
+            advise_log(one, "check the network and the firewalls between the two nodes");
         // The advice about links is the first that names a log.
         let advice = facts.advice_or(|advice| matches!(advice, Advice::ReadLog { .. }), otherwise);
-        Finding::new(text, advice).about(&format!("{one} and {other}")).only_listed()
+        Finding::new(text, advice).about(&format!("{one} and {other}")).omit_from_summary()
     };
     facts.status.broken_links.iter().map(finding).collect()
 }
 
-pub(super) fn refused(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_refused_connections(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (node, report) in newest_reports(facts.status, OddityKind::TurnsAway) {
+    for (node, report) in newest_anomaly_per_member(facts.status, OddityKind::TurnsAway) {
         if facts.view.turn_away_cause(NodeId(node.id), report) != OddityKind::IsStarting {
             let name = &node.name;
             let text = format!("{} cannot connect to {name}: {}.", report.seen_by, report.what);
-            let otherwise = read_log(&report.seen_by, "shows why the connection is refused");
-            let advice = facts.advice_or(|advice| advice.node() == Some(name), otherwise);
+            let otherwise = advise_log(&report.seen_by, "shows why the connection is refused");
+            let advice =
+                facts.advice_or(|advice| advice.affected_member() == Some(name), otherwise);
             findings.push(Finding::new(text, advice).about(name));
         }
     }
     findings
 }
 
-pub(super) fn duplicates(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_duplicate_nodes(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (node, report) in newest_reports(facts.status, OddityKind::Stranger) {
+    for (node, report) in newest_anomaly_per_member(facts.status, OddityKind::Stranger) {
         if report.seconds_ago < TWIN_SEEN_S_MAX {
             let text = format!(
                 "Another process that claims to be {} was refused: {}, reported by {} {:.0} s ago.",
                 node.name, report.what, report.seen_by, report.seconds_ago
             );
             let is_about_node =
-                |advice: &Advice| !node.answering && advice.node() == Some(&node.name);
-            let advice = facts.advice_or(is_about_node, stop_twin(node, report));
+                |advice: &Advice| !node.answering && advice.affected_member() == Some(&node.name);
+            let advice = facts.advice_or(is_about_node, advise_stop_twin(node, report));
             findings.push(Finding::new(text, advice).about(&node.name));
         }
     }
@@ -99,11 +101,11 @@ pub(super) fn duplicates(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// Both members report a difference, but each pair is listed once.
-pub(super) fn configured_differently(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_config_mismatches(facts: &Facts<'_>) -> Vec<Finding> {
     let mut pairs = BTreeSet::new();
     let mut findings = Vec::new();
     for node in facts.status.nodes.iter().filter(|node| node.answering) {
-        for report in current_reports(facts.status, node, OddityKind::Configuration) {
+        for report in anomalies_from_live_reporters(facts.status, node, OddityKind::Configuration) {
             let one = &node.name;
             let other = &report.seen_by;
             let pair = format!("{} and {}", one.min(other), one.max(other));
@@ -119,15 +121,15 @@ pub(super) fn configured_differently(facts: &Facts<'_>) -> Vec<Finding> {
     findings
 }
 
-pub(super) fn implausible_messages(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_implausible_messages(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (node, report) in newest_reports(facts.status, OddityKind::Number) {
-        if report.seconds_ago < IMPLAUSIBLE_LISTED_S {
+    for (node, report) in newest_anomaly_per_member(facts.status, OddityKind::Number) {
+        if report.seconds_ago < IMPLAUSIBLE_REPORT_DURATION_S {
             let text = format!(
                 "An implausible message in the name of {} was ignored: {}, reported by {} {:.0} s ago.",
                 node.name, report.what, report.seen_by, report.seconds_ago
             );
-            let advice = read_log(&report.seen_by, "shows the messages");
+            let advice = advise_log(&report.seen_by, "shows the messages");
             findings.push(Finding::new(text, advice).about(&node.name));
         }
     }
@@ -135,7 +137,7 @@ pub(super) fn implausible_messages(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// A cluster may be left open on purpose, in a network of its own. So this is no warning.
-pub(super) fn open_ports(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_unprotected_peer_ports(facts: &Facts<'_>) -> Vec<Finding> {
     let is_open = |node: &&NodeStatus| {
         node.disbelieved.iter().any(|report| report.is(OddityKind::Unprotected))
     };
@@ -150,5 +152,5 @@ pub(super) fn open_ports(facts: &Facts<'_>) -> Vec<Finding> {
     );
     let advice =
         "packmaster cert --help  # use certificates, or restrict the ports: see guides/security.md";
-    vec![Finding::new(text, advice).only_listed()]
+    vec![Finding::new(text, advice).omit_from_summary()]
 }

@@ -8,7 +8,7 @@ use super::{Facts, Finding};
 use crate::admin::model::Verdict;
 
 /// The names of the proxies that cannot serve, each with its cause. A proxy reports to all nodes, and is listed once.
-fn troubles<'a>(facts: &Facts<'a>) -> BTreeMap<&'a str, Cause> {
+fn trouble_cause_by_proxy<'a>(facts: &Facts<'a>) -> BTreeMap<&'a str, Cause> {
     let mut causes = BTreeMap::new();
     for trouble in facts.view.fresh_beats().flat_map(|(_, beat)| &beat.report().troubled_proxies) {
         // What a proxy says about itself is worth more than its silence.
@@ -20,7 +20,7 @@ fn troubles<'a>(facts: &Facts<'a>) -> BTreeMap<&'a str, Cause> {
     causes
 }
 
-pub(super) fn not_ready(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_proxies_not_ready(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(name, cause): (&str, Cause)| {
         let why = match cause {
             Cause::NoMaster => ": it reaches no master",
@@ -35,11 +35,11 @@ pub(super) fn not_ready(facts: &Facts<'_>) -> Vec<Finding> {
         );
         Some(Finding::new(format!("The proxy {name} cannot serve{why}."), advice).about(name))
     };
-    troubles(facts).into_iter().filter_map(finding).collect()
+    trouble_cause_by_proxy(facts).into_iter().filter_map(finding).collect()
 }
 
 /// The cluster cannot tell a proxy that is cut off from one whose host was shut down for good. So this is no warning.
-pub(super) fn silent(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_silent_proxies(facts: &Facts<'_>) -> Vec<Finding> {
     // The answering node may be the one that is cut off.
     if facts.status.verdict == Verdict::Unavailable {
         return Vec::new();
@@ -50,10 +50,14 @@ pub(super) fn silent(facts: &Facts<'_>) -> Vec<Finding> {
         );
         Finding::new(format!("No node hears the proxy {name} any more."), advice).about(name)
     };
-    troubles(facts).into_iter().filter(|(_, cause)| *cause == Cause::Silent).map(finding).collect()
+    trouble_cause_by_proxy(facts)
+        .into_iter()
+        .filter(|(_, cause)| *cause == Cause::Silent)
+        .map(finding)
+        .collect()
 }
 
-pub(super) fn of_other_cluster(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_proxies_of_other_cluster(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |name: &String| {
         let text = format!("{name} belongs to another cluster, so this proxy serves no client.");
         let advice = format!(

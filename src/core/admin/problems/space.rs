@@ -11,12 +11,12 @@ use crate::control::{DecisionKind, LOW_SPACE_LEVEL, PACK_ON_LOW_SPACE};
 use crate::policy::commit_space;
 use crate::policy::disk_space::{self, SpaceShortage};
 use crate::policy::keep::release_text;
-use crate::policy::low_space::failures_in_a_row;
+use crate::policy::low_space::consecutive_failed_packs;
 use crate::types::NodeId;
 
 const DAY_MS: u64 = 86_400_000;
 /// One failure may have been bad luck, and the next attempt follows within seconds.
-const FAILURES_ALARMING: usize = 2;
+const PACK_FAILURES_BEFORE_WARNING: usize = 2;
 
 /// How much space a node lacks for a pack. None also while its numbers do not tell.
 pub(in crate::admin) fn shortage(view: &ClusterView, member: &Member) -> Option<SpaceShortage> {
@@ -32,7 +32,7 @@ pub(in crate::admin) fn shortage(view: &ClusterView, member: &Member) -> Option<
     disk_space::check(beat).err()
 }
 
-pub(super) fn no_space_for_pack(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_no_space_for_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(member, beat): (&Member, &Beat)| {
         let why = shortage(facts.view, member)?.to_string();
         let text = format!("No pack fits: {} {why}.{}", member.name, forecast(beat));
@@ -42,7 +42,7 @@ pub(super) fn no_space_for_pack(facts: &Facts<'_>) -> Vec<Finding> {
     facts.view.fresh_beats().filter_map(finding).collect()
 }
 
-pub(super) fn disk_too_small(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_outgrown_disks(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(member, beat): (&Member, &Beat)| {
         if !beat.pack_space?.is_outgrown || shortage(facts.view, member).is_some() {
             return None;
@@ -65,7 +65,7 @@ pub(super) fn disk_too_small(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// A pack would help and fits, but does not begin by itself. The node with the least room stands for all.
-pub(super) fn pack_needed(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_due_pack_not_starting(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
     let is_due = |(_, beat): &(&Member, &Beat)| {
         beat.pack_space.is_some_and(|space| space.is_pack_due) && disk_space::check(beat).is_ok()
@@ -117,8 +117,8 @@ fn obstacle(view: &ClusterView, is_voter_due: bool) -> Option<(String, String)> 
         return Some(("only the disks of voters start a pack".to_owned(), advice));
     }
     let failures =
-        failures_in_a_row(state.history.iter().map(|entry| DecisionKind::of(&entry.what)));
-    (failures >= FAILURES_ALARMING).then(|| {
+        consecutive_failed_packs(state.history.iter().map(|entry| DecisionKind::of(&entry.what)));
+    (failures >= PACK_FAILURES_BEFORE_WARNING).then(|| {
         let advice =
             format!("packmaster ctl history  # shows why; fix that cause, and run `{PACK}`");
         (format!("the last {failures} packs have failed"), advice)
@@ -126,7 +126,7 @@ fn obstacle(view: &ClusterView, is_voter_due: bool) -> Option<(String, String)> 
 }
 
 /// Files that a member or the archive needed, for a day after their removal. `data` has those of restores.
-pub(super) fn needed_file_released(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_removed_needed_files(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(member, beat): (&Member, &Beat)| {
         let file = beat.report().released_files.iter().rfind(|file| {
             let age_ms = facts.view.now_wall_us.saturating_sub(file.wall_us) / 1000;
@@ -140,7 +140,7 @@ pub(super) fn needed_file_released(facts: &Facts<'_>) -> Vec<Finding> {
             release_text(file.class())
         );
         let advice = "packmaster ctl generations  # lists the files that were removed";
-        Some(Finding::new(text, advice).about(&member.name).only_listed())
+        Some(Finding::new(text, advice).about(&member.name).omit_from_summary())
     };
     facts.view.fresh_beats().filter_map(finding).collect()
 }
@@ -154,14 +154,14 @@ fn forecast(beat: &Beat) -> String {
     let time_for = |left_bytes: u64| {
         let ms =
             u128::from(left_bytes) * u128::from(DAY_MS) / u128::from(space.growth_bytes_per_day);
-        time_left(u64::try_from(ms).unwrap_or(u64::MAX))
+        format_time_left(u64::try_from(ms).unwrap_or(u64::MAX))
     };
     let growth = format!(" Disk use grows by {} per day.", bytes(space.growth_bytes_per_day));
-    if commit_space::is_full(beat) {
+    if commit_space::is_disk_full(beat) {
         return growth;
     }
     let room_bytes = disk_space::room_bytes(beat);
-    let fits = match room_bytes.checked_sub(disk_space::for_pack_of(beat)) {
+    let fits = match room_bytes.checked_sub(disk_space::needed_for_pack_on_node(beat)) {
         // Live data takes its own space, and 1.25 times as much for a pack.
         Some(spare_bytes) if space.is_outgrown => {
             format!("a pack fits for about {}, and ", time_for(spare_bytes / 9 * 4))
@@ -175,7 +175,7 @@ fn forecast(beat: &Beat) -> String {
     )
 }
 
-fn time_left(ms: u64) -> String {
+fn format_time_left(ms: u64) -> String {
     if ms >= 2 * DAY_MS { format!("{} days", ms / DAY_MS) } else { seconds(ms.max(1000)) }
 }
 

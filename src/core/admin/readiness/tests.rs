@@ -50,11 +50,11 @@ fn late_heartbeats_are_tolerated_up_to_the_limit() {
 fn voters_that_take_no_part_or_have_gone_on_do_not_count() {
     let mut view = cluster(3);
     heard(&mut view, 2).beat.takes_part = false;
-    assert_eq!(isolation(&view), None);
+    assert_eq!(isolation_reason(&view), None);
     heard(&mut view, 3).beat.promised = 1;
-    assert_eq!(isolation(&view), Some(IsolationReason::Superseded));
+    assert_eq!(isolation_reason(&view), Some(IsolationReason::Superseded));
     heard(&mut view, 3).beat.takes_part = false;
-    assert_eq!(isolation(&view), Some(IsolationReason::NoMajority));
+    assert_eq!(isolation_reason(&view), Some(IsolationReason::NoMajority));
 }
 
 #[test]

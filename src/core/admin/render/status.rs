@@ -2,7 +2,7 @@
 
 use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponent};
 
-use super::{WIDTH, bytes, plain_table, shorten};
+use super::{OUTPUT_COLUMNS, bytes, plain_table, shorten};
 use crate::admin::backups::age;
 use crate::admin::model::{NodePackProgress, NodeStatus, PackStatus, Status, Verdict};
 use crate::admin::problems::Problem;
@@ -17,7 +17,12 @@ const PHASE_CHARS_MAX: usize = 60;
 
 /// The output of `ctl status --all`: several lines that end in a newline. Colours only on a terminal.
 pub fn status(status: &Status) -> String {
-    format!("{}{}\n\n{}", verdict(status), nodes(status).trim_fmt(), details(status, WIDTH))
+    format!(
+        "{}{}\n\n{}",
+        headline_and_summary(status),
+        node_table(status).trim_fmt(),
+        details(status, OUTPUT_COLUMNS)
+    )
 }
 
 /// The output of `ctl status`. Of a healthy cluster it shows only what is unusual, and one line of facts.
@@ -34,29 +39,40 @@ pub fn short_status(status: &Status) -> String {
         master.disk.garbage_percent(),
         if status.backups.is_empty() { " · no backup" } else { "" }
     );
-    let mut table = nodes(status);
+    let mut table = node_table(status);
     table
         .remove_style(TableComponent::HeaderLines)
         .remove_style(TableComponent::MiddleHeaderIntersections);
-    format!("{}{}\n{}", verdict(status), table.trim_fmt(), below_nodes(status, Some(facts), WIDTH))
+    format!(
+        "{}{}\n{}",
+        headline_and_summary(status),
+        table.trim_fmt(),
+        text_below_node_table(status, Some(facts), OUTPUT_COLUMNS)
+    )
 }
 
 /// The headline, the summary and the problems. If all is well, the summary is short enough to be the headline.
-fn verdict(status: &Status) -> String {
+fn headline_and_summary(status: &Status) -> String {
     if status.verdict == Verdict::Healthy && !status.needs_attention() {
-        return summary(status, WIDTH);
+        return summary(status, OUTPUT_COLUMNS);
     }
-    let summary =
-        wrap::paragraph(&summary_without_verdict(status.summary_without_problems()), WIDTH);
-    format!("{}\n{summary}{}\n", glance::headline(status, WIDTH), problems(status, WIDTH))
+    let summary = wrap::paragraph(
+        &summary_without_verdict(status.summary_without_problems()),
+        OUTPUT_COLUMNS,
+    );
+    format!(
+        "{}\n{summary}{}\n",
+        glance::headline(status, OUTPUT_COLUMNS),
+        problem_lines(status, OUTPUT_COLUMNS)
+    )
 }
 
 /// The summary, followed by a line for each problem.
 pub fn summary(status: &Status, width: usize) -> String {
-    wrap::paragraph(status.summary_without_problems(), width) + &problems(status, width)
+    wrap::paragraph(status.summary_without_problems(), width) + &problem_lines(status, width)
 }
 
-fn problems(status: &Status, width: usize) -> String {
+fn problem_lines(status: &Status, width: usize) -> String {
     let line = |problem: &Problem| {
         let line = format!("{:7} {}: {}", problem.severity.as_str(), problem.code, problem.text);
         wrap::labelled(&printable(&line), width)
@@ -66,13 +82,13 @@ fn problems(status: &Status, width: usize) -> String {
 
 /// What follows the table of nodes, the suggested commands first.
 pub fn details(status: &Status, width: usize) -> String {
-    below_nodes(status, None, width)
+    text_below_node_table(status, None, width)
 }
 
 /// The text below the table of nodes. If `short_facts` is given, it replaces the routine details.
-fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> String {
+fn text_below_node_table(status: &Status, short_facts: Option<String>, width: usize) -> String {
     let is_full = short_facts.is_none();
-    let mut out = status.maintenance.lines(status.paused, status.master.as_deref());
+    let mut out = status.maintenance.status_lines(status.paused, status.master.as_deref());
     out.extend(status.restoring.iter().map(|what| format!("restore of {what}, by this pack:\n")));
     if let Some(pack) = &status.pack {
         out += &pack_line(pack);
@@ -83,21 +99,21 @@ fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> St
         ));
     }
     if is_full || status.if_master_died.winner.is_none() {
-        out += &if_master_died(status);
+        out += &failover_forecast_lines(status);
     }
-    out += &status.durability_now.lines(&status.durability);
+    out += &status.durability_now.risk_lines(&status.durability);
     if is_full {
         out += &status.durability_now.loss_lines();
     }
-    out += &short_facts.unwrap_or_else(|| facts(status));
+    out += &short_facts.unwrap_or_else(|| cluster_fact_lines(status));
     if is_full || !status.backups.is_empty() {
         for (label, text) in status.backups.rows() {
             out += &format!("{label:8}{}\n", printable(&text));
         }
     }
-    out += &versions(status);
-    out += &status.proxies.lines(is_full);
-    out += &held_back(status);
+    out += &mixed_versions_line(status);
+    out += &status.proxies.status_lines(is_full);
+    out += &kept_generations_line(status);
     if is_full {
         out += &verification_lines(status);
     }
@@ -142,7 +158,7 @@ pub fn line(status: &Status) -> String {
     line
 }
 
-fn facts(status: &Status) -> String {
+fn cluster_fact_lines(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("NONE");
     let leader = status.raft_leader.as_deref().unwrap_or("NONE");
     let generation = match &status.generation {
@@ -175,7 +191,7 @@ fn facts(status: &Status) -> String {
 }
 
 /// A line if the nodes run different versions, as during an upgrade.
-fn versions(status: &Status) -> String {
+fn mixed_versions_line(status: &Status) -> String {
     let known = || status.nodes.iter().filter(|node| !node.version.is_empty());
     if known().all(|node| known().all(|other| other.version == node.version)) {
         return String::new();
@@ -184,13 +200,13 @@ fn versions(status: &Status) -> String {
     format!("mixed   versions: {}\n", each.collect::<Vec<_>>().join(", "))
 }
 
-fn nodes(status: &Status) -> Table {
+fn node_table(status: &Status) -> Table {
     let mut table = plain_table();
-    table.set_width(WIDTH as u16).set_header(glance::COLUMNS);
+    table.set_width(OUTPUT_COLUMNS as u16).set_header(glance::COLUMNS);
     for node in &status.nodes {
         let [name, figures @ .., state] = glance::row(node, 0).map(Cell::new);
         let cells = [name.add_attribute(Attribute::Bold)].into_iter().chain(figures);
-        table.add_row(cells.chain([state.fg(colour(node))]));
+        table.add_row(cells.chain([state.fg(node_state_colour(node))]));
     }
     // Only the columns with text may wrap, not those with figures.
     for figures in table.column_iter_mut().skip(2).take(5) {
@@ -217,7 +233,7 @@ pub fn members(status: &Status) -> Table {
     table
 }
 
-fn colour(node: &NodeStatus) -> Color {
+fn node_state_colour(node: &NodeStatus) -> Color {
     match node {
         NodeStatus { in_step: true, .. } => Color::Green,
         NodeStatus { answering: true, quarantined: None, failing: None, .. } => Color::Yellow,
@@ -225,7 +241,7 @@ fn colour(node: &NodeStatus) -> Color {
     }
 }
 
-fn held_back(status: &Status) -> String {
+fn kept_generations_line(status: &Status) -> String {
     let Some(held) = &status.held_back else { return String::new() };
     format!(
         "kept    older generations for {}, which may need them: {} files, {}\n",
@@ -256,9 +272,9 @@ fn verification_lines(status: &Status) -> String {
             text.extend(running.map(|scrub| format!(", running again: {:.0} %", scrub.percent)));
             checked.push(text);
         }
-        let files = counted(node.files.restored, "file recreated", "files recreated");
+        let files = count_with_noun(node.files.restored, "file recreated", "files recreated");
         let blocks = node.rot.repaired_blocks;
-        let blocks = counted(blocks, "damaged block repaired", "damaged blocks repaired");
+        let blocks = count_with_noun(blocks, "damaged block repaired", "damaged blocks repaired");
         let both: Vec<String> = [files, blocks].into_iter().flatten().collect();
         repaired.extend((!both.is_empty()).then(|| format!("{}: {}", node.name, both.join(", "))));
     }
@@ -268,7 +284,7 @@ fn verification_lines(status: &Status) -> String {
 }
 
 /// The count with its noun in singular or plural; `None` if the count is 0.
-fn counted(count: u64, one: &str, many: &str) -> Option<String> {
+fn count_with_noun(count: u64, one: &str, many: &str) -> Option<String> {
     match count {
         0 => None,
         1 => Some(format!("1 {one}")),
@@ -289,7 +305,7 @@ pub fn pack_nodes(pack: &PackStatus) -> Table {
             when(bytes(node.done_bytes)),
             node.total_bytes.map_or("-".to_owned(), bytes),
             when(format!("{:.0}%", node.percent)),
-            when(rate(node.bytes_per_s)),
+            when(format_byte_rate(node.bytes_per_s)),
             node.seconds_left.map_or("-".to_owned(), age),
         ]);
     }
@@ -304,7 +320,7 @@ pub fn pack_nodes_line(pack: &PackStatus) -> String {
             node.name,
             node.phase,
             node.percent,
-            rate(node.bytes_per_s),
+            format_byte_rate(node.bytes_per_s),
             age(left)
         ),
         (Some(_), None) => format!("{} {} {:.0}%", node.name, node.phase, node.percent),
@@ -314,11 +330,11 @@ pub fn pack_nodes_line(pack: &PackStatus) -> String {
 }
 
 /// Formats a rate, such as "12.3 MiB/s".
-fn rate(bytes_per_s: u64) -> String {
+fn format_byte_rate(bytes_per_s: u64) -> String {
     format!("{}/s", bytes(bytes_per_s))
 }
 
-fn if_master_died(status: &Status) -> String {
+fn failover_forecast_lines(status: &Status) -> String {
     let fate = &status.if_master_died;
     let Some(master) = &status.master else { return String::new() };
     if status.nodes.len() == 1 {

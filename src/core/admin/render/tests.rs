@@ -168,7 +168,7 @@ fn open_peer_ports_are_named() {
     };
     told.nodes[0].disbelieved.push(open("n1"));
     told.nodes[2].disbelieved.push(open("n3"));
-    told.derive_problems();
+    told.derive_problems_for_old_node();
     let text = status(&told);
     assert!(
         text.contains("peer_port_open: Anyone who can connect to the peer ports of n1, n3"),
@@ -272,12 +272,12 @@ fn history_is_short_and_explain_is_full() {
     let text = history(&decisions(), true);
     assert!(text.contains("81.5 ms") && text.contains('…'), "{text}");
     assert!(!history(&decisions(), false).contains('…'), "it may be searched");
-    let text = explain(&decisions(), 9);
+    let text = explain_decision(&decisions(), 9);
     assert_eq!(text.matches("dead:").count(), 5, "{text}");
     assert!(text.contains("clients waited 81.5 ms"), "{text}");
     assert!(text.contains("      8  2026-01-01T00:00:00Z  fence n2\n"), "{text}");
     assert!(text.contains(">     9"), "{text}");
-    assert!(explain(&decisions(), 5).contains("decision 5 is not in the history"));
+    assert!(explain_decision(&decisions(), 5).contains("decision 5 is not in the history"));
     let empty = History { decisions: vec![], ..decisions() };
     assert_eq!(history(&empty, true), "nothing was decided yet\n");
 }

@@ -9,7 +9,7 @@ use prost::Message;
 use super::*;
 use crate::admin::view::LastBeat;
 use crate::control::State;
-use crate::failover::election::{ElectionOutcome, VoterPositionReport, decide};
+use crate::failover::election::{ElectionOutcome, VoterPositionReport, decide_election};
 use crate::replication::wire;
 use crate::types::BootId;
 
@@ -113,15 +113,15 @@ fn report(member: &Member, beat: &Beat) -> VoterPositionReport {
     VoterPositionReport {
         epoch: Epoch(8),
         boot: BootId(beat.boot),
-        position: wire::position("position", beat.position.as_ref()).expect("valid"),
+        position: wire::decode_position("position", beat.position.as_ref()).expect("valid"),
         quarantined: beat.quarantined.clone(),
-        recovering: false,
-        bound: None,
-        next: None,
-        blank: false,
+        is_recovering: false,
+        ack_bound: None,
+        next_generation: None,
+        is_file_blank: false,
         may_be_master: member.may_be_master && !beat.leaving,
-        failing: !beat.failing.is_empty(),
-        bad_from: beat.rot.as_ref().map(|rot| rot.bad[0].offset),
+        is_failing: !beat.failing.is_empty(),
+        first_damaged_offset: beat.rot.as_ref().map(|rot| rot.bad[0].offset),
     }
 }
 
@@ -141,7 +141,7 @@ fn elected(view: &ClusterView) -> Option<String> {
         (heard.age_ms < view.silence_ms).then(|| (NodeId(member.id), report(member, &heard.beat)))
     });
     let reports: BTreeMap<NodeId, VoterPositionReport> = reports.collect();
-    match decide(&state, state.fencing().expect("fenced"), &reports, true) {
+    match decide_election(&state, state.pending_election().expect("fenced"), &reports, true) {
         ElectionOutcome::Elect(elect) => Some(view.name(NodeId(elect.master))),
         ElectionOutcome::Wait | ElectionOutcome::Blocked(_) | ElectionOutcome::Alarm(_) => None,
         ElectionOutcome::BelowItsFile(why) => panic!("{why}"),
@@ -153,7 +153,7 @@ fn the_status_names_the_node_that_an_election_chooses() {
     let mut winners: BTreeMap<Option<String>, u64> = BTreeMap::new();
     for seed in 0..20_000 {
         let view = situation(&mut Dice(seed));
-        let predicted = if_master_died(&view).winner;
+        let predicted = predict_failover(&view).winner;
         assert_eq!(predicted, elected(&view), "seed {seed}: {view:#?}");
         *winners.entry(predicted).or_default() += 1;
     }

@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use packmaster_proto::replication;
 
-use super::super::legacy::decided_on;
+use super::super::legacy::complete_legacy_command;
 use super::super::state::Member;
 use super::*;
-use crate::admin::remedies::with_remedy;
+use crate::admin::remedies::refusal_with_remedy;
 use crate::types::{BlockRoot, BootId, Chain, Generation};
 
 struct Trace {
@@ -40,7 +40,7 @@ impl Trace {
     }
 
     fn apply_on(&mut self, epoch: Epoch, kind: Kind) -> ApplyOutcome {
-        let kind = decided_on(&self.state, kind);
+        let kind = complete_legacy_command(&self.state, kind);
         self.apply_late(epoch, kind)
     }
 
@@ -73,11 +73,11 @@ impl Trace {
         let mut before = self.state.clone();
         match self.apply_on(epoch, kind) {
             ApplyOutcome::Refused(refusal) => {
-                assert!(with_remedy(&refusal).0.contains(why), "{refusal:?}")
+                assert!(refusal_with_remedy(&refusal).0.contains(why), "{refusal:?}")
             }
             ApplyOutcome::Changed => panic!("taken, should be refused: {why}"),
         }
-        before.applied = self.index;
+        before.applied_index = self.index;
         assert_eq!(before, self.state, "a refusal changes nothing");
     }
 
@@ -87,18 +87,18 @@ impl Trace {
         let mut before = self.state.clone();
         match self.apply_late(self.state.epoch(), kind.clone()) {
             ApplyOutcome::Refused(refusal) => {
-                assert!(with_remedy(&refusal).0.contains(why), "{refusal:?}")
+                assert!(refusal_with_remedy(&refusal).0.contains(why), "{refusal:?}")
             }
             ApplyOutcome::Changed => panic!("taken, should be refused: {why}"),
         }
-        before.applied = self.index;
+        before.applied_index = self.index;
         assert_eq!(before, self.state, "a refusal changes nothing");
     }
 
     /// Completes a command with the present state and applies it. Returns it, so that the test can repeat it.
     #[track_caller]
     fn now(&mut self, kind: Kind) -> Kind {
-        let kind = decided_on(&self.state, kind);
+        let kind = complete_legacy_command(&self.state, kind);
         self.ok(kind.clone());
         kind
     }
@@ -142,12 +142,12 @@ fn fence(epoch: u64, reason: Reason) -> Kind {
     Kind::Fence(pb::FenceCommand { epoch, reason, asked_by, why, ..Default::default() })
 }
 
-fn generation(number: u64, base: u8, p: u64, f: u64) -> pb::GenerationRecord {
+fn generation(number: u64, base: u8, p: u64, cut_seq: u64) -> pb::GenerationRecord {
     pb::GenerationRecord {
         number,
         base_hash: bytes20(base),
         pack_seq: p,
-        cut_seq: f,
+        cut_seq,
         cut_chain: if number == 1 { bytes20(0) } else { bytes20(9) },
         since_wall_us: 5,
         block_root: Bytes::new(),
@@ -552,7 +552,7 @@ fn pause_and_settings_in_any_phase() {
     trace.no_on(Epoch(0), setting("pack.rate", "1"), "decided in epoch 0");
     trace.no(setting("pack.rate", "10485760"), "10485760 already");
     trace.no(setting("pack.rate", "fast"), "a number of bytes");
-    trace.no(setting("pack.rate", &"9".repeat(TEXT_MAX + 1)), "too long");
+    trace.no(setting("pack.rate", &"9".repeat(TEXT_BYTES_MAX + 1)), "too long");
     trace.no(setting("pack.colour", "red"), "the settings are pack.garbage_share, ");
     trace.ok(setting("pack.rate", "default"));
     assert_eq!(trace.state.setting("pack.rate"), None);
@@ -578,11 +578,11 @@ fn history_and_generations_have_limits() {
     assert_eq!(trace.state.history().count(), HISTORY_MAX);
     let newest = trace.state.history().next_back().unwrap().number;
     assert_eq!(newest, 4 + 69 * 7);
-    let long = "é".repeat(TEXT_MAX);
+    let long = "é".repeat(TEXT_BYTES_MAX);
     let Kind::PackStart(mut start) = pack_start(71) else { unreachable!() };
     start.asked_by = long;
     trace.ok(Kind::PackStart(start));
-    assert_eq!(trace.state.pack().unwrap().asked_by, "é".repeat(TEXT_MAX / 2));
+    assert_eq!(trace.state.pack().unwrap().asked_by, "é".repeat(TEXT_BYTES_MAX / 2));
 }
 
 #[test]
@@ -665,7 +665,7 @@ fn commands_for_a_cancelled_pack_do_not_affect_the_next_one() {
     trace.mastership(1, first());
     let start = trace.now(pack_start(2));
     let first_id = trace.state.pack().unwrap().id;
-    let seal = decided_on(&trace.state, pack_seal(2, 105, 110));
+    let seal = complete_legacy_command(&trace.state, pack_seal(2, 105, 110));
     let cancel = trace.now(pack_cancel(2));
     trace.late(&start, "another pack was started, ended or cancelled");
     trace.ok(pack_start(2));
@@ -676,7 +676,7 @@ fn commands_for_a_cancelled_pack_do_not_affect_the_next_one() {
     let seal = trace.now(pack_seal(2, 111, 112));
     let base = trace.now(pack_base(2, 7));
     let ready = trace.now(pack_ready(2, 2));
-    let switch = decided_on(&trace.state, fence(2, Reason::GenerationSwitch));
+    let switch = complete_legacy_command(&trace.state, fence(2, Reason::GenerationSwitch));
     trace.ok(pack_cancel(2));
     trace.late(&switch, "but none is in progress");
     trace.ok(pack_start(2));
@@ -705,8 +705,8 @@ fn a_pack_that_will_start_again_can_be_cancelled() {
     let id = trace.state.pack().unwrap().id;
     trace.mastership(2, first());
     assert_eq!(trace.state.pack_again().map(|again| again.id), Some(id));
-    let again = decided_on(&trace.state, pack_start(2));
-    let cancel = decided_on(&trace.state, pack_cancel(2));
+    let again = complete_legacy_command(&trace.state, pack_start(2));
+    let cancel = complete_legacy_command(&trace.state, pack_cancel(2));
     trace.ok(pack_cancel(2));
     trace.late(&again, "since this one was asked for");
     trace.ok(pack_start(2));
@@ -727,7 +727,7 @@ fn a_late_change_of_a_setting_or_of_oids_is_refused() {
     let first_rate = trace.now(set("1000"));
     trace.ok(set("2000"));
     trace.late(&first_rate, "look at `packmaster ctl config show`");
-    let block = decided_on(&trace.state, oids(1, 5000));
+    let block = complete_legacy_command(&trace.state, oids(1, 5000));
     trace.ok(oids(1, 1000));
     trace.late(&block, "decided on oid limit 0, but it is 1000");
 }
@@ -745,13 +745,15 @@ fn two_equal_bases_outvote_the_first_one() {
     trace.ok(built(2, 3, 7));
     let pack = trace.state.pack().unwrap();
     assert_eq!((pack.base_hash, pack.votes(&pack.agreed().unwrap())), (Some(Chain([8; 20])), 1));
-    assert!(pack.is_held_back(NodeId(3)) && !pack.is_outvoted(NodeId(3)));
+    assert!(pack.has_disputed_base(NodeId(3)) && !pack.is_outvoted(NodeId(3)));
     trace.no(pack_ready(2, 3), "node 3 has base");
     trace.ok(built(2, 1, 7));
     let pack = trace.state.pack().unwrap();
     assert_eq!(pack.base_hash, Some(Chain([7; 20])));
-    assert!(pack.ready.is_empty() && pack.is_outvoted(NodeId(2)) && !pack.is_held_back(NodeId(3)));
-    let odd: Vec<NodeId> = trace.state.odd_builds().map(|(node, _)| node).collect();
+    assert!(
+        pack.ready.is_empty() && pack.is_outvoted(NodeId(2)) && !pack.has_disputed_base(NodeId(3))
+    );
+    let odd: Vec<NodeId> = trace.state.outvoted_builds().map(|(node, _)| node).collect();
     assert_eq!(odd, [NodeId(2)]);
     let told = trace.state.history().next_back().unwrap();
     assert_eq!((told.what.as_str(), told.node), ("pack base outvoted", Some(NodeId(2))));
@@ -771,9 +773,9 @@ fn two_equal_bases_outvote_the_first_one() {
     trace.ok(pack_start(3));
     trace.ok(pack_seal(3, 205, 210));
     trace.ok(built(3, 2, 9));
-    assert_eq!(trace.state.odd_builds().count(), 1, "nobody else has built it yet");
+    assert_eq!(trace.state.outvoted_builds().count(), 1, "nobody else has built it yet");
     trace.ok(built(3, 3, 9));
-    assert_eq!(trace.state.odd_builds().count(), 0);
+    assert_eq!(trace.state.outvoted_builds().count(), 0);
 }
 
 /// However often a broken node reports a base, it has one vote.
@@ -789,7 +791,7 @@ fn one_node_cannot_outvote_another() {
         trace.no(built(2, 3, base), "has already reported this base");
     }
     assert_eq!(trace.state.pack().unwrap().base_hash, Some(Chain([7; 20])));
-    assert_eq!(trace.state.odd_builds().count(), 0, "nobody knows which is right");
+    assert_eq!(trace.state.outvoted_builds().count(), 0, "nobody knows which is right");
     trace.ok(built(2, 1, 7));
     assert!(trace.state.pack().unwrap().is_outvoted(NodeId(3)));
 }
@@ -806,7 +808,8 @@ fn an_older_program_s_pack_gets_an_identity() {
     let mut state = State::decode(&old.encode_to_vec()).unwrap();
     assert_ne!(state.pack().unwrap().id, PackId(0));
     assert_ne!(state.pack_again().unwrap().id, PackId(0));
-    let cancel = command(state.epoch(), 1, NodeId(1), decided_on(&state, pack_cancel(2)));
+    let cancel =
+        command(state.epoch(), 1, NodeId(1), complete_legacy_command(&state, pack_cancel(2)));
     assert_eq!(state.apply(trace.index + 1, &cancel), ApplyOutcome::Changed);
     assert_eq!((state.pack(), state.pack_again()), (None, None));
 }
@@ -817,10 +820,10 @@ fn impossibly_large_numbers_are_refused() {
     let mut trace = Trace::new();
     trace.ok(fence(1, Reason::Bootstrap));
     trace.ok(elect(1, 1, first()));
-    trace.no(opened(1, NUMBER_MAX), "does not follow the floor");
+    trace.no(opened(1, COUNTER_MAX), "does not follow the floor");
     trace.ok(opened(1, 101));
     trace.ok(pack_start(2));
-    trace.no(pack_seal(2, 105, NUMBER_MAX), "impossibly large");
+    trace.no(pack_seal(2, 105, COUNTER_MAX), "impossibly large");
     trace.no(pack_seal(2, 105, 104), "not in order");
     let Kind::PackSeal(good) = pack_seal(2, 105, 110) else { panic!("a seal") };
     for bad in [

@@ -61,7 +61,7 @@ fn decided_disk(me: &RescueNodeConfig) -> MemDisk {
     disk.create(LATER).unwrap();
     disk.set_link(CURRENT, LATER).unwrap();
     let known = DiskIdentity { disk_uuid: [1; 16], born: false, mended: false };
-    identity::mark_born(&disk, &me.cluster, me.node, known).unwrap();
+    identity::mark_first_start_complete(&disk, &me.cluster, me.node, known).unwrap();
     promise::write(&disk, Epoch(4)).unwrap();
     let state = State::first(me.members.iter().cloned()).unwrap();
     let position =
@@ -86,7 +86,7 @@ fn decided_disk(me: &RescueNodeConfig) -> MemDisk {
         file: FILE.into(),
         ..Rescue::default()
     };
-    decide(&disk, &rescue).unwrap();
+    write_decision(&disk, &rescue).unwrap();
     disk
 }
 
@@ -106,9 +106,13 @@ fn a_killed_start_continues_wherever_it_was() {
         if !is_done {
             carry(&disk, usize::MAX).unwrap();
         }
-        assert!(decided(&disk).unwrap().is_none());
+        assert!(read_decision(&disk).unwrap().is_none());
         let (state, term, index) = last_state(&disk, "").unwrap().expect("a Raft log");
-        assert_eq!((term, index), (30 + AHEAD, 70 + AHEAD), "after {kills} changes");
+        assert_eq!(
+            (term, index),
+            (30 + RAFT_TERM_AND_INDEX_MARGIN, 70 + RAFT_TERM_AND_INDEX_MARGIN),
+            "after {kills} changes"
+        );
         assert_eq!(state.rescues(), [[1; 16], ID]);
         assert_eq!(state.rollback_epoch(), Some(Epoch(1000)));
         assert_eq!((state.epoch(), state.oid_limit()), (Epoch(1000), Oid(900)));
@@ -116,7 +120,7 @@ fn a_killed_start_continues_wherever_it_was() {
         assert_eq!((state.members().count(), state.last_node()), (3, NodeId(103)));
         let disks: Vec<_> = state.members().map(|member| member.disk_uuid).collect();
         assert!(disks.contains(&Some(ID)) && disks.iter().all(|disk| *disk != Some([1; 16])));
-        assert_eq!(promise::look(&disk).unwrap(), Some(Epoch(1000)));
+        assert_eq!(promise::read_without_syncing(&disk).unwrap(), Some(Epoch(1000)));
         assert!(!Shelf::open(&disk, FILE).unwrap().shelf.is_blank());
         let known = identity::read_or_make(&disk, &me.cluster, me.node, || Ok([9; 16]));
         assert_eq!(known.unwrap(), DiskIdentity { disk_uuid: ID, born: true, mended: false });
@@ -159,11 +163,11 @@ fn a_log_of_a_newer_version_is_refused() {
         [pb::RaftEntry { data, ..Default::default() }]
     };
     let level = COMMAND_LEVEL + 1;
-    assert_eq!(refuse_newer(None, &entry(COMMAND_LEVEL)), Ok(()));
-    assert_eq!(refuse_newer(None, &entry(level)), Err(StateError::Level(level)));
+    assert_eq!(refuse_newer_log_format(None, &entry(COMMAND_LEVEL)), Ok(()));
+    assert_eq!(refuse_newer_log_format(None, &entry(level)), Err(StateError::Level(level)));
     let state = pb::ControlState { format: 1, command_level: level, ..Default::default() };
     let snapshot = pb::RaftSnapshot { data: state.encode_to_vec().into(), ..Default::default() };
-    assert_eq!(refuse_newer(Some(&snapshot), &[]), Err(StateError::Level(level)));
+    assert_eq!(refuse_newer_log_format(Some(&snapshot), &[]), Err(StateError::Level(level)));
 }
 
 #[test]
@@ -177,7 +181,7 @@ fn the_note_of_what_is_synced_stays_only_for_the_current_file_and_up_to_its_end(
         synced::begin(&disk, generation, end + more).unwrap();
         let any: Arc<dyn Disk> = Arc::new(disk.clone());
         carry_out(&any, &me, &Logger::root(slog::Discard, o!())).unwrap();
-        let noted = synced::noted(&disk, generation).unwrap();
+        let noted = synced::recorded_offset(&disk, generation).unwrap();
         assert_eq!(noted, if current == FILE { end } else { 0 });
     }
 }

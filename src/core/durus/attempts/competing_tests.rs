@@ -35,7 +35,7 @@ struct Contest {
 }
 
 fn key(session: u64) -> SessionKey {
-    SessionKey { holder: SessionHost::Node(NodeId(1)), session }
+    SessionKey { host: SessionHost::Node(NodeId(1)), session }
 }
 
 impl Contest {
@@ -57,12 +57,16 @@ impl Contest {
         for action in self.node.asked() {
             match action {
                 SessionAction::Ask { id, ask: RequestToMaster::Turn(request) } => {
-                    let wanted =
-                        QueuedTurn { asker: id, id, session: key(request.session), request };
-                    self.turns.ask(wanted, self.node.now);
+                    let wanted = QueuedTurn {
+                        reply_to: id,
+                        request_id: id,
+                        session: key(request.session),
+                        request,
+                    };
+                    self.turns.enqueue_request(wanted, self.node.now);
                 }
                 SessionAction::Release { session, asked, .. } => {
-                    self.turns.end(key(session), asked)
+                    self.turns.end_turn_of_session(key(session), asked)
                 }
                 other => panic!("{other:?}"),
             }
@@ -97,12 +101,12 @@ impl Contest {
                 self.next(thread, Awaits::Changes, Awaits::Sync);
             }
             Awaits::Master { commit, .. }
-                if self.turns.holds_back(key(conn.0), &commit, &|_| true, self.node.now) =>
+                if self.turns.must_delay_commit(key(conn.0), &commit, &|_| true, self.node.now) =>
             {
                 return false;
             }
             Awaits::Master { id, commit: ForwardedCommit { commit_id, base, .. } } => {
-                self.turns.end(key(conn.0), id);
+                self.turns.end_turn_of_session(key(conn.0), id);
                 if self.node.store.applied == base {
                     self.node.apply(&mine, commit_id);
                     self.node.committed(id, self.node.store.applied.0);
@@ -147,7 +151,7 @@ fn compete(threads: &[(u64, u64)], fast_writers: bool, ms: u64) -> Vec<Thread> {
         contest.now_ms = now_ms;
         let node = &mut contest.node;
         node.later(1);
-        node.sessions.wake(node.now, &node.store, &mut node.out);
+        node.sessions.wake_waiters(node.now, &node.store, &mut node.out);
         contest.serve();
         for thread in &mut threads {
             while contest.step(thread) {}
@@ -155,7 +159,8 @@ fn compete(threads: &[(u64, u64)], fast_writers: bool, ms: u64) -> Vec<Thread> {
         if fast_writers && contest.turns.is_free(contest.node.now) {
             contest.node.others_change(&[1]);
         }
-        if let Some(id) = contest.turns.begin(contest.node.now).map(|turn| turn.asker) {
+        if let Some(id) = contest.turns.grant_next_turn(contest.node.now).map(|turn| turn.reply_to)
+        {
             contest.node.turn(id, contest.node.store.applied.0);
         }
         contest.serve();

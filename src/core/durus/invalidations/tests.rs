@@ -34,11 +34,11 @@ fn the_shared_log_gives_the_same_result_as_one_set_for_each_session() {
             match random.below(12) {
                 0..5 => {
                     let own = random.below(2) == 0;
-                    let seq = log.last().next();
+                    let seq = log.last_seq().next();
                     let oid_list: Vec<Oid> = oids.iter().map(|oid| Oid(*oid)).collect();
                     log.push(seq, own.then_some(conn(who)), &oid_list, true);
                     if own {
-                        real[who].own_commit(seq);
+                        real[who].record_own_commit(seq);
                     }
                     let others = naive.iter_mut().enumerate();
                     for (_, naive) in others.filter(|(n, _)| !own || *n != who) {
@@ -47,35 +47,36 @@ fn the_shared_log_gives_the_same_result_as_one_set_for_each_session() {
                 }
                 5 => {
                     let generation = log.generation().next();
-                    log.remove(generation, &oids.iter().copied().collect());
+                    log.record_pack_removal(generation, &oids.iter().copied().collect());
                     naive.iter_mut().for_each(|naive| naive.invalid.extend(&oids));
                 }
                 6 => {
                     // Brings some sessions forward, in a round that may have begun long ago.
-                    if log.round.is_none() {
-                        log.begin_round();
+                    if log.trim_pass.is_none() {
+                        log.begin_trim_pass();
                     }
-                    let (_, after) = log.turns(0, 4);
+                    let (_, after) = log.take_due_trim_work(0, 4);
                     let begin = after.map_or(0, |conn| conn.0 as usize + 1);
                     let end = begin + random.below(4) as usize;
                     let turns = real.iter_mut().enumerate().take(end).skip(begin);
-                    turns.for_each(|(n, invalid)| log.bring_forward(conn(n), invalid));
+                    turns.for_each(|(n, invalid)| log.advance_session_cursor(conn(n), invalid));
                     if end > 4 {
-                        log.end_round();
+                        log.end_trim_pass();
                     }
                 }
                 7 => {
-                    let told = real.iter().map(SessionInvalidations::generation).min().unwrap();
-                    log.told(told);
+                    let told =
+                        real.iter().map(SessionInvalidations::known_generation).min().unwrap();
+                    log.drop_reported_removals(told);
                 }
                 8 => {
-                    let told = real[who].tell(conn(who), &log, &everything);
+                    let told = real[who].take_invalidations(conn(who), &log, &everything);
                     let expected = std::mem::take(&mut naive[who].invalid);
                     assert!(told.iter().eq(expected), "seed {seed}");
                 }
                 _ => {
                     let oid = random.below(30);
-                    let invalid = real[who].contains(conn(who), Oid(oid), &none, &log);
+                    let invalid = real[who].check_load_is_invalid(conn(who), Oid(oid), &none, &log);
                     assert_eq!(invalid, naive[who].invalid.contains(&oid), "seed {seed}");
                 }
             }
@@ -85,15 +86,15 @@ fn the_shared_log_gives_the_same_result_as_one_set_for_each_session() {
 
 /// The same steps as in `Sessions`.
 fn push(log: &mut ChangeLog, oids: &[Oid], readers: &mut [SessionInvalidations]) {
-    log.push(log.last().next(), None, oids, true);
-    let (turns, after) = log.turns(oids.len(), readers.len());
+    log.push(log.last_seq().next(), None, oids, true);
+    let (turns, after) = log.take_due_trim_work(oids.len(), readers.len());
     let begin = after.map_or(0, |conn| conn.0 as usize + 1);
     let end = begin + turns;
     for (n, invalid) in readers.iter_mut().enumerate().take(end).skip(begin) {
-        log.bring_forward(ConnId(n as u64), invalid);
+        log.advance_session_cursor(ConnId(n as u64), invalid);
     }
     if end > readers.len() {
-        log.end_round();
+        log.end_trim_pass();
     }
 }
 
@@ -115,15 +116,20 @@ fn a_full_log_is_read_by_all_sessions_and_then_dropped() {
         for n in 0..transactions {
             push(&mut log, &oids(n), &mut readers);
             let most = 2 * LOG_OIDS_MAX + 2 * oids_each;
-            assert!(log.oids <= most && log.changes.len() <= 2 * LOG_TRANSACTIONS_MAX);
-            assert_eq!(log.oids, log.changes.len() * oids_each);
+            assert!(log.logged_oid_count <= most && log.changes.len() <= 2 * LOG_TRANSACTIONS_MAX);
+            assert_eq!(log.logged_oid_count, log.changes.len() * oids_each);
         }
         let none = RoaringTreemap::new();
         for (n, invalid) in readers.iter_mut().enumerate() {
             let conn = ConnId(n as u64);
             let last = transactions - 1;
-            assert!([0, last].iter().all(|oid| invalid.contains(conn, Oid(*oid), &none, &log)));
-            let told = invalid.tell(conn, &log, &none);
+            assert!([0, last].iter().all(|oid| invalid.check_load_is_invalid(
+                conn,
+                Oid(*oid),
+                &none,
+                &log
+            )));
+            let told = invalid.take_invalidations(conn, &log, &none);
             assert_eq!(told.len(), last + oids_each as u64);
         }
     }
@@ -146,22 +152,25 @@ fn an_idle_session_reports_only_what_its_client_may_have() {
             match random.below(10) {
                 0..3 => {
                     let oid_list: Vec<Oid> = oids.iter().map(|oid| Oid(*oid)).collect();
-                    log.push(log.last().next(), None, &oid_list, true);
+                    log.push(log.last_seq().next(), None, &oid_list, true);
                     naive.invalid.extend(&oids);
                     ever.extend(oids);
                 }
                 3 => {
-                    log.remove(log.generation().next(), &oids.iter().copied().collect());
+                    log.record_pack_removal(
+                        log.generation().next(),
+                        &oids.iter().copied().collect(),
+                    );
                     naive.invalid.extend(&oids);
                 }
                 4 | 5 => {
-                    log.begin_round();
-                    log.bring_forward(conn, &mut invalid);
-                    log.bound(&mut invalid, random.below(4) == 0, &touched, 0);
-                    log.end_round();
+                    log.begin_trim_pass();
+                    log.advance_session_cursor(conn, &mut invalid);
+                    log.shrink_idle_invalidations(&mut invalid, random.below(4) == 0, &touched, 0);
+                    log.end_trim_pass();
                 }
                 6 => {
-                    let told = invalid.tell(conn, &log, &touched);
+                    let told = invalid.take_invalidations(conn, &log, &touched);
                     let invalid = std::mem::take(&mut naive.invalid);
                     let due = invalid.iter().filter(|oid| touched.contains(**oid));
                     assert!(due.into_iter().all(|oid| told.contains(*oid)), "seed {seed}");
@@ -170,7 +179,7 @@ fn an_idle_session_reports_only_what_its_client_may_have() {
                 }
                 _ => {
                     let oid = random.below(30);
-                    let invalid = invalid.contains(conn, Oid(oid), &touched, &log);
+                    let invalid = invalid.check_load_is_invalid(conn, Oid(oid), &touched, &log);
                     let may_differ = invalid && !touched.contains(oid) && ever.contains(&oid);
                     let expected = naive.invalid.contains(&oid);
                     assert!(invalid == expected || may_differ, "seed {seed}");
@@ -196,7 +205,10 @@ fn a_session_that_starts_ahead_is_not_brought_back() {
         push(&mut log, &many, &mut starting);
     }
     let none = RoaringTreemap::new();
-    assert!(log.changes.is_empty() && !starting[0].contains(ConnId(0), Oid(7), &none, &log));
+    assert!(
+        log.changes.is_empty()
+            && !starting[0].check_load_is_invalid(ConnId(0), Oid(7), &none, &log)
+    );
     push(&mut log, &[Oid(7)], &mut starting);
-    assert!(starting[0].contains(ConnId(0), Oid(7), &none, &log));
+    assert!(starting[0].check_load_is_invalid(ConnId(0), Oid(7), &none, &log));
 }

@@ -5,7 +5,7 @@ const N2: SessionHost = SessionHost::Node(NodeId(2));
 const BOOT: BootId = BootId(77);
 
 fn key(node: SessionHost, session: u64) -> SessionKey {
-    SessionKey { holder: node, session }
+    SessionKey { host: node, session }
 }
 
 fn none(_: Oid) -> bool {
@@ -17,10 +17,15 @@ fn rooted(oid: Oid) -> bool {
 }
 
 fn pool(holes: &[u64], block: (u64, u64)) -> OidPool {
-    let unused = Some(holes.iter().copied().collect());
+    let base_holes = Some(holes.iter().copied().collect());
     let map_end = Oid(block.0);
     let mut pool = OidPool::new(
-        FileOidBounds { unused, map_end, objects_end: map_end, packed_below: map_end },
+        FileOidBounds {
+            base_holes,
+            base_oids_end: map_end,
+            file_oids_end: map_end,
+            packed_oids_end: map_end,
+        },
         map_end,
     );
     pool.add_block(Oid(block.0), Oid(block.1));
@@ -47,10 +52,10 @@ fn a_new_file_gives_out_0_1_2_across_clients_and_0_again_if_unused() {
     let mut pool = pool(&[], (0, 100));
     assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &none), [0, 1]);
     assert_eq!(take(&mut pool, key(N2, 1), 1, 2, &none), [2, 3]);
-    pool.free(key(N1, 1));
+    pool.free_session_oids(key(N1, 1));
     assert_eq!(take(&mut pool, key(N1, 2), 2, 3, &none), [0, 1, 4]);
-    pool.used([Oid(0), Oid(4)]);
-    pool.free(key(N1, 2));
+    pool.mark_stored([Oid(0), Oid(4)]);
+    pool.free_session_oids(key(N1, 2));
     // The root is appended and not visible yet: its oid is not given out again.
     assert_eq!(take(&mut pool, key(N1, 3), 3, 2, &none), [1, 5]);
 }
@@ -63,18 +68,18 @@ fn a_repeated_request_gets_the_same_oids_and_an_ended_session_none() {
     let first = take(&mut pool, key(N1, 1), 5, 3, &rooted);
     assert_eq!(take(&mut pool, key(N1, 1), 5, 3, &rooted), first);
     assert_ne!(take(&mut pool, key(N1, 1), 6, 3, &rooted), first);
-    pool.free(key(N1, 1));
+    pool.free_session_oids(key(N1, 1));
     assert_eq!(pool.allocate(key(N1, 1), 6, 3, &rooted), OidAllocationOutcome::Gone);
-    assert_eq!(pool.check(key(N2, 9), Oid(10), &rooted), OidOwnership::Free);
+    assert_eq!(pool.ownership_of(key(N2, 9), Oid(10), &rooted), OidOwnership::Free);
 }
 
 #[test]
 fn if_the_blocks_have_too_few_oids_none_is_given_out_or_lost() {
     let mut pool = pool(&[], (10, 12));
     assert_eq!(pool.allocate(key(N1, 1), 1, 3, &rooted), OidAllocationOutcome::NeedBlock);
-    assert_eq!(pool.owner(Oid(10)), None);
-    assert_eq!(pool.blocks_left(), 0);
-    assert_eq!(pool.check(key(N1, 1), Oid(10), &rooted), OidOwnership::Surprise);
+    assert_eq!(pool.session_holding(Oid(10)), None);
+    assert_eq!(pool.oids_left_in_blocks(), 0);
+    assert_eq!(pool.ownership_of(key(N1, 1), Oid(10), &rooted), OidOwnership::Surprise);
     pool.add_block(Oid(50), Oid(60));
     assert_eq!(take(&mut pool, key(N1, 1), 1, 3, &rooted), [10, 11, 50]);
     pool.add_block(Oid(70), Oid(80));
@@ -87,10 +92,10 @@ fn holes_are_given_out_first_in_the_order_of_stock_durus() {
     let held = [(4, vec![Oid(7)])];
     assert_eq!(pool.register(N2, BOOT, &held, &rooted), []);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &rooted), [20]);
-    pool.set_usable(true, true);
+    pool.set_usable_sources(true, true);
     // 7 is held, and object 1 exists.
     assert_eq!(take(&mut pool, key(N1, 1), 2, 4, &rooted), [9, 5, 11, 21]);
-    pool.free(key(N2, 4));
+    pool.free_session_oids(key(N2, 4));
     assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &rooted), [7, 22]);
 }
 
@@ -100,36 +105,41 @@ fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered
     // The base ends at 18, all oids below 24 were reserved earlier, and a session holds 21.
     let exists = |oid: Oid| oid.0 < 3 || oid.0 == 20;
     let base = FileOidBounds {
-        unused: None,
-        map_end: Oid(18),
-        objects_end: Oid(21),
-        packed_below: Oid(0),
+        base_holes: None,
+        base_oids_end: Oid(18),
+        file_oids_end: Oid(21),
+        packed_oids_end: Oid(0),
     };
     let mut pool = OidPool::new(base, Oid(40));
     pool.add_block(Oid(24), Oid(40));
     assert_eq!(pool.register(N1, BOOT, &[(4, vec![Oid(21)])], &exists), []);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &exists), [24], "N2 may hold any of them");
     assert_eq!(pool.register(N2, BOOT, &[], &exists), []);
-    assert_eq!((pool.earlier_left(false), pool.earlier_left(true)), (0, 3));
-    pool.set_usable(true, true);
+    assert_eq!((pool.leftover_oid_count(false), pool.leftover_oid_count(true)), (0, 3));
+    pool.set_usable_sources(true, true);
     assert_eq!(take(&mut pool, key(N1, 1), 2, 5, &exists), [22, 23, 18, 19, 25]);
-    pool.free(key(N1, 4));
+    pool.free_session_oids(key(N1, 4));
     assert_eq!(take(&mut pool, key(N1, 1), 3, 2, &exists), [21, 26]);
 }
 
 /// Regression: after a pack, while a client was connected that had been idle since before the pack.
 #[test]
 fn blocks_since_the_last_pack_do_not_wait_for_clients_that_were_not_told_of_it() {
-    let objects_end = Oid(10);
-    let base = FileOidBounds { unused: None, map_end: Oid(6), objects_end, packed_below: Oid(12) };
-    let exists = |oid: Oid| oid < objects_end;
+    let file_oids_end = Oid(10);
+    let base = FileOidBounds {
+        base_holes: None,
+        base_oids_end: Oid(6),
+        file_oids_end,
+        packed_oids_end: Oid(12),
+    };
+    let exists = |oid: Oid| oid < file_oids_end;
     let mut pool = OidPool::new(base, Oid(15));
     assert_eq!(pool.register(N1, BOOT, &[], &exists), []);
     pool.add_block(Oid(15), Oid(40));
-    pool.set_usable(true, false);
-    assert_eq!((pool.earlier_left(false), pool.earlier_left(true)), (3, 5));
+    pool.set_usable_sources(true, false);
+    assert_eq!((pool.leftover_oid_count(false), pool.leftover_oid_count(true)), (3, 5));
     assert_eq!(take(&mut pool, key(N1, 1), 1, 4, &exists), [12, 13, 14, 15]);
-    pool.set_usable(true, true);
+    pool.set_usable_sources(true, true);
     assert_eq!(take(&mut pool, key(N1, 1), 2, 3, &exists), [10, 11, 16]);
 }
 
@@ -137,14 +147,14 @@ fn blocks_since_the_last_pack_do_not_wait_for_clients_that_were_not_told_of_it()
 fn which_session_may_commit_which_oid() {
     let mut pool = pool(&[], (10, 20));
     take(&mut pool, key(N1, 1), 1, 2, &rooted);
-    let uses = |pool: &OidPool, key, oid| pool.check(key, Oid(oid), &rooted);
+    let uses = |pool: &OidPool, key, oid| pool.ownership_of(key, Oid(oid), &rooted);
     assert_eq!(uses(&pool, key(N1, 1), 2), OidOwnership::Existing);
     assert_eq!(uses(&pool, key(N1, 1), 10), OidOwnership::Own);
     assert_eq!(uses(&pool, key(N1, 2), 10), OidOwnership::Foreign);
     assert_eq!(uses(&pool, key(N2, 1), 10), OidOwnership::Foreign);
     assert_eq!(uses(&pool, key(N1, 1), 12), OidOwnership::Surprise);
-    assert_eq!(pool.check(key(N1, 1), Oid(0), &none), OidOwnership::Free);
-    pool.used([Oid(10)]);
+    assert_eq!(pool.ownership_of(key(N1, 1), Oid(0), &none), OidOwnership::Free);
+    pool.mark_stored([Oid(10)]);
     assert_eq!(uses(&pool, key(N1, 1), 10), OidOwnership::Surprise);
 }
 
@@ -153,23 +163,23 @@ fn a_registration_adds_to_that_of_the_same_process_and_replaces_another() {
     let mut pool = pool(&[], (100, 200));
     let held = [(1, vec![Oid(50), Oid(51), Oid(2)])];
     assert_eq!(pool.register(N1, BOOT, &held, &rooted), []);
-    assert_eq!(pool.owner(Oid(2)), None, "it exists: the session has committed it");
+    assert_eq!(pool.session_holding(Oid(2)), None, "it exists: the session has committed it");
     // A granted request whose answer is not delivered yet survives another registration.
     let granted = take(&mut pool, key(N1, 1), 1, 1, &rooted);
     assert_eq!(pool.register(N1, BOOT, &held, &rooted), []);
-    assert_eq!(pool.owner(Oid(granted[0])), Some(key(N1, 1)));
+    assert_eq!(pool.session_holding(Oid(granted[0])), Some(key(N1, 1)));
     // This node was away while its sessions' oids were given to others.
     let clash = [(8, vec![Oid(51), Oid(50)]), (9, vec![Oid(60)])];
     let revoked = vec![(8, vec![Oid(51), Oid(50)])];
     assert_eq!(pool.register(N2, BOOT, &clash, &rooted), revoked);
-    assert_eq!(pool.owner(Oid(51)), Some(key(N1, 1)));
+    assert_eq!(pool.session_holding(Oid(51)), Some(key(N1, 1)));
     let late = [(5, vec![Oid(52), Oid::ROOT])];
     assert_eq!(pool.register(N2, BOOT, &late, &rooted), vec![(5, vec![Oid::ROOT])]);
-    assert_eq!(pool.owner(Oid(60)), Some(key(N2, 9)));
+    assert_eq!(pool.session_holding(Oid(60)), Some(key(N2, 9)));
     // The process has ended: the oids of its sessions are free.
     assert_eq!(pool.register(N1, BootId(78), &[], &rooted), []);
     assert!(!pool.is_registered(N1, BOOT) && pool.is_registered(N1, BootId(78)));
-    assert_eq!(pool.owner(Oid(51)), None);
+    assert_eq!(pool.session_holding(Oid(51)), None);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [50, 51]);
 }
 
@@ -177,11 +187,11 @@ fn a_registration_adds_to_that_of_the_same_process_and_replaces_another() {
 fn a_late_registration_of_a_proxy_revokes_nothing_that_its_own_session_has_claimed() {
     let mut pool = pool(&[], (100, 200));
     let (proxy, other) = (SessionHost::Proxy(BOOT), SessionHost::Proxy(BootId(78)));
-    let block = [(BLOCK_SESSION, vec![Oid(50), Oid(51)])];
+    let block = [(BLOCK_SESSION_ID, vec![Oid(50), Oid(51)])];
     assert_eq!(pool.register(proxy, BOOT, &block, &rooted), []);
-    pool.claim(key(proxy, 4), &[Oid(50)]);
+    pool.claim_from_proxy_block(key(proxy, 4), &[Oid(50)]);
     assert_eq!(pool.register(proxy, BOOT, &block, &rooted), []);
-    assert_eq!(pool.owner(Oid(50)), Some(key(proxy, 4)));
+    assert_eq!(pool.session_holding(Oid(50)), Some(key(proxy, 4)));
     assert_eq!(pool.register(other, BootId(78), &block, &rooted), block);
     let session = [(5, vec![Oid(50)])];
     assert_eq!(pool.register(proxy, BOOT, &session, &rooted), session);
@@ -190,24 +200,29 @@ fn a_late_registration_of_a_proxy_revokes_nothing_that_its_own_session_has_claim
 #[test]
 fn oids_of_objects_that_a_client_still_has_are_left_out_until_it_has_synced() {
     // The pack has removed the objects 3 to 5, and 7 to 4999, which were above the greatest one that is left.
-    let (unused, map_end) = (Some([3, 4, 5].into()), Oid(7));
-    let base = FileOidBounds { unused, map_end, objects_end: map_end, packed_below: Oid(6000) };
+    let (base_holes, base_oids_end) = (Some([3, 4, 5].into()), Oid(7));
+    let base = FileOidBounds {
+        base_holes,
+        base_oids_end,
+        file_oids_end: base_oids_end,
+        packed_oids_end: Oid(6000),
+    };
     let mut pool = OidPool::new(base, Oid(6000));
     pool.register(N1, BOOT, &[], &none);
-    pool.set_usable(true, true);
-    pool.set_cached(Some((7..4000).chain([4]).collect()));
+    pool.set_usable_sources(true, true);
+    pool.set_still_cached_oids(Some((7..4000).chain([4]).collect()));
     assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [4000, 4001]);
-    pool.set_cached(None);
+    pool.set_still_cached_oids(None);
     assert_eq!(take(&mut pool, key(N1, 1), 2, 2, &rooted), [3999, 3998]);
 }
 
 #[test]
 fn beside_an_idle_client_only_a_bounded_number_of_holes_stays_unused() {
-    let holes: Vec<u64> = (100..104 + HOLES_KEPT).collect();
+    let holes: Vec<u64> = (100..104 + HOLES_HELD_BACK_UNTIL_SYNC).collect();
     let mut pool = pool(&holes, (5000, 6000));
-    pool.set_usable(true, true);
-    pool.set_cached(Some([4197].into()));
+    pool.set_usable_sources(true, true);
+    pool.set_still_cached_oids(Some([4197].into()));
     assert_eq!(take(&mut pool, key(N1, 1), 1, 4, &rooted), [4198, 4196, 4195, 5000]);
-    pool.set_cached(None);
+    pool.set_still_cached_oids(None);
     assert_eq!(take(&mut pool, key(N1, 1), 2, 2, &rooted), [4197, 4194]);
 }

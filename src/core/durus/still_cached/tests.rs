@@ -3,7 +3,11 @@ use crate::durus::testing::*;
 use crate::types::{Oid, Seq};
 
 fn pack(node: &mut Node, generation: u64, removed: &[u64]) {
-    node.sessions.removed(Generation(generation), &removed.iter().collect(), &mut node.out);
+    node.sessions.on_objects_packed_away(
+        Generation(generation),
+        &removed.iter().collect(),
+        &mut node.out,
+    );
 }
 
 fn reported(node: &mut Node) -> (u64, Vec<u64>) {
@@ -11,7 +15,7 @@ fn reported(node: &mut Node) -> (u64, Vec<u64>) {
     else {
         panic!()
     };
-    assert_eq!(node.sessions.still_cached(), Some(&cached));
+    assert_eq!(node.sessions.removed_oids_still_cached(), Some(&cached));
     (cached.generation.0, cached.oids.iter().collect())
 }
 
@@ -34,14 +38,14 @@ fn the_master_learns_which_removed_objects_idle_clients_have() {
         node.send(conn, b"S");
         node.sync_all();
     }
-    assert_eq!(node.sessions.still_cached(), None);
+    assert_eq!(node.sessions.removed_oids_still_cached(), None);
 }
 
 #[test]
 fn after_a_jump_any_cached_object_may_be_removed() {
     let mut node = Node::with_two();
     node.send(A, &bulk(&[0, 1]));
-    node.sessions.jumped(Seq(50));
+    node.sessions.on_visible_seq_jumped(Seq(50));
     pack(&mut node, 2, &[]);
     assert_eq!(reported(&mut node), (2, vec![0, 1]));
 }
@@ -49,7 +53,7 @@ fn after_a_jump_any_cached_object_may_be_removed() {
 #[test]
 fn many_sessions_take_several_steps() {
     let mut node = Node::with_two();
-    let last = ConnId(2 * SESSIONS_AT_ONCE as u64 + 1);
+    let last = ConnId(2 * SESSIONS_SCANNED_PER_STEP as u64 + 1);
     (3..=last.0).for_each(|conn| node.open(ConnId(conn)));
     node.send(last, &load(4));
     node.sync_all();
@@ -70,7 +74,7 @@ fn a_client_is_not_told_of_earlier_changes_of_an_oid_that_it_was_given() {
     reported(&mut node);
     node.send(A, b"M\x01");
     let id = node.oids_id();
-    node.sessions.oids(id, &[Oid(3)], node.now, &node.store, &mut node.out);
+    node.sessions.on_oids_granted(id, &[Oid(3)], node.now, &node.store, &mut node.out);
     node.sent(A);
     node.send(A, b"C");
     assert_eq!(node.sent(A), told(&[2]));

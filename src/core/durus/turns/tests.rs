@@ -9,7 +9,7 @@ use crate::types::{CommitId, NodeId};
 type Queue = TurnQueue<u64>;
 
 fn session(session: u64) -> SessionKey {
-    SessionKey { holder: SessionHost::Node(NodeId(1)), session }
+    SessionKey { host: SessionHost::Node(NodeId(1)), session }
 }
 
 /// The first request of session `of`, for the shortest commit turn that protects all objects.
@@ -22,7 +22,7 @@ fn turn(of: u64) -> QueuedTurn<u64> {
         changes_after: None,
         thread: None,
     };
-    QueuedTurn { asker: of, id: 1, session: session(of), request }
+    QueuedTurn { reply_to: of, request_id: 1, session: session(of), request }
 }
 
 impl QueuedTurn<u64> {
@@ -47,7 +47,7 @@ fn at(ms: u64) -> Now {
 }
 
 fn begin(turns: &mut Queue, ms: u64) -> Option<u64> {
-    turns.begin(at(ms)).map(|turn| turn.asker)
+    turns.grant_next_turn(at(ms)).map(|turn| turn.reply_to)
 }
 
 fn commit(records: Vec<(Oid, Bytes)>) -> ForwardedCommit {
@@ -68,25 +68,25 @@ fn storing(oids: &[u64]) -> ForwardedCommit {
 }
 
 fn held(turns: &Queue, of: u64, oids: &[u64], ms: u64) -> bool {
-    turns.holds_back(session(of), &storing(oids), &|_| true, at(ms))
+    turns.must_delay_commit(session(of), &storing(oids), &|_| true, at(ms))
 }
 
 #[test]
 fn turns_are_granted_one_by_one_in_the_order_of_requests() {
     let mut turns = Queue::default();
     assert_eq!(begin(&mut turns, 0), None);
-    (1..=3).for_each(|of| _ = turns.ask(turn(of), at(0)));
+    (1..=3).for_each(|of| _ = turns.enqueue_request(turn(of), at(0)));
     assert_eq!([begin(&mut turns, 1), begin(&mut turns, 2)], [Some(1), None]);
     // A waiting session can give up, too.
-    turns.end(session(2), 2);
-    assert!(!turns.take_ended(at(2)));
-    turns.end(session(1), 2);
-    assert!(turns.take_ended(at(3)));
+    turns.end_turn_of_session(session(2), 2);
+    assert!(!turns.take_has_turn_ended(at(2)));
+    turns.end_turn_of_session(session(1), 2);
+    assert!(turns.take_has_turn_ended(at(3)));
     assert_eq!(begin(&mut turns, 3), Some(3));
-    turns.end(session(3), 2);
+    turns.end_turn_of_session(session(3), 2);
     // A second request of the same session replaces the first.
-    turns.ask(turn(4), at(4));
-    turns.ask(QueuedTurn { asker: 40, id: 2, ..turn(4) }, at(4));
+    turns.enqueue_request(turn(4), at(4));
+    turns.enqueue_request(QueuedTurn { reply_to: 40, request_id: 2, ..turn(4) }, at(4));
     assert_eq!(begin(&mut turns, 5), Some(40));
     assert!(turns.waiting.is_empty());
 }
@@ -94,41 +94,41 @@ fn turns_are_granted_one_by_one_in_the_order_of_requests() {
 #[test]
 fn only_commits_that_store_protected_or_stateless_objects_wait() {
     let mut turns = Queue::default();
-    turns.ask(turn(1).protecting(&[7, 8]), at(0));
+    turns.enqueue_request(turn(1).protecting(&[7, 8]), at(0));
     assert!(!held(&turns, 2, &[7], 0));
     begin(&mut turns, 0);
     assert!(held(&turns, 2, &[6, 7], 1) && !held(&turns, 2, &[6, 9], 1));
     assert!(!held(&turns, 1, &[7], 1));
     let computed = commit(vec![(Oid(9), stateless(9))]);
     for exists in [true, false] {
-        assert_eq!(turns.holds_back(session(2), &computed, &|_| exists, at(1)), exists);
+        assert_eq!(turns.must_delay_commit(session(2), &computed, &|_| exists, at(1)), exists);
     }
 }
 
 #[test]
 fn a_turn_ends_after_its_time() {
     let mut turns = Queue::default();
-    (1..=2).for_each(|of| _ = turns.ask(turn(of), at(0)));
+    (1..=2).for_each(|of| _ = turns.enqueue_request(turn(of), at(0)));
     begin(&mut turns, 5);
     let end = 5 + RESERVATION_MS;
-    assert_eq!(turns.due_us(), Some(end * 1000));
+    assert_eq!(turns.next_change_due_us(), Some(end * 1000));
     assert!(held(&turns, 3, &[1], end - 1) && begin(&mut turns, end - 1).is_none());
-    assert!(!held(&turns, 3, &[1], end) && turns.take_ended(at(end)));
-    assert_eq!((turns.due_us(), begin(&mut turns, end)), (None, Some(2)));
+    assert!(!held(&turns, 3, &[1], end) && turns.take_has_turn_ended(at(end)));
+    assert_eq!((turns.next_change_due_us(), begin(&mut turns, end)), (None, Some(2)));
     // The late release of the first turn does not end the second.
-    turns.end(session(1), 2);
+    turns.end_turn_of_session(session(1), 2);
     assert!(held(&turns, 3, &[1], end + 1));
 }
 
 #[test]
 fn repeated_and_late_requests_cost_no_place_and_no_turn() {
     let mut turns = Queue::default();
-    let long = |of| QueuedTurn { id: 7, ..turn(of).lasting(TurnKind::Attempt, 1000) };
-    (1..=3).for_each(|of| assert_eq!(turns.ask(long(of), at(0)), TurnStatus::Queued));
+    let long = |of| QueuedTurn { request_id: 7, ..turn(of).lasting(TurnKind::Attempt, 1000) };
+    (1..=3).for_each(|of| assert_eq!(turns.enqueue_request(long(of), at(0)), TurnStatus::Queued));
     assert_eq!(begin(&mut turns, 0), Some(1));
-    assert_eq!(turns.ask(long(2), at(300)), TurnStatus::StillWaiting);
-    assert_eq!(turns.ask(long(1), at(300)), TurnStatus::MayContinue);
-    turns.end(session(1), 6);
+    assert_eq!(turns.enqueue_request(long(2), at(300)), TurnStatus::StillWaiting);
+    assert_eq!(turns.enqueue_request(long(1), at(300)), TurnStatus::MayContinue);
+    turns.end_turn_of_session(session(1), 6);
     assert!(held(&turns, 4, &[1], 999) && !held(&turns, 4, &[1], 1000));
     assert_eq!(begin(&mut turns, 1000), Some(2));
 }
@@ -137,11 +137,11 @@ fn repeated_and_late_requests_cost_no_place_and_no_turn() {
 fn commit_turns_continue_beside_a_long_attempt() {
     let mut turns = Queue::default();
     for of in [1, 2] {
-        turns.ask(turn(of).lasting(TurnKind::Attempt, 20_000).protecting(&[7]), at(0));
+        turns.enqueue_request(turn(of).lasting(TurnKind::Attempt, 20_000).protecting(&[7]), at(0));
     }
-    turns.ask(turn(3).lasting(TurnKind::Commit, 500).protecting(&[8]), at(0));
+    turns.enqueue_request(turn(3).lasting(TurnKind::Commit, 500).protecting(&[8]), at(0));
     assert_eq!([begin(&mut turns, 0), begin(&mut turns, 499)], [Some(1), None]);
-    assert_eq!((turns.due_us(), begin(&mut turns, 500)), (Some(500_000), Some(3)));
+    assert_eq!((turns.next_change_due_us(), begin(&mut turns, 500)), (Some(500_000), Some(3)));
     assert!(
         held(&turns, 4, &[7], 501) && held(&turns, 4, &[8], 501) && !held(&turns, 4, &[9], 501)
     );
@@ -152,12 +152,12 @@ fn commit_turns_continue_beside_a_long_attempt() {
 #[test]
 fn a_thread_never_waits_for_its_own_turn() {
     let mut turns = Queue::default();
-    turns.ask(turn(1).lasting(TurnKind::Attempt, 20_000).in_thread(5), at(0));
+    turns.enqueue_request(turn(1).lasting(TurnKind::Attempt, 20_000).in_thread(5), at(0));
     begin(&mut turns, 0);
     for (thread, waits) in [(5, false), (6, true)] {
         let commit = ForwardedCommit { thread: Some(ClientThread(thread)), ..storing(&[1]) };
-        assert_eq!(turns.holds_back(session(2), &commit, &|_| true, at(1)), waits);
-        let status = turns.ask(turn(2).in_thread(thread), at(1));
+        assert_eq!(turns.must_delay_commit(session(2), &commit, &|_| true, at(1)), waits);
+        let status = turns.enqueue_request(turn(2).in_thread(thread), at(1));
         assert_eq!(status == TurnStatus::Queued, waits);
     }
     assert!(held(&turns, 3, &[1], 2), "the turn continues");
@@ -167,16 +167,16 @@ fn a_thread_never_waits_for_its_own_turn() {
 fn many_stalled_clients_do_not_get_the_full_time_each() {
     let mut turns = Queue::default();
     for of in 1..=9 {
-        turns.ask(turn(of).lasting(TurnKind::Commit, COMMIT_TURN_MS_MAX), at(0));
+        turns.enqueue_request(turn(of).lasting(TurnKind::Commit, COMMIT_TURN_MS_MAX), at(0));
     }
     let mut now_ms = 0;
     let mut next_length = |turns: &mut Queue| {
-        let hold_ms = turns.begin(at(now_ms)).unwrap().request.hold_ms;
+        let hold_ms = turns.grant_next_turn(at(now_ms)).unwrap().request.hold_ms;
         now_ms += hold_ms;
         hold_ms
     };
     assert_eq!([(); 8].map(|()| next_length(&mut turns)), [500, 500, 250, 125, 62, 31, 30, 30]);
-    turns.end(session(8), 2);
+    turns.end_turn_of_session(session(8), 2);
     assert_eq!(next_length(&mut turns), 500);
 }
 
@@ -193,7 +193,7 @@ fn the_setting_shortens_turns_and_denies_those_that_cannot_help() {
 #[test]
 fn the_number_of_waiting_sessions_is_bounded() {
     let mut turns = Queue::default();
-    turns.waiting.extend((0..WAITING_MAX as u64).map(turn));
-    turns.ask(turn(u64::MAX), at(0));
-    assert_eq!(turns.waiting.len(), WAITING_MAX);
+    turns.waiting.extend((0..WAITING_REQUESTS_MAX as u64).map(turn));
+    turns.enqueue_request(turn(u64::MAX), at(0));
+    assert_eq!(turns.waiting.len(), WAITING_REQUESTS_MAX);
 }

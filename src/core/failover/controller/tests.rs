@@ -15,13 +15,13 @@ fn report(epoch: u64, boot: u64, may_be_master: bool) -> VoterPositionReport {
         boot: BootId(boot),
         position: Position { generation: Generation(1), base_hash: chain(1), tip },
         quarantined: None,
-        recovering: false,
-        bound: None,
-        next: None,
-        blank: false,
+        is_recovering: false,
+        ack_bound: None,
+        next_generation: None,
+        is_file_blank: false,
         may_be_master,
-        bad_from: None,
-        failing: false,
+        first_damaged_offset: None,
+        is_failing: false,
     }
 }
 
@@ -37,9 +37,9 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
     }
     fixture.decide();
     let damaged = VoterPositionReport { quarantined: Some("damaged".into()), ..report(2, 3, true) };
-    fixture.controller.on_report(NodeId(3), damaged);
-    fixture.controller.on_report(NodeId(1), report(2, 1, false));
-    fixture.controller.on_report(NodeId(2), report(2, 2, false));
+    fixture.controller.on_position_report(NodeId(3), damaged);
+    fixture.controller.on_position_report(NodeId(1), report(2, 1, false));
+    fixture.controller.on_position_report(NodeId(2), report(2, 2, false));
     fixture.later(1_000_000);
     let asked = |decisions: &[ControllerAction]| -> Vec<u64> {
         let asked = decisions.iter().map(|decision| match decision {
@@ -53,7 +53,7 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
     fixture.beat(2).boot = 20;
     fixture.later(1_000_000);
     assert_eq!(asked(&fixture.decide()), [2, 3]);
-    fixture.controller.on_report(NodeId(2), report(2, 20, true));
+    fixture.controller.on_position_report(NodeId(2), report(2, 20, true));
     fixture.later(1_000_000);
     let elected = fixture.decide().into_iter().find_map(|decision| match decision {
         ControllerAction::Propose(Kind::Elect(elect)) => Some((elect.master, elect.boot)),
@@ -76,12 +76,12 @@ fn a_promote_waits_longer_for_its_target_than_for_other_voters() {
         }));
         fixture.decide();
         for id in [1, 2] {
-            fixture.controller.on_report(NodeId(id), report(2, id, true));
+            fixture.controller.on_position_report(NodeId(id), report(2, id, true));
         }
         fixture.later(waited_ms * 1000);
         let mut decisions = fixture.decide();
         if reports_late {
-            fixture.controller.on_report(NodeId(3), report(2, 3, true));
+            fixture.controller.on_position_report(NodeId(3), report(2, 3, true));
             decisions.extend(fixture.decide());
         }
         decisions.into_iter().find_map(|decision| match decision {

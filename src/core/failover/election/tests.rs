@@ -9,11 +9,11 @@ fn fenced() -> (State, PendingElection) {
     let mut fixture = ControllerFixture::new();
     let reason = Reason::MasterDead.into();
     fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));
-    let fence = fixture.state.fencing().expect("fenced").clone();
+    let fence = fixture.state.pending_election().expect("fenced").clone();
     (fixture.state, fence)
 }
 
-fn report(state: &State, seq: u64, bad_from: Option<u64>) -> VoterPositionReport {
+fn report(state: &State, seq: u64, first_damaged_offset: Option<u64>) -> VoterPositionReport {
     let current = state.generation().expect("agreed");
     let chain = Chain([seq as u8; 20]);
     let tip = Tip { epoch: Epoch(1), seq: Seq(seq), offset: 100 * seq, chain };
@@ -22,13 +22,13 @@ fn report(state: &State, seq: u64, bad_from: Option<u64>) -> VoterPositionReport
         boot: BootId(1),
         position: Position { generation: current.number, base_hash: current.base_hash, tip },
         quarantined: None,
-        recovering: false,
-        bound: None,
-        next: None,
-        blank: false,
+        is_recovering: false,
+        ack_bound: None,
+        next_generation: None,
+        is_file_blank: false,
         may_be_master: true,
-        failing: false,
-        bad_from,
+        is_failing: false,
+        first_damaged_offset,
     }
 }
 
@@ -40,7 +40,7 @@ fn elected(reports: &[(u64, u64, Option<u64>)]) -> Option<(u64, u64, u64)> {
         .iter()
         .map(|(node, seq, bad)| (NodeId(*node), report(&state, *seq, *bad)))
         .collect();
-    match decide(&state, &fence, &reports, true) {
+    match decide_election(&state, &fence, &reports, true) {
         ElectionOutcome::Elect(elect) => {
             let floor = elect.floor.and_then(|floor| floor.tip).map_or(0, |tip| tip.seq);
             Some((elect.master, floor, elect.floor_holder))
@@ -78,7 +78,7 @@ fn the_first_epoch_is_above_all_epochs_of_the_file() {
         let kind = Kind::Fence(pb::FenceCommand { epoch, reason, ..Default::default() });
         let command = crate::control::command(state.epoch(), 0, NodeId(1), kind);
         assert_eq!(state.apply(index, &command), crate::control::ApplyOutcome::Changed);
-        state.fencing().expect("fenced").clone()
+        state.pending_election().expect("fenced").clone()
     };
     let low = fence(&mut state, 1, 1);
     let (known, _) = fenced();
@@ -87,7 +87,7 @@ fn the_first_epoch_is_above_all_epochs_of_the_file() {
         report.position.tip.epoch = Epoch(file);
         report
     };
-    let blank = |epoch: u64| VoterPositionReport { blank: true, ..told(epoch, 0) };
+    let blank = |epoch: u64| VoterPositionReport { is_file_blank: true, ..told(epoch, 0) };
     let reports = |epoch: u64, file: u64| {
         BTreeMap::from([
             (NodeId(1), blank(epoch)),
@@ -95,15 +95,15 @@ fn the_first_epoch_is_above_all_epochs_of_the_file() {
             (NodeId(3), blank(epoch)),
         ])
     };
-    let judged = decide(&state, &low, &reports(1, 7), true);
+    let judged = decide_election(&state, &low, &reports(1, 7), true);
     assert_eq!(judged, ElectionOutcome::BelowItsFile("n2's file goes up to epoch 7".into()));
     let far = EPOCH_AHEAD_MAX + 2;
-    let ElectionOutcome::Alarm(why) = decide(&state, &low, &reports(1, far), true) else {
+    let ElectionOutcome::Alarm(why) = decide_election(&state, &low, &reports(1, far), true) else {
         panic!("far")
     };
     assert!(why.contains("let every node import a copy"), "{why}");
     let high = fence(&mut state, 2, 8);
-    let ElectionOutcome::Elect(elect) = decide(&state, &high, &reports(8, 7), true) else {
+    let ElectionOutcome::Elect(elect) = decide_election(&state, &high, &reports(8, 7), true) else {
         panic!("high")
     };
     assert_eq!((elect.epoch, elect.master), (8, 2));

@@ -1,6 +1,6 @@
 use packmaster_proto::control::NodeDrain;
 
-use super::super::election::{ElectionOutcome, VoterPositionReport, decide};
+use super::super::election::{ElectionOutcome, VoterPositionReport, decide_election};
 use super::super::fixture::ControllerFixture;
 use super::*;
 use crate::replication::wire::Position;
@@ -48,7 +48,7 @@ fn a_drained_master_stays_until_a_node_in_service_is_in_step() {
     let mut fixture = ControllerFixture::new();
     fixture.pause_for_an_hour(2);
     fixture.beat(3).in_step = false;
-    let refusal = fixture.view(|_, view| may_drain(view, NodeId(1))).unwrap_err();
+    let refusal = fixture.view(|_, view| check_drain_allowed(view, NodeId(1))).unwrap_err();
     assert!(refusal.0.starts_with(NO_SUCCESSOR), "{refusal}");
     fixture.drain(1);
     assert_eq!(fixture.decided_after(0), "");
@@ -100,19 +100,19 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
             boot: BootId(7),
             position: Position { generation: Generation(1), base_hash: Chain([1; 20]), tip },
             quarantined: None,
-            recovering: false,
-            bound: None,
-            next: None,
-            blank: false,
+            is_recovering: false,
+            ack_bound: None,
+            next_generation: None,
+            is_file_blank: false,
             may_be_master: true,
-            bad_from: None,
-            failing: false,
+            first_damaged_offset: None,
+            is_failing: false,
         }
     };
     for arrange in [ControllerFixture::drain, ControllerFixture::pause_for_an_hour] {
         for (reason, other, winner) in [
             (Reason::MasterDead, report(8), 3),
-            (Reason::MasterDead, VoterPositionReport { failing: true, ..report(9) }, 2),
+            (Reason::MasterDead, VoterPositionReport { is_failing: true, ..report(9) }, 2),
             (Reason::MasterDead, VoterPositionReport { may_be_master: false, ..report(9) }, 2),
             (Reason::NotOpened, report(8), 2),
             (Reason::NotOpened, report(9), 3),
@@ -125,7 +125,12 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
                 ..Default::default()
             }));
             let reports = [(NodeId(2), report(9)), (NodeId(3), other)].into();
-            let outcome = decide(&fixture.state, fixture.state.fencing().unwrap(), &reports, true);
+            let outcome = decide_election(
+                &fixture.state,
+                fixture.state.pending_election().unwrap(),
+                &reports,
+                true,
+            );
             let ElectionOutcome::Elect(elect) = outcome else { panic!("{outcome:?}") };
             assert_eq!(
                 (elect.master, elect.floor.unwrap().tip.unwrap().seq),

@@ -3,65 +3,65 @@
 //! Each node says in its heartbeats whether such a pack is due on its disk (`policy::low_space`). The leader adds no
 //! state of its own, so a change of the leader neither repeats nor delays the pack.
 
-use super::{check_cluster, check_in_sync};
+use super::{check_cluster_allows_pack, check_majority_in_sync};
 use crate::control::AUTOMATIC;
-use crate::failover::controller::{Controller, ControllerAction, ControllerView, name};
+use crate::failover::controller::{Controller, ControllerAction, ControllerView, member_name};
 use crate::policy::disk_space;
-use crate::policy::low_space::failures_in_a_row;
+use crate::policy::low_space::consecutive_failed_packs;
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, bytes_text};
 
 /// The wait after a failed pack is 4 times as long with each failure, and reaches `Timing::pack_failed_ms` after this
 /// many more.
-const FAILURES_TO_FULL_WAIT: usize = 3;
+const FAILURES_UNTIL_FULL_BACKOFF: usize = 3;
 
 impl Controller {
     /// Starts a pack if a voter is low on space and the pack would help. Returns true if it did.
-    pub(super) fn pack_for_space(
+    pub(super) fn start_pack_if_space_is_low(
         &mut self,
         view: &ControllerView<'_>,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let Some((voter, room_bytes)) = voter_in_need(view) else { return false };
+        let Some((voter, room_bytes)) = voter_low_on_space(view) else { return false };
         if !view.state.packs_on_low_space() || mutant!(NoPackOnLowSpace) {
             return false;
         }
         let was_interrupted = view.state.pack_again().is_some();
-        let may_begin = (self.has_settled(view) || !was_interrupted)
-            && self.rested_ms(view).is_some_and(|rested_ms| rested_ms >= wait_ms(view))
-            && check_cluster(view).is_ok()
-            && check_in_sync(view).is_ok()
-            && can_finish(view);
+        let may_begin = (self.is_master_open_long_enough(view) || !was_interrupted)
+            && self.ms_since_last_pack(view).is_some_and(|rested_ms| rested_ms >= wait_ms(view))
+            && check_cluster_allows_pack(view).is_ok()
+            && check_majority_in_sync(view).is_ok()
+            && can_majority_build(view);
         if may_begin {
             let room = bytes_text(room_bytes);
-            let cause = format!("disk space is low on {} ({room} left)", name(view, voter));
-            self.start_pack(view, format!("{AUTOMATIC}, {cause}"), out);
+            let cause = format!("disk space is low on {} ({room} left)", member_name(view, voter));
+            self.propose_pack_start(view, format!("{AUTOMATIC}, {cause}"), out);
         }
         may_begin
     }
 }
 
-fn has_room(view: &ControllerView<'_>, id: NodeId) -> bool {
+fn has_room_for_pack(view: &ControllerView<'_>, id: NodeId) -> bool {
     view.live_heartbeat(id).is_some_and(|beat| disk_space::check(beat).is_ok())
 }
 
 /// A voter on which a pack is due and still fits, and its room in bytes. A report about an older file does not count.
-fn voter_in_need(view: &ControllerView<'_>) -> Option<(NodeId, u64)> {
+fn voter_low_on_space(view: &ControllerView<'_>) -> Option<(NodeId, u64)> {
     let current = view.state.generation()?.number;
     view.state.voters().into_iter().find_map(|id| {
-        let beat = view.beat(id)?;
+        let beat = view.heartbeat(id)?;
         let is_due =
             beat.pack_space?.is_pack_due && beat.position.as_ref()?.generation == current.0;
-        (is_due && has_room(view, id)).then(|| (id, disk_space::room_bytes(beat)))
+        (is_due && has_room_for_pack(view, id)).then(|| (id, disk_space::room_bytes(beat)))
     })
 }
 
 /// Whether the master and a majority can build. One full disk must not keep the others from packing.
-fn can_finish(view: &ControllerView<'_>) -> bool {
+fn can_majority_build(view: &ControllerView<'_>) -> bool {
     let voters = view.state.voters();
-    let builders = voters.iter().filter(|id| has_room(view, **id)).count();
+    let builders = voters.iter().filter(|id| has_room_for_pack(view, **id)).count();
     builders >= majority(voters.len())
-        && view.state.master().is_some_and(|(master, _)| has_room(view, master))
+        && view.state.master().is_some_and(|(master, _)| has_room_for_pack(view, master))
 }
 
 /// How long no pack begins after the end of the last one.
@@ -69,9 +69,9 @@ fn wait_ms(view: &ControllerView<'_>) -> u64 {
     if !view.state.rested().failed {
         return 0;
     }
-    let failures = failures_in_a_row(view.state.history().map(|entry| entry.kind()));
+    let failures = consecutive_failed_packs(view.state.history().map(|entry| entry.kind()));
     let repeated = failures.saturating_sub(1);
-    view.timing.pack_failed_ms >> (2 * FAILURES_TO_FULL_WAIT.saturating_sub(repeated))
+    view.timing.pack_failed_ms >> (2 * FAILURES_UNTIL_FULL_BACKOFF.saturating_sub(repeated))
 }
 
 #[cfg(test)]
@@ -129,7 +129,7 @@ mod tests {
             fixture.ok(start);
             fixture.ok(Kind::PackCancel(PackCancel { generation: 2, ..PackCancel::default() }));
             fixture.later(wait_s * 1_000_000);
-            fixture.controller.forget();
+            fixture.controller.reset();
             assert_eq!(proposed_pack(&mut fixture), None, "after {wait_s} s");
             fixture.later(1_000_000);
         }

@@ -204,7 +204,7 @@ fn ask(fixture: &mut ControllerFixture, target: u64) {
         why: "n2 was asked for".into(),
     };
     let (epoch, now) = (fixture.state.epoch(), fixture.now);
-    fixture.controller.ask_promote(asked, epoch, now);
+    fixture.controller.request_promotion(asked, epoch, now);
 }
 
 #[test]

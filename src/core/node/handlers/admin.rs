@@ -12,12 +12,12 @@ use packmaster_proto::control::{AdminForward, AdminForwardReply, Asked, Beat, Co
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::remedies::with_remedy;
+use crate::admin::remedies::refusal_with_remedy;
 use crate::admin::{done_reply, refusal};
 use crate::control::{ApplyOutcome, Refusal};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};
 use crate::failover::speed::Steps;
-use crate::node::state::members::other_disk;
+use crate::node::state::members::unexpected_disk_of;
 use crate::node::state::{Context, HandlerResult, speed};
 use crate::types::{NodeId, Now};
 
@@ -31,12 +31,12 @@ mod rejection;
 mod restore;
 
 use forwarded::ForwardedRequests;
-use leader_answers::{answer_as_leader, what_was_done};
+use leader_answers::{answer_as_leader, success_message};
 use local_answers::answer_here;
 use rejection::Rejection;
 
 /// Greatest number of requests that wait for the leader or for the log. Further ones are refused.
-const OPEN_MAX: usize = 1000;
+const PENDING_REQUESTS_MAX: usize = 1000;
 
 /// Requests that only the Raft leader can carry out, and that are not answered yet.
 ///
@@ -54,62 +54,62 @@ const OPEN_MAX: usize = 1000;
 #[derive(Default, Serialize, Deserialize)]
 pub struct AdminRequestHandler {
     /// The last number in use. A request gets a new number each time it is given to a leader.
-    count: u64,
-    open: BTreeMap<u64, PendingAdminRequest>,
-    heard: ForwardedRequests,
+    last_request_number: u64,
+    pending_requests: BTreeMap<u64, PendingAdminRequest>,
+    forwarded_requests: ForwardedRequests,
 }
 
 #[derive(Serialize, Deserialize)]
 struct PendingAdminRequest {
     /// The shell's number for the answer.
-    request: u64,
+    reply_handle: u64,
     message: AdminRequest,
-    seen: Seen,
-    since: Now,
+    seen_state: Seen,
+    received_at: Now,
     /// The term of the leader that has the request. None if no leader has it, or if its leader can no longer carry it
     /// out.
-    given: Option<u64>,
-    forwarded: RetryTimer,
+    submitted_in_term: Option<u64>,
+    forward_timer: RetryTimer,
 }
 
 impl PendingAdminRequest {
-    fn forward(&mut self, number: u64, leader: NodeId, cx: &mut Context) {
-        if !self.forwarded.take(FORWARD_AGAIN_MS, cx.now) {
+    fn forward_to_leader_if_due(&mut self, number: u64, leader: NodeId, cx: &mut Context) {
+        if !self.forward_timer.take_if_due(FORWARD_AGAIN_MS, cx.now) {
             return;
         }
         let forward = AdminForward {
-            asked: Some(own_asked(number, cx)),
+            asked: Some(own_request_id(number, cx)),
             request: self.message.encode_to_vec().into(),
             term: cx.raft.driver().term(),
-            seen: Some(self.seen.clone()),
+            seen: Some(self.seen_state.clone()),
         };
         cx.send(leader, Kind::AdminForward(forward));
     }
 }
 
-fn own_asked(number: u64, cx: &Context) -> Asked {
+fn own_request_id(number: u64, cx: &Context) -> Asked {
     Asked { node: cx.setup.id.0, boot: cx.setup.boot.0, number }
 }
 
 /// For a node that has lost its Raft log: the refusal that explains why it knows none of the cluster's decisions, and
 /// cannot forward requests.
-fn knows_no_decision(cx: &Context) -> Option<String> {
+fn refusal_without_raft_log(cx: &Context) -> Option<String> {
     if cx.control.applied() > 0 {
         return None;
     }
-    let why = match cx.voter.rejoins() {
-        true if cx.voter.is_new() => {
+    let why = match cx.voter.is_awaiting_raft_log() {
+        true if cx.voter.has_new_disk() => {
             "it is new: it has not heard from all members yet, and has not been admitted"
         }
         true => "its Raft log is lost, and the Raft leader has not sent it yet",
-        false if cx.voter.quarantined().is_some() => cx.voter.why_quarantined(),
+        false if cx.voter.quarantine().is_some() => cx.voter.quarantine_reason(),
         false => return None,
     };
     Some(format!("ask another node; this node is not taking part in the cluster: {why}"))
 }
 
 /// The state that a request acts on, as this node knows it now.
-pub fn seen(request: &AdminRequest, cx: &Context) -> Seen {
+pub fn state_seen_by_request(request: &AdminRequest, cx: &Context) -> Seen {
     let state = &cx.control;
     let setting = match &request.verb {
         Some(Verb::ConfigSet(set)) => set.name.as_str(),
@@ -119,7 +119,7 @@ pub fn seen(request: &AdminRequest, cx: &Context) -> Seen {
         Some(Verb::ReplaceDisk(replace)) => state.member_by_name(&replace.node),
         _ => None,
     };
-    let other_disk = replaced.and_then(|member| other_disk(member.id, cx));
+    let other_disk = replaced.and_then(|member| unexpected_disk_of(member.id, cx));
     Seen {
         epoch: state.epoch().0,
         pack: state.cancellable().map_or(0, |id| id.0),
@@ -131,19 +131,19 @@ pub fn seen(request: &AdminRequest, cx: &Context) -> Seen {
     }
 }
 
-fn is_ours(request_id: &Asked, cx: &Context) -> bool {
+fn is_own_request(request_id: &Asked, cx: &Context) -> bool {
     request_id.node == cx.setup.id.0 && request_id.boot == cx.setup.boot.0
 }
 
 impl AdminRequestHandler {
-    pub fn has_open(&self) -> bool {
-        !self.open.is_empty()
+    pub fn has_pending_requests(&self) -> bool {
+        !self.pending_requests.is_empty()
     }
 
     /// Handles an administrator's request. If this node cannot answer it alone, the request waits for the Raft leader.
     pub fn on_admin(&mut self, request: u64, message: AdminRequest, own: &Beat, cx: &mut Context) {
         if !matches!(message.verb, Some(Verb::Status(_)))
-            && let Some(why) = knows_no_decision(cx)
+            && let Some(why) = refusal_without_raft_log(cx)
         {
             let outcome = Outcome::Elsewhere.into();
             return cx.answer_request(request, AdminReply { outcome, ..refusal(message.id, why) });
@@ -151,61 +151,73 @@ impl AdminRequestHandler {
         if let Some(reply) = answer_here(&message, own, cx) {
             return cx.answer_request(request, reply);
         }
-        if self.open.len() >= OPEN_MAX {
+        if self.pending_requests.len() >= PENDING_REQUESTS_MAX {
             let why = "too many requests wait for the Raft leader; try again later";
             return cx.answer_request(request, refusal(message.id, why));
         }
-        self.count += 1;
-        let seen = seen(&message, cx);
-        let forwarded = RetryTimer::default();
-        let open =
-            PendingAdminRequest { request, message, seen, since: cx.now, given: None, forwarded };
-        self.open.insert(self.count, open);
+        self.last_request_number += 1;
+        let seen_state = state_seen_by_request(&message, cx);
+        let forward_timer = RetryTimer::default();
+        let open = PendingAdminRequest {
+            reply_handle: request,
+            message,
+            seen_state,
+            received_at: cx.now,
+            submitted_in_term: None,
+            forward_timer,
+        };
+        self.pending_requests.insert(self.last_request_number, open);
     }
 
     /// Gives each request to the leader, unless an earlier leader may still carry it out.
-    pub fn poll_admin(&mut self, own: &Beat, cx: &mut Context) {
-        let numbers: Vec<u64> = self.open.keys().copied().collect();
+    pub fn poll_pending_requests(&mut self, own: &Beat, cx: &mut Context) {
+        let numbers: Vec<u64> = self.pending_requests.keys().copied().collect();
         for number in numbers {
-            let open = self.open.get_mut(&number).expect("it is open");
-            let waited_ms = cx.now.since_ms(open.since);
+            let open = self.pending_requests.get_mut(&number).expect("it is open");
+            let waited_ms = cx.now.since_ms(open.received_at);
             let raft = cx.raft.driver();
             let newest_term = if !mutant!(GivenTwice) { raft.applied_term() } else { raft.term() };
-            let may_submit = open.given.is_none_or(|term| newest_term > term);
+            let may_submit = open.submitted_in_term.is_none_or(|term| newest_term > term);
             match raft.leader() {
                 _ if waited_ms >= REQUEST_FORGOTTEN_MS => {
-                    self.open.remove(&number);
+                    self.pending_requests.remove(&number);
                 }
-                Some(leader) if may_submit => self.give(number, leader, own, cx),
+                Some(leader) if may_submit => self.submit_to_leader(number, leader, own, cx),
                 Some(_) if mutant!(ForwardedOnce) => {}
-                Some(leader) if leader != cx.setup.id && open.given == Some(raft.term()) => {
-                    open.forward(number, leader, cx)
+                Some(leader)
+                    if leader != cx.setup.id && open.submitted_in_term == Some(raft.term()) =>
+                {
+                    open.forward_to_leader_if_due(number, leader, cx)
                 }
                 None if may_submit
-                    && waited_ms >= LEADER_WAIT_MS + speed::ms_for(Steps::RAFT_ELECTION, cx) =>
+                    && waited_ms
+                        >= LEADER_WAIT_MS + speed::time_for_ms(Steps::RAFT_ELECTION, cx) =>
                 {
                     let why = "the nodes have no Raft leader: fewer than a majority can reach each other. Start the \
                         missing nodes; `packmaster ctl status` lists them";
-                    self.tell(number, Err(Rejection::soon(why)), cx);
+                    self.answer(number, Err(Rejection::retry_soon(why)), cx);
                 }
                 _ => {}
             }
         }
     }
 
-    fn give(&mut self, number: u64, leader: NodeId, own: &Beat, cx: &mut Context) {
-        let open = self.open.remove(&number).expect("it is open");
-        self.count += 1;
-        let number = self.count;
-        let given = Some(cx.raft.driver().term());
-        let open = PendingAdminRequest { given, forwarded: RetryTimer::default(), ..open };
-        let open = self.open.entry(number).or_insert(open);
+    fn submit_to_leader(&mut self, number: u64, leader: NodeId, own: &Beat, cx: &mut Context) {
+        let open = self.pending_requests.remove(&number).expect("it is open");
+        self.last_request_number += 1;
+        let number = self.last_request_number;
+        let submitted_in_term = Some(cx.raft.driver().term());
+        let open =
+            PendingAdminRequest { submitted_in_term, forward_timer: RetryTimer::default(), ..open };
+        let open = self.pending_requests.entry(number).or_insert(open);
         if leader != cx.setup.id {
-            return open.forward(number, leader, cx);
+            return open.forward_to_leader_if_due(number, leader, cx);
         }
         let message = open.message.clone();
-        if let Some(done) = answer_as_leader(own_asked(number, cx), message, &open.seen, own, cx) {
-            self.tell(number, done, cx);
+        if let Some(done) =
+            answer_as_leader(own_request_id(number, cx), message, &open.seen_state, own, cx)
+        {
+            self.answer(number, done, cx);
         }
     }
 
@@ -226,9 +238,9 @@ impl AdminRequestHandler {
         if !cx.raft.driver().is_leader() || cx.raft.driver().term() != term {
             return Ok(());
         }
-        let answer = self.heard.once(term, &request_id, || {
+        let answer = self.forwarded_requests.execute_once(term, &request_id, || {
             let done = answer_as_leader(request_id, request.clone(), &seen, own, cx)?;
-            Some(rejection::answer(&request, done).encode_to_vec().into())
+            Some(rejection::build_reply(&request, done).encode_to_vec().into())
         });
         if let Some(reply) = answer {
             let reply = AdminForwardReply { asked: Some(request_id), reply, term };
@@ -237,9 +249,9 @@ impl AdminRequestHandler {
         Ok(())
     }
 
-    fn tell(&mut self, number: u64, done: Result<String, Rejection>, cx: &mut Context) {
-        let Some(open) = self.open.remove(&number) else { return };
-        cx.answer_request(open.request, rejection::answer(&open.message, done));
+    fn answer(&mut self, number: u64, done: Result<String, Rejection>, cx: &mut Context) {
+        let Some(open) = self.pending_requests.remove(&number) else { return };
+        cx.answer_request(open.reply_handle, rejection::build_reply(&open.message, done));
     }
 
     /// The Raft leader has answered a request that this node passed on.
@@ -252,20 +264,21 @@ impl AdminRequestHandler {
         let request_id = request_id.ok_or("an answer without a recipient")?;
         let reply = AdminReply::decode(reply)?;
         // A late answer of an earlier leader says nothing about what the present one does.
-        let fits =
-            |open: &PendingAdminRequest| open.given == Some(term) && open.message.id == reply.id;
-        if is_ours(&request_id, cx)
-            && self.open.get(&request_id.number).is_some_and(fits)
-            && let Some(open) = self.open.remove(&request_id.number)
+        let fits = |open: &PendingAdminRequest| {
+            open.submitted_in_term == Some(term) && open.message.id == reply.id
+        };
+        if is_own_request(&request_id, cx)
+            && self.pending_requests.get(&request_id.number).is_some_and(fits)
+            && let Some(open) = self.pending_requests.remove(&request_id.number)
         {
-            cx.answer_request(open.request, reply);
+            cx.answer_request(open.reply_handle, reply);
         }
         Ok(())
     }
 
     /// A command that an administrator has requested was applied. `outdated`: it was decided in an older epoch. If it
     /// was refused for that reason, the next leader gets the request again.
-    pub fn on_asked_applied(
+    pub fn on_requested_command_applied(
         &mut self,
         command: &Command,
         outdated: bool,
@@ -273,33 +286,41 @@ impl AdminRequestHandler {
         cx: &mut Context,
     ) {
         let Command { asked: Some(request_id), kind: Some(kind), .. } = command else { return };
-        if !is_ours(request_id, cx) {
+        if !is_own_request(request_id, cx) {
             return;
         }
         match applied {
-            ApplyOutcome::Changed => self.tell(request_id.number, Ok(what_was_done(kind, cx)), cx),
+            ApplyOutcome::Changed => {
+                self.answer(request_id.number, Ok(success_message(kind, cx)), cx)
+            }
             ApplyOutcome::Refused(_) if outdated => {
-                if let Some(open) = self.open.get_mut(&request_id.number) {
-                    open.given = None;
+                if let Some(open) = self.pending_requests.get_mut(&request_id.number) {
+                    open.submitted_in_term = None;
                 }
             }
             ApplyOutcome::Refused(refusal) => {
-                let Some(open) = self.open.get(&request_id.number) else { return };
-                let declined = Rejection::by_state(with_remedy(refusal), &open.seen, cx);
-                self.tell(request_id.number, Err(declined), cx);
+                let Some(open) = self.pending_requests.get(&request_id.number) else { return };
+                let declined = Rejection::from_state_machine(
+                    refusal_with_remedy(refusal),
+                    &open.seen_state,
+                    cx,
+                );
+                self.answer(request_id.number, Err(declined), cx);
             }
         }
     }
 
     /// Answers the requests that were given to leaders with "outcome unknown": the leader's snapshot has replaced a
     /// part of the log, so this node cannot learn their results.
-    pub fn on_log_skipped(&mut self, cx: &mut Context) {
-        for (_, open) in self.open.extract_if(.., |_, open| open.given.is_some()) {
+    pub fn on_raft_snapshot_installed(&mut self, cx: &mut Context) {
+        for (_, open) in
+            self.pending_requests.extract_if(.., |_, open| open.submitted_in_term.is_some())
+        {
             let message =
                 "this node was too far behind to learn the result: see `packmaster ctl history`";
             let outcome = Outcome::Unknown.into();
             let reply = AdminReply { outcome, ..reply(open.message.id, Err(message.into())) };
-            cx.answer_request(open.request, reply);
+            cx.answer_request(open.reply_handle, reply);
         }
     }
 }

@@ -31,14 +31,14 @@ mod confirm;
 mod list;
 
 use confirm::MasterConfirmation;
-pub use confirm::is_own_id;
+pub use confirm::is_confirmation_id;
 
 /// Greatest number of concurrent reads for all tools, and of lists that wait for their confirmation.
-const READS_MAX: usize = 64;
-const LISTS_MAX: usize = 64;
+const CONCURRENT_READS_MAX: usize = 64;
+const PENDING_LISTS_MAX: usize = 64;
 /// Prefix of the names of files that were kept aside, and how many of them are listed.
-const ORPHANS: &str = "orphans/";
-const ORPHANS_MAX: usize = 1000;
+const ORPHANS_PREFIX: &str = "orphans/";
+const LISTED_ORPHANS_MAX: usize = 1000;
 
 /// Returns the files that tools may copy, newest generation first, or why there are none.
 pub type Files<'a> = &'a dyn Fn(VisibleExtent, &Context) -> Result<Vec<ServedFile>, Refusal>;
@@ -47,26 +47,26 @@ pub type Files<'a> = &'a dyn Fn(VisibleExtent, &Context) -> Result<Vec<ServedFil
 #[derive(Default, Serialize, Deserialize)]
 pub struct FileCopyServer {
     /// The reads in progress, by job: the shell's number of the request, and the tool's.
-    reads: BTreeMap<u64, (u64, u64)>,
-    lists: Vec<PendingFileListRequest>,
-    begun: u64,
+    requests_by_read_job: BTreeMap<u64, (u64, u64)>,
+    pending_list_requests: Vec<PendingFileListRequest>,
+    confirmations_started: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 struct PendingFileListRequest {
     /// The shell's number of the request, and the tool's.
-    request: u64,
-    id: u64,
-    since: Now,
+    reply_handle: u64,
+    request_id: u64,
+    received_at: Now,
     /// None while there is no master to ask.
     confirmation: Option<MasterConfirmation>,
 }
 
-fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
+fn list_orphan_files(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
     let disk = &cx.setup.disk;
     let mut names = disk.list()?;
-    names.retain(|name| name.starts_with(ORPHANS));
-    let last = names.split_off(names.len().saturating_sub(ORPHANS_MAX));
+    names.retain(|name| name.starts_with(ORPHANS_PREFIX));
+    let last = names.split_off(names.len().saturating_sub(LISTED_ORPHANS_MAX));
     let offered = |name: String| {
         let len = disk.open(&name)?.len()?;
         Ok(OfferedFile { name, len, ..OfferedFile::default() })
@@ -77,7 +77,7 @@ fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
 impl FileCopyServer {
     /// Handles a request of a copying tool; None if the request is of another kind. A list is answered when it is
     /// confirmed, and a read when its job has ended.
-    pub fn on_copying(
+    pub fn on_copy_request(
         &mut self,
         request: u64,
         message: &AdminRequest,
@@ -86,29 +86,33 @@ impl FileCopyServer {
     ) -> Option<()> {
         let id = message.id;
         let reply = match &message.verb {
-            Some(Verb::ListFiles(ListFiles { orphans: true, .. })) => match orphans(cx) {
+            Some(Verb::ListFiles(ListFiles { orphans: true, .. })) => match list_orphan_files(cx) {
                 Ok(files) => AdminReply { files, ..done_reply(id, String::new(), Vec::new()) },
                 Err(error) => refusal(id, error.to_string()),
             },
             Some(Verb::ListFiles(ListFiles { allow_stale: true, .. })) => {
-                listed(id, VisibleExtent::Held, files, cx)
+                file_list_reply(id, VisibleExtent::Held, files, cx)
             }
-            Some(Verb::ListFiles(_)) => match self.may_wait(cx) {
+            Some(Verb::ListFiles(_)) => match self.check_list_can_be_queued(cx) {
                 Ok(()) => {
-                    let list =
-                        PendingFileListRequest { request, id, since: cx.now, confirmation: None };
-                    self.lists.push(list);
+                    let list = PendingFileListRequest {
+                        reply_handle: request,
+                        request_id: id,
+                        received_at: cx.now,
+                        confirmation: None,
+                    };
+                    self.pending_list_requests.push(list);
                     return Some(());
                 }
-                Err(why) => elsewhere(id, why.0),
+                Err(why) => ask_elsewhere_reply(id, why.0),
             },
-            Some(Verb::ReadFile(read)) => match self.read_for_copy(read, files, cx) {
+            Some(Verb::ReadFile(read)) => match self.plan_read_job(read, files, cx) {
                 Ok(work) => {
                     let job = jobs::start_job(JobPurpose::Copy, Job::Read(work), cx);
-                    self.reads.insert(job, (request, id));
+                    self.requests_by_read_job.insert(job, (request, id));
                     return Some(());
                 }
-                Err(why) => elsewhere(id, why.0),
+                Err(why) => ask_elsewhere_reply(id, why.0),
             },
             // These verbs are not needed for a node's files, and get an empty answer: the chains verify the files
             // without a hash, and tools poll for changes themselves.
@@ -123,27 +127,27 @@ impl FileCopyServer {
 
     // ---- lists ----
 
-    fn may_wait(&self, cx: &Context) -> Result<(), Refusal> {
-        if self.lists.len() >= LISTS_MAX {
-            return Err(too_many(cx));
+    fn check_list_can_be_queued(&self, cx: &Context) -> Result<(), Refusal> {
+        if self.pending_list_requests.len() >= PENDING_LISTS_MAX {
+            return Err(too_many_copies_refusal(cx));
         }
-        local_file::may_give(VisibleExtent::Committed, cx)
+        local_file::check_tools_may_copy(VisibleExtent::Committed, cx)
     }
 
     /// Asks the master, and answers the requests for lists that are confirmed or have waited too long.
-    pub fn poll_lists(&mut self, files: Files<'_>, cx: &mut Context) {
-        let FileCopyServer { lists, begun, .. } = self;
-        lists.retain_mut(|list| {
-            let reply = if list.poll(begun, cx) {
-                listed(list.id, VisibleExtent::Committed, files, cx)
-            } else if cx.now.since_ms(list.since)
-                >= CONFIRM_COPY_MS + speed::ms_for(Steps::PHASE, cx)
+    pub fn poll_list_requests(&mut self, files: Files<'_>, cx: &mut Context) {
+        let FileCopyServer { pending_list_requests, confirmations_started, .. } = self;
+        pending_list_requests.retain_mut(|list| {
+            let reply = if list.poll_confirmation(confirmations_started, cx) {
+                file_list_reply(list.request_id, VisibleExtent::Committed, files, cx)
+            } else if cx.now.since_ms(list.received_at)
+                >= CONFIRM_COPY_MS + speed::time_for_ms(Steps::ELECTION_OR_PACK_PHASE, cx)
             {
-                elsewhere(list.id, list.why_open(cx))
+                ask_elsewhere_reply(list.request_id, list.why_unconfirmed(cx))
             } else {
                 return true;
             };
-            cx.answer_request(list.request, reply);
+            cx.answer_request(list.reply_handle, reply);
             false
         });
     }
@@ -154,35 +158,35 @@ impl FileCopyServer {
     }
 
     /// A master has answered a sync.
-    pub fn on_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
-        self.confirmations().for_each(|confirmation| confirmation.on_reply(from, reply, cx));
+    pub fn on_master_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
+        self.confirmations().for_each(|confirmation| confirmation.on_sync_reply(from, reply, cx));
     }
 
     fn confirmations(&mut self) -> impl Iterator<Item = &mut MasterConfirmation> {
-        self.lists.iter_mut().filter_map(|list| list.confirmation.as_mut())
+        self.pending_list_requests.iter_mut().filter_map(|list| list.confirmation.as_mut())
     }
 
     // ---- reads ----
 
-    fn read_for_copy(
+    fn plan_read_job(
         &self,
         read: &ReadFile,
         files: Files<'_>,
         cx: &Context,
     ) -> Result<ReadBlockJob, Refusal> {
-        if self.reads.len() >= READS_MAX {
-            return Err(too_many(cx));
+        if self.requests_by_read_job.len() >= CONCURRENT_READS_MAX {
+            return Err(too_many_copies_refusal(cx));
         }
-        let (name, len) = match read.orphan.as_str() {
+        let (file_name, len) = match read.orphan.as_str() {
             "" => {
                 let is_stale = read.file & STALE_FILE != 0;
                 let extent = if is_stale { VisibleExtent::Held } else { VisibleExtent::Committed };
                 let mut given = files(extent, cx)?.into_iter();
                 let file = given.find(|file| file.id() == read.file & !STALE_FILE);
                 let file = file.ok_or("that generation is gone: list the files again")?;
-                (file.name, file.len)
+                (file.name, file.visible_bytes)
             }
-            orphan if orphan.starts_with(ORPHANS) => {
+            orphan if orphan.starts_with(ORPHANS_PREFIX) => {
                 let len = cx.setup.disk.open(orphan).and_then(|file| file.len());
                 (orphan.to_owned(), len.map_err(|error| error.to_string())?)
             }
@@ -191,23 +195,23 @@ impl FileCopyServer {
         let len = len.saturating_sub(read.offset).min(read.len.min(FETCH_BYTES_MAX).into());
         match len {
             0 => Err(format!("there is no committed data at offset {}", read.offset).into()),
-            len => Ok(ReadBlockJob { name, offset: read.offset, len }),
+            len => Ok(ReadBlockJob { file_name, offset: read.offset, len }),
         }
     }
 
-    pub fn on_copy_job(
+    pub fn on_read_job_done(
         &mut self,
         job: u64,
         result: Result<JobOutcome, JobError>,
         cx: &mut Context,
     ) {
-        let Some((request, id)) = self.reads.remove(&job) else { return };
+        let Some((request, id)) = self.requests_by_read_job.remove(&job) else { return };
         let reply = match result {
             Ok(JobOutcome::Read(data)) => {
                 AdminReply { data, ..done_reply(id, String::new(), Vec::new()) }
             }
-            Ok(_) => elsewhere(id, "the read had another result".to_owned()),
-            Err(error) => elsewhere(id, error.to_string()),
+            Ok(_) => ask_elsewhere_reply(id, "the read had another result".to_owned()),
+            Err(error) => ask_elsewhere_reply(id, error.to_string()),
         };
         cx.answer_request(request, reply);
     }
@@ -215,7 +219,7 @@ impl FileCopyServer {
 
 impl PendingFileListRequest {
     /// Whether the list can be given now. `begun` counts the confirmations.
-    fn poll(&mut self, begun: &mut u64, cx: &mut Context) -> bool {
+    fn poll_confirmation(&mut self, begun: &mut u64, cx: &mut Context) -> bool {
         if mutant!(CopyUnconfirmed) {
             return true;
         }
@@ -223,7 +227,7 @@ impl PendingFileListRequest {
             self.confirmation = None;
             return false;
         };
-        self.confirmation.take_if(|confirmation| !confirmation.is_of(epoch));
+        self.confirmation.take_if(|confirmation| !confirmation.is_for_epoch(epoch));
         let confirmation = self.confirmation.get_or_insert_with(|| {
             *begun += 1;
             MasterConfirmation::new(*begun, (epoch, master), cx)
@@ -231,29 +235,29 @@ impl PendingFileListRequest {
         confirmation.poll(cx)
     }
 
-    fn why_open(&self, cx: &Context) -> String {
+    fn why_unconfirmed(&self, cx: &Context) -> String {
         let why = match &self.confirmation {
-            Some(confirmation) if !cx.voter.is_unproved() => confirmation.why_open(cx),
+            Some(confirmation) if !cx.voter.is_unproved() => confirmation.why_unconfirmed(cx),
             _ => confirm::why_no_master(cx).to_owned(),
         };
         format!("{} {why}, so its data may be stale", cx.setup.me.name)
     }
 }
 
-fn listed(id: u64, extent: VisibleExtent, files: Files<'_>, cx: &Context) -> AdminReply {
+fn file_list_reply(id: u64, extent: VisibleExtent, files: Files<'_>, cx: &Context) -> AdminReply {
     match files(extent, cx) {
-        Ok(given) => list::reply(id, &given, extent, cx),
-        Err(why) => elsewhere(id, why.0),
+        Ok(given) => list::list_files_reply(id, &given, extent, cx),
+        Err(why) => ask_elsewhere_reply(id, why.0),
     }
 }
 
-fn too_many(cx: &Context) -> Refusal {
+fn too_many_copies_refusal(cx: &Context) -> Refusal {
     format!("too many copies of the files of {} are in progress: try again", cx.setup.me.name)
         .into()
 }
 
 /// Refuses a request that another node could answer, or that this node could answer later.
-fn elsewhere(id: u64, why: String) -> AdminReply {
+fn ask_elsewhere_reply(id: u64, why: String) -> AdminReply {
     AdminReply { outcome: Outcome::Elsewhere.into(), ..refusal(id, why) }
 }
 

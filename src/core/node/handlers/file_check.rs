@@ -10,7 +10,7 @@
 use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{NAMES_EVERY_MS, RetryTimer, SAY_AGAIN_MS};
+use crate::delays::{FILE_CHECK_EVERY_MS, LOG_MISSING_FILE_EVERY_MS, RetryTimer};
 use crate::node::state::{Action, Context, DiskTaskPurpose, Event, local_file};
 use crate::storage::DiskError;
 use crate::storage::file_check::{ExpectedFiles, FileCheckFindings};
@@ -22,43 +22,43 @@ use crate::types::Now;
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct FilePresenceChecker {
     /// When the next check begins, in microseconds of the monotonic clock.
-    due_us: u64,
-    checking: bool,
-    checking_raft_log: bool,
+    next_check_us: u64,
+    is_checking_data_files: bool,
+    is_checking_raft_log: bool,
     /// How many files this process has put back under their names.
-    restored: u64,
+    restored_file_count: u64,
     /// The files that cannot be put back, for the status.
-    failed: Vec<String>,
-    said: RetryTimer,
+    restore_failures: Vec<String>,
+    failure_log_timer: RetryTimer,
 }
 
 impl FilePresenceChecker {
-    pub(in crate::node) fn begin_at(now: Now) -> FilePresenceChecker {
-        let due_us = now.mono_us + 1000 * NAMES_EVERY_MS;
-        FilePresenceChecker { due_us, ..FilePresenceChecker::default() }
+    pub(in crate::node) fn new(now: Now) -> FilePresenceChecker {
+        let next_check_us = now.mono_us + 1000 * FILE_CHECK_EVERY_MS;
+        FilePresenceChecker { next_check_us, ..FilePresenceChecker::default() }
     }
 }
 
 /// The files as they must be after the disk has done all its present tasks.
-fn expected(cx: &Context) -> ExpectedFiles {
+fn expected_files(cx: &Context) -> ExpectedFiles {
     // A lost promise must not be replaced by a smaller one.
-    let trusted = cx.voter.quarantined().is_none() && cx.voter.lost_promise().is_none();
+    let trusted = cx.voter.quarantine().is_none() && cx.voter.promise_recovery().is_none();
     // A marker file that is being removed must not be expected.
-    let recovered = cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Recovered));
-    let rejoined = cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Rejoined));
-    let rejoins = cx.voter.rejoins() && !cx.voter.is_new() && !rejoined;
+    let recovered = cx.tasks.has_purpose(|purpose| matches!(purpose, DiskTaskPurpose::Recovered));
+    let rejoined = cx.tasks.has_purpose(|purpose| matches!(purpose, DiskTaskPurpose::Rejoined));
+    let rejoins = cx.voter.is_awaiting_raft_log() && !cx.voter.has_new_disk() && !rejoined;
     let marks = [
         (CONFIRMED, cx.voter.is_rollback_confirmed()),
-        (AMNESIAC, cx.voter.is_amnesiac()),
+        (AMNESIAC, cx.voter.has_rollback_marker()),
         (REJOINING, rejoins),
-        (reserve::NAME, cx.file.has_reserve()),
+        (reserve::FILE_NAME, cx.file.has_disk_reserve()),
     ];
     ExpectedFiles {
         file: cx.file.shelf().file(),
         name: cx.file.shelf().name().to_owned(),
-        synced: (!cx.file.cutting()).then(|| (cx.file.generation(), cx.file.durable().offset)),
+        synced: (!cx.file.is_cutting()).then(|| (cx.file.generation(), cx.file.durable().offset)),
         promised: trusted.then_some(cx.voter.promised()),
-        loss: if recovered { None } else { cx.voter.recovering() },
+        loss: if recovered { None } else { cx.voter.unrecovered_loss() },
         marks: marks.into_iter().filter(|mark| mark.1).map(|mark| mark.0).collect(),
         kept: cx.setup.kept.clone(),
         aside: cx.now.wall_us.to_string(),
@@ -66,93 +66,99 @@ fn expected(cx: &Context) -> ExpectedFiles {
 }
 
 impl FilePresenceChecker {
-    pub(in crate::node) fn names_due_us(&self) -> u64 {
-        if self.checking || self.checking_raft_log { u64::MAX } else { self.due_us }
+    pub(in crate::node) fn next_check_due_us(&self) -> u64 {
+        if self.is_checking_data_files || self.is_checking_raft_log {
+            u64::MAX
+        } else {
+            self.next_check_us
+        }
     }
 
     pub(in crate::node) fn poll_file_check(&mut self, cx: &mut Context) {
-        if cx.now.mono_us < self.names_due_us() || cx.is_exited() {
+        if cx.now.mono_us < self.next_check_due_us() || cx.has_exited() {
             return;
         }
-        let expected = expected(cx);
-        cx.disk(DiskTaskPurpose::Names, DiskTask::LookAtNames(expected));
-        cx.out.push(Action::RaftLook);
-        self.checking = true;
-        self.checking_raft_log = true;
+        let expected = expected_files(cx);
+        cx.queue_task(DiskTaskPurpose::Names, DiskTask::LookAtNames(expected));
+        cx.actions.push(Action::RaftLook);
+        self.is_checking_data_files = true;
+        self.is_checking_raft_log = true;
     }
 
-    pub(in crate::node) fn on_raft_checked(
+    pub(in crate::node) fn on_raft_log_checked(
         &mut self,
         result: Result<bool, DiskError>,
         cx: &mut Context,
     ) {
-        self.checking_raft_log = false;
+        self.is_checking_raft_log = false;
         match result {
             Ok(false) => {}
-            Ok(true) => self.on_restored("raft-a.log and raft-b.log", cx),
+            Ok(true) => self.on_file_restored("raft-a.log and raft-b.log", cx),
             Err(error) => cx.exit(&format!("the Raft log can't be written: {error}"), true),
         }
     }
 
-    fn on_restored(&mut self, name: &str, cx: &mut Context) {
-        self.restored += 1;
-        cx.heartbeat_soon();
+    fn on_file_restored(&mut self, name: &str, cx: &mut Context) {
+        self.restored_file_count += 1;
+        cx.request_heartbeat();
         slog::crit!(cx.log, "a file of this running node was removed, renamed, replaced or damaged: it is put back, \
             and nothing is lost. Find the cause before it happens again"; "file" => name);
     }
 
-    fn note_failed(&mut self, failed: Vec<String>, cx: &mut Context) {
-        let is_new = failed != self.failed;
-        if !failed.is_empty() && (is_new || self.said.is_due(SAY_AGAIN_MS, cx.now)) {
-            self.said = RetryTimer::since(cx.now);
+    fn record_restore_failures(&mut self, failed: Vec<String>, cx: &mut Context) {
+        let is_new = failed != self.restore_failures;
+        if !failed.is_empty()
+            && (is_new || self.failure_log_timer.is_due(LOG_MISSING_FILE_EVERY_MS, cx.now))
+        {
+            self.failure_log_timer = RetryTimer::since(cx.now);
             slog::error!(cx.log, "a file of this running node is missing, and can't be put back yet";
                 "why" => failed.join("; "));
         }
         if is_new {
-            self.failed = failed;
-            cx.heartbeat_soon();
+            self.restore_failures = failed;
+            cx.request_heartbeat();
         }
     }
 
     /// The results of the file checks, for this node's report; None if there is nothing to report.
     pub(in crate::node) fn files_report(&self, cx: &Context) -> Option<FilesReport> {
         let report = FilesReport {
-            restored: self.restored,
-            nameless: cx.file.nameless().cloned().unwrap_or_default(),
-            failed: self.failed.join("; "),
+            restored: self.restored_file_count,
+            nameless: cx.file.unlinked_reason().cloned().unwrap_or_default(),
+            failed: self.restore_failures.join("; "),
         };
         (report != FilesReport::default()).then_some(report)
     }
 }
 
-fn on_nameless(nameless: Option<String>, cx: &mut Context) {
-    let was_nameless = cx.file.is_nameless();
+fn update_data_file_unlinked(nameless: Option<String>, cx: &mut Context) {
+    let was_nameless = cx.file.is_unlinked();
     if was_nameless != nameless.is_some() {
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
     if !was_nameless && let Some(why) = &nameless {
         slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node was running, and can't be \
             put back: until it is back, nothing that this node writes counts. Do not stop this node: its open file may \
             be the last copy"; "file" => cx.file.shelf().name(), "why" => why);
     }
-    if let Some((generation, tip)) = cx.file.note_nameless(nameless) {
-        cx.file.on_appended(generation, tip);
+    if let Some((generation, tip)) = cx.file.set_unlinked_reason(nameless) {
+        cx.file.on_append_durable(generation, tip);
     }
 }
 
 impl FilePresenceChecker {
     pub(in crate::node) fn on_checked(&mut self, findings: FileCheckFindings, cx: &mut Context) {
-        self.checking = false;
-        self.due_us = cx.now.mono_us + 1000 * NAMES_EVERY_MS;
+        self.is_checking_data_files = false;
+        self.next_check_us = cx.now.mono_us + 1000 * FILE_CHECK_EVERY_MS;
         let FileCheckFindings { restored, failed, nameless } = findings;
-        restored.iter().for_each(|name| self.on_restored(name, cx));
+        restored.iter().for_each(|name| self.on_file_restored(name, cx));
         if restored.iter().any(|name| name == cx.file.shelf().name() || name == CURRENT) {
             cx.emit(Event::VerifyAgain);
         }
-        self.note_failed(failed, cx);
-        on_nameless(nameless, cx);
+        self.record_restore_failures(failed, cx);
+        update_data_file_unlinked(nameless, cx);
         // When appends pause, nothing else records how far the file is synced.
-        local_file::note_synced(cx);
+        local_file::write_sync_marker_if_due(cx);
     }
 }
 

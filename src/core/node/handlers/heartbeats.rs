@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use self::lag::OldestMissingByMember;
 use crate::delays::{
-    BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS,
-    RetryTimer,
+    COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, HEARTBEAT_GAP_US_MIN, PROCESS_REPORT_EVERY_MS,
+    REPORT_EVERY_MS, RetryTimer,
 };
 use crate::node::state::{
     Context, HandlerResult, consensus, local_file, members, peers, speed, voter,
@@ -24,48 +24,53 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 /// When this node last sent heartbeats, and which peers have had a full report.
 #[derive(Default, Serialize, Deserialize)]
 pub struct HeartbeatSender {
-    sent: Option<Now>,
-    complained: BTreeMap<NodeId, RetryTimer>,
-    free_space_read: RetryTimer,
+    last_sent_at: Option<Now>,
+    unknown_disk_log_timers: BTreeMap<NodeId, RetryTimer>,
+    free_space_timer: RetryTimer,
     /// For each connected peer: when it last got a report on the present connection.
-    told: BTreeMap<NodeId, ReportSendTimes>,
-    lacking: OldestMissingByMember,
+    report_times_by_peer: BTreeMap<NodeId, ReportSendTimes>,
+    oldest_missing: OldestMissingByMember,
 }
 
 /// When one peer was last sent each part of this node's report.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct ReportSendTimes {
-    report: RetryTimer,
+    report_timer: RetryTimer,
     /// When the peer last got the part of a report that says where and how this process runs.
-    process: RetryTimer,
+    process_info_timer: RetryTimer,
 }
 
 impl HeartbeatSender {
     /// When the next heartbeat is due, in microseconds of the monotonic clock.
-    pub fn due_us(&self, cx: &Context) -> u64 {
-        match self.sent {
-            Some(sent) if cx.is_heartbeat_soon() => sent.mono_us + BEAT_SOON_US,
+    pub fn next_heartbeat_us(&self, cx: &Context) -> u64 {
+        match self.last_sent_at {
+            Some(sent) if cx.is_heartbeat_requested() => sent.mono_us + HEARTBEAT_GAP_US_MIN,
             Some(sent) => sent.mono_us + cx.setup.timing.beat_ms * 1000,
             None => 0,
         }
     }
 
     pub fn on_peer_up(&mut self, peer: NodeId) {
-        self.told.insert(peer, ReportSendTimes::default());
+        self.report_times_by_peer.insert(peer, ReportSendTimes::default());
     }
 
     pub fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
         // An election may wait for the news that the peer's process is gone. So the next heartbeat skips the delay
-        // `BEAT_SOON_US`, once for each such process.
-        let was_connected = self.told.remove(&peer).is_some();
+        // `HEARTBEAT_GAP_US_MIN`, once for each such process.
+        let was_connected = self.report_times_by_peer.remove(&peer).is_some();
         if was_connected && refused {
-            self.sent = None;
+            self.last_sent_at = None;
         }
     }
 
     /// Logs that a peer runs on an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
-    pub fn complain_about_disk(&mut self, from: NodeId, cx: &Context) {
-        if self.complained.entry(from).or_default().take(COMPLAIN_EVERY_MS, cx.now) {
+    pub fn log_unknown_disk(&mut self, from: NodeId, cx: &Context) {
+        if self
+            .unknown_disk_log_timers
+            .entry(from)
+            .or_default()
+            .take_if_due(COMPLAIN_EVERY_MS, cx.now)
+        {
             slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If \
                 the old disk is gone for good, admit the new disk: packmaster ctl member replace"; "node" => from.0);
         }
@@ -75,7 +80,7 @@ impl HeartbeatSender {
 /// Remembers what the sender has promised and acknowledged, to remind the sender if its disk is rolled back. A wrong
 /// number would quarantine a node whose disk is intact. So a number is only remembered when this node's own log or file
 /// confirms that it is possible.
-fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
+fn record_peer_promise_and_acks(from: NodeId, beat: &Beat, cx: &mut Context) {
     let is_fenced = beat.promise_durable <= cx.control.epoch().0;
     if is_fenced || mutant!(ViewBelieved) {
         cx.peers.health_mut().on_promised(from, beat.promise_durable);
@@ -84,8 +89,8 @@ fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
         return;
     }
     let Some(position) = &beat.position else { return };
-    let Ok(tip) = wire::tip("tip", position.tip.as_ref()) else { return };
-    if cx.file.shelf().find(&tip).unwrap_or(false) {
+    let Ok(tip) = wire::decode_tip("tip", position.tip.as_ref()) else { return };
+    if cx.file.shelf().has_tip(&tip).unwrap_or(false) {
         cx.peers.health_mut().on_acked(from, beat.promised, tip.seq.0);
     }
     // A witness has no file to compare, and trusts the master. If a data node was elected as the only data voter, no
@@ -102,41 +107,41 @@ fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
 }
 
-fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
+fn peer_oddities_for_report(cx: &Context) -> Vec<Disbelief> {
     let shared =
-        cx.peers.disbelieved().iter().filter(|(_, kind, _)| *kind != OddityKind::OtherAuthority);
+        cx.peers.oddities().iter().filter(|(_, kind, _)| *kind != OddityKind::OtherAuthority);
     let reported = shared.map(|(node, kind, claim)| Disbelief {
         node: node.0,
         kind: kind.into(),
-        cause: claim.cause,
+        cause: claim.rejection_cause,
         what: claim.text.clone(),
         age_ms: cx.now.since_ms(claim.last),
-        times: claim.times,
+        times: claim.occurrences,
     });
     reported.collect()
 }
 
 pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerResult {
     // The controller derives the next epoch from the greatest promised one.
-    if !voter::is_plausible_epoch(from, "promised epoch", Epoch(beat.promised), cx) {
+    if !voter::check_epoch_plausible(from, "promised epoch", Epoch(beat.promised), cx) {
         return Ok(());
     }
-    if let Err(number) = check_seqs(&beat) {
+    if let Err(number) = check_heartbeat_seqs(&beat) {
         consensus::report_implausible(from, &number.to_string(), cx);
         return Ok(());
     }
-    voter::on_view_of_me(from, &beat, cx);
-    note_what_it_had(from, &beat, cx);
-    if !cx.peers.health_mut().admits(from, &beat, &cx.control, &cx.setup.timing, cx.now) {
+    voter::check_disk_against_heartbeat(from, &beat, cx);
+    record_peer_promise_and_acks(from, &beat, cx);
+    if !cx.peers.health_mut().screen_heartbeat(from, &beat, &cx.control, &cx.setup.timing, cx.now) {
         return Ok(());
     }
     if let Some(report) = &mut beat.report {
-        report.received_wall_us = cx.clock.own_us();
+        report.received_wall_us = cx.clock.own_wall_us();
         if report.wall_us != 0 {
-            cx.clock.on_report(from, report.wall_us);
+            cx.clock.on_peer_clock(from, report.wall_us);
         }
     }
-    let known = cx.peers.health().beat(from).filter(|known| known.boot == beat.boot);
+    let known = cx.peers.health().heartbeat(from).filter(|known| known.boot == beat.boot);
     let is_new_process = known.is_none();
     if let Some(known) = known {
         match &mut beat.report {
@@ -148,55 +153,57 @@ pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerRe
         }
     }
     cx.peers.health_mut().on_heartbeat(from, beat, cx.now);
-    cx.decide_soon();
+    cx.request_controller_run();
     if is_new_process {
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
     Ok(())
 }
 
 impl HeartbeatSender {
     /// Whether a heartbeat is due. If so, also reads the free space of the disk from time to time.
-    pub fn poll(&mut self, cx: &mut Context) -> bool {
-        let due = cx.now.mono_us >= self.due_us(cx) && !cx.is_exited();
+    pub fn prepare_if_due(&mut self, cx: &mut Context) -> bool {
+        let due = cx.now.mono_us >= self.next_heartbeat_us(cx) && !cx.has_exited();
         if due {
-            if self.free_space_read.take(FREE_SPACE_EVERY_MS, cx.now) {
-                cx.file.note_free_bytes(cx.setup.disk.free_bytes().ok());
+            if self.free_space_timer.take_if_due(FREE_SPACE_EVERY_MS, cx.now) {
+                cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
             }
-            if cx.setup.timing.reports_times && self.reports(cx) {
-                self.lacking.update(cx);
+            if cx.setup.timing.reports_times && self.is_report_due(cx) {
+                self.oldest_missing.update(cx);
             }
         }
         due
     }
 
     /// The oldest transactions that other nodes are missing, for this node's report.
-    pub fn lacking(&self) -> Vec<Lacking> {
-        self.lacking.report()
+    pub fn oldest_missing_report(&self) -> Vec<Lacking> {
+        self.oldest_missing.report()
     }
 
     /// Whether the next heartbeat has a report for any peer: at once if there is news, and otherwise at intervals.
-    pub fn reports(&self, cx: &Context) -> bool {
+    pub fn is_report_due(&self, cx: &Context) -> bool {
         let due = |peer: &NodeId| {
-            self.told.get(peer).is_none_or(|timers| timers.report.is_due(REPORT_EVERY_MS, cx.now))
+            self.report_times_by_peer
+                .get(peer)
+                .is_none_or(|timers| timers.report_timer.is_due(REPORT_EVERY_MS, cx.now))
         };
-        cx.is_heartbeat_soon() || other_members(cx).iter().any(due)
+        cx.is_heartbeat_requested() || other_members(cx).iter().any(due)
     }
 
     /// `beat` must have a report if [`HeartbeatSender::is_report_due`] returns true.
-    pub fn send(&mut self, beat: &Beat, cx: &mut Context) {
-        self.sent = Some(cx.now);
-        let soon = cx.is_heartbeat_soon();
-        cx.heartbeat_sent();
+    pub fn send_to_all_peers(&mut self, beat: &Beat, cx: &mut Context) {
+        self.last_sent_at = Some(cx.now);
+        let soon = cx.is_heartbeat_requested();
+        cx.clear_heartbeat_request();
         for peer in other_members(cx) {
             let mut beat = beat.clone();
             // A connection may be open before the core learns of it. So the first heartbeat on it has a full report.
-            if let Some(timers) = self.told.get_mut(&peer) {
-                if !timers.report.take(REPORT_EVERY_MS, cx.now) && !soon {
+            if let Some(timers) = self.report_times_by_peer.get_mut(&peer) {
+                if !timers.report_timer.take_if_due(REPORT_EVERY_MS, cx.now) && !soon {
                     beat.report = None;
                 }
                 if let Some(report) = &mut beat.report
-                    && !timers.process.take(PROCESS_EVERY_MS, cx.now)
+                    && !timers.process_info_timer.take_if_due(PROCESS_REPORT_EVERY_MS, cx.now)
                 {
                     report.process = None;
                 }
@@ -204,7 +211,7 @@ impl HeartbeatSender {
             if cx.setup.timing.reports_times
                 && let Some(report) = &mut beat.report
             {
-                report.wall_us = cx.clock.own_us();
+                report.wall_us = cx.clock.own_wall_us();
             }
             cx.send(peer, Kind::Beat(Box::new(beat)));
         }
@@ -213,43 +220,43 @@ impl HeartbeatSender {
 
 fn other_members(cx: &Context) -> Vec<NodeId> {
     let members = cx.control.members().map(|member| member.id);
-    let others = members.chain(cx.members.hinted().keys().copied());
+    let others = members.chain(cx.members.hints().keys().copied());
     others.filter(|id| *id != cx.setup.id).collect()
 }
 
 /// This node's heartbeat, without the fields that the handlers fill in.
-pub fn beat(cx: &Context) -> Beat {
+pub fn base_heartbeat(cx: &Context) -> Beat {
     let shelf = cx.file.shelf();
     let voter = &cx.voter;
-    let awaits_epoch = voter.awaits_epoch().filter(|epoch| *epoch == voter.promised());
+    let awaits_epoch = voter.recovered_within_epoch().filter(|epoch| *epoch == voter.promised());
     Beat {
         boot: cx.setup.boot.0,
         promised: voter.promised().0,
-        promise_durable: voter.promise_durable().0,
+        promise_durable: voter.durable_promise().0,
         awaits_epoch: awaits_epoch.map_or(0, |epoch| epoch.0),
-        takes_part: !voter::is_silent(cx),
-        rejoins: cx.voter.rejoins(),
+        takes_part: !voter::must_stay_silent(cx),
+        rejoins: cx.voter.is_awaiting_raft_log(),
         raft_blank: voter::is_blank_in_raft(cx),
         founders: if voter::is_blank_in_raft(cx) { voter::founders(cx) } else { Vec::new() },
-        quarantined: cx.voter.told_quarantine(),
-        position: Some(wire::put_position(&cx.file.position())),
+        quarantined: cx.voter.quarantine_to_report(),
+        position: Some(wire::encode_position(&cx.file.durable_position())),
         written_seq: shelf.tip().seq.0,
         committed_seq: cx.file.committed().0,
-        incoming_bytes: cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes),
+        incoming_bytes: cx.file.incoming_progress().map_or(0, |(_, bytes)| bytes),
         seal_seq: shelf.cut().0,
         blank: shelf.is_blank(),
         file_bytes: shelf.tip().offset,
-        tail_bytes: cx.file.tail_bytes(),
-        rot: local_file::rot_report(cx).map(Box::new),
-        free_bytes: cx.file.free_bytes().unwrap_or(0),
+        tail_bytes: cx.file.bytes_after_base(),
+        rot: local_file::corruption_report(cx).map(Box::new),
+        free_bytes: cx.file.free_disk_bytes().unwrap_or(0),
         raft_leader: cx.raft.driver().leader().map_or(0, |leader| leader.0),
         raft_applied: cx.raft.driver().applied(),
         raft_commit_unstored: cx.raft.driver().is_commit_unstored(),
-        views: voter::views(cx),
+        views: voter::views_of_peers(cx),
         flow: peers::flow_report(cx),
-        speed: speed::own(cx),
-        leaving: cx.stopping.is_leaving(),
-        stopped: cx.stopping.stopped().unwrap_or_default().to_owned(),
+        speed: speed::own_node_speed(cx),
+        leaving: cx.shutdown.is_stop_requested(),
+        stopped: cx.shutdown.disk_failure_text().unwrap_or_default().to_owned(),
         command_level: cx.setup.command_level,
         replacements: Some(cx.control.replacements().of(cx.setup.id)),
         rescues: cx.control.rescues().iter().map(|id| Bytes::copy_from_slice(id)).collect(),
@@ -258,51 +265,51 @@ pub fn beat(cx: &Context) -> Beat {
 }
 
 /// This node's report, without the fields that the handlers fill in.
-pub fn report(cx: &Context) -> NodeReport {
+pub fn base_node_report(cx: &Context) -> NodeReport {
     NodeReport {
         tip_wall_us: cx.file.shelf().last_time_us(),
-        verified_seq: cx.file.verified().0.0,
-        verified_wall_us: cx.file.verified().1,
+        verified_seq: cx.file.last_verified().0.0,
+        verified_wall_us: cx.file.last_verified().1,
         fetched_bytes: cx.file.fetched_bytes(),
-        repair_bytes: cx.file.repair_bytes(),
-        slow_disk_ms: local_file::slow_disk_ms(cx).unwrap_or(0),
-        disbeliefs: told_disbeliefs(cx),
+        repair_bytes: cx.file.received_repair_bytes(),
+        slow_disk_ms: local_file::slow_sync_ms_to_report(cx).unwrap_or(0),
+        disbeliefs: peer_oddities_for_report(cx),
         keep_generations: u64::from(cx.setup.keep_generations),
         version: cx.setup.version.clone(),
         process: Some(cx.setup.process.clone()),
-        certificate: cx.peers.certificate().cloned(),
-        enrolment: cx.peers.enrolment().cloned(),
+        certificate: cx.peers.own_certificate_report().cloned(),
+        enrolment: cx.peers.own_enrolment_report().cloned(),
         ..NodeReport::default()
     }
 }
 
 /// What is wrong with this node, for the status.
-pub fn unsound_text(cx: &Context) -> Option<String> {
-    if cx.voter.quarantined().is_some() {
+pub fn node_problem_text(cx: &Context) -> Option<String> {
+    if cx.voter.quarantine().is_some() {
         return Some("quarantined".into());
     }
-    if cx.voter.is_new() {
+    if cx.voter.has_new_disk() {
         let waits = || "new: waiting until it has heard from all members, or is admitted".into();
-        return Some(voter::other_founders(cx).unwrap_or_else(waits));
+        return Some(voter::founder_mismatch_text(cx).unwrap_or_else(waits));
     }
-    if cx.voter.rejoins() {
-        let text = if voter::has_successor(cx) {
+    if cx.voter.is_awaiting_raft_log() {
+        let text = if voter::has_live_successor_cluster(cx) {
             "its cluster was replaced: waiting to be admitted to the new one"
         } else {
             "waiting for the Raft leader, since its disk has lost its Raft log"
         };
         return Some(text.into());
     }
-    if cx.voter.lost_promise().is_some() {
+    if cx.voter.promise_recovery().is_some() {
         return Some("waiting for Raft, since its disk has lost its promise".into());
     }
-    let recovering = cx.voter.recovering().map(|_| "recovering what its disk lost".into());
-    recovering.or_else(|| cx.file.nameless_text())
+    let recovering = cx.voter.unrecovered_loss().map(|_| "recovering what its disk lost".into());
+    recovering.or_else(|| cx.file.unlinked_file_text())
 }
 
 /// What keeps this node from its role, for the status.
-pub fn busy_text(cx: &Context) -> Option<String> {
-    match (cx.stopping.is_leaving(), cx.file.cutting()) {
+pub fn node_activity_text(cx: &Context) -> Option<String> {
+    match (cx.shutdown.is_stop_requested(), cx.file.is_cutting()) {
         (true, _) => Some("leaving".into()),
         (false, true) => Some("cutting back".into()),
         (false, false) => None,
@@ -311,17 +318,17 @@ pub fn busy_text(cx: &Context) -> Option<String> {
 
 /// Checks that base, durable and committed seq are at most the written one, as in every file. The committed position
 /// becomes part of the replicated state when an epoch opens.
-fn check_seqs(beat: &Beat) -> Result<(), ImplausibleNumber> {
+fn check_heartbeat_seqs(beat: &Beat) -> Result<(), ImplausibleNumber> {
     let durable = beat.position.as_ref().and_then(|at| at.tip.as_ref()).map_or(0, |tip| tip.seq);
-    let ours = beat.written_seq;
+    let own_value = beat.written_seq;
     let all = [
         ("seq of its base", beat.seal_seq),
         ("durable seq", durable),
         ("committed seq", beat.committed_seq),
         ("seq of its epoch start", beat.ready_seq),
     ];
-    match all.into_iter().find(|(_, theirs)| *theirs > ours) {
-        Some((what, theirs)) => Err(ImplausibleNumber { what, theirs, ours }),
+    match all.into_iter().find(|(_, theirs)| *theirs > own_value) {
+        Some((field, theirs)) => Err(ImplausibleNumber { field, peer_value: theirs, own_value }),
         None => Ok(()),
     }
 }
@@ -363,7 +370,7 @@ mod tests {
         let opened = Input::PeerUp { peer: NodeId(3) };
         assert_eq!(told(&mut core, 120, opened), [(2, true), (3, true)]);
         assert_eq!(told(&mut core, 200, Input::Tick), [(2, true), (3, false)]);
-        let later = 120 + PROCESS_EVERY_MS;
+        let later = 120 + PROCESS_REPORT_EVERY_MS;
         assert_eq!(told(&mut core, later, Input::Tick), [(2, true), (3, true)]);
         assert_eq!(told(&mut core, later + 100, Input::Tick), [(2, true), (3, false)]);
         let closed = Input::PeerDown { peer: NodeId(3), refused: false };

@@ -32,43 +32,46 @@ const BYTES_PER_MS: u64 = 4000;
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct Indexer {
     /// The base hash of the file to which the other fields refer.
-    of: Chain,
-    saved: Option<SavedIndexExtent>,
-    job: Option<u64>,
-    is_replacing: bool,
+    base_hash: Chain,
+    saved_extent: Option<SavedIndexExtent>,
+    running_job: Option<u64>,
+    is_rebuilding_unreadable: bool,
     /// The result of the last job, until the open file can use it.
-    written: Option<Box<NewlySavedIndex>>,
+    unadopted_index: Option<Box<NewlySavedIndex>>,
     /// No job begins before this time, in microseconds of the monotonic clock.
-    due_us: u64,
+    next_save_us: u64,
     /// No removal of the index begins before this time, in microseconds of the monotonic clock.
-    withdraw_us: u64,
+    next_removal_us: u64,
 }
 
 /// What the scrub knows of the file.
 #[derive(Clone, Copy)]
 pub(in crate::node) struct ScrubFindings<'a> {
     /// The start has skipped a prefix of the file, and no scrub pass has verified that prefix since.
-    is_owed: bool,
+    has_unverified_prefix: bool,
     /// Why this process must exit, so that the next start examines the whole file.
-    fatal: Option<&'a str>,
+    exit_reason: Option<&'a str>,
 }
 
 impl ScrubFindings<'_> {
-    pub(in crate::node) fn new(is_owed: bool, fatal: Option<&str>) -> ScrubFindings<'_> {
-        ScrubFindings { is_owed, fatal }
+    pub(in crate::node) fn new(
+        has_unverified_prefix: bool,
+        exit_reason: Option<&str>,
+    ) -> ScrubFindings<'_> {
+        ScrubFindings { has_unverified_prefix, exit_reason }
     }
 }
 
 impl Indexer {
     pub(in crate::node) fn new(shelf: &Shelf) -> Indexer {
         Indexer {
-            of: shelf.base_hash(),
-            saved: shelf.opened_by(),
-            job: None,
-            is_replacing: false,
-            written: None,
-            due_us: 0,
-            withdraw_us: 0,
+            base_hash: shelf.base_hash(),
+            saved_extent: shelf.opened_by(),
+            running_job: None,
+            is_rebuilding_unreadable: false,
+            unadopted_index: None,
+            next_save_us: 0,
+            next_removal_us: 0,
         }
     }
 
@@ -79,53 +82,56 @@ impl Indexer {
         cx: &mut Context,
     ) {
         let is_large = cx.file.tip().offset >= cx.setup.index_bytes_min;
-        if self.of != cx.file.base_hash() {
+        if self.base_hash != cx.file.base_hash() {
             // The old index of a large file need not be removed, because a new index soon replaces it.
-            let may_exist = self.cancel(cx);
+            let may_exist = self.cancel_job_and_forget_index(cx);
             if may_exist && !is_large {
-                local_file::remove(vec![INDEX.into()], cx);
+                local_file::remove_files(vec![INDEX.into()], cx);
             }
             *self = Indexer::new(cx.file.shelf());
         }
         let has_lasting_damage = || local_file::has_lasting_damage(INDEX_WITHDRAWN_AFTER_MS, cx);
-        let is_withdrawn =
-            scrub.fatal.is_some() || ((is_large || scrub.is_owed) && has_lasting_damage());
+        let is_withdrawn = scrub.exit_reason.is_some()
+            || ((is_large || scrub.has_unverified_prefix) && has_lasting_damage());
         match cx.file.shelf().lost_index() {
-            Some(until) if scrub.fatal.is_none() => self.replace(until, cx),
-            _ if is_withdrawn => self.withdraw(scrub, cx),
-            _ if self.job.is_some() => {}
-            _ if self.written.is_some() => self.hand_over(cx),
-            _ if is_large && !is_moving && self.due_us <= cx.now.mono_us => self.begin_if_grown(cx),
+            Some(until) if scrub.exit_reason.is_none() => self.rebuild_unreadable_index(until, cx),
+            _ if is_withdrawn => self.remove_saved_index(scrub, cx),
+            _ if self.running_job.is_some() => {}
+            _ if self.unadopted_index.is_some() => self.adopt_written_index(cx),
+            _ if is_large && !is_moving && self.next_save_us <= cx.now.mono_us => {
+                self.save_index_if_file_grew(cx)
+            }
             _ => {}
         }
     }
 
-    fn hand_over(&mut self, cx: &mut Context) {
-        if let Some(written) = self.written.take_if(|summary| cx.file.shelf().may_rely_on(summary))
+    fn adopt_written_index(&mut self, cx: &mut Context) {
+        if let Some(written) =
+            self.unadopted_index.take_if(|summary| cx.file.shelf().may_rely_on(summary))
         {
             let freed = cx.file.shelf_mut().rely_on(*written);
-            cx.free(freed);
+            cx.drop_on_other_thread(freed);
         }
     }
 
-    fn replace(&mut self, until: Tip, cx: &mut Context) {
-        if !self.is_replacing {
+    fn rebuild_unreadable_index(&mut self, until: Tip, cx: &mut Context) {
+        if !self.is_rebuilding_unreadable {
             slog::warn!(
                 cx.log,
                 "the saved index cannot be read: it is being rebuilt, and loads that need it wait"
             );
-            self.cancel(cx);
-            self.begin(until, cx);
-            self.is_replacing = true;
+            self.cancel_job_and_forget_index(cx);
+            self.start_index_job(until, cx);
+            self.is_rebuilding_unreadable = true;
         }
     }
 
     /// Cancels the job and forgets the saved index. Returns whether there may be an index on the disk.
-    fn cancel(&mut self, cx: &mut Context) -> bool {
-        let job = self.job.take();
-        let saved = self.saved.take();
-        self.is_replacing = false;
-        self.written = None;
+    fn cancel_job_and_forget_index(&mut self, cx: &mut Context) -> bool {
+        let job = self.running_job.take();
+        let saved = self.saved_extent.take();
+        self.is_rebuilding_unreadable = false;
+        self.unadopted_index = None;
         cx.file.shelf_mut().expect_no_index();
         if let Some(job) = job {
             jobs::cancel_job(job, cx);
@@ -134,64 +140,66 @@ impl Indexer {
     }
 
     /// Removes the index. The removal is repeated, since a cancelled job may still rename its file to the index's name.
-    fn withdraw(&mut self, scrub: ScrubFindings<'_>, cx: &mut Context) {
-        if cx.now.mono_us < self.withdraw_us {
+    fn remove_saved_index(&mut self, scrub: ScrubFindings<'_>, cx: &mut Context) {
+        if cx.now.mono_us < self.next_removal_us {
             return;
         }
-        self.withdraw_us = cx.now.mono_us + 1000 * INDEX_WITHDRAW_AGAIN_MS;
-        self.cancel(cx);
+        self.next_removal_us = cx.now.mono_us + 1000 * INDEX_WITHDRAW_AGAIN_MS;
+        self.cancel_job_and_forget_index(cx);
         if matches!(cx.setup.disk.exists(INDEX), Ok(true)) {
-            local_file::remove(vec![INDEX.into()], cx);
-        } else if let Some(reason) = scrub.fatal {
+            local_file::remove_files(vec![INDEX.into()], cx);
+        } else if let Some(reason) = scrub.exit_reason {
             cx.exit(reason, true);
-        } else if scrub.is_owed && cx.control.data_members().count() > 1 {
-            cx.start_again(
+        } else if scrub.has_unverified_prefix && cx.control.data_members().count() > 1 {
+            cx.exit_and_restart(
                 "damage in its file is not repaired, so the next start verifies all of it",
             );
         }
     }
 
-    fn begin_if_grown(&mut self, cx: &mut Context) {
+    fn save_index_if_file_grew(&mut self, cx: &mut Context) {
         let shelf = cx.file.shelf();
         let bytes_min = cx.setup.index_bytes_min;
         let seq = cx.file.committed().min(cx.file.durable().seq);
         // After commits were discarded, the file may have been truncated below the end of the index.
         let saved =
-            self.saved.filter(|saved| shelf.end_of(saved.tip.seq) == Some(saved.tip.offset));
+            self.saved_extent.filter(|saved| shelf.end_of(saved.tip.seq) == Some(saved.tip.offset));
         // A new index is worthwhile only when the unindexed part is at least as long as the index: a start scans a
         // shorter part about as fast as it reads the index.
         let end_min =
             saved.map_or(bytes_min, |saved| saved.tip.offset + saved.bytes.max(bytes_min / 4));
         let is_due = shelf.end_of(seq).is_some_and(|end| end >= end_min)
             && local_file::is_current_file(cx)
-            && cx.voter.recovering().is_none()
-            && !cx.file.cutting()
-            && !cx.stopping.is_leaving()
-            && local_file::bad_from(cx).is_none();
+            && cx.voter.unrecovered_loss().is_none()
+            && !cx.file.is_cutting()
+            && !cx.shutdown.is_stop_requested()
+            && local_file::first_suspect_offset(cx).is_none();
         if !is_due {
             return;
         }
         let Ok(Some(until)) = shelf.tip_at(seq) else { return };
         if cx.file.shelf_mut().expect_index(&until) {
-            self.begin(until, cx);
+            self.start_index_job(until, cx);
         }
     }
 
-    fn begin(&mut self, until: Tip, cx: &mut Context) {
+    fn start_index_job(&mut self, until: Tip, cx: &mut Context) {
         let indexing = Box::new(IndexWriter::new(cx.file.shelf().name().to_owned(), until));
-        self.job = Some(jobs::start_job(JobPurpose::Index, Job::Index(indexing), cx));
+        self.running_job = Some(jobs::start_job(JobPurpose::Index, Job::Index(indexing), cx));
     }
 
-    pub(in crate::node) fn on_job(&mut self, done: JobDone, cx: &mut Context) {
-        if self.job.take_if(|job| *job == done.job).is_none() || self.of != cx.file.base_hash() {
+    pub(in crate::node) fn on_job_done(&mut self, done: JobDone, cx: &mut Context) {
+        if self.running_job.take_if(|job| *job == done.job_id).is_none()
+            || self.base_hash != cx.file.base_hash()
+        {
             return;
         }
         match done.result {
             Ok(JobOutcome::Indexed(written)) => {
                 let saved = written.saved;
                 slog::debug!(cx.log, "the index is saved"; "until" => %saved.tip, "bytes" => saved.bytes);
-                self.saved = Some(saved);
-                self.written = Some(written);
+                self.saved_extent = Some(saved);
+                self.unadopted_index = Some(written);
             }
             Ok(_) => {}
             Err(error) => {
@@ -200,14 +208,15 @@ impl Indexer {
                 cx.file.shelf_mut().expect_no_index();
             }
         }
-        if std::mem::take(&mut self.is_replacing) {
-            self.hand_over(cx);
+        if std::mem::take(&mut self.is_rebuilding_unreadable) {
+            self.adopt_written_index(cx);
             match cx.file.shelf().lost_index() {
                 None => cx.emit(Event::Repaired),
-                Some(_) => cx.start_again("its saved index can neither be read nor rebuilt"),
+                Some(_) => cx.exit_and_restart("its saved index can neither be read nor rebuilt"),
             }
         }
-        let bytes = self.saved.map_or(0, |saved| saved.bytes);
-        self.due_us = cx.now.mono_us + 1000 * cx.setup.index_every_ms.max(bytes / BYTES_PER_MS);
+        let bytes = self.saved_extent.map_or(0, |saved| saved.bytes);
+        self.next_save_us =
+            cx.now.mono_us + 1000 * cx.setup.index_every_ms.max(bytes / BYTES_PER_MS);
     }
 }

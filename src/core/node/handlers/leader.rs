@@ -15,39 +15,40 @@ use crate::types::{Epoch, NodeId};
 pub(in crate::node) struct ControllerRunner {
     controller: Controller,
     /// When the controller runs next, in microseconds of the monotonic clock.
-    due_us: u64,
+    next_run_us: u64,
 }
 
 impl ControllerRunner {
     /// Whether the controller must run now. A node that is no longer the leader forgets what it knew as leader.
-    pub(in crate::node) fn is_due(&mut self, cx: &mut Context) -> bool {
-        if !cx.raft.driver().is_leader() || cx.voter.quarantined().is_some() {
-            self.controller.forget();
-            cx.raft.take_packs_asked();
+    pub(in crate::node) fn take_due_run(&mut self, cx: &mut Context) -> bool {
+        if !cx.raft.driver().is_leader() || cx.voter.quarantine().is_some() {
+            self.controller.reset();
+            cx.raft.take_pack_requests();
             return false;
         }
-        let is_requested = cx.take_decide_soon();
-        let due = cx.now.mono_us >= self.due_us || is_requested || cx.is_heartbeat_soon();
+        let is_requested = cx.take_controller_run_request();
+        let due = cx.now.mono_us >= self.next_run_us || is_requested || cx.is_heartbeat_requested();
         if due {
-            self.due_us = cx.now.mono_us + CONTROLLER_EVERY_US;
+            self.next_run_us = cx.now.mono_us + CONTROLLER_EVERY_US;
         }
-        due || !cx.raft.packs_asked().is_empty()
+        due || !cx.raft.unchecked_pack_requests().is_empty()
     }
 
-    pub(in crate::node) fn decide(&mut self, own: &Beat, cx: &mut Context) {
-        for decision in self.controller.decide(&consensus::view(own, cx)) {
-            carry_out(decision, cx);
+    pub(in crate::node) fn run_controller(&mut self, own: &Beat, cx: &mut Context) {
+        for decision in self.controller.decide_next_actions(&consensus::view(own, cx)) {
+            perform_controller_action(decision, cx);
         }
         if let Some(fence) = consensus::unapplied_fence(cx) {
-            for request in self.controller.ask_early(&fence, &consensus::view(own, cx)) {
-                carry_out(request, cx);
+            for request in self.controller.request_promises_early(&fence, &consensus::view(own, cx))
+            {
+                perform_controller_action(request, cx);
             }
         }
-        members::let_moved_in(cx);
-        members::let_new_disk_in(own, cx);
-        for command in cx.raft.take_packs_asked() {
+        members::propose_certified_new_address(cx);
+        members::propose_disk_replacement_if_safe(own, cx);
+        for command in cx.raft.take_pack_requests() {
             match preflight(&consensus::view(own, cx)) {
-                Ok(()) => consensus::try_propose(&command, cx),
+                Ok(()) => consensus::propose_unless_in_log(&command, cx),
                 Err(why) => slog::info!(cx.log, "no pack now"; "why" => %why),
             }
         }
@@ -58,28 +59,28 @@ impl ControllerRunner {
     }
 
     pub(in crate::node) fn on_report(&mut self, from: NodeId, report: VoterPositionReport) {
-        self.controller.on_report(from, report);
+        self.controller.on_position_report(from, report);
     }
 
-    pub(in crate::node) fn ask_promote(
+    pub(in crate::node) fn request_promotion(
         &mut self,
         request: PromoteRequest,
         epoch: Epoch,
         cx: &Context,
     ) {
-        self.controller.ask_promote(request, epoch, cx.now);
+        self.controller.request_promotion(request, epoch, cx.now);
     }
 
-    pub(in crate::node) fn put_report(&self, report: &mut NodeReport) {
+    pub(in crate::node) fn fill_node_report(&self, report: &mut NodeReport) {
         report.promote = self.controller.promote_progress();
     }
 
     pub(in crate::node) fn fill_heartbeat(&self, beat: &mut Beat) {
-        beat.no_election = self.controller.blocked_reason().unwrap_or_default().into();
+        beat.no_election = self.controller.why_election_is_blocked().unwrap_or_default().into();
     }
 }
 
-fn carry_out(decision: ControllerAction, cx: &mut Context) {
+fn perform_controller_action(decision: ControllerAction, cx: &mut Context) {
     match decision {
         ControllerAction::Propose(kind) => consensus::propose(kind, cx),
         ControllerAction::AskFence { voter, epoch } => {

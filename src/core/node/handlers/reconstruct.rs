@@ -23,9 +23,10 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{LENDER_PATIENCE_MS, RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX};
+use crate::delays::{RECONSTRUCT_AFTER_MS, RECONSTRUCT_AGAIN_MS_MAX, REPAIR_PEER_TIMEOUT_MS};
 use crate::node::state::{
-    Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, bad, jobs, local_file, peers, voter,
+    Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, jobs, local_file, peers, refuse,
+    voter,
 };
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -41,42 +42,42 @@ use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::{NodeId, Now};
 
 /// An attempt reads the whole file on every node, so the pause after it grows by 1 ms for each this many bytes.
-const BYTES_PER_PAUSE_MS: u64 = 10_000;
+const FILE_BYTES_PER_BACKOFF_MS: u64 = 10_000;
 /// How often a request is repeated. The first request to a node is not repeated, since version 0.2.0 never answers.
-const REPEATS_MAX: u32 = 3;
+const REQUEST_RETRIES_MAX: u32 = 3;
 
 /// The handler that reconstructs this node's damaged file, and compares blocks for other nodes that do the same.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct FileReconstructor {
     /// The file that a start has put aside, while this node recovers.
-    kept: Option<SetAsideFile>,
+    set_aside_file: Option<SetAsideFile>,
     /// None while nothing needs to be reconstructed.
-    pause: Option<ReconstructionBackoff>,
+    backoff: Option<ReconstructionBackoff>,
     attempt: Option<ReconstructionAttempt>,
-    lending: compare_server::BlockCompareServer,
+    compare_server: compare_server::BlockCompareServer,
 }
 
 /// The backoff before the next attempt, and what the failed attempts have shown.
 #[derive(Serialize, Deserialize)]
 struct ReconstructionBackoff {
-    since: Now,
-    ms: u64,
+    started_at: Now,
+    duration_ms: u64,
     failures: u32,
     /// The processes of other nodes that were running when the last attempt began.
-    asked: BTreeSet<(NodeId, u64)>,
+    peers_at_last_attempt: BTreeSet<(NodeId, u64)>,
     /// A checksum of the blocks with which a merge has failed. A merge of the same blocks would fail again.
-    useless: Option<u32>,
+    failed_merge_checksum: Option<u32>,
 }
 
 /// One attempt to reconstruct the damaged file from the other nodes' copies.
 #[derive(Serialize, Deserialize)]
 struct ReconstructionAttempt {
-    damaged: ReconstructTarget,
+    target_file: ReconstructTarget,
     /// The nodes that remain to be compared. The comparison with the last one is in progress, and has reached
     /// `compare_offset`.
-    peers: Vec<NodeId>,
-    offset: u64,
-    copies: BTreeMap<NodeId, Patches>,
+    remaining_peers: Vec<NodeId>,
+    compare_offset: u64,
+    differing_blocks_by_peer: BTreeMap<NodeId, Patches>,
     stage: ReconstructionStage,
 }
 
@@ -90,7 +91,7 @@ enum ReconstructionStage {
 }
 
 impl ReconstructionAttempt {
-    fn job(&self) -> Option<u64> {
+    fn running_job(&self) -> Option<u64> {
         match self.stage {
             ReconstructionStage::Summing { job }
             | ReconstructionStage::Merging { job, .. }
@@ -99,18 +100,20 @@ impl ReconstructionAttempt {
         }
     }
 
-    fn until(&self) -> u64 {
-        self.damaged.end().min((self.offset / COMPARED_BYTES_MAX + 1) * COMPARED_BYTES_MAX)
+    fn compare_end_offset(&self) -> u64 {
+        self.target_file
+            .end()
+            .min((self.compare_offset / COMPARED_BYTES_MAX + 1) * COMPARED_BYTES_MAX)
     }
 
-    fn ask(&mut self, sums: Bytes, repeats: u32, cx: &mut Context) {
-        let Some(peer) = self.peers.last() else { return };
-        let id = cx.jobs.next_job();
+    fn send_compare_request(&mut self, sums: Bytes, repeats: u32, cx: &mut Context) {
+        let Some(peer) = self.remaining_peers.last() else { return };
+        let id = cx.jobs.allocate_job_id();
         let request = pb::CompareRequest {
             id,
-            generation: self.damaged.generation().0,
-            offset: self.offset,
-            len: self.until() - self.offset,
+            generation: self.target_file.generation().0,
+            offset: self.compare_offset,
+            len: self.compare_end_offset() - self.compare_offset,
             sums: sums.clone(),
         };
         cx.send(*peer, Kind::CompareRequest(request));
@@ -118,142 +121,155 @@ impl ReconstructionAttempt {
     }
 }
 
-fn start(work: ReconstructJob, cx: &mut Context) -> u64 {
+fn start_job(work: ReconstructJob, cx: &mut Context) -> u64 {
     jobs::start_job(JobPurpose::Reconstruct, Job::Restore(Box::new(work)), cx)
 }
 
 /// The running processes of the other nodes that keep the data.
-fn others(cx: &Context) -> BTreeSet<(NodeId, u64)> {
+fn running_peer_processes(cx: &Context) -> BTreeSet<(NodeId, u64)> {
     let ids = cx.control.data_members().map(|member| member.id);
-    let running = ids.filter(|id| *id != cx.setup.id && peers::is_heard(*id, cx));
-    running.filter_map(|id| Some((id, cx.peers.health().beat(id)?.boot))).collect()
+    let running = ids.filter(|id| *id != cx.setup.id && peers::is_peer_alive(*id, cx));
+    running.filter_map(|id| Some((id, cx.peers.health().heartbeat(id)?.boot))).collect()
 }
 
 /// Whether there is an open master with an undamaged file, which sends this node the missing data.
-fn has_sound_master(cx: &Context) -> bool {
-    let master = cx.control.master().map(|(id, _)| id).filter(|id| peers::is_heard(*id, cx));
-    let beat = master.and_then(|id| cx.peers.health().beat(id));
+fn has_undamaged_master(cx: &Context) -> bool {
+    let master = cx.control.master().map(|(id, _)| id).filter(|id| peers::is_peer_alive(*id, cx));
+    let beat = master.and_then(|id| cx.peers.health().heartbeat(id));
     beat.is_some_and(|beat| beat.open && eligible::damage(beat).is_none())
 }
 
 impl FileReconstructor {
-    pub(in crate::node) fn new(kept: Option<SetAsideFile>) -> FileReconstructor {
-        FileReconstructor { kept, ..FileReconstructor::default() }
+    pub(in crate::node) fn new(set_aside_file: Option<SetAsideFile>) -> FileReconstructor {
+        FileReconstructor { set_aside_file, ..FileReconstructor::default() }
     }
 
     pub(in crate::node) fn poll_reconstruction(&mut self, cx: &mut Context) {
-        if cx.voter.recovering().is_none() {
-            self.kept = None;
+        if cx.voter.unrecovered_loss().is_none() {
+            self.set_aside_file = None;
         }
-        let Some(damaged) = self.damaged(cx) else { return self.rest(cx) };
-        let pause = self.pause.get_or_insert_with(|| ReconstructionBackoff {
-            since: cx.now,
-            ms: RESTORE_AFTER_MS,
+        let Some(target_file) = self.file_to_reconstruct(cx) else {
+            return self.stop_reconstruction(cx);
+        };
+        let pause = self.backoff.get_or_insert_with(|| ReconstructionBackoff {
+            started_at: cx.now,
+            duration_ms: RECONSTRUCT_AFTER_MS,
             failures: 0,
-            asked: BTreeSet::new(),
-            useless: None,
+            peers_at_last_attempt: BTreeSet::new(),
+            failed_merge_checksum: None,
         });
         if let Some(attempt) = &mut self.attempt {
             if let ReconstructionStage::Asking { sums, at, repeats, .. } = &attempt.stage
-                && cx.now.since_ms(*at) >= LENDER_PATIENCE_MS
+                && cx.now.since_ms(*at) >= REPAIR_PEER_TIMEOUT_MS
             {
-                if attempt.offset > 0 && *repeats < REPEATS_MAX {
-                    return attempt.ask(sums.clone(), repeats + 1, cx);
+                if attempt.compare_offset > 0 && *repeats < REQUEST_RETRIES_MAX {
+                    return attempt.send_compare_request(sums.clone(), repeats + 1, cx);
                 }
-                self.next_peer(cx);
+                self.compare_with_next_peer(cx);
             }
             return;
         }
-        let running = others(cx);
-        let has_new_peer = pause.failures > 0 && !running.is_subset(&pause.asked);
-        if !has_new_peer && cx.now.since_ms(pause.since) < pause.ms {
+        let running = running_peer_processes(cx);
+        let has_new_peer = pause.failures > 0 && !running.is_subset(&pause.peers_at_last_attempt);
+        if !has_new_peer && cx.now.since_ms(pause.started_at) < pause.duration_ms {
             return;
         }
-        let peers = running.iter().rev().map(|(id, _)| *id).collect();
-        pause.asked = running;
-        let copies = BTreeMap::new();
+        let remaining_peers = running.iter().rev().map(|(id, _)| *id).collect();
+        pause.peers_at_last_attempt = running;
+        let differing_blocks_by_peer = BTreeMap::new();
         let stage = ReconstructionStage::Summing { job: 0 };
-        self.attempt = Some(ReconstructionAttempt { damaged, peers, offset: 0, copies, stage });
+        self.attempt = Some(ReconstructionAttempt {
+            target_file,
+            remaining_peers,
+            compare_offset: 0,
+            differing_blocks_by_peer,
+            stage,
+        });
         self.continue_comparison(cx);
     }
 
     /// Whether a rebase must wait for the first attempt. A rebase would leave out the transactions that were set aside.
-    pub(in crate::node) fn needs_old_file(&self, cx: &Context) -> bool {
-        self.kept.is_some()
-            && !cx.file.shelf().is_placeholder()
-            && self.pause.as_ref().is_none_or(|pause| pause.failures == 0)
-            && matches!(self.damaged(cx), Some(ReconstructTarget::Kept(_)))
+    pub(in crate::node) fn must_rebase_wait(&self, cx: &Context) -> bool {
+        self.set_aside_file.is_some()
+            && !cx.file.shelf().is_empty_placeholder()
+            && self.backoff.as_ref().is_none_or(|pause| pause.failures == 0)
+            && matches!(self.file_to_reconstruct(cx), Some(ReconstructTarget::Kept(_)))
     }
 
     /// The file to reconstruct, if the usual repairs do not work at present.
-    fn damaged(&self, cx: &Context) -> Option<ReconstructTarget> {
-        if cx.voter.quarantined().is_some() || mutant!(DamagedWaitForSound) {
+    fn file_to_reconstruct(&self, cx: &Context) -> Option<ReconstructTarget> {
+        if cx.voter.quarantine().is_some() || mutant!(DamagedWaitForSound) {
             return None;
         }
         let shelf = cx.file.shelf();
         let generation = shelf.generation();
         let tip = cx.file.durable();
-        if let Some(kept) = &self.kept
+        if let Some(kept) = &self.set_aside_file
             && kept.is_all
-            && (kept.generation == generation || shelf.is_placeholder())
-            && !has_sound_master(cx)
+            && (kept.generation == generation || shelf.is_empty_placeholder())
+            && !has_undamaged_master(cx)
         {
             return Some(ReconstructTarget::Kept(kept.clone()));
         }
-        let waits =
-            local_file::nobody_repairs(cx) || local_file::uncommitted_damage(0, 0, cx).is_some();
-        (waits && !cx.file.cutting() && cx.control.data_members().count() > 1)
+        let waits = local_file::nobody_repairs(cx)
+            || local_file::first_uncommitted_bad_block(0, 0, cx).is_some();
+        (waits && !cx.file.is_cutting() && cx.control.data_members().count() > 1)
             .then(|| ReconstructTarget::InUse { name: shelf.name().to_owned(), generation, tip })
     }
 
-    fn rest(&mut self, cx: &mut Context) {
-        if let Some(job) = self.attempt.take().and_then(|attempt| attempt.job()) {
+    fn stop_reconstruction(&mut self, cx: &mut Context) {
+        if let Some(job) = self.attempt.take().and_then(|attempt| attempt.running_job()) {
             jobs::cancel_job(job, cx);
         }
-        self.pause = None;
-        cx.voter.note_unrestored_at(None);
+        self.backoff = None;
+        cx.voter.set_unrepairable_offset(None);
     }
 
-    fn fail(&mut self, cx: &Context) {
+    fn fail_attempt(&mut self, cx: &Context) {
         let Some(attempt) = self.attempt.take() else { return };
-        let Some(pause) = &mut self.pause else { return };
-        let ms = (RESTORE_AFTER_MS << pause.failures.min(8)).min(RESTORE_AGAIN_MS_MAX);
-        pause.since = cx.now;
-        pause.ms = ms + attempt.damaged.end() / BYTES_PER_PAUSE_MS;
+        let Some(pause) = &mut self.backoff else { return };
+        let ms = (RECONSTRUCT_AFTER_MS << pause.failures.min(8)).min(RECONSTRUCT_AGAIN_MS_MAX);
+        pause.started_at = cx.now;
+        pause.duration_ms = ms + attempt.target_file.end() / FILE_BYTES_PER_BACKOFF_MS;
         pause.failures += 1;
     }
 
     // ---- comparing ----
 
-    fn next_peer(&mut self, cx: &mut Context) {
+    fn compare_with_next_peer(&mut self, cx: &mut Context) {
         let Some(attempt) = &mut self.attempt else { return };
-        attempt.peers.pop();
-        attempt.offset = 0;
+        attempt.remaining_peers.pop();
+        attempt.compare_offset = 0;
         self.continue_comparison(cx);
     }
 
     /// Compares the next bytes. When all nodes are compared, the merge begins.
     fn continue_comparison(&mut self, cx: &mut Context) {
         let Some(attempt) = &mut self.attempt else { return };
-        let damaged = attempt.damaged.clone();
-        if !attempt.peers.is_empty() {
-            let job = start(ReconstructJob::Sums(damaged, attempt.offset..attempt.until()), cx);
+        let damaged = attempt.target_file.clone();
+        if !attempt.remaining_peers.is_empty() {
+            let job = start_job(
+                ReconstructJob::Sums(damaged, attempt.compare_offset..attempt.compare_end_offset()),
+                cx,
+            );
             attempt.stage = ReconstructionStage::Summing { job };
             return;
         }
-        let copies: Vec<Patches> = std::mem::take(&mut attempt.copies).into_values().collect();
+        let copies: Vec<Patches> =
+            std::mem::take(&mut attempt.differing_blocks_by_peer).into_values().collect();
         let blocks = || copies.iter().flat_map(Patches::values);
         let checksum = blocks().fold(0, |sum, block| crc32c::crc32c_append(sum, block));
         let is_useless = match damaged {
-            ReconstructTarget::Kept(_) => {
-                self.pause.as_ref().is_some_and(|pause| pause.useless == Some(checksum))
-            }
+            ReconstructTarget::Kept(_) => self
+                .backoff
+                .as_ref()
+                .is_some_and(|pause| pause.failed_merge_checksum == Some(checksum)),
             ReconstructTarget::InUse { .. } => blocks().next().is_none(),
         };
         if is_useless {
-            return self.fail(cx);
+            return self.fail_attempt(cx);
         }
-        let job = start(ReconstructJob::Merge(damaged, copies), cx);
+        let job = start_job(ReconstructJob::Merge(damaged, copies), cx);
         attempt.stage = ReconstructionStage::Merging { job, checksum };
     }
 
@@ -266,11 +282,11 @@ impl FileReconstructor {
     ) -> HandlerResult {
         let Some(attempt) = &mut self.attempt else { return Ok(()) };
         let ReconstructionStage::Asking { id, sums, .. } = &attempt.stage else { return Ok(()) };
-        if (reply.id, Some(&from)) != (*id, attempt.peers.last()) {
+        if (reply.id, Some(&from)) != (*id, attempt.remaining_peers.last()) {
             return Ok(());
         }
-        let offset = attempt.offset;
-        let until = attempt.until();
+        let offset = attempt.compare_offset;
+        let until = attempt.compare_end_offset();
         let upto = reply.upto;
         let fits = |block: &pb::DifferingBlock| {
             (offset..until).contains(&block.offset)
@@ -279,132 +295,135 @@ impl FileReconstructor {
         };
         let ends_a_block = upto == until || (upto < until && upto.is_multiple_of(CHECK_BLOCK));
         if !ends_a_block || !reply.blocks.iter().all(fits) {
-            return bad(format!(
+            return refuse(format!(
                 "comparison: the answer is not about the bytes {offset} to {until}"
             ));
         }
-        let copy = attempt.copies.entry(from).or_default();
+        let copy = attempt.differing_blocks_by_peer.entry(from).or_default();
         for block in reply.blocks {
-            cx.file.count_repair(block.data.len() as u64);
+            cx.file.count_repair_bytes(block.data.len() as u64);
             copy.insert(block.offset, block.data);
         }
         let is_full = copy.len() * CHECK_BLOCK as usize >= DIFFERING_BYTES_MAX;
-        attempt.offset = upto;
-        if upto <= offset || upto == attempt.damaged.end() || is_full {
-            self.next_peer(cx);
+        attempt.compare_offset = upto;
+        if upto <= offset || upto == attempt.target_file.end() || is_full {
+            self.compare_with_next_peer(cx);
         } else if upto == until {
             self.continue_comparison(cx);
         } else {
             let rest = sums.slice(4 * ((upto - offset) / CHECK_BLOCK) as usize..);
-            attempt.ask(rest, 0, cx);
+            attempt.send_compare_request(rest, 0, cx);
         }
         Ok(())
     }
 
-    pub(in crate::node) fn on_job(
+    pub(in crate::node) fn on_job_done(
         &mut self,
         job: u64,
         result: Result<JobOutcome, JobError>,
         cx: &mut Context,
     ) {
-        let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.job() == Some(job))
+        let Some(attempt) =
+            self.attempt.as_mut().filter(|attempt| attempt.running_job() == Some(job))
         else {
-            return self.on_compared(job, result, cx);
+            return self.send_compare_reply(job, result, cx);
         };
         match result {
-            Ok(JobOutcome::Restore(ReconstructOutcome::Sums(sums))) => attempt.ask(sums, 0, cx),
+            Ok(JobOutcome::Restore(ReconstructOutcome::Sums(sums))) => {
+                attempt.send_compare_request(sums, 0, cx)
+            }
             Ok(JobOutcome::Restore(ReconstructOutcome::Merged(MergeOutcome::Whole(restored)))) => {
-                self.on_whole(restored, cx)
+                self.on_merge_succeeded(restored, cx)
             }
             Ok(JobOutcome::Restore(ReconstructOutcome::Merged(MergeOutcome::Lacks(offset)))) => {
-                self.on_lacks(offset, cx)
+                self.on_unrecoverable_offset(offset, cx)
             }
-            Ok(JobOutcome::Restore(ReconstructOutcome::Saved(true))) => cx.start_again(
+            Ok(JobOutcome::Restore(ReconstructOutcome::Saved(true))) => cx.exit_and_restart(
                 "its damaged file has been reconstructed, and is used from the next start",
             ),
-            Ok(_) => self.fail(cx),
+            Ok(_) => self.fail_attempt(cx),
             Err(error) => {
                 slog::warn!(cx.log, "cannot reconstruct the damaged file; trying again"; "error" => %error);
-                self.fail(cx);
+                self.fail_attempt(cx);
             }
         }
     }
 
     // ---- the result ----
 
-    fn on_lacks(&mut self, offset: u64, cx: &mut Context) {
+    fn on_unrecoverable_offset(&mut self, offset: u64, cx: &mut Context) {
         if let Some(attempt) = &self.attempt
-            && let ReconstructTarget::Kept(kept) = &attempt.damaged
+            && let ReconstructTarget::Kept(kept) = &attempt.target_file
             && let ReconstructionStage::Merging { checksum, .. } = &attempt.stage
-            && let Some(pause) = &mut self.pause
+            && let Some(pause) = &mut self.backoff
         {
-            pause.useless = Some(*checksum);
-            if cx.voter.note_unrestored_at(Some(offset)) {
+            pause.failed_merge_checksum = Some(*checksum);
+            if cx.voter.set_unrepairable_offset(Some(offset)) {
                 slog::crit!(cx.log, "the damaged file cannot be reconstructed: no node that answers has these bytes \
                     intact. Nothing is deleted; `packmaster ctl status` shows what to do";
                     "offset" => offset, "kept_as" => &kept.pieces[0].name);
-                cx.heartbeat_soon();
+                cx.request_heartbeat();
             }
         }
-        self.fail(cx);
+        self.fail_attempt(cx);
     }
 
-    fn on_whole(&mut self, restored: FilePatches, cx: &mut Context) {
+    fn on_merge_succeeded(&mut self, restored: FilePatches, cx: &mut Context) {
         let Some(attempt) = &mut self.attempt else { return };
         let shelf = cx.file.shelf();
         let tip = restored.tip;
-        let has_tip = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
-        let stage = match &attempt.damaged {
+        let has_tip = shelf.tip() == tip || shelf.has_tip(&tip).unwrap_or(false);
+        let stage = match &attempt.target_file {
             // If other nodes know of later transactions, the file was already too short before it was damaged.
             ReconstructTarget::Kept(kept) => {
                 let epochs = [kept.epoch, cx.voter.promised()];
                 let is_short =
                     epochs.iter().any(|epoch| voter::is_remembered_beyond(*epoch, tip.seq, cx));
-                let continues = (!has_tip && !shelf.is_placeholder()).then(|| shelf.tip());
+                let continues = (!has_tip && !shelf.is_empty_placeholder()).then(|| shelf.tip());
                 let save = ReconstructJob::Save { kept: kept.clone(), restored, continues };
-                (!is_short).then(|| ReconstructionStage::Saving { job: start(save, cx) })
+                (!is_short).then(|| ReconstructionStage::Saving { job: start_job(save, cx) })
             }
             ReconstructTarget::InUse { name, .. }
-                if has_tip && name == shelf.name() && !cx.file.cutting() =>
+                if has_tip && name == shelf.name() && !cx.file.is_cutting() =>
             {
-                write(restored.blocks, cx)
+                start_writing_patches(restored.blocks, cx)
             }
             ReconstructTarget::InUse { .. } => None,
         };
         match stage {
             Some(stage) => attempt.stage = stage,
-            None => self.fail(cx),
+            None => self.fail_attempt(cx),
         }
     }
 
     /// The disk has written the reconstructed blocks of the current file, or has failed to.
-    pub(in crate::node) fn on_written(
+    pub(in crate::node) fn on_patches_written(
         &mut self,
         done: u64,
         result: DiskTaskResult,
         cx: &mut Context,
     ) {
-        let Some(ReconstructionAttempt { damaged, stage, .. }) = &self.attempt else { return };
+        let Some(ReconstructionAttempt { target_file, stage, .. }) = &self.attempt else { return };
         let ReconstructionStage::Writing { task, blocks } = stage else { return };
         if *task != done {
             return;
         }
         if !matches!(result, DiskTaskResult::Mended(RepairOutcome::Done)) {
-            return self.fail(cx);
+            return self.fail_attempt(cx);
         }
         slog::warn!(cx.log, "damaged blocks are reconstructed from the damaged files of other nodes; the old bytes are \
-            kept in orphans/"; "generation" => damaged.generation().0, "offset" => blocks.first(),
+            kept in orphans/"; "generation" => target_file.generation().0, "offset" => blocks.first(),
             "blocks" => blocks.len());
-        cx.damage.count_repaired(blocks.len() as u64);
-        cx.damage.made_right(damaged.generation(), blocks.iter().copied(), cx.now);
-        cx.damage.retry_now(cx.now);
+        cx.damage.count_repaired_blocks(blocks.len() as u64);
+        cx.damage.mark_blocks_intact(target_file.generation(), blocks.iter().copied(), cx.now);
+        cx.damage.make_all_repairs_due(cx.now);
         cx.emit(Event::Repaired);
-        self.rest(cx);
+        self.stop_reconstruction(cx);
     }
 }
 
 /// Starts to write verified blocks to the current file. None if there are no blocks, or no space to keep the old ones.
-fn write(blocks: Patches, cx: &mut Context) -> Option<ReconstructionStage> {
+fn start_writing_patches(blocks: Patches, cx: &mut Context) -> Option<ReconstructionStage> {
     let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
     if blocks.is_empty() || free < blocks.len() as u64 * CHECK_BLOCK + FREE_BYTES_MIN {
         return None;
@@ -414,8 +433,14 @@ fn write(blocks: Patches, cx: &mut Context) -> Option<ReconstructionStage> {
     let offsets = blocks.keys().copied().collect();
     let name = shelf.name();
     let blocks = blocks.into_iter().collect();
-    let patch =
-        BlockPatch::of_node(shelf.file(), name, shelf.generation(), shelf.base_hash(), blocks, now);
-    let task = cx.disk(DiskTaskPurpose::Reconstruct, DiskTask::Mend(patch));
+    let patch = BlockPatch::for_running_node(
+        shelf.file(),
+        name,
+        shelf.generation(),
+        shelf.base_hash(),
+        blocks,
+        now,
+    );
+    let task = cx.queue_task(DiskTaskPurpose::Reconstruct, DiskTask::Mend(patch));
     Some(ReconstructionStage::Writing { task, blocks: offsets })
 }

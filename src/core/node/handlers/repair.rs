@@ -33,10 +33,10 @@ use std::collections::BTreeSet;
 
 use block_server::BlockServer;
 #[cfg(test)]
-use block_server::REPAIR_BYTES_MAX;
+use block_server::REPAIR_REPLY_BYTES_MAX;
 use examine::DamageExaminationProgress;
 use serde::{Deserialize, Serialize};
-use task::{RepairTask, new_case};
+use task::{RepairTask, plan_repair_task};
 
 use crate::node::state::{Context, local_file};
 use crate::types::NodeId;
@@ -44,40 +44,42 @@ use crate::types::NodeId;
 /// The handler that repairs this node's damaged blocks, and reads blocks for the repairs of other nodes.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct BlockRepair {
-    case: Option<RepairTask>,
-    examining: DamageExaminationProgress,
-    lending: BlockServer,
+    current_task: Option<RepairTask>,
+    examination: DamageExaminationProgress,
+    block_server: BlockServer,
 }
 
 impl BlockRepair {
     /// When the next step of a repair is due, in microseconds of the monotonic clock.
     pub(in crate::node) fn repair_due_us(&self, cx: &Context) -> Option<u64> {
-        match &self.case {
-            Some(case) => case.due_us(),
-            None => cx.damage.first_due(cx.file.committed()).map(|(_, due_us)| due_us),
+        match &self.current_task {
+            Some(case) => case.request_deadline_us(),
+            None => cx.damage.next_block_to_repair(cx.file.committed()).map(|(_, due_us)| due_us),
         }
     }
 
     /// A connection to a peer was opened or lost. A new peer may have blocks that no other peer had.
     pub(in crate::node) fn repair_connection(&mut self, peer: NodeId, up: bool, cx: &mut Context) {
         if up {
-            cx.damage.retry_now(cx.now);
-        } else if let Some(case) = &mut self.case {
-            case.lost(peer);
+            cx.damage.make_all_repairs_due(cx.now);
+        } else if let Some(case) = &mut self.current_task {
+            case.on_peer_disconnected(peer);
         }
     }
 
-    fn begin_case(&mut self, cx: &mut Context) {
-        let Some(((generation, block), due_us)) = cx.damage.first_due(cx.file.committed()) else {
+    fn start_due_task(&mut self, cx: &mut Context) {
+        let Some(((generation, block), due_us)) =
+            cx.damage.next_block_to_repair(cx.file.committed())
+        else {
             return;
         };
         if due_us > cx.now.mono_us {
             return;
         }
         let blocks = BTreeSet::from([block]);
-        match new_case(generation, blocks.clone(), cx) {
+        match plan_repair_task(generation, blocks.clone(), cx) {
             Ok(case) => {
-                self.case = Some(case);
+                self.current_task = Some(case);
                 self.verify_own_blocks(cx);
             }
             Err(why) => why.postpone(generation, &blocks, cx),
@@ -85,13 +87,13 @@ impl BlockRepair {
     }
 
     pub(in crate::node) fn poll_repair(&mut self, cx: &mut Context) {
-        local_file::note_suspect_blocks(cx);
-        local_file::forget_gone(cx);
+        local_file::collect_suspects_from_reads(cx);
+        local_file::forget_obsolete_suspects(cx);
         self.poll_examination(cx);
-        if self.case.is_none() {
-            self.begin_case(cx);
+        if self.current_task.is_none() {
+            self.start_due_task(cx);
         }
-        self.poll_case(cx);
+        self.poll_task(cx);
     }
 }
 

@@ -10,23 +10,23 @@ use crate::types::Tip;
 impl Core {
     /// Makes everything that is committed visible, and notifies the sessions.
     pub(in crate::node) fn apply_committed(&mut self) {
-        let visible = self.role.visible(&self.cx);
-        self.clients.show(visible, self.proxies.reads_before(), &mut self.cx);
+        let visible = self.role.visible_seq(&self.cx);
+        self.clients.make_visible_up_to(visible, self.proxies.oldest_readable_seq(), &mut self.cx);
     }
 
     /// Makes the next generation's file current, if that generation was elected and the file is complete.
-    pub(super) fn flip_if_ready(&mut self) {
-        local_file::follow_at_once(&mut self.cx);
-        self.flip_if_complete();
+    pub(super) fn rechain_and_flip_if_elected(&mut self) {
+        local_file::rechain_at_once(&mut self.cx);
+        self.flip_if_elected_and_complete();
     }
 
-    fn flip_if_complete(&mut self) -> bool {
+    fn flip_if_elected_and_complete(&mut self) -> bool {
         let Some(next) = self.generations.take_elected(&mut self.cx) else { return false };
         // The difference is computed only now that the next file has the transactions after the cut. Earlier, the
         // objects that those transactions created would count as removed.
         let removed =
-            next.removed.unwrap_or_else(|| self.cx.file.shelf().oids() - next.shelf.oids());
-        self.flip_to(next.shelf, next.durable, removed, true);
+            next.removed_oids.unwrap_or_else(|| self.cx.file.shelf().oids() - next.shelf.oids());
+        self.flip_to(next.shelf, next.durable_tip, removed, true);
         true
     }
 
@@ -44,19 +44,25 @@ impl Core {
         slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
             "base_hash" => %shelf.base_hash(), "removed" => removed.len());
         let from = self.cx.file.generation();
-        local_file::take_file(shelf, durable, &mut self.cx);
+        local_file::make_file_current(shelf, durable, &mut self.cx);
         let for_proxies = (continues && self.clients.is_serving()).then_some(&removed);
         self.proxies.on_flipped(from, for_proxies, &self.cx);
-        self.scrub.scrubbed(&mut self.cx);
-        self.generations.on_flipped(&mut self.cx);
-        self.clients.on_flipped(from, &mut self.cx);
-        self.clients.on_removed(generation, removed, &mut self.cx);
-        self.cx.heartbeat_soon();
+        self.scrub.on_verified_file_adopted(&mut self.cx);
+        self.generations.on_generation_switched(&mut self.cx);
+        self.clients.on_generation_switched(from, &mut self.cx);
+        self.clients.on_objects_packed_away(generation, removed, &mut self.cx);
+        self.cx.request_heartbeat();
     }
 
     /// A node with an older generation changes to the base that it has built or fetched.
     pub(super) fn on_rebased(&mut self, rebased: RebasedFile) {
-        let RebasedFile { shelf, durable, removed, built, shares_cut } = rebased;
+        let RebasedFile {
+            shelf,
+            durable_tip,
+            removed_oids: removed,
+            is_built_locally,
+            continues_old_file: shares_cut,
+        } = rebased;
         let end = shelf.tip().seq;
         let old = self.cx.file.shelf().name().to_owned();
         let is_given_up = !shares_cut && !self.cx.file.shelf().is_blank();
@@ -66,30 +72,30 @@ impl Core {
             // This node's clients must be notified of the objects that the pack has removed.
             removed.unwrap_or_else(|| self.cx.file.shelf().oids() - shelf.oids())
         } else {
-            self.clients.drop_shown(self.cx.file.committed(), end, &mut self.cx);
-            self.cx.file.jump_to(end);
-            self.clients.on_jumped(end);
+            self.clients.disconnect_clients_past_cut(self.cx.file.committed(), end, &mut self.cx);
+            self.cx.file.reset_for_other_history(end);
+            self.clients.on_history_replaced(end);
             removed.unwrap_or_default()
         };
-        self.flip_to(shelf, durable, removed, shares_cut);
+        self.flip_to(shelf, durable_tip, removed, shares_cut);
         if is_given_up {
-            voter::keep_given_up(old, &mut self.cx);
+            voter::orphan_file_discarded_by_rescue(old, &mut self.cx);
         }
-        self.after_flip(built);
+        self.announce_flip(is_built_locally);
     }
 
     /// Flips to a generation that was elected before this node was ready, now that its file is complete.
-    pub(super) fn on_next_complete(&mut self) {
-        let built = self.cx.file.next().is_some_and(|next| next.removed.is_some());
-        if self.flip_if_complete() {
-            self.after_flip(built);
+    pub(super) fn on_next_file_complete(&mut self) {
+        let built = self.cx.file.next_file().is_some_and(|next| next.removed_oids.is_some());
+        if self.flip_if_elected_and_complete() {
+            self.announce_flip(built);
         }
     }
 
-    fn after_flip(&mut self, built: bool) {
+    fn announce_flip(&mut self, built: bool) {
         let generation = self.cx.file.generation();
         self.generations.note_rebased(generation, built, &mut self.cx);
-        self.role.hello_master(&mut self.cx);
-        self.role.report_to_leader(&mut self.cx);
+        self.role.send_hello_to_master(&mut self.cx);
+        self.role.report_position_if_fenced(&mut self.cx);
     }
 }

@@ -7,49 +7,49 @@ use crate::node::handlers::heartbeats;
 use crate::node::state::{archive, time, way_back};
 
 /// The heartbeat that elections and packs need. Each handler fills in its own fields.
-pub(super) fn own_heartbeat(core: &Core) -> Beat {
+pub(super) fn basic_heartbeat(core: &Core) -> Beat {
     let cx = &core.cx;
-    let mut beat = heartbeats::beat(cx);
+    let mut beat = heartbeats::base_heartbeat(cx);
     core.role.fill_heartbeat(&mut beat, cx);
     core.generations.fill_heartbeat(&mut beat, cx);
-    core.leader.fill_heartbeat(&mut beat);
-    beat.archive_failed = archive::has_failed(cx);
+    core.controller_runner.fill_heartbeat(&mut beat);
+    beat.archive_failed = archive::has_archiving_failed_recently(cx);
     beat
 }
 
 /// The heartbeat for this node's own status. It adds what each node notices itself, and so need not send.
-pub(super) fn status_heartbeat(core: &Core) -> Beat {
-    let mut beat = full_heartbeat(core);
-    beat.report_mut().troubled_proxies.extend(core.proxies.silent());
+pub(super) fn heartbeat_for_own_status(core: &Core) -> Beat {
+    let mut beat = heartbeat_with_report(core);
+    beat.report_mut().troubled_proxies.extend(core.proxies.silent_proxy_troubles());
     beat
 }
 
-pub fn full_heartbeat(core: &Core) -> Beat {
+pub fn heartbeat_with_report(core: &Core) -> Beat {
     let cx = &core.cx;
-    let mut report = heartbeats::report(cx);
-    core.role.put_report(&mut report, cx);
-    core.generations.put_report(&mut report, cx);
-    core.leader.put_report(&mut report);
-    archive::put_report(&mut report, cx);
-    time::put_report(&mut report, cx);
+    let mut report = heartbeats::base_node_report(cx);
+    core.role.fill_report(&mut report, cx);
+    core.generations.fill_node_report(&mut report, cx);
+    core.controller_runner.fill_node_report(&mut report);
+    archive::fill_report(&mut report, cx);
+    time::fill_report(&mut report, cx);
     report.released_restore = way_back::released(cx);
-    report.proxies = core.proxies.report(cx);
+    report.proxies = core.proxies.follower_reports(cx);
     let of_proxies = report.proxies.iter().map(|proxy| proxy.clients);
-    report.clients = of_proxies.fold(core.clients.count() as u64, u64::saturating_add);
-    report.lacking = core.heartbeats.lacking();
-    report.stray_proxies = core.proxies.strays(cx);
-    report.troubled_proxies = core.proxies.troubles();
+    report.clients = of_proxies.fold(core.clients.session_count() as u64, u64::saturating_add);
+    report.lacking = core.heartbeats.oldest_missing_report();
+    report.stray_proxies = core.proxies.foreign_proxy_names(cx);
+    report.troubled_proxies = core.proxies.reported_troubles();
     report.commit_latency = core.clients.commit_latency(cx);
-    report.scrub = Some(core.scrub.scrubbing(cx));
-    report.unrestored_from = cx.voter.unrestored_at().map_or(0, |offset| offset + 1);
+    report.scrub = Some(core.scrub.status_report(cx));
+    report.unrestored_from = cx.voter.unrepairable_offset().map_or(0, |offset| offset + 1);
     report.files = core.file_checker.files_report(cx);
     if cx.setup.timing.reports_times {
         (report.recent_commits, report.recent_conflicts) =
-            core.proxies.add_outcomes(core.clients.recent_outcomes(cx));
+            core.proxies.add_commits_and_conflicts(core.clients.recent_commits_and_conflicts(cx));
     }
-    report.state = heartbeats::unsound_text(cx)
-        .or_else(|| core.generations.rebase_text(cx))
-        .or_else(|| heartbeats::busy_text(cx))
-        .unwrap_or_else(|| core.role.text(core.generations.is_fetching_tail(), cx));
-    Beat { report: Some(Box::new(report)), ..own_heartbeat(core) }
+    report.state = heartbeats::node_problem_text(cx)
+        .or_else(|| core.generations.rebase_status_text(cx))
+        .or_else(|| heartbeats::node_activity_text(cx))
+        .unwrap_or_else(|| core.role.status_text(core.generations.is_fetching_tail(), cx));
+    Beat { report: Some(Box::new(report)), ..basic_heartbeat(core) }
 }

@@ -3,7 +3,7 @@
 use packmaster_proto::control::command::Kind as CommandKind;
 
 use super::Core;
-use crate::admin::remedies::with_remedy;
+use crate::admin::remedies::refusal_with_remedy;
 use crate::control::{ApplyOutcome, ElectionPhase, Mastership, State};
 use crate::node::state::{consensus, members, voter};
 use crate::types::Epoch;
@@ -13,30 +13,34 @@ impl Core {
         consensus::poll_raft_clock(&mut self.cx);
         if self.cx.raft.driver().has_just_won() {
             // A fence that is proposed now shares the Raft log syncs of the new leader's first entry.
-            self.cx.decide_soon();
-            self.poll_leader();
+            self.cx.request_controller_run();
+            self.poll_controller();
         }
         loop {
-            let polled = consensus::poll_driver(&mut self.cx);
+            let polled = consensus::poll_raft_driver(&mut self.cx);
             if polled.is_empty() {
                 break;
             }
-            if let Some(snapshot) = polled.restore
+            if let Some(snapshot) = polled.snapshot_to_restore
                 && let Some(before) = consensus::restore_control(&snapshot, &mut self.cx)
             {
-                self.admin.on_log_skipped(&mut self.cx);
+                self.admin.on_raft_snapshot_installed(&mut self.cx);
                 self.on_control_changed(&before);
             }
-            for (index, command) in polled.committed {
+            for (index, command) in polled.committed_commands {
                 self.apply_command(index, &command);
-                if self.cx.is_exited() {
+                if self.cx.has_exited() {
                     return;
                 }
             }
-            consensus::keep_and_send(polled.persist, polled.messages, &mut self.cx);
+            consensus::persist_record_and_send(
+                polled.record_to_persist,
+                polled.messages,
+                &mut self.cx,
+            );
         }
-        consensus::compact_raft(&mut self.cx);
-        consensus::poll_member_up(&mut self.cx);
+        consensus::compact_raft_log_if_due(&mut self.cx);
+        consensus::announce_own_member_data(&mut self.cx);
     }
 
     pub(in crate::node) fn apply_command(&mut self, index: u64, bytes: &[u8]) {
@@ -44,7 +48,7 @@ impl Core {
         let before = self.cx.control.clone();
         let outdated = command.on_epoch != before.epoch().0;
         let applied = self.cx.control.apply(index, &command);
-        self.admin.on_asked_applied(&command, outdated, &applied, &mut self.cx);
+        self.admin.on_requested_command_applied(&command, outdated, &applied, &mut self.cx);
         match applied {
             ApplyOutcome::Changed => {
                 self.on_control_changed(&before);
@@ -60,9 +64,9 @@ impl Core {
                 }
             }
             ApplyOutcome::Refused(refusal) => {
-                let why = with_remedy(&refusal);
+                let why = refusal_with_remedy(&refusal);
                 slog::debug!(self.cx.log, "command refused"; "index" => index, "why" => %why);
-                self.leader.on_state_changed();
+                self.controller_runner.on_state_changed();
             }
         }
     }
@@ -73,19 +77,19 @@ impl Core {
         if is_formed || before.members_changed() != self.cx.control.members_changed() {
             members::on_members_changed(&mut self.cx);
         }
-        self.leader.on_state_changed();
-        self.cx.decide_soon();
-        self.cx.heartbeat_soon();
+        self.controller_runner.on_state_changed();
+        self.cx.request_controller_run();
+        self.cx.request_heartbeat();
         self.role.on_control_changed(before, &mut self.cx);
-        consensus::tell_of_decisions(before, &self.cx);
-        voter::check_elected_on_me(&mut self.cx);
-        self.adopt_phase(before.mastership().map(|old| old.epoch));
+        consensus::log_new_decisions(before, &self.cx);
+        voter::check_promise_against_elections(&mut self.cx);
+        self.act_on_election_phase(before.mastership().map(|old| old.epoch));
         self.generations.on_pack_changed(&mut self.cx);
     }
 
     /// Acts on the election phase in the replicated state: promises its epoch, or takes this node's role. `known`: the
     /// epoch of the election that this node has already acted upon.
-    pub(in crate::node) fn adopt_phase(&mut self, known: Option<Epoch>) {
+    pub(in crate::node) fn act_on_election_phase(&mut self, known: Option<Epoch>) {
         if self.cx.voter.is_unproved() {
             return;
         }
@@ -93,10 +97,10 @@ impl Core {
             ElectionPhase::None => {}
             ElectionPhase::Fencing { epoch } => {
                 if epoch > self.cx.voter.promised() {
-                    self.role.promise(epoch, &mut self.cx);
-                    self.on_events();
+                    self.role.promise_epoch(epoch, &mut self.cx);
+                    self.deliver_events();
                 }
-                self.role.report_to_leader(&mut self.cx);
+                self.role.report_position_if_fenced(&mut self.cx);
             }
             ElectionPhase::Elected { .. } => {
                 let elected = self.cx.control.mastership().expect("a master was elected").clone();
@@ -112,11 +116,11 @@ impl Core {
             return; // this node has promised a newer epoch
         }
         if elected.epoch > self.cx.voter.promised() {
-            self.role.promise(elected.epoch, &mut self.cx);
-            self.on_events();
+            self.role.promise_epoch(elected.epoch, &mut self.cx);
+            self.deliver_events();
         }
-        self.flip_if_ready();
+        self.rechain_and_flip_if_elected();
         self.role.on_elected(elected, &mut self.cx);
-        self.on_events();
+        self.deliver_events();
     }
 }

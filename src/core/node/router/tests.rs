@@ -14,10 +14,10 @@ use crate::types::{ConnId, Tip};
 /// Each pass of a poll answers one of them. (Regression: what a step had left over waited for the next input.)
 #[test]
 fn requests_that_a_client_sends_together_are_answered_without_a_pause() {
-    const REQUESTS: usize = 3 * PASSES_MAX;
+    const REQUESTS: usize = 3 * POLL_PASSES_MAX;
     let mut now = Now { mono_us: 1_000_000, wall_us: 1 };
     let mut core = first_of(1, Arc::new(MemDisk::default()), now);
-    while core.role.master().is_none_or(|master| master.oid_left() == 0) {
+    while core.role.as_master_mut().is_none_or(|master| master.available_oid_count() == 0) {
         now.mono_us += 10_000;
         let mut out = Vec::new();
         core.step(now, Input::Tick, &mut out);
@@ -60,14 +60,14 @@ fn writes_that_finish_in_one_round_are_acknowledged_once() {
     let mut core = first_of(3, disk.clone(), now);
     let mut masters = Shelf::create(&MemDisk::default(), "g").unwrap();
     let mut next = |kind, objects| {
-        let prev = Some(wire::put_tip(&masters.tip()));
+        let prev = Some(wire::encode_tip(&masters.tip()));
         from_master(pb::Append {
             epoch: 1,
             boot: 22,
             generation: masters.generation().0,
             base_hash: wire::put_chain(masters.base_hash()),
             prev,
-            commit: Some(wire::put_tip(&Tip::default())),
+            commit: Some(wire::encode_tip(&Tip::default())),
             transactions: shelf::testing::append(&mut masters, kind, objects),
             ..pb::Append::default()
         })

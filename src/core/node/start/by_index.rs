@@ -6,31 +6,31 @@
 
 use slog::Logger;
 
-use super::{StartError, at, remember};
+use super::{StartError, in_file, rebuild_commit_checker};
 use crate::durus::CommitChecker;
 use crate::node::state::Setup;
-use crate::shelf::{INDEX, INDEX_UNFINISHED, OpenedShelf, Shelf};
+use crate::shelf::{INDEX, OpenedShelf, Shelf, UNFINISHED_INDEX_NAME};
 use crate::storage::task::{CURRENT, RECOVERING};
 use crate::storage::{Disk, DiskError, DiskFile, set_aside, synced};
 use crate::types::Now;
 
-const PIECE: u64 = 1 << 20;
+const CHECK_CHUNK_BYTES: u64 = 1 << 20;
 
 /// Opens the current file, with a checker that knows its newest transactions. None if the whole file must be verified.
 /// Then the index is removed, which becomes durable with the next sync of the directory.
-pub(super) fn open(
+pub(super) fn open_by_saved_index(
     setup: &Setup,
     now: Now,
     log: &Logger,
 ) -> Result<Option<(Shelf, CommitChecker)>, StartError> {
     let disk = &*setup.disk;
-    if disk.exists(INDEX_UNFINISHED)? {
-        disk.remove(INDEX_UNFINISHED)?;
+    if disk.exists(UNFINISHED_INDEX_NAME)? {
+        disk.remove(UNFINISHED_INDEX_NAME)?;
     }
     if !disk.exists(INDEX)? {
         return Ok(None);
     }
-    let Some(name) = candidate(disk, setup.index_bytes_min)? else {
+    let Some(name) = indexable_current_file(disk, setup.index_bytes_min)? else {
         disk.remove(INDEX)?;
         return Ok(None);
     };
@@ -45,7 +45,7 @@ pub(super) fn open(
     };
     if let Some(torn) = torn {
         let keep_as = format!("orphans/{name}-torn-at-{}-{}", torn.offset, now.wall_us);
-        at(&name, Shelf::cut_torn(disk, &name, &torn, &keep_as))?;
+        in_file(&name, Shelf::cut_torn(disk, &name, &torn, &keep_as))?;
         slog::warn!(log, "the file ends inside its last transaction: cut there, the piece is kept";
             "offset" => torn.offset, "bytes" => torn.len, "kept_as" => &keep_as);
     }
@@ -56,7 +56,7 @@ pub(super) fn open(
 }
 
 /// The name of the current file, if it is large and no earlier start has found a loss.
-fn candidate(disk: &dyn Disk, bytes_min: u64) -> Result<Option<String>, DiskError> {
+fn indexable_current_file(disk: &dyn Disk, bytes_min: u64) -> Result<Option<String>, DiskError> {
     let Some(name) = disk.read_link(CURRENT)? else { return Ok(None) };
     let is_plain =
         disk.exists(&name)? && !disk.exists(RECOVERING)? && set_aside::read(disk)?.is_none();
@@ -82,7 +82,7 @@ enum IndexRejection {
 fn try_open(disk: &dyn Disk, name: &str) -> Result<(OpenedShelf, CommitChecker), IndexRejection> {
     let opened = Shelf::open_by_index(disk, name)?.ok_or(IndexRejection::Unfit)?;
     let shelf = &opened.shelf;
-    let noted = synced::noted(disk, shelf.generation())?;
+    let noted = synced::recorded_offset(disk, shelf.generation())?;
     if noted == 0 {
         return Err(IndexRejection::NoNote);
     }
@@ -90,15 +90,19 @@ fn try_open(disk: &dyn Disk, name: &str) -> Result<(OpenedShelf, CommitChecker),
         return Err(IndexRejection::Short);
     }
     // These bytes will be written again, with the rest of their first block.
-    check(&*shelf.file(), noted - 1, shelf.opened_by().map_or(0, |index| index.tip.offset))?;
-    let checker = remember(shelf)?;
+    check_range_readable(
+        &*shelf.file(),
+        noted - 1,
+        shelf.opened_by().map_or(0, |index| index.tip.offset),
+    )?;
+    let checker = rebuild_commit_checker(shelf)?;
     Ok((opened, checker))
 }
 
-fn check(file: &dyn DiskFile, from: u64, to: u64) -> Result<(), DiskError> {
+fn check_range_readable(file: &dyn DiskFile, from: u64, to: u64) -> Result<(), DiskError> {
     let mut bytes = Vec::new();
-    (from..to).step_by(PIECE as usize).try_for_each(|at| {
-        bytes.resize(PIECE.min(to - at) as usize, 0);
+    (from..to).step_by(CHECK_CHUNK_BYTES as usize).try_for_each(|at| {
+        bytes.resize(CHECK_CHUNK_BYTES.min(to - at) as usize, 0);
         file.read_at(at, &mut bytes)
     })
 }

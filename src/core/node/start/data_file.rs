@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{StartError, at, links};
-use crate::shelf::reconstruct::flipped_bit;
+use super::{StartError, in_file, links};
+use crate::shelf::reconstruct::find_single_bit_repair;
 use crate::shelf::{self, IncrementalSha1, OpenedShelf, Shelf, ShelfError};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::loss::{self, LossBound};
@@ -15,13 +15,13 @@ use crate::types::{Epoch, Generation, Now, Tip};
 /// The blank file that is current while the data is fetched from other nodes.
 const BLANK: &str = "g00000001-blank.durus";
 /// The name of the blank file if `BLANK` itself is damaged.
-const BLANK_AGAIN: &str = "g00000001-blank-again.durus";
+const SECOND_BLANK_FILE_NAME: &str = "g00000001-blank-again.durus";
 
 /// The smallest unit that a disk writes, in bytes.
-const SECTOR: u64 = 512;
+const SECTOR_BYTES: u64 = 512;
 
 /// Whether the link points to this file, and the file ends at its tip.
-pub(super) fn is_current(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartError> {
+pub(super) fn is_linked_and_unchanged(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartError> {
     let name = shelf.name();
     Ok(disk.read_link(CURRENT)?.as_deref() == Some(name)
         && disk.exists(name)?
@@ -29,12 +29,12 @@ pub(super) fn is_current(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartEr
 }
 
 /// For a directory that was never used: makes the first file current if it exists. This needs no proof (`links`).
-pub(super) fn link_imported(disk: &dyn Disk) -> Result<(), DiskError> {
+pub(super) fn link_imported_file(disk: &dyn Disk) -> Result<(), DiskError> {
     let is_unlinked = disk.read_link(CURRENT)?.is_none() && !disk.exists(CURRENT)?;
-    if is_unlinked && disk.exists(FIRST)? { link_first(disk) } else { Ok(()) }
+    if is_unlinked && disk.exists(FIRST)? { link_first_generation_file(disk) } else { Ok(()) }
 }
 
-fn link_first(disk: &dyn Disk) -> Result<(), DiskError> {
+fn link_first_generation_file(disk: &dyn Disk) -> Result<(), DiskError> {
     // The file may be from a process that was killed before it had synced the directory. So its name must be durable
     // before the link that points to it.
     disk.sync_dir()?;
@@ -44,7 +44,7 @@ fn link_first(disk: &dyn Disk) -> Result<(), DiskError> {
 
 /// Opens and verifies the current file, and cuts off an incomplete transaction at its end. Creates a file if the
 /// directory is empty.
-pub(super) fn open_current(
+pub(super) fn open_current_file(
     disk: &Arc<dyn Disk>,
     promised: Epoch,
     log: &slog::Logger,
@@ -54,7 +54,7 @@ pub(super) fn open_current(
     hashing: Box<dyn IncrementalSha1>,
 ) -> Result<Shelf, StartError> {
     let link = match disk.read_link(CURRENT)? {
-        None => links::find(&**disk, promised, log)?,
+        None => links::recreate_current_link(&**disk, promised, log)?,
         link => link,
     };
     let is_there = link.as_ref().map_or(Ok(false), |name| disk.exists(name))?;
@@ -65,20 +65,20 @@ pub(super) fn open_current(
         }
         slog::crit!(log, "the data file is gone: it is fetched from the others; until then this node neither votes nor \
             acknowledges"; "missing" => what);
-        return begin_anew(&**disk, promised, None, now);
+        return replace_with_blank_file(&**disk, promised, None, now);
     }
     let name = match link {
         Some(name) => name,
         None => {
             if !disk.exists(FIRST)? {
                 slog::info!(log, "the data directory is empty: creating an empty database"; "file" => FIRST);
-                at(FIRST, Shelf::create(&**disk, FIRST))?;
+                in_file(FIRST, Shelf::create(&**disk, FIRST))?;
             }
-            link_first(&**disk)?;
+            link_first_generation_file(&**disk)?;
             FIRST.to_string()
         }
     };
-    finish_putting_aside(&**disk, &name)?;
+    finish_orphaning_damaged_file(&**disk, &name)?;
     let opened = Shelf::open_proved_by(&**disk, &name, hashing);
     if let Err(damage @ (ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. })) = &opened
         && others
@@ -86,15 +86,15 @@ pub(super) fn open_current(
     {
         // This node has taken part in the cluster, or has lost the promise that would show it.
         // So the others have the file.
-        if let Some(shelf) = open_with_bad_base(&**disk, &name, log)? {
+        if let Some(shelf) = open_with_damaged_base(&**disk, &name, log)? {
             return Ok(shelf);
         }
-        let blocks = bad_blocks(&**disk, &name);
+        let blocks = describe_bad_blocks(&**disk, &name);
         slog::crit!(log, "the file's base is damaged: it is kept aside, and fetched from the others; until then this \
             node neither votes nor acknowledges"; "damage" => %damage, "bad_blocks" => blocks);
-        return begin_anew(&**disk, promised, Some(&name), now);
+        return replace_with_blank_file(&**disk, promised, Some(&name), now);
     }
-    let (opened, damage) = at(&name, opened)?;
+    let (opened, damage) = in_file(&name, opened)?;
     cut_unverified_end(&**disk, opened, damage, promised, others, now, log)
 }
 
@@ -112,26 +112,26 @@ fn cut_unverified_end(
     let generation = shelf.generation();
     let tip = shelf.tip();
     let file = shelf.file();
-    let noted = synced::noted(disk, generation)?;
-    let damage = check_file_end(&shelf, damage, noted, others, log)?;
+    let noted = synced::recorded_offset(disk, generation)?;
+    let damage = find_damage_at_file_end(&shelf, damage, noted, others, log)?;
     let damage = if !mutant!(CorruptionCutAsTorn) { damage } else { None };
     let what = if damage.is_some() || tip.offset < noted { "damaged" } else { "torn" };
     let keep_as = format!("orphans/{name}-{what}-at-{}-{}", tip.offset, now.wall_us);
     if let Some(torn) = &torn {
-        at(&name, Shelf::keep_torn(disk, &name, torn, &keep_as))?;
+        in_file(&name, Shelf::save_torn_tail(disk, &name, torn, &keep_as))?;
     }
     if let Some(damage) = &damage {
-        let blocks = bad_blocks(disk, &name);
+        let blocks = describe_bad_blocks(disk, &name);
         slog::crit!(log, "the file is damaged: what is proved of it is used, the rest is kept aside; this node neither \
             votes nor acknowledges until it has everything again"; "damage" => %damage,
             "proved" => %tip, "bad_blocks" => blocks);
         // The loss is noted before the cut. Otherwise a crash after the cut would leave a node that looks undamaged.
         let len = file.len()?;
-        let (end, bound) = how_far(&name, &*file, len, noted)?;
+        let (end, bound) = lost_length_and_tip(&name, &*file, len, noted)?;
         let loss = LossBound { epoch: promised, generation, end, bound };
         let piece = torn.as_ref().map(|_| SetAsidePiece { offset: tip.offset, name: keep_as });
-        let found = DamagedFileAtStart { name: &name, generation, len, noted };
-        note_loss(disk, loss, &found, piece)?;
+        let found = DamagedFileAtStart { name: &name, generation, len, synced_offset: noted };
+        write_loss_record(disk, loss, &found, piece)?;
     } else if tip.offset < noted {
         let ends = match torn {
             Some(_) => "ends inside its last transaction: cut there, the piece is kept",
@@ -149,7 +149,7 @@ fn cut_unverified_end(
     file.truncate(torn.offset)?;
     file.sync()?;
     drop((shelf, file));
-    let OpenedShelf { shelf, torn } = at(&name, Shelf::open(disk, &name))?;
+    let OpenedShelf { shelf, torn } = in_file(&name, Shelf::open(disk, &name))?;
     match torn {
         None => Ok(shelf),
         Some(torn) => Err(StartError::Setup(format!("{name} is torn again at {}", torn.offset))),
@@ -158,7 +158,7 @@ fn cut_unverified_end(
 
 /// Returns the damage after the verified part of the file, if it may affect acknowledged transactions. `found` is what
 /// the scan has reported, and the file was noted as synced up to `noted`.
-fn check_file_end(
+fn find_damage_at_file_end(
     shelf: &Shelf,
     found: Option<ShelfError>,
     noted: u64,
@@ -170,7 +170,7 @@ fn check_file_end(
     if let Some(ShelfError::Corrupt { offset, why, .. }) = &found
         && !others
         && tip.offset >= noted
-        && lacks_a_sector(&*file, &tip)?
+        && has_unwritten_sector(&*file, &tip)?
     {
         slog::warn!(log, "the end of the file is not recorded as synced, and a part of it never reached the disk, as \
             after a power failure"; "offset" => offset, "what" => why);
@@ -188,14 +188,14 @@ fn check_file_end(
 
 /// Whether an unfinished write explains the damage in the transaction after `tip`: its part of a sector reads as zeros.
 /// The sync marker is up to a second behind, so other damage may be in an acknowledged commit.
-fn lacks_a_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
-    let len = shelf::u64_at(&read_unchecked(file, tip.offset, 8)?, 0).unwrap_or_default();
+fn has_unwritten_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
+    let len = shelf::read_be_u64_at(&read_unchecked(file, tip.offset, 8)?, 0).unwrap_or_default();
     let end = file.len()?.min(len.saturating_add(tip.offset + 8));
     // Zeros alone prove nothing: objects may contain zeros, and length fields begin with zeros.
-    let flipped = flipped_bit(file, tip.offset, &tip.chain)?.map(|(at, _)| at);
+    let flipped = find_single_bit_repair(file, tip.offset, &tip.chain)?.map(|(at, _)| at);
     let mut from = tip.offset;
     while from < end {
-        let to = end.min((from / SECTOR + 1) * SECTOR);
+        let to = end.min((from / SECTOR_BYTES + 1) * SECTOR_BYTES);
         let is_zeros =
             read_unchecked(file, from, (to - from) as usize)?.iter().all(|byte| *byte == 0);
         if is_zeros && flipped.is_none_or(|at| (from..to).contains(&at)) {
@@ -210,11 +210,11 @@ struct DamagedFileAtStart<'a> {
     name: &'a str,
     generation: Generation,
     len: u64,
-    noted: u64,
+    synced_offset: u64,
 }
 
 /// Records durably that data was lost, and where the damaged part of the file is kept.
-fn note_loss(
+fn write_loss_record(
     disk: &dyn Disk,
     loss: LossBound,
     found: &DamagedFileAtStart<'_>,
@@ -225,8 +225,8 @@ fn note_loss(
         generation: found.generation,
         epoch: loss.epoch,
         end: found.len,
-        synced: found.noted,
-        is_all: found.len >= found.noted && !disk.exists(RECOVERING)?,
+        synced: found.synced_offset,
+        is_all: found.len >= found.synced_offset && !disk.exists(RECOVERING)?,
         file: found.name.to_owned(),
         pieces: Vec::new(),
     });
@@ -237,7 +237,7 @@ fn note_loss(
 }
 
 /// The orphan name that an interrupted start has recorded for this whole file, if the file was not yet renamed to it.
-fn unused_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError> {
+fn pending_orphan_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError> {
     let Some(SetAsideFile { file, mut pieces, end, .. }) = set_aside::read(disk)? else {
         return Ok(None);
     };
@@ -247,11 +247,11 @@ fn unused_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError>
 }
 
 /// Puts a damaged file aside, if a start was interrupted after it had made the blank file current.
-fn finish_putting_aside(disk: &dyn Disk, current: &str) -> Result<(), DiskError> {
+fn finish_orphaning_damaged_file(disk: &dyn Disk, current: &str) -> Result<(), DiskError> {
     if let Some(SetAsideFile { file, .. }) = set_aside::read(disk)?
         && file != current
         && disk.exists(&file)?
-        && let Some(keep_as) = unused_name(disk, &file)?
+        && let Some(keep_as) = pending_orphan_name(disk, &file)?
     {
         disk.rename(&file, &keep_as)?;
         disk.sync_dir()?;
@@ -261,24 +261,26 @@ fn finish_putting_aside(disk: &dyn Disk, current: &str) -> Result<(), DiskError>
 
 /// For a damaged file of `end` bytes: how long it was, and the greatest position that this node can have acknowledged.
 /// Both are unknown if the file is shorter than it was noted to be.
-fn how_far(
+fn lost_length_and_tip(
     name: &str,
     file: &dyn DiskFile,
     end: u64,
     noted: u64,
 ) -> Result<(u64, Option<Tip>), StartError> {
-    if end < noted { Ok((u64::MAX, None)) } else { Ok((end, at(name, shelf::end_tip(file))?)) }
+    if end < noted { Ok((u64::MAX, None)) } else { Ok((end, in_file(name, shelf::end_tip(file))?)) }
 }
 
 /// Opens the file if only blocks of its base are damaged, and it is known which. They are repaired while the node runs.
-fn open_with_bad_base(
+fn open_with_damaged_base(
     disk: &dyn Disk,
     name: &str,
     log: &slog::Logger,
 ) -> Result<Option<Shelf>, StartError> {
-    let Some(shelf) = at(name, Shelf::open_with_bad_base(disk, name))? else { return Ok(None) };
+    let Some(shelf) = in_file(name, Shelf::open_with_bad_base(disk, name))? else {
+        return Ok(None);
+    };
     // Only what was verified is written again, and nothing may be missing at the end.
-    let noted = synced::noted(disk, shelf.generation())?;
+    let noted = synced::recorded_offset(disk, shelf.generation())?;
     if noted < shelf.base_end() || noted > shelf.tip().offset {
         return Ok(None);
     }
@@ -287,7 +289,7 @@ fn open_with_bad_base(
     Ok(Some(shelf))
 }
 
-fn bad_blocks(disk: &dyn Disk, name: &str) -> String {
+fn describe_bad_blocks(disk: &dyn Disk, name: &str) -> String {
     match disk.open(name).and_then(|file| file.bad_blocks()) {
         Ok(Some(bad)) => bad.to_string(),
         Ok(None) => "the file has no table of checksums".into(),
@@ -296,7 +298,7 @@ fn bad_blocks(disk: &dyn Disk, name: &str) -> String {
 }
 
 /// Begins with a blank file. All data is fetched from the other nodes.
-fn begin_anew(
+fn replace_with_blank_file(
     disk: &dyn Disk,
     promised: Epoch,
     damaged: Option<&str>,
@@ -314,13 +316,13 @@ fn begin_anew(
         let generation = named.or(noted).unwrap_or(Generation(1));
         let file = disk.open(name)?;
         let len = file.len()?;
-        let noted = synced::noted(disk, generation)?;
-        let (end, bound) = how_far(name, &*file, len, noted)?;
+        let noted = synced::recorded_offset(disk, generation)?;
+        let (end, bound) = lost_length_and_tip(name, &*file, len, noted)?;
         let fresh = || format!("orphans/{name}-damaged-{}", now.wall_us);
-        keep_as = Some(unused_name(disk, name)?.unwrap_or_else(fresh));
+        keep_as = Some(pending_orphan_name(disk, name)?.unwrap_or_else(fresh));
         let piece = keep_as.clone().map(|name| SetAsidePiece { offset: 0, name });
-        let found = DamagedFileAtStart { name, generation, len, noted };
-        note_loss(disk, LossBound { end, bound, ..unknown }, &found, piece)?;
+        let found = DamagedFileAtStart { name, generation, len, synced_offset: noted };
+        write_loss_record(disk, LossBound { end, bound, ..unknown }, &found, piece)?;
     } else {
         loss::write(disk, unknown)?;
     }
@@ -329,11 +331,11 @@ fn begin_anew(
     }
     // The link must never point to a missing file. So the damaged file keeps its name until the link points to another
     // one.
-    let blank = if damaged == Some(BLANK) { BLANK_AGAIN } else { BLANK };
+    let blank = if damaged == Some(BLANK) { SECOND_BLANK_FILE_NAME } else { BLANK };
     if disk.exists(blank)? {
         disk.remove(blank)?;
     }
-    let shelf = at(blank, Shelf::create(disk, blank))?;
+    let shelf = in_file(blank, Shelf::create(disk, blank))?;
     disk.set_link(CURRENT, blank)?;
     disk.sync_dir()?;
     if let Some((damaged, keep_as)) = damaged.zip(keep_as) {

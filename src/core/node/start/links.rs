@@ -20,11 +20,11 @@ use crate::storage::task::{CURRENT, generation_of};
 use crate::storage::{Disk, DiskFile, synced};
 use crate::types::Epoch;
 
-const PIECE: usize = 1 << 20;
+const COMPARE_CHUNK_BYTES: usize = 1 << 20;
 
 /// Finds the file that the link pointed to, and recreates the link durably. None if it is not certain which file that
 /// was.
-pub(super) fn find(
+pub(super) fn recreate_current_link(
     disk: &dyn Disk,
     promised: Epoch,
     log: &Logger,
@@ -35,7 +35,7 @@ pub(super) fn find(
     let found = if copied {
         equal_to_current(disk, &names)?
     } else {
-        the_only_one(disk, &names, promised)?
+        sole_provably_current_file(disk, &names, promised)?
     };
     let name = match found {
         Some(name) => name,
@@ -53,7 +53,7 @@ fn equal_to_current(disk: &dyn Disk, names: &[String]) -> Result<Option<String>,
     let current = disk.open(CURRENT)?;
     for name in names {
         let file = disk.open(name)?;
-        if are_equal(&*current, &*file)? {
+        if have_equal_content(&*current, &*file)? {
             // The file may be in the page cache only.
             file.sync()?;
             return Ok(Some(name.clone()));
@@ -62,16 +62,16 @@ fn equal_to_current(disk: &dyn Disk, names: &[String]) -> Result<Option<String>,
     Ok(None)
 }
 
-fn are_equal(a: &dyn DiskFile, b: &dyn DiskFile) -> Result<bool, StartError> {
+fn have_equal_content(a: &dyn DiskFile, b: &dyn DiskFile) -> Result<bool, StartError> {
     let len = a.len()?;
     if len != b.len()? {
         return Ok(false);
     }
     let mut at = 0;
-    let mut left = vec![0; PIECE];
-    let mut right = vec![0; PIECE];
+    let mut left = vec![0; COMPARE_CHUNK_BYTES];
+    let mut right = vec![0; COMPARE_CHUNK_BYTES];
     while at < len {
-        let piece = PIECE.min((len - at) as usize);
+        let piece = COMPARE_CHUNK_BYTES.min((len - at) as usize);
         a.read_at(at, &mut left[..piece])?;
         b.read_at(at, &mut right[..piece])?;
         if left[..piece] != right[..piece] {
@@ -82,7 +82,7 @@ fn are_equal(a: &dyn DiskFile, b: &dyn DiskFile) -> Result<bool, StartError> {
     Ok(true)
 }
 
-fn the_only_one(
+fn sole_provably_current_file(
     disk: &dyn Disk,
     names: &[String],
     promised: Epoch,
@@ -91,7 +91,7 @@ fn the_only_one(
     // A damaged file proves nothing.
     let Ok(opened) = Shelf::open(disk, name) else { return Ok(None) };
     let tip = opened.shelf.tip();
-    let noted = synced::noted(disk, opened.shelf.generation())?;
+    let noted = synced::recorded_offset(disk, opened.shelf.generation())?;
     let proved = tip.epoch == promised && noted > 0 && noted <= tip.offset;
     Ok(proved.then(|| name.clone()))
 }

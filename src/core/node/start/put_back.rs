@@ -3,7 +3,7 @@
 //! The pieces in `orphans/` and the saved result stay as they are until the node has recovered the lost data. So after
 //! a crash the next start does the same again.
 
-use super::{StartError, at};
+use super::{StartError, in_file};
 use crate::shelf::Shelf;
 use crate::shelf::reconstruct::{FilePatches, RESTORED};
 use crate::storage::task::CURRENT;
@@ -12,7 +12,7 @@ use crate::types::Tip;
 
 /// Returns the current file, and the end of the reconstructed one. If the current file has that position, nothing is
 /// lost any more. `open` opens and verifies the current file again.
-pub(super) fn put_back(
+pub(super) fn install_reconstructed_file(
     disk: &dyn Disk,
     shelf: Shelf,
     log: &slog::Logger,
@@ -23,7 +23,7 @@ pub(super) fn put_back(
     };
     let Some(restored) = FilePatches::read(disk, &kept)? else { return Ok((shelf, None)) };
     let tip = restored.tip;
-    if at(shelf.name(), shelf.find(&tip))? {
+    if in_file(shelf.name(), shelf.has_tip(&tip))? {
         return Ok((shelf, Some(tip)));
     }
     let continues = match restored.has(disk, &kept, &shelf.tip()) {
@@ -33,7 +33,7 @@ pub(super) fn put_back(
     };
     if continues {
         restored.copy(disk, &kept, shelf.tip().offset, &*shelf.file())?;
-    } else if shelf.is_placeholder() {
+    } else if shelf.is_empty_placeholder() {
         let unfinished = format!("{}.new", kept.file);
         restored.copy(disk, &kept, 0, &*disk.create(&unfinished)?)?;
         synced::forget(disk)?;
@@ -52,7 +52,7 @@ pub(super) fn put_back(
 }
 
 /// Removes the saved reconstruction, which was used or is useless. This is durable with the next sync of the directory.
-pub(super) fn forget(disk: &dyn Disk) -> Result<(), DiskError> {
+pub(super) fn remove_saved_reconstruction(disk: &dyn Disk) -> Result<(), DiskError> {
     if disk.exists(RESTORED)? {
         disk.remove(RESTORED)?;
     }

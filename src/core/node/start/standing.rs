@@ -3,19 +3,19 @@
 use packmaster_proto::control::{Quarantine, QuarantineCause};
 
 use super::votes::{MissingFiles, RecoveredVotingState};
-use super::{StartError, at, put_back};
-use crate::node::state::{OwnDiskTrust, REMEDY, RaftLogCondition, RollbackCheck, Voter};
+use super::{StartError, in_file, put_back};
+use crate::node::state::{AMNESIA_REMEDY, OwnDiskTrust, RaftLogCondition, RollbackCheck, Voter};
 use crate::shelf::Shelf;
 use crate::storage::loss::{self, LossBound};
 use crate::storage::task::{AMNESIAC, CONFIRMED, RECOVERING};
 use crate::storage::{Disk, DiskError, promise};
 use crate::types::{Epoch, Now, Tip};
 
-const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the \
+const SINGLE_NODE_REMEDY: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the \
     node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
 
 /// Creates the voter, and records durably why it may not vote. `reconstructed` is the end of a reconstructed file.
-pub(super) fn voter(
+pub(super) fn create_voter(
     disk: &dyn Disk,
     votes: &RecoveredVotingState,
     promised: Epoch,
@@ -24,10 +24,17 @@ pub(super) fn voter(
     now: Now,
     log: &slog::Logger,
 ) -> Result<Voter, StartError> {
-    let RecoveredVotingState { ref recovered, ref lost, others, is_new, rejoins, .. } = *votes;
-    let is_promise_lost = lost.promise && !mutant!(PromiseWithoutBarrier);
+    let RecoveredVotingState {
+        raft_log_content: ref recovered,
+        missing_files: ref lost,
+        has_other_members: others,
+        is_new_disk,
+        must_rejoin,
+        ..
+    } = *votes;
+    let is_promise_lost = lost.is_promise_lost && !mutant!(PromiseWithoutBarrier);
     let recovering = still_lost(disk, shelf, loss::read(disk, promised)?, reconstructed)?;
-    put_back::forget(disk)?;
+    put_back::remove_saved_reconstruction(disk)?;
     // The node acts on the record of the loss from now on, so that record must be durable.
     recovering.map_or(Ok(()), |loss| loss::write(disk, loss))?;
     let recovering = if !mutant!(LossForgotten) { recovering } else { None };
@@ -40,14 +47,14 @@ pub(super) fn voter(
         } else {
             slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &quarantine.why)
         }
-    } else if !lost.promise && !disk.exists(promise::NAME)? {
+    } else if !lost.is_promise_lost && !disk.exists(promise::NAME)? {
         promise::write(disk, Epoch(0))?;
     }
     // A disk that has never promised anything cannot have forgotten anything, and a single node has no others to ask.
     let blank = recovered.fresh && promised == Epoch(0);
     let rollback_check =
-        ((!blank || rejoins) && others).then(|| RollbackCheck::new(now, shelf.tip().seq));
-    let memory = match (is_new, rejoins) {
+        ((!blank || must_rejoin) && others).then(|| RollbackCheck::new(now, shelf.tip().seq));
+    let memory = match (is_new_disk, must_rejoin) {
         (true, _) => RaftLogCondition::New,
         (false, true) => RaftLogCondition::Lost,
         (false, false) => RaftLogCondition::Kept,
@@ -71,7 +78,7 @@ fn still_lost(
     reconstructed: Option<Tip>,
 ) -> Result<Option<LossBound>, StartError> {
     let Some(bound) = loss.and_then(|loss| reconstructed.or(loss.bound)) else { return Ok(loss) };
-    if !at(shelf.name(), shelf.find(&bound))? {
+    if !in_file(shelf.name(), shelf.has_tip(&bound))? {
         return Ok(loss);
     }
     disk.remove(RECOVERING)?;
@@ -85,14 +92,14 @@ fn quarantine_at_start(
     lost: &MissingFiles,
     others: bool,
 ) -> Result<Option<Quarantine>, DiskError> {
-    let what_to_do = if others { REMEDY } else { ALONE };
+    let what_to_do = if others { AMNESIA_REMEDY } else { SINGLE_NODE_REMEDY };
     let why = match &lost.raft_log {
         Some(why) => format!(
             "its Raft log (raft-a.log and raft-b.log) {why}: the node can't know what it has voted for and \
              acknowledged. {what_to_do}"
         ),
         None if disk.exists(AMNESIAC)? && !mutant!(AmnesiaForgotten) => {
-            format!("this disk does not hold what this node has promised. {REMEDY}")
+            format!("this disk does not hold what this node has promised. {AMNESIA_REMEDY}")
         }
         None => return Ok(None),
     };

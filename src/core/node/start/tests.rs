@@ -49,10 +49,10 @@ fn a_node_alone_cuts_off_damaged_data_that_was_never_synced() {
     synced::write(&*disk, Generation(1), ends[0]).unwrap();
     let core = first_of(1, disk.clone(), NOW);
     assert_eq!(core.cx.file.tip().seq, Seq(1));
-    assert!(core.cx.voter.recovering().is_none());
+    assert!(core.cx.voter.unrecovered_loss().is_none());
     let kept = |name: &String| name.starts_with("orphans/");
     assert!(disk.list().unwrap().iter().any(kept), "what was cut off is kept");
-    assert_eq!(synced::noted(&*disk, Generation(1)).unwrap(), ends[0]);
+    assert_eq!(synced::recorded_offset(&*disk, Generation(1)).unwrap(), ends[0]);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn damage_counts_as_a_loss_except_for_unsynced_data_of_a_node_alone() {
         let (disk, ends) = with_a_hole();
         synced::write(&*disk, Generation(1), ends[upto]).unwrap();
         let core = first_of(nodes, disk.clone(), NOW);
-        assert!(core.cx.voter.recovering().is_some(), "{nodes} nodes, synced up to {upto}");
+        assert!(core.cx.voter.unrecovered_loss().is_some(), "{nodes} nodes, synced up to {upto}");
         assert!(disk.exists(RECOVERING).unwrap());
     }
 }
@@ -78,7 +78,9 @@ fn used() -> Arc<MemDisk> {
     for born in [false, true] {
         let voter = on(&disk, born).cx.voter;
         assert!(
-            voter.is_new() && voter.quarantined().is_none() && !disk.exists("promise").unwrap()
+            voter.has_new_disk()
+                && voter.quarantine().is_none()
+                && !disk.exists("promise").unwrap()
         );
     }
     promise::write(&*disk, Epoch(0)).unwrap();
@@ -86,7 +88,7 @@ fn used() -> Arc<MemDisk> {
     let record = RaftRecord { entries: vec![entry], ..Default::default() };
     RaftLog::open(disk.clone()).unwrap().0.append(&record).unwrap();
     let voter = on(&disk, true).cx.voter;
-    assert!(!voter.is_new() && !voter.rejoins() && voter.quarantined().is_none());
+    assert!(!voter.has_new_disk() && !voter.is_awaiting_raft_log() && voter.quarantine().is_none());
     disk
 }
 
@@ -105,8 +107,8 @@ fn a_missing_raft_log_is_a_loss_if_anything_shows_that_there_was_one() {
             lose(&disk, &beside);
             for process in ["first", "next"] {
                 let core = on(&disk, born);
-                assert!(core.cx.voter.rejoins(), "{process}, born {born}, {beside:?}");
-                assert!(voter::is_silent(&core.cx) && disk.exists(REJOINING).unwrap());
+                assert!(core.cx.voter.is_awaiting_raft_log(), "{process}, born {born}, {beside:?}");
+                assert!(voter::must_stay_silent(&core.cx) && disk.exists(REJOINING).unwrap());
             }
         }
     }
@@ -118,13 +120,13 @@ fn a_raft_log_that_is_put_back_is_used() {
     let kept = LOGS.map(|name| get(&disk, name));
     lose(&disk, &LOGS);
     for _ in 0..2 {
-        assert!(on(&disk, true).cx.voter.rejoins());
+        assert!(on(&disk, true).cx.voter.is_awaiting_raft_log());
     }
     put(&disk, LOGS[1], &kept[1]);
     lose(&disk, &LOGS[..1]);
     for _ in 0..2 {
         let core = on(&disk, true);
-        assert!(!core.cx.voter.rejoins() && !disk.exists(REJOINING).unwrap());
+        assert!(!core.cx.voter.is_awaiting_raft_log() && !disk.exists(REJOINING).unwrap());
     }
 }
 
@@ -132,12 +134,12 @@ fn a_raft_log_that_is_put_back_is_used() {
 fn an_interrupted_first_start_continues() {
     let disk = used();
     lose(&disk, &["promise"]);
-    assert!(on(&disk, false).cx.voter.quarantined().is_none());
+    assert!(on(&disk, false).cx.voter.quarantine().is_none());
     lose(&disk, &["promise", CURRENT]);
     let core = on(&disk, false);
-    assert!(core.cx.voter.quarantined().is_none() && core.cx.voter.recovering().is_none());
+    assert!(core.cx.voter.quarantine().is_none() && core.cx.voter.unrecovered_loss().is_none());
     lose(&disk, &["promise", CURRENT, LOGS[0], LOGS[1]]);
-    assert!(on(&disk, false).cx.voter.quarantined().is_none());
+    assert!(on(&disk, false).cx.voter.quarantine().is_none());
 }
 
 /// The data stays, and everything that could make the node vote twice or acknowledge wrongly is put aside.
@@ -147,7 +149,7 @@ fn an_outdated_disk_begins_with_an_empty_raft_log_once_it_is_marked_for_that() {
     put(&disk, AMNESIAC, &[]);
     let quarantined = on(&disk, true).cx.voter;
     assert!(
-        quarantined.quarantined().is_some() && !quarantined.rejoins(),
+        quarantined.quarantine().is_some() && !quarantined.is_awaiting_raft_log(),
         "the others must go on first"
     );
     assert!(disk.exists("promise").unwrap());
@@ -155,9 +157,14 @@ fn an_outdated_disk_begins_with_an_empty_raft_log_once_it_is_marked_for_that() {
     for process in ["first", "next"] {
         let core = on(&disk, true);
         let voter = &core.cx.voter;
-        assert!(voter.rejoins() && voter.lost_promise().is_some() && !voter.is_new(), "{process}");
-        assert_eq!(voter.quarantined(), None, "{process}");
-        assert!(voter::is_silent(&core.cx) && core.cx.file.tip().seq == Seq(3), "{process}");
+        assert!(
+            voter.is_awaiting_raft_log()
+                && voter.promise_recovery().is_some()
+                && !voter.has_new_disk(),
+            "{process}"
+        );
+        assert_eq!(voter.quarantine(), None, "{process}");
+        assert!(voter::must_stay_silent(&core.cx) && core.cx.file.tip().seq == Seq(3), "{process}");
         assert!(!disk.exists(AMNESIAC).unwrap() && disk.exists("raft-a.lost").unwrap());
     }
 }
@@ -167,7 +174,7 @@ fn apply_barrier(core: &mut Core, boot: u64) {
     let kind = CommandKind::Barrier(Barrier { node: 1, boot });
     let command = control::command(core.cx.control.epoch(), 1, NodeId(1), kind);
     core.apply_command(core.cx.control.applied() + 1, &command.encode_to_vec());
-    core.on_events();
+    core.deliver_events();
 }
 
 #[test]
@@ -183,12 +190,12 @@ fn a_lost_promise_is_restored_from_the_raft_log() {
         // The same in every later process, until it is restored.
         on(&disk, true);
         let mut core = on(&disk, true);
-        assert_eq!(core.cx.voter.quarantined(), None);
-        core.cx.voter.change(VotingEligibilityChange::Checked);
+        assert_eq!(core.cx.voter.quarantine(), None);
+        core.cx.voter.change_eligibility(VotingEligibilityChange::Checked);
         let generation = own_generation(&core);
         elect_second(&mut core, 5, generation);
         assert!(
-            core.cx.voter.is_unproved() && !voter::is_silent(&core.cx),
+            core.cx.voter.is_unproved() && !voter::must_stay_silent(&core.cx),
             "it votes in Raft only"
         );
         apply_barrier(&mut core, 10);
@@ -213,7 +220,7 @@ fn data_lost_together_with_the_promise_counts_as_lost_in_the_epoch_of_the_barrie
     let generation = own_generation(&core);
     elect_second(&mut core, 5, generation);
     apply_barrier(&mut core, 11);
-    assert_eq!(core.cx.voter.recovering().map(|loss| loss.epoch), Some(Epoch(5)));
+    assert_eq!(core.cx.voter.unrecovered_loss().map(|loss| loss.epoch), Some(Epoch(5)));
 }
 
 #[test]
@@ -223,8 +230,8 @@ fn missing_data_is_fetched_again_and_not_taken_for_an_empty_database() {
         promise::write(&*disk, Epoch(4)).unwrap();
         lose(&disk, &[gone]);
         let core = on(&disk, false);
-        assert!(core.cx.voter.recovering().is_some(), "{gone}");
-        assert_eq!(core.cx.voter.quarantined(), None, "{gone}");
+        assert!(core.cx.voter.unrecovered_loss().is_some(), "{gone}");
+        assert_eq!(core.cx.voter.quarantine(), None, "{gone}");
         // It is not certain which file was current: none has a transaction of the promised epoch.
         let alone = used();
         promise::write(&*alone, Epoch(4)).unwrap();
@@ -293,7 +300,10 @@ fn a_missing_link_is_restored_if_it_is_certain_which_file_it_pointed_to() {
             match (started, nodes) {
                 (Err(StartError::DataLost(_)), 1) => return false,
                 (Ok((core, _)), _) => {
-                    assert_eq!(core.cx.voter.recovering().is_some(), link.as_deref() != Some(FIRST))
+                    assert_eq!(
+                        core.cx.voter.unrecovered_loss().is_some(),
+                        link.as_deref() != Some(FIRST)
+                    )
                 }
                 (Err(error), _) => panic!("{error}"),
             }
@@ -326,7 +336,7 @@ fn a_directory_that_was_copied_with_its_links_followed_opens() {
         lose(&disk, &[CURRENT]);
         put(&disk, CURRENT, &bytes);
         let core = start(setup_of(nodes, disk.clone(), true), NOW).unwrap().0;
-        assert_eq!((core.cx.file.tip().seq, core.cx.voter.recovering()), (Seq(3), None));
+        assert_eq!((core.cx.file.tip().seq, core.cx.voter.unrecovered_loss()), (Seq(3), None));
         assert_eq!(disk.read_link(CURRENT).unwrap().as_deref(), Some(FIRST));
         lose(&disk, &[CURRENT]);
         put(&disk, CURRENT, &bytes[..bytes.len() - 100]);
@@ -344,14 +354,15 @@ fn a_node_whose_file_has_the_bound_again_has_lost_nothing() {
     damaged[20] ^= 1;
     put(&disk, FIRST, &damaged);
     let core = on(&disk, true);
-    let bound = core.cx.voter.recovering().unwrap().bound.expect("its last transaction is whole");
+    let bound =
+        core.cx.voter.unrecovered_loss().unwrap().bound.expect("its last transaction is whole");
     assert_eq!((bound.epoch, bound.seq, bound.offset), (Epoch(1), Seq(3), bytes.len() as u64));
     let blank = disk.read_link(CURRENT).unwrap().unwrap();
     // A part of the file is not enough.
     put(&disk, &blank, &bytes[..bytes.len() - 1]);
-    assert_eq!(on(&disk, true).cx.voter.recovering().unwrap().bound, Some(bound));
+    assert_eq!(on(&disk, true).cx.voter.unrecovered_loss().unwrap().bound, Some(bound));
     put(&disk, &blank, &bytes);
-    assert_eq!(on(&disk, true).cx.voter.recovering(), None);
+    assert_eq!(on(&disk, true).cx.voter.unrecovered_loss(), None);
     assert!(!disk.exists(RECOVERING).unwrap());
 }
 
@@ -378,12 +389,13 @@ fn a_file_that_lacks_synced_data_is_damaged_even_if_the_rest_is_sound() {
         let (disk, _) = in_use();
         put(&disk, FIRST, &bytes);
         let core = on(&disk, true);
-        let loss = core.cx.voter.recovering().unwrap_or_else(|| panic!("{what}: it takes part"));
+        let loss =
+            core.cx.voter.unrecovered_loss().unwrap_or_else(|| panic!("{what}: it takes part"));
         assert_eq!((loss.bound, core.cx.file.tip().seq), (None, Seq(2)), "{what}");
         // If the length is unknown, nothing can prove in this epoch that everything is restored.
         assert_eq!(loss.end == u64::MAX, bytes.len() < ends_at, "{what}");
         assert!(
-            on(&disk, true).cx.voter.recovering().is_some(),
+            on(&disk, true).cx.voter.unrecovered_loss().is_some(),
             "{what}: the next start knows it, too"
         );
     }
@@ -391,7 +403,7 @@ fn a_file_that_lacks_synced_data_is_damaged_even_if_the_rest_is_sound() {
     let (disk, _) = in_use();
     synced::begin(&*disk, Generation(1), second as u64).unwrap();
     put(&disk, FIRST, &whole[..ends_at - 30]);
-    assert!(on(&disk, true).cx.voter.recovering().is_none());
+    assert!(on(&disk, true).cx.voter.unrecovered_loss().is_none());
 }
 
 /// Its base is damaged, too.
@@ -402,7 +414,7 @@ fn a_damaged_file_that_was_cut_short_has_no_bound() {
     bytes.truncate(second as usize);
     bytes[20] ^= 1;
     put(&disk, FIRST, &bytes);
-    let loss = on(&disk, true).cx.voter.recovering().expect("it is damaged");
+    let loss = on(&disk, true).cx.voter.unrecovered_loss().expect("it is damaged");
     assert_eq!((loss.end, loss.bound), (u64::MAX, None));
 }
 
@@ -420,16 +432,20 @@ fn appends_before_a_pause_are_noted_as_synced() {
         carry_out(core, now, out);
     };
     look(&mut core, 600);
-    let before = synced::noted(&*disk, Generation(1)).unwrap();
+    let before = synced::recorded_offset(&*disk, Generation(1)).unwrap();
     assert_eq!(before, core.cx.file.tip().offset);
     let bytes = append(core.cx.file.shelf_mut(), TransactionKind::Commit, &[(0, &[9; 900], &[])]);
     local_file::write_appended(before, bytes, &mut core.cx);
     let out = asked_for(&mut core);
     carry_out(&mut core, NOW, out);
-    assert_eq!(synced::noted(&*disk, Generation(1)).unwrap(), before, "not with every append");
+    assert_eq!(
+        synced::recorded_offset(&*disk, Generation(1)).unwrap(),
+        before,
+        "not with every append"
+    );
     look(&mut core, 600);
     look(&mut core, 600);
-    assert_eq!(synced::noted(&*disk, Generation(1)).unwrap(), core.cx.file.tip().offset);
+    assert_eq!(synced::recorded_offset(&*disk, Generation(1)).unwrap(), core.cx.file.tip().offset);
 }
 
 #[test]
@@ -440,7 +456,7 @@ fn with_a_damaged_end_or_a_file_shorter_than_noted_the_bound_is_unknown() {
         bytes[end - at_end] ^= 1;
         put(&disk, FIRST, &bytes);
         synced::write(&*disk, Generation(1), (end as u64).max(noted)).unwrap();
-        let loss = on(&disk, true).cx.voter.recovering().expect("it is damaged");
+        let loss = on(&disk, true).cx.voter.unrecovered_loss().expect("it is damaged");
         assert_eq!(loss.bound.is_some(), known, "{at_end} before the end, noted {noted}");
     }
 }
@@ -451,7 +467,7 @@ fn a_raft_log_that_is_damaged_in_both_copies_is_lost_and_kept_aside() {
     LOGS.iter().for_each(|name| put(&disk, name, &[7; 500]));
     for _ in 0..3 {
         let core = on(&disk, true);
-        assert!(core.cx.voter.rejoins() && voter::is_silent(&core.cx));
+        assert!(core.cx.voter.is_awaiting_raft_log() && voter::must_stay_silent(&core.cx));
         assert_eq!(get(&disk, "raft-a.lost"), [7; 500], "an administrator may want to examine it");
         assert!(RaftLog::exists(&*disk).unwrap());
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{StartError, members};
+use super::{StartError, parse_configured_members};
 use crate::control::{Member, State};
 use crate::node::state::Setup;
 use crate::raft::{OpenedLogContent, RaftLog, RaftLogError};
@@ -13,15 +13,15 @@ use crate::types::Epoch;
 
 /// What the Raft log and the files beside it say about this node's part in the cluster.
 pub(super) struct RecoveredVotingState {
-    pub recovered: OpenedLogContent,
+    pub raft_log_content: OpenedLogContent,
     /// The members in the configuration, with which Raft began.
-    pub founders: Vec<Member>,
-    pub lost: MissingFiles,
-    pub others: bool,
+    pub founding_members: Vec<Member>,
+    pub missing_files: MissingFiles,
+    pub has_other_members: bool,
     /// Nothing shows that this disk has ever taken part in a cluster.
-    pub is_new: bool,
+    pub is_new_disk: bool,
     /// The node takes no part until the Raft leader has sent it the log.
-    pub rejoins: bool,
+    pub must_rejoin: bool,
 }
 
 /// Opens the Raft log. Creates an empty one if it is lost and other members can send it.
@@ -30,7 +30,7 @@ pub(super) fn open_raft_log(
     log: &slog::Logger,
 ) -> Result<(RaftLog, RecoveredVotingState), StartError> {
     let disk = &setup.disk;
-    let mut lost = find_lost(&**disk, setup.born)?;
+    let mut lost = find_missing_files(&**disk, setup.born)?;
     let opened = match lost.raft_log {
         None => RaftLog::open(disk.clone()),
         Some(_) => Ok(RaftLog::lost(disk.clone())),
@@ -42,9 +42,9 @@ pub(super) fn open_raft_log(
         }
         opened => opened?,
     };
-    let founders = members(setup)?;
+    let founding_members = parse_configured_members(setup)?;
     let now_members = match &recovered.snapshot {
-        None => founders.len(),
+        None => founding_members.len(),
         Some(snapshot) => State::decode(&snapshot.data).map_or(1, |state| state.members().count()),
     };
     let others = now_members > 1;
@@ -57,37 +57,47 @@ pub(super) fn open_raft_log(
         Some(why) => {
             // If the marker exists, the log on the disk was itself created in place of a lost one.
             let keep = !marked || outdated;
-            begin_raft_log_anew(disk, marked, keep, &why, log)?
+            create_empty_raft_log(disk, marked, keep, &why, log)?
         }
         None => (raft_log, recovered),
     };
     if outdated {
-        forget_promise(&**disk)?;
-        lost.promise = true;
+        remove_promise_and_markers(&**disk)?;
+        lost.is_promise_lost = true;
     }
     // A member of a grown cluster may have a configuration that lists only itself.
-    let is_new = (others || setup.found_after_ms > 0)
+    let is_new_disk = (others || setup.found_after_ms > 0)
         && recovered.is_blank()
         && !disk.exists(REJOINING)?
         && !disk.exists(promise::NAME)?;
-    let rejoins = is_new || (others && disk.exists(REJOINING)? && recovered.is_empty());
+    let rejoins = is_new_disk || (others && disk.exists(REJOINING)? && recovered.is_empty());
     if marked && !rejoins {
         slog::warn!(log, "the Raft log is complete again");
         disk.remove(REJOINING)?;
         disk.sync_dir()?;
     }
-    lost.promise |= rejoins && !disk.exists(promise::NAME)?;
+    lost.is_promise_lost |= rejoins && !disk.exists(promise::NAME)?;
     if let Some(repaired) = &recovered.repaired {
         slog::warn!(log, "the Raft log was repaired from its second copy"; "what" => repaired);
     }
-    Ok((raft_log, RecoveredVotingState { recovered, founders, lost, others, is_new, rejoins }))
+    Ok((
+        raft_log,
+        RecoveredVotingState {
+            raft_log_content: recovered,
+            founding_members,
+            missing_files: lost,
+            has_other_members: others,
+            is_new_disk,
+            must_rejoin: rejoins,
+        },
+    ))
 }
 
 /// The epoch that this node has promised; 0 if there is none. Notes a damaged promise in `lost`.
 pub(super) fn read_promise(disk: &dyn Disk, lost: &mut MissingFiles) -> Result<Epoch, StartError> {
     let promised = match promise::read(disk) {
         Err(PromiseError::Damaged) => {
-            lost.promise = true;
+            lost.is_promise_lost = true;
             None
         }
         read => read?,
@@ -97,7 +107,7 @@ pub(super) fn read_promise(disk: &dyn Disk, lost: &mut MissingFiles) -> Result<E
 
 /// Creates an empty Raft log. The marker file is written first: a new log must never be mistaken for one that remembers
 /// this node's votes. With `keep`, the existing log files are kept for administrators.
-fn begin_raft_log_anew(
+fn create_empty_raft_log(
     disk: &Arc<dyn Disk>,
     marked: bool,
     keep: bool,
@@ -110,12 +120,12 @@ fn begin_raft_log_anew(
     }
     slog::warn!(log, "the Raft log is created anew; this node takes no part until the leader has sent what was in it";
         "raft_log" => why);
-    Ok(RaftLog::anew(disk.clone(), keep)?)
+    Ok(RaftLog::replace_lost_log(disk.clone(), keep)?)
 }
 
 /// Removes the promise and the rollback markers of a disk that is an older copy of itself, and whose Raft log was set
 /// aside (`voter::outdated`).
-fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
+fn remove_promise_and_markers(disk: &dyn Disk) -> Result<(), DiskError> {
     for name in [promise::NAME, CONFIRMED, AMNESIAC] {
         if disk.exists(name)? {
             disk.remove(name)?;
@@ -129,15 +139,15 @@ fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
 pub(super) struct MissingFiles {
     /// What has happened to the Raft log, as the end of a sentence.
     pub raft_log: Option<String>,
-    pub promise: bool,
+    pub is_promise_lost: bool,
 }
 
 /// Finds out what is missing, before anything is created. See the table in `node::start`.
-fn find_lost(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
+fn find_missing_files(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
     let promised = disk.exists(promise::NAME)?;
     let used = born || promised || disk.read_link(CURRENT)?.is_some() || disk.exists(CURRENT)?;
     let gone = used && !RaftLog::exists(disk)? && !mutant!(RaftLogMadeAnew);
     let raft_log =
         gone.then(|| "is missing, although other files show that it existed".to_string());
-    Ok(MissingFiles { raft_log, promise: born && !promised })
+    Ok(MissingFiles { raft_log, is_promise_lost: born && !promised })
 }

@@ -20,14 +20,14 @@ use crate::types::Now;
 pub struct ArchiveReportState {
     /// The shell's last report, and when it came.
     report: Option<(ArchiveReport, Now)>,
-    backup_wall_us: u64,
-    is_unseen: bool,
-    directory: Option<ArchiveDirectory>,
+    last_backup_wall_us: u64,
+    is_archive_unseen: bool,
+    archive_directory: Option<ArchiveDirectory>,
     is_pruning: bool,
 }
 
-fn peers(cx: &Context) -> impl Iterator<Item = &NodeReport> {
-    let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
+fn peer_reports(cx: &Context) -> impl Iterator<Item = &NodeReport> {
+    let beats = cx.control.members().filter_map(|member| cx.peers.health().heartbeat(member.id));
     beats.map(|beat| beat.report())
 }
 
@@ -36,33 +36,33 @@ fn is_present(report: &ArchiveReport, cx: &Context) -> bool {
         && report.url_changed == cx.control.setting_changed(ARCHIVE_URL)
 }
 
-fn own_report(cx: &Context) -> Option<&ArchiveReport> {
+fn own_archive_report(cx: &Context) -> Option<&ArchiveReport> {
     cx.archive.report.as_ref().map(|(report, _)| report).filter(|report| is_present(report, cx))
 }
 
-pub fn newest_report(cx: &Context) -> Option<&ArchiveReport> {
-    let others = peers(cx).filter_map(|report| report.archive.as_ref());
-    let reports = others.filter(|report| is_present(report, cx)).chain(own_report(cx));
+pub fn furthest_archive_report(cx: &Context) -> Option<&ArchiveReport> {
+    let others = peer_reports(cx).filter_map(|report| report.archive.as_ref());
+    let reports = others.filter(|report| is_present(report, cx)).chain(own_archive_report(cx));
     reports.max_by_key(|report| (report.generation, report.seq, report.wall_us))
 }
 
 /// Whether this node has recently failed to archive, so that another node should be the archiver.
-pub fn has_failed(cx: &Context) -> bool {
+pub fn has_archiving_failed_recently(cx: &Context) -> bool {
     // If the store is full, every node fails. A change of the archiver would only make the pruning start again.
     if cx.archive.is_pruning {
         return false;
     }
     let is_recent =
         cx.archive.report.as_ref().is_some_and(|(_, at)| cx.now.since_ms(*at) < ARCHIVE_FAILED_MS);
-    is_recent && own_report(cx).is_some_and(|report| !report.error.is_empty())
+    is_recent && own_archive_report(cx).is_some_and(|report| !report.error.is_empty())
 }
 
-pub fn put_report(report: &mut NodeReport, cx: &Context) {
-    report.archive = own_report(cx).cloned();
-    report.backup_wall_us = cx.archive.backup_wall_us;
+pub fn fill_report(report: &mut NodeReport, cx: &Context) {
+    report.archive = own_archive_report(cx).cloned();
+    report.backup_wall_us = cx.archive.last_backup_wall_us;
     if cx.control.data_members().any(|member| member.id == cx.setup.id) {
-        report.is_archive_unseen = cx.archive.is_unseen;
-        report.archive_directory = cx.archive.directory;
+        report.is_archive_unseen = cx.archive.is_archive_unseen;
+        report.archive_directory = cx.archive.archive_directory;
     }
 }
 
@@ -72,18 +72,18 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
     let turn = match &request.verb {
         Some(Verb::ArchiveTurn(turn)) => turn,
         Some(Verb::NoteBackup(_)) => {
-            cx.archive.backup_wall_us = cx.now.wall_us;
+            cx.archive.last_backup_wall_us = cx.now.wall_us;
             let noted = BackupNoted {
                 time: time::cluster_time(cx),
                 generation: cx.control.generation().map_or(0, |current| current.number.0),
-                restores: cx.control.restores().to_vec(),
+                restores: cx.control.finished_restores().to_vec(),
             };
             return Some(AdminReply { data: noted.encode_to_vec().into(), ..done });
         }
         _ => return None,
     };
-    cx.archive.is_unseen = turn.is_unseen;
-    cx.archive.directory = turn.directory;
+    cx.archive.is_archive_unseen = turn.is_unseen;
+    cx.archive.archive_directory = turn.directory;
     cx.archive.is_pruning = turn.is_pruning;
     if let Some(stored) = turn.stored.clone() {
         // After a rescue, a position of the former cluster would hide all new reports.
@@ -93,7 +93,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         cx.archive.report = Some((report, cx.now));
     }
     if let Some(report) = turn.report.clone() {
-        let gap_found_wall_us = match newest_report(cx) {
+        let gap_found_wall_us = match furthest_archive_report(cx) {
             _ if report.gap.is_empty() => 0,
             Some(known) if known.gap == report.gap => known.gap_found_wall_us,
             _ => cx.now.wall_us,
@@ -102,10 +102,10 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         cx.archive.report = Some((report, cx.now));
     }
     // A time in the future would hide all later backups.
-    let known = peers(cx)
+    let known = peer_reports(cx)
         .map(|report| report.backup_wall_us)
-        .chain([turn.backup_wall_us, cx.archive.backup_wall_us]);
-    cx.archive.backup_wall_us =
+        .chain([turn.backup_wall_us, cx.archive.last_backup_wall_us]);
+    cx.archive.last_backup_wall_us =
         known.filter(|wall_us| *wall_us <= cx.now.wall_us).max().unwrap_or(0);
     let mut settings: BTreeMap<String, String> =
         cx.control.settings().map(|(name, value)| (name.into(), value.into())).collect();
@@ -118,8 +118,8 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         url_changed: cx.control.setting_changed(ARCHIVE_URL),
         is_archiver: cx.control.archiver() == Some(cx.setup.id),
         settings,
-        known: newest_report(cx).cloned(),
-        backup_wall_us: cx.archive.backup_wall_us,
+        known: furthest_archive_report(cx).cloned(),
+        backup_wall_us: cx.archive.last_backup_wall_us,
         time: time::cluster_time(cx),
         generation: cx.file.generation().0,
     };

@@ -26,12 +26,12 @@ use crate::types::{NodeId, Now};
 #[derive(Debug)]
 pub struct BadMessage(String);
 
-pub fn bad<T>(why: impl ToString) -> HandlerResult<T> {
+pub fn refuse<T>(why: impl ToString) -> HandlerResult<T> {
     Err(BadMessage(why.to_string()))
 }
 
 impl BadMessage {
-    pub fn why(&self) -> &str {
+    pub fn reason(&self) -> &str {
         &self.0
     }
 }
@@ -56,7 +56,7 @@ pub struct Context {
     pub clock: ClusterClockEstimator,
     /// The actions for the shell, in order.
     #[serde(skip)]
-    pub out: Vec<Action>,
+    pub actions: Vec<Action>,
     /// The replicated state, as far as this node has applied it, and its settings.
     pub control: State,
     pub settings: Settings,
@@ -65,28 +65,28 @@ pub struct Context {
     pub peers: Peers,
     pub members: UnconfirmedMembership,
     pub file: LocalFile,
-    pub acknowledged: AcknowledgedPosition,
-    pub losses: UnreportedCutTails,
+    pub acknowledged_position: AcknowledgedPosition,
+    pub unreported_cut_tails: UnreportedCutTails,
     pub damage: DamagedBlockTable,
     pub tasks: PendingDiskTasks,
     pub jobs: Jobs,
     pub archive: super::archive::ArchiveReportState,
-    pub releases: super::way_back::PreRestoreReleaseRequest,
-    pub stopping: Shutdown,
-    pub own: ContextPendingWork,
+    pub pre_restore_release: super::way_back::PreRestoreReleaseRequest,
+    pub shutdown: Shutdown,
+    pub pending_work: ContextPendingWork,
 }
 
 /// State that only `Context` itself uses.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ContextPendingWork {
-    loopback: VecDeque<LoopbackMessage>,
+    loopback_messages: VecDeque<LoopbackMessage>,
     /// There is news that other nodes wait for: the next heartbeat is sent early.
-    heartbeat_soon: bool,
-    decide_soon: bool,
+    is_heartbeat_requested: bool,
+    is_controller_run_requested: bool,
     events: VecDeque<Event>,
-    exited: bool,
+    has_exited: bool,
     #[serde(skip)]
-    end: Option<PendingExit>,
+    pending_exit: Option<PendingExit>,
 }
 
 /// A message from this node to itself. Requests of its own clients to the master, and the answers, are not encoded.
@@ -99,7 +99,7 @@ pub enum LoopbackMessage {
 
 /// The action that makes this process exit, and its place among the queued actions.
 struct PendingExit {
-    after: usize,
+    preceding_action_count: usize,
     action: Action,
 }
 
@@ -108,111 +108,113 @@ impl Context {
     pub fn send(&mut self, to: NodeId, kind: Kind) {
         let message = PeerMessage { kind: Some(kind) };
         if to == self.setup.id {
-            self.own.loopback.push_back(LoopbackMessage::Message(message));
+            self.pending_work.loopback_messages.push_back(LoopbackMessage::Message(message));
         } else {
-            self.out.push(Action::Send { to, message });
+            self.actions.push(Action::Send { to, message });
         }
     }
 
-    pub fn ask(&mut self, master: NodeId, request: RequestEnvelope) {
-        self.peers.flow_mut().on_request(self.now);
+    pub fn send_request_to_master(&mut self, master: NodeId, request: RequestEnvelope) {
+        self.peers.stall_detector_mut().on_request_to_master(self.now);
         if master == self.setup.id {
-            self.own.loopback.push_back(LoopbackMessage::Request(request))
+            self.pending_work.loopback_messages.push_back(LoopbackMessage::Request(request))
         } else {
-            self.send(master, Kind::ClientRequest(requests::put_request(request)))
+            self.send(master, Kind::ClientRequest(requests::encode_request(request)))
         }
     }
 
-    pub fn reply(&mut self, to: NodeId, reply: ReplyEnvelope) {
+    pub fn send_master_reply(&mut self, to: NodeId, reply: ReplyEnvelope) {
         if to == self.setup.id {
-            self.own.loopback.push_back(LoopbackMessage::Reply(reply))
+            self.pending_work.loopback_messages.push_back(LoopbackMessage::Reply(reply))
         } else {
-            self.send(to, Kind::ClientReply(requests::put_reply(reply)))
+            self.send(to, Kind::ClientReply(requests::encode_reply(reply)))
         }
     }
 
     /// Logs that a message was refused. The sender repeats it if necessary.
-    pub fn note_refused(&self, from: NodeId, done: HandlerResult) {
+    pub fn log_if_message_refused(&self, from: NodeId, done: HandlerResult) {
         if let Err(why) = done {
             slog::warn!(self.log, "refused a peer's message"; "from" => from.0, "why" => why.0);
         }
     }
 
     pub fn next_loopback(&mut self) -> Option<LoopbackMessage> {
-        self.own.loopback.pop_front()
+        self.pending_work.loopback_messages.pop_front()
     }
 
     /// Gives a task to the disk. Returns its number.
-    pub fn disk(&mut self, purpose: DiskTaskPurpose, work: DiskTask) -> u64 {
-        let task = self.tasks.begin(purpose, &work, self.now);
-        self.out.push(Action::Disk { task, work });
+    pub fn queue_task(&mut self, purpose: DiskTaskPurpose, work: DiskTask) -> u64 {
+        let task = self.tasks.register_task(purpose, &work, self.now);
+        self.actions.push(Action::Disk { task, work });
         task
     }
 
     /// Answers a request of an administrator or a tool. `request` is the shell's number for it.
     pub fn answer_request(&mut self, request: u64, reply: AdminReply) {
-        self.out.push(Action::AdminReply { request, reply });
+        self.actions.push(Action::AdminReply { request, reply });
     }
 
-    pub fn heartbeat_soon(&mut self) {
-        self.own.heartbeat_soon = true;
+    pub fn request_heartbeat(&mut self) {
+        self.pending_work.is_heartbeat_requested = true;
     }
 
-    pub fn is_heartbeat_soon(&self) -> bool {
-        self.own.heartbeat_soon
+    pub fn is_heartbeat_requested(&self) -> bool {
+        self.pending_work.is_heartbeat_requested
     }
 
     /// Lets the controller run in this step, if this node is the Raft leader.
-    pub fn decide_soon(&mut self) {
-        self.own.decide_soon = true;
+    pub fn request_controller_run(&mut self) {
+        self.pending_work.is_controller_run_requested = true;
     }
 
-    pub fn take_decide_soon(&mut self) -> bool {
-        std::mem::take(&mut self.own.decide_soon)
+    pub fn take_controller_run_request(&mut self) -> bool {
+        std::mem::take(&mut self.pending_work.is_controller_run_requested)
     }
 
-    pub fn heartbeat_sent(&mut self) {
-        self.own.heartbeat_soon = false;
+    pub fn clear_heartbeat_request(&mut self) {
+        self.pending_work.is_heartbeat_requested = false;
     }
 
     /// Emits an event for other handlers (see `events`).
     pub fn emit(&mut self, event: Event) {
-        self.own.events.push_back(event);
+        self.pending_work.events.push_back(event);
     }
 
     pub fn next_event(&mut self) -> Option<Event> {
-        self.own.events.pop_front()
+        self.pending_work.events.pop_front()
     }
 
     /// Makes this process exit. The shell logs the reason. Whatever the step requests after this is dropped.
     pub fn exit(&mut self, reason: &str, failed: bool) {
-        self.end_with(Action::Exit { reason: reason.to_string(), failed });
+        self.schedule_exit(Action::Exit { reason: reason.to_string(), failed });
     }
 
-    pub fn start_again(&mut self, reason: &str) {
-        self.end_with(Action::StartAgain { reason: reason.to_string() });
+    pub fn exit_and_restart(&mut self, reason: &str) {
+        self.schedule_exit(Action::StartAgain { reason: reason.to_string() });
     }
 
-    fn end_with(&mut self, action: Action) {
-        if !self.own.exited {
-            self.own.exited = true;
-            self.own.end = Some(PendingExit { after: self.out.len(), action });
+    fn schedule_exit(&mut self, action: Action) {
+        if !self.pending_work.has_exited {
+            self.pending_work.has_exited = true;
+            self.pending_work.pending_exit =
+                Some(PendingExit { preceding_action_count: self.actions.len(), action });
         }
     }
 
-    pub fn is_exited(&self) -> bool {
-        self.own.exited
+    pub fn has_exited(&self) -> bool {
+        self.pending_work.has_exited
     }
 
     /// Drops the actions queued after `exit`, and returns the action that ends the process; None without an exit.
-    pub fn ends(&mut self) -> Option<Action> {
-        let PendingExit { after, action } = self.own.end.take()?;
-        self.out.truncate(after);
+    pub fn take_exit_action(&mut self) -> Option<Action> {
+        let PendingExit { preceding_action_count, action } =
+            self.pending_work.pending_exit.take()?;
+        self.actions.truncate(preceding_action_count);
         Some(action)
     }
 
     /// Passes a large value to the shell, which drops it on another thread, since freeing it takes long.
-    pub fn free(&mut self, large: impl Send + 'static) {
-        self.out.push(Action::Free(Box::new(large)));
+    pub fn drop_on_other_thread(&mut self, large: impl Send + 'static) {
+        self.actions.push(Action::Free(Box::new(large)));
     }
 }

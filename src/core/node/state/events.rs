@@ -1,4 +1,4 @@
-//! Events, by which one handler of the core informs others. The router (`Core::on_events`) delivers them in the order
+//! Events, by which one handler of the core informs others. The router (`Core::deliver_events`) delivers them in the order
 //! in which they were emitted, before anything else happens.
 
 use roaring::RoaringTreemap;
@@ -53,18 +53,18 @@ pub enum Event {
 #[derive(Serialize, Deserialize)]
 pub struct RebasedFile {
     pub shelf: Shelf,
-    pub durable: Tip,
+    pub durable_tip: Tip,
     /// Objects that the pack has removed. None if the base was fetched, since a fetched base does not record them.
-    pub removed: Option<RoaringTreemap>,
-    pub built: bool,
+    pub removed_oids: Option<RoaringTreemap>,
+    pub is_built_locally: bool,
     /// The base continues the old file. If not, the old data was never part of the cluster's history: the file was
     /// blank, or had another history.
-    pub shares_cut: bool,
+    pub continues_old_file: bool,
 }
 
 /// What other handlers need to know of this node's mastership.
 #[derive(Clone, Copy)]
 pub struct MastershipInfo {
     pub epoch: Epoch,
-    pub open: bool,
+    pub is_open: bool,
 }

@@ -338,14 +338,14 @@ impl Input {
     /// traffic of loads and commits shares a poll. Every other input finds the handlers up to date, and has its effects
     /// at once.
     pub fn poll_before(&self, next: Option<&Input>) -> PollTiming {
-        if self.is_traffic() && next.is_some_and(Input::is_traffic) {
+        if self.is_load_or_commit_traffic() && next.is_some_and(Input::is_load_or_commit_traffic) {
             PollTiming::Later
         } else {
             PollTiming::Now
         }
     }
 
-    fn is_traffic(&self) -> bool {
+    fn is_load_or_commit_traffic(&self) -> bool {
         match self {
             Input::ClientData { .. } | Input::DiskDone { result: Ok(_), .. } => true,
             Input::Peer { message, .. } => matches!(
@@ -366,7 +366,7 @@ impl Input {
 
 impl Action {
     /// Converts a session's action for the client's socket. Any other action is returned as the error.
-    pub(crate) fn for_client(action: SessionAction) -> Result<Action, SessionAction> {
+    pub(crate) fn from_session_action(action: SessionAction) -> Result<Action, SessionAction> {
         Ok(match action {
             SessionAction::Send { conn, bytes } => Action::ClientSend { conn, bytes },
             SessionAction::Read { conn, on } => Action::ClientRead { conn, on },
@@ -378,7 +378,7 @@ impl Action {
         })
     }
 
-    pub(crate) fn on_link(link: LinkId, incarnation: u64, kind: link_message::Kind) -> Action {
+    pub(crate) fn send_on_link(link: LinkId, incarnation: u64, kind: link_message::Kind) -> Action {
         Action::LinkSend { link, message: Box::new(LinkMessage { incarnation, kind: Some(kind) }) }
     }
 }

@@ -47,57 +47,57 @@ impl From<GenerationJob> for JobPurpose {
 }
 
 pub struct JobDone {
-    pub job: u64,
+    pub job_id: u64,
     pub result: Result<JobOutcome, JobError>,
     /// The job has failed because a block of the file is damaged. It can start again after the repair.
-    pub damaged: bool,
+    pub has_hit_damaged_block: bool,
 }
 
 /// The jobs that have neither ended nor been cancelled, by number. A process never uses a number twice.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Jobs {
-    begun: u64,
-    running: BTreeMap<u64, JobPurpose>,
+    last_job_id: u64,
+    running_purposes: BTreeMap<u64, JobPurpose>,
 }
 
 impl Jobs {
-    pub fn has_begun_none(&self) -> bool {
-        self.begun == 0
+    pub fn has_never_started_a_job(&self) -> bool {
+        self.last_job_id == 0
     }
 
-    pub fn next_job(&mut self) -> u64 {
-        self.begun += 1;
-        self.begun
+    pub fn allocate_job_id(&mut self) -> u64 {
+        self.last_job_id += 1;
+        self.last_job_id
     }
 
     /// Forgets a job that has ended, and returns why it was started; None if it was cancelled.
     pub fn end_job(&mut self, job: u64) -> Option<JobPurpose> {
-        self.running.remove(&job)
+        self.running_purposes.remove(&job)
     }
 }
 
 /// Starts a job. Returns its number.
 pub fn start_job(purpose: impl Into<JobPurpose>, work: Job, cx: &mut Context) -> u64 {
-    let job = cx.jobs.next_job();
-    start_job_as(job, purpose, work, cx);
+    let job = cx.jobs.allocate_job_id();
+    start_job_with_id(job, purpose, work, cx);
     job
 }
 
-/// Like `start_job`, but with a number from `next_job`, for work that contains its own number.
-pub fn start_job_as(job: u64, purpose: impl Into<JobPurpose>, work: Job, cx: &mut Context) {
-    cx.jobs.running.insert(job, purpose.into());
-    cx.out.push(Action::Job { job, work });
+/// Like `start_job`, but with a number from `allocate_job_id`, for work that contains its own number.
+pub fn start_job_with_id(job: u64, purpose: impl Into<JobPurpose>, work: Job, cx: &mut Context) {
+    cx.jobs.running_purposes.insert(job, purpose.into());
+    cx.actions.push(Action::Job { job, work });
 }
 
 /// Cancels a job, which stops and removes its file. If the job has just ended, its result still arrives.
 pub fn cancel_job(job: u64, cx: &mut Context) {
-    cx.jobs.running.remove(&job);
-    cx.out.push(Action::CancelJob { job });
+    cx.jobs.running_purposes.remove(&job);
+    cx.actions.push(Action::CancelJob { job });
 }
 
 /// Handles the errors that mean the same for every job. None if this process exits.
-pub fn check_job(
-    job: u64,
+pub fn handle_common_job_errors(
+    job_id: u64,
     result: Result<JobOutcome, JobError>,
     cx: &mut Context,
 ) -> Option<JobDone> {
@@ -110,13 +110,14 @@ pub fn check_job(
     }
     // A client may have linked an object again that was garbage when the damage was examined.
     if let Err(error @ JobError::Lost { .. }) = &result {
-        local_file::note_finding(DamageRelevance::Needed(error.to_string()), cx);
+        local_file::record_damage_relevance(DamageRelevance::Needed(error.to_string()), cx);
     }
     // A read for another node starts no repair of an older file. Nodes with the same damage would ask each other
     // without end.
-    let is_lent = matches!(cx.jobs.running.get(&job), Some(JobPurpose::ServeBlocks));
-    let damaged = result.as_ref().err().is_some_and(|error| {
-        (!is_lent || local_file::is_of_current_file(error, cx)) && local_file::doubted(error, cx)
+    let is_lent = matches!(cx.jobs.running_purposes.get(&job_id), Some(JobPurpose::ServeBlocks));
+    let has_hit_damaged_block = result.as_ref().err().is_some_and(|error| {
+        (!is_lent || local_file::is_damage_in_current_file(error, cx))
+            && local_file::record_damage_from_error(error, cx)
     });
-    Some(JobDone { job, result, damaged })
+    Some(JobDone { job_id, result, has_hit_damaged_block })
 }

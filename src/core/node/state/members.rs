@@ -33,17 +33,17 @@ pub enum IgnoreReason {
 #[derive(Default, Serialize, Deserialize)]
 pub struct UnconfirmedMembership {
     /// Members that run on another disk than the cluster knows under their id. Nothing else that they say counts.
-    other_disks: BTreeMap<NodeId, UnexpectedMemberDisk>,
+    unexpected_disks: BTreeMap<NodeId, UnexpectedMemberDisk>,
     /// Members whose last heartbeat came from this cluster's successor after a rescue. They may have kept their disks.
-    in_successor: BTreeSet<NodeId>,
+    members_in_successor_cluster: BTreeSet<NodeId>,
     /// Nodes that ask to join, as they describe themselves, and when they last did.
-    newcomers: BTreeMap<NodeId, (MemberMessage, Now)>,
+    join_candidates: BTreeMap<NodeId, (MemberMessage, Now)>,
     /// Members that have reported another address than the cluster knows, and are not admitted at that address yet.
-    moved: BTreeMap<NodeId, ReportedMemberAddress>,
+    reported_new_addresses: BTreeMap<NodeId, ReportedMemberAddress>,
     /// The address of a second process that ran while the member answered. Only an administrator can move it there.
-    twins: BTreeMap<NodeId, String>,
-    hinted: BTreeMap<NodeId, MemberMessage>,
-    connected: bool,
+    duplicate_process_addresses: BTreeMap<NodeId, String>,
+    hints: BTreeMap<NodeId, MemberMessage>,
+    has_sent_connect_action: bool,
 }
 
 /// Greatest number of remembered newcomers, since anybody can claim to be one.
@@ -54,9 +54,9 @@ const NEWCOMERS_MAX: usize = 16;
 pub struct UnexpectedMemberDisk {
     pub uuid: [u8; 16],
     /// The node remembers nothing that was promised under its id, so the disk can replace the known one.
-    pub can_replace: bool,
-    pub is_alone: bool,
-    pub heard: Now,
+    pub may_replace_known_disk: bool,
+    pub has_formed_own_cluster: bool,
+    pub last_heartbeat_time: Now,
 }
 
 /// An address that a member reports, and that the replicated state does not have.
@@ -64,39 +64,45 @@ pub struct UnexpectedMemberDisk {
 pub struct ReportedMemberAddress {
     pub peer: String,
     /// The certificate of the process at this address proves that it is the member.
-    pub certified: bool,
-    pub heard: Now,
+    pub is_proved_by_certificate: bool,
+    pub last_report_time: Now,
 }
 
 impl UnconfirmedMembership {
-    getters!(ref newcomers: BTreeMap<NodeId, (MemberMessage, Now)>);
-    getters!(ref hinted: BTreeMap<NodeId, MemberMessage>);
-    getters!(ref twins: BTreeMap<NodeId, String>);
+    getters!(ref join_candidates: BTreeMap<NodeId, (MemberMessage, Now)>);
+    getters!(ref hints: BTreeMap<NodeId, MemberMessage>);
+    getters!(ref duplicate_process_addresses: BTreeMap<NodeId, String>);
 
-    fn on_newcomer(&mut self, member: MemberMessage, now: Now) {
-        self.newcomers.retain(|_, (earlier, _)| earlier.name != member.name);
-        self.newcomers.insert(NodeId(member.id), (member, now));
-        while self.newcomers.len() > NEWCOMERS_MAX {
-            self.newcomers.pop_last();
+    fn remember_join_candidate(&mut self, member: MemberMessage, now: Now) {
+        self.join_candidates.retain(|_, (earlier, _)| earlier.name != member.name);
+        self.join_candidates.insert(NodeId(member.id), (member, now));
+        while self.join_candidates.len() > NEWCOMERS_MAX {
+            self.join_candidates.pop_last();
         }
     }
 
     /// Notes a message that a member has sent from another disk than the cluster knows.
-    fn on_other_disk(&mut self, from: NodeId, uuid: [u8; 16], message: PeerMessage, now: Now) {
+    fn record_unexpected_disk(
+        &mut self,
+        from: NodeId,
+        uuid: [u8; 16],
+        message: PeerMessage,
+        now: Now,
+    ) {
         if let Some(MessageKind::Beat(beat)) = message.kind {
             let disk = UnexpectedMemberDisk {
                 uuid,
-                can_replace: beat.rejoins,
-                is_alone: is_alone(&beat),
-                heard: now,
+                may_replace_known_disk: beat.rejoins,
+                has_formed_own_cluster: is_from_sole_member(&beat),
+                last_heartbeat_time: now,
             };
-            self.other_disks.insert(from, disk);
+            self.unexpected_disks.insert(from, disk);
         }
     }
 }
 
 /// Checks the sender of a message, and notes that it was heard. Returns the message if it is to be handled.
-pub fn admit(
+pub fn admit_peer_message(
     from: NodeId,
     from_disk: [u8; 16],
     message: PeerMessage,
@@ -110,30 +116,31 @@ pub fn admit(
     };
     let known_disk = member.disk_uuid;
     if let Some(MessageKind::Beat(beat)) = &message.kind {
-        if known_disk.is_some() && voter::is_of_successor(beat, cx) {
-            cx.members.in_successor.insert(from)
+        if known_disk.is_some() && voter::is_from_successor_cluster(beat, cx) {
+            cx.members.members_in_successor_cluster.insert(from)
         } else {
-            cx.members.in_successor.remove(&from)
+            cx.members.members_in_successor_cluster.remove(&from)
         };
         if let Some(known) = known_disk.filter(|known| *known != from_disk) {
-            voter::note_newer_disk(from, known, from_disk, beat, cx);
+            voter::record_replacement_disk(from, known, from_disk, beat, cx);
         }
     }
-    let is_newer = voter::newer_disk(from, cx) == Some(from_disk) && !mutant!(NewerDiskRefused);
+    let is_newer = voter::unapplied_replacement_disk(from, cx) == Some(from_disk)
+        && !mutant!(NewerDiskRefused);
     // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. The
     // same holds for one that has joined a successor. Without a Raft log, this node knows no disks, and listens to the
     // successor.
-    let has_left = cx.members.in_successor.contains(&from);
+    let has_left = cx.members.members_in_successor_cluster.contains(&from);
     if known_disk.is_some_and(|known| (known != from_disk && !is_newer) || has_left)
         && !mutant!(WipedBelieved)
     {
         if let Some(MessageKind::Beat(beat)) = &message.kind {
-            voter::on_successor(from, beat, cx);
+            voter::on_successor_heartbeat(from, beat, cx);
         }
-        cx.members.on_other_disk(from, from_disk, message, cx.now);
+        cx.members.record_unexpected_disk(from, from_disk, message, cx.now);
         return Err(if has_left { IgnoreReason::InSuccessor } else { IgnoreReason::OtherDisk });
     }
-    peers::on_message(from, &message, cx);
+    peers::record_sign_of_life(from, &message, cx);
     Ok(message)
 }
 
@@ -145,62 +152,76 @@ pub fn on_members_changed(cx: &mut Context) {
     let me = cx.setup.id;
     let others = cx.control.members().map(|member| member.id).filter(|id| *id != me);
     cx.peers.health_mut().set_peers(others, cx.now);
-    cx.members.newcomers.retain(|id, (newcomer, _)| {
+    cx.members.join_candidates.retain(|id, (newcomer, _)| {
         *id > cx.control.last_node() && cx.control.member_by_name(&newcomer.name).is_none()
     });
-    connect(cx);
-    cx.heartbeat_soon();
+    connect_to_members(cx);
+    cx.request_heartbeat();
 }
 
 /// Connects to all members. If this node is behind, that includes newer members that it has only heard of: one of them
 /// may be the Raft leader.
-fn connect(cx: &mut Context) {
-    cx.members.hinted.retain(|id, _| cx.control.may_be_newer(*id));
+fn connect_to_members(cx: &mut Context) {
+    cx.members.hints.retain(|id, _| cx.control.may_be_newer(*id));
     let origin = cx.control.origin().map(|id| id.to_vec().into()).unwrap_or_default();
-    let hinted = cx.members.hinted.values().cloned();
+    let hinted = cx.members.hints.values().cloned();
     let members = cx.control.members().map(Member::message).chain(hinted).collect();
     let has_state = cx.control.applied() > 0;
     let last_node = if has_state { cx.control.last_node().0 } else { 0 };
-    cx.out.push(Action::Connect { members, origin, last_node });
-    cx.members.connected = true;
+    cx.actions.push(Action::Connect { members, origin, last_node });
+    cx.members.has_sent_connect_action = true;
 }
 
 /// A process at another address claims to be this member, and to have moved. This is not accepted while the member
 /// still answers at its known address.
-pub fn on_moved(node: NodeId, disk: [u8; 16], peer: String, certified: bool, cx: &mut Context) {
+pub fn on_moved(
+    node: NodeId,
+    disk: [u8; 16],
+    peer: String,
+    is_proved_by_certificate: bool,
+    cx: &mut Context,
+) {
     let Some(member) = cx.control.member(node) else { return };
-    if peers::is_heard(node, cx) {
+    if peers::is_peer_alive(node, cx) {
         let what = format!(
             "from {peer}, although {} still answers at {}: it may be a copy of the node's directory",
             member.name, member.peer
         );
-        cx.members.twins.insert(node, peer);
-        return consensus::on_peer_odd(node, OddityKind::Stranger, &what, cx);
+        cx.members.duplicate_process_addresses.insert(node, peer);
+        return consensus::on_peer_oddity(node, OddityKind::Stranger, &what, cx);
     }
-    if member.disk_uuid == Some(disk) && cx.members.twins.get(&node) != Some(&peer) {
-        cx.members.moved.insert(node, ReportedMemberAddress { peer, certified, heard: cx.now });
-        cx.heartbeat_soon();
+    if member.disk_uuid == Some(disk)
+        && cx.members.duplicate_process_addresses.get(&node) != Some(&peer)
+    {
+        cx.members.reported_new_addresses.insert(
+            node,
+            ReportedMemberAddress { peer, is_proved_by_certificate, last_report_time: cx.now },
+        );
+        cx.request_heartbeat();
     }
 }
 
 /// Members that have reported a new address and are not admitted there yet, with that address.
-pub fn waiting_elsewhere(cx: &Context) -> impl Iterator<Item = (&Member, &ReportedMemberAddress)> {
-    cx.members.moved.iter().filter_map(|(id, moved)| {
+pub fn members_at_new_addresses(
+    cx: &Context,
+) -> impl Iterator<Item = (&Member, &ReportedMemberAddress)> {
+    cx.members.reported_new_addresses.iter().filter_map(|(id, moved)| {
         let member = cx.control.member(*id)?;
-        let is_new = cx.now.since_ms(moved.heard) < NEWCOMER_MS && member.peer != moved.peer;
-        (is_new && !peers::is_heard(*id, cx)).then_some((member, moved))
+        let is_new =
+            cx.now.since_ms(moved.last_report_time) < NEWCOMER_MS && member.peer != moved.peer;
+        (is_new && !peers::is_peer_alive(*id, cx)).then_some((member, moved))
     })
 }
 
 /// On the Raft leader: proposes the new address of a member whose certificate proves that it has moved there. Without
 /// TLS, an administrator has to set the address.
-pub fn let_moved_in(cx: &mut Context) {
-    let found = waiting_elsewhere(cx).find(|(_, moved)| moved.certified);
+pub fn propose_certified_new_address(cx: &mut Context) {
+    let found = members_at_new_addresses(cx).find(|(_, moved)| moved.is_proved_by_certificate);
     let Some((id, peer)) = found.map(|(member, moved)| (member.id, moved.peer.clone())) else {
         return;
     };
     // The member reports its address again if this is refused.
-    cx.members.moved.remove(&id);
+    cx.members.reported_new_addresses.remove(&id);
     let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
     let reason = "it reports that it has moved, and has its certificate".to_owned();
     let after = cx.control.members_changed();
@@ -213,54 +234,54 @@ pub fn let_moved_in(cx: &mut Context) {
 pub fn on_loss_accepted(accepted: &LossAccepted, cx: &mut Context) {
     let is_mine = (accepted.node, accepted.boot) == (cx.setup.id.0, cx.setup.boot.0);
     if is_mine && !mutant!(SessionsOutliveLoss) {
-        cx.start_again("commits were discarded, so its clients must connect again");
+        cx.exit_and_restart("commits were discarded, so its clients must connect again");
     }
 }
 
 /// The disk on which this member runs now, if it is another one than the cluster knows.
-pub fn other_disk(id: NodeId, cx: &Context) -> Option<UnexpectedMemberDisk> {
+pub fn unexpected_disk_of(id: NodeId, cx: &Context) -> Option<UnexpectedMemberDisk> {
     let known = cx.control.member(id)?.disk_uuid;
-    let disk = cx.members.other_disks.get(&id)?;
-    let is_there = cx.now.since_ms(disk.heard) < cx.setup.timing.silence_ms;
+    let disk = cx.members.unexpected_disks.get(&id)?;
+    let is_there = cx.now.since_ms(disk.last_heartbeat_time) < cx.setup.timing.silence_ms;
     (is_there && known != Some(disk.uuid)).then_some(*disk)
 }
 
-fn is_alone(beat: &Beat) -> bool {
+fn is_from_sole_member(beat: &Beat) -> bool {
     beat.views.is_empty() && !beat.rejoins && beat.promised > 0
 }
 
 /// Whether this other member considers itself the only member. It never corrects that by itself.
-pub fn believes_to_be_alone(id: NodeId, cx: &Context) -> bool {
-    let same_disk = || peers::live_heartbeat(id, cx).is_some_and(is_alone);
-    other_disk(id, cx).map_or_else(same_disk, |disk| disk.is_alone)
+pub fn considers_itself_sole_member(id: NodeId, cx: &Context) -> bool {
+    let same_disk = || peers::live_heartbeat(id, cx).is_some_and(is_from_sole_member);
+    unexpected_disk_of(id, cx).map_or_else(same_disk, |disk| disk.has_formed_own_cluster)
 }
 
 /// The other data voters that are not in sync. While there are any, this member's disk may have commits that only one
 /// other voter has.
-pub fn others_behind(member: NodeId, own: &Beat, cx: &Context) -> Vec<NodeId> {
+pub fn other_voters_out_of_sync(member: NodeId, own: &Beat, cx: &Context) -> Vec<NodeId> {
     let view = consensus::view(own, cx);
     let voters = cx.control.voters();
     // With two voters, each has every commit. Without `member`, the other may have no master to be in sync with.
     let is_sound = |beat: &Beat| voters.len() == 2 && beat.takes_part && beat.quarantined.is_none();
     let has_all = |id: NodeId| {
         view.is_alive(id)
-            && view.beat(id).is_some_and(|beat| beat.in_step || beat.open || is_sound(beat))
+            && view.heartbeat(id).is_some_and(|beat| beat.in_step || beat.open || is_sound(beat))
     };
     voters.iter().copied().filter(|id| *id != member && !has_all(*id)).collect()
 }
 
 /// On the Raft leader, with `repair.replaced_disk = automatic`: admits a new disk, if `ctl member replace` would do so
 /// without force, and no majority has heard from the old one for `repair.replace_after`.
-pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
+pub fn propose_disk_replacement_if_safe(own: &Beat, cx: &mut Context) {
     let Some(after_ms) = cx.settings.replace_after_ms else { return };
     let me = cx.setup.id;
     let voters = cx.control.raft_voters();
     let replaced = cx.control.members().find_map(|member| {
-        let disk = other_disk(member.id, cx).filter(|disk| disk.can_replace)?;
-        let unheard = cx.peers.health().count(me, member.id, &voters, after_ms, cx.now);
-        let is_safe =
-            cx.control.voters() != [member.id] && others_behind(member.id, own, cx).is_empty();
-        (is_safe && unheard.silent >= majority(voters.len())).then_some(DiskReplaced {
+        let disk = unexpected_disk_of(member.id, cx).filter(|disk| disk.may_replace_known_disk)?;
+        let unheard = cx.peers.health().count_votes(me, member.id, &voters, after_ms, cx.now);
+        let is_safe = cx.control.voters() != [member.id]
+            && other_voters_out_of_sync(member.id, own, cx).is_empty();
+        (is_safe && unheard.silent_count >= majority(voters.len())).then_some(DiskReplaced {
             node: member.id.0,
             was: member.disk_uuid?.to_vec().into(),
             disk_uuid: disk.uuid.to_vec().into(),
@@ -272,7 +293,7 @@ pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
         && !cx.control.paused()
     {
         // The node reports its new disk again if this is refused.
-        cx.members.other_disks.remove(&NodeId(replaced.node));
+        cx.members.unexpected_disks.remove(&NodeId(replaced.node));
         consensus::propose(Kind::DiskReplaced(replaced), cx);
     }
 }
@@ -281,82 +302,83 @@ pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
 /// and the unknown node may be a newer member that knows more.
 pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
     if last_node > 0 {
-        voter::on_cluster_found(&member.name, cx);
+        voter::on_existing_cluster_found(&member.name, cx);
     }
     let is_alone = cx.control.raft_voters() == [cx.setup.id]
         && cx.control.is_open()
         && cx.raft.driver().is_up_to_date();
-    if is_alone && last_node > cx.control.last_node().0 && cx.voter.quarantined().is_none() {
+    if is_alone && last_node > cx.control.last_node().0 && cx.voter.quarantine().is_none() {
         // Only this node, the only voter, can have assigned the id `last_node`. So its disk has forgotten that.
         let why = "another node of this cluster knows of members that were added later";
-        voter::quarantine_amnesiac(why, cx);
-        return cx.start_again("its directory is a copy from before the cluster grew");
+        voter::quarantine_for_rollback(why, cx);
+        return cx.exit_and_restart("its directory is a copy from before the cluster grew");
     }
     let is_provisional = member.id >= PROVISIONAL_ID_MIN;
     if is_provisional && cx.control.members().any(|known| known.answers_to(&member.name)) {
         return; // the answer to its hello has told it its id
     }
-    if present_leader(cx).is_none() && !is_provisional {
-        on_hints(vec![member.clone()], cx);
+    if live_raft_leader(cx).is_none() && !is_provisional {
+        connect_to_newer_members(vec![member.clone()], cx);
     }
-    cx.members.on_newcomer(member, cx.now);
+    cx.members.remember_join_candidate(member, cx.now);
 }
 
 /// Tells the shell whom to connect to: at the start, since the configuration may list other members than there are; and
 /// when this node follows a leader that is a member, because then it learns of all others from the log.
 pub fn poll_connections(cx: &mut Context) {
     let is_member = |leader: NodeId| cx.control.member(leader).is_some();
-    let has_hints = !cx.members.hinted.is_empty() && present_leader(cx).is_some_and(is_member);
+    let has_hints = !cx.members.hints.is_empty() && live_raft_leader(cx).is_some_and(is_member);
     if has_hints {
-        cx.members.hinted.clear();
+        cx.members.hints.clear();
     }
-    if has_hints || !cx.members.connected {
-        connect(cx);
+    if has_hints || !cx.members.has_sent_connect_action {
+        connect_to_members(cx);
     }
 }
 
 /// The Raft leader, unless it is silent or follows another one. A learner never campaigns, so Raft remembers its last
 /// leader for ever.
-pub fn present_leader(cx: &Context) -> Option<NodeId> {
-    let leads = |id: NodeId| cx.peers.health().beat(id).is_none_or(|beat| beat.raft_leader == id.0);
+pub fn live_raft_leader(cx: &Context) -> Option<NodeId> {
+    let leads =
+        |id: NodeId| cx.peers.health().heartbeat(id).is_none_or(|beat| beat.raft_leader == id.0);
     let leader = cx.raft.driver().leader()?;
-    (leader == cx.setup.id || (peers::is_heard(leader, cx) && leads(leader))).then_some(leader)
+    (leader == cx.setup.id || (peers::is_peer_alive(leader, cx) && leads(leader))).then_some(leader)
 }
 
 /// Another node has reported the members that it knows. Ids are never reused. So if this node's id is not among them,
 /// although later ids were assigned, this node was removed.
-pub fn on_members_told(members: Vec<MemberMessage>, last_node: u64, cx: &mut Context) {
+pub fn on_members_reported(members: Vec<MemberMessage>, last_node: u64, cx: &mut Context) {
     let me = cx.setup.id.0;
-    if last_node >= me && members.iter().all(|member| member.id != me) && !cx.is_exited() {
+    if last_node >= me && members.iter().all(|member| member.id != me) && !cx.has_exited() {
         return cx.exit(REMOVED, false);
     }
-    on_hints(members, cx);
+    connect_to_newer_members(members, cx);
 }
 
 /// Notes nodes that may be members which this node does not know yet. The hints are only used to connect.
-fn on_hints(members: Vec<MemberMessage>, cx: &mut Context) {
+fn connect_to_newer_members(members: Vec<MemberMessage>, cx: &mut Context) {
     let has_changed = |member: &MemberMessage| {
         let id = NodeId(member.id);
-        cx.control.may_be_newer(id) && !cx.members.hinted.contains_key(&id)
+        cx.control.may_be_newer(id) && !cx.members.hints.contains_key(&id)
     };
     let newer: Vec<MemberMessage> = members.into_iter().filter(has_changed).collect();
     if newer.is_empty() {
         return;
     }
-    cx.members.hinted.extend(newer.into_iter().map(|member| (NodeId(member.id), member)));
-    while cx.members.hinted.len() > NEWCOMERS_MAX {
-        cx.members.hinted.pop_last();
+    cx.members.hints.extend(newer.into_iter().map(|member| (NodeId(member.id), member)));
+    while cx.members.hints.len() > NEWCOMERS_MAX {
+        cx.members.hints.pop_last();
     }
-    connect(cx);
+    connect_to_members(cx);
 }
 
 /// Whether the remaining voters know that this node no longer counts. Until then, they may need its vote to learn that.
-fn is_removal_known(cx: &Context) -> bool {
+fn is_own_removal_stored_by_voters(cx: &Context) -> bool {
     let beats = cx.control.raft_voters().into_iter().filter_map(|id| peers::live_heartbeat(id, cx));
-    quorums::have_stored(beats, cx.control.members_changed())
+    quorums::is_commit_index_stored(beats, cx.control.members_changed())
 }
 
-pub fn poll_removed(cx: &mut Context) {
+pub fn exit_if_removed(cx: &mut Context) {
     let me = cx.setup.id;
     let is_gone = cx.control.applied() > 0
         && match cx.control.member(me) {
@@ -365,10 +387,10 @@ pub fn poll_removed(cx: &mut Context) {
                 cx.control.is_leaving(me)
                     && !cx.control.raft_voters().contains(&me)
                     && !cx.control.voters().contains(&me)
-                    && (is_removal_known(cx) || mutant!(LeavesUnknown))
+                    && (is_own_removal_stored_by_voters(cx) || mutant!(LeavesUnknown))
             }
         };
-    if is_gone && !cx.is_exited() {
+    if is_gone && !cx.has_exited() {
         cx.exit(REMOVED, false);
     }
 }
@@ -411,7 +433,7 @@ mod tests {
         core.cx.now.mono_us += 10_000_000;
         for (peer, waiting) in [("copy:1", 0), ("new:1", 1)] {
             on_moved(node, [2; 16], peer.into(), true, &mut core.cx);
-            assert_eq!(waiting_elsewhere(&core.cx).count(), waiting, "{peer}");
+            assert_eq!(members_at_new_addresses(&core.cx).count(), waiting, "{peer}");
         }
     }
 
@@ -426,7 +448,7 @@ mod tests {
         let elect = Elect {
             epoch,
             voters: voters.clone(),
-            ..core.cx.control.message().mastership.unwrap()
+            ..core.cx.control.to_protobuf().mastership.unwrap()
         };
         decide(
             &mut core,
@@ -443,8 +465,8 @@ mod tests {
             let beat = Beat { raft_applied, raft_commit_unstored, ..Beat::default() };
             core.cx.peers.health_mut().on_heard(NodeId(2), now);
             core.cx.peers.health_mut().on_heartbeat(NodeId(2), beat, now);
-            poll_removed(&mut core.cx);
-            assert_eq!(core.cx.is_exited(), ends);
+            exit_if_removed(&mut core.cx);
+            assert_eq!(core.cx.has_exited(), ends);
         }
     }
 }

@@ -36,19 +36,19 @@ pub mod voter;
 pub mod way_back;
 
 pub use consensus::Consensus;
-pub use context::{BadMessage, Context, HandlerResult, LoopbackMessage, bad};
+pub use context::{BadMessage, Context, HandlerResult, LoopbackMessage, refuse};
 pub use events::{Event, MastershipInfo, RebasedFile};
 pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, PollTiming};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
     BlockListState, DamageAssessment, DamageRelevance, DamagedBlockTable, DiskTaskPurpose,
     FETCH_BYTES_MAX, LocalFile, NextGenerationFile, RepairBlocker, ServedFile, TransactionPiece,
-    UnreportedCutTails, VisibleExtent, cut_before, rechain_onto,
+    UnreportedCutTails, VisibleExtent, read_earlier_losses, rechain_onto,
 };
 pub use members::IgnoreReason;
 pub use peers::Peers;
 pub use setup::Setup;
 pub use voter::{
-    OwnDiskTrust, PromiseRecoveryStage, REMEDY, RaftLogCondition, RollbackCheck, Voter,
+    AMNESIA_REMEDY, OwnDiskTrust, PromiseRecoveryStage, RaftLogCondition, RollbackCheck, Voter,
     VotingEligibilityChange,
 };

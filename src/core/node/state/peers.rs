@@ -13,104 +13,106 @@ use crate::failover::health::{PeerHealthTable, PeerLiveness};
 use crate::failover::watch::WatchAction;
 use crate::node::state::io::{SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
 use crate::node::state::{Context, consensus};
-use crate::plausible::{OID_AHEAD_MAX, PeerClaimCounter, PeerOddityLog, SEQ_AHEAD_MAX, within};
+use crate::plausible::{
+    OID_AHEAD_MAX, PeerClaimCounter, PeerOddityLog, SEQ_AHEAD_MAX, not_far_ahead,
+};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now, Seq};
 
 mod flow;
 
-pub use flow::{check_flow, flow_report};
+pub use flow::{check_links_for_stalls, flow_report};
 
 /// What this node has observed of the other nodes, and what it reports to them about its certificates.
 #[derive(Serialize, Deserialize)]
 pub struct Peers {
     health: PeerHealthTable,
-    flow: StallDetector,
-    checked: flow::StallCheckResult,
+    stall_detector: StallDetector,
+    last_stall_check: flow::StallCheckResult,
     /// What peers claim, if a single message does not prove it.
-    claims: PeerClaimCounter,
+    unproved_claims: PeerClaimCounter,
     /// Implausible values from peers, and anything else that is unusual about them.
-    disbelieved: PeerOddityLog,
+    oddities: PeerOddityLog,
     /// Registrations that arrived before this node opened as master.
-    early_registers: BTreeMap<SessionHost, (NodeId, Register)>,
+    early_registrations: BTreeMap<SessionHost, (NodeId, Register)>,
     /// For each node that this one has answered as master: the newest transaction for which the answered clients may
     /// wait.
-    awaited: BTreeMap<NodeId, Seq>,
+    awaited_seq_by_node: BTreeMap<NodeId, Seq>,
     /// The time of the first step. Before it the files are opened, and no other node can connect.
-    listens_since: Option<Now>,
+    listening_since: Option<Now>,
     /// What this node reports about its certificate. None without TLS.
-    certificate: Option<CertificateReport>,
+    own_certificate_report: Option<CertificateReport>,
     /// What this node knows of the cluster's own CA. None unless `serve` or `join` has created this node.
-    enrolment: Option<EnrolmentReport>,
+    own_enrolment_report: Option<EnrolmentReport>,
 }
 
 impl Peers {
     pub fn new(ids: impl Iterator<Item = NodeId>, now: Now) -> Peers {
         Peers {
             health: PeerHealthTable::new(ids, now),
-            flow: StallDetector::default(),
-            checked: flow::StallCheckResult::default(),
-            claims: PeerClaimCounter::default(),
-            disbelieved: PeerOddityLog::default(),
-            early_registers: BTreeMap::new(),
-            awaited: BTreeMap::new(),
-            listens_since: None,
-            certificate: None,
-            enrolment: None,
+            stall_detector: StallDetector::default(),
+            last_stall_check: flow::StallCheckResult::default(),
+            unproved_claims: PeerClaimCounter::default(),
+            oddities: PeerOddityLog::default(),
+            early_registrations: BTreeMap::new(),
+            awaited_seq_by_node: BTreeMap::new(),
+            listening_since: None,
+            own_certificate_report: None,
+            own_enrolment_report: None,
         }
     }
 
     /// For how long other nodes have been able to connect. To be called from the first step on.
-    pub(super) fn listened_ms(&mut self, now: Now) -> u64 {
-        now.since_ms(*self.listens_since.get_or_insert(now))
+    pub(super) fn listening_duration_ms(&mut self, now: Now) -> u64 {
+        now.since_ms(*self.listening_since.get_or_insert(now))
     }
 
-    getters!(as_ref certificate: CertificateReport, enrolment: EnrolmentReport);
-    getters!(ref health: PeerHealthTable, claims: PeerClaimCounter, disbelieved: PeerOddityLog);
-    getters!(ref awaited: BTreeMap<NodeId, Seq>);
+    getters!(as_ref own_certificate_report: CertificateReport, own_enrolment_report: EnrolmentReport);
+    getters!(ref health: PeerHealthTable, unproved_claims: PeerClaimCounter, oddities: PeerOddityLog);
+    getters!(ref awaited_seq_by_node: BTreeMap<NodeId, Seq>);
 
     pub fn health_mut(&mut self) -> &mut PeerHealthTable {
         &mut self.health
     }
 
-    pub fn flow_mut(&mut self) -> &mut StallDetector {
-        &mut self.flow
+    pub fn stall_detector_mut(&mut self) -> &mut StallDetector {
+        &mut self.stall_detector
     }
 
     /// Whether heartbeats pass between this node and the peer, but data does not.
-    pub fn is_stalled(&self, peer: NodeId) -> bool {
-        self.checked.stalled.contains(&peer)
+    pub fn is_link_stalled(&self, peer: NodeId) -> bool {
+        self.last_stall_check.stalled_peers.contains(&peer)
     }
 
     pub fn claims_mut(&mut self) -> &mut PeerClaimCounter {
-        &mut self.claims
+        &mut self.unproved_claims
     }
 
-    pub fn disbelieved_mut(&mut self) -> &mut PeerOddityLog {
-        &mut self.disbelieved
+    pub fn oddities_mut(&mut self) -> &mut PeerOddityLog {
+        &mut self.oddities
     }
 
-    pub fn early_registers_mut(&mut self) -> &mut BTreeMap<SessionHost, (NodeId, Register)> {
-        &mut self.early_registers
+    pub fn early_registrations_mut(&mut self) -> &mut BTreeMap<SessionHost, (NodeId, Register)> {
+        &mut self.early_registrations
     }
 
     /// This master has given `node` an answer, after which its client may wait for this transaction.
-    pub fn note_awaited(&mut self, node: NodeId, seq: Seq) {
-        let awaited = self.awaited.entry(node).or_default();
+    pub fn raise_awaited_seq(&mut self, node: NodeId, seq: Seq) {
+        let awaited = self.awaited_seq_by_node.entry(node).or_default();
         *awaited = seq.max(*awaited);
     }
 }
 
 /// Notes a message as a sign that its sender is alive, and answers a pulse that asks for such a sign.
-pub fn on_message(from: NodeId, message: &PeerMessage, cx: &mut Context) {
+pub fn record_sign_of_life(from: NodeId, message: &PeerMessage, cx: &mut Context) {
     // A keepalive does not count as hearing from the peer, so a peer whose heartbeats do not arrive is still silent.
     if let Some(Kind::Keepalive(keepalive)) = &message.kind {
-        return cx.peers.flow.on_keepalive(from, keepalive, cx.now);
+        return cx.peers.stall_detector.on_keepalive(from, keepalive, cx.now);
     }
     let Some(Kind::Pulse(pulse)) = message.kind else {
-        cx.peers.flow.on_message(from, lane(message, SMALL_COMMIT_BYTES_MAX));
+        cx.peers.stall_detector.on_message(from, lane(message, SMALL_COMMIT_BYTES_MAX));
         if is_for_clients(message) {
-            cx.peers.health.on_busy(from);
+            cx.peers.health.on_client_traffic(from);
         }
         return cx.peers.health.on_heard(from, cx.now);
     };
@@ -121,7 +123,7 @@ pub fn on_message(from: NodeId, message: &PeerMessage, cx: &mut Context) {
 }
 
 /// Sends a silent master a pulse that asks for an answer, and reports to the other nodes if the master is overdue.
-pub fn watch_master(cx: &mut Context) {
+pub fn probe_silent_master(cx: &mut Context) {
     let master = cx.control.master().map(|(id, _)| id);
     let master = master.filter(|id| *id != cx.setup.id && cx.control.is_open());
     let is_cheap = cx.settings.durability != Durability::Local && cx.control.pack().is_none();
@@ -130,26 +132,26 @@ pub fn watch_master(cx: &mut Context) {
             cx.send(master, Kind::Pulse(Pulse { asks: true, ..Pulse::default() }))
         }
         Some((WatchAction::Overdue { limit_ms }, master)) => {
-            tell_overdue(master, limit_ms, cx);
-            cx.decide_soon();
+            report_overdue_peer(master, limit_ms, cx);
+            cx.request_controller_run();
         }
         None => {}
     }
 }
 
-fn tell_overdue(peer: NodeId, limit_ms: u64, cx: &mut Context) {
-    slog::info!(cx.log, "a node is overdue"; "peer" => cx.control.name_of(peer), "limit_ms" => limit_ms);
-    cx.heartbeat_soon();
+fn report_overdue_peer(peer: NodeId, limit_ms: u64, cx: &mut Context) {
+    slog::info!(cx.log, "a node is overdue"; "peer" => cx.control.member_name(peer), "limit_ms" => limit_ms);
+    cx.request_heartbeat();
 }
 
 /// Finds the peers that have become overdue, and reports them to the others. `late_ms`: how late the timer for this is.
-pub fn look_for_overdue(late_ms: u64, cx: &mut Context) {
+pub fn detect_overdue_peers(late_ms: u64, cx: &mut Context) {
     // With this setting, a needless election would lose the acknowledged commits that only the master has.
     if cx.settings.durability == Durability::Local {
         return;
     }
-    for (peer, limit_ms) in cx.peers.health.on_tick(late_ms, &cx.setup.timing, cx.now) {
-        tell_overdue(peer, limit_ms, cx);
+    for (peer, limit_ms) in cx.peers.health.mark_overdue_peers(late_ms, &cx.setup.timing, cx.now) {
+        report_overdue_peer(peer, limit_ms, cx);
     }
 }
 
@@ -162,54 +164,56 @@ pub fn followed_master(cx: &Context) -> Option<(Epoch, NodeId)> {
 
 /// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names.
 /// So an implausible answer is ignored, and the request is repeated.
-pub fn is_plausible_answer(from: NodeId, answer: &MasterAnswer, cx: &mut Context) -> bool {
+pub fn check_master_answer(from: NodeId, answer: &MasterAnswer, cx: &mut Context) -> bool {
     let known = newest_known_seq(from, cx);
     let number = match answer {
         MasterAnswer::Synced(seq)
         | MasterAnswer::Turn(TurnGrant { seq, .. })
         | MasterAnswer::Committed(seq)
-        | MasterAnswer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
+        | MasterAnswer::Root(seq) => not_far_ahead("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
         MasterAnswer::Conflict { changed_by, .. } => {
-            within("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
+            not_far_ahead("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
         }
         MasterAnswer::Oids(oids) => {
             let greatest = oids.iter().copied().max().unwrap_or_default();
-            within("oid", greatest.0, cx.control.oid_limit().0, OID_AHEAD_MAX)
+            not_far_ahead("oid", greatest.0, cx.control.oid_limit().0, OID_AHEAD_MAX)
         }
         _ => Ok(()),
     };
     number.map_err(|number| consensus::report_implausible(from, &number.to_string(), cx)).is_ok()
 }
 
-pub fn on_enrolment(report: EnrolmentReport, cx: &mut Context) {
-    cx.peers.enrolment = Some(report);
-    cx.heartbeat_soon();
+pub fn on_enrolment_report(report: EnrolmentReport, cx: &mut Context) {
+    cx.peers.own_enrolment_report = Some(report);
+    cx.request_heartbeat();
 }
 
-pub fn on_certificate(mut report: CertificateReport, cx: &mut Context) {
+pub fn on_certificate_report(mut report: CertificateReport, cx: &mut Context) {
     report.disk_uuid = cx.setup.disk_uuid.to_vec().into();
-    cx.peers.certificate = Some(report);
-    cx.heartbeat_soon();
+    cx.peers.own_certificate_report = Some(report);
+    cx.request_heartbeat();
 }
 
 /// Whether requests can be expected to reach this master, and its answers to come back.
-pub fn reaches_master(master: NodeId, cx: &Context) -> bool {
+pub fn is_master_reachable(master: NodeId, cx: &Context) -> bool {
     let is_overdue = cx.setup.timing.stall_ms.is_some() && cx.peers.health.is_overdue(master);
-    (master == cx.setup.id || is_heard(master, cx)) && !is_overdue && !cx.peers.checked.is_cut_off
+    (master == cx.setup.id || is_peer_alive(master, cx))
+        && !is_overdue
+        && !cx.peers.last_stall_check.is_cut_off_from_master
 }
 
-/// The last heartbeat of a peer that `is_heard`.
+/// The last heartbeat of a peer that `is_peer_alive`.
 pub fn live_heartbeat(peer: NodeId, cx: &Context) -> Option<&Beat> {
-    if is_heard(peer, cx) { cx.peers.health.beat(peer) } else { None }
+    if is_peer_alive(peer, cx) { cx.peers.health.heartbeat(peer) } else { None }
 }
 
 /// The newest transaction that this node has, or that the peer has reported as written.
 pub fn newest_known_seq(peer: NodeId, cx: &Context) -> u64 {
-    cx.peers.health.beat(peer).map_or(0, |beat| beat.written_seq).max(cx.file.tip().seq.0)
+    cx.peers.health.heartbeat(peer).map_or(0, |beat| beat.written_seq).max(cx.file.tip().seq.0)
 }
 
 /// Whether the peer was heard from recently, and its port does not refuse connections.
-pub fn is_heard(peer: NodeId, cx: &Context) -> bool {
+pub fn is_peer_alive(peer: NodeId, cx: &Context) -> bool {
     cx.peers.health.peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerLiveness::Alive
 }
 
@@ -234,7 +238,7 @@ mod tests {
             core.step(at(2), Input::PeerDown { peer, refused }, &mut Vec::new());
             for input in [Input::PeerUnusable { peer }, Input::PeerUp { peer }] {
                 core.step(at(3), input, &mut Vec::new());
-                let is_believed = core.cx.peers.health().beat(peer).is_some();
+                let is_believed = core.cx.peers.health().heartbeat(peer).is_some();
                 assert_eq!(is_believed, !refused, "the earlier heartbeat, refused: {refused}");
             }
         }

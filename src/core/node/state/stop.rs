@@ -13,35 +13,35 @@ use crate::types::Now;
 /// Why this process is about to exit.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Shutdown {
-    leaving: Option<Now>,
+    stop_requested_at: Option<Now>,
     /// Why and when the disk has stopped this process, for the other nodes.
-    stopped: Option<String>,
+    disk_failure_text: Option<String>,
 }
 
 impl Shutdown {
-    pub fn is_leaving(&self) -> bool {
-        self.leaving.is_some()
+    pub fn is_stop_requested(&self) -> bool {
+        self.stop_requested_at.is_some()
     }
 
-    pub fn stopped(&self) -> Option<&str> {
-        self.stopped.as_deref()
+    pub fn disk_failure_text(&self) -> Option<&str> {
+        self.disk_failure_text.as_deref()
     }
 }
 
-/// This process was asked to stop. `poll_stop` exits when the other nodes have taken over.
-pub fn on_stop(cx: &mut Context) {
-    if !cx.stopping.is_leaving() {
-        cx.stopping.leaving = Some(cx.now);
-        cx.heartbeat_soon();
+/// This process was asked to stop. `hand_over_and_exit_if_stopping` exits when the other nodes have taken over.
+pub fn on_stop_requested(cx: &mut Context) {
+    if !cx.shutdown.is_stop_requested() {
+        cx.shutdown.stop_requested_at = Some(cx.now);
+        cx.request_heartbeat();
     }
 }
 
 /// Stops when another node is master and Raft leader, or when there is no use in waiting longer.
-pub fn poll_stop(cx: &mut Context) {
-    let Some(since) = cx.stopping.leaving else { return };
-    let patience_ms = STOP_PATIENCE_MS + speed::ms_for(Steps::PHASE, cx);
+pub fn hand_over_and_exit_if_stopping(cx: &mut Context) {
+    let Some(since) = cx.shutdown.stop_requested_at else { return };
+    let patience_ms = STOP_PATIENCE_MS + speed::time_for_ms(Steps::ELECTION_OR_PACK_PHASE, cx);
     let may_wait =
-        others_go_on(cx) && cx.now.since_ms(since) < patience_ms.min(STOP_PATIENCE_MS_MAX);
+        can_others_take_over(cx) && cx.now.since_ms(since) < patience_ms.min(STOP_PATIENCE_MS_MAX);
     let is_master = cx.control.master().is_some_and(|(master, _)| master == cx.setup.id);
     if may_wait && (is_master || !cx.control.is_open()) {
         return;
@@ -49,7 +49,7 @@ pub fn poll_stop(cx: &mut Context) {
     if may_wait && cx.raft.driver().is_leader() {
         // While leadership is being transferred, nothing can be proposed. So the target must be alive.
         if let Some((master, _)) = cx.control.master()
-            && peers::is_heard(master, cx)
+            && peers::is_peer_alive(master, cx)
         {
             cx.raft.driver_mut().transfer_leader(master);
         }
@@ -60,13 +60,12 @@ pub fn poll_stop(cx: &mut Context) {
 
 /// Whether other nodes can take over. They cannot if this node takes no part, or if they are too few for an
 /// election: without this node they would serve no clients.
-fn others_go_on(cx: &Context) -> bool {
-    let is_leaving = |id| cx.peers.health().beat(id).is_some_and(|beat| beat.leaving);
+fn can_others_take_over(cx: &Context) -> bool {
+    let is_leaving = |id| cx.peers.health().heartbeat(id).is_some_and(|beat| beat.leaving);
     let voters = cx.control.voters();
     let others = voters.iter().filter(|id| **id != cx.setup.id);
-    let stay = others.filter(|id| peers::is_heard(**id, cx) && !is_leaving(**id)).count();
-    cx.voter.quarantined().is_none()
-        && stay >= reports_needed(voters.len(), cx.control.may_shrink())
+    let stay = others.filter(|id| peers::is_peer_alive(**id, cx) && !is_leaving(**id)).count();
+    cx.voter.quarantine().is_none() && stay >= reports_needed(voters.len(), cx.control.may_shrink())
 }
 
 /// Handles an append that has failed. If it did not fit, another program has taken the space since the last
@@ -74,7 +73,7 @@ fn others_go_on(cx: &Context) -> bool {
 pub fn on_append_failed(error: &DiskError, cx: &mut Context) {
     let is_removed_again = matches!(error, DiskError::Io { .. }) && !error.is_failed_sync();
     if error.is_no_space() && is_removed_again {
-        cx.start_again(&format!("the disk has filled up during a write: {error}"));
+        cx.exit_and_restart(&format!("the disk has filled up during a write: {error}"));
     } else {
         on_disk_failed(error, cx);
     }
@@ -85,7 +84,7 @@ pub fn on_append_failed(error: &DiskError, cx: &mut Context) {
 pub fn on_disk_failed(error: &DiskError, cx: &mut Context) {
     if error.is_no_space() {
         let when = rfc3339(cx.now.wall_us).unwrap_or_default();
-        cx.stopping.stopped = Some(format!("{error}; it stopped at {when}"));
+        cx.shutdown.disk_failure_text = Some(format!("{error}; it stopped at {when}"));
     }
     cx.exit(&format!("disk failed: {error}"), true);
 }

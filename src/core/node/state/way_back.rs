@@ -13,17 +13,20 @@ use crate::types::Generation;
 #[derive(Default, Serialize, Deserialize)]
 pub struct PreRestoreReleaseRequest {
     /// The generation of the newest restore when this node was asked for a release.
-    asked_here: u64,
+    released_restore_generation: u64,
 }
 
 /// The generation of the newest restore that is released, and so no longer has to be reversible.
 pub fn released(cx: &Context) -> u64 {
-    let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
+    let beats = cx.control.members().filter_map(|member| cx.peers.health().heartbeat(member.id));
     let reported = beats.map(|beat| beat.report().released_restore);
-    way_back::released(cx.control.restores(), reported.chain([cx.releases.asked_here]))
+    way_back::newest_released_restore(
+        cx.control.finished_restores(),
+        reported.chain([cx.pre_restore_release.released_restore_generation]),
+    )
 }
 
-pub fn kept(cx: &Context) -> Vec<PreRestoreFiles> {
+pub fn kept_pre_restore_files(cx: &Context) -> Vec<PreRestoreFiles> {
     if mutant!(WayBackRemoved) {
         return Vec::new();
     }
@@ -32,16 +35,21 @@ pub fn kept(cx: &Context) -> Vec<PreRestoreFiles> {
         let since_wall_us = known.since_wall_us;
         Some(GenerationRecord { cut_seq: known.cut_seq.0, since_wall_us, ..Default::default() })
     };
-    way_back::ways_back(cx.control.restores(), record, released(cx), cx.clock.ages_us())
+    way_back::pre_restore_files_to_keep(
+        cx.control.finished_restores(),
+        record,
+        released(cx),
+        cx.clock.wall_us_for_ages(),
+    )
 }
 
 /// Releases the pre-restore states that this node keeps. Returns the answer for the administrator.
-pub fn release(cx: &mut Context) -> String {
-    let Some(newest) = kept(cx).pop() else {
+pub fn release_pre_restore_files(cx: &mut Context) -> String {
+    let Some(newest) = kept_pre_restore_files(cx).pop() else {
         return "nothing to release: no state from before a restore is kept".to_owned();
     };
-    cx.releases.asked_here = newest.restore;
-    cx.heartbeat_soon();
+    cx.pre_restore_release.released_restore_generation = newest.restore_generation;
+    cx.request_heartbeat();
     "released: the states from before restores are now kept only as the keep.* settings require. `packmaster ctl \
      generations` shows which files stay"
         .to_owned()

@@ -104,7 +104,7 @@ fn damage_anywhere_gives_the_same_base_or_an_error() {
     for knows_chains in [true, false] {
         if !knows_chains {
             file.shelf = Shelf::open(&file.disk, NAME).unwrap().shelf;
-            file.shelf.forget_recent();
+            file.shelf.clear_recent_chain_records();
         }
         let places = (0..len).step_by(211);
         let one = places.clone().filter(|at| file.lost(&[*at]).is_none()).count();
@@ -144,7 +144,7 @@ fn a_live_record_in_a_damaged_block_is_used_only_if_a_hash_proves_it() {
     file.commit(&[(3, b"after", &[])]);
     file.commit(&[(2, &[0xa3; 100], &[]), (4, b"beside", &[])]);
     file.commit(&[(2, &[0xa4; 9000], &[])]);
-    file.shelf.forget_recent();
+    file.shelf.clear_recent_chain_records();
     assert_eq!(file.lost(&[file.find(0xa2)]), None);
     assert_eq!(file.lost(&[file.find(0xa3)]), Some(4));
 }
@@ -161,7 +161,7 @@ fn a_transaction_that_was_cut_off_does_not_pass_for_the_one_in_its_place() {
     file.begin_epoch();
     file.commit(&[(1, b"current", &[])]);
     let tip = file.commit(&[(0, &[2; 9000], &[1]), (0, b"root", &[1])]);
-    file.shelf.forget_recent();
+    file.shelf.clear_recent_chain_records();
     file.mem.open(NAME).unwrap().write_at(at, &stale).unwrap();
     assert!(matches!(file.pack(tip, &[at]), Err(JobError::Lost { oid: Oid(1), .. })));
 }

@@ -18,7 +18,7 @@ fn written() -> (ShadowCheckedDisk, Shelf) {
 }
 
 fn proof(shelf: &Shelf, from: u64, to: u64) -> HashCheckPlan {
-    let bad = blocks_of(from, to).collect();
+    let bad = blocks_covering(from, to).collect();
     let mut proof = HashCheckPlan::default();
     proof.span(&shelf.span(from, to, &bad).unwrap());
     proof
@@ -88,7 +88,7 @@ fn bytes_of_another_history_are_refused() {
     };
     assert_eq!(other.tip().offset, shelf.tip().offset);
     let theirs = other_disk.bytes(NAME);
-    let patches = blocks_of(8192, 16384)
+    let patches = blocks_covering(8192, 16384)
         .map(|at| (at, Bytes::copy_from_slice(&theirs[at as usize..at as usize + 4096])))
         .collect();
     assert!(

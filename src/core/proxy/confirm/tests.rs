@@ -48,7 +48,7 @@ fn the_master_and_one_voter_answer_a_sync() {
     assert_eq!(confirmations.on_reply(LinkId(1), from_master(round)), None);
     let reply = confirmations.on_reply(LinkId(2), from_slave(round, Some(voter(2, 2)))).unwrap();
     assert_eq!((reply.id, reply.answer), (9, MasterAnswer::Synced(Seq(70))));
-    assert_eq!(confirmations.due_us(), None);
+    assert_eq!(confirmations.next_timeout_us(), None);
 }
 
 #[test]
@@ -58,8 +58,8 @@ fn a_refusal_another_process_a_replaced_disk_or_the_master_again_is_no_majority(
         let (round, _) = confirmations.begin(&sync(9), candidates(), NOW).unwrap();
         assert_eq!(confirmations.on_reply(LinkId(1), from_master(round)), None);
         assert_eq!(confirmations.on_reply(LinkId(2), from_slave(round, other)), None);
-        assert_eq!(confirmations.take_overdue(NOW), Some(sync(9)));
-        assert_eq!(confirmations.take_overdue(NOW), None);
+        assert_eq!(confirmations.take_overdue_sync(NOW), Some(sync(9)));
+        assert_eq!(confirmations.take_overdue_sync(NOW), None);
     }
 }
 
@@ -68,9 +68,9 @@ fn a_silent_voter_delays_one_sync_and_its_late_answer_counts_only_for_that() {
     let mut confirmations = SyncConfirmer::default();
     let (first, _) = confirmations.begin(&sync(9), candidates(), NOW).unwrap();
     confirmations.on_reply(LinkId(1), from_master(first));
-    assert_eq!(confirmations.take_overdue(NOW), None);
-    let later = Now { mono_us: confirmations.due_us().unwrap(), ..NOW };
-    assert_eq!(confirmations.take_overdue(later), Some(sync(9)));
+    assert_eq!(confirmations.take_overdue_sync(NOW), None);
+    let later = Now { mono_us: confirmations.next_timeout_us().unwrap(), ..NOW };
+    assert_eq!(confirmations.take_overdue_sync(later), Some(sync(9)));
 
     let (second, asked) = confirmations.begin(&sync(10), candidates(), later).unwrap();
     assert_eq!(asked, [LinkId(1), LinkId(3)]);

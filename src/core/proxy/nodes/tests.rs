@@ -26,7 +26,7 @@ impl Setting {
         let now = Now { mono_us: 1_000_000, wall_us: 0 };
         let mut nodes = NodeSelector::new(&["0", "1", "2"].map(String::from), 0);
         (0..3).for_each(|at| {
-            _ = nodes.on_opened(LinkId(at), &at.to_string(), local == Some(at), now)
+            _ = nodes.on_link_opened(LinkId(at), &at.to_string(), local == Some(at), now)
         });
         Setting {
             nodes,
@@ -48,18 +48,18 @@ impl Setting {
                     origin: origin.into(),
                     ..Pong::default()
                 };
-                self.nodes.on_heard(LinkId(at), self.now);
+                self.nodes.on_message_received(LinkId(at), self.now);
                 self.nodes.on_pong(LinkId(at), pong, self.now);
-                self.nodes.choose(self.now);
+                self.nodes.choose_node_to_follow(self.now);
             }
             let pending = OutstandingProxyRequests {
                 is_registered: true,
-                oldest: [self.waits.then_some(1), None],
-                is_oldest_stored: false,
-                commit_bytes: 0,
-                seq: Seq(0),
+                oldest_request_and_load_ids: [self.waits.then_some(1), None],
+                is_oldest_commit_stored: false,
+                pending_commit_bytes: 0,
+                feed_seq: Seq(0),
             };
-            self.nodes.check_progress(&pending, self.now);
+            self.nodes.avoid_followed_if_stuck(&pending, self.now);
         }
         self.nodes.followed
     }
@@ -76,10 +76,10 @@ fn the_own_host_comes_first_then_the_nearest_then_a_slave() {
 #[test]
 fn the_master_is_preferred_while_clients_write_unless_it_is_far_away() {
     let mut near = Setting::new([(SLAVE, 200), (MASTER, 200), (SLAVE, 200)], None);
-    near.nodes.on_commit(near.now);
-    assert_eq!((near.after(2000), near.after(WRITING_MS)), (Some(1), Some(0)));
+    near.nodes.on_client_commit(near.now);
+    assert_eq!((near.after(2000), near.after(PROXY_PREFERS_MASTER_MS)), (Some(1), Some(0)));
     let mut far = Setting::new([(SLAVE, 200), (MASTER, 9000), (SLAVE, 200)], None);
-    far.nodes.on_commit(far.now);
+    far.nodes.on_client_commit(far.now);
     assert_eq!(far.after(2000), Some(0));
 }
 
@@ -88,7 +88,7 @@ fn only_voters_of_the_epoch_that_offer_it_are_asked_to_confirm() {
     let asked = |third: NodeState| {
         let mut setting = Setting::new([(SLAVE, 900), (MASTER, 500), (third, 200)], None);
         setting.after(100);
-        let candidates = setting.nodes.candidates(Epoch(1), setting.now);
+        let candidates = setting.nodes.sync_confirm_candidates(Epoch(1), setting.now);
         Vec::from_iter(candidates.iter().map(|node| node.link.0))
     };
     assert_eq!(asked(SLAVE), [1, 2, 0]);
@@ -118,25 +118,25 @@ fn a_node_of_another_cluster_is_not_even_the_last_choice() {
     let mut it = Setting::new([(SLAVE, 200); 3], None);
     it.says[1..].fill(Some((NodeState { epoch: 9, ..SLAVE }, 200, "theirs")));
     assert_eq!((it.after(2000), it.nodes.epoch()), (Some(0), Some(Epoch(1))));
-    it.nodes.on_closed(LinkId(0));
+    it.nodes.on_link_closed(LinkId(0));
     assert_eq!(it.after(2000), None);
 }
 
 #[test]
 fn a_stored_commit_that_waits_for_every_voter_leaves_the_proxy_ready() {
-    for is_oldest_stored in [false, true] {
+    for is_oldest_commit_stored in [false, true] {
         let mut progress = AwaitedAnswerTimes::default();
-        let oldest = [Some(1), None];
+        let oldest_request_and_load_ids = [Some(1), None];
         let pending = OutstandingProxyRequests {
             is_registered: true,
-            oldest,
-            is_oldest_stored,
-            commit_bytes: 0,
-            seq: Seq(0),
+            oldest_request_and_load_ids,
+            is_oldest_commit_stored,
+            pending_commit_bytes: 0,
+            feed_seq: Seq(0),
         };
-        for ms in [0, STARVED_MS] {
+        for ms in [0, NO_DATA_TIMEOUT_MS] {
             progress.check_starved(&pending, Seq(0), Now { mono_us: ms * 1000, wall_us: 0 });
         }
-        assert_eq!(progress.is_starved(), !is_oldest_stored);
+        assert_eq!(progress.is_data_overdue(), !is_oldest_commit_stored);
     }
 }

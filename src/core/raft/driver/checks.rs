@@ -4,28 +4,34 @@ use packmaster_proto::control::RaftMessage;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Driver, DriverError};
-use crate::plausible::{INDEX_AHEAD_MAX, ImplausibleNumber, PeerClaimKind, TERM_AHEAD_MAX, within};
+use crate::plausible::{
+    INDEX_AHEAD_MAX, ImplausibleNumber, PeerClaimKind, TERM_AHEAD_MAX, not_far_ahead,
+};
 
 impl Driver {
     /// Refuses numbers that are further ahead than this node can explain (see the table in `plausible`). An accepted
     /// term or index cannot be taken back, and raft-rs counts up from it.
-    pub(super) fn check_numbers(
+    pub(super) fn check_numbers_plausible(
         &self,
         message: &RaftMessage,
         claimed: bool,
     ) -> Result<(), DriverError> {
         let from = message.from;
         let term = self.term();
-        let last = self.node.raft.raft_log.last_index();
+        let last = self.raw_node.raft.raft_log.last_index();
         let is = |kind: MessageType| message.msg_type == kind as u32;
         let disbelieved = |number| DriverError::Disbelieved { from, number };
         if !mutant!(FarTermBelieved) {
-            within("term", message.term, term, TERM_AHEAD_MAX).map_err(disbelieved)?;
+            not_far_ahead("term", message.term, term, TERM_AHEAD_MAX).map_err(disbelieved)?;
         }
         let asks_for_vote = super::asks_for_vote(message);
         if asks_for_vote && message.log_term >= message.term.max(1) {
             let what = "term of its last entry";
-            let number = ImplausibleNumber { what, theirs: message.log_term, ours: message.term };
+            let number = ImplausibleNumber {
+                field: what,
+                peer_value: message.log_term,
+                own_value: message.term,
+            };
             return Err(disbelieved(number));
         }
         if mutant!(FarIndexBelieved) {
@@ -33,10 +39,10 @@ impl Driver {
         }
         if is(MessageType::MsgAppend) {
             let payload = message.index.saturating_add(message.entries.len() as u64);
-            within("commit index", message.commit, payload, INDEX_AHEAD_MAX)
+            not_far_ahead("commit index", message.commit, payload, INDEX_AHEAD_MAX)
                 .map_err(disbelieved)?;
         }
-        let unproved = |what, theirs, ahead, claim| match within(what, theirs, last, ahead) {
+        let unproved = |what, theirs, ahead, claim| match not_far_ahead(what, theirs, last, ahead) {
             Err(number) if !claimed => Err(DriverError::Claimed { from, number, claim }),
             _ => Ok(()),
         };
@@ -51,8 +57,8 @@ impl Driver {
     }
 
     /// Refuses messages on which raft-rs would panic.
-    pub(super) fn check(&self, message: &Message) -> Result<(), DriverError> {
-        let log = &self.node.raft.raft_log;
+    pub(super) fn refuse_panicking_message(&self, message: &Message) -> Result<(), DriverError> {
+        let log = &self.raw_node.raft.raft_log;
         let from = message.from;
         let last = log.last_index();
         let committed = log.committed;
@@ -80,8 +86,9 @@ impl Driver {
             MessageType::MsgAppendResponse
                 if current && self.is_leader() && !message.reject && message.index > last =>
             {
-                let what = "acknowledged index";
-                let number = ImplausibleNumber { what, theirs: message.index, ours: last };
+                let field = "acknowledged index";
+                let number =
+                    ImplausibleNumber { field, peer_value: message.index, own_value: last };
                 Err(DriverError::Disbelieved { from, number })
             }
             _ => Ok(()),

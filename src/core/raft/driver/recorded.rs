@@ -7,13 +7,13 @@ use packmaster_proto::control::RaftRecord;
 use raft::{Progress, ProgressState, RawNode, StateRole};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{Driver, MemLog, PersistBatch, RaftOutput, config, convert};
+use super::{Driver, MemLog, PersistBatch, RaftOutput, convert, raft_config};
 use crate::replay_log;
 use crate::types::NodeId;
 
 const ROLES: [StateRole; 4] =
     [StateRole::Follower, StateRole::PreCandidate, StateRole::Candidate, StateRole::Leader];
-const STATES: [ProgressState; 3] =
+const PROGRESS_STATES: [ProgressState; 3] =
     [ProgressState::Probe, ProgressState::Replicate, ProgressState::Snapshot];
 
 /// The serializable form of `Driver`. It is not a Raft snapshot.
@@ -22,37 +22,38 @@ struct RecordedDriverState {
     id: u64,
     voters: Vec<u64>,
     learners: Vec<u64>,
-    last_member: NodeId,
-    records: u64,
-    applied: u64,
+    greatest_member_id: NodeId,
+    last_record_number: u64,
+    applied_index: u64,
     log: RaftRecord,
     /// An index into `ROLES`.
     role: usize,
     leader: u64,
-    transferee: Option<u64>,
+    leadership_transfer_target: Option<u64>,
     election_ticks: usize,
     election_elapsed: usize,
     votes: Vec<(u64, bool)>,
-    followers: Vec<(u64, RecordedFollowerProgress)>,
+    follower_progress: Vec<(u64, RecordedFollowerProgress)>,
 }
 
 /// The serializable form of raft-rs's `Progress`.
 #[derive(Serialize, Deserialize)]
 struct RecordedFollowerProgress {
-    /// An index into `STATES`.
+    /// An index into `PROGRESS_STATES`.
     state: usize,
-    indexes: [u64; 4],
+    progress_indexes: [u64; 4],
     paused: bool,
     recent_active: bool,
-    in_flight: Vec<u64>,
+    in_flight_indexes: Vec<u64>,
 }
 
 impl Driver {
     /// Whether nothing waits for the disk or for `poll`. Only then the driver can be serialized.
     pub fn is_at_rest(&self) -> bool {
-        let is_written =
-            self.outstanding.is_none() && self.pending.is_empty() && self.pending.ready == 0;
-        is_written && self.out.is_empty() && !self.node.has_ready()
+        let is_written = self.batch_being_written.is_none()
+            && self.next_batch.is_empty()
+            && self.next_batch.last_ready_number == 0;
+        is_written && self.out.is_empty() && !self.raw_node.has_ready()
     }
 }
 
@@ -60,19 +61,19 @@ impl RecordedFollowerProgress {
     fn of(progress: &Progress) -> RecordedFollowerProgress {
         // The indexes in flight are private, but freeing them one by one from a copy reveals them.
         let mut left = progress.ins.clone();
-        let mut in_flight = Vec::new();
+        let mut in_flight_indexes = Vec::new();
         for index in progress.matched..progress.next_idx {
             let before = left.count();
             if before == 0 {
                 break;
             }
             left.free_to(index);
-            in_flight.extend((left.count()..before).map(|_| index));
+            in_flight_indexes.extend((left.count()..before).map(|_| index));
         }
-        let state = STATES.iter().position(|state| *state == progress.state);
+        let state = PROGRESS_STATES.iter().position(|state| *state == progress.state);
         RecordedFollowerProgress {
             state: state.expect("all are listed"),
-            indexes: [
+            progress_indexes: [
                 progress.matched,
                 progress.next_idx,
                 progress.pending_snapshot,
@@ -80,29 +81,29 @@ impl RecordedFollowerProgress {
             ],
             paused: progress.paused,
             recent_active: progress.recent_active,
-            in_flight,
+            in_flight_indexes,
         }
     }
 
-    fn restore(self, progress: &mut Progress) -> Option<()> {
+    fn restore_into(self, progress: &mut Progress) -> Option<()> {
         [
             progress.matched,
             progress.next_idx,
             progress.pending_snapshot,
             progress.committed_index,
-        ] = self.indexes;
-        progress.state = *STATES.get(self.state)?;
+        ] = self.progress_indexes;
+        progress.state = *PROGRESS_STATES.get(self.state)?;
         progress.paused = self.paused;
         progress.recent_active = self.recent_active;
-        self.in_flight.into_iter().for_each(|index| progress.ins.add(index));
+        self.in_flight_indexes.into_iter().for_each(|index| progress.ins.add(index));
         Some(())
     }
 }
 
 impl Serialize for Driver {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let raft = &self.node.raft;
-        let (snapshot, entries) = self.node.store().content();
+        let raft = &self.raw_node.raft;
+        let (snapshot, entries) = self.raw_node.store().snapshot_and_entries();
         let log = RaftRecord {
             hard_state: Some(convert::hard_state_from_raft(&raft.hard_state())),
             entries: entries.iter().map(convert::entry_from_raft).collect(),
@@ -114,17 +115,17 @@ impl Serialize for Driver {
             id: self.id,
             voters: self.members.voters.clone(),
             learners: self.members.learners.clone(),
-            last_member: self.last_member,
-            records: self.records,
-            applied: self.applied,
+            greatest_member_id: self.greatest_member_id,
+            last_record_number: self.last_record_number,
+            applied_index: self.applied_index,
             log,
             role: ROLES.iter().position(|role| *role == raft.state).expect("all are listed"),
             leader: raft.leader_id,
-            transferee: raft.lead_transferee,
+            leadership_transfer_target: raft.lead_transferee,
             election_ticks: raft.election_timeout(),
             election_elapsed: raft.election_elapsed,
             votes: raft.prs().votes().iter().map(|(id, vote)| (*id, *vote)).collect(),
-            followers: followers.collect(),
+            follower_progress: followers.collect(),
         };
         at_rest.serialize(to)
     }
@@ -132,14 +133,22 @@ impl Serialize for Driver {
 
 impl<'de> Deserialize<'de> for Driver {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Driver, D::Error> {
-        restore(RecordedDriverState::deserialize(from)?)
+        restore_driver(RecordedDriverState::deserialize(from)?)
             .ok_or_else(|| de::Error::custom("an impossible state of Raft"))
     }
 }
 
-fn restore(saved: RecordedDriverState) -> Option<Driver> {
-    let RecordedDriverState { id, voters, learners, last_member, records, applied, log, .. } =
-        saved;
+fn restore_driver(saved: RecordedDriverState) -> Option<Driver> {
+    let RecordedDriverState {
+        id,
+        voters,
+        learners,
+        greatest_member_id,
+        last_record_number,
+        applied_index,
+        log,
+        ..
+    } = saved;
     let members = raft::eraftpb::ConfState { voters, learners, ..Default::default() };
     let log = MemLog::new(
         convert::hard_state_to_raft(&log.hard_state?),
@@ -147,29 +156,32 @@ fn restore(saved: RecordedDriverState) -> Option<Driver> {
         convert::snapshot_to_raft(&log.snapshot?),
         log.entries.iter().map(convert::entry_to_raft).collect(),
     );
-    let mut node =
-        RawNode::new(&config(id, applied, saved.election_ticks), log, &replay_log::no_log())
-            .ok()?;
-    let raft = &mut node.raft;
+    let mut raw_node = RawNode::new(
+        &raft_config(id, applied_index, saved.election_ticks),
+        log,
+        &replay_log::no_log(),
+    )
+    .ok()?;
+    let raft = &mut raw_node.raft;
     raft.state = *ROLES.get(saved.role)?;
     raft.leader_id = saved.leader;
-    raft.lead_transferee = saved.transferee;
+    raft.lead_transferee = saved.leadership_transfer_target;
     raft.election_elapsed = saved.election_elapsed;
     saved.votes.into_iter().for_each(|(id, vote)| raft.mut_prs().record_vote(id, vote));
-    for (id, follower) in saved.followers {
-        follower.restore(raft.mut_prs().get_mut(id)?)?;
+    for (id, follower) in saved.follower_progress {
+        follower.restore_into(raft.mut_prs().get_mut(id)?)?;
     }
     let mut driver = Driver {
         id,
         members,
-        last_member,
-        node,
-        pending: PersistBatch::default(),
-        outstanding: None,
-        records,
-        applied,
+        greatest_member_id,
+        raw_node,
+        next_batch: PersistBatch::default(),
+        batch_being_written: None,
+        last_record_number,
+        applied_index,
         out: RaftOutput::default(),
-        commit_waits: false,
+        defers_commit_index_write: false,
     };
     // raft-rs reports the new role.
     driver.poll().is_empty().then_some(driver)

@@ -98,11 +98,11 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).unwrap();
         let polled = node.driver.poll();
         let busy = !polled.is_empty();
-        if let Some(data) = polled.restore {
+        if let Some(data) = polled.snapshot_to_restore {
             node.applied = Applied::decode(&data);
             node.restored += 1;
         }
-        for (index, data) in polled.committed {
+        for (index, data) in polled.committed_commands {
             node.applied.apply(index, &data);
             if let Some((voters, learners)) = members_of(&data) {
                 node.driver.set_members(&voters, &learners, NodeId(4));
@@ -110,7 +110,7 @@ impl Cluster {
             let known = self.history.entry(index).or_insert_with(|| node.applied.clone());
             assert_eq!(*known, node.applied, "node {id} applied something else");
         }
-        if let Some(record) = polled.persist {
+        if let Some(record) = polled.record_to_persist {
             assert_eq!(node.writing.replace(record), None, "two records at a time");
         }
         if !self.cut_off.contains(&id) {

@@ -57,14 +57,14 @@ fn recover(disk: &TestDisk) -> Result<OpenedLogContent, RaftLogError> {
     let (_, again) = open(disk).unwrap();
     assert_eq!(again.repaired, None);
     assert_eq!(again, of(&log.image));
-    assert_eq!(disk.contents(NAMES[0]), disk.contents(NAMES[1]));
+    assert_eq!(disk.contents(FILE_NAMES[0]), disk.contents(FILE_NAMES[1]));
     Ok(recovered)
 }
 
 /// Offsets of the ends of a file's records; the first one is the image.
 fn ends(file: &[u8]) -> Vec<usize> {
     let mut ends = Vec::new();
-    let mut at = format::FILE_HEADER;
+    let mut at = format::FILE_HEADER_BYTES;
     while at < file.len() {
         let length = u32::from_be_bytes(file[at..at + 4].try_into().unwrap());
         at += format::RECORD_HEADER + length as usize;
@@ -75,8 +75,8 @@ fn ends(file: &[u8]) -> Vec<usize> {
 
 fn pair(a: &[u8], b: &[u8]) -> TestDisk {
     let disk = TestDisk::default();
-    disk.put(NAMES[0], a);
-    disk.put(NAMES[1], b);
+    disk.put(FILE_NAMES[0], a);
+    disk.put(FILE_NAMES[1], b);
     disk
 }
 
@@ -94,7 +94,7 @@ fn what_was_appended_is_recovered() {
 fn every_truncation_of_either_or_both_copies_is_survived() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 3);
-    let file = disk.contents(NAMES[0]);
+    let file = disk.contents(FILE_NAMES[0]);
     let ends = ends(&file);
     let expect = |longest: usize| ends.iter().filter(|end| **end <= longest).count();
     let check = |a: usize, b: usize| {
@@ -116,7 +116,7 @@ fn every_truncation_of_either_or_both_copies_is_survived() {
 fn a_missing_copy_is_created_again() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 3);
-    for name in NAMES {
+    for name in FILE_NAMES {
         let disk = disk.crashed(UnsyncedDataSurvival::All, true);
         disk.remove(name).unwrap();
         assert_eq!(recover(&disk).unwrap(), states[3]);
@@ -127,7 +127,7 @@ fn a_missing_copy_is_created_again() {
 fn a_flip_in_one_copy_is_mended_from_the_other() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 3);
-    let file = disk.contents(NAMES[0]);
+    let file = disk.contents(FILE_NAMES[0]);
     for bit in 0..file.len() * 8 {
         let mut flipped = file.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
@@ -143,8 +143,8 @@ fn a_flip_in_one_copy_is_mended_from_the_other() {
 fn flips_of_one_record_in_both_copies_are_reported() {
     let disk = TestDisk::default();
     log_of(&disk, 3);
-    let file = disk.contents(NAMES[0]);
-    let mut bounds = vec![0, format::FILE_HEADER];
+    let file = disk.contents(FILE_NAMES[0]);
+    let mut bounds = vec![0, format::FILE_HEADER_BYTES];
     bounds.extend(ends(&file));
     for bit in 0..file.len() * 8 {
         let mut a = file.clone();
@@ -156,7 +156,7 @@ fn flips_of_one_record_in_both_copies_are_reported() {
             b[other / 8] ^= 1 << (other % 8);
             let disk = pair(&a, &b);
             assert!(matches!(open(&disk), Err(RaftLogError::Corrupt { .. })), "{bit} {other}");
-            assert_eq!(disk.contents(NAMES[0]), a, "evidence is left alone");
+            assert_eq!(disk.contents(FILE_NAMES[0]), a, "evidence is left alone");
         }
     }
 }
@@ -165,7 +165,7 @@ fn flips_of_one_record_in_both_copies_are_reported() {
 fn flips_of_different_records_are_mended() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 3);
-    let file = disk.contents(NAMES[0]);
+    let file = disk.contents(FILE_NAMES[0]);
     let ends = ends(&file);
     for (x, y) in [(0, 1), (1, 0), (2, 3), (3, 2), (0, 3), (3, 0)] {
         let (mut a, mut b) = (file.clone(), file.clone());
@@ -225,7 +225,7 @@ fn a_crash_at_any_change_of_a_compaction_is_survived() {
 fn a_crash_at_any_change_of_a_repair_is_survived() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 3);
-    let file = disk.contents(NAMES[0]);
+    let file = disk.contents(FILE_NAMES[0]);
     let mut flipped = file.clone();
     flipped[60] ^= 1;
     for damaged in [pair(&flipped, &file), pair(&file, &flipped), pair(&flipped, &file)] {
@@ -267,9 +267,9 @@ fn a_snapshot_shortens_the_files() {
     let disk = TestDisk::default();
     log_of(&disk, 50);
     let (mut log, _) = open(&disk).unwrap();
-    let long = disk.contents(NAMES[0]).len();
+    let long = disk.contents(FILE_NAMES[0]).len();
     log.append(&snapshot(49)).unwrap();
-    assert!(disk.contents(NAMES[0]).len() < long / 5);
+    assert!(disk.contents(FILE_NAMES[0]).len() < long / 5);
     let (_, recovered) = open(&disk).unwrap();
     assert_eq!(recovered.repaired, None);
     assert_eq!(recovered.snapshot, snapshot(49).snapshot);
@@ -287,7 +287,7 @@ fn garbage_is_dropped_without_a_snapshot_too() {
         let hard_state = Some(RaftHardState { term, vote: 0, commit: 0 });
         log.append(&RaftRecord { hard_state, entries: vec![entry], snapshot: None }).unwrap();
     }
-    assert!((disk.contents(NAMES[0]).len() as u64) < REWRITE_ABOVE + 3000);
+    assert!((disk.contents(FILE_NAMES[0]).len() as u64) < REWRITE_ABOVE_BYTES + 3000);
     assert_eq!(open(&disk).unwrap().1.entries[0].term, 3000);
 }
 
@@ -300,11 +300,11 @@ fn copies_that_lose_their_names_are_rewritten() {
         ..Default::default()
     };
     log.append(&record(1)).unwrap();
-    assert!(!log.keep_names().unwrap());
-    for gone in [&NAMES[..1], &NAMES[1..], &NAMES[..]] {
+    assert!(!log.repair_files_if_needed().unwrap());
+    for gone in [&FILE_NAMES[..1], &FILE_NAMES[1..], &FILE_NAMES[..]] {
         gone.iter().for_each(|name| disk.remove(name).unwrap());
-        assert!(log.keep_names().unwrap());
-        assert!(!log.keep_names().unwrap());
+        assert!(log.repair_files_if_needed().unwrap());
+        assert!(!log.repair_files_if_needed().unwrap());
     }
     log.append(&record(2)).unwrap();
     drop(log);
@@ -324,7 +324,7 @@ fn files_that_are_removed_during_a_rewrite_are_created_again() {
         log.append(&snapshot(1)).unwrap();
         let is_over = disk.is_to_come();
         disk.remove_before(0);
-        log.keep_names().unwrap();
+        log.repair_files_if_needed().unwrap();
         log.append(&record(2)).unwrap();
         let image = of(&log.image);
         drop(log);
@@ -342,11 +342,13 @@ fn a_damaged_copy_is_written_anew_before_the_other_is_damaged_too() {
     let disk = Arc::new(TestDisk::default());
     let states = log_of(&disk, 3);
     let (mut log, _) = RaftLog::open(disk.clone()).unwrap();
-    for name in NAMES {
+    for name in FILE_NAMES {
         let mut bytes = disk.contents(name);
-        bytes[format::FILE_HEADER + 20] ^= 1;
+        bytes[format::FILE_HEADER_BYTES + 20] ^= 1;
         disk.open(name).unwrap().write_at(0, &bytes).unwrap();
-        let put_back = (0..LOOKS_PER_READ).filter(|_| log.keep_names().unwrap()).count();
+        let put_back = (0..FILE_CHECKS_PER_READ_BACK)
+            .filter(|_| log.repair_files_if_needed().unwrap())
+            .count();
         assert_eq!(put_back, 1);
     }
     drop(log);

@@ -12,7 +12,7 @@ fn at(ms: u64) -> Now {
 fn all_have() -> BaseFetchSources {
     let mut sources = BaseFetchSources::new([A, B, C]);
     sources.set_master(Some(A));
-    assert_eq!(sources.probe(at(0)), [A, B, C]);
+    assert_eq!(sources.take_peers_to_probe(at(0)), [A, B, C]);
     [A, B, C].into_iter().for_each(|id| sources.on_probe_reply(id, true, at(0)));
     sources
 }
@@ -22,7 +22,9 @@ fn ask_all(
     sources: &BaseFetchSources,
     now: Now,
 ) -> Vec<(NodeId, u64)> {
-    std::iter::from_fn(|| plan.next(sources, now, |_| 10)).map(|ask| (ask.of, ask.block)).collect()
+    std::iter::from_fn(|| plan.next(sources, now, |_| 10))
+        .map(|ask| (ask.source, ask.block_index))
+        .collect()
 }
 
 fn give(
@@ -33,8 +35,8 @@ fn give(
     now: Now,
 ) {
     assert!(plan.on_reply(sources, from, block, now));
-    plan.proved(sources, from, block);
-    plan.written(block);
+    plan.on_block_verified(sources, from, block);
+    plan.on_block_written(block);
 }
 
 #[test]
@@ -55,11 +57,11 @@ fn missing_blocks_are_requested_from_all_nodes_but_the_master() {
 fn further_blocks_are_requested_when_earlier_ones_are_on_disk() {
     let mut sources = all_have();
     let mut plan = BlockFetchScheduler::new(vec![false; 20], None);
-    assert_eq!(ask_all(&mut plan, &sources, at(1)).len(), UNDER_WAY_MAX);
+    assert_eq!(ask_all(&mut plan, &sources, at(1)).len(), BLOCKS_IN_FLIGHT_MAX);
     assert!(plan.on_reply(&mut sources, B, 0, at(2)));
-    plan.proved(&mut sources, B, 0);
+    plan.on_block_verified(&mut sources, B, 0);
     assert_eq!(plan.next(&sources, at(2), |_| 10), None, "it waits for the disk");
-    plan.written(0);
+    plan.on_block_written(0);
     assert_eq!(ask_all(&mut plan, &sources, at(3)), [(B, 6)]);
     assert!(!plan.on_reply(&mut sources, C, 0, at(4)), "it is here already");
 }
@@ -70,18 +72,18 @@ fn after_a_wrong_block_its_sender_is_not_asked_for_a_while() {
     let mut plan = BlockFetchScheduler::new(vec![false; 3], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1)), [(B, 0), (C, 1), (B, 2)]);
     assert!(plan.on_reply(&mut sources, B, 0, at(2)));
-    assert_eq!(sources.refuse(B, at(2)), 5000);
-    plan.bad(B, 0);
+    assert_eq!(sources.ban_for_wrong_data(B, at(2)), 5000);
+    plan.on_corrupt_block(B, 0);
     let again = plan.next(&sources, at(2), |_| 10).unwrap();
-    assert_eq!(again, BlockFetchRequest { of: C, block: 0, elsewhere: true });
+    assert_eq!(again, BlockFetchRequest { source: C, block_index: 0, has_failed_elsewhere: true });
     assert_eq!(ask_all(&mut plan, &sources, at(2)), [(C, 2)]);
-    assert_eq!(sources.usable(at(5001)), [C, A]);
-    assert_eq!(sources.usable(at(5002)), [B, C, A]);
-    assert_eq!(sources.refuse(B, at(6000)), 10_000);
+    assert_eq!(sources.usable_sources(at(5001)), [C, A]);
+    assert_eq!(sources.usable_sources(at(5002)), [B, C, A]);
+    assert_eq!(sources.ban_for_wrong_data(B, at(6000)), 10_000);
     // A new attempt does not forget the refusal.
-    sources.begin_again();
+    sources.reset_for_new_attempt();
     sources.on_probe_reply(B, true, at(7000));
-    assert_eq!(sources.usable(at(7000)), []);
+    assert_eq!(sources.usable_sources(at(7000)), []);
 }
 
 #[test]
@@ -91,9 +93,9 @@ fn blocks_that_no_other_node_has_are_requested_from_the_master() {
     let mut asked = Vec::new();
     for ms in 1..=6 {
         let ask = plan.next(&sources, at(ms), |_| 10).unwrap();
-        asked.push((ask.of, ask.elsewhere));
-        assert!(plan.on_reply(&mut sources, ask.of, 0, at(ms)));
-        plan.absent(&mut sources, ask.of, 0);
+        asked.push((ask.source, ask.has_failed_elsewhere));
+        assert!(plan.on_reply(&mut sources, ask.source, 0, at(ms)));
+        plan.on_block_absent(&mut sources, ask.source, 0);
     }
     let round = [(B, false), (C, true), (A, true)];
     assert_eq!(asked, [round, round].concat());
@@ -102,18 +104,18 @@ fn blocks_that_no_other_node_has_are_requested_from_the_master() {
 #[test]
 fn a_silent_source_loses_its_requests_and_gets_more_time_next() {
     let mut sources = all_have();
-    sources.lacks(C);
-    sources.lacks(A);
+    sources.mark_as_lacking_base(C);
+    sources.mark_as_lacking_base(A);
     let mut plan = BlockFetchScheduler::new(vec![false; 4], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1000)), [(B, 0), (B, 1), (B, 2)]);
     // One answer shows that it is alive.
     give(&mut plan, &mut sources, B, 0, at(3000));
-    assert_eq!(plan.expire(&mut sources, at(5999)), []);
-    assert_eq!(plan.expire(&mut sources, at(6000)), [B]);
+    assert_eq!(plan.requeue_timed_out_requests(&mut sources, at(5999)), []);
+    assert_eq!(plan.requeue_timed_out_requests(&mut sources, at(6000)), [B]);
     // No other node has it, so B is asked again and gets twice the time.
     assert_eq!(ask_all(&mut plan, &sources, at(6000)), [(B, 1), (B, 2), (B, 3)]);
-    assert_eq!(plan.expire(&mut sources, at(11_999)), []);
-    assert_eq!(plan.expire(&mut sources, at(12_000)), [B]);
+    assert_eq!(plan.requeue_timed_out_requests(&mut sources, at(11_999)), []);
+    assert_eq!(plan.requeue_timed_out_requests(&mut sources, at(12_000)), [B]);
     // A late answer is as good as any other.
     give(&mut plan, &mut sources, B, 3, at(12_001));
 }
@@ -123,16 +125,16 @@ fn after_a_lost_connection_a_node_is_asked_again_for_the_base() {
     let mut sources = all_have();
     let mut plan = BlockFetchScheduler::new(vec![false; 2], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1)), [(B, 0), (C, 1)]);
-    sources.on_connection(B, false);
-    plan.give_back_all_of(B, true);
+    sources.on_connection_changed(B, false);
+    plan.requeue_requests_to(B, true);
     assert_eq!(
         plan.next(&sources, at(2), |_| 10),
-        Some(BlockFetchRequest { of: C, block: 0, elsewhere: true })
+        Some(BlockFetchRequest { source: C, block_index: 0, has_failed_elsewhere: true })
     );
-    assert_eq!(sources.probe(at(2)), [B]);
+    assert_eq!(sources.take_peers_to_probe(at(2)), [B]);
     // The connection is open again. The request may have been lost, so it is repeated to the same node.
-    sources.on_connection(C, true);
-    plan.give_back_all_of(C, false);
+    sources.on_connection_changed(C, true);
+    plan.requeue_requests_to(C, false);
     assert_eq!(ask_all(&mut plan, &sources, at(3)), [(C, 0), (C, 1)]);
 }
 
@@ -140,16 +142,16 @@ fn after_a_lost_connection_a_node_is_asked_again_for_the_base() {
 fn without_any_source_the_fetch_is_hopeless() {
     let mut sources = BaseFetchSources::new([A, B]);
     for ms in [0, 700, 1400] {
-        assert!(!sources.is_hopeless());
-        assert_eq!(sources.probe(at(ms)), [A, B]);
+        assert!(!sources.all_lack_base_or_are_silent());
+        assert_eq!(sources.take_peers_to_probe(at(ms)), [A, B]);
         sources.on_probe_reply(A, false, at(ms));
     }
-    assert!(sources.is_hopeless(), "A says no, and B nothing");
-    assert!(!sources.all_lack_it());
+    assert!(sources.all_lack_base_or_are_silent(), "A says no, and B nothing");
+    assert!(!sources.all_report_lacking_base());
     sources.on_probe_reply(B, true, at(1500));
-    assert!(!sources.is_hopeless());
-    sources.refuse(B, at(1600));
-    assert!(!sources.is_hopeless(), "it may be good again");
+    assert!(!sources.all_lack_base_or_are_silent());
+    sources.ban_for_wrong_data(B, at(1600));
+    assert!(!sources.all_lack_base_or_are_silent(), "it may be good again");
 }
 
 #[test]
@@ -162,7 +164,7 @@ fn the_rate_limit_holds() {
             give(&mut plan, &mut sources, of, block, at(10_000 + ms));
             given += 10;
         }
-        assert!(plan.due_us().is_some());
+        assert!(plan.next_request_due_us().is_some());
     }
     assert!((900..=1150).contains(&given), "{given} bytes in a second");
 }

@@ -4,59 +4,59 @@ use std::sync::Arc;
 
 use crate::storage::{DiskError, DiskFile, crc};
 
-const PIECE: usize = 1 << 20;
+const IO_CHUNK_BYTES: usize = 1 << 20;
 
 /// Writes an index file through a buffer, and computes the checksum of what it writes.
 pub(super) struct ChecksummingWriter {
     file: Arc<dyn DiskFile>,
     buf: Vec<u8>,
-    written: u64,
-    sum: u32,
+    flushed_bytes: u64,
+    running_checksum: u32,
 }
 
 impl ChecksummingWriter {
     pub fn new(file: Arc<dyn DiskFile>) -> ChecksummingWriter {
-        ChecksummingWriter { file, buf: Vec::new(), written: 0, sum: 0 }
+        ChecksummingWriter { file, buf: Vec::new(), flushed_bytes: 0, running_checksum: 0 }
     }
 
-    pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
+    pub fn write_bytes(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
         self.buf.extend_from_slice(bytes);
-        if self.buf.len() >= PIECE { self.flush() } else { Ok(()) }
+        if self.buf.len() >= IO_CHUNK_BYTES { self.flush() } else { Ok(()) }
     }
 
     pub fn position(&self) -> u64 {
-        self.written + self.buf.len() as u64
+        self.flushed_bytes + self.buf.len() as u64
     }
 
-    pub fn number(&mut self, number: u64) -> Result<(), DiskError> {
-        self.bytes(&number.to_be_bytes())
+    pub fn write_u64(&mut self, number: u64) -> Result<(), DiskError> {
+        self.write_bytes(&number.to_be_bytes())
     }
 
     /// Writes the number of items, and then each of them.
-    pub fn list<T: Copy, const N: usize>(
+    pub fn write_list<T: Copy, const N: usize>(
         &mut self,
         items: &[T],
         encode: impl Fn(T) -> [u8; N],
     ) -> Result<(), DiskError> {
-        self.number(items.len() as u64)?;
-        items.iter().try_for_each(|item| self.bytes(&encode(*item)))
+        self.write_u64(items.len() as u64)?;
+        items.iter().try_for_each(|item| self.write_bytes(&encode(*item)))
     }
 
     /// Appends the checksum, and syncs. Returns the length of the file.
     pub fn finish(mut self) -> Result<u64, DiskError> {
-        let sum = crc::append(self.sum, &self.buf);
+        let sum = crc::extend_checksum(self.running_checksum, &self.buf);
         self.buf.extend(sum.to_be_bytes());
         self.flush()?;
         self.file.sync()?;
-        Ok(self.written)
+        Ok(self.flushed_bytes)
     }
 
     fn flush(&mut self) -> Result<(), DiskError> {
-        self.file.write_at(self.written, &self.buf)?;
+        self.file.write_at(self.flushed_bytes, &self.buf)?;
         // One long sync at the end would delay the syncs of commits.
-        self.file.start_writing(self.written, self.buf.len() as u64);
-        self.sum = crc::append(self.sum, &self.buf);
-        self.written += self.buf.len() as u64;
+        self.file.start_writing(self.flushed_bytes, self.buf.len() as u64);
+        self.running_checksum = crc::extend_checksum(self.running_checksum, &self.buf);
+        self.flushed_bytes += self.buf.len() as u64;
         self.buf.clear();
         Ok(())
     }
@@ -66,71 +66,81 @@ impl ChecksummingWriter {
 /// Nothing that is returned is checked before `finish`.
 pub(super) struct ChecksummingReader {
     file: Arc<dyn DiskFile>,
-    end: u64,
+    checksum_offset: u64,
     /// The file was read and summed up to this offset.
-    read: u64,
+    read_offset: u64,
     buf: Vec<u8>,
-    taken: usize,
+    consumed_buffer_bytes: usize,
     sum: u32,
 }
 
 impl ChecksummingReader {
     pub fn new(file: Arc<dyn DiskFile>) -> Option<ChecksummingReader> {
-        let end = file.len().ok()?.checked_sub(4)?;
-        Some(ChecksummingReader { file, end, read: 0, buf: Vec::new(), taken: 0, sum: 0 })
+        let checksum_offset = file.len().ok()?.checked_sub(4)?;
+        Some(ChecksummingReader {
+            file,
+            checksum_offset,
+            read_offset: 0,
+            buf: Vec::new(),
+            consumed_buffer_bytes: 0,
+            sum: 0,
+        })
     }
 
     pub fn position(&self) -> u64 {
-        self.end - self.left()
+        self.checksum_offset - self.left()
     }
 
     fn left(&self) -> u64 {
-        self.end - self.read + (self.buf.len() - self.taken) as u64
+        self.checksum_offset - self.read_offset
+            + (self.buf.len() - self.consumed_buffer_bytes) as u64
     }
 
-    pub fn bytes(&mut self, len: usize) -> Option<&[u8]> {
-        let have = self.buf.len() - self.taken;
+    pub fn read_bytes(&mut self, len: usize) -> Option<&[u8]> {
+        let have = self.buf.len() - self.consumed_buffer_bytes;
         if have < len {
             if self.left() < len as u64 {
                 return None;
             }
-            let more = (self.end - self.read).min((len - have).max(PIECE) as u64) as usize;
-            self.buf.copy_within(self.taken.., 0);
+            let more = (self.checksum_offset - self.read_offset)
+                .min((len - have).max(IO_CHUNK_BYTES) as u64) as usize;
+            self.buf.copy_within(self.consumed_buffer_bytes.., 0);
             self.buf.resize(have + more, 0);
-            self.taken = 0;
-            if self.file.read_at(self.read, &mut self.buf[have..]).is_err() {
+            self.consumed_buffer_bytes = 0;
+            if self.file.read_at(self.read_offset, &mut self.buf[have..]).is_err() {
                 self.buf.truncate(have);
                 return None;
             }
-            self.sum = crc::append(self.sum, &self.buf[have..]);
-            self.read += more as u64;
+            self.sum = crc::extend_checksum(self.sum, &self.buf[have..]);
+            self.read_offset += more as u64;
         }
-        self.taken += len;
-        Some(&self.buf[self.taken - len..self.taken])
+        self.consumed_buffer_bytes += len;
+        Some(&self.buf[self.consumed_buffer_bytes - len..self.consumed_buffer_bytes])
     }
 
-    pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.bytes(N)?.try_into().ok()
+    pub fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        self.read_bytes(N)?.try_into().ok()
     }
 
     pub fn number(&mut self) -> Option<u64> {
-        self.array().map(u64::from_be_bytes)
+        self.read_array().map(u64::from_be_bytes)
     }
 
     pub fn list<T, const N: usize>(&mut self, decode: impl Fn([u8; N]) -> T) -> Option<Vec<T>> {
         let count = self.number().filter(|count| *count <= self.left() / N as u64)? as usize;
         let mut items = Vec::with_capacity(count);
         while items.len() < count {
-            let bytes = self.bytes((count - items.len()).min(PIECE / N) * N)?;
+            let bytes = self.read_bytes((count - items.len()).min(IO_CHUNK_BYTES / N) * N)?;
             items.extend(bytes.as_chunks::<N>().0.iter().map(|item| decode(*item)));
         }
         Some(items)
     }
 
     /// The length of the file, if all of it was returned and has the right checksum.
-    pub fn finish(self) -> Option<u64> {
+    pub fn verify_checksum_at_end(self) -> Option<u64> {
         let mut sum = [0; 4];
-        self.file.read_at(self.end, &mut sum).ok()?;
-        (self.left() == 0 && u32::from_be_bytes(sum) == self.sum).then_some(self.end + 4)
+        self.file.read_at(self.checksum_offset, &mut sum).ok()?;
+        (self.left() == 0 && u32::from_be_bytes(sum) == self.sum)
+            .then_some(self.checksum_offset + 4)
     }
 }

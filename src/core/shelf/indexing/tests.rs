@@ -55,7 +55,8 @@ fn by_index(mem: &MemDisk) -> Option<Shelf> {
 fn assert_same(ours: &Shelf, theirs: &Shelf) {
     let facts = |shelf: &Shelf| {
         let base = (shelf.seal(), shelf.base_hash(), shelf.base_unused().cloned());
-        let oids = (shelf.oids(), shelf.holes().unwrap(), shelf.next_free(), shelf.base_records());
+        let oids =
+            (shelf.oids(), shelf.holes().unwrap(), shelf.next_free(), shelf.records_in_base());
         (base, oids, shelf.tip(), shelf.last_time_us(), shelf.is_blank())
     };
     assert_eq!(facts(ours), facts(theirs));
@@ -182,15 +183,15 @@ fn an_open_file_keeps_only_the_places_that_its_saved_index_lacks() {
         let (written, _) = run(&mem, &shelf, until.seq.0);
         store(&mut shelf, 2990..3010, 1, 5 + round as u8);
         assert!(shelf.may_rely_on(&written) && shelf.rely_on(written).is_some());
-        assert_eq!(shelf.index().in_memory(), 30);
+        assert_eq!(shelf.index().in_memory_entry_count(), 30);
         assert_same(&shelf, &whole(&mem));
-        assert_eq!(by_index(&mem).unwrap().index().in_memory(), 30);
+        assert_eq!(by_index(&mem).unwrap().index().in_memory_entry_count(), 30);
     }
     let everywhere = [0..u64::MAX / 2, u64::MAX / 2..u64::MAX];
-    let places = shelf.index().places_in(&everywhere).unwrap();
+    let places = shelf.index().records_in_ranges(&everywhere).unwrap();
     whole(&mem)
         .index()
-        .for_each(|oid, at| {
+        .for_each_object_offset(|oid, at| {
             assert!(places.contains(&(oid, at)));
             Ok(())
         })

@@ -12,7 +12,7 @@ use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 /// Greatest number of bytes in one comparison; a multiple of the block size.
 pub const COMPARED_BYTES_MAX: u64 = 4 << 20;
 /// A comparison ends early when this many blocks differ.
-const BLOCKS_MAX: usize = 16;
+const DIFFERING_BLOCKS_MAX: usize = 16;
 
 /// The result of a comparison.
 #[derive(Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub struct Differences {
     pub upto: u64,
 }
 
-pub(super) fn sums(file: &dyn DiskFile, range: &Range<u64>) -> Result<Bytes, DiskError> {
+pub(super) fn block_checksums(file: &dyn DiskFile, range: &Range<u64>) -> Result<Bytes, DiskError> {
     let bytes = read_unchecked(file, range.start, (range.end - range.start) as usize)?;
     let sums = bytes.chunks(CHECK_BLOCK as usize).map(crc32c::crc32c);
     Ok(sums.flat_map(u32::to_be_bytes).collect())
@@ -38,7 +38,7 @@ pub(super) fn differences(
     let mut found = Differences { blocks: Patches::new(), upto: range.start };
     for sum in sums.as_chunks().0 {
         let at = found.upto;
-        if at >= end || found.blocks.len() == BLOCKS_MAX {
+        if at >= end || found.blocks.len() == DIFFERING_BLOCKS_MAX {
             break;
         }
         let block = read_unchecked(copy, at, CHECK_BLOCK.min(end - at) as usize)?;
@@ -50,16 +50,16 @@ pub(super) fn differences(
     Ok(found)
 }
 
-pub(super) fn all_differences(
+pub(super) fn diff_local_copy(
     ours: &dyn DiskFile,
     copy: &dyn DiskFile,
 ) -> Result<Patches, DiskError> {
     let mut blocks = Patches::new();
     let end = ours.len()?.min(copy.len()?);
-    let part = BLOCKS_MAX as u64 * CHECK_BLOCK;
+    let part = DIFFERING_BLOCKS_MAX as u64 * CHECK_BLOCK;
     for from in (0..end).step_by(part as usize) {
         let range = from..end.min(from + part);
-        blocks.extend(differences(copy, &range, &sums(ours, &range)?)?.blocks);
+        blocks.extend(differences(copy, &range, &block_checksums(ours, &range)?)?.blocks);
         if blocks.len() * CHECK_BLOCK as usize >= DIFFERING_BYTES_MAX {
             break;
         }

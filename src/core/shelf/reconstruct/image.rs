@@ -8,7 +8,7 @@ use crate::storage::set_aside::SetAsidePiece;
 use crate::storage::view::{ReadOnlyFileAdapter, ReadableFile};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
-pub(super) fn of(
+pub(super) fn open_damaged_file(
     disk: &dyn Disk,
     damaged: &ReconstructTarget,
 ) -> Result<Arc<dyn DiskFile>, DiskError> {
@@ -26,11 +26,11 @@ pub(super) fn of(
             kept.layers()
         }
     };
-    join(disk, &layers, Some(damaged.end()))
+    join_layers(disk, &layers, Some(damaged.end()))
 }
 
 /// Joins layers: each byte comes from the first layer that has it, or else is zero. `end` defaults to the layers' end.
-pub(super) fn join(
+pub(super) fn join_layers(
     disk: &dyn Disk,
     layers: &[SetAsidePiece],
     end: Option<u64>,
@@ -41,37 +41,41 @@ pub(super) fn join(
             Err(DiskError::Missing { .. }) => continue,
             file => file?,
         };
-        opened.push(FileRangeLayer { from: *offset, to: offset.saturating_add(file.len()?), file });
+        opened.push(FileRangeLayer {
+            start_offset: *offset,
+            end_offset: offset.saturating_add(file.len()?),
+            file,
+        });
     }
-    let end = end.or(opened.iter().map(|layer| layer.to).max()).unwrap_or(0);
-    Ok(Arc::new(ReadOnlyFileAdapter(LayeredFile { layers: opened, end })))
+    let end = end.or(opened.iter().map(|layer| layer.end_offset).max()).unwrap_or(0);
+    Ok(Arc::new(ReadOnlyFileAdapter(LayeredFile { layers: opened, file_len: end })))
 }
 
 /// `file` with those bytes of `patches` that are at or after `from`.
-pub(super) fn patched(
+pub(super) fn patched_view(
     file: Arc<dyn DiskFile>,
     patches: Arc<Patches>,
-    from: u64,
+    patched_from_offset: u64,
 ) -> Arc<dyn DiskFile> {
-    Arc::new(ReadOnlyFileAdapter(PatchedFile { file, patches, from }))
+    Arc::new(ReadOnlyFileAdapter(PatchedFile { file, patches, patched_from_offset }))
 }
 
 /// The block at `offset`; the last one of a file is shorter.
-pub(super) fn block(file: &dyn DiskFile, offset: u64) -> Result<Vec<u8>, DiskError> {
+pub(super) fn read_block(file: &dyn DiskFile, offset: u64) -> Result<Vec<u8>, DiskError> {
     read_unchecked(file, offset, file.len()?.saturating_sub(offset).min(CHECK_BLOCK) as usize)
 }
 
 /// A file that provides the bytes `from..to` of a `LayeredFile`.
 struct FileRangeLayer {
-    from: u64,
-    to: u64,
+    start_offset: u64,
+    end_offset: u64,
     file: Arc<dyn DiskFile>,
 }
 
 /// A view of several files as one. Earlier layers hide later ones, and bytes in no layer are zero.
 struct LayeredFile {
     layers: Vec<FileRangeLayer>,
-    end: u64,
+    file_len: u64,
 }
 
 impl ReadableFile for LayeredFile {
@@ -80,21 +84,21 @@ impl ReadableFile for LayeredFile {
     }
 
     fn size(&self) -> Result<u64, DiskError> {
-        Ok(self.end)
+        Ok(self.file_len)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let wanted = buf.len() as u64;
-        let Some(end) = offset.checked_add(wanted).filter(|end| *end <= self.end) else {
+        let Some(end) = offset.checked_add(wanted).filter(|end| *end <= self.file_len) else {
             return Err(DiskError::Short { name: self.name().to_owned(), offset, wanted });
         };
         buf.fill(0);
         for layer in self.layers.iter().rev() {
-            let from = offset.max(layer.from);
-            let to = end.min(layer.to);
+            let from = offset.max(layer.start_offset);
+            let to = end.min(layer.end_offset);
             if from < to {
                 let part = &mut buf[(from - offset) as usize..(to - offset) as usize];
-                layer.file.read_unchecked(from - layer.from, part)?;
+                layer.file.read_unchecked(from - layer.start_offset, part)?;
             }
         }
         Ok(())
@@ -105,7 +109,7 @@ impl ReadableFile for LayeredFile {
 struct PatchedFile {
     file: Arc<dyn DiskFile>,
     patches: Arc<Patches>,
-    from: u64,
+    patched_from_offset: u64,
 }
 
 impl ReadableFile for PatchedFile {
@@ -119,7 +123,7 @@ impl ReadableFile for PatchedFile {
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         self.file.read_at(offset, buf)?;
-        let skipped = self.from.saturating_sub(offset).min(buf.len() as u64);
+        let skipped = self.patched_from_offset.saturating_sub(offset).min(buf.len() as u64);
         apply_patches(&self.patches, offset + skipped, &mut buf[skipped as usize..]);
         Ok(())
     }

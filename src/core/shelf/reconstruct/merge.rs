@@ -23,25 +23,25 @@ use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
 
-const STEP_BYTES: u64 = 128 << 10;
+const READ_BYTES_PER_STEP: u64 = 128 << 10;
 /// A stored chain may be damaged itself. It is recognised by this many of its 20 bytes.
-const SAME_BYTES_MIN: usize = 12;
+const MATCHING_CHAIN_BYTES_MIN: usize = 12;
 /// Least number of mixtures to try per strategy. Each try of the base reads all of it, so a large file gets few tries.
-const TRIES_MIN: u64 = 8;
-const TRIES_MAX: u64 = 256;
-const TRIED_BYTES_MAX: u64 = 4 << 30;
+const TRIES_PER_STRATEGY_MIN: u64 = 8;
+const TRIES_PER_STRATEGY_MAX: u64 = 256;
+const READ_BYTES_PER_STRATEGY_MAX: u64 = 4 << 30;
 
 /// A merge in progress.
 pub struct DamagedFileMerge {
-    damaged: ReconstructTarget,
-    ours: Arc<dyn DiskFile>,
-    copies: Vec<Arc<Patches>>,
+    target: ReconstructTarget,
+    unpatched_file: Arc<dyn DiskFile>,
+    differing_blocks_per_copy: Vec<Arc<Patches>>,
     /// Whole blocks, which are right up to `verified`.
-    patches: Arc<Patches>,
+    accepted_patches: Arc<Patches>,
     /// The end of the last verified unit.
-    verified: Option<ScanResumePoint>,
+    verified_up_to: Option<ScanResumePoint>,
     /// Since this offset no unit was known to be the file's own.
-    unproved: Option<u64>,
+    unconfirmed_from_offset: Option<u64>,
     /// The scan that verifies the file; None during a search.
     scan: Option<Scan>,
     search: CorrectBytesSearch,
@@ -50,13 +50,13 @@ pub struct DamagedFileMerge {
 /// The search for the right bytes of one unit.
 #[derive(Default)]
 struct CorrectBytesSearch {
-    sources: VecDeque<RepairCandidateStrategy>,
-    untried: VecDeque<Arc<Patches>>,
-    seen: BTreeSet<Patches>,
-    trial: Option<(Arc<Patches>, Scan)>,
+    remaining_strategies: VecDeque<RepairCandidateStrategy>,
+    untried_candidates: VecDeque<Arc<Patches>>,
+    seen_candidates: BTreeSet<Patches>,
+    candidate_in_trial: Option<(Arc<Patches>, Scan)>,
     /// A valid unit that is not known to be the file's own.
-    other: Option<(Arc<Patches>, ScanResumePoint)>,
-    is_torn: bool,
+    fallback_candidate: Option<(Arc<Patches>, ScanResumePoint)>,
+    may_be_torn_tail: bool,
 }
 
 impl DamagedFileMerge {
@@ -65,203 +65,237 @@ impl DamagedFileMerge {
         damaged: &ReconstructTarget,
         copies: Vec<Patches>,
     ) -> Result<DamagedFileMerge, DiskError> {
-        let ours = image::of(disk, damaged)?;
+        let unpatched_file = image::open_damaged_file(disk, damaged)?;
         let mut copies: Vec<Patches> = copies.into_iter().filter(|copy| !copy.is_empty()).collect();
         copies.dedup();
         Ok(DamagedFileMerge {
-            scan: Some(Scan::up_to(ours.clone(), damaged.end())),
-            damaged: damaged.clone(),
-            ours,
-            copies: copies.into_iter().map(Arc::new).collect(),
-            patches: Arc::default(),
-            verified: None,
-            unproved: None,
+            scan: Some(Scan::up_to(unpatched_file.clone(), damaged.end())),
+            target: damaged.clone(),
+            unpatched_file,
+            differing_blocks_per_copy: copies.into_iter().map(Arc::new).collect(),
+            accepted_patches: Arc::default(),
+            verified_up_to: None,
+            unconfirmed_from_offset: None,
             search: CorrectBytesSearch::default(),
         })
     }
 
     pub(super) fn step(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
         let Some(scan) = &mut self.scan else { return self.continue_search() };
-        let verified = &mut self.verified;
-        let progress = scan.step(STEP_BYTES, &mut |found| {
-            *verified = reached(&found, verified.as_ref()).or(*verified);
+        let verified = &mut self.verified_up_to;
+        let progress = scan.step(READ_BYTES_PER_STEP, &mut |found| {
+            *verified = resume_point_after(&found, verified.as_ref()).or(*verified);
         });
         let is_torn = match progress {
             Ok(ScanStepResult::More | ScanStepResult::Stopped) => return Ok(None),
             Ok(ScanStepResult::End(ScanResult { torn: None, foreign: None })) => {
-                return self.finish().map(Some);
+                return self.decide_outcome().map(Some);
             }
             Ok(ScanStepResult::End(ScanResult { foreign, .. })) => foreign.is_none(),
             Err(ShelfError::Io(error)) => return Err(error.into()),
             Err(_) => false,
         };
-        if self.is_own(self.verified.as_ref())? {
-            self.unproved = None;
+        if self.matches_stored_chain(self.verified_up_to.as_ref())? {
+            self.unconfirmed_from_offset = None;
         }
-        let (may_be_torn, flips) = match &self.damaged {
+        let (may_be_torn, flips) = match &self.target {
             ReconstructTarget::Kept(kept) => {
-                (self.verified.is_some() && self.at() >= kept.synced, true)
+                (self.verified_up_to.is_some() && self.next_unit_offset() >= kept.synced, true)
             }
             ReconstructTarget::InUse { .. } => (false, false),
         };
-        let sources = mixtures::sources(self.copies.len(), flips);
+        let remaining_strategies =
+            mixtures::strategies_in_order(self.differing_blocks_per_copy.len(), flips);
         let is_torn = is_torn && may_be_torn;
-        self.search = CorrectBytesSearch { sources, is_torn, ..CorrectBytesSearch::default() };
+        self.search = CorrectBytesSearch {
+            remaining_strategies,
+            may_be_torn_tail: is_torn,
+            ..CorrectBytesSearch::default()
+        };
         self.scan = None;
         Ok(None)
     }
 
-    fn at(&self) -> u64 {
-        self.verified.map_or(0, |reached| reached.end)
+    fn next_unit_offset(&self) -> u64 {
+        self.verified_up_to.map_or(0, |reached| reached.end)
     }
 
-    fn file(&self) -> Arc<dyn DiskFile> {
-        image::patched(self.ours.clone(), self.patches.clone(), 0)
+    fn patched_file(&self) -> Arc<dyn DiskFile> {
+        image::patched_view(self.unpatched_file.clone(), self.accepted_patches.clone(), 0)
     }
 
-    fn scan_of(&self, file: Arc<dyn DiskFile>) -> Scan {
-        match &self.verified {
-            Some(reached) => Scan::going_on(file, self.damaged.end(), reached),
-            None => Scan::up_to(file, self.damaged.end()),
+    fn scan_from_verified_end(&self, file: Arc<dyn DiskFile>) -> Scan {
+        match &self.verified_up_to {
+            Some(reached) => Scan::resume_from(file, self.target.end(), reached),
+            None => Scan::up_to(file, self.target.end()),
         }
     }
 
     fn continue_search(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
         // The first step of a trial reads a single transaction.
-        let (mixture, mut scan, budget) = match self.search.trial.take() {
-            Some((mixture, scan)) => (mixture, scan, STEP_BYTES),
+        let (mixture, mut scan, budget) = match self.search.candidate_in_trial.take() {
+            Some((mixture, scan)) => (mixture, scan, READ_BYTES_PER_STEP),
             None => {
-                let Some(mixture) = self.next_mixture()? else { return self.end_search() };
-                let file = image::patched(self.file(), mixture.clone(), self.at());
-                (mixture, self.scan_of(file), 1)
+                let Some(mixture) = self.next_candidate_patches()? else {
+                    return self.end_failed_search();
+                };
+                let file = image::patched_view(
+                    self.patched_file(),
+                    mixture.clone(),
+                    self.next_unit_offset(),
+                );
+                (mixture, self.scan_from_verified_end(file), 1)
             }
         };
         let mut unit = None;
         let progress = scan.step(budget, &mut |found| {
-            unit = unit.or_else(|| reached(&found, self.verified.as_ref()));
+            unit = unit.or_else(|| resume_point_after(&found, self.verified_up_to.as_ref()));
         });
         match (unit, progress) {
-            (Some(unit), _) if self.is_own(Some(&unit))? => {
+            (Some(unit), _) if self.matches_stored_chain(Some(&unit))? => {
                 drop(scan);
-                self.accept(&mixture, unit)?;
+                self.accept_verified_patches(&mixture, unit)?;
             }
-            (Some(unit), _) => _ = self.search.other.get_or_insert((mixture, unit)),
-            (None, Ok(ScanStepResult::More)) => self.search.trial = Some((mixture, scan)),
+            (Some(unit), _) => _ = self.search.fallback_candidate.get_or_insert((mixture, unit)),
+            (None, Ok(ScanStepResult::More)) => {
+                self.search.candidate_in_trial = Some((mixture, scan))
+            }
             (None, Err(ShelfError::Io(error))) => return Err(error.into()),
             (None, _) => {}
         }
         Ok(None)
     }
 
-    fn next_mixture(&mut self) -> Result<Option<Arc<Patches>>, DiskError> {
-        let at = self.at();
-        let file = self.file();
-        let before = self.verified.and_then(|reached| reached.chain());
-        let bytes = if before.is_some() { 1 } else { self.damaged.end().max(1) };
-        let tries = (TRIED_BYTES_MAX / bytes).clamp(TRIES_MIN, TRIES_MAX) as usize;
+    fn next_candidate_patches(&mut self) -> Result<Option<Arc<Patches>>, DiskError> {
+        let at = self.next_unit_offset();
+        let file = self.patched_file();
+        let before = self.verified_up_to.and_then(|reached| reached.chain());
+        let bytes = if before.is_some() { 1 } else { self.target.end().max(1) };
+        let tries = (READ_BYTES_PER_STRATEGY_MAX / bytes)
+            .clamp(TRIES_PER_STRATEGY_MIN, TRIES_PER_STRATEGY_MAX) as usize;
         let search = &mut self.search;
-        while search.untried.is_empty() {
+        while search.untried_candidates.is_empty() {
             // The previous unit was not verifiably the file's own either. In such a destroyed region, mixing is
             // useless.
-            if search.other.is_some() && self.unproved.is_some() {
+            if search.fallback_candidate.is_some() && self.unconfirmed_from_offset.is_some() {
                 break;
             }
-            let mixed = match search.sources.pop_front() {
+            let mixed = match search.remaining_strategies.pop_front() {
                 None => break,
                 Some(RepairCandidateStrategy::Whole) => {
-                    search.untried.extend(self.copies.iter().cloned());
+                    search
+                        .untried_candidates
+                        .extend(self.differing_blocks_per_copy.iter().cloned());
                     continue;
                 }
                 Some(RepairCandidateStrategy::Majority) => {
-                    vec![mixtures::majority(&*file, &self.copies, at)?]
+                    vec![mixtures::patches_by_majority_vote(
+                        &*file,
+                        &self.differing_blocks_per_copy,
+                        at,
+                    )?]
                 }
                 Some(RepairCandidateStrategy::Spots { copies, grain }) => {
-                    mixtures::of_spots(&*file, &self.copies[copies], at, grain, tries)?
+                    mixtures::combine_differing_spots(
+                        &*file,
+                        &self.differing_blocks_per_copy[copies],
+                        at,
+                        grain,
+                        tries,
+                    )?
                 }
                 Some(RepairCandidateStrategy::FlippedBit) => {
                     let Some(before) = &before else { continue };
-                    let flipped = mixtures::flipped_bit(&*file, at, before)?;
+                    let flipped = mixtures::find_single_bit_repair(&*file, at, before)?;
                     Vec::from_iter(flipped.map(|(at, byte)| [(at, vec![byte].into())].into()))
                 }
             };
             for mixture in mixed.into_iter().filter(|mixture| !mixture.is_empty()) {
-                if search.seen.insert(mixture.clone()) {
-                    search.untried.push_back(Arc::new(mixture));
+                if search.seen_candidates.insert(mixture.clone()) {
+                    search.untried_candidates.push_back(Arc::new(mixture));
                 }
             }
         }
-        Ok(search.untried.pop_front())
+        Ok(search.untried_candidates.pop_front())
     }
 
     /// Ends a search in which no mixture gave a unit that is known to be the file's own.
-    fn end_search(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
-        if self.search.is_torn {
-            return self.finish().map(Some);
+    fn end_failed_search(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
+        if self.search.may_be_torn_tail {
+            return self.decide_outcome().map(Some);
         }
-        let at = self.at();
-        let from = *self.unproved.get_or_insert(at);
-        let Some((mixture, unit)) = self.search.other.take() else {
+        let at = self.next_unit_offset();
+        let from = *self.unconfirmed_from_offset.get_or_insert(at);
+        let Some((mixture, unit)) = self.search.fallback_candidate.take() else {
             return Ok(Some(MergeOutcome::Lacks(from)));
         };
-        self.accept(&mixture, unit)?;
+        self.accept_verified_patches(&mixture, unit)?;
         Ok(None)
     }
 
     /// Keeps the bytes of the mixture that the unit has verified, and continues after it.
-    fn accept(&mut self, mixture: &Patches, unit: ScanResumePoint) -> Result<(), DiskError> {
-        let at = self.at();
+    fn accept_verified_patches(
+        &mut self,
+        mixture: &Patches,
+        unit: ScanResumePoint,
+    ) -> Result<(), DiskError> {
+        let at = self.next_unit_offset();
         let within = mixture.range(at - at % CHECK_BLOCK..unit.end);
         let blocks: BTreeSet<u64> =
             within.map(|(offset, _)| offset - offset % CHECK_BLOCK).collect();
         for offset in blocks {
-            let before = image::block(&*self.file(), offset)?;
+            let before = image::read_block(&*self.patched_file(), offset)?;
             let mut block = before.clone();
             let from = at.max(offset);
             let to = unit.end.min(offset + CHECK_BLOCK);
             let part = &mut block[(from - offset) as usize..(to - offset) as usize];
             apply_patches(mixture, from, part);
             if block != before {
-                Arc::make_mut(&mut self.patches).insert(offset, block.into());
+                Arc::make_mut(&mut self.accepted_patches).insert(offset, block.into());
             }
         }
-        self.verified = Some(unit);
-        self.scan = Some(self.scan_of(self.file()));
+        self.verified_up_to = Some(unit);
+        self.scan = Some(self.scan_from_verified_end(self.patched_file()));
         Ok(())
     }
 
     /// Whether the damaged file has the chain of this unit at its end.
-    fn is_own(&self, unit: Option<&ScanResumePoint>) -> Result<bool, DiskError> {
-        let Some(tip) = unit.and_then(tip_of) else { return Ok(false) };
-        let stored = read_unchecked(&*self.ours, tip.offset - Chain::LEN as u64, Chain::LEN)?;
+    fn matches_stored_chain(&self, unit: Option<&ScanResumePoint>) -> Result<bool, DiskError> {
+        let Some(tip) = unit.and_then(resume_point_tip) else { return Ok(false) };
+        let stored =
+            read_unchecked(&*self.unpatched_file, tip.offset - Chain::LEN as u64, Chain::LEN)?;
         let same = stored.iter().zip(tip.chain.0).filter(|(stored, made)| *stored == made);
-        Ok(same.count() >= SAME_BYTES_MIN)
+        Ok(same.count() >= MATCHING_CHAIN_BYTES_MIN)
     }
 
     /// Decides the outcome once all complete units are verified.
-    fn finish(&mut self) -> Result<MergeOutcome, ShelfError> {
-        let Some(tip) = self.verified.as_ref().and_then(tip_of) else {
+    fn decide_outcome(&mut self) -> Result<MergeOutcome, ShelfError> {
+        let Some(tip) = self.verified_up_to.as_ref().and_then(resume_point_tip) else {
             return Ok(MergeOutcome::Lacks(0));
         };
-        let is_restored = match &self.damaged {
+        let is_restored = match &self.target {
             ReconstructTarget::InUse { tip: wanted, .. } => tip == *wanted,
             ReconstructTarget::Kept(kept) => {
-                self.is_own(self.verified.as_ref())?
+                self.matches_stored_chain(self.verified_up_to.as_ref())?
                     || (tip.offset, tip.epoch) == (kept.end, kept.epoch)
             }
         };
         if !is_restored {
-            return Ok(MergeOutcome::Lacks(self.unproved.unwrap_or(tip.offset)));
+            return Ok(MergeOutcome::Lacks(self.unconfirmed_from_offset.unwrap_or(tip.offset)));
         }
-        Ok(MergeOutcome::Whole(FilePatches { tip, blocks: Patches::clone(&self.patches) }))
+        Ok(MergeOutcome::Whole(FilePatches { tip, blocks: Patches::clone(&self.accepted_patches) }))
     }
 }
 
-fn tip_of(reached: &ScanResumePoint) -> Option<Tip> {
+fn resume_point_tip(reached: &ScanResumePoint) -> Option<Tip> {
     reached.sealed.map(|(_, tip)| tip)
 }
 
 /// The state after `found`, if that ends a unit. `before` is an earlier state with the same seal.
-fn reached(found: &ScanItem<'_>, before: Option<&ScanResumePoint>) -> Option<ScanResumePoint> {
+fn resume_point_after(
+    found: &ScanItem<'_>,
+    before: Option<&ScanResumePoint>,
+) -> Option<ScanResumePoint> {
     let (ScanItem::Seal { meta, tip, .. } | ScanItem::Chained { meta, tip, .. }) = found else {
         return None;
     };

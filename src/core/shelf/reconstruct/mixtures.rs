@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Patches, image};
-use crate::shelf::{CHAIN_RECORD_LEN, find_flipped_bit, parse_chain_record, u64_at, verify};
+use crate::shelf::{
+    CHAIN_RECORD_LEN, find_flipped_bit, parse_chain_record, read_be_u64_at, verify,
+};
 use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Chain;
@@ -15,7 +17,7 @@ use crate::types::Chain;
 /// Bytes that differ belong to one *spot* if they are this near to each other, and in the same grain of the file.
 const GAP: usize = 32;
 /// Damage in two copies can be adjacent, so spots are divided ever more finely: by blocks, by sectors, and by bytes.
-const GRAINS: [usize; 3] = [CHECK_BLOCK as usize, 512, 1];
+const SPOT_GRANULARITIES_BYTES: [usize; 3] = [CHECK_BLOCK as usize, 512, 1];
 const TRANSACTION_BYTES_MAX: u64 = 1 << 30;
 
 /// A way to build mixtures: candidates for the right bytes, combined from the damaged file and its copies.
@@ -30,10 +32,10 @@ pub(super) enum RepairCandidateStrategy {
     FlippedBit,
 }
 
-pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<RepairCandidateStrategy> {
+pub(super) fn strategies_in_order(copies: usize, flips: bool) -> VecDeque<RepairCandidateStrategy> {
     let mut sources = VecDeque::from([RepairCandidateStrategy::Whole]);
     sources.extend((copies > 1).then_some(RepairCandidateStrategy::Majority));
-    for grain in GRAINS {
+    for grain in SPOT_GRANULARITIES_BYTES {
         // One copy at a time first, since another one may differ everywhere.
         let each = (0..copies).map(|copy| copy..copy + 1).chain((copies > 1).then_some(0..copies));
         sources.extend(each.map(|copies| RepairCandidateStrategy::Spots { copies, grain }));
@@ -45,12 +47,12 @@ pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<RepairCandidateStr
 /// One block, as the file and as each copy has it.
 struct BlockVersions {
     offset: u64,
-    ours: Vec<u8>,
-    theirs: Vec<Vec<u8>>,
+    damaged_file_bytes: Vec<u8>,
+    bytes_per_copy: Vec<Vec<u8>>,
 }
 
 /// The blocks from `at` on in which a copy differs.
-fn versions(
+fn differing_block_versions(
     file: &dyn DiskFile,
     copies: &[Arc<Patches>],
     at: u64,
@@ -58,29 +60,29 @@ fn versions(
     let blocks = copies.iter().flat_map(|copy| copy.range(at - at % CHECK_BLOCK..));
     let offsets: BTreeSet<u64> = blocks.map(|(offset, _)| *offset).collect();
     offsets.into_iter().map(move |offset| {
-        let ours = image::block(file, offset)?;
+        let ours = image::read_block(file, offset)?;
         let skipped = (at.saturating_sub(offset) as usize).min(ours.len());
         let version = |copy: &Arc<Patches>| {
             let mut block = ours.clone();
             apply_patches(copy, offset + skipped as u64, &mut block[skipped..]);
             block
         };
-        let theirs = copies.iter().map(version).collect();
-        Ok(BlockVersions { offset, ours, theirs })
+        let bytes_per_copy = copies.iter().map(version).collect();
+        Ok(BlockVersions { offset, damaged_file_bytes: ours, bytes_per_copy })
     })
 }
 
-pub(super) fn majority(
+pub(super) fn patches_by_majority_vote(
     file: &dyn DiskFile,
     copies: &[Arc<Patches>],
     at: u64,
 ) -> Result<Patches, DiskError> {
     let mut mixture = Patches::new();
-    for block in versions(file, copies, at) {
-        let BlockVersions { offset, ours, theirs } = block?;
+    for block in differing_block_versions(file, copies, at) {
+        let BlockVersions { offset, damaged_file_bytes: ours, bytes_per_copy } = block?;
         let vote = |nth: usize| {
             // The file's own value comes last, and so wins a tie.
-            let values = || theirs.iter().chain([&ours]).map(|version| version[nth]);
+            let values = || bytes_per_copy.iter().chain([&ours]).map(|version| version[nth]);
             let votes = |value: &u8| values().filter(|other| other == value).count();
             values().max_by_key(votes).unwrap_or(ours[nth])
         };
@@ -94,7 +96,7 @@ pub(super) fn majority(
 
 /// Builds at most `tries` mixtures of spots. Those that change only early spots come first, so it need not be known
 /// where the base or transaction ends.
-pub(super) fn of_spots(
+pub(super) fn combine_differing_spots(
     file: &dyn DiskFile,
     copies: &[Arc<Patches>],
     at: u64,
@@ -102,12 +104,12 @@ pub(super) fn of_spots(
     tries: usize,
 ) -> Result<Vec<Patches>, DiskError> {
     let mut mixtures = vec![Patches::new()];
-    for block in versions(file, copies, at) {
+    for block in differing_block_versions(file, copies, at) {
         let block = block?;
-        for spot in spots(&block, grain) {
-            let values = block.theirs.iter().map(|version| &version[spot.clone()]);
+        for spot in differing_byte_ranges(&block, grain) {
+            let values = block.bytes_per_copy.iter().map(|version| &version[spot.clone()]);
             let values: BTreeSet<&[u8]> =
-                values.filter(|value| **value != block.ours[spot.clone()]).collect();
+                values.filter(|value| **value != block.damaged_file_bytes[spot.clone()]).collect();
             let earlier = mixtures.len();
             for value in values.into_iter().map(Bytes::copy_from_slice) {
                 for nth in 0..earlier {
@@ -124,11 +126,12 @@ pub(super) fn of_spots(
     Ok(mixtures)
 }
 
-fn spots(block: &BlockVersions, grain: usize) -> Vec<Range<usize>> {
-    let differs =
-        |nth: &usize| block.theirs.iter().any(|version| version[*nth] != block.ours[*nth]);
+fn differing_byte_ranges(block: &BlockVersions, grain: usize) -> Vec<Range<usize>> {
+    let differs = |nth: &usize| {
+        block.bytes_per_copy.iter().any(|version| version[*nth] != block.damaged_file_bytes[*nth])
+    };
     let mut spots: Vec<Range<usize>> = Vec::new();
-    for nth in (0..block.ours.len()).filter(differs) {
+    for nth in (0..block.damaged_file_bytes.len()).filter(differs) {
         match spots.last_mut() {
             Some(spot) if nth - spot.end < GAP && nth / grain == spot.start / grain => {
                 spot.end = nth + 1;
@@ -142,13 +145,13 @@ fn spots(block: &BlockVersions, grain: usize) -> Vec<Range<usize>> {
 /// If one flipped bit is all that is wrong with the transaction at `at`: the offset of that byte, and its right value.
 /// `before` is the chain before the transaction. In a long transaction, only bits of the length and the chain are
 /// found.
-pub(crate) fn flipped_bit(
+pub(crate) fn find_single_bit_repair(
     file: &dyn DiskFile,
     at: u64,
     before: &Chain,
 ) -> Result<Option<(u64, u8)>, DiskError> {
     let room = file.len()?.saturating_sub(at).min(TRANSACTION_BYTES_MAX);
-    let len = u64_at(&read_unchecked(file, at, 8)?, 0).unwrap_or_default();
+    let len = read_be_u64_at(&read_unchecked(file, at, 8)?, 0).unwrap_or_default();
     let record = CHAIN_RECORD_LEN as u64;
     let fits = |len: u64| len >= record && len.saturating_add(8) <= room;
     // The chain does not cover the length, which only says where the chain is.

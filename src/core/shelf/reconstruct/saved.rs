@@ -17,7 +17,7 @@ use crate::types::{Chain, Epoch, Seq, Tip};
 
 /// The name of the saved result.
 pub const RESTORED: &str = "restored";
-const COPY: u64 = 1 << 20;
+const COPY_CHUNK_BYTES: u64 = 1 << 20;
 
 /// The patches that return a damaged file to its state before the damage.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ impl FilePatches {
     /// Whether the reconstructed file has this position, and so everything before it.
     pub fn has(&self, disk: &dyn Disk, kept: &SetAsideFile, tip: &Tip) -> Result<bool, DiskError> {
         let at = tip.offset.saturating_sub(Chain::LEN as u64);
-        let chain = read_unchecked(&*self.file(disk, kept)?, at, Chain::LEN)?;
+        let chain = read_unchecked(&*self.reconstructed_view(disk, kept)?, at, Chain::LEN)?;
         Ok(tip.offset <= self.tip.offset && chain == tip.chain.0)
     }
 
@@ -66,40 +66,45 @@ impl FilePatches {
         from: u64,
         to: &dyn DiskFile,
     ) -> Result<(), DiskError> {
-        let file = self.file(disk, kept)?;
+        let file = self.reconstructed_view(disk, kept)?;
         let end = self.tip.offset;
-        for at in (from..end).step_by(COPY as usize) {
-            let bytes = read_unchecked(&*file, at, COPY.min(end - at) as usize)?;
-            to.write_at(at, &bytes).map_err(|error| disk_space::missed(disk, error, end - at))?;
+        for at in (from..end).step_by(COPY_CHUNK_BYTES as usize) {
+            let bytes = read_unchecked(&*file, at, COPY_CHUNK_BYTES.min(end - at) as usize)?;
+            to.write_at(at, &bytes)
+                .map_err(|error| disk_space::note_if_full(disk, error, end - at))?;
         }
         to.sync()
     }
 
-    fn file(&self, disk: &dyn Disk, kept: &SetAsideFile) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let damaged = image::of(disk, &ReconstructTarget::Kept(kept.clone()))?;
-        Ok(image::patched(damaged, Arc::new(self.blocks.clone()), 0))
+    fn reconstructed_view(
+        &self,
+        disk: &dyn Disk,
+        kept: &SetAsideFile,
+    ) -> Result<Arc<dyn DiskFile>, DiskError> {
+        let damaged = image::open_damaged_file(disk, &ReconstructTarget::Kept(kept.clone()))?;
+        Ok(image::patched_view(damaged, Arc::new(self.blocks.clone()), 0))
     }
 }
 
 fn decode(bytes: &[u8], piece: &str) -> Option<FilePatches> {
-    fn number(rest: &mut &[u8]) -> Option<u64> {
+    fn take_u64(rest: &mut &[u8]) -> Option<u64> {
         Some(u64::from_be_bytes(rest.split_off(..8)?.try_into().ok()?))
     }
-    fn counted<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-        let len = number(rest)?;
+    fn take_length_prefixed<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+        let len = take_u64(rest)?;
         rest.split_off(..usize::try_from(len).ok()?)
     }
     let rest = &mut crc::strip_checksum(bytes)?;
-    if counted(rest)? != piece.as_bytes() {
+    if take_length_prefixed(rest)? != piece.as_bytes() {
         return None;
     }
-    let epoch = Epoch(number(rest)?);
-    let seq = Seq(number(rest)?);
-    let offset = number(rest)?;
+    let epoch = Epoch(take_u64(rest)?);
+    let seq = Seq(take_u64(rest)?);
+    let offset = take_u64(rest)?;
     let tip = Tip { epoch, seq, offset, chain: Chain::from_slice(rest.split_off(..Chain::LEN)?)? };
     let mut blocks = Patches::new();
     while !rest.is_empty() {
-        blocks.insert(number(rest)?, Bytes::copy_from_slice(counted(rest)?));
+        blocks.insert(take_u64(rest)?, Bytes::copy_from_slice(take_length_prefixed(rest)?));
     }
     Some(FilePatches { tip, blocks })
 }

@@ -1,29 +1,29 @@
 //! Reads the base: its objects, and the offset map after them.
 
-use super::{BASE_START, ChecksumMode, PREFIX, Scan, ScanItem, ScanPhase};
+use super::{ChecksumMode, FIRST_RECORD_OFFSET, PREFIX, Scan, ScanItem, ScanPhase};
 use crate::shelf::ShelfError;
 use crate::shelf::offset_map::{MAP_HEAD, MapBlockChecksummer, OffsetMapLayout};
-use crate::shelf::reader::READ;
-use crate::shelf::transaction::{RECORD_HEAD, u64_at};
+use crate::shelf::reader::READ_CHUNK_BYTES;
+use crate::shelf::transaction::{RECORD_HEAD, read_be_u64_at};
 use crate::types::Oid;
 
 impl Scan {
-    pub(super) fn start(&mut self) -> Result<(), ShelfError> {
-        let head = BASE_START as usize;
-        if self.reader.end() < BASE_START || self.reader.bytes(0, 8)? != PREFIX {
+    pub(super) fn read_file_header(&mut self) -> Result<(), ShelfError> {
+        let head = FIRST_RECORD_OFFSET as usize;
+        if self.reader.end() < FIRST_RECORD_OFFSET || self.reader.bytes(0, 8)? != PREFIX {
             let head = self.reader.end().min(PREFIX.len() as u64) as usize;
-            let what = foreign(self.reader.bytes(0, head)?);
-            return Err(ShelfError::NotShelf { name: self.name(), what });
+            let what = describe_non_shelf_file(self.reader.bytes(0, head)?);
+            return Err(ShelfError::NotShelf { name: self.file_name(), what });
         }
-        let len = u64_at(self.reader.bytes(0, head)?, 8).unwrap_or_default();
-        self.base_end = BASE_START.saturating_add(len);
-        if self.base_end > self.reader.end() {
+        let len = read_be_u64_at(self.reader.bytes(0, head)?, 8).unwrap_or_default();
+        self.base_end_offset = FIRST_RECORD_OFFSET.saturating_add(len);
+        if self.base_end_offset > self.reader.end() {
             return Err(self.corrupt("the base transaction runs past the end of the file"));
         }
-        self.accept(BASE_START)?;
+        self.hash_and_advance_to(FIRST_RECORD_OFFSET)?;
         self.phase = if len == 0 { ScanPhase::Map } else { ScanPhase::Base };
         if self.skips_base {
-            self.at = self.base_end;
+            self.offset = self.base_end_offset;
             self.phase = ScanPhase::Map;
         }
         Ok(())
@@ -31,29 +31,29 @@ impl Scan {
 
     /// Reads at least one record of the base, and none that begins at `until` or later. All that are in the buffer are
     /// hashed together, which is faster than one by one.
-    pub(super) fn pass_base(
+    pub(super) fn read_base_records(
         &mut self,
         until: u64,
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<(), ShelfError> {
-        let mut at = self.at;
-        let mut rest = self.reader.buffered(at);
+        let mut at = self.offset;
+        let mut rest = self.reader.buffered_bytes_from(at);
         while at < until
-            && let Some(head) = BaseRecordHeader::parse(rest, self.base_end - at)
+            && let Some(head) = BaseRecordHeader::parse(rest, self.base_end_offset - at)
             && let Some((record, others)) = rest.split_at_checked(head.len as usize)
-            && !has_reserved(&record[head.refs_at as usize..])
+            && !refers_to_reserved_oid(&record[head.refs_at as usize..])
         {
-            self.base_records += 1;
+            self.base_record_count += 1;
             visit(ScanItem::Base { oid: head.oid, offset: at });
             at += head.len;
             rest = others;
         }
-        if at > self.at {
-            self.accept(at)?
+        if at > self.offset {
+            self.hash_and_advance_to(at)?
         } else {
             self.base_record(visit)?
         }
-        if self.at == self.base_end {
+        if self.offset == self.base_end_offset {
             self.phase = ScanPhase::Map;
         }
         Ok(())
@@ -61,60 +61,61 @@ impl Scan {
 
     /// Reads one record of any length, or says what is wrong with it.
     fn base_record(&mut self, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<(), ShelfError> {
-        let offset = self.at;
-        let room = self.base_end - self.at;
+        let offset = self.offset;
+        let room = self.base_end_offset - self.offset;
         let head = self.reader.bytes(offset, room.min(RECORD_HEAD as u64) as usize)?;
         let Some(BaseRecordHeader { oid, len, refs_at }) = BaseRecordHeader::parse(head, room)
         else {
             return Err(self.corrupt("a record of the base transaction contradicts itself"));
         };
-        self.accept(offset + refs_at)?;
-        self.base_refs(offset, offset + len)?;
-        self.base_records += 1;
+        self.hash_and_advance_to(offset + refs_at)?;
+        self.check_base_references(offset, offset + len)?;
+        self.base_record_count += 1;
         visit(ScanItem::Base { oid, offset });
         Ok(())
     }
 
     /// Checks the references of the base record at `offset`, which are the rest of the record, up to `end`.
-    fn base_refs(&mut self, offset: u64, end: u64) -> Result<(), ShelfError> {
-        while self.at < end {
-            let piece = (end - self.at).min(READ as u64) as usize;
-            if has_reserved(self.reader.bytes(self.at, piece)?) {
-                self.at = offset;
+    fn check_base_references(&mut self, offset: u64, end: u64) -> Result<(), ShelfError> {
+        while self.offset < end {
+            let piece = (end - self.offset).min(READ_CHUNK_BYTES as u64) as usize;
+            if refers_to_reserved_oid(self.reader.bytes(self.offset, piece)?) {
+                self.offset = offset;
                 return Err(self.corrupt("a record of the base refers to the reserved oid"));
             }
-            self.accept(self.at + piece as u64)?;
+            self.hash_and_advance_to(self.offset + piece as u64)?;
         }
         Ok(())
     }
 
-    pub(super) fn pass_map(&mut self, until: u64) -> Result<(), ShelfError> {
-        if self.map.is_none() {
+    pub(super) fn read_offset_map(&mut self, until: u64) -> Result<(), ShelfError> {
+        if self.offset_map_state.is_none() {
             let bad = "there is no complete offset map after the base transaction";
-            if self.reader.end() - self.at < MAP_HEAD as u64 {
+            if self.reader.end() - self.offset < MAP_HEAD as u64 {
                 return Err(self.corrupt(bad));
             }
-            let shape = OffsetMapLayout::parse(self.at, self.reader.bytes(self.at, MAP_HEAD)?);
+            let shape =
+                OffsetMapLayout::parse(self.offset, self.reader.bytes(self.offset, MAP_HEAD)?);
             let shape = shape.filter(|shape| shape.end() <= self.reader.end());
             let shape = shape.ok_or_else(|| self.corrupt(bad))?;
-            self.accept(shape.slots_start())?;
-            self.map = Some((shape, MapBlockChecksummer::new(&shape)));
+            self.hash_and_advance_to(shape.slots_start())?;
+            self.offset_map_state = Some((shape, MapBlockChecksummer::new(&shape)));
         }
-        let Some((shape, sums)) = &mut self.map else { unreachable!("made above") };
-        let to = shape.end().min(until.max(self.at + READ as u64));
-        while self.at < to {
-            let piece = (to - self.at).min(READ as u64) as usize;
-            let bytes = self.reader.bytes(self.at, piece)?;
+        let Some((shape, sums)) = &mut self.offset_map_state else { unreachable!("made above") };
+        let to = shape.end().min(until.max(self.offset + READ_CHUNK_BYTES as u64));
+        while self.offset < to {
+            let piece = (to - self.offset).min(READ_CHUNK_BYTES as u64) as usize;
+            let bytes = self.reader.bytes(self.offset, piece)?;
             sums.update(bytes);
-            if let Some(whole) = &mut self.whole {
+            if let Some(whole) = &mut self.prefix_hasher {
                 whole.update(bytes);
-                if self.summing != ChecksumMode::Off {
-                    self.sums.push(bytes);
+                if self.checksum_mode != ChecksumMode::Off {
+                    self.block_checksums.push(bytes);
                 }
             }
-            self.at += piece as u64;
+            self.offset += piece as u64;
         }
-        if self.at == shape.end() {
+        if self.offset == shape.end() {
             self.phase = ScanPhase::Tail;
         }
         Ok(())
@@ -132,7 +133,7 @@ impl BaseRecordHeader {
     /// None if the head is incomplete or contradicts itself, or if the record is longer than `room`.
     fn parse(bytes: &[u8], room: u64) -> Option<BaseRecordHeader> {
         let head = bytes.first_chunk::<RECORD_HEAD>()?;
-        let field = |at| u64_at(head, at).unwrap_or_default();
+        let field = |at| read_be_u64_at(head, at).unwrap_or_default();
         let len = field(0).checked_add(8)?;
         let oid = field(8);
         let inner = field(16);
@@ -143,12 +144,12 @@ impl BaseRecordHeader {
     }
 }
 
-fn has_reserved(refs: &[u8]) -> bool {
+fn refers_to_reserved_oid(refs: &[u8]) -> bool {
     refs.as_chunks::<8>().0.contains(&Oid::CHAIN.0.to_be_bytes())
 }
 
 /// Says what a file is that does not begin like a SHELF-1 file, and what to do with it.
-fn foreign(head: &[u8]) -> &'static str {
+fn describe_non_shelf_file(head: &[u8]) -> &'static str {
     match head {
         [] => {
             "is empty, which stock Durus takes for a new database; to start without data, leave out import and --file"

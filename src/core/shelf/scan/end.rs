@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 
 use super::Scan;
 use crate::shelf::ShelfError;
-use crate::shelf::reader::{READ, Reader};
+use crate::shelf::reader::{READ_CHUNK_BYTES, Reader};
 use crate::shelf::transaction::{
     CHAIN_RECORD_LEN, PREAMBLE, RECORD_HEAD, SEAL_RECORD_LEN, parse_chain_record,
 };
 use crate::storage::{DiskError, DiskFile};
 
 /// The smallest unit that a disk writes, in bytes.
-pub(super) const SECTOR: u64 = 512;
+pub(super) const SECTOR_BYTES: u64 = 512;
 
 /// An incomplete transaction at the end of a file: `len` bytes from `offset`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -50,18 +50,21 @@ impl Scan {
         end: Option<u64>,
         why: &str,
     ) -> Result<ScanResult, ShelfError> {
-        let from = self.foreign.or(self.last_empty).unwrap_or(self.at);
-        if holds_chain_record(&self.file, from, self.reader.end())? {
+        let from =
+            self.first_unchained_offset.or(self.trailing_empty_tx_offset).unwrap_or(self.offset);
+        if contains_chain_record(&self.file, from, self.reader.end())? {
             return Err(self.corrupt(why));
         }
         // Stock Durus writes a length of 0, then the records, and the length last. So an empty transaction before
         // invalid data is one that stock Durus did not finish.
         let is_torn = match end {
-            Some(end) => self.last_empty.is_some() || self.is_hollow(end)?,
+            Some(end) => {
+                self.trailing_empty_tx_offset.is_some() || self.are_last_sectors_missing(end)?
+            }
             None => true,
         };
         if is_torn {
-            self.end(Some(self.last_empty.unwrap_or(self.at)))
+            self.end(Some(self.trailing_empty_tx_offset.unwrap_or(self.offset)))
         } else {
             Err(self.corrupt(why))
         }
@@ -69,18 +72,18 @@ impl Scan {
 
     /// Whether the last sectors of the transaction from `at` to `end` are missing: only zeros follow from the start of
     /// a sector to the end of the file, and no complete chain record precedes them, so the length is not at fault.
-    pub(super) fn is_hollow(&self, end: u64) -> Result<bool, DiskError> {
-        let zeros = trailing_zeros(&self.file, self.at, self.reader.end())?;
-        let sector = zeros.next_multiple_of(SECTOR);
-        Ok(sector < end && !holds_chain_record(&self.file, self.at, sector)?)
+    pub(super) fn are_last_sectors_missing(&self, end: u64) -> Result<bool, DiskError> {
+        let zeros = trailing_zeros(&self.file, self.offset, self.reader.end())?;
+        let sector = zeros.next_multiple_of(SECTOR_BYTES);
+        Ok(sector < end && !contains_chain_record(&self.file, self.offset, sector)?)
     }
 
     /// Ends the scan. `torn` is the offset at which an incomplete last transaction begins, if there is one.
     pub(super) fn end(&mut self, torn: Option<u64>) -> Result<ScanResult, ShelfError> {
         // After a seal, a crash can leave empty transactions in a file that had already grown. They contain nothing to
         // adopt.
-        let (foreign, torn) = match self.foreign {
-            Some(from) if !self.foreign_records => (None, Some(from)),
+        let (foreign, torn) = match self.first_unchained_offset {
+            Some(from) if !self.has_unchained_records => (None, Some(from)),
             foreign => (foreign, torn),
         };
         let end = self.reader.end();
@@ -94,7 +97,7 @@ pub fn trailing_zeros(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<u6
     let mut bytes = Vec::new();
     let mut end = to;
     while end > from {
-        let start = from.max(end.saturating_sub(READ as u64));
+        let start = from.max(end.saturating_sub(READ_CHUNK_BYTES as u64));
         bytes.resize((end - start) as usize, 0);
         file.read_at(start, &mut bytes)?;
         if let Some(last) = bytes.iter().rposition(|byte| *byte != 0) {
@@ -107,7 +110,7 @@ pub fn trailing_zeros(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<u6
 
 /// Whether there is a complete chain record in `from..to`. A torn append has none, because the chain record is at its
 /// end.
-pub(super) fn holds_chain_record(
+pub(super) fn contains_chain_record(
     file: &Arc<dyn DiskFile>,
     from: u64,
     to: u64,
@@ -116,10 +119,10 @@ pub(super) fn holds_chain_record(
     let mut at = from;
     while to - at >= CHAIN_RECORD_LEN as u64 {
         // The pieces overlap by the length of the longest chain record less one byte.
-        let piece = (to - at).min(READ as u64) as usize;
+        let piece = (to - at).min(READ_CHUNK_BYTES as u64) as usize;
         let bytes = reader.bytes(at, piece)?;
         let lead = RECORD_HEAD;
-        for found in find(bytes, &PREAMBLE).filter(|found| *found >= lead) {
+        for found in pattern_positions(bytes, &PREAMBLE).filter(|found| *found >= lead) {
             let record = &bytes[found - lead..];
             for len in [CHAIN_RECORD_LEN, SEAL_RECORD_LEN] {
                 if record.get(..len).is_some_and(|record| parse_chain_record(record).is_ok()) {
@@ -135,7 +138,7 @@ pub(super) fn holds_chain_record(
     Ok(false)
 }
 
-fn find<'a>(bytes: &'a [u8], pattern: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
+fn pattern_positions<'a>(bytes: &'a [u8], pattern: &'a [u8]) -> impl Iterator<Item = usize> + 'a {
     let first = pattern[0];
     (0..bytes.len()).filter(move |at| bytes[*at] == first && bytes[*at..].starts_with(pattern))
 }

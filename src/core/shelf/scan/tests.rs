@@ -1,4 +1,4 @@
-use super::end::{SECTOR, holds_chain_record};
+use super::end::{SECTOR_BYTES, contains_chain_record};
 use super::*;
 use crate::shelf::testing::{append, commit, get, plain_file, plain_transaction, put};
 use crate::shelf::{Shelf, adopt, build};
@@ -112,8 +112,8 @@ fn missing_last_sectors_are_a_torn_end() {
         commit(&mut shelf, &[(2, &data, &[])]);
         commit(&mut shelf, &[(3, b"in the same write", &[])]);
         let bytes = get(&disk, "f");
-        let first = kept.next_multiple_of(SECTOR) as usize;
-        for sector in (first..bytes.len()).step_by(SECTOR as usize) {
+        let first = kept.next_multiple_of(SECTOR_BYTES) as usize;
+        for sector in (first..bytes.len()).step_by(SECTOR_BYTES as usize) {
             let mut hollow = bytes.clone();
             hollow[sector..].fill(0);
             let (tip, torn) = open(&hollow).unwrap();
@@ -122,7 +122,7 @@ fn missing_last_sectors_are_a_torn_end() {
             assert_eq!((torn.offset, torn.offset + torn.len), (tip, bytes.len() as u64));
             // If other data follows the zeros, the file is not complete either.
             let mut hole = bytes.clone();
-            let end = (sector + SECTOR as usize).min(bytes.len());
+            let end = (sector + SECTOR_BYTES as usize).min(bytes.len());
             if end < bytes.len() {
                 hole[sector..end].fill(0);
                 let whole = open(&hole).is_ok_and(|(_, torn)| torn.is_none());
@@ -235,7 +235,7 @@ fn a_file_that_uses_the_reserved_oid_is_refused() {
 /// Records in the buffer are read together, and those across its end one by one.
 #[test]
 fn a_base_of_many_reads_is_listed_and_hashed_whole() {
-    let data = vec![b'x'; 2 * READ];
+    let data = vec![b'x'; 2 * READ_CHUNK_BYTES];
     let len = |oid: u64| if oid == 700 { data.len() } else { oid as usize * 37 % 900 };
     let mut records: Vec<_> = (0..2000).map(|oid| (oid, &data[..len(oid)], &[0][..])).collect();
     let bytes = plain_file(&records, &[]);
@@ -251,10 +251,10 @@ fn a_base_of_many_reads_is_listed_and_hashed_whole() {
         };
         while let ScanStepResult::More = scan.step(budget, &mut visit).unwrap() {}
         assert_eq!(found, scan.map().unwrap().places().unwrap());
-        assert_eq!(scan.base_records(), 2000);
+        assert_eq!(scan.base_records_seen(), 2000);
         assert_eq!(scan.whole_hash().unwrap().0, Sha1::digest(&bytes)[..]);
     }
-    let offset = BASE_START + (0..1500).map(|oid| 36 + len(oid) as u64).sum::<u64>();
+    let offset = FIRST_RECORD_OFFSET + (0..1500).map(|oid| 36 + len(oid) as u64).sum::<u64>();
     records[1500].2 = &[u64::MAX];
     let refused = open(&plain_file(&records, &[]));
     assert!(matches!(refused, Err(ShelfError::Corrupt { offset: at, .. }) if at == offset));
@@ -305,7 +305,7 @@ fn an_unused_file_is_hashed_if_it_ends_in_a_chain_record() {
     let scan = |bytes: &[u8]| {
         let disk = MemDisk::new();
         put(&disk, "f", bytes);
-        Scan::still(disk.open("f").unwrap()).unwrap()
+        Scan::of_unchanging_file(disk.open("f").unwrap()).unwrap()
     };
     let sealed_at = |bytes: &[u8]| {
         let mut at = 0;
@@ -340,13 +340,13 @@ fn a_chain_record_across_two_reads_is_found() {
     let (bytes, ends) = sample();
     let tx = &bytes[ends[2] as usize..];
     for shift in [0, 1, 130, 131, 166, 167, 168, 300] {
-        let mut file = vec![1; READ - shift];
+        let mut file = vec![1; READ_CHUNK_BYTES - shift];
         file.extend_from_slice(tx);
         file.extend_from_slice(&[1; 50]);
         let disk = MemDisk::new();
         put(&disk, "f", &file);
         let opened = disk.open("f").unwrap();
-        assert!(holds_chain_record(&opened, 0, file.len() as u64).unwrap(), "shift {shift}");
-        assert!(!holds_chain_record(&opened, 0, (READ - shift) as u64).unwrap());
+        assert!(contains_chain_record(&opened, 0, file.len() as u64).unwrap(), "shift {shift}");
+        assert!(!contains_chain_record(&opened, 0, (READ_CHUNK_BYTES - shift) as u64).unwrap());
     }
 }

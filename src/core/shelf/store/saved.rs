@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Shelf;
 use crate::replay_log;
-use crate::shelf::{NewlySavedIndex, OidMap, is_lost_page};
+use crate::shelf::{NewlySavedIndex, OidMap, is_unreadable_index_error};
 use crate::storage::DiskError;
 use crate::types::Tip;
 
@@ -12,20 +12,21 @@ impl Shelf {
     /// Announces that a job will save the index up to `until`. Returns false if the objects stored since `until` are
     /// unknown, so that `rely_on` could not use the result.
     pub fn expect_index(&mut self, until: &Tip) -> bool {
-        replay_log::read(|| self.index.expect_saved(until.offset))
+        replay_log::record_or_replay(|| self.index.prepare_for_save(until.offset))
     }
 
     /// Cancels `expect_index`: the job has ended without a result.
     pub fn expect_no_index(&mut self) {
-        replay_log::read(|| self.index.expect_nothing());
+        replay_log::record_or_replay(|| self.index.cancel_pending_save());
     }
 
     /// Whether `index` may be adopted: no client still reads an older state, whose record offsets `index` does not
     /// have.
     pub fn may_rely_on(&self, index: &NewlySavedIndex) -> bool {
         let seq = index.saved.tip.seq;
-        let is_needed = self.before.as_ref().is_some_and(|before| before.reaches_before(seq));
-        self.indexed >= seq && (!is_needed || mutant!(IndexAheadOfReaders))
+        let is_needed =
+            self.earlier_versions.as_ref().is_some_and(|before| before.has_state_before(seq));
+        self.last_visible_seq >= seq && (!is_needed || mutant!(IndexAheadOfReaders))
     }
 
     /// From now on, looks up the offsets that `index` covers on disk. Returns the in-memory map that this frees.
@@ -33,32 +34,38 @@ impl Shelf {
     pub fn rely_on(&mut self, index: NewlySavedIndex) -> Option<OidMap> {
         let mut freed = None;
         let mut is_used = false;
-        if self.find(&index.saved.tip).unwrap_or(false) {
-            is_used = replay_log::read(|| {
-                freed = index.places.and_then(|places| self.index.rely_on(places));
+        if self.has_tip(&index.saved.tip).unwrap_or(false) {
+            is_used = replay_log::record_or_replay(|| {
+                freed = index
+                    .record_offsets
+                    .and_then(|places| self.index.switch_to_saved_offsets(places));
                 freed.is_some()
             });
         }
         self.expect_no_index();
         is_used.then(|| {
-            self.lineage = Arc::default();
-            self.has_lost_page.set(false);
+            self.file_version_token = Arc::default();
+            self.has_unreadable_index_page.set(false);
             freed.unwrap_or_default()
         })
     }
 
     /// The end of the saved index in use, if a part of it could not be read. Some loads fail until it is saved again.
     pub fn lost_index(&self) -> Option<Tip> {
-        let end = || replay_log::read(|| self.index.saved().map(|saved| saved.tip));
-        self.has_lost_page.get().then(end).flatten()
+        let end = || {
+            replay_log::record_or_replay(|| {
+                self.index.saved_record_offsets().map(|saved| saved.covered_tip)
+            })
+        };
+        self.has_unreadable_index_page.get().then(end).flatten()
     }
 
-    pub(in crate::shelf) fn noting_lost_page<T>(
+    pub(in crate::shelf) fn flag_unreadable_index_page<T>(
         &self,
         read: Result<T, DiskError>,
     ) -> Result<T, DiskError> {
-        if read.as_ref().is_err_and(is_lost_page) {
-            self.has_lost_page.set(true);
+        if read.as_ref().is_err_and(is_unreadable_index_error) {
+            self.has_unreadable_index_page.set(true);
         }
         read
     }

@@ -48,13 +48,13 @@ fn loads_see_only_indexed_transactions() {
     assert_eq!(shelf.holes().unwrap(), [Oid(4), Oid(3), Oid(1), Oid(6)]);
     let applied = shelf.index_to(Seq(1));
     assert_eq!(applied.len(), 1);
-    assert_eq!((applied[0].seq, &applied[0].oids[..]), (Seq(1), &[Oid(2), Oid(7)][..]));
+    assert_eq!((applied[0].seq, &applied[0].stored_oids[..]), (Seq(1), &[Oid(2), Oid(7)][..]));
     // Read from memory before it is written, and from the file after that.
     assert_eq!(shelf.load(Oid(2)).unwrap().unwrap(), record(2, b"new", &[]));
     shelf.file().write_at(at, &bytes).unwrap();
     shelf.written_to(at + bytes.len() as u64);
     assert_eq!(shelf.load(Oid(7)).unwrap().unwrap(), record(7, b"seven", &[]));
-    assert_eq!(shelf.pending.len(), 1);
+    assert_eq!(shelf.unwritten_appends.len(), 1);
     shelf.index_to(Seq(2));
     assert_eq!(shelf.load(Oid(2)).unwrap().unwrap(), record(2, b"newer", &[]));
     assert_eq!(shelf.index_to(Seq(2)), []);
@@ -112,11 +112,11 @@ fn every_transaction_can_be_found_again() {
     for tip in &tips {
         assert_eq!(shelf.tip_at(tip.seq).unwrap(), Some(*tip));
         assert_eq!(shelf.meta_at(tip.seq).unwrap().unwrap().seq, tip.seq);
-        assert!(shelf.find(tip).unwrap());
-        assert!(!shelf.find(&Tip { epoch: Epoch(99), ..*tip }).unwrap());
-        assert!(!shelf.find(&Tip { chain: Chain::ZERO, ..*tip }).unwrap());
-        assert!(!shelf.find(&Tip { offset: tip.offset + 1, ..*tip }).unwrap());
-        assert!(!shelf.find(&Tip { seq: Seq(tip.seq.0 + 1), ..*tip }).unwrap());
+        assert!(shelf.has_tip(tip).unwrap());
+        assert!(!shelf.has_tip(&Tip { epoch: Epoch(99), ..*tip }).unwrap());
+        assert!(!shelf.has_tip(&Tip { chain: Chain::ZERO, ..*tip }).unwrap());
+        assert!(!shelf.has_tip(&Tip { offset: tip.offset + 1, ..*tip }).unwrap());
+        assert!(!shelf.has_tip(&Tip { seq: Seq(tip.seq.0 + 1), ..*tip }).unwrap());
     }
     assert_eq!(shelf.tip_at(Seq(6)).unwrap(), None);
     assert_eq!(shelf.meta_at(Seq(7)).unwrap(), None);

@@ -119,7 +119,7 @@ fn a_transaction_built_in_steps_is_the_same() {
     for bytes_max in (1..600).chain([usize::MAX]) {
         let mut building = TxBuilder::new(&prev, &records);
         let mut steps = 1;
-        while !building.go_on(&records, bytes_max) {
+        while !building.add_records(&records, bytes_max) {
             steps += 1;
         }
         // The header of a record is not split.

@@ -8,23 +8,23 @@ use std::sync::atomic::Ordering;
 use super::FailedCheckCounts;
 use super::table::FileChecksumState;
 use crate::storage::block_repair::apply_patch;
-use crate::storage::block_table::{BlockSums, PartialBlockChecksum, outside};
+use crate::storage::block_table::{BlockSums, PartialBlockChecksum, parts_outside_range};
 use crate::storage::table_file::{self, BadBlocks, DataFileIdentity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc};
 use crate::work;
 
 /// If a read begins or ends inside a block, the rest of the block is read too: in the same call if the total is at most
 /// this long, and separately otherwise.
-const TOGETHER_BYTES_MAX: u64 = 64 << 10;
+const SINGLE_READ_BYTES_MAX: u64 = 64 << 10;
 
 /// Bytes read at a time when a whole file is compared with its saved table; a multiple of the block size.
-const PIECE_BYTES: usize = 1 << 20;
+const COMPARE_CHUNK_BYTES: usize = 1 << 20;
 
 /// A handle of a data file that checks each read. No other code uses the wrapped handle.
 pub(super) struct CheckedFile {
-    pub file: Arc<dyn DiskFile>,
-    pub table: Arc<FileChecksumState>,
-    pub counts: Arc<FailedCheckCounts>,
+    pub inner_file: Arc<dyn DiskFile>,
+    pub checksum_state: Arc<FileChecksumState>,
+    pub failed_check_counts: Arc<FailedCheckCounts>,
     pub disk: Arc<dyn Disk>,
     /// Name of the file when it was opened.
     pub data: String,
@@ -33,7 +33,7 @@ pub(super) struct CheckedFile {
 /// Buffers of a thread, so that reads need no allocation.
 #[derive(Default)]
 struct ReadScratchBuffers {
-    known: Vec<PartialBlockChecksum>,
+    expected_sums: Vec<PartialBlockChecksum>,
     bytes: Vec<u8>,
 }
 
@@ -57,15 +57,15 @@ enum ReadOutcome {
 }
 
 impl CheckedFile {
-    fn read_from(
+    fn read_inner_file(
         &self,
         source: ReadBlockingMode,
         offset: u64,
         buf: &mut [u8],
     ) -> Result<(), DiskError> {
         match source {
-            ReadBlockingMode::Disk => self.file.read_at(offset, buf),
-            ReadBlockingMode::Cache => self.file.read_cached(offset, buf),
+            ReadBlockingMode::Disk => self.inner_file.read_at(offset, buf),
+            ReadBlockingMode::Cache => self.inner_file.read_cached(offset, buf),
         }
     }
 
@@ -75,15 +75,15 @@ impl CheckedFile {
         offset: u64,
         buf: &mut [u8],
     ) -> Result<(), DiskError> {
-        work::read(buf.len());
+        work::count_file_read(buf.len());
         if mutant!(ReadUnchecked) {
-            return self.read_from(source, offset, buf);
+            return self.read_inner_file(source, offset, buf);
         }
         let mut scratch = SCRATCH.take();
-        let read = match self.try_read(source, offset, buf, &mut scratch) {
+        let read = match self.try_checked_read(source, offset, buf, &mut scratch) {
             Ok(ReadOutcome::Good) => Ok(()),
             Ok(ReadOutcome::Bad(_)) | Err(DiskError::Short { .. }) => {
-                self.read_again(offset, buf, &mut scratch)
+                self.retry_read_under_lock(offset, buf, &mut scratch)
             }
             Err(error) => Err(error),
         };
@@ -92,7 +92,7 @@ impl CheckedFile {
     }
 
     /// Reads `buf` and the rest of all pieces that it touches, and checks them.
-    fn read_pieces(
+    fn read_and_verify_pieces(
         &self,
         source: ReadBlockingMode,
         offset: u64,
@@ -100,109 +100,128 @@ impl CheckedFile {
         scratch: &mut ReadScratchBuffers,
     ) -> Result<ReadOutcome, DiskError> {
         let end = offset + buf.len() as u64;
-        let Some((first, last)) = scratch.known.first().zip(scratch.known.last()) else {
-            return self.read_from(source, offset, buf).map(|()| ReadOutcome::Good);
+        let Some((first, last)) = scratch.expected_sums.first().zip(scratch.expected_sums.last())
+        else {
+            return self.read_inner_file(source, offset, buf).map(|()| ReadOutcome::Good);
         };
-        let span = first.from.min(offset)..last.to.max(end);
+        let span = first.start.min(offset)..last.end.max(end);
         let bytes = &mut scratch.bytes;
         if span == (offset..end) {
-            self.read_from(source, offset, buf)?;
-            return Ok(first_bad(&scratch.known, &[(offset, buf)]));
+            self.read_inner_file(source, offset, buf)?;
+            return Ok(find_checksum_mismatch(&scratch.expected_sums, &[(offset, buf)]));
         }
         let before = (offset - span.start) as usize;
-        if span.end - span.start <= TOGETHER_BYTES_MAX {
+        if span.end - span.start <= SINGLE_READ_BYTES_MAX {
             bytes.resize((span.end - span.start) as usize, 0);
-            self.read_from(source, span.start, bytes)?;
+            self.read_inner_file(source, span.start, bytes)?;
             buf.copy_from_slice(&bytes[before..before + buf.len()]);
-            return Ok(first_bad(&scratch.known, &[(span.start, bytes)]));
+            return Ok(find_checksum_mismatch(&scratch.expected_sums, &[(span.start, bytes)]));
         }
         bytes.resize(before + (span.end - end) as usize, 0);
-        self.read_from(source, offset, buf)?;
+        self.read_inner_file(source, offset, buf)?;
         let (head, tail) = bytes.split_at_mut(before);
         if !head.is_empty() {
-            self.read_from(source, span.start, head)?;
+            self.read_inner_file(source, span.start, head)?;
         }
         if !tail.is_empty() {
-            self.read_from(source, end, tail)?;
+            self.read_inner_file(source, end, tail)?;
         }
-        Ok(first_bad(&scratch.known, &[(span.start, head), (offset, buf), (end, tail)]))
+        Ok(find_checksum_mismatch(
+            &scratch.expected_sums,
+            &[(span.start, head), (offset, buf), (end, tail)],
+        ))
     }
 
     /// Copies the entries of the table, and then reads.
-    fn try_read(
+    fn try_checked_read(
         &self,
         source: ReadBlockingMode,
         offset: u64,
         buf: &mut [u8],
         scratch: &mut ReadScratchBuffers,
     ) -> Result<ReadOutcome, DiskError> {
-        scratch.known.clear();
+        scratch.expected_sums.clear();
         let end = offset.saturating_add(buf.len() as u64);
-        self.table.read().known(offset..end, &mut scratch.known);
-        self.read_pieces(source, offset, buf, scratch)
+        self.checksum_state
+            .read_lock_table()
+            .collect_checksums_in_range(offset..end, &mut scratch.expected_sums);
+        self.read_and_verify_pieces(source, offset, buf, scratch)
     }
 
-    fn read_again(
+    fn retry_read_under_lock(
         &self,
         offset: u64,
         buf: &mut [u8],
         scratch: &mut ReadScratchBuffers,
     ) -> Result<(), DiskError> {
-        let changing = self.table.change();
-        let read = self.try_read(ReadBlockingMode::Disk, offset, buf, scratch);
+        let changing = self.checksum_state.lock_for_change();
+        let read = self.try_checked_read(ReadBlockingMode::Disk, offset, buf, scratch);
         drop(changing);
         let bad = match read {
             Ok(ReadOutcome::Good) => {
-                self.counts.transient.fetch_add(1, Ordering::Relaxed);
+                self.failed_check_counts.transient_failures.fetch_add(1, Ordering::Relaxed);
                 return Ok(());
             }
             Ok(ReadOutcome::Bad(piece)) => piece.block_start(),
-            Err(DiskError::Short { name, .. }) => match self.lost_from(scratch)? {
-                Some(block) => block,
-                None => return Err(DiskError::Short { name, offset, wanted: buf.len() as u64 }),
-            },
+            Err(DiskError::Short { name, .. }) => {
+                match self.first_block_beyond_file_end(scratch)? {
+                    Some(block) => block,
+                    None => {
+                        return Err(DiskError::Short { name, offset, wanted: buf.len() as u64 });
+                    }
+                }
+            }
             Err(error) => return Err(error),
         };
-        self.counts.rotten.fetch_add(1, Ordering::Relaxed);
-        Err(DiskError::Rot { name: self.file.name().to_owned(), offset: bad })
+        self.failed_check_counts.persistent_failures.fetch_add(1, Ordering::Relaxed);
+        Err(DiskError::Rot { name: self.inner_file.name().to_owned(), offset: bad })
     }
 
-    fn read_each(&self, offset: u64, piece: &mut [u8]) {
+    fn read_blocks_or_zero_fill(&self, offset: u64, piece: &mut [u8]) {
         let size = CHECK_BLOCK as usize;
         for (at, block) in (offset..).step_by(size).zip(piece.chunks_mut(size)) {
-            if self.file.read_at(at, block).is_err() {
+            if self.inner_file.read_at(at, block).is_err() {
                 block.fill(0);
             }
         }
     }
 
-    fn lost_from(&self, scratch: &ReadScratchBuffers) -> Result<Option<u64>, DiskError> {
-        let len = self.file.len()?;
-        Ok(scratch.known.iter().find(|piece| piece.to > len).map(PartialBlockChecksum::block_start))
+    fn first_block_beyond_file_end(
+        &self,
+        scratch: &ReadScratchBuffers,
+    ) -> Result<Option<u64>, DiskError> {
+        let len = self.inner_file.len()?;
+        Ok(scratch
+            .expected_sums
+            .iter()
+            .find(|piece| piece.end > len)
+            .map(PartialBlockChecksum::block_start))
     }
 
     /// The remaining parts of pieces that `range` touches, with their checksums. `new` are the bytes that will be
     /// written to `range`; empty for a cut. Must be called before the change.
-    fn rests(&self, range: Range<u64>, new: &[u8]) -> Vec<PartialBlockChecksum> {
+    fn checksums_around_range(&self, range: Range<u64>, new: &[u8]) -> Vec<PartialBlockChecksum> {
         let mut known = Vec::new();
-        self.table.read().known(range.clone(), &mut known);
-        let edges = known.iter().filter(|piece| piece.from < range.start || piece.to > range.end);
-        edges.flat_map(|piece| self.rest_of(piece, range.clone(), new)).collect()
+        self.checksum_state.read_lock_table().collect_checksums_in_range(range.clone(), &mut known);
+        let edges = known.iter().filter(|piece| piece.start < range.start || piece.end > range.end);
+        edges.flat_map(|piece| self.checksum_piece_remainders(piece, range.clone(), new)).collect()
     }
 
-    fn rest_of(
+    fn checksum_piece_remainders(
         &self,
         piece: &PartialBlockChecksum,
         range: Range<u64>,
         new: &[u8],
     ) -> Vec<PartialBlockChecksum> {
-        let mut rests: Vec<PartialBlockChecksum> = outside(piece, range.clone()).collect();
-        let mut bytes = vec![0; (piece.to - piece.from) as usize];
+        let mut rests: Vec<PartialBlockChecksum> =
+            parts_outside_range(piece, range.clone()).collect();
+        let mut bytes = vec![0; (piece.end - piece.start) as usize];
         // Two attempts, because the first read may be misdirected and return the data of another offset.
         for _ in 0..2 {
-            if self.holds(piece, &range, new, &mut bytes) {
+            if self.read_and_verify_piece(piece, &range, new, &mut bytes) {
                 for rest in &mut rests {
-                    rest.sum = Some(crc::of(within(&bytes, piece.from, rest.range())));
+                    rest.sum =
+                        Some(crc::of(slice_at_file_range(&bytes, piece.start, rest.range())));
                 }
                 break;
             }
@@ -212,7 +231,7 @@ impl CheckedFile {
 
     /// Reads a piece into `bytes` and returns whether its checksum matches. The checksum may already be that of the
     /// `new` bytes in `range`, so a match with those in place also shows that the other bytes are correct.
-    fn holds(
+    fn read_and_verify_piece(
         &self,
         piece: &PartialBlockChecksum,
         range: &Range<u64>,
@@ -220,19 +239,19 @@ impl CheckedFile {
         bytes: &mut [u8],
     ) -> bool {
         // An unreadable piece has no known bytes.
-        if piece.sum.is_none() || self.file.read_at(piece.from, bytes).is_err() {
+        if piece.sum.is_none() || self.inner_file.read_at(piece.start, bytes).is_err() {
             return false;
         }
-        if piece.is_of(bytes) {
+        if piece.matches_bytes(bytes) {
             return true;
         }
-        apply_patch(range.start, new, piece.from, bytes);
-        piece.is_of(bytes)
+        apply_patch(range.start, new, piece.start, bytes);
+        piece.matches_bytes(bytes)
     }
 }
 
 /// The part of `bytes`, which begin at `offset`, that is in `range`.
-fn within(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
+fn slice_at_file_range(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
     let end = offset + bytes.len() as u64;
     let from = range.start.max(offset);
     let to = range.end.min(end);
@@ -243,9 +262,12 @@ fn within(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
 }
 
 /// `parts` are the consecutive bytes that were read, each part with its offset.
-fn first_bad(known: &[PartialBlockChecksum], parts: &[(u64, &[u8])]) -> ReadOutcome {
+fn find_checksum_mismatch(known: &[PartialBlockChecksum], parts: &[(u64, &[u8])]) -> ReadOutcome {
     let sum = |piece: &PartialBlockChecksum| {
-        parts.iter().map(|(at, bytes)| within(bytes, *at, piece.range())).fold(0, crc::append)
+        parts
+            .iter()
+            .map(|(at, bytes)| slice_at_file_range(bytes, *at, piece.range()))
+            .fold(0, crc::extend_checksum)
     };
     match known.iter().find(|piece| piece.sum != Some(sum(piece))) {
         Some(piece) => ReadOutcome::Bad(*piece),
@@ -255,19 +277,19 @@ fn first_bad(known: &[PartialBlockChecksum], parts: &[(u64, &[u8])]) -> ReadOutc
 
 impl DiskFile for CheckedFile {
     fn name(&self) -> &str {
-        self.file.name()
+        self.inner_file.name()
     }
 
     fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        self.file.is_named(name)
+        self.inner_file.is_named(name)
     }
 
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-        self.file.lead_to(name)
+        self.inner_file.lead_to(name)
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        self.file.len()
+        self.inner_file.len()
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
@@ -280,12 +302,12 @@ impl DiskFile for CheckedFile {
 
     fn will_read(&self, offset: u64, len: u64) {
         let first = offset - offset % CHECK_BLOCK;
-        self.file.will_read(first, (offset + len).next_multiple_of(CHECK_BLOCK) - first);
+        self.inner_file.will_read(first, (offset + len).next_multiple_of(CHECK_BLOCK) - first);
     }
 
     fn read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        work::read(buf.len());
-        self.file.read_at(offset, buf)
+        work::count_file_read(buf.len());
+        self.inner_file.read_at(offset, buf)
     }
 
     fn vouch(&self, offset: u64, bytes: &[u8]) {
@@ -294,23 +316,23 @@ impl DiskFile for CheckedFile {
 
     fn vouch_sums(&self, sums: &BlockSums) {
         if !sums.is_empty() {
-            let _changing = self.table.change();
-            self.table.write().vouch(sums);
+            let _changing = self.checksum_state.lock_for_change();
+            self.checksum_state.write_lock_table().add_verified_checksums(sums);
         }
     }
 
     fn forget_sums(&self) {
-        let _changing = self.table.change();
-        self.table.begin_anew();
+        let _changing = self.checksum_state.lock_for_change();
+        self.checksum_state.forget_all_checksums();
     }
 
     fn identify(&self, of: DataFileIdentity, base_end: u64) {
-        self.table.identify(of, base_end);
+        self.checksum_state.set_file_identity(of, base_end);
     }
 
     fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {
         let saved = table_file::read(&*self.disk, &self.data)?;
-        saved.map(|saved| saved.compare(&*self.file)).transpose()
+        saved.map(|saved| saved.find_changed_blocks(&*self.inner_file)).transpose()
     }
 
     fn believe_saved(
@@ -319,20 +341,21 @@ impl DiskFile for CheckedFile {
         end: u64,
         needed: &[Range<u64>],
     ) -> Result<Option<Vec<u64>>, DiskError> {
-        let saved = table_file::read(&*self.disk, &self.data)?.filter(|saved| saved.of == of);
+        let saved =
+            table_file::read(&*self.disk, &self.data)?.filter(|saved| saved.file_identity == of);
         let Some(saved) = saved else { return Ok(None) };
-        let _changing = self.table.change();
-        let len = self.file.len()?;
+        let _changing = self.checksum_state.lock_for_change();
+        let len = self.inner_file.len()?;
         let mut good = vec![BlockSums::new(0)];
         let mut bad = Vec::new();
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut piece = vec![0; COMPARE_CHUNK_BYTES];
         for at in (0..end).step_by(CHECK_BLOCK as usize) {
-            let nth = at as usize % PIECE_BYTES;
+            let nth = at as usize % COMPARE_CHUNK_BYTES;
             if nth == 0 {
-                let present_len = len.saturating_sub(at).min(PIECE_BYTES as u64) as usize;
+                let present_len = len.saturating_sub(at).min(COMPARE_CHUNK_BYTES as u64) as usize;
                 // An unreadable block counts as damaged.
-                if self.file.read_at(at, &mut piece[..present_len]).is_err() {
-                    self.read_each(at, &mut piece[..present_len]);
+                if self.inner_file.read_at(at, &mut piece[..present_len]).is_err() {
+                    self.read_blocks_or_zero_fill(at, &mut piece[..present_len]);
                 }
             }
             let block = &piece[nth..nth + CHECK_BLOCK as usize];
@@ -348,11 +371,11 @@ impl DiskFile for CheckedFile {
         if bad.iter().any(touches) {
             return Ok(None);
         }
-        let mut table = self.table.write();
-        good.iter().for_each(|sums| table.vouch(sums));
+        let mut table = self.checksum_state.write_lock_table();
+        good.iter().for_each(|sums| table.add_verified_checksums(sums));
         if !mutant!(BadBaseServed) {
             for block in bad.iter().map(|from| *from..(from + CHECK_BLOCK).min(end)) {
-                table.forget(block.clone(), &[PartialBlockChecksum::spoilt(block)]);
+                table.forget_range(block.clone(), &[PartialBlockChecksum::without_checksum(block)]);
             }
         }
         Ok(Some(bad))
@@ -363,53 +386,53 @@ impl DiskFile for CheckedFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        let _changing = self.table.change();
+        let _changing = self.checksum_state.lock_for_change();
         let range = offset..offset + data.len() as u64;
-        let rests = self.rests(range.clone(), data);
+        let rests = self.checksums_around_range(range.clone(), data);
         let mut known = Vec::new();
-        self.table.read().known(range.clone(), &mut known);
+        self.checksum_state.read_lock_table().collect_checksums_in_range(range.clone(), &mut known);
         if !known.is_empty() {
-            self.table.changes.fetch_add(1, Ordering::Release);
+            self.checksum_state.overwrite_count.fetch_add(1, Ordering::Release);
         }
-        let written = self.file.write_at(offset, data);
-        let mut blocks = self.table.write();
+        let written = self.inner_file.write_at(offset, data);
+        let mut blocks = self.checksum_state.write_lock_table();
         match written {
             Ok(()) => blocks.write(offset, data, &rests),
             Err(_) => {
                 // Any part of the data may have been written, so the known bytes there are spoilt.
                 let mut spoilt = Vec::new();
-                blocks.known(range.clone(), &mut spoilt);
+                blocks.collect_checksums_in_range(range.clone(), &mut spoilt);
                 let spoilt = spoilt.iter().map(|piece| {
-                    PartialBlockChecksum::spoilt(
-                        piece.from.max(range.start)..piece.to.min(range.end),
+                    PartialBlockChecksum::without_checksum(
+                        piece.start.max(range.start)..piece.end.min(range.end),
                     )
                 });
                 let remaining: Vec<PartialBlockChecksum> =
                     rests.into_iter().chain(spoilt).collect();
-                blocks.forget(range, &remaining);
+                blocks.forget_range(range, &remaining);
             }
         }
         written
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
-        let _changing = self.table.change();
-        let rests = self.rests(len..u64::MAX, &[]);
-        self.file.truncate(len)?;
-        self.table.write().forget(len..u64::MAX, &rests);
-        self.table.synced.fetch_min(len, Ordering::AcqRel);
-        self.table.changes.fetch_add(1, Ordering::Release);
+        let _changing = self.checksum_state.lock_for_change();
+        let rests = self.checksums_around_range(len..u64::MAX, &[]);
+        self.inner_file.truncate(len)?;
+        self.checksum_state.write_lock_table().forget_range(len..u64::MAX, &rests);
+        self.checksum_state.synced_offset.fetch_min(len, Ordering::AcqRel);
+        self.checksum_state.overwrite_count.fetch_add(1, Ordering::Release);
         Ok(())
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        let changes = self.table.changes.load(Ordering::Acquire);
-        let end = self.table.read().end();
-        self.file.sync()?;
+        let changes = self.checksum_state.overwrite_count.load(Ordering::Acquire);
+        let end = self.checksum_state.read_lock_table().last_known_offset();
+        self.inner_file.sync()?;
         // Bytes that were cut off or overwritten in the meantime were not synced.
-        let _changing = self.table.change();
-        if changes == self.table.changes.load(Ordering::Acquire) {
-            self.table.synced.fetch_max(end, Ordering::AcqRel);
+        let _changing = self.checksum_state.lock_for_change();
+        if changes == self.checksum_state.overwrite_count.load(Ordering::Acquire) {
+            self.checksum_state.synced_offset.fetch_max(end, Ordering::AcqRel);
         }
         Ok(())
     }

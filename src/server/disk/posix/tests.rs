@@ -88,7 +88,8 @@ fn only_one_process_can_lock_a_directory() {
 fn a_copy_of_a_descriptor_does_not_keep_its_lock() {
     let (_dir, disk) = disk();
     let (lock, file) = (disk.lock().unwrap(), disk.create("x").unwrap());
-    let open = disk.shared.table().open.values().find_map(Weak::upgrade).unwrap();
+    let open =
+        disk.shared.lock_open_files().files_by_inode.values().find_map(Weak::upgrade).unwrap();
     let _copies = [lock.file.try_clone().unwrap(), open.file().try_clone().unwrap()];
     drop((lock, file, open));
     assert_eq!((disk.open("x").is_ok(), disk.lock().is_ok()), (true, true));
@@ -157,7 +158,11 @@ fn only_a_large_file_without_a_name_is_closed_on_another_thread() {
         );
     });
     let closed = || behind.swap(0, Ordering::Relaxed);
-    for (name, len) in [("small", LARGE_BYTES - 1), ("shut", LARGE_BYTES), ("open", LARGE_BYTES)] {
+    for (name, len) in [
+        ("small", BACKGROUND_CLOSE_BYTES_MIN - 1),
+        ("shut", BACKGROUND_CLOSE_BYTES_MIN),
+        ("open", BACKGROUND_CLOSE_BYTES_MIN),
+    ] {
         disk.create(name).unwrap().truncate(len).unwrap();
     }
     disk.remove("small").unwrap();
@@ -169,7 +174,7 @@ fn only_a_large_file_without_a_name_is_closed_on_another_thread() {
     assert_eq!((closed(), disk.list().unwrap().len()), (1, 0));
     drop(ours);
     assert_eq!(closed(), 1, "the last handle");
-    assert_eq!(backup.metadata().unwrap().len(), LARGE_BYTES);
+    assert_eq!(backup.metadata().unwrap().len(), BACKGROUND_CLOSE_BYTES_MIN);
 }
 
 /// Records the synced directories, and whether `name` existed at that time. If so, it survives a power failure.

@@ -23,7 +23,7 @@ use crate::system::lock;
 use crate::telemetry::monitor::NodeTelemetryState;
 
 /// The core normally answers much earlier, if only with an error. This limit is for a core that hangs.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const CORE_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Passes each request of an administrator to the core or to its handler, and returns the reply.
 #[derive(Clone)]
@@ -31,26 +31,26 @@ pub struct AdminGateway(Arc<SharedGatewayState>);
 
 struct SharedGatewayState {
     to_core: InputSender,
-    monitor: OnceLock<Arc<NodeTelemetryState>>,
-    salvage: OnceLock<Arc<SalvageHandler>>,
-    restore: OnceLock<Arc<RestoreHandler>>,
+    telemetry: OnceLock<Arc<NodeTelemetryState>>,
+    salvage_handler: OnceLock<Arc<SalvageHandler>>,
+    restore_handler: OnceLock<Arc<RestoreHandler>>,
     is_closed: AtomicBool,
-    enrolment: OnceLock<Arc<EnrolmentService>>,
-    durus: OnceLock<Arc<SharedClientState>>,
-    next: AtomicU64,
-    names: ClientNames,
-    waiting: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
+    enrolment_service: OnceLock<Arc<EnrolmentService>>,
+    durus_client_state: OnceLock<Arc<SharedClientState>>,
+    next_request_id: AtomicU64,
+    client_names: ClientNames,
+    reply_senders_by_request: Mutex<HashMap<u64, oneshot::Sender<AdminReply>>>,
 }
 
 /// Removes a request when its sender no longer waits for the answer.
 struct RequestGuard {
-    inner: Arc<SharedGatewayState>,
-    request: u64,
+    gateway_state: Arc<SharedGatewayState>,
+    request_id: u64,
 }
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        lock(&self.inner.waiting).remove(&self.request);
+        lock(&self.gateway_state.reply_senders_by_request).remove(&self.request_id);
     }
 }
 
@@ -58,76 +58,76 @@ impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
         AdminGateway(Arc::new(SharedGatewayState {
             to_core,
-            monitor: OnceLock::new(),
-            salvage: OnceLock::new(),
-            restore: OnceLock::new(),
+            telemetry: OnceLock::new(),
+            salvage_handler: OnceLock::new(),
+            restore_handler: OnceLock::new(),
             is_closed: AtomicBool::new(false),
-            enrolment: OnceLock::new(),
-            durus: OnceLock::new(),
-            next: AtomicU64::new(1),
-            names: ClientNames::default(),
-            waiting: Mutex::default(),
+            enrolment_service: OnceLock::new(),
+            durus_client_state: OnceLock::new(),
+            next_request_id: AtomicU64::new(1),
+            client_names: ClientNames::default(),
+            reply_senders_by_request: Mutex::default(),
         }))
     }
 
     /// From now on, `monitor` answers requests for the log and the metrics.
     pub fn set_monitor(&self, monitor: Arc<NodeTelemetryState>) {
-        self.0.monitor.get_or_init(|| monitor);
+        self.0.telemetry.get_or_init(|| monitor);
     }
 
-    pub(in crate::node) fn set_salvage(&self, handler: Arc<SalvageHandler>) {
-        self.0.salvage.get_or_init(|| handler);
+    pub(in crate::node) fn set_salvage_handler(&self, handler: Arc<SalvageHandler>) {
+        self.0.salvage_handler.get_or_init(|| handler);
     }
 
-    pub(in crate::node) fn set_restore(&self, handler: Arc<RestoreHandler>) {
-        self.0.restore.get_or_init(|| handler);
+    pub(in crate::node) fn set_restore_handler(&self, handler: Arc<RestoreHandler>) {
+        self.0.restore_handler.get_or_init(|| handler);
     }
 
-    pub(in crate::node) fn set_enrolment(&self, enrolment: Arc<EnrolmentService>) {
-        self.0.enrolment.get_or_init(|| enrolment);
+    pub(in crate::node) fn set_enrolment_service(&self, enrolment: Arc<EnrolmentService>) {
+        self.0.enrolment_service.get_or_init(|| enrolment);
     }
 
     /// From now on, administrators can open sessions on `port`.
-    pub(in crate::node) fn set_durus(&self, port: Arc<SharedClientState>) {
-        self.0.durus.get_or_init(|| port);
+    pub(in crate::node) fn set_durus_client_state(&self, port: Arc<SharedClientState>) {
+        self.0.durus_client_state.get_or_init(|| port);
     }
 
-    pub(in crate::node) fn durus(&self) -> Option<Arc<SharedClientState>> {
-        self.0.durus.get().cloned()
+    pub(in crate::node) fn durus_client_state(&self) -> Option<Arc<SharedClientState>> {
+        self.0.durus_client_state.get().cloned()
     }
 
     /// The handler for invitations and certificates; None for a node that was configured by hand.
     pub(in crate::node) fn enrolment(&self) -> Option<&Arc<EnrolmentService>> {
-        self.0.enrolment.get()
+        self.0.enrolment_service.get()
     }
 
     /// Sends a request to the core and waits for the answer.
     pub async fn ask(&self, message: AdminRequest) -> AdminReply {
-        match self.answer_in_shell(&message).await {
+        match self.try_answer_without_core(&message).await {
             Some(reply) => AdminReply { id: message.id, ..reply },
             None => self.ask_core(message).await,
         }
     }
 
     /// None if the request is for the core, or if this process lacks its handler, as a proxy does.
-    async fn answer_in_shell(&self, message: &AdminRequest) -> Option<AdminReply> {
-        let SharedGatewayState { salvage, restore, monitor, .. } = &*self.0;
+    async fn try_answer_without_core(&self, message: &AdminRequest) -> Option<AdminReply> {
+        let SharedGatewayState { salvage_handler, restore_handler, telemetry, .. } = &*self.0;
         match (handler_of(message), message.verb.as_ref()?) {
             (AdminHandlerKind::Salvage, Verb::Salvage(request)) => {
-                Some(salvage.get()?.answer(message, request).await)
+                Some(salvage_handler.get()?.answer(message, request).await)
             }
             (AdminHandlerKind::RestorePlan, Verb::PlanRestore(plan)) => {
-                Some(restore.get()?.plan(*plan, self))
+                Some(restore_handler.get()?.start_or_poll_plan(*plan, self))
             }
             (AdminHandlerKind::RestorePlan, Verb::Upload(upload)) => {
-                Some(restore.get()?.upload(upload.clone()).await)
+                Some(restore_handler.get()?.receive_upload_part(upload.clone()).await)
             }
             (AdminHandlerKind::Enrolment, Verb::Enrol(order)) => {
                 Some(answer_administrator(self, message, order).await)
             }
             (_, Verb::RemoveMember(remove)) => remove_member(self, message, remove).await,
             (AdminHandlerKind::Telemetry, _) => {
-                monitor.get()?.answer(message, |message| self.ask_core(message)).await
+                telemetry.get()?.answer(message, |message| self.ask_core(message)).await
             }
             (AdminHandlerKind::Archive, Verb::ArchiveTurn(_)) => {
                 Some(refusal(0, "only the node itself reports on the archive"))
@@ -137,19 +137,19 @@ impl AdminGateway {
     }
 
     pub(super) async fn ask_core(&self, message: AdminRequest) -> AdminReply {
-        self.ask_within(message, ANSWER_WITHIN).await
+        self.ask_core_with_timeout(message, CORE_REPLY_TIMEOUT).await
     }
 
-    async fn ask_within(&self, message: AdminRequest, within: Duration) -> AdminReply {
-        let request = self.0.next.fetch_add(1, Ordering::Relaxed);
+    async fn ask_core_with_timeout(&self, message: AdminRequest, within: Duration) -> AdminReply {
+        let request = self.0.next_request_id.fetch_add(1, Ordering::Relaxed);
         let id = message.id;
         let is_top = matches!(message.verb, Some(Verb::Top(_)));
         let (answer, answered) = oneshot::channel();
-        lock(&self.0.waiting).insert(request, answer);
-        let _waiting = RequestGuard { inner: self.0.clone(), request };
+        lock(&self.0.reply_senders_by_request).insert(request, answer);
+        let _waiting = RequestGuard { gateway_state: self.0.clone(), request_id: request };
         self.0.to_core.put(Input::Admin { request, message });
         match timeout(within, answered).await {
-            Ok(Ok(reply)) if is_top => self.0.names.add_to_top_reply(reply),
+            Ok(Ok(reply)) if is_top => self.0.client_names.add_to_top_reply(reply),
             Ok(Ok(reply)) => reply,
             // There was no answer, or the node is shutting down.
             _ => AdminReply {
@@ -166,7 +166,7 @@ impl AdminGateway {
 
     /// Passes the core's answer to the sender of the request, if that still waits.
     pub fn answer(&self, request: u64, reply: AdminReply) {
-        let waiting = lock(&self.0.waiting).remove(&request);
+        let waiting = lock(&self.0.reply_senders_by_request).remove(&request);
         if let Some(answer) = waiting {
             // Fails if the sender has just stopped waiting.
             let _ = answer.send(reply);
@@ -175,13 +175,13 @@ impl AdminGateway {
 
     /// The table of client names, which are added to answers about clients.
     pub fn client_names(&self) -> ClientNames {
-        self.0.names.clone()
+        self.0.client_names.clone()
     }
 
     /// Ends all waits at shutdown.
     pub fn close(&self) {
         self.0.is_closed.store(true, Ordering::Relaxed);
-        lock(&self.0.waiting).clear();
+        lock(&self.0.reply_senders_by_request).clear();
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -207,8 +207,8 @@ mod tests {
         assert_eq!((reply.id, reply.message.as_str()), (9, "yes"));
 
         let request = AdminRequest { id: 5, ..AdminRequest::default() };
-        let reply = gateway.ask_within(request, Duration::from_millis(1)).await;
+        let reply = gateway.ask_core_with_timeout(request, Duration::from_millis(1)).await;
         assert_eq!((reply.id, reply.outcome()), (5, Outcome::Unknown));
-        assert!(lock(&gateway.0.waiting).is_empty());
+        assert!(lock(&gateway.0.reply_senders_by_request).is_empty());
     }
 }

@@ -46,41 +46,41 @@ use crate::system::lock;
 
 /// A file in the data directory with the URL of an archive that another cluster has written, and that this one may
 /// continue.
-pub const TAKES_OVER: &str = "archive-taken-over";
+pub const TAKEOVER_MARKER_FILE: &str = "archive-taken-over";
 /// A file in the data directory with the time of the newest backup, in microseconds since 1970.
-const LAST_BACKUP: &str = "last-backup";
+const LAST_BACKUP_TIME_FILE: &str = "last-backup";
 /// How often the core is asked, with and without an archive.
-const TURN_EVERY: Duration = Duration::from_millis(200);
-const IDLE_TURN_EVERY: Duration = Duration::from_secs(1);
+const CORE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_CORE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// While nobody commits, the time at which the archive was last current is updated this often.
-const CURRENT_EVERY_US: u64 = 60_000_000;
+const IDLE_TIMESTAMP_INTERVAL_US: u64 = 60_000_000;
 /// In S3, where requests cost money, an idle archive is checked only this often.
-const IDLE_S3_EVERY: Duration = Duration::from_secs(540);
-const RETRY_WITHIN: Duration = Duration::from_secs(10);
+const IDLE_S3_CHECK_INTERVAL: Duration = Duration::from_secs(540);
+const UPLOAD_RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How long to wait for a node with an older file before accepting a gap. A failed archiver is named again by then.
-const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_000);
+const WAIT_FOR_OLD_FILE_HOLDER: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_000);
 /// How long to look for a node with an older file. A busy node may be silent for a moment, and a gap is final.
-const SEARCH_FOR: Duration = Duration::from_secs(10);
+const OLD_FILE_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One term of this node as the archiver, with unchanged settings.
 struct ArchiverAssignment {
     orders: ArchiveOrders,
     settings: Settings,
-    asker: CoreClient,
-    directory: PathBuf,
+    core_client: CoreClient,
+    data_directory: PathBuf,
     log: Logger,
     health: ArchiveHealthTracker,
     /// The cluster's time in the last orders, and when they came.
-    time: Mutex<(ClusterTime, Instant)>,
-    is_over: AtomicBool,
+    last_cluster_time: Mutex<(ClusterTime, Instant)>,
+    has_ended: AtomicBool,
     /// The upkeep has found damage, which the next update is to repair.
-    is_damaged: AtomicBool,
+    needs_repair: AtomicBool,
     /// The upkeep has found a fault of any kind, so the next update checks the store even if nobody has committed.
-    is_doubted: AtomicBool,
+    needs_store_check: AtomicBool,
     /// An update has changed more than the end of the newest folder, or has seen such a change.
-    needs_review: AtomicBool,
+    needs_relisting: AtomicBool,
     /// A pack has ended on a small disk. The nodes keep the older file until the next update, and may need its space.
-    has_new_generation: AtomicBool,
+    needs_immediate_upload: AtomicBool,
     /// An update has succeeded in this term.
     has_uploaded: AtomicBool,
     pruning: PruneState,
@@ -96,7 +96,9 @@ pub(in crate::node) fn start(
     let asker = CoreClient { gateway, runtime: Handle::current(), disk };
     let directory = directory.to_owned();
     let failed = log.clone();
-    if let Err(error) = spawn("archive orders", move || take_turns(&asker, &directory, &log)) {
+    if let Err(error) =
+        spawn("archive orders", move || follow_orders_from_core(&asker, &directory, &log))
+    {
         warn!(failed, "this node can't write to an archive"; "why" => %error);
     }
 }
@@ -105,8 +107,8 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()
     std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
 }
 
-fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
-    let backup_file = directory.join(LAST_BACKUP);
+fn follow_orders_from_core(asker: &CoreClient, directory: &Path, log: &Logger) {
+    let backup_file = directory.join(LAST_BACKUP_TIME_FILE);
     let mut backup_wall_us = read_backup_time_us(&backup_file).unwrap_or(0);
     let mut term = None::<Arc<ArchiverAssignment>>;
     let mut reported = None;
@@ -116,21 +118,21 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     let mut believed_time = TrustedTimeStore::open(directory);
     let mut generation = 0;
     while !asker.gateway.is_closed() {
-        let present = term.as_ref().map(|term| term.health.report());
+        let present = term.as_ref().map(|term| term.health.current_report());
         let report = if present == reported { None } else { present.clone() };
         let found = mount.last_result();
         let turn = ArchiveTurn {
             report,
             backup_wall_us,
             stored: stored.clone().map(Box::new),
-            is_unseen: found.is_unseen,
-            directory: found.directory,
+            is_unseen: found.is_archive_invisible_here,
+            directory: found.directory_access,
             is_pruning: term.as_ref().is_some_and(|term| term.pruning.is_running()),
         };
-        let answer = asker.ask(Verb::ArchiveTurn(turn));
+        let answer = asker.request_blocking(Verb::ArchiveTurn(turn));
         let Some(mut orders) = answer.ok().and_then(|reply| ArchiveOrders::decode(reply.data).ok())
         else {
-            sleep(IDLE_TURN_EVERY);
+            sleep(IDLE_CORE_POLL_INTERVAL);
             continue;
         };
         reported = present;
@@ -141,7 +143,8 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             let _ = std::fs::write(&backup_file, format!("{backup_wall_us}\n"));
         }
         let known = orders.known.take();
-        let pause = if orders.url.is_empty() { IDLE_TURN_EVERY } else { TURN_EVERY };
+        let pause =
+            if orders.url.is_empty() { IDLE_CORE_POLL_INTERVAL } else { CORE_POLL_INTERVAL };
         let time = orders.time.take().unwrap_or_default();
         orders.backup_wall_us = 0;
         let previous = std::mem::replace(&mut generation, std::mem::take(&mut orders.generation));
@@ -151,14 +154,14 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             term.on_new_generation();
         }
         believed_time.update(time, Instant::now());
-        mount.begin_if_due(&orders, known.as_ref());
-        if let Some(Err(error)) = known.as_ref().map(|known| on_disk.update(known)) {
+        mount.start_check_if_due(&orders, known.as_ref());
+        if let Some(Err(error)) = known.as_ref().map(|known| on_disk.save_if_due(known)) {
             warn!(log, "cannot store the state of the archive: after a restart of all nodes, its loss may not be \
                 noticed";
                 "why" => %error);
         }
         if let Some(ended) = term.take_if(|term| term.orders != orders) {
-            ended.is_over.store(true, Ordering::Relaxed);
+            ended.has_ended.store(true, Ordering::Relaxed);
             former_term = Some(ended);
         }
         if term.is_none() && orders.is_archiver {
@@ -166,14 +169,15 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
                 Some(former) if former.orders == orders => former.pruning.for_next_term(),
                 _ => PruneState::default(),
             };
-            let new =
-                ArchiverAssignment::begin(orders, known, time, pruning, asker, directory, log);
+            let new = ArchiverAssignment::start_uploading(
+                orders, known, time, pruning, asker, directory, log,
+            );
             term = Some(new);
         }
-        term.iter().for_each(|term| *lock(&term.time) = (time, Instant::now()));
+        term.iter().for_each(|term| *lock(&term.last_cluster_time) = (time, Instant::now()));
         sleep(pause);
     }
-    term.inspect(|term| term.is_over.store(true, Ordering::Relaxed));
+    term.inspect(|term| term.has_ended.store(true, Ordering::Relaxed));
 }
 
 fn read_backup_time_us(file: &Path) -> Option<u64> {
@@ -181,7 +185,7 @@ fn read_backup_time_us(file: &Path) -> Option<u64> {
 }
 
 impl ArchiverAssignment {
-    fn begin(
+    fn start_uploading(
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
         time: ClusterTime,
@@ -196,21 +200,21 @@ impl ArchiverAssignment {
             health: ArchiveHealthTracker::new(&orders.url, known, &settings.archive_recipients),
             settings,
             orders,
-            asker: asker.clone(),
-            directory: directory.to_owned(),
+            core_client: asker.clone(),
+            data_directory: directory.to_owned(),
             log: log.clone(),
-            time: Mutex::new((time, Instant::now())),
-            is_over: AtomicBool::new(false),
-            is_damaged: AtomicBool::new(false),
-            is_doubted: AtomicBool::new(false),
-            needs_review: AtomicBool::new(true),
-            has_new_generation: AtomicBool::new(false),
+            last_cluster_time: Mutex::new((time, Instant::now())),
+            has_ended: AtomicBool::new(false),
+            needs_repair: AtomicBool::new(false),
+            needs_store_check: AtomicBool::new(false),
+            needs_relisting: AtomicBool::new(true),
+            needs_immediate_upload: AtomicBool::new(false),
             has_uploaded: AtomicBool::new(false),
             pruning,
         });
         let worker = term.clone();
-        if let Err(error) = spawn("archive", move || worker.upload()) {
-            term.fail(&error.to_string());
+        if let Err(error) = spawn("archive", move || worker.run_upload_loop()) {
+            term.record_upload_error(&error.to_string());
         }
         term
     }
@@ -218,25 +222,25 @@ impl ArchiverAssignment {
     /// Requests an update at once if less than twice the space for a pack is free, since the next pack may then need
     /// the space of older files.
     fn on_new_generation(&self) {
-        let file = std::fs::metadata(self.directory.join(CURRENT));
-        let pack_bytes = disk_space::for_base(file.map_or(0, |file| file.len()));
-        if self.asker.disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < pack_bytes) {
-            self.has_new_generation.store(true, Ordering::Relaxed);
+        let file = std::fs::metadata(self.data_directory.join(CURRENT));
+        let pack_bytes = disk_space::needed_for_base(file.map_or(0, |file| file.len()));
+        if self.core_client.disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < pack_bytes) {
+            self.needs_immediate_upload.store(true, Ordering::Relaxed);
         }
     }
 
     /// Sleeps until `due`. Returns false as soon as the term is over.
-    fn rest_until(&self, due: Instant) -> bool {
-        while !self.is_over.load(Ordering::Relaxed) && Instant::now() < due {
-            sleep(TURN_EVERY.min(due.saturating_duration_since(Instant::now())));
+    fn sleep_unless_ended(&self, due: Instant) -> bool {
+        while !self.has_ended.load(Ordering::Relaxed) && Instant::now() < due {
+            sleep(CORE_POLL_INTERVAL.min(due.saturating_duration_since(Instant::now())));
         }
-        !self.is_over.load(Ordering::Relaxed)
+        !self.has_ended.load(Ordering::Relaxed)
     }
 
     /// Like `sleep_unless_ended`, but also ends with `needs_immediate_upload`.
-    fn rest_until_update(&self, due: Instant) -> bool {
-        while self.rest_until(due.min(Instant::now() + TURN_EVERY)) {
-            if self.has_new_generation.swap(false, Ordering::Relaxed) || Instant::now() >= due {
+    fn sleep_until_upload_due(&self, due: Instant) -> bool {
+        while self.sleep_unless_ended(due.min(Instant::now() + CORE_POLL_INTERVAL)) {
+            if self.needs_immediate_upload.swap(false, Ordering::Relaxed) || Instant::now() >= due {
                 return true;
             }
         }
@@ -244,8 +248,8 @@ impl ArchiverAssignment {
     }
 
     /// The cluster's present time. It is used because this host's own clock may be wrong.
-    fn time(&self) -> ClusterTime {
-        let (time, at) = *lock(&self.time);
+    fn cluster_time_now(&self) -> ClusterTime {
+        let (time, at) = *lock(&self.last_cluster_time);
         ClusterTime { wall_us: time.wall_us + at.elapsed().as_micros() as u64, ..time }
     }
 
@@ -259,15 +263,15 @@ impl ArchiverAssignment {
         self.orders.url.starts_with("s3://")
     }
 
-    fn fail(&self, why: &str) {
+    fn record_upload_error(&self, why: &str) {
         let why =
             &format!("{}{why}", service_hint::for_archive(&self.orders.url).unwrap_or_default());
-        if self.health.note_error(why) {
+        if self.health.record_failed_update(why) {
             warn!(self.log, "the archive can't be updated"; "url" => &self.orders.url, "why" => why);
         }
     }
 
-    fn open(&self) -> Result<Arc<dyn Store>> {
+    fn open_store(&self) -> Result<Arc<dyn Store>> {
         ensure!(
             !service_hint::is_in_private_tmp(&self.orders.url),
             "this service has a private /tmp, which is deleted when it stops"
@@ -277,44 +281,46 @@ impl ArchiverAssignment {
         Ok(archive::open(&self.orders.url, true, keys)?)
     }
 
-    fn upload(self: Arc<ArchiverAssignment>) {
+    fn run_upload_loop(self: Arc<ArchiverAssignment>) {
         let every = Duration::from_millis(self.settings.archive_every_ms);
         let mut uploads = None;
         let mut due = Instant::now();
         let mut has_upkeep = false;
-        while self.rest_until_update(due) {
+        while self.sleep_until_upload_due(due) {
             let began = Instant::now();
             let opened = match &mut uploads {
                 Some(uploads) => Ok(uploads),
-                None => self.open().map(|store| uploads.insert(ArchiveUploader::new(&self, store))),
+                None => self
+                    .open_store()
+                    .map(|store| uploads.insert(ArchiveUploader::new(&self, store))),
             };
             let updated = opened.and_then(|uploads| {
-                let updated = uploads.update(&self);
+                let updated = uploads.upload_new_commits(&self);
                 let may_prune = uploads.writer.may_prune();
-                self.pruning.allow(may_prune);
+                self.pruning.set_allowed(may_prune);
                 if may_prune {
-                    self.health.note_found();
+                    self.health.clear_directory_missing();
                 }
                 // The upkeep does not wait for an upload to succeed, since a full store must be pruned first.
                 if may_prune && !has_upkeep {
                     let term = self.clone();
                     let store = uploads.store.clone();
-                    spawn("archive upkeep", move || upkeep::run(&term, store))?;
+                    spawn("archive upkeep", move || upkeep::run_maintenance_loop(&term, store))?;
                     has_upkeep = true;
                 }
                 updated
             });
             due = match updated {
                 Ok(true) => began + every,
-                Ok(false) => Instant::now() + TURN_EVERY,
+                Ok(false) => Instant::now() + CORE_POLL_INTERVAL,
                 Err(error) => {
-                    self.fail(&error.to_string());
+                    self.record_upload_error(&error.to_string());
                     // Reopen the store until an update has succeeded, since opening rereads files such as
                     // AWS_CA_BUNDLE.
                     uploads.take_if(|uploads| {
-                        uploads.current.is_none() && uploads.lacks_since.is_none()
+                        uploads.archived_end.is_none() && uploads.waiting_for_holder_since.is_none()
                     });
-                    Instant::now() + every.min(RETRY_WITHIN)
+                    Instant::now() + every.min(UPLOAD_RETRY_PAUSE_MAX)
                 }
             };
         }
@@ -325,73 +331,84 @@ impl ArchiverAssignment {
 struct ArchiveUploader {
     writer: Writer,
     /// The generation and the length of the newest data file as of the last successful update.
-    current: Option<(Generation, u64)>,
+    archived_end: Option<(Generation, u64)>,
     /// The newest data file as of the last attempt. An older one must not stay open, or its removal frees no space.
-    open_file: Option<DataFile>,
+    newest_open_file: Option<DataFile>,
     store: Arc<dyn Store>,
     /// Since when this node has been waiting for a node with an older file to take over.
-    lacks_since: Option<Instant>,
-    /// When the store was last found to have all of `archived_generation_and_len`; None after a failure.
-    confirmed: Option<Instant>,
+    waiting_for_holder_since: Option<Instant>,
+    /// When the store was last found to have all of `archived_end`; None after a failure.
+    store_confirmed_at: Option<Instant>,
     /// The number of objects before the newest folder, as the writer has last counted them.
-    older_objects: Option<usize>,
+    older_object_count: Option<usize>,
 }
 
 impl ArchiveUploader {
     fn new(term: &ArchiverAssignment, store: Arc<dyn Store>) -> ArchiveUploader {
         let mut writer = Writer::new(store.clone());
         // More parallel transfers would take memory and processor time from the node.
-        writer.lanes = 2;
+        writer.parallel_uploads = 2;
         let mut settings = term.orders.settings.clone();
         settings.remove(ARCHIVE_URL);
-        writer.settings = Some(settings);
-        writer.takes_over = std::fs::read_to_string(term.directory.join(TAKES_OVER))
-            .is_ok_and(|url| url == term.orders.url);
+        writer.cluster_settings = Some(settings);
+        writer.may_take_over_archive =
+            std::fs::read_to_string(term.data_directory.join(TAKEOVER_MARKER_FILE))
+                .is_ok_and(|url| url == term.orders.url);
         ArchiveUploader {
             writer,
-            current: None,
-            open_file: None,
+            archived_end: None,
+            newest_open_file: None,
             store,
-            lacks_since: None,
-            confirmed: None,
-            older_objects: None,
+            waiting_for_holder_since: None,
+            store_confirmed_at: None,
+            older_object_count: None,
         }
     }
 
     /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
-    fn update(&mut self, term: &ArchiverAssignment) -> Result<bool> {
-        let time = term.time();
-        let up_to_date = UpToDateAt { at: Instant::now(), wall_us: time.wall_us };
+    fn upload_new_commits(&mut self, term: &ArchiverAssignment) -> Result<bool> {
+        let time = term.cluster_time_now();
+        let up_to_date = UpToDateAt { instant: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
-        let Ok(files) = CommittedDataFiles::list(&term.asker, self.open_file.as_ref()) else {
+        let Ok(files) =
+            CommittedDataFiles::list_and_open(&term.core_client, self.newest_open_file.as_ref())
+        else {
             return Ok(false);
         };
-        let newest = &files.all[0];
-        self.writer.verifies_all |= term.is_damaged.swap(false, Ordering::Relaxed);
-        self.open_file = Some(newest.clone());
-        let is_unchanged = self.current == Some((newest.generation, newest.len));
-        let is_doubted = term.is_doubted.swap(false, Ordering::Relaxed) || self.writer.verifies_all;
+        let newest = &files.files_newest_first[0];
+        self.writer.verifies_all |= term.needs_repair.swap(false, Ordering::Relaxed);
+        self.newest_open_file = Some(newest.clone());
+        let is_unchanged = self.archived_end == Some((newest.generation, newest.len));
+        let is_doubted =
+            term.needs_store_check.swap(false, Ordering::Relaxed) || self.writer.verifies_all;
         let may_rest = term.is_s3() && is_unchanged && !is_doubted;
-        self.confirmed.take_if(|at| !may_rest || at.elapsed() >= IDLE_S3_EVERY);
+        self.store_confirmed_at.take_if(|at| !may_rest || at.elapsed() >= IDLE_S3_CHECK_INTERVAL);
         let mut needs_review = false;
-        if self.confirmed.is_none() {
+        if self.store_confirmed_at.is_none() {
             needs_review = is_doubted;
             // Until a majority of the clocks has agreed, the archive does not record the time at which it is current.
-            match self.write_all(term, &files, (time.ages_wall_us > 0).then_some(up_to_date)) {
+            match self.upload_all_generations(
+                term,
+                &files,
+                (time.ages_wall_us > 0).then_some(up_to_date),
+            ) {
                 Err(error) => {
                     // The writer may still have an older file open.
-                    if self.current.is_none_or(|(generation, _)| generation != newest.generation) {
+                    if self
+                        .archived_end
+                        .is_none_or(|(generation, _)| generation != newest.generation)
+                    {
                         self.writer.close_file();
                     }
-                    return self.on_failure(term, error);
+                    return self.handle_lost_archive(term, error);
                 }
                 Ok(false) => return Ok(false),
-                Ok(true) => self.confirmed = Some(up_to_date.at),
+                Ok(true) => self.store_confirmed_at = Some(up_to_date.instant),
             }
-            let older_objects = self.writer.older_objects();
-            let before = std::mem::replace(&mut self.older_objects, older_objects);
+            let older_objects = self.writer.older_object_count();
+            let before = std::mem::replace(&mut self.older_object_count, older_objects);
             // The first count after a new folder counts as a change: objects may have vanished since its review began.
-            let has_changed = self.current.is_some() && before != older_objects;
+            let has_changed = self.archived_end.is_some() && before != older_objects;
             needs_review |= older_objects.is_none() || has_changed;
         }
         let last =
@@ -399,28 +416,28 @@ impl ArchiveUploader {
         let seq = last.map_or(0, |last| last.seq.0);
         let had_error =
             term.health.note_written(&self.writer, newest.generation.0, seq, up_to_date.wall_us);
-        term.needs_review.fetch_or(needs_review || had_error, Ordering::Relaxed);
-        if had_error || self.current.is_none() {
+        term.needs_relisting.fetch_or(needs_review || had_error, Ordering::Relaxed);
+        if had_error || self.archived_end.is_none() {
             info!(term.log, "the archive is up to date"; "url" => &term.orders.url, "seq" => seq);
         }
-        self.current = Some((newest.generation, newest.len));
+        self.archived_end = Some((newest.generation, newest.len));
         term.has_uploaded.store(true, Ordering::Relaxed);
         Ok(true)
     }
 
-    fn write_all(
+    fn upload_all_generations(
         &mut self,
         term: &ArchiverAssignment,
         files: &CommittedDataFiles,
         up_to_date: Option<UpToDateAt>,
     ) -> Result<bool> {
-        let newest = &files.all[0];
-        self.writer.expected = term.health.expected();
-        if self.current.is_none_or(|(generation, _)| generation != newest.generation) {
-            self.finish_older(term, files)?;
+        let newest = &files.files_newest_first[0];
+        self.writer.expected_end = term.health.expected_archive_end();
+        if self.archived_end.is_none_or(|(generation, _)| generation != newest.generation) {
+            self.upload_older_generations(term, files)?;
         }
         // The archive is read after the files were listed, so a refusal is only certain with a second list.
-        match self.offer(term, files, newest, newest.len, up_to_date) {
+        match self.upload_file_up_to(term, files, newest, newest.len, up_to_date) {
             Ok(WriteOutcome::Undecided) => return Ok(false),
             Ok(_) => {}
             Err(WriteError::NeedsRebase(why)) => bail!(
@@ -429,44 +446,49 @@ impl ArchiveUploader {
             ),
             Err(error) => return Err(error.into()),
         }
-        if std::mem::take(&mut self.writer.takes_over) {
-            std::fs::remove_file(term.directory.join(TAKES_OVER))?;
+        if std::mem::take(&mut self.writer.may_take_over_archive) {
+            std::fs::remove_file(term.data_directory.join(TAKEOVER_MARKER_FILE))?;
         }
         Ok(true)
     }
 
     /// Handles an archive that has lost data. For a directory this is an error, since it may merely be unmounted on
     /// this host. In S3, a new copy is started.
-    fn on_failure(&mut self, term: &ArchiverAssignment, error: anyhow::Error) -> Result<bool> {
+    fn handle_lost_archive(
+        &mut self,
+        term: &ArchiverAssignment,
+        error: anyhow::Error,
+    ) -> Result<bool> {
         let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
-        ensure!(term.is_s3(), term.health.note_missing(why));
+        ensure!(term.is_s3(), term.health.record_directory_missing(why));
         warn!(term.log, "the archive has lost its history, so a new copy begins";
             "url" => &term.orders.url, "why" => why);
-        term.health.note_lost(why);
-        self.current = None;
+        term.health.record_archive_lost(why);
+        self.archived_end = None;
         Ok(false)
     }
 
-    fn finish_older(
+    fn upload_older_generations(
         &mut self,
         term: &ArchiverAssignment,
         files: &CommittedDataFiles,
     ) -> Result<()> {
         // A store that has lost everything also gets the generations that the nodes have kept for it.
-        let known = Some(term.health.report())
+        let known = Some(term.health.current_report())
             .filter(|known| !known.lost.is_empty() && known.generation > 0);
-        let end = self.writer.end_of(files.provenance.origin)?;
+        let end = self.writer.last_generation_and_seq(files.provenance.origin)?;
         let Some((first, seq)) = end.or(known.map(|known| (known.generation, known.seq))) else {
             return Ok(());
         };
         let mut search_ends = None;
-        for generation in (first..files.all[0].generation.0).map(Generation) {
-            let needed = files.last_needed(generation)?;
+        for generation in (first..files.files_newest_first[0].generation.0).map(Generation) {
+            let needed = files.last_seq_only_in_generation(generation)?;
             if generation.0 == first && needed.0 <= seq {
                 continue;
             }
-            let old = files.all.iter().find(|old| old.generation == generation);
-            let is_whole = match old.map(|old| self.add_older(term, files, old)).transpose() {
+            let old = files.files_newest_first.iter().find(|old| old.generation == generation);
+            let is_whole = match old.map(|old| self.upload_older_file(term, files, old)).transpose()
+            {
                 Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
                     warn!(term.log, "a file from before a pack can't be archived"; "why" => %error);
                     false
@@ -475,47 +497,48 @@ impl ArchiveUploader {
             };
             // Failing makes the leader name another archiver. If no node has the file, the archive gets a gap.
             if !is_whole
-                && find_other_holder(term, generation, old.is_some(), &mut search_ends)?
-                && self.lacks_since.get_or_insert_with(Instant::now).elapsed() < HOLDER_PATIENCE
+                && other_node_has_generation(term, generation, old.is_some(), &mut search_ends)?
+                && self.waiting_for_holder_since.get_or_insert_with(Instant::now).elapsed()
+                    < WAIT_FOR_OLD_FILE_HOLDER
             {
                 bail!("this node lacks states of generation {generation}, which another node has");
             }
         }
-        self.lacks_since = None;
+        self.waiting_for_holder_since = None;
         Ok(())
     }
 
     /// Archives the committed part of an older file. Returns its last transaction that is in the cluster's history.
-    fn add_older(
+    fn upload_older_file(
         &mut self,
         term: &ArchiverAssignment,
         files: &CommittedDataFiles,
         old: &DataFile,
     ) -> Result<Option<Seq>, WriteError> {
-        let Some((end, last)) = files.committed(old)? else { return Ok(None) };
-        self.offer(term, files, old, end, None).map(|_| Some(last))
+        let Some((end, last)) = files.committed_end_of(old)? else { return Ok(None) };
+        self.upload_file_up_to(term, files, old, end, None).map(|_| Some(last))
     }
 
-    fn offer(
+    fn upload_file_up_to(
         &mut self,
         term: &ArchiverAssignment,
         files: &CommittedDataFiles,
         file: &DataFile,
         end: u64,
-        current: Option<UpToDateAt>,
+        up_to_date_at: Option<UpToDateAt>,
     ) -> Result<WriteOutcome, WriteError> {
         let provenance = &files.provenance;
         let file = file.file.clone();
         let update = ArchiveUpdateRequest {
-            held: ReplicaFile { file, end, origin: provenance.origin, copy: 0, archived: None },
+            replica: ReplicaFile { file, end, origin: provenance.origin, copy: 0, archived: None },
             cluster: Some(provenance.cluster.clone()),
-            rollback: provenance.rollback,
-            current,
-            rebase: false,
-            is_replaced: false,
+            rollback_epoch: provenance.rollback,
+            up_to_date_at,
+            allows_new_timeline: false,
+            is_file_replaced: false,
         };
-        let written = self.writer.update(&update, CURRENT_EVERY_US);
-        for remark in self.writer.take_remarks() {
+        let written = self.writer.upload_missing(&update, IDLE_TIMESTAMP_INTERVAL_US);
+        for remark in self.writer.take_user_messages() {
             warn!(term.log, "about the archive"; "url" => &term.orders.url, "what" => remark);
         }
         written
@@ -523,23 +546,23 @@ impl ArchiveUploader {
 }
 
 /// Whether another node has a file of that generation. All searches of one update share the deadline `ends`.
-fn find_other_holder(
+fn other_node_has_generation(
     term: &ArchiverAssignment,
     generation: Generation,
     is_here: bool,
     ends: &mut Option<Instant>,
 ) -> Result<bool> {
-    while holders(term, generation)? <= usize::from(is_here) {
+    while count_generation_holders(term, generation)? <= usize::from(is_here) {
         let ends = *ends.get_or_insert_with(|| {
             info!(term.log, "the archive lacks states of an older generation: looking for a node that has them";
                 "generation" => generation.0);
-            Instant::now() + SEARCH_FOR
+            Instant::now() + OLD_FILE_SEARCH_TIMEOUT
         });
         if Instant::now() >= ends {
             return Ok(false);
         }
         ensure!(
-            term.rest_until(Instant::now() + TURN_EVERY),
+            term.sleep_unless_ended(Instant::now() + CORE_POLL_INTERVAL),
             "the archiver or its settings have changed"
         );
     }
@@ -547,8 +570,8 @@ fn find_other_holder(
 }
 
 /// How many nodes answer and have a file of that generation.
-fn holders(term: &ArchiverAssignment, generation: Generation) -> Result<usize> {
-    let reply = term.asker.ask(Verb::Generations(Default::default()))?;
+fn count_generation_holders(term: &ArchiverAssignment, generation: Generation) -> Result<usize> {
+    let reply = term.core_client.request_blocking(Verb::Generations(Default::default()))?;
     let all: GenerationListing = serde_json::from_slice(&reply.json)?;
     let nodes = all.nodes.iter().filter(|node| node.answering);
     Ok(nodes.filter(|node| node.generations.iter().any(|kept| kept.number == generation.0)).count())

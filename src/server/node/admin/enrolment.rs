@@ -50,94 +50,95 @@ pub(in crate::node) type Move = (String, oneshot::Sender<std::io::Result<()>>);
 
 /// A node's enrolment service: it handles invitations, and keeps certificates current.
 pub(crate) struct EnrolmentService {
-    home: EnrolmentDirectory,
-    keys: Arc<ReloadableTlsCredentials>,
+    directory: EnrolmentDirectory,
+    credentials: Arc<ReloadableTlsCredentials>,
     issuer: Mutex<Issuer>,
     /// The node's peer port is on loopback, and also accepts `local_user_roles` without TLS.
-    is_private: AtomicBool,
-    pub(in crate::node) host_users: CtlSocketConfig,
+    is_loopback_only: AtomicBool,
+    pub(in crate::node) local_user_roles: CtlSocketConfig,
     /// The peer address in the configuration. `new_peer_address` has the new one if it has changed since the start.
-    configured_peer: String,
-    moved_to: Mutex<Option<String>>,
+    configured_peer_address: String,
+    new_peer_address: Mutex<Option<String>>,
     /// For each member's id: the hash of this node's ledger when the two were last merged.
-    shared: Mutex<BTreeMap<u64, String>>,
+    last_shared_ledger_hashes: Mutex<BTreeMap<u64, String>>,
     /// New addresses that members have announced while the cluster had no majority, by their ids.
-    announced: Mutex<BTreeMap<u64, String>>,
+    announced_member_addresses: Mutex<BTreeMap<u64, String>>,
     /// The ids and addresses of processes that have announced themselves while their member answered elsewhere.
-    copies: Mutex<BTreeSet<(u64, String)>>,
+    duplicate_member_processes: Mutex<BTreeSet<(u64, String)>>,
     /// The addresses at which this node has reached nodes that join, by their names.
-    reached: Mutex<BTreeMap<String, String>>,
+    joining_node_addresses: Mutex<BTreeMap<String, String>>,
     /// The clocks of the members that run, but have no connection with this node.
-    clocks: Mutex<Vec<ClockReading>>,
+    member_clock_readings: Mutex<Vec<ClockReading>>,
     refused_handshakes: Mutex<refusals::RefusedHandshakes>,
-    moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
+    peer_port_move_channel: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
     /// Held while an order is carried out. `refusal_delay_lock` is held while a wrong token waits for its refusal.
-    ordering: tokio::sync::Mutex<()>,
-    refusing: tokio::sync::Mutex<()>,
+    admin_order_lock: tokio::sync::Mutex<()>,
+    refusal_delay_lock: tokio::sync::Mutex<()>,
     log: Logger,
 }
 
 impl EnrolmentService {
     /// Sets up enrolment for this node; None if the node was configured by hand.
-    pub(in crate::node) fn of(
+    pub(in crate::node) fn new_if_enrolled(
         config: &Config,
         guard: &TransportSecurity,
         log: &Logger,
     ) -> Result<Option<Arc<EnrolmentService>>> {
-        let Some(home) = EnrolmentDirectory::of_node(config) else { return Ok(None) };
+        let Some(home) = EnrolmentDirectory::from_node_config(config) else { return Ok(None) };
         let TransportSecurity::Tls { keys, .. } = guard else { return Ok(None) };
         let is_on_loopback =
             config.listen.peer.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
         let (sender, receiver) = mpsc::channel(1);
-        keys.open_entry();
+        keys.enable_enrolment();
         Ok(Some(Arc::new(EnrolmentService {
-            keys: keys.clone(),
+            credentials: keys.clone(),
             issuer: Mutex::new(Issuer::new(home.clone())),
-            is_private: AtomicBool::new(home.note()?.is_private && is_on_loopback),
-            home,
-            host_users: config.ctl.clone(),
-            configured_peer: config.me().peer.clone(),
-            moved_to: Mutex::default(),
-            shared: Mutex::default(),
-            announced: Mutex::default(),
-            copies: Mutex::default(),
-            reached: Mutex::default(),
-            clocks: Mutex::default(),
+            is_loopback_only: AtomicBool::new(home.metadata()?.is_private && is_on_loopback),
+            directory: home,
+            local_user_roles: config.ctl.clone(),
+            configured_peer_address: config.me().peer.clone(),
+            new_peer_address: Mutex::default(),
+            last_shared_ledger_hashes: Mutex::default(),
+            announced_member_addresses: Mutex::default(),
+            duplicate_member_processes: Mutex::default(),
+            joining_node_addresses: Mutex::default(),
+            member_clock_readings: Mutex::default(),
             refused_handshakes: Mutex::default(),
-            moves: (sender, receiver.into()),
-            ordering: Default::default(),
-            refusing: Default::default(),
+            peer_port_move_channel: (sender, receiver.into()),
+            admin_order_lock: Default::default(),
+            refusal_delay_lock: Default::default(),
             log: log.clone(),
         })))
     }
 
     /// Records that a TLS handshake on the peer port has failed because one side refused the other.
-    pub(in crate::node) fn note_refused_handshake(&self, caller: IpAddr) {
-        lock(&self.refused_handshakes).note(caller, Instant::now());
+    pub(in crate::node) fn record_refused_handshake(&self, caller: IpAddr) {
+        lock(&self.refused_handshakes).record_failure(caller, Instant::now());
     }
 
-    pub(in crate::node) fn is_private(&self) -> bool {
-        self.is_private.load(Ordering::SeqCst)
+    pub(in crate::node) fn is_loopback_only(&self) -> bool {
+        self.is_loopback_only.load(Ordering::SeqCst)
     }
 
     /// Whether the process at `peer` has announced itself as this member while the member answered elsewhere.
     pub(in crate::node) fn is_copy(&self, member: u64, peer: &str) -> bool {
-        lock(&self.copies).contains(&(member, peer.to_owned()))
+        lock(&self.duplicate_member_processes).contains(&(member, peer.to_owned()))
     }
 
-    pub(in crate::node) fn moved_to(&self) -> Option<String> {
-        lock(&self.moved_to).clone()
+    pub(in crate::node) fn new_peer_address(&self) -> Option<String> {
+        lock(&self.new_peer_address).clone()
     }
 
     /// The address at which this node listens for the others. The cluster may not have agreed on it yet.
-    fn own_peer(&self, status: &Status) -> String {
-        let agreed = status.own().filter(|own| own.in_step).map(|own| own.addresses.peer.clone());
-        self.moved_to().or(agreed).unwrap_or_else(|| self.configured_peer.clone())
+    fn own_peer_address(&self, status: &Status) -> String {
+        let agreed =
+            status.own_node().filter(|own| own.in_step).map(|own| own.addresses.peer.clone());
+        self.new_peer_address().or(agreed).unwrap_or_else(|| self.configured_peer_address.clone())
     }
 
     /// Waits for the next request to move the peer port, for the task that accepts there. It can be cancelled.
-    pub(in crate::node) async fn next_move(&self) -> Move {
-        self.moves.1.lock().await.recv().await.expect("this has a sender")
+    pub(in crate::node) async fn next_peer_port_move(&self) -> Move {
+        self.peer_port_move_channel.1.lock().await.recv().await.expect("this has a sender")
     }
 
     /// Runs `work`, which reads files or waits for other nodes, on a thread that may block.
@@ -186,7 +187,7 @@ fn certified_name(node: &NodeStatus) -> &str {
 }
 
 /// The peer addresses of all members, those with the CA key first.
-fn addresses(status: &Status) -> Vec<String> {
+fn member_peer_addresses(status: &Status) -> Vec<String> {
     let mut nodes = Vec::from_iter(&status.nodes);
     nodes.sort_by_key(|node| {
         !status.authority.as_ref().is_some_and(|authority| authority.holders.contains(&node.name))

@@ -23,7 +23,7 @@ pub(super) struct CoreClient {
 }
 
 impl CoreClient {
-    pub fn ask(&self, verb: Verb) -> Result<AdminReply, ReplicaError> {
+    pub fn request_blocking(&self, verb: Verb) -> Result<AdminReply, ReplicaError> {
         let request = AdminRequest { verb: Some(verb), ..AdminRequest::default() };
         // The runtime may shut down while this waits.
         let gateway = self.gateway.clone();
@@ -50,17 +50,17 @@ pub(super) struct DataFile {
 /// The data files. They contain every commit that was acknowledged before they were listed.
 pub(super) struct CommittedDataFiles {
     /// Newest first; never empty.
-    pub all: Vec<DataFile>,
+    pub files_newest_first: Vec<DataFile>,
     pub provenance: Provenance,
 }
 
 impl CommittedDataFiles {
     /// Lists and opens the files. `known` is a file from an earlier list, which need not be opened again.
-    pub fn list(
+    pub fn list_and_open(
         core_client: &CoreClient,
         known: Option<&DataFile>,
     ) -> Result<CommittedDataFiles, ReplicaError> {
-        let reply = core_client.ask(Verb::ListFiles(ListFiles::default()))?;
+        let reply = core_client.request_blocking(Verb::ListFiles(ListFiles::default()))?;
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
         let disk = &core_client.disk;
         let names = disk.list()?;
@@ -96,14 +96,14 @@ impl CommittedDataFiles {
             let why = "the current file is not in the data directory";
             return Err(ReplicaError::Refused(why.into()));
         }
-        Ok(CommittedDataFiles { all, provenance })
+        Ok(CommittedDataFiles { files_newest_first: all, provenance })
     }
 
     /// The last transaction of an older file whose state the next generation does not contain.
-    pub fn last_needed(&self, old: Generation) -> Result<Seq, ReplicaError> {
+    pub fn last_seq_only_in_generation(&self, old: Generation) -> Result<Seq, ReplicaError> {
         let next = old.next();
-        if let Some(file) = self.all.iter().find(|file| file.generation == next)
-            && let Some(first) = file.first_state()?
+        if let Some(file) = self.files_newest_first.iter().find(|file| file.generation == next)
+            && let Some(first) = file.first_state_tx()?
             && seal_of(&file.file)?.is_some_and(|(_, seal, _)| seal.is_restore())
         {
             return Ok(Seq(first.seq.0 - 1));
@@ -114,7 +114,7 @@ impl CommittedDataFiles {
 
     /// The length of the part of a file that belongs to the cluster's history, and the last transaction of that part.
     /// None if the file diverged from that history before the cut of the next generation.
-    pub fn committed(&self, file: &DataFile) -> Result<Option<(u64, Seq)>, ReplicaError> {
+    pub fn committed_end_of(&self, file: &DataFile) -> Result<Option<(u64, Seq)>, ReplicaError> {
         let until = |seq| -> Result<_, ReplicaError> {
             let scan = Scan::up_to(file.file.clone(), file.len).skipping_base().believing();
             let mut scan = scan.at_moment(seq);
@@ -131,7 +131,7 @@ impl CommittedDataFiles {
         else {
             return Ok(None);
         };
-        let needed = self.last_needed(file.generation)?;
+        let needed = self.last_seq_only_in_generation(file.generation)?;
         let last = if needed > cut.seq { until(Some(Moment::Seq(needed)))? } else { Some(cut) };
         Ok(last.map(|tip| (tip.offset, tip.seq)))
     }
@@ -139,7 +139,7 @@ impl CommittedDataFiles {
 
 impl DataFile {
     /// The transaction of the earliest state in the file. None if the file has every state from its beginning on.
-    pub fn first_state(&self) -> Result<Option<TxMeta>, ReplicaError> {
+    pub fn first_state_tx(&self) -> Result<Option<TxMeta>, ReplicaError> {
         first_state(&self.file, self.len)
     }
 }

@@ -28,12 +28,12 @@ use crate::net::sockets::ShutdownReceiver;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::run_loop::Clock;
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Greatest number of events that wait for one hook. The oldest are dropped, so that the hook learns the present state.
-const EVENTS_MAX: usize = 64;
+const QUEUED_EVENTS_MAX: usize = 64;
 /// Greatest number of hook outcomes that wait for a Raft leader to record them. Further outcomes are only logged.
-const NOTES_MAX: usize = 64;
-const RETRY: Backoff = Backoff::from_millis(1000, 60_000);
+const QUEUED_OUTCOMES_MAX: usize = 64;
+const RETRY_BACKOFF: Backoff = Backoff::from_millis(1000, 60_000);
 
 pub(in crate::node) fn start(
     hooks: &[Hook],
@@ -50,13 +50,14 @@ pub(in crate::node) fn start(
     // Decisions from before this time cause no events. The time is read here, because the thread may start late.
     let clock = Clock::start();
     let events = EventDetector::new(clock.now());
-    let watching = watch(hooks.to_vec(), events, clock, gateway.clone(), log.clone());
+    let watching =
+        detect_and_queue_events(hooks.to_vec(), events, clock, gateway.clone(), log.clone());
     // Starting a program blocks, so this must not share the sockets' threads.
     tasks.spawn_blocking(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 runtime.spawn(watching);
-                runtime.block_on(stop.seen());
+                runtime.block_on(stop.wait_for_shutdown());
                 runtime.shutdown_background();
             }
             Err(why) => error!(log, "hooks cannot run: restart this node"; "why" => %why),
@@ -64,34 +65,36 @@ pub(in crate::node) fn start(
     });
 }
 
-async fn watch(
+async fn detect_and_queue_events(
     hooks: Vec<Hook>,
     mut events: EventDetector,
     clock: Clock,
     gateway: AdminGateway,
     log: Logger,
 ) {
-    let (note, notes) = mpsc::channel(NOTES_MAX);
-    tokio::spawn(record(notes, gateway.clone()));
+    let (note, notes) = mpsc::channel(QUEUED_OUTCOMES_MAX);
+    tokio::spawn(record_outcomes_in_history(notes, gateway.clone()));
     let mut queues = Vec::new();
     for hook in hooks {
-        let (queue, queued) = broadcast::channel(EVENTS_MAX);
+        let (queue, queued) = broadcast::channel(QUEUED_EVENTS_MAX);
         queues.push((hook.on.clone(), queue));
         let log = log.new(o!("hook" => hook.name.clone()));
-        tokio::spawn(serve(hook, queued, note.clone(), log));
+        tokio::spawn(run_hook_for_each_event(hook, queued, note.clone(), log));
     }
     loop {
-        sleep(LOOK_EVERY).await;
-        let Some(status) = read::<Status>(&gateway, Verb::Status(Default::default())).await else {
+        sleep(STATUS_POLL_INTERVAL).await;
+        let Some(status) =
+            query_core_json::<Status>(&gateway, Verb::Status(Default::default())).await
+        else {
             continue;
         };
         let history = if events.needs_history(&status) {
-            read::<History>(&gateway, Verb::History(Default::default())).await
+            query_core_json::<History>(&gateway, Verb::History(Default::default())).await
         } else {
             None
         };
         let decisions = history.map(|history| history.decisions).unwrap_or_default();
-        for event in events.step(&status, &decisions, clock.now()) {
+        for event in events.detect_events(&status, &decisions, clock.now()) {
             for (_, queue) in queues.iter().filter(|(on, _)| on.contains(&event.event)) {
                 // Fails only while the node stops.
                 let _ = queue.send(event.clone());
@@ -100,7 +103,7 @@ async fn watch(
     }
 }
 
-async fn serve(
+async fn run_hook_for_each_event(
     hook: Hook,
     mut queued: broadcast::Receiver<Event>,
     notes: mpsc::Sender<NoteHook>,
@@ -108,7 +111,7 @@ async fn serve(
 ) {
     loop {
         let note = match queued.recv().await {
-            Ok(event) => deliver(&hook, &event, &log).await,
+            Ok(event) => run_hook_with_retries(&hook, &event, &log).await,
             Err(RecvError::Lagged(count)) => NoteHook {
                 failed: true,
                 text: format!("{} is too slow: {count} events were dropped", hook.name),
@@ -125,11 +128,11 @@ async fn serve(
     }
 }
 
-async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
+async fn run_hook_with_retries(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
     let code = event.problem.as_ref().map_or(String::new(), |problem| format!(" {}", problem.code));
     let about = format!("{} for {}{code} {}", hook.name, event.event.name(), event.state);
     let mut attempt = 1;
-    let mut retry = RETRY;
+    let mut retry = RETRY_BACKOFF;
     loop {
         let mut output = Vec::new();
         let Err(why) = attempt::run(hook, event, &mut output).await else {
@@ -149,21 +152,21 @@ async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
 }
 
 /// Records hook outcomes in the history. A request with an unknown result is not repeated, to avoid duplicates.
-async fn record(mut notes: mpsc::Receiver<NoteHook>, gateway: AdminGateway) {
+async fn record_outcomes_in_history(mut notes: mpsc::Receiver<NoteHook>, gateway: AdminGateway) {
     while let Some(note) = notes.recv().await {
         while matches!(
-            ask(&gateway, Verb::NoteHook(note.clone())).await.outcome(),
+            send_admin_request(&gateway, Verb::NoteHook(note.clone())).await.outcome(),
             Outcome::Refused | Outcome::Elsewhere
         ) {
-            sleep(RETRY.pause).await;
+            sleep(RETRY_BACKOFF.pause).await;
         }
     }
 }
 
-async fn read<T: DeserializeOwned>(gateway: &AdminGateway, verb: Verb) -> Option<T> {
-    serde_json::from_slice(&ask(gateway, verb).await.json).ok()
+async fn query_core_json<T: DeserializeOwned>(gateway: &AdminGateway, verb: Verb) -> Option<T> {
+    serde_json::from_slice(&send_admin_request(gateway, verb).await.json).ok()
 }
 
-async fn ask(gateway: &AdminGateway, verb: Verb) -> AdminReply {
+async fn send_admin_request(gateway: &AdminGateway, verb: Verb) -> AdminReply {
     gateway.ask(AdminRequest { id: 0, asked_by: AUTOMATIC.into(), verb: Some(verb) }).await
 }

@@ -22,22 +22,22 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::config::HttpAccessRules;
 use crate::net::admission::{IpAllowlistFilter, PortKind};
-use crate::net::strangers::{PLACES, UnknownConnectionSlots};
+use crate::net::strangers::{SLOTS_PER_PORT, UnknownConnectionSlots};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{AcceptedCallerKind, MaybeTlsStream, PortTls};
 use crate::telemetry::access::{self, HttpClientPrivilege};
 
 /// Time limit for an HTTP connection without an answer. Longer than the interval of any monitoring.
-const IDLE: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The HTTP port, which accepts connections according to `UnknownConnectionSlots`.
 pub struct HttpPort {
     listener: TcpListener,
-    places: UnknownConnectionSlots,
-    rules: HttpAccessRules,
+    connection_slots: UnknownConnectionSlots,
+    access_rules: HttpAccessRules,
     tls: Option<Arc<PortTls>>,
-    handshakes: JoinSet<Option<(HttpStream, SocketAddr)>>,
-    admission: Arc<IpAllowlistFilter>,
+    pending_tls_handshakes: JoinSet<Option<(HttpStream, SocketAddr)>>,
+    ip_allowlist: Arc<IpAllowlistFilter>,
     log: Logger,
 }
 
@@ -46,17 +46,17 @@ impl HttpPort {
         address: &str,
         rules: &HttpAccessRules,
         cluster: &str,
-        admission: Arc<IpAllowlistFilter>,
+        ip_allowlist: Arc<IpAllowlistFilter>,
         log: &Logger,
     ) -> Result<HttpPort, ServeError> {
         let callers = AcceptedCallerKind::Administrators;
         Ok(HttpPort {
             listener: bind::tcp("listen.http", address).await?,
-            places: UnknownConnectionSlots::default(),
-            tls: tls_port::open(rules.tls.as_ref(), callers, cluster, log)?,
-            rules: rules.clone(),
-            handshakes: JoinSet::new(),
-            admission,
+            connection_slots: UnknownConnectionSlots::default(),
+            tls: tls_port::load_and_watch_tls_files(rules.tls.as_ref(), callers, cluster, log)?,
+            access_rules: rules.clone(),
+            pending_tls_handshakes: JoinSet::new(),
+            ip_allowlist,
             log: log.clone(),
         })
     }
@@ -67,25 +67,29 @@ impl HttpPort {
         pages: Router,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<()> {
-        let pages = access::protect(pages, &self.rules.open);
+        let pages = access::protect(pages, &self.access_rules.open);
         axum::serve(self, pages.into_make_service_with_connect_info::<HttpClientPrivilege>())
             .with_graceful_shutdown(stop)
             .await
     }
 
     /// Sets up an accepted connection. None if a TLS handshake must complete first.
-    async fn begin(&mut self, stream: TcpStream, from: SocketAddr) -> Option<HttpStream> {
-        let (mut place, full) = self.places.take().await;
+    async fn set_up_connection(
+        &mut self,
+        stream: TcpStream,
+        from: SocketAddr,
+    ) -> Option<HttpStream> {
+        let (mut place, full) = self.connection_slots.acquire_evicting_oldest().await;
         if full {
-            debug!(self.log, "closing the oldest HTTP connection for a new one"; "new" => from, "places" => PLACES);
+            debug!(self.log, "closing the oldest HTTP connection for a new one"; "new" => from, "places" => SLOTS_PER_PORT);
         }
-        let is_listed = self.rules.administrators.contains(from.ip());
+        let is_listed = self.access_rules.administrators.contains(from.ip());
         let Some(tls) = self.tls.clone() else {
             let ends = Box::pin(async { _ = place.await });
             return Some(HttpStream::new(MaybeTlsStream::Plain(stream), is_listed, ends));
         };
-        let admission = self.admission.clone();
-        self.handshakes.spawn(async move {
+        let admission = self.ip_allowlist.clone();
+        self.pending_tls_handshakes.spawn(async move {
             let caller = from.to_string();
             let (socket, identity) =
                 tls_port::handshake(&tls, stream, &mut place, (&admission, PortKind::Http), &caller)
@@ -94,7 +98,7 @@ impl HttpPort {
             let ends = Box::pin(async move {
                 tokio::select! {
                     _ = place => {}
-                    why = tls.until_refused(certificate) => admission.deny(PortKind::Http, &caller, &why),
+                    why = tls.until_refused(certificate) => admission.record_tls_denial(PortKind::Http, &caller, &why),
                 }
             });
             Some((HttpStream::new(socket, is_listed || identity.is_some(), ends), from))
@@ -111,15 +115,15 @@ impl axum::serve::Listener for HttpPort {
         loop {
             let accepted = tokio::select! {
                 accepted = self.listener.accept() => accepted,
-                Some(done) = self.handshakes.join_next() => match done {
+                Some(done) = self.pending_tls_handshakes.join_next() => match done {
                     Ok(Some(ready)) => return ready,
                     _ => continue,
                 },
             };
             match accepted {
-                Ok((_, from)) if !self.admission.admits(PortKind::Http, from.ip()) => {}
+                Ok((_, from)) if !self.ip_allowlist.admits(PortKind::Http, from.ip()) => {}
                 Ok((stream, from)) => {
-                    if let Some(stream) = self.begin(stream, from).await {
+                    if let Some(stream) = self.set_up_connection(stream, from).await {
                         return (stream, from);
                     }
                 }
@@ -146,8 +150,8 @@ pub struct HttpStream {
     stream: MaybeTlsStream,
     is_administrator: bool,
     /// Resolves when the connection's slot is needed, or its certificate is no longer valid. None once it must close.
-    ends: Option<BoxFuture<'static, ()>>,
-    idle: Pin<Box<Sleep>>,
+    close_signal: Option<BoxFuture<'static, ()>>,
+    idle_timer: Pin<Box<Sleep>>,
 }
 
 impl HttpStream {
@@ -156,13 +160,19 @@ impl HttpStream {
         is_administrator: bool,
         ends: BoxFuture<'static, ()>,
     ) -> HttpStream {
-        HttpStream { stream, is_administrator, ends: Some(ends), idle: Box::pin(sleep(IDLE)) }
+        HttpStream {
+            stream,
+            is_administrator,
+            close_signal: Some(ends),
+            idle_timer: Box::pin(sleep(IDLE_TIMEOUT)),
+        }
     }
 
-    fn may_stay(&mut self, task: &mut Context<'_>) -> io::Result<()> {
-        let ends = self.ends.as_mut().is_none_or(|ends| ends.as_mut().poll(task).is_ready());
-        if ends || self.idle.as_mut().poll(task).is_ready() {
-            self.ends = None;
+    fn fail_if_evicted_or_idle(&mut self, task: &mut Context<'_>) -> io::Result<()> {
+        let ends =
+            self.close_signal.as_mut().is_none_or(|ends| ends.as_mut().poll(task).is_ready());
+        if ends || self.idle_timer.as_mut().poll(task).is_ready() {
+            self.close_signal = None;
             Err(io::ErrorKind::ConnectionAborted.into())
         } else {
             Ok(())
@@ -176,7 +186,7 @@ impl AsyncRead for HttpStream {
         task: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.may_stay(task)?;
+        self.fail_if_evicted_or_idle(task)?;
         Pin::new(&mut self.stream).poll_read(task, into)
     }
 }
@@ -188,23 +198,23 @@ impl AsyncWrite for HttpStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         // The connection of a client that does not read its page must be closed as well.
-        self.may_stay(task)?;
+        self.fail_if_evicted_or_idle(task)?;
         let written = Pin::new(&mut self.stream).poll_write(task, bytes);
         if written.is_ready() {
             // Reads do not restart the timer, or an endless request would keep its connection.
-            self.idle.as_mut().reset(Instant::now() + IDLE);
+            self.idle_timer.as_mut().reset(Instant::now() + IDLE_TIMEOUT);
         }
         written
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
         // With TLS, this and the shutdown wait for the reader.
-        self.may_stay(task)?;
+        self.fail_if_evicted_or_idle(task)?;
         Pin::new(&mut self.stream).poll_flush(task)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.may_stay(task)?;
+        self.fail_if_evicted_or_idle(task)?;
         Pin::new(&mut self.stream).poll_shutdown(task)
     }
 }

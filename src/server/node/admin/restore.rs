@@ -18,9 +18,9 @@ use super::files::CoreClient;
 use crate::disk::private::create_file;
 use crate::system::lock;
 
-const FREE_BYTES_MIN: u64 = 256 << 20;
+const UPLOAD_FREE_DISK_BYTES_MIN: u64 = 256 << 20;
 /// The results of this many plans are kept, for administrators who ask at the same time.
-const PLANS_MAX: usize = 4;
+const CACHED_PLANS_MAX: usize = 4;
 
 /// Receives the uploads of `ctl restore`, and computes its plans.
 pub(in crate::node) struct RestoreHandler {
@@ -35,18 +35,22 @@ impl RestoreHandler {
     pub fn new(directory: &Path, disk: Arc<dyn Disk>) -> Arc<RestoreHandler> {
         let handler =
             RestoreHandler { directory: directory.to_owned(), disk, plans: Mutex::default() };
-        handler.remove_uploads();
+        handler.remove_uploaded_files();
         Arc::new(handler)
     }
 
     /// Starts computing the plan, unless another one is in progress. The reply has no JSON until the plan is done.
-    pub fn plan(self: &Arc<Self>, request: PlanRestore, gateway: &AdminGateway) -> AdminReply {
+    pub fn start_or_poll_plan(
+        self: &Arc<Self>,
+        request: PlanRestore,
+        gateway: &AdminGateway,
+    ) -> AdminReply {
         let mut plans = lock(&self.plans);
         if let Some((_, Some(reply))) = plans.iter().find(|(number, _)| *number == request.plan) {
             return reply.clone();
         }
         if plans.last().is_none_or(|(_, reply)| reply.is_some()) {
-            if plans.len() == PLANS_MAX {
+            if plans.len() == CACHED_PLANS_MAX {
                 plans.remove(0);
             }
             plans.push((request.plan, None));
@@ -57,7 +61,7 @@ impl RestoreHandler {
                 disk: self.disk.clone(),
             };
             tokio::task::spawn_blocking(move || {
-                let reply = match plan::make(request.state, &core_client) {
+                let reply = match plan::compute_restore_preview(request.state, &core_client) {
                     Ok(plan) => data_reply(0, &plan),
                     Err(why) if why.is::<plan::StateTooOld>() => AdminReply {
                         refusal_code: RefusalCode::StateTooOld.into(),
@@ -71,9 +75,10 @@ impl RestoreHandler {
         done_reply(0, String::new(), Vec::new())
     }
 
-    pub async fn upload(self: &Arc<Self>, upload: Upload) -> AdminReply {
+    pub async fn receive_upload_part(self: &Arc<Self>, upload: Upload) -> AdminReply {
         let handler = self.clone();
-        let written = tokio::task::spawn_blocking(move || handler.write(&upload)).await;
+        let written =
+            tokio::task::spawn_blocking(move || handler.append_upload_part(&upload)).await;
         match written.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(()) => done_reply(0, String::new(), Vec::new()),
             Err(error) => {
@@ -83,17 +88,17 @@ impl RestoreHandler {
     }
 
     /// Appends a part of an upload; empty data removes the file. Nothing is synced: the next process removes it anyway.
-    fn write(&self, upload: &Upload) -> io::Result<()> {
+    fn append_upload_part(&self, upload: &Upload) -> io::Result<()> {
         let path = self.directory.join(upload_name(upload.id));
         if upload.data.is_empty() {
             return fs::remove_file(path);
         }
         let space = rustix::fs::statvfs(&self.directory)?;
-        if space.f_bavail.saturating_mul(space.f_frsize) < FREE_BYTES_MIN {
+        if space.f_bavail.saturating_mul(space.f_frsize) < UPLOAD_FREE_DISK_BYTES_MIN {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut file = if upload.offset == 0 {
-            self.remove_uploads();
+            self.remove_uploaded_files();
             create_file(&path)?
         } else {
             fs::OpenOptions::new().append(true).open(&path)?
@@ -104,7 +109,7 @@ impl RestoreHandler {
         file.write_all(&upload.data)
     }
 
-    fn remove_uploads(&self) {
+    fn remove_uploaded_files(&self) {
         let is_upload = |name: &str| {
             name.rsplit_once('-')
                 .and_then(|(_, id)| u64::from_str_radix(id, 16).ok())

@@ -32,9 +32,9 @@ use crate::runtime::reactor::{self, InputSender, ReadStatus, SocketInputSource, 
 use crate::system::lock;
 
 /// Short answers are collected up to this length in bytes and sent with one write.
-const COLLECT_BYTES: usize = 64 << 10;
+const COALESCE_BYTES_MAX: usize = 64 << 10;
 /// The core's thread writes up to this many bytes to a client itself. That takes less time than making the answer did.
-const DIRECT_BYTES_MAX: usize = 1 << 20;
+const DIRECT_WRITE_BYTES_MAX: usize = 1 << 20;
 /// Up to this many answers are sent from their own buffers. More are copied into one buffer.
 const PARTS_MAX: usize = 16;
 
@@ -44,37 +44,38 @@ pub struct ClientConnectionTable(Arc<Mutex<HashMap<ConnId, ClientConnectionHandl
 
 /// The handle through which the core's thread sends to one client's connection.
 struct ClientConnectionHandle {
-    listener: Arc<str>,
-    queue: UnboundedSender<WriteQueueItem>,
-    unsent: Arc<SendBacklogMeter>,
+    listener_name: Arc<str>,
+    write_queue: UnboundedSender<WriteQueueItem>,
+    send_backlog: Arc<SendBacklogMeter>,
     stream: Arc<ClientSocket>,
-    source: SourceId,
-    unread: Arc<AtomicBool>,
+    reactor_source_id: SourceId,
+    is_reading_paused: Arc<AtomicBool>,
 }
 
 /// Counts the bytes that wait to be sent to one client, and signals when they exceed the limit. Holds no data.
 #[derive(Default)]
 struct SendBacklogMeter {
     bytes: AtomicUsize,
-    bytes_max: usize,
-    drain_asked: AtomicBool,
+    queued_bytes_max: usize,
+    is_drain_notice_wanted: AtomicBool,
     /// The client uses more memory than allowed; the reason is in `overflow_reason`. Its connection is closed without
     /// sending the rest.
-    full: Notify,
-    full_why: OnceLock<String>,
+    overflow_signal: Notify,
+    overflow_reason: OnceLock<String>,
 }
 
 impl SendBacklogMeter {
     /// Whether the core must be notified now that the queue is empty. Called after data was sent, and after the core
     /// has asked. Returns true once for each request.
-    fn is_drained(&self) -> bool {
-        self.bytes.load(Ordering::SeqCst) == 0 && self.drain_asked.swap(false, Ordering::SeqCst)
+    fn take_due_drain_notice(&self) -> bool {
+        self.bytes.load(Ordering::SeqCst) == 0
+            && self.is_drain_notice_wanted.swap(false, Ordering::SeqCst)
     }
 
-    fn overflow(&self, why: String) {
+    fn signal_overflow(&self, why: String) {
         // Only the first reason is kept.
-        let _ = self.full_why.set(why);
-        self.full.notify_one();
+        let _ = self.overflow_reason.set(why);
+        self.overflow_signal.notify_one();
     }
 }
 
@@ -95,13 +96,13 @@ impl ClientConnectionHandle {
     /// Never waits. Data that the connection does not accept at once is left to its task.
     fn send(&self, mut parts: Vec<Bytes>) {
         let mut bytes: usize = parts.iter().map(Bytes::len).sum();
-        if parts.len() > PARTS_MAX && bytes <= COLLECT_BYTES {
+        if parts.len() > PARTS_MAX && bytes <= COALESCE_BYTES_MAX {
             parts = vec![parts.concat().into()];
         }
         // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
         // writing.
-        let idle = self.unsent.bytes.load(Ordering::Acquire) == 0;
-        let written = if idle && bytes <= DIRECT_BYTES_MAX && parts.len() <= PARTS_MAX {
+        let idle = self.send_backlog.bytes.load(Ordering::Acquire) == 0;
+        let written = if idle && bytes <= DIRECT_WRITE_BYTES_MAX && parts.len() <= PARTS_MAX {
             self.stream.try_write(&parts)
         } else {
             0
@@ -110,18 +111,19 @@ impl ClientConnectionHandle {
         if bytes == 0 {
             return;
         }
-        let wait = self.unsent.bytes.fetch_add(bytes, Ordering::AcqRel) + bytes;
-        if wait > self.unsent.bytes_max {
-            self.unsent.overflow(format!("it reads too slowly: {wait} bytes are waiting for it"));
+        let wait = self.send_backlog.bytes.fetch_add(bytes, Ordering::AcqRel) + bytes;
+        if wait > self.send_backlog.queued_bytes_max {
+            self.send_backlog
+                .signal_overflow(format!("it reads too slowly: {wait} bytes are waiting for it"));
         }
-        for part in unwritten(parts, written) {
+        for part in parts_after_written_bytes(parts, written) {
             // Fails only if the connection's task is ending.
-            let _ = self.queue.send(WriteQueueItem::Data(part));
+            let _ = self.write_queue.send(WriteQueueItem::Data(part));
         }
     }
 }
 
-fn unwritten(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Bytes> {
+fn parts_after_written_bytes(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Bytes> {
     parts.into_iter().filter_map(move |mut part| {
         let gone = written.min(part.len());
         part.advance(gone);
@@ -135,31 +137,36 @@ pub struct ReplyBatcher {
     clients: ClientConnectionTable,
     to_core: InputSender,
     /// The answers for each connection, with the connections in the order of their first answer.
-    waiting: Vec<(ConnId, Vec<Bytes>)>,
-    places: HashMap<ConnId, usize>,
+    pending_replies: Vec<(ConnId, Vec<Bytes>)>,
+    pending_index_by_conn: HashMap<ConnId, usize>,
 }
 
 impl ReplyBatcher {
     pub fn new(clients: ClientConnectionTable, to_core: InputSender) -> ReplyBatcher {
-        ReplyBatcher { clients, to_core, waiting: Vec::new(), places: HashMap::new() }
+        ReplyBatcher {
+            clients,
+            to_core,
+            pending_replies: Vec::new(),
+            pending_index_by_conn: HashMap::new(),
+        }
     }
 
     pub fn send(&mut self, conn: ConnId, bytes: Bytes) {
-        let place = *self.places.entry(conn).or_insert_with(|| {
-            self.waiting.push((conn, Vec::new()));
-            self.waiting.len() - 1
+        let place = *self.pending_index_by_conn.entry(conn).or_insert_with(|| {
+            self.pending_replies.push((conn, Vec::new()));
+            self.pending_replies.len() - 1
         });
-        self.waiting[place].1.push(bytes);
+        self.pending_replies[place].1.push(bytes);
     }
 
     /// Sends everything. Data for closed connections is dropped.
     pub fn flush(&mut self) {
-        if self.waiting.is_empty() {
+        if self.pending_replies.is_empty() {
             return;
         }
-        self.places.clear();
+        self.pending_index_by_conn.clear();
         let table = lock(&self.clients.0);
-        for (conn, parts) in self.waiting.drain(..) {
+        for (conn, parts) in self.pending_replies.drain(..) {
             if let Some(client) = table.get(&conn) {
                 client.send(parts);
             }
@@ -168,9 +175,9 @@ impl ReplyBatcher {
 
     pub fn read(&mut self, conn: ConnId, on: bool) {
         if let Some(client) = lock(&self.clients.0).get(&conn) {
-            client.unread.store(!on, Ordering::Relaxed);
+            client.is_reading_paused.store(!on, Ordering::Relaxed);
             if on {
-                self.to_core.resume(client.source);
+                self.to_core.resume(client.reactor_source_id);
             }
         }
     }
@@ -180,8 +187,8 @@ impl ReplyBatcher {
         self.flush();
         let table = lock(&self.clients.0);
         if let Some(client) = table.get(&conn) {
-            client.unsent.drain_asked.store(true, Ordering::SeqCst);
-            if client.unsent.is_drained() {
+            client.send_backlog.is_drain_notice_wanted.store(true, Ordering::SeqCst);
+            if client.send_backlog.take_due_drain_notice() {
                 // The table is locked, so that the end of the connection is reported after this.
                 self.to_core.put(Input::ClientDrained { conn });
             }
@@ -206,21 +213,21 @@ impl ClientConnectionTable {
     pub fn unflushed(&self) -> HashSet<ConnId> {
         let table = lock(&self.0);
         let behind =
-            table.iter().filter(|(_, client)| client.unsent.bytes.load(Ordering::SeqCst) > 0);
+            table.iter().filter(|(_, client)| client.send_backlog.bytes.load(Ordering::SeqCst) > 0);
         behind.map(|(conn, _)| *conn).collect()
     }
 
     /// The socket of a connection, and the name of its listener.
     pub fn socket(&self, conn: ConnId) -> Option<(Arc<ClientSocket>, Arc<str>)> {
-        lock(&self.0).get(&conn).map(|client| (client.stream.clone(), client.listener.clone()))
+        lock(&self.0).get(&conn).map(|client| (client.stream.clone(), client.listener_name.clone()))
     }
 
     fn close(&self, conn: ConnId, closing: CloseCause) {
         if let Some(client) = lock(&self.0).get(&conn) {
             if closing.limit == Some(limits::SESSION_BYTES_MAX) {
-                return client.unsent.overflow(closing.reason);
+                return client.send_backlog.signal_overflow(closing.reason);
             }
-            let _ = client.queue.send(WriteQueueItem::Close(closing));
+            let _ = client.write_queue.send(WriteQueueItem::Close(closing));
         }
     }
 
@@ -243,11 +250,11 @@ pub struct SharedClientState {
     /// Limits the connections of all listeners together.
     pub quota: ClientConnectionQuota,
     /// Counts clients inherited from the previous program that do not fit into `quota`.
-    pub(in crate::node) surplus: ClientConnectionQuota,
+    pub(in crate::node) inherited_over_quota: ClientConnectionQuota,
     pub accepted: AtomicU64,
     /// Listeners accept only while they hold this for reading. `accept_interrupt` makes them release it.
-    pub(in crate::node) accepting: RwLock<()>,
-    pub(in crate::node) interrupt: Notify,
+    pub(in crate::node) accept_pause_lock: RwLock<()>,
+    pub(in crate::node) accept_interrupt: Notify,
     pub admission: Arc<IpAllowlistFilter>,
 }
 
@@ -265,7 +272,7 @@ impl SharedClientState {
             names,
             clients: ClientConnectionTable::default(),
             quota: ClientConnectionQuota::new(client_limits.clients_max),
-            surplus: ClientConnectionQuota::new(tokio::sync::Semaphore::MAX_PERMITS),
+            inherited_over_quota: ClientConnectionQuota::new(tokio::sync::Semaphore::MAX_PERMITS),
             session_bytes_max: usize::try_from(client_limits.session_bytes_max)
                 .unwrap_or(usize::MAX),
             stalled: Duration::from_millis(client_limits.command_max_ms),
@@ -274,8 +281,8 @@ impl SharedClientState {
             log: log.clone(),
             stop: stop.clone(),
             accepted: Default::default(),
-            accepting: RwLock::default(),
-            interrupt: Notify::new(),
+            accept_pause_lock: RwLock::default(),
+            accept_interrupt: Notify::new(),
             admission,
         })
     }
@@ -287,14 +294,14 @@ impl SharedClientState {
     /// Stops accepting until the guard is dropped: new clients wait in the kernel. The core knows of all accepted ones.
     pub async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
         const LOOK: Duration = Duration::from_millis(1);
-        let mut exclusive = std::pin::pin!(self.accepting.write());
+        let mut exclusive = std::pin::pin!(self.accept_pause_lock.write());
         let paused = loop {
             match timeout(LOOK, &mut exclusive).await {
                 Ok(paused) => break paused,
-                Err(_) => self.interrupt.notify_waiters(),
+                Err(_) => self.accept_interrupt.notify_waiters(),
             }
         };
-        while lock(&self.clients.0).len() < self.quota.taken() + self.surplus.taken() {
+        while lock(&self.clients.0).len() < self.quota.taken() + self.inherited_over_quota.taken() {
             sleep(LOOK).await;
         }
         paused
@@ -310,9 +317,10 @@ pub(in crate::node) async fn serve(
     listener: &Arc<str>,
 ) {
     let _named = port.names.enter(conn, from);
-    let ended = converse(port, conn, access, stream, listener.clone()).await;
+    let ended = run_client_connection(port, conn, access, stream, listener.clone()).await;
     let listener = &**listener;
-    let limit = |key, why: &str| port.limits.bit(key, &format!("{from} at {listener}"), why);
+    let limit =
+        |key, why: &str| port.limits.record_exceeded(key, &format!("{from} at {listener}"), why);
     match ended {
         ConnectionEnd::Left => {
             debug!(port.log, "client left"; "from" => from, "listener" => listener, "conn" => conn.0)
@@ -331,27 +339,27 @@ pub(in crate::node) async fn serve(
     }
 }
 
-async fn converse(
+async fn run_client_connection(
     port: &SharedClientState,
     conn: ConnId,
     access: ListenerPolicy,
     stream: ClientSocket,
-    listener: Arc<str>,
+    listener_name: Arc<str>,
 ) -> ConnectionEnd {
-    let (queue, queued) = unbounded_channel();
-    let bytes_max = port.session_bytes_max;
-    let unsent = Arc::new(SendBacklogMeter { bytes_max, ..SendBacklogMeter::default() });
+    let (write_queue, queued) = unbounded_channel();
+    let queued_bytes_max = port.session_bytes_max;
+    let unsent = Arc::new(SendBacklogMeter { queued_bytes_max, ..SendBacklogMeter::default() });
     let stream = Arc::new(stream);
-    let source = port.to_core.number();
-    let unread = Arc::new(AtomicBool::new(false));
+    let reactor_source_id = port.to_core.allocate_source_id();
+    let is_reading_paused = Arc::new(AtomicBool::new(false));
     let finished = Arc::new(AtomicBool::new(false));
     let client = ClientConnectionHandle {
-        listener,
-        queue,
-        unsent: unsent.clone(),
+        listener_name,
+        write_queue,
+        send_backlog: unsent.clone(),
         stream: stream.clone(),
-        source,
-        unread: unread.clone(),
+        reactor_source_id,
+        is_reading_paused: is_reading_paused.clone(),
     };
     {
         // The lock ensures that the core has been notified of every client that is found in the table.
@@ -363,16 +371,16 @@ async fn converse(
     let read_half = ReadHalf {
         conn,
         stream: stream.clone(),
-        unread,
-        finished: finished.clone(),
-        says_end: Some(says_end),
+        is_reading_paused,
+        has_client_closed: finished.clone(),
+        end_sender: Some(says_end),
     };
-    let attached = port.to_core.attach_as(source, Box::new(read_half));
-    let writing = WriteHalf { port, conn, stream: &stream, unsent: &unsent };
+    let attached = port.to_core.attach_as(reactor_source_id, Box::new(read_half));
+    let writing = WriteHalf { shared_state: port, conn, stream: &stream, send_backlog: &unsent };
     let ended = tokio::select! {
-        ended = writing.write_all(queued, &finished) => ended,
+        ended = writing.write_until_closed(queued, &finished) => ended,
         Ok(ended) = end_receiver => ended,
-        () = unsent.full.notified() => ConnectionEnd::Full(unsent.full_why.get().cloned().unwrap_or_default()),
+        () = unsent.overflow_signal.notified() => ConnectionEnd::Full(unsent.overflow_reason.get().cloned().unwrap_or_default()),
     };
     lock(&port.clients.0).remove(&conn);
     drop(attached);
@@ -384,10 +392,10 @@ async fn converse(
 struct ReadHalf {
     conn: ConnId,
     stream: Arc<ClientSocket>,
-    unread: Arc<AtomicBool>,
-    finished: Arc<AtomicBool>,
+    is_reading_paused: Arc<AtomicBool>,
+    has_client_closed: Arc<AtomicBool>,
     /// Reports a lost connection to its task. None after that.
-    says_end: Option<oneshot::Sender<ConnectionEnd>>,
+    end_sender: Option<oneshot::Sender<ConnectionEnd>>,
 }
 
 impl SocketInputSource for ReadHalf {
@@ -396,13 +404,13 @@ impl SocketInputSource for ReadHalf {
     }
 
     fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
-        if self.unread.load(Ordering::Relaxed) {
+        if self.is_reading_paused.load(Ordering::Relaxed) {
             return ReadStatus::Enough;
         }
         let end = match reactor::read(self.stream.as_fd(), buf) {
             Ok(None) => return ReadStatus::Enough,
             Ok(Some(0)) => {
-                self.finished.store(true, Ordering::Relaxed);
+                self.has_client_closed.store(true, Ordering::Relaxed);
                 out.push(Input::ClientFinished { conn: self.conn });
                 return ReadStatus::Ended;
             }
@@ -414,7 +422,7 @@ impl SocketInputSource for ReadHalf {
             }
             Err(error) => ConnectionEnd::Lost(error.to_string()),
         };
-        if let Some(says_end) = self.says_end.take() {
+        if let Some(says_end) = self.end_sender.take() {
             // Fails if the task has ended for another reason.
             let _ = says_end.send(end);
         }
@@ -434,14 +442,14 @@ enum ConnectionEnd {
 }
 
 struct WriteHalf<'a> {
-    port: &'a SharedClientState,
+    shared_state: &'a SharedClientState,
     conn: ConnId,
     stream: &'a ClientSocket,
-    unsent: &'a SendBacklogMeter,
+    send_backlog: &'a SendBacklogMeter,
 }
 
 impl WriteHalf<'_> {
-    async fn write_all(
+    async fn write_until_closed(
         &self,
         queued: UnboundedReceiver<WriteQueueItem>,
         finished: &AtomicBool,
@@ -471,38 +479,38 @@ impl WriteHalf<'_> {
             while let Some(outgoing) = next {
                 match outgoing {
                     WriteQueueItem::Data(bytes)
-                        if collected.len() + bytes.len() > COLLECT_BYTES =>
+                        if collected.len() + bytes.len() > COALESCE_BYTES_MAX =>
                     {
-                        self.push(&collected).await?;
+                        self.write_with_stall_timeout(&collected).await?;
                         collected.clear();
                         // Long data is sent without copying.
-                        self.push(&bytes).await?;
+                        self.write_with_stall_timeout(&bytes).await?;
                     }
                     WriteQueueItem::Data(bytes) => collected.extend_from_slice(&bytes),
                     WriteQueueItem::Close(closing) => {
-                        self.push(&collected).await?;
+                        self.write_with_stall_timeout(&collected).await?;
                         return Ok(ConnectionEnd::Closed(closing));
                     }
                 }
                 next = queued.try_recv().ok();
             }
-            self.push(&collected).await?;
+            self.write_with_stall_timeout(&collected).await?;
             // An idle client uses no buffer.
             collected = BytesMut::new();
         }
         Ok(ConnectionEnd::Left)
     }
 
-    async fn push(&self, mut bytes: &[u8]) -> Result<(), ConnectionEnd> {
-        let WriteHalf { port, conn, stream, unsent } = *self;
+    async fn write_with_stall_timeout(&self, mut bytes: &[u8]) -> Result<(), ConnectionEnd> {
+        let WriteHalf { shared_state, conn, stream, send_backlog } = *self;
         while !bytes.is_empty() {
-            let written = timeout(port.stalled, stream.write(bytes)).await;
+            let written = timeout(shared_state.stalled, stream.write(bytes)).await;
             let written = written.map_err(|_| ConnectionEnd::Stalled)?;
             let written = written.map_err(|error| ConnectionEnd::Lost(error.to_string()))?;
             bytes = &bytes[written..];
-            unsent.bytes.fetch_sub(written, Ordering::SeqCst);
-            if unsent.is_drained() {
-                port.to_core.put(Input::ClientDrained { conn });
+            send_backlog.bytes.fetch_sub(written, Ordering::SeqCst);
+            if send_backlog.take_due_drain_notice() {
+                shared_state.to_core.put(Input::ClientDrained { conn });
             }
         }
         Ok(())
@@ -519,7 +527,7 @@ mod tests {
         let parts = ["head", "a longer record", "", "end"].map(Bytes::from).to_vec();
         let all = parts.concat();
         for written in 0..=all.len() {
-            let rest: Vec<Bytes> = unwritten(parts.clone(), written).collect();
+            let rest: Vec<Bytes> = parts_after_written_bytes(parts.clone(), written).collect();
             assert_eq!(rest.concat(), all[written..], "after {written} bytes");
         }
     }

@@ -34,30 +34,35 @@ use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{AcceptedCallerKind, PortTls};
 
 /// Greatest number of unfinished handshakes on one listener. All clients of a failed node may arrive at once.
-pub const HANDSHAKES_MAX: usize = 1024;
+pub const PENDING_HANDSHAKES_MAX: usize = 1024;
 /// File descriptors for each TLS client: the connection and the pair of local sockets.
-pub const FILES_PER_TLS_CLIENT: u64 = 3;
+pub const FDS_PER_TLS_CLIENT: u64 = 3;
 
 /// The access rules of a listener. The default is for `listen.durus`, to which only the node's own rules apply.
 #[derive(Default)]
 pub struct ListenerAccessRules {
     allow: Option<Networks>,
-    access: ListenerPolicy,
-    quota: Option<ClientConnectionQuota>,
+    session_policy: ListenerPolicy,
+    client_quota: Option<ClientConnectionQuota>,
     tls: Option<Arc<PortTls>>,
 }
 
 impl ListenerAccessRules {
-    pub fn of(
+    pub fn from_config(
         listener: &Listener,
         cluster: &str,
         log: &Logger,
     ) -> Result<ListenerAccessRules, ServeError> {
         Ok(ListenerAccessRules {
             allow: Some(listener.allow.clone()),
-            access: listener.access,
-            quota: listener.clients_max.map(ClientConnectionQuota::new),
-            tls: tls_port::open(listener.tls.as_ref(), AcceptedCallerKind::Clients, cluster, log)?,
+            session_policy: listener.access,
+            client_quota: listener.clients_max.map(ClientConnectionQuota::new),
+            tls: tls_port::load_and_watch_tls_files(
+                listener.tls.as_ref(),
+                AcceptedCallerKind::Clients,
+                cluster,
+                log,
+            )?,
         })
     }
 }
@@ -75,17 +80,17 @@ pub async fn bind_all(
         info!(log, "systemd has opened the sockets for Durus clients: listen.durus is not used");
     }
     for (number, one) in (1..).zip(passed) {
-        durus.push((bind::passed(number, one)?, ListenerAccessRules::default()));
+        durus.push((bind::adopt_systemd_listener(number, one)?, ListenerAccessRules::default()));
     }
     if durus.is_empty() {
         for address in plain {
-            let bound = bind::durus("listen.durus", address, unix).await?;
+            let bound = bind::bind_durus("listen.durus", address, unix).await?;
             durus.push((bound, ListenerAccessRules::default()));
         }
     }
     for listener in listeners {
-        let bound = bind::durus("listener.address", &listener.address, unix).await?;
-        durus.push((bound, ListenerAccessRules::of(listener, cluster, log)?));
+        let bound = bind::bind_durus("listener.address", &listener.address, unix).await?;
+        durus.push((bound, ListenerAccessRules::from_config(listener, cluster, log)?));
     }
     for (bound, _) in &durus {
         info!(log, "listening for Durus clients"; "listener" => &bound.name);
@@ -96,7 +101,7 @@ pub async fn bind_all(
 /// A connection that the previous process has accepted.
 pub struct InheritedClient {
     pub conn: ConnId,
-    pub from: String,
+    pub client_description: String,
     pub socket: OwnedFd,
 }
 
@@ -104,18 +109,19 @@ pub struct InheritedClient {
 pub async fn accept(
     port: Arc<SharedClientState>,
     listener: Arc<BoundDurusListener>,
-    rules: ListenerAccessRules,
+    access_rules: ListenerAccessRules,
     inherited: Vec<InheritedClient>,
     until: ShutdownReceiver,
 ) {
     let name = listener.name.as_str().into();
-    let gate = Arc::new(ListenerContext { port: port.clone(), name, rules });
+    let gate = Arc::new(ListenerContext { port: port.clone(), name, access_rules });
     let mut connections = JoinSet::new();
-    let mut handshakes = UnknownConnectionSlots::new(HANDSHAKES_MAX);
-    for InheritedClient { conn, from, socket } in inherited {
+    let mut handshakes = UnknownConnectionSlots::new(PENDING_HANDSHAKES_MAX);
+    for InheritedClient { conn, client_description: from, socket } in inherited {
         // A lower limit applies to new clients only.
-        let own = gate.rules.quota.iter().filter_map(ClientConnectionQuota::take);
-        let counted = own.chain(port.quota.take().or_else(|| port.surplus.take())).collect();
+        let own = gate.access_rules.client_quota.iter().filter_map(ClientConnectionQuota::take);
+        let counted =
+            own.chain(port.quota.take().or_else(|| port.inherited_over_quota.take())).collect();
         match ClientSocket::new(socket).ok() {
             Some(stream) => {
                 _ = connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from))
@@ -124,24 +130,24 @@ pub async fn accept(
         }
     }
     loop {
-        let _accepting = port.accepting.read().await;
+        let _accepting = port.accept_pause_lock.read().await;
         let accepted = tokio::select! {
-            () = port.interrupt.notified() => continue,
+            () = port.accept_interrupt.notified() => continue,
             accepted = listener.accept() => accepted,
             Some(ended) = connections.join_next() => match ended {
                 Ok(Err(error)) => Err(error),
                 _ => continue,
             },
-            () = until.seen() => break,
+            () = until.wait_for_shutdown() => break,
         };
-        match (accepted, gate.rules.tls.clone()) {
-            (Ok((_, Some(from), _)), _) if !gate.admits(from) => {}
+        match (accepted, gate.access_rules.tls.clone()) {
+            (Ok((_, Some(from), _)), _) if !gate.admits_ip(from) => {}
             (Ok((AcceptedStream::Tcp(stream), _, from)), Some(tls)) => {
-                let (place, _) = handshakes.take().await;
-                connections.spawn(gate.clone().serve_tls(tls, stream, place, from));
+                let (place, _) = handshakes.acquire_evicting_oldest().await;
+                connections.spawn(gate.clone().serve_tls_client(tls, stream, place, from));
             }
             (Ok((accepted, _, from)), _) => {
-                if let Some(counted) = gate.count(&from) {
+                if let Some(counted) = gate.acquire_client_quota(&from) {
                     let stream = ClientSocket::of(accepted);
                     connections.spawn(gate.clone().serve(port.next_conn(), stream, counted, from));
                 }
@@ -154,7 +160,7 @@ pub async fn accept(
     }
     // From now on no new client can connect and expect to be served.
     drop(listener);
-    port.stop.seen().await;
+    port.stop.wait_for_shutdown().await;
     // A connection that was accepted just now is not in the table until its task runs.
     while !connections.is_empty() {
         port.clients.close_all();
@@ -166,31 +172,33 @@ pub async fn accept(
 struct ListenerContext {
     port: Arc<SharedClientState>,
     name: Arc<str>,
-    rules: ListenerAccessRules,
+    access_rules: ListenerAccessRules,
 }
 
 /// A client's part of the quotas of its listener and of the node.
 type QuotaShare = Vec<OwnedSemaphorePermit>;
 
 impl ListenerContext {
-    fn admits(&self, from: IpAddr) -> bool {
+    fn admits_ip(&self, from: IpAddr) -> bool {
         let admission = &self.port.admission;
-        let Some(own) = &self.rules.allow else { return admission.admits(PortKind::Durus, from) };
+        let Some(own) = &self.access_rules.allow else {
+            return admission.admits(PortKind::Durus, from);
+        };
         let list = format_args!("allow of listener {}", self.name);
-        admission.admits_by(PortKind::Durus, from, own, &list)
+        admission.admits_by_networks(PortKind::Durus, from, own, &list)
     }
 
-    fn count(&self, from: &str) -> Option<QuotaShare> {
+    fn acquire_client_quota(&self, from: &str) -> Option<QuotaShare> {
         let take = |(quota, place): (&ClientConnectionQuota, &str)| {
             let taken = quota.take();
             if taken.is_none() {
                 let why = format!("there are already {} at this {place}", quota.max);
                 let caller = format!("{from} at {}", self.name);
-                self.port.limits.bit(limits::CLIENTS_MAX, &caller, &why);
+                self.port.limits.record_exceeded(limits::CLIENTS_MAX, &caller, &why);
             }
             taken
         };
-        let own = self.rules.quota.iter().map(|quota| (quota, "listener"));
+        let own = self.access_rules.client_quota.iter().map(|quota| (quota, "listener"));
         own.chain([(&self.port.quota, "node")]).map(take).collect()
     }
 
@@ -201,39 +209,53 @@ impl ListenerContext {
         _counted: QuotaShare,
         from: String,
     ) -> io::Result<()> {
-        clients::serve(&self.port, conn, stream?, self.rules.access, &from, &self.name).await;
+        clients::serve(
+            &self.port,
+            conn,
+            stream?,
+            self.access_rules.session_policy,
+            &from,
+            &self.name,
+        )
+        .await;
         Ok(())
     }
 
-    async fn serve_tls(
+    async fn serve_tls_client(
         self: Arc<Self>,
         tls: Arc<PortTls>,
         stream: TcpStream,
         mut place: Place,
         from: String,
     ) -> io::Result<()> {
-        let ListenerContext { port, name, rules } = &*self;
+        let ListenerContext { port, name, access_rules } = &*self;
         let caller = format!("{from} at {name}");
         let accepted = tokio::select! {
             accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, PortKind::Durus), &caller) => {
                 accepted
             }
-            () = port.stop.seen() => None,
+            () = port.stop.wait_for_shutdown() => None,
         };
         drop(place);
         let Some((socket, identity)) = accepted else { return Ok(()) };
         let from =
             identity.map_or(from.clone(), |principal| format!("{} from {from}", principal.name));
-        let Some(_counted) = self.count(&from) else { return Ok(()) };
+        let Some(_counted) = self.acquire_client_quota(&from) else { return Ok(()) };
         let (inner, outer) = UnixStream::pair()?;
         let inner = ClientSocket::of(AcceptedStream::Unix(inner))?;
         let certificate = socket.peer_certificate();
-        let mut session =
-            pin!(clients::serve(port, port.next_conn(), inner, rules.access, &from, name));
+        let mut session = pin!(clients::serve(
+            port,
+            port.next_conn(),
+            inner,
+            access_rules.session_policy,
+            &from,
+            name
+        ));
         let mut relayed = pin!(async {
             tokio::select! {
-                () = relay(socket, outer) => {}
-                why = tls.until_refused(certificate) => port.admission.deny(PortKind::Durus, &from, &why),
+                () = relay_to_session_socket(socket, outer) => {}
+                why = tls.until_refused(certificate) => port.admission.record_tls_denial(PortKind::Durus, &from, &why),
             }
         });
         tokio::select! {
@@ -259,12 +281,12 @@ pub(in crate::node) async fn serve_administrator(
         let access = ListenerPolicy::default();
         clients::serve(&port, port.next_conn(), inner, access, &from, &"ctl".into()).await
     });
-    relay(socket, outer).await;
+    relay_to_session_socket(socket, outer).await;
     Ok(())
 }
 
 /// Copies bytes both ways until the session has ended and its answers are sent. The session sees any error as a close.
-async fn relay(socket: impl AsyncRead + AsyncWrite, mut session: UnixStream) {
+async fn relay_to_session_socket(socket: impl AsyncRead + AsyncWrite, mut session: UnixStream) {
     let (mut from_client, mut to_client) = split(socket);
     let (mut from_session, mut to_session) = session.split();
     let commands = async {

@@ -9,15 +9,15 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use slog::{Logger, info, warn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::durus_listener::{FILES_PER_TLS_CLIENT, HANDSHAKES_MAX};
+use super::durus_listener::{FDS_PER_TLS_CLIENT, PENDING_HANDSHAKES_MAX};
 use crate::config::{self, Listener};
-use crate::net::strangers::{PLACES, reduce_places};
+use crate::net::strangers::{SLOTS_PER_PORT, reduce_slots_per_port};
 pub use crate::telemetry::log::LogThrottle;
 
 /// Files that are reserved for the process itself: data files, logs, and the connections of peers.
-const OWN_FILES: u64 = 256;
+const RESERVED_FDS: u64 = 256;
 /// The connection slots of the peer port, the HTTP port and the socket for `ctl`.
-const PLACES_OF_PORTS: u64 = 3 * PLACES as u64;
+const CONNECTION_SLOT_FDS: u64 = 3 * SLOTS_PER_PORT as u64;
 
 pub const CLIENTS_MAX: &str = "clients_max";
 pub const SESSION_BYTES_MAX: &str = "session_bytes_max";
@@ -34,30 +34,30 @@ pub struct LimitHitCounters {
 #[derive(Default)]
 struct LimitHitCounter {
     /// A count, bytes or seconds.
-    value: f64,
-    hits: AtomicU64,
-    lines: LogThrottle,
+    limit_value: f64,
+    exceeded_count: AtomicU64,
+    log_throttle: LogThrottle,
 }
 
 /// A limit for the number of connected clients.
 #[derive(Clone)]
 pub struct ClientConnectionQuota {
-    free: Arc<Semaphore>,
+    free_permits: Arc<Semaphore>,
     pub max: usize,
 }
 
 impl ClientConnectionQuota {
     pub fn new(max: usize) -> ClientConnectionQuota {
-        ClientConnectionQuota { free: Arc::new(Semaphore::new(max)), max }
+        ClientConnectionQuota { free_permits: Arc::new(Semaphore::new(max)), max }
     }
 
     pub fn taken(&self) -> usize {
-        self.max - self.free.available_permits()
+        self.max - self.free_permits.available_permits()
     }
 
     /// Counts a client until the result is dropped. None if there are too many.
     pub fn take(&self) -> Option<OwnedSemaphorePermit> {
-        self.free.clone().try_acquire_owned().ok()
+        self.free_permits.clone().try_acquire_owned().ok()
     }
 }
 
@@ -65,24 +65,34 @@ impl LimitHitCounters {
     pub fn new(limits: &config::Limits, log: Logger) -> Arc<LimitHitCounters> {
         let peers = (PEER_QUEUE_BYTES_MAX, limits.peer_queue_bytes_max as f64);
         let all = limits.clients.by_key().into_iter().chain([peers]);
-        let limit = |value| LimitHitCounter { value, ..LimitHitCounter::default() };
+        let limit = |value| LimitHitCounter { limit_value: value, ..LimitHitCounter::default() };
         let by_key = all.map(|(key, value)| (key, limit(value))).collect();
         Arc::new(LimitHitCounters { log, by_key })
     }
 
     /// Counts and logs an exceeded limit. `whom` is the connection that was closed for it, and `why` the reason.
-    pub fn bit(&self, key: &'static str, whom: &str, why: &str) {
+    pub fn record_exceeded(&self, key: &'static str, whom: &str, why: &str) {
         let limit = self.by_key.get(key).unwrap_or_else(|| panic!("limit {key} is not listed"));
-        limit.hits.fetch_add(1, Ordering::Relaxed);
-        let Some(left_out) = limit.lines.line() else { return };
+        limit.exceeded_count.fetch_add(1, Ordering::Relaxed);
+        let Some(left_out) = limit.log_throttle.admit_line() else { return };
         warn!(self.log, "a limit was exceeded: connection closed";
             "limit" => format!("limits.{key}"), "whom" => whom, "why" => why, "lines_left_out" => left_out);
     }
 
+    #[doc(hidden)]
+    pub fn bit(&self, key: &'static str, whom: &str, why: &str) {
+        self.record_exceeded(key, whom, why)
+    }
+
     /// For each limit: its key, its value, and how often it was exceeded.
+    pub fn values_and_hit_counts(&self) -> Vec<(&'static str, f64, u64)> {
+        let hits = |limit: &LimitHitCounter| limit.exceeded_count.load(Ordering::Relaxed);
+        self.by_key.iter().map(|(key, limit)| (*key, limit.limit_value, hits(limit))).collect()
+    }
+
+    #[doc(hidden)]
     pub fn told(&self) -> Vec<(&'static str, f64, u64)> {
-        let hits = |limit: &LimitHitCounter| limit.hits.load(Ordering::Relaxed);
-        self.by_key.iter().map(|(key, limit)| (*key, limit.value, hits(limit))).collect()
+        self.values_and_hit_counts()
     }
 }
 
@@ -96,13 +106,13 @@ pub(crate) fn fit_to_open_files(limits: &mut config::Limits, listeners: &[Listen
 /// not allow so many, returns a lower number of clients and logs that. Other connections then get fewer places as well,
 /// so that no number of connections can take the files that the process needs for its data.
 pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
-    let Some((may, most)) = files_allowed() else {
+    let Some((may, most)) = open_file_limits() else {
         warn!(log, "cannot find out how many files this process may open: no /proc/self/limits");
         return clients_max;
     };
-    let each = if tls_listeners > 0 { FILES_PER_TLS_CLIENT } else { 1 };
-    let places = PLACES_OF_PORTS + (tls_listeners * HANDSHAKES_MAX) as u64;
-    let needed = clients_max as u64 * each + places + OWN_FILES;
+    let each = if tls_listeners > 0 { FDS_PER_TLS_CLIENT } else { 1 };
+    let places = CONNECTION_SLOT_FDS + (tls_listeners * PENDING_HANDSHAKES_MAX) as u64;
+    let needed = clients_max as u64 * each + places + RESERVED_FDS;
     let mut have = may;
     if may < needed {
         let wanted = needed.min(most);
@@ -118,9 +128,9 @@ pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> 
     if have >= needed {
         return clients_max;
     }
-    let spare = have - OWN_FILES.min(have / 2);
+    let spare = have - RESERVED_FDS.min(have / 2);
     let for_places = places.min((spare / 4).max(spare.saturating_sub(clients_max as u64 * each)));
-    reduce_places((1000 * for_places / places) as usize);
+    reduce_slots_per_port((1000 * for_places / places) as usize);
     let fits = (((spare - for_places) / each) as usize).max(1);
     if fits >= clients_max {
         return clients_max;
@@ -133,7 +143,7 @@ pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> 
 
 /// Soft and hard limit, read from /proc: hardened services may not use the system call, and rustix assumes that it
 /// cannot fail.
-fn files_allowed() -> Option<(u64, u64)> {
+fn open_file_limits() -> Option<(u64, u64)> {
     let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     let mut words = line.split_whitespace().map(|word| match word {
@@ -155,10 +165,10 @@ mod tests {
         let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
         let limits = LimitHitCounters::new(&config.limits, lines.logger());
         for _ in 0..50 {
-            limits.bit("bulk_oids_max", "10.0.0.9:4711 at 0.0.0.0:2972", "too many");
+            limits.record_exceeded("bulk_oids_max", "10.0.0.9:4711 at 0.0.0.0:2972", "too many");
         }
-        limits.bit(PEER_QUEUE_BYTES_MAX, "node 2", "it is slow");
-        let told = limits.told();
+        limits.record_exceeded(PEER_QUEUE_BYTES_MAX, "node 2", "it is slow");
+        let told = limits.values_and_hit_counts();
         assert!(told.contains(&("bulk_oids_max", 100_000.0, 50)), "{told:?}");
         assert!(told.contains(&(PEER_QUEUE_BYTES_MAX, f64::from(1 << 30), 1)), "{told:?}");
         assert!(told.contains(&("wait_max", 60.0, 0)), "{told:?}");
@@ -170,7 +180,7 @@ mod tests {
     #[test]
     fn there_are_files_for_a_few_clients() {
         let log = Logger::root(slog::Discard, slog::o!());
-        let (may, most) = files_allowed().unwrap();
+        let (may, most) = open_file_limits().unwrap();
         assert!(0 < may && may <= most);
         assert_eq!(provide_files(3, 0, &log), 3);
     }

@@ -31,38 +31,38 @@ use crate::security::{MaybeTlsStream, TlsRecordCodec};
 use crate::system::lock;
 
 /// Bytes that are encrypted and written at a time.
-const PIECE_BYTES: usize = 128 << 10;
+const WRITE_CHUNK_BYTES: usize = 128 << 10;
 /// An idle core ends a round every 25 ms. A core that has ended no round for this long is busy.
-const BUSY_AFTER: Duration = Duration::from_millis(30);
-const BUSY_EVERY: Duration = Duration::from_millis(15);
+const CORE_BUSY_THRESHOLD: Duration = Duration::from_millis(30);
+const BUSY_MESSAGE_INTERVAL: Duration = Duration::from_millis(15);
 
 /// All open links of this process.
 #[derive(Clone)]
 pub struct ProxyLinks {
-    open: Arc<Mutex<HashMap<LinkId, Arc<Link>>>>,
-    made: Arc<AtomicU64>,
+    open_links: Arc<Mutex<HashMap<LinkId, Arc<Link>>>>,
+    last_link_id: Arc<AtomicU64>,
     to_core: InputSender,
     unsent_bytes_max: usize,
-    flushed: Arc<Mutex<Instant>>,
+    last_core_flush_time: Arc<Mutex<Instant>>,
 }
 
 /// One open connection between a proxy and a node.
 struct Link {
     stream: ClientSocket,
     /// The TLS state; None without TLS. The core's thread decrypts while the task encrypts.
-    records: Option<Mutex<TlsRecordCodec>>,
+    tls_codec: Option<Mutex<TlsRecordCodec>>,
     unsent_bytes: AtomicUsize,
     /// The queue of the writing task. Locked while a message is sent.
-    unsent: Mutex<UnboundedSender<QueuedBytes>>,
+    write_queue: Mutex<UnboundedSender<QueuedBytes>>,
     /// Whether this side sends `Busy` messages, as its last `Pong` has announced.
-    sends_busy: watch::Sender<bool>,
-    end: UnboundedSender<String>,
+    sends_busy_messages: watch::Sender<bool>,
+    close_reason_sender: UnboundedSender<String>,
 }
 
 /// Bytes that wait for a link's writing task. `is_encrypted` means that they need no further encryption.
 struct QueuedBytes {
     bytes: Bytes,
-    is_sealed: bool,
+    is_encrypted: bool,
 }
 
 /// Reports the end of a link to the core, even if the task is cancelled.
@@ -70,7 +70,7 @@ struct CloseGuard<'a>(&'a ProxyLinks, LinkId);
 
 impl Drop for CloseGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.0.open).remove(&self.1);
+        lock(&self.0.open_links).remove(&self.1);
         self.0.to_core.put(Input::LinkClosed { link: self.1 });
     }
 }
@@ -78,52 +78,67 @@ impl Drop for CloseGuard<'_> {
 impl ProxyLinks {
     pub fn new(to_core: InputSender, unsent_bytes_max: usize) -> ProxyLinks {
         ProxyLinks {
-            open: Arc::default(),
-            made: Arc::default(),
+            open_links: Arc::default(),
+            last_link_id: Arc::default(),
             to_core,
             unsent_bytes_max,
-            flushed: Arc::new(Mutex::new(Instant::now())),
+            last_core_flush_time: Arc::new(Mutex::new(Instant::now())),
         }
     }
 
     /// Carries messages between the connection and the core. Returns why the link ended.
     pub async fn converse(&self, frames: FrameReader<MaybeTlsStream>, peer: &str) -> String {
-        self.carry(frames, peer).await.unwrap_or_else(|error| error.to_string())
+        self.relay_messages(frames, peer).await.unwrap_or_else(|error| error.to_string())
     }
 
-    async fn carry(&self, frames: FrameReader<MaybeTlsStream>, peer: &str) -> io::Result<String> {
-        let (socket, mut begun) = frames.into_parts();
-        let (stream, records) = socket.into_reader(&mut begun)?;
+    async fn relay_messages(
+        &self,
+        frames: FrameReader<MaybeTlsStream>,
+        peer: &str,
+    ) -> io::Result<String> {
+        let (socket, mut partial_frame) = frames.into_parts();
+        let (stream, records) = socket.into_reader(&mut partial_frame)?;
         let other = stream.peer_addr()?.ip();
         let is_local = other.is_loopback() || other == stream.local_addr()?.ip();
         let (unsent, queued) = unbounded_channel();
-        let (end, mut ended) = unbounded_channel();
+        let (close_reason_sender, mut ended) = unbounded_channel();
         let stream = ClientSocket::of(AcceptedStream::Tcp(stream))?;
         let records = records.map(Mutex::new);
         let unsent = Mutex::new(unsent);
         let unsent_bytes = AtomicUsize::new(0);
-        let sends_busy = watch::Sender::new(false);
-        let link = Arc::new(Link { stream, records, unsent_bytes, unsent, sends_busy, end });
-        let id = LinkId(1 + self.made.fetch_add(1, Ordering::Relaxed));
-        lock(&self.open).insert(id, link.clone());
+        let sends_busy_messages = watch::Sender::new(false);
+        let link = Arc::new(Link {
+            stream,
+            tls_codec: records,
+            unsent_bytes,
+            write_queue: unsent,
+            sends_busy_messages,
+            close_reason_sender,
+        });
+        let id = LinkId(1 + self.last_link_id.fetch_add(1, Ordering::Relaxed));
+        lock(&self.open_links).insert(id, link.clone());
         let _entered = CloseGuard(self, id);
         self.to_core.put(Input::LinkOpened { link: id, peer: peer.to_owned(), is_local });
-        let _attached = self.to_core.attach(Box::new(ReadHalf { id, link: link.clone(), begun }));
+        let _attached = self.to_core.attach(Box::new(ReadHalf {
+            link_id: id,
+            link: link.clone(),
+            partial_frame,
+        }));
         tokio::select! {
             Some(why) = ended.recv() => Ok(why),
             Err(error) = link.write_queued(queued) => Err(error),
-            Err(error) = self.report_busy_core(&link) => Err(error),
+            Err(error) = self.send_busy_while_core_stalls(&link) => Err(error),
         }
     }
 
-    async fn report_busy_core(&self, link: &Link) -> io::Result<()> {
+    async fn send_busy_while_core_stalls(&self, link: &Link) -> io::Result<()> {
         let mut busy = BytesMut::new();
-        let mut sends_busy = link.sends_busy.subscribe();
+        let mut sends_busy = link.sends_busy_messages.subscribe();
         frame::encode(&LinkMessage { incarnation: 0, kind: Some(Kind::Busy(Busy {})) }, &mut busy);
         let busy = busy.freeze();
         while sends_busy.wait_for(|sends| *sends).await.is_ok() {
-            sleep(BUSY_EVERY).await;
-            if lock(&self.flushed).elapsed() >= BUSY_AFTER {
+            sleep(BUSY_MESSAGE_INTERVAL).await;
+            if lock(&self.last_core_flush_time).elapsed() >= CORE_BUSY_THRESHOLD {
                 link.send(busy.clone(), self.unsent_bytes_max)?;
             }
         }
@@ -134,11 +149,11 @@ impl ProxyLinks {
 impl Link {
     fn close(&self, why: impl ToString) {
         // Fails if the link has ended for another reason.
-        let _ = self.end.send(why.to_string());
+        let _ = self.close_reason_sender.send(why.to_string());
     }
 
-    fn seal(&self, plain: Bytes) -> io::Result<Bytes> {
-        let Some(records) = &self.records else { return Ok(plain) };
+    fn encrypt_if_tls(&self, plain: Bytes) -> io::Result<Bytes> {
+        let Some(records) = &self.tls_codec else { return Ok(plain) };
         let mut sealed = BytesMut::new();
         lock(records).seal(&plain, &mut sealed)?;
         Ok(sealed.freeze())
@@ -146,32 +161,32 @@ impl Link {
 
     /// Writes or queues the bytes. Never waits.
     fn send(&self, mut bytes: Bytes, unsent_bytes_max: usize) -> io::Result<()> {
-        let unsent = lock(&self.unsent);
+        let unsent = lock(&self.write_queue);
         let waiting = self.unsent_bytes.load(Ordering::Acquire);
         if waiting > unsent_bytes_max {
             return Err(io::Error::other(format!(
                 "{waiting} bytes wait to be sent (limits.peer_queue_bytes_max)"
             )));
         }
-        let is_sealed = waiting == 0 && bytes.len() <= PIECE_BYTES;
-        if is_sealed {
-            bytes = self.seal(bytes)?;
+        let is_encrypted = waiting == 0 && bytes.len() <= WRITE_CHUNK_BYTES;
+        if is_encrypted {
+            bytes = self.encrypt_if_tls(bytes)?;
             bytes.advance(self.stream.try_write(std::slice::from_ref(&bytes)));
         }
         if !bytes.is_empty() {
             self.unsent_bytes.fetch_add(bytes.len(), Ordering::AcqRel);
             // Fails only if the task is ending.
-            let _ = unsent.send(QueuedBytes { bytes, is_sealed });
+            let _ = unsent.send(QueuedBytes { bytes, is_encrypted });
         }
         Ok(())
     }
 
     async fn write_queued(&self, mut queued: UnboundedReceiver<QueuedBytes>) -> io::Result<()> {
-        while let Some(QueuedBytes { mut bytes, is_sealed }) = queued.recv().await {
+        while let Some(QueuedBytes { mut bytes, is_encrypted }) = queued.recv().await {
             while !bytes.is_empty() {
-                let len = bytes.len().min(PIECE_BYTES);
+                let len = bytes.len().min(WRITE_CHUNK_BYTES);
                 let piece = bytes.split_to(len);
-                let mut piece = if is_sealed { piece } else { self.seal(piece)? };
+                let mut piece = if is_encrypted { piece } else { self.encrypt_if_tls(piece)? };
                 while !piece.is_empty() {
                     piece.advance(self.stream.write(&piece).await?);
                 }
@@ -185,35 +200,35 @@ impl Link {
 /// Collects the core's outgoing messages, so that those of one round are sent together.
 pub struct Outbox {
     links: ProxyLinks,
-    collected: BTreeMap<LinkId, BytesMut>,
+    pending_frames_by_link: BTreeMap<LinkId, BytesMut>,
 }
 
 impl Outbox {
     pub fn new(links: ProxyLinks) -> Outbox {
-        Outbox { links, collected: BTreeMap::new() }
+        Outbox { links, pending_frames_by_link: BTreeMap::new() }
     }
 
     pub fn send(&mut self, link: LinkId, message: &LinkMessage) {
         if let Some(Kind::Pong(pong)) = &message.kind
-            && let Some(link) = lock(&self.links.open).get(&link)
+            && let Some(link) = lock(&self.links.open_links).get(&link)
         {
-            link.sends_busy
+            link.sends_busy_messages
                 .send_if_modified(|sends| std::mem::replace(sends, pong.sends_busy) != *sends);
         }
-        frame::encode(message, self.collected.entry(link).or_default());
+        frame::encode(message, self.pending_frames_by_link.entry(link).or_default());
     }
 
     /// Closes the link at once. Later messages must not arrive, since earlier ones may be lost.
     pub fn close(&self, link: LinkId, why: impl ToString) {
-        if let Some(link) = lock(&self.links.open).remove(&link) {
+        if let Some(link) = lock(&self.links.open_links).remove(&link) {
             link.close(why);
         }
     }
 
     pub fn flush(&mut self) {
-        *lock(&self.links.flushed) = Instant::now();
-        while let Some((id, bytes)) = self.collected.pop_first() {
-            let link = lock(&self.links.open).get(&id).cloned();
+        *lock(&self.links.last_core_flush_time) = Instant::now();
+        while let Some((id, bytes)) = self.pending_frames_by_link.pop_first() {
+            let link = lock(&self.links.open_links).get(&id).cloned();
             if let Some(link) = link
                 && let Err(error) = link.send(bytes.freeze(), self.links.unsent_bytes_max)
             {
@@ -225,27 +240,31 @@ impl Outbox {
 
 /// The part of a link that the core's thread reads.
 struct ReadHalf {
-    id: LinkId,
+    link_id: LinkId,
     link: Arc<Link>,
-    begun: BytesMut,
+    partial_frame: BytesMut,
 }
 
 impl ReadHalf {
-    fn read(&mut self, buf: &mut [u8], out: &mut Vec<Input>) -> Result<Option<usize>, FrameError> {
+    fn read_and_decode_messages(
+        &mut self,
+        buf: &mut [u8],
+        out: &mut Vec<Input>,
+    ) -> Result<Option<usize>, FrameError> {
         let read = reactor::read(self.fd(), buf)?;
         let bytes = &buf[..read.unwrap_or(0)];
-        let link = self.id;
+        let link = self.link_id;
         let before = out.len();
-        match &self.link.records {
-            None => self.begun.extend_from_slice(bytes),
-            Some(records) => lock(records).open(bytes, &mut self.begun)?,
+        match &self.link.tls_codec {
+            None => self.partial_frame.extend_from_slice(bytes),
+            Some(records) => lock(records).open(bytes, &mut self.partial_frame)?,
         }
         while let FrameParseOutcome::Frame(frame) =
-            frame::take(&mut self.begun, frame::bytes_max(Lane::Requests))?
+            frame::take(&mut self.partial_frame, frame::bytes_max(Lane::Requests))?
         {
             // Otherwise the link would keep the memory of its longest message.
-            if frame.len() > 16 * PIECE_BYTES {
-                self.begun = BytesMut::from(&self.begun[..]);
+            if frame.len() > 16 * WRITE_CHUNK_BYTES {
+                self.partial_frame = BytesMut::from(&self.partial_frame[..]);
             }
             out.push(Input::Link { link, message: frame::decode("message of a link", frame)? });
         }
@@ -262,7 +281,7 @@ impl SocketInputSource for ReadHalf {
     }
 
     fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
-        match self.read(buf, out) {
+        match self.read_and_decode_messages(buf, out) {
             Ok(Some(0)) => self.link.close("closed by the other side"),
             Ok(Some(len)) if ending || len == buf.len() => return ReadStatus::More,
             Ok(_) => return ReadStatus::Enough,

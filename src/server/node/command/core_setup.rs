@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::delays::{FOUND_AFTER_MS, INDEX_EVERY_MS};
+use packmaster_core::delays::{CREATE_CLUSTER_AFTER_MS, INDEX_EVERY_MS};
 use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES};
 use packmaster_core::node::io::SMALL_COMMIT_BYTES_MAX;
 use packmaster_core::node::{Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start_with};
@@ -22,22 +22,22 @@ use crate::config::Config;
 use crate::disk::HashBehind;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::node::datadir::creation_mark;
-use crate::node::datadir::identity::{self, IdentityError, mark_born, new_boot};
+use crate::node::datadir::identity::{self, IdentityError, mark_first_start_complete, new_boot};
 use crate::node::datadir::prepare::{PrepareError, PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
-use crate::node::peers::agreed::timing;
+use crate::node::peers::agreed::timing_with_defaults;
 use crate::node::peers::{address_book, join};
 use crate::node::recording;
 use crate::runtime::run_loop::Clock;
 
 /// Greatest size of a commit that is resent in full, in bytes. For a longer commit the node first asks for the outcome
 /// by id, on the same lane.
-const SENT_AGAIN_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
+const RESENT_COMMIT_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
 
 /// A node whose disk has been read and repaired.
 pub(in crate::node) struct StartedNode {
-    pub(super) prepared: PreparedDataDirectory,
-    pub(super) boot: BootId,
+    pub(super) data_directory: PreparedDataDirectory,
+    pub(super) boot_id: BootId,
     pub(in crate::node) core: Core,
     pub(super) raft_log: RaftLog,
 }
@@ -67,7 +67,7 @@ pub(in crate::node) fn begin(
     let (locked, imported) = match before {
         Some(PreparedDataDirectory { disk, lock, imported, .. }) => ((disk, lock), imported),
         None => {
-            creation_mark::check(config)?;
+            creation_mark::refuse_if_database_lost(config)?;
             (lock(config)?, None)
         }
     };
@@ -75,25 +75,26 @@ pub(in crate::node) fn begin(
     let mut prepared = prepare_locked(locked, config, new_disk, log)?;
     prepared.imported = imported.or(prepared.imported);
     reserve::create(&*prepared.disk).map_err(PrepareError::Disk)?;
-    let boot = new_boot()?;
-    let setup = setup(config, process, &prepared, boot, forming, log);
+    let boot_id = new_boot()?;
+    let setup = build_core_setup(config, process, &prepared, boot_id, forming, log);
     let checksums = ChecksumFileBackup::read(&*prepared.disk);
     let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
-        .map_err(|error| with_remedy(error, &config.data))?;
+        .map_err(|error| add_salvage_advice(error, &config.data))?;
     if let Some(checksums) = checksums {
-        checksums.keep(&*prepared.disk, log);
+        checksums.save_if_damage_found(&*prepared.disk, log);
     }
-    mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
-    if let Some(Err(error)) = EnrolmentDirectory::of_node(config).as_ref().map(creation_mark::write)
+    mark_first_start_complete(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
+    if let Some(Err(error)) =
+        EnrolmentDirectory::from_node_config(config).as_ref().map(creation_mark::write)
     {
         info!(log, "if the data directory is lost while no other member runs, `serve` creates an empty database";
             "why" => %error);
     }
-    join::forget_announced(&*prepared.disk).map_err(IdentityError::from)?;
-    Ok(StartedNode { prepared, boot, core, raft_log })
+    join::remove_announced_uuid_file(&*prepared.disk).map_err(IdentityError::from)?;
+    Ok(StartedNode { data_directory: prepared, boot_id, core, raft_log })
 }
 
-fn with_remedy(error: StartError, data: &Path) -> NodeError {
+fn add_salvage_advice(error: StartError, data: &Path) -> NodeError {
     match error.in_directory(data) {
         error @ StartError::Shelf {
             error: ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. },
@@ -103,7 +104,7 @@ fn with_remedy(error: StartError, data: &Path) -> NodeError {
     }
 }
 
-fn setup(
+fn build_core_setup(
     config: &Config,
     process: &control::Process,
     PreparedDataDirectory { disk, known, founders, imported, .. }: &PreparedDataDirectory,
@@ -113,7 +114,7 @@ fn setup(
 ) -> Setup {
     // The configuration may list other members by now. Its details of the founders matter only until they have started.
     let member = |id: &NodeId| match config.members.iter().find(|member| member.id == *id) {
-        Some(member) => address_book::message(member),
+        Some(member) => address_book::member_to_protobuf(member),
         None => control::Member {
             id: id.0,
             name: format!("node {id}"),
@@ -131,18 +132,18 @@ fn setup(
         command_level: packmaster_core::control::COMMAND_LEVEL,
         process: control::Process { imported: imported.clone(), ..process.clone() },
         members: founders.iter().map(member).collect(),
-        me: address_book::message(config.me()),
-        timing: timing(&config.timing),
+        me: address_book::member_to_protobuf(config.me()),
+        timing: timing_with_defaults(&config.timing),
         limits: config.limits.clients.clone(),
         found_after_ms: match forming {
             FormationRule::Now => 0,
-            FormationRule::WithAllListed => FOUND_AFTER_MS,
+            FormationRule::WithAllListed => CREATE_CLUSTER_AFTER_MS,
             FormationRule::Never => u64::MAX,
         },
         keep_generations: config.keep_generations,
         block_bytes: packmaster_core::pack::BLOCK_BYTES,
         fetch_bytes: FETCH_BYTES_MAX,
-        sent_again_bytes_max: SENT_AGAIN_BYTES_MAX,
+        sent_again_bytes_max: RESENT_COMMIT_BYTES_MAX,
         follow_bytes: FOLLOW_BYTES,
         index_bytes_min: INDEX_BYTES_MIN,
         index_every_ms: INDEX_EVERY_MS,
@@ -151,10 +152,10 @@ fn setup(
         large_commit_bytes: LARGE_COMMIT_BYTES,
         fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),
         pacing: TransferSettings::default(),
-        // `mark_born` writes this before the node runs.
+        // `mark_first_start_complete` writes this before the node runs.
         kept: Arc::new(identity::kept(&config.cluster, config.node, *known)),
         disk: recorded(disk.clone()),
-        log: recording::watched(log),
+        log: recording::error_detecting_logger(log),
     }
 }
 
@@ -176,7 +177,7 @@ mod tests {
         assert_eq!(config.timing.busy_poll_us, Some(crate::node::server::BUSY_POLL_US));
         // Limits that are given do not adapt.
         let fixed = Timing { silence_adapts_after_ms: None, ..Timing::default() };
-        assert_eq!(format!("{:?}", timing(&config.timing)), format!("{fixed:?}"));
+        assert_eq!(format!("{:?}", timing_with_defaults(&config.timing)), format!("{fixed:?}"));
     }
 
     fn shown_default(line: &str) -> Option<&str> {

@@ -24,13 +24,13 @@ use crate::system::with_suffix;
 const SUFFIX: &str = ".created-";
 const NAME_HASH_HEX_DIGITS: usize = 8;
 /// What precedes the path of the data directory, which fills the rest of the marker.
-const HEAD: &str = "packmaster has a database in this directory, and creates no empty one in its place while this \
+const MARKER_TEXT_PREFIX: &str = "packmaster has a database in this directory, and creates no empty one in its place while this \
     file exists.\ndata: ";
 
 /// A marker file that exists.
 pub struct CreationMarker {
     pub path: PathBuf,
-    pub data: PathBuf,
+    pub data_directory: PathBuf,
 }
 
 /// No place outside the data directory can take the marker.
@@ -40,16 +40,16 @@ pub struct NoPlaceForMarker(PathBuf);
 
 /// The markers that `serve --file FILE --data DATA` must respect: those of `data`, and those of `file` for any data
 /// directory.
-pub fn find(file: &Path, data: &Path) -> Vec<CreationMarker> {
-    let own_paths = places(file, data);
+pub fn find_markers(file: &Path, data: &Path) -> Vec<CreationMarker> {
+    let own_paths = candidate_marker_paths(file, data);
     let existing = own_paths.iter().filter(|path| path.is_file());
     let mut found = Vec::from_iter(
-        existing.map(|path| CreationMarker { path: path.clone(), data: data.to_owned() }),
+        existing.map(|path| CreationMarker { path: path.clone(), data_directory: data.to_owned() }),
     );
     let beside_file = file.parent().and_then(|directory| fs::read_dir(directory).ok());
     for path in beside_file.into_iter().flatten().flatten().map(|entry| entry.path()) {
         if is_marker_of(file, &path) && !own_paths.contains(&path) {
-            found.extend(read(path));
+            found.extend(read_marker(path));
         }
     }
     found
@@ -57,8 +57,8 @@ pub fn find(file: &Path, data: &Path) -> Vec<CreationMarker> {
 
 /// Refuses the start of a node that would create an empty database in place of the one that its marker names. A service
 /// starts its node without `serve`, which would have checked that.
-pub(in crate::node) fn check(config: &Config) -> enrolment::Result<()> {
-    let Some(home) = EnrolmentDirectory::of_node(config) else { return Ok(()) };
+pub(in crate::node) fn refuse_if_database_lost(config: &Config) -> enrolment::Result<()> {
+    let Some(home) = EnrolmentDirectory::from_node_config(config) else { return Ok(()) };
     let data = home.path();
     // With one of these files, the node notices by itself what it has lost.
     let exists = |name| data.join(name).symlink_metadata().is_ok();
@@ -66,8 +66,10 @@ pub(in crate::node) fn check(config: &Config) -> enrolment::Result<()> {
     if has_traces || config.join.is_some() {
         return Ok(());
     }
-    let Some(original) = home.note()?.original else { return Ok(()) };
-    let Some(marker) = places(&original.path, data).into_iter().find(|path| path.is_file()) else {
+    let Some(original) = home.metadata()?.original else { return Ok(()) };
+    let Some(marker) =
+        candidate_marker_paths(&original.path, data).into_iter().find(|path| path.is_file())
+    else {
         return Ok(());
     };
     enrolment::refuse(format!(
@@ -82,17 +84,17 @@ pub(in crate::node) fn check(config: &Config) -> enrolment::Result<()> {
 /// that a first start that fails can be repeated.
 pub fn write(home: &EnrolmentDirectory) -> Result<(), NoPlaceForMarker> {
     let data = home.path();
-    let Some(original) = home.note().ok().and_then(|note| note.original) else { return Ok(()) };
+    let Some(original) = home.metadata().ok().and_then(|note| note.original) else { return Ok(()) };
     let file = &original.path;
     let is_needed = original == ImportedFileStamp::missing(file) || is_inside(file, data);
     if !is_needed || data.join(CURRENT).symlink_metadata().is_err() {
         return Ok(());
     }
-    let paths = places(file, data);
+    let paths = candidate_marker_paths(file, data);
     if paths.iter().any(|path| path.is_file()) {
         return Ok(());
     }
-    let text = [HEAD.as_bytes(), data.as_os_str().as_bytes(), b"\n"].concat();
+    let text = [MARKER_TEXT_PREFIX.as_bytes(), data.as_os_str().as_bytes(), b"\n"].concat();
     for path in paths {
         let Some((directory, name)) = path.parent().zip(path.file_name()) else { continue };
         if directory.is_dir()
@@ -106,14 +108,14 @@ pub fn write(home: &EnrolmentDirectory) -> Result<(), NoPlaceForMarker> {
 
 /// Removes the markers of a directory whose database has ended, or is replaced by an import. One that cannot be removed
 /// only makes a later `serve` ask.
-pub fn remove(file: &Path, data: &Path) {
-    for path in places(file, data) {
+pub fn remove_markers(file: &Path, data: &Path) {
+    for path in candidate_marker_paths(file, data) {
         let _ = fs::remove_file(path);
     }
 }
 
 /// The possible paths of the marker, the best one first.
-fn places(file: &Path, data: &Path) -> Vec<PathBuf> {
+fn candidate_marker_paths(file: &Path, data: &Path) -> Vec<PathBuf> {
     let hash = crc32c::crc32c(data.as_os_str().as_bytes());
     let suffix = format!("{SUFFIX}{hash:0NAME_HASH_HEX_DIGITS$x}");
     let mut paths = vec![with_suffix(data, &suffix)];
@@ -136,15 +138,15 @@ fn is_marker_of(file: &Path, path: &Path) -> bool {
     hash.is_some_and(|hash| hash.len() == NAME_HASH_HEX_DIGITS)
 }
 
-fn read(path: PathBuf) -> Option<CreationMarker> {
+fn read_marker(path: PathBuf) -> Option<CreationMarker> {
     let text = fs::read(&path).ok()?;
-    let data = text.strip_prefix(HEAD.as_bytes())?.strip_suffix(b"\n")?;
-    Some(CreationMarker { data: OsStr::from_bytes(data).into(), path })
+    let data = text.strip_prefix(MARKER_TEXT_PREFIX.as_bytes())?.strip_suffix(b"\n")?;
+    Some(CreationMarker { data_directory: OsStr::from_bytes(data).into(), path })
 }
 
 /// The data directories that the markers in this directory name.
 pub(super) fn directories_marked_in(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let markers = entries.filter(|entry| entry.file_name().to_string_lossy().contains(SUFFIX));
-    markers.filter_map(|entry| Some(read(entry.path())?.data))
+    markers.filter_map(|entry| Some(read_marker(entry.path())?.data_directory))
 }

@@ -27,13 +27,13 @@ use crate::disk::posix::PosixDisk;
 use crate::runtime::process_info::IN_PLAYGROUND;
 use crate::system::{wall_us, with_suffix};
 
-const SUFFIX: &str = ".imported-";
+const MARKER_NAME_SUFFIX: &str = ".imported-";
 
 /// The marker file for one imported file and one data directory. The marker need not exist.
 pub(in crate::node) struct ImportMarkerFile {
     file: PathBuf,
     data: PathBuf,
-    path: PathBuf,
+    marker_path: PathBuf,
 }
 
 /// Whether an import's marker file exists, and whether it matches the imported file.
@@ -49,7 +49,7 @@ enum MarkMatch {
 impl ImportMarkerFile {
     /// The marker of a single node with `import`; otherwise None. With `join`, only `cluster init` imports. A
     /// playground is temporary, so it leaves no marker beside the backup that it opens.
-    pub fn of(config: &Config) -> Option<ImportMarkerFile> {
+    pub fn for_single_node(config: &Config) -> Option<ImportMarkerFile> {
         let is_single = config.members.len() == 1 && config.join.is_none();
         let is_lasting = std::env::var_os(IN_PLAYGROUND).is_none();
         if !is_single || !is_lasting {
@@ -58,25 +58,25 @@ impl ImportMarkerFile {
         let file = absolute(config.import.as_ref()?);
         let data = absolute(&config.data);
         let hash = crc32c::crc32c(data.as_os_str().as_bytes());
-        let path = with_suffix(&file, &format!("{SUFFIX}{hash:08x}"));
-        Some(ImportMarkerFile { file, data, path })
+        let marker_path = with_suffix(&file, &format!("{MARKER_NAME_SUFFIX}{hash:08x}"));
+        Some(ImportMarkerFile { file, data, marker_path })
     }
 
     /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be
     /// mounted there.
-    pub fn check(&self) -> Result<(), PrepareError> {
+    pub fn refuse_repeated_import(&self) -> Result<(), PrepareError> {
         if self.find() != MarkMatch::Same || has_data(&PosixDisk::read_only(&self.data))? {
             return Ok(());
         }
         Err(PrepareError::ImportedBefore {
             path: self.file.clone(),
             data: self.data.clone(),
-            mark: quoted(&self.path.to_string_lossy()),
+            mark: quoted(&self.marker_path.to_string_lossy()),
         })
     }
 
     /// Writes the marker. Call at every start, once the directory has data. Returns this start's import, if any.
-    pub fn leave(&self, has_imported: bool, log: &Logger) -> Option<Imported> {
+    pub fn write_and_report_import(&self, has_imported: bool, log: &Logger) -> Option<Imported> {
         let found = self.find();
         let written = if found == MarkMatch::Same { Ok(()) } else { self.write() };
         let unmarked =
@@ -104,7 +104,7 @@ impl ImportMarkerFile {
     }
 
     fn find(&self) -> MarkMatch {
-        match (fs::read_to_string(&self.path), version(&self.file)) {
+        match (fs::read_to_string(&self.marker_path), file_size_and_mtime_line(&self.file)) {
             (Err(error), _) if error.kind() == io::ErrorKind::NotFound => MarkMatch::Nothing,
             (Ok(_), None) => MarkMatch::Same,
             (Ok(text), Some(version)) if text.lines().any(|line| line == version) => {
@@ -116,9 +116,9 @@ impl ImportMarkerFile {
 
     fn write(&self) -> Result<(), DiskError> {
         // Without the file, no start can import it.
-        let Some(version) = version(&self.file) else { return Ok(()) };
-        let Some(directory) = self.path.parent() else { return Ok(()) };
-        let Some(name) = self.path.file_name() else { return Ok(()) };
+        let Some(version) = file_size_and_mtime_line(&self.file) else { return Ok(()) };
+        let Some(directory) = self.marker_path.parent() else { return Ok(()) };
+        let Some(name) = self.marker_path.file_name() else { return Ok(()) };
         let text = format!(
             "packmaster has imported a file into a data directory, and does not do so again while this mark exists.\n\
              import: {}\ndata: {}\n{version}\n",
@@ -130,7 +130,7 @@ impl ImportMarkerFile {
 }
 
 /// The line of the marker that identifies the version of the imported file; None if that file is gone.
-fn version(file: &Path) -> Option<String> {
+fn file_size_and_mtime_line(file: &Path) -> Option<String> {
     let file = fs::metadata(file).ok()?;
     let modified = format!("{}.{:09}", file.mtime(), file.mtime_nsec());
     Some(format!("file: {} bytes, modified at {modified} s", file.len()))
@@ -138,17 +138,17 @@ fn version(file: &Path) -> Option<String> {
 
 /// An import that a marker file records.
 pub struct EarlierImport {
-    pub mark: PathBuf,
+    pub marker_path: PathBuf,
     /// The path of the imported file at the time of the import.
-    pub file: PathBuf,
-    pub data: PathBuf,
+    pub imported_file: PathBuf,
+    pub data_directory: PathBuf,
     /// The file has not been written since, or is gone.
     pub is_unchanged: bool,
 }
 
 struct ParsedImportMarker {
     path: PathBuf,
-    imported: PathBuf,
+    imported_file: PathBuf,
     text: String,
 }
 
@@ -156,25 +156,25 @@ fn marks_in(directory: &Path) -> impl Iterator<Item = ParsedImportMarker> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
         let path = entry.path();
         let name = entry.file_name().into_string().ok()?;
-        let (file, _) = name.rsplit_once(SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
+        let (file, _) = name.rsplit_once(MARKER_NAME_SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
         let text = fs::read_to_string(&path).ok()?;
-        Some(ParsedImportMarker { imported: path.with_file_name(file), path, text })
+        Some(ParsedImportMarker { imported_file: path.with_file_name(file), path, text })
     })
 }
 
-fn marked_directory(text: &str) -> Option<PathBuf> {
+fn parse_data_directory(text: &str) -> Option<PathBuf> {
     text.lines().find_map(|line| line.strip_prefix("data: ")).map(PathBuf::from)
 }
 
 /// The data directories that files of this directory were imported into, or that `serve` has created in their place.
 pub fn directories_marked_in(directory: &Path) -> Vec<PathBuf> {
-    let imports = marks_in(directory).filter_map(|marker| marked_directory(&marker.text));
+    let imports = marks_in(directory).filter_map(|marker| parse_data_directory(&marker.text));
     imports.chain(super::creation_mark::directories_marked_in(directory)).collect()
 }
 
 /// The imports of this file into any directory, also through a link, or before the file was renamed.
 pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
-    let version = version(file);
+    let version = file_size_and_mtime_line(file);
     let mut names = vec![absolute(file)];
     // The target of a link may be gone.
     let target = fs::read_link(file).map(|target| names[0].with_file_name("").join(target));
@@ -182,15 +182,20 @@ pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
     names.dedup();
     let mut found = Vec::new();
     for name in names {
-        for ParsedImportMarker { path, imported, text } in
+        for ParsedImportMarker { path, imported_file, text } in
             name.parent().into_iter().flat_map(marks_in)
         {
             let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
-            if (imported == name || is_same_version)
-                && let Some(data) = marked_directory(&text)
+            if (imported_file == name || is_same_version)
+                && let Some(data_directory) = parse_data_directory(&text)
             {
                 let is_unchanged = is_same_version || version.is_none();
-                found.push(EarlierImport { mark: path, file: imported, data, is_unchanged });
+                found.push(EarlierImport {
+                    marker_path: path,
+                    imported_file,
+                    data_directory,
+                    is_unchanged,
+                });
             }
         }
     }
@@ -207,6 +212,6 @@ fn has_data(disk: &dyn Disk) -> Result<bool, PrepareError> {
     Ok(disk.read_link(CURRENT)?.is_some()
         || disk.exists(FIRST)?
         || RaftLog::exists(disk)?
-        || rescue::decided(disk)?.is_some()
-        || identity::is_born(disk)?)
+        || rescue::read_decision(disk)?.is_some()
+        || identity::is_first_start_complete(disk)?)
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use packmaster_core::control::Role;
 pub use packmaster_core::datadir::founders::write_founders;
-use packmaster_core::datadir::founders::{MEMBERS, has_votes, known_founders};
+use packmaster_core::datadir::founders::{MEMBERS, has_usable_raft_log, read_founders};
 use packmaster_core::datadir::import::{self, ImportError};
 use packmaster_core::datadir::rescue::{self, RescueError, RescueNodeConfig};
 pub use packmaster_core::node::FIRST;
@@ -103,14 +103,16 @@ pub fn prepare(
 
 /// Fails if a first start would refuse the import. Creates nothing.
 pub fn check_import(config: &Config) -> Result<(), PrepareError> {
-    ImportMarkerFile::of(config).iter().try_for_each(ImportMarkerFile::check)?;
-    config.import.iter().try_for_each(|path| open_unused(path).map(drop))
+    ImportMarkerFile::for_single_node(config)
+        .iter()
+        .try_for_each(ImportMarkerFile::refuse_repeated_import)?;
+    config.import.iter().try_for_each(|path| open_unless_server_holds(path).map(drop))
 }
 
 /// The first step of [`prepare`]: creates and locks the directory.
 pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError> {
-    if let Some(mark) = ImportMarkerFile::of(config) {
-        mark.check()?;
+    if let Some(mark) = ImportMarkerFile::for_single_node(config) {
+        mark.refuse_repeated_import()?;
     }
     make_private(&config.data)
         .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
@@ -127,8 +129,8 @@ pub fn prepare_locked(
     log: &Logger,
 ) -> Result<PreparedDataDirectory, PrepareError> {
     let all_files: Arc<dyn Disk> = disk.clone();
-    super::salvage::carry_out(&all_files, &rescued(config), log)?;
-    rescue::carry_out(&all_files, &rescued(config), log)?;
+    super::salvage::apply_stored_decision(&all_files, &rescue_node_config(config), log)?;
+    rescue::carry_out(&all_files, &rescue_node_config(config), log)?;
     let known = identity::read_or_make(&*disk, &config.cluster, config.node, || Ok(new_disk))?;
     if known.mended {
         warn!(
@@ -136,7 +138,7 @@ pub fn prepare_locked(
             "the file identity.toml was damaged or missing, and has been reconstructed from a copy: check the disk"
         );
     }
-    let founders = founders(&*disk, config, log)?;
+    let founders = load_or_store_founders(&*disk, config, log)?;
     let mut imported = None;
     if config.import.is_some() && config.me().role != Role::Voter {
         warn!(
@@ -148,7 +150,8 @@ pub fn prepare_locked(
         // imported again.
         let new = !known.born && !RaftLog::exists(&*disk)?;
         let copied = if new { import(&*disk, path)? } else { None };
-        imported = ImportMarkerFile::of(config).and_then(|mark| mark.leave(copied.is_some(), log));
+        imported = ImportMarkerFile::for_single_node(config)
+            .and_then(|mark| mark.write_and_report_import(copied.is_some(), log));
         match copied {
             None => {
                 info!(log, "nothing is imported: the data directory already has data"; "import" => path.display());
@@ -169,13 +172,19 @@ pub fn prepare_locked(
 /// Returns the first members of the cluster, on which all later changes build. The configuration counts only until the
 /// node takes part for the first time: if it counted later, each side of a split cluster could take itself for the
 /// majority.
-fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId>, PrepareError> {
+fn load_or_store_founders(
+    disk: &dyn Disk,
+    config: &Config,
+    log: &Logger,
+) -> Result<Vec<NodeId>, PrepareError> {
     let configured: Vec<NodeId> = config.members.iter().map(|member| member.id).collect();
     if disk.exists(MEMBERS)? && disk.exists("promise")? {
-        match known_founders(disk, MEMBERS)? {
+        match read_founders(disk, MEMBERS)? {
             // The sole founder has lost the log naming later members. It decides nothing until a leader resends the
             // log.
-            Some(known) if known.len() == 1 && !has_votes(disk)? => return Ok(configured),
+            Some(known) if known.len() == 1 && !has_usable_raft_log(disk)? => {
+                return Ok(configured);
+            }
             Some(known) => return Ok(known),
             None => {
                 warn!(log, "the file with the ids of the members is damaged: it is written again")
@@ -201,21 +210,21 @@ pub fn make_private(data: &Path) -> io::Result<()> {
 /// Imports the file unless a server has it open. Returns the number of copied bytes; None if there is already data. The
 /// core checks the content again.
 pub fn import(disk: &dyn Disk, path: &Path) -> Result<Option<u64>, PrepareError> {
-    if import::has_data(disk)? {
+    if import::has_data_file(disk)? {
         return Ok(None);
     }
     let failed = |source| PrepareError::Import { path: path.to_path_buf(), source };
-    let mut source = open_unused(path)?;
+    let mut source = open_unless_server_holds(path)?;
     let len = source.metadata().map_err(failed)?.len();
     import::import(disk, &mut source, len).map_err(|error| match error {
         ImportError::Read(source) => failed(source),
         ImportError::Disk(error) => PrepareError::Disk(error),
-        ImportError::Shelf(error) => of_source(error, path),
+        ImportError::Shelf(error) => error_naming_source_file(error, path),
     })
 }
 
 /// A shared lock keeps a stock server out, but allows other nodes of this machine to import the same file.
-fn open_unused(path: &Path) -> Result<File, PrepareError> {
+fn open_unless_server_holds(path: &Path) -> Result<File, PrepareError> {
     let failed = |source| PrepareError::Import { path: path.to_path_buf(), source };
     let file = File::open(path).map_err(failed)?;
     file.try_lock_shared().map_err(|error| match error {
@@ -226,7 +235,7 @@ fn open_unused(path: &Path) -> Result<File, PrepareError> {
 }
 
 /// Puts the source file's name into the error, since that is the file to repair.
-fn of_source(error: ShelfError, path: &Path) -> PrepareError {
+fn error_naming_source_file(error: ShelfError, path: &Path) -> PrepareError {
     let source = path.display().to_string();
     PrepareError::ImportShelf(match error {
         ShelfError::NotShelf { what, .. } => ShelfError::NotShelf { name: source, what },
@@ -240,7 +249,7 @@ fn of_source(error: ShelfError, path: &Path) -> PrepareError {
 }
 
 /// Describes this node for a rescue or salvage, which creates a new cluster.
-fn rescued(config: &Config) -> RescueNodeConfig {
+fn rescue_node_config(config: &Config) -> RescueNodeConfig {
     RescueNodeConfig {
         cluster: config.cluster.clone(),
         node: config.node,

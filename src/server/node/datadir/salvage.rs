@@ -31,8 +31,8 @@ mod handler;
 pub(in crate::node) use handler::SalvageHandler;
 
 /// The name of the file with the decision: a `SalvageDecision`, and its CRC32C in 4 bytes.
-const NAME: &str = "salvage";
-const UNFINISHED: &str = "salvaged.durus.new";
+const DECISION_FILE_NAME: &str = "salvage";
+const UNFINISHED_DATA_FILE_NAME: &str = "salvaged.durus.new";
 
 /// What a node answers to `ctl salvage`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,10 +48,10 @@ pub struct SalvageReport {
 
 /// Reads the data of a node, which may be running. The report lists at most `objects_max` objects.
 pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<SalvageReport, RescueError> {
-    let plan = SalvagedFileContent::of(DamagedFileReader::of_node(disk)?)?;
+    let plan = SalvagedFileContent::from_damaged_file(DamagedFileReader::open_node_data(disk)?)?;
     let report = plan.report(objects_max)?;
     let state = rescue::last_state(disk, "")?.map(|(state, ..)| state);
-    let oids = plan.last_oid().map_or(0, |oid| oid.0 + 1);
+    let oids = plan.greatest_oid().map_or(0, |oid| oid.0 + 1);
     Ok(SalvageReport {
         epoch: state.as_ref().map_or(0, |state| state.epoch().0).max(report.epoch),
         oid_limit: state.as_ref().map_or(0, |state| state.oid_limit().0).max(oids),
@@ -64,27 +64,28 @@ pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<SalvageReport, Res
 /// The saved checksums of the current file. A start that finds damage drops the checksums after the damage, although
 /// they can still verify most of those bytes.
 pub(in crate::node) struct ChecksumFileBackup {
-    name: String,
+    file_name: String,
     bytes: Vec<u8>,
 }
 
 impl ChecksumFileBackup {
     /// Reads the checksums before the core starts. None if there are none, or if an earlier start has dropped them.
     pub fn read(disk: &dyn Disk) -> Option<ChecksumFileBackup> {
-        let name = table_file::name_of(&disk.read_link(CURRENT).ok()??);
-        let file = disk.open(&name).ok()?;
+        let file_name = table_file::name_of(&disk.read_link(CURRENT).ok()??);
+        let file = disk.open(&file_name).ok()?;
         if disk.exists(RECOVERING).ok()? {
             return None;
         }
         let mut bytes = vec![0; file.len().ok()? as usize];
         file.read_at(0, &mut bytes).ok()?;
-        Some(ChecksumFileBackup { name, bytes })
+        Some(ChecksumFileBackup { file_name, bytes })
     }
 
     /// Saves the checksums in `orphans/` if the start of the core has found damage.
-    pub fn keep(self, disk: &dyn Disk, log: &Logger) {
+    pub fn save_if_damage_found(self, disk: &dyn Disk, log: &Logger) {
         if matches!(disk.exists(RECOVERING), Ok(true))
-            && let Err(error) = whole::write(disk, &format!("orphans/{}", self.name), &self.bytes)
+            && let Err(error) =
+                whole::write(disk, &format!("orphans/{}", self.file_name), &self.bytes)
         {
             warn!(log, "cannot keep the block checksums of the damaged file: a salvage could verify less data";
                 "why" => %error);
@@ -96,26 +97,26 @@ impl ChecksumFileBackup {
 pub fn decide(disk: &dyn Disk, decision: &SalvageDecision) -> Result<(), DiskError> {
     let mut bytes = decision.encode_to_vec();
     bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-    whole::write(disk, NAME, &bytes)
+    whole::write(disk, DECISION_FILE_NAME, &bytes)
 }
 
 /// The rescue in a decision, and its id. None if the decision is incomplete.
-fn rescue_of(decision: &SalvageDecision) -> Option<(&Rescue, [u8; 16])> {
+fn rescue_and_id_of(decision: &SalvageDecision) -> Option<(&Rescue, [u8; 16])> {
     let rescue = decision.rescue.as_ref()?;
     Some((rescue, rescue.id[..].try_into().ok()?))
 }
 
 /// Carries out the decision of `ctl salvage`, if there is one. On the chosen node, `rescue::carry_out` must follow.
-pub(in crate::node) fn carry_out(
+pub(in crate::node) fn apply_stored_decision(
     disk: &Arc<dyn Disk>,
     me: &RescueNodeConfig,
     log: &Logger,
 ) -> Result<(), RescueError> {
     let disk = &**disk;
-    if !disk.exists(NAME)? {
+    if !disk.exists(DECISION_FILE_NAME)? {
         return Ok(());
     }
-    let file = disk.open(NAME)?;
+    let file = disk.open(DECISION_FILE_NAME)?;
     let mut bytes = vec![0; file.len()? as usize];
     file.read_at(0, &mut bytes)?;
     let intact = bytes
@@ -123,36 +124,36 @@ pub(in crate::node) fn carry_out(
         .filter(|(text, sum)| u32::from_be_bytes(**sum) == crc32c::crc32c(text));
     let decision =
         intact.and_then(|(text, _)| SalvageDecision::decode(text).ok()).unwrap_or_default();
-    let Some((rescue, id)) = rescue_of(&decision) else {
+    let Some((rescue, id)) = rescue_and_id_of(&decision) else {
         return Err(RescueError::Refused(format!(
-            "the file {NAME} in the data directory is damaged: remove it, and repeat `packmaster ctl salvage`"
+            "the file {DECISION_FILE_NAME} in the data directory is damaged: remove it, and repeat `packmaster ctl salvage`"
         )));
     };
     rescue::check_identity(disk, me)?;
     let chosen = NodeId(decision.chosen);
     if chosen == me.node {
-        lead(disk, rescue, &decision.accept_loss, me, log)?;
+        salvage_as_chosen_node(disk, rescue, &decision.accept_loss, me, log)?;
     } else {
-        follow(disk, rescue, disk_of(id, me.node, chosen), me)?;
+        reset_to_follow_chosen(disk, rescue, disk_of(id, me.node, chosen), me)?;
         warn!(log, "salvage: the data of this node is put aside in orphans/, and the salvaged data is fetched";
             "from_node" => chosen.0, "asked_by" => &rescue.asked_by);
     }
-    disk.remove(NAME)?;
+    disk.remove(DECISION_FILE_NAME)?;
     Ok(disk.sync_dir()?)
 }
 
 /// On the chosen node: writes the new data file, and stores the decision for a rescue with that file.
-fn lead(
+fn salvage_as_chosen_node(
     disk: &dyn Disk,
     rescue: &Rescue,
     accepted: &str,
     me: &RescueNodeConfig,
     log: &Logger,
 ) -> Result<(), RescueError> {
-    if let Some(decided) = rescue::decided(disk)?.filter(|decided| decided.id == rescue.id) {
-        return put_data_aside(disk, &decided.file, rescue, me);
+    if let Some(decided) = rescue::read_decision(disk)?.filter(|decided| decided.id == rescue.id) {
+        return move_data_files_to_orphans(disk, &decided.file, rescue, me);
     }
-    let plan = SalvagedFileContent::of(DamagedFileReader::of_node(disk)?)?;
+    let plan = SalvagedFileContent::from_damaged_file(DamagedFileReader::open_node_data(disk)?)?;
     let loss = plan.loss();
     if !Loss::parse(accepted).is_some_and(|accepted| loss.is_within(accepted)) {
         return Err(RescueError::Refused(format!(
@@ -163,44 +164,49 @@ fn lead(
     let state = rescue::last_state(disk, "")?;
     let agreed = state.and_then(|(state, ..)| Some(state.generation()?.number.0));
     let present = disk.list()?.iter().filter_map(|name| generation_of(name)).max();
-    let newest = plan.generation().max(agreed.unwrap_or(0)).max(present.unwrap_or_default().0);
+    let newest =
+        plan.source_generation().max(agreed.unwrap_or(0)).max(present.unwrap_or_default().0);
     let generation = Generation(newest + 1);
-    let base_hash = plan.write(disk, UNFINISHED, generation)?;
+    let base_hash = plan.write(disk, UNFINISHED_DATA_FILE_NAME, generation)?;
     let file = packmaster_core::node::file_name(generation, base_hash);
-    disk.rename(UNFINISHED, &file)?;
+    disk.rename(UNFINISHED_DATA_FILE_NAME, &file)?;
     disk.sync_dir()?;
-    rescue::decide(disk, &Rescue { file: file.clone(), is_aside: false, ..rescue.clone() })?;
+    rescue::write_decision(
+        disk,
+        &Rescue { file: file.clone(), is_aside: false, ..rescue.clone() },
+    )?;
     warn!(log, "salvage: a new data file is made from the damaged one, which is kept in orphans/"; "file" => &file,
         "loss" => %loss, "asked_by" => &rescue.asked_by);
-    put_data_aside(disk, &file, rescue, me)
+    move_data_files_to_orphans(disk, &file, rescue, me)
 }
 
 /// On the other nodes: resets the directory to this disk id, a blank data file, and no Raft log.
-fn follow(
+fn reset_to_follow_chosen(
     disk: &dyn Disk,
     rescue: &Rescue,
     disk_uuid: [u8; 16],
     me: &RescueNodeConfig,
 ) -> Result<(), RescueError> {
-    put_data_aside(disk, "", rescue, me)?;
-    rescue::put_memory_aside(disk, rescue)?;
+    move_data_files_to_orphans(disk, "", rescue, me)?;
+    rescue::move_metadata_files_aside(disk, rescue)?;
     Shelf::create(disk, FIRST)?;
     disk.set_link(CURRENT, FIRST)?;
     disk.sync_dir()?;
     let known = DiskIdentity { disk_uuid, born: false, mended: false };
-    Ok(identity::mark_born(disk, &me.cluster, me.node, known)?)
+    Ok(identity::mark_first_start_complete(disk, &me.cluster, me.node, known)?)
 }
 
-/// Moves all data files except `keep` to `orphans/`. The current file keeps its checksums, under a name that
+/// Moves all data files except `save_if_damage_found` to `orphans/`. The current file keeps its checksums, under a name that
 /// `DamagedFileReader` looks for.
-fn put_data_aside(
+fn move_data_files_to_orphans(
     disk: &dyn Disk,
     keep: &str,
     rescue: &Rescue,
     me: &RescueNodeConfig,
 ) -> Result<(), RescueError> {
-    let has_data =
-        |name: &String| DamagedFileReader::is_blank(disk, name).is_ok_and(|is_blank| !is_blank);
+    let has_data = |name: &String| {
+        DamagedFileReader::is_missing_or_empty(disk, name).is_ok_and(|is_blank| !is_blank)
+    };
     let current = disk.read_link(CURRENT)?.filter(has_data);
     for name in disk.list()? {
         if generation_of(&name).is_none() || name == keep {

@@ -46,7 +46,7 @@ fn only_a_full_disk_makes_the_start_wait() {
             _ => Ok(()),
         }
     };
-    let failed = when_there_is_space(&config, &lines.logger(), begin);
+    let failed = retry_while_disk_full(&config, &lines.logger(), begin);
     assert!(matches!(failed, Err(Fails::Otherwise)));
     assert_eq!(tries.get(), 2);
     let text = lines.text();
@@ -59,17 +59,17 @@ fn the_start_waits_for_the_recorded_space() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     let disk = PosixDisk::new(dir.path());
-    disk_space::begin(&disk).unwrap();
+    disk_space::create_or_clear_record(&disk).unwrap();
     let full = std::io::ErrorKind::StorageFull.into();
     let error =
         packmaster_core::storage::DiskError::Io { verb: "write", name: "g".into(), source: full };
-    disk_space::missed(&disk, error, 1 << 60);
+    disk_space::note_if_full(&disk, error, 1 << 60);
     drop(disk);
     // The call never returns, as expected, so it runs in another thread.
     let lines = Lines::default();
     let log = lines.logger();
     let waiting =
-        std::thread::spawn(move || when_there_is_space(&config, &log, || Ok::<_, Fails>(())));
+        std::thread::spawn(move || retry_while_disk_full(&config, &log, || Ok::<_, Fails>(())));
     let needed = format!("{} bytes are needed", (1u64 << 60) + disk_space::START_BYTES);
     let deadline = Instant::now() + Duration::from_secs(60);
     while !lines.text().contains(&needed) {
@@ -77,7 +77,7 @@ fn the_start_waits_for_the_recorded_space() {
         std::thread::sleep(Duration::from_millis(5));
     }
     // Leaves time for a wrong start at the next look. The test also passes if that look comes later.
-    std::thread::sleep(POLL_EVERY * 3 / 2);
+    std::thread::sleep(FREE_SPACE_POLL_INTERVAL * 3 / 2);
     let text = lines.text();
     assert!(!text.contains("there is free space: starting"), "{text}");
 }

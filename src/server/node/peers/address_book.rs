@@ -22,9 +22,9 @@ pub struct AddressBook(watch::Sender<PeerAddresses>);
 struct PeerAddresses {
     members: Vec<Member>,
     /// For members that have moved: the address in the configuration, if it differs from the new address.
-    configured: BTreeMap<NodeId, String>,
+    configured_addresses: BTreeMap<NodeId, String>,
     /// Addresses that members have announced while no majority could agree on them.
-    announced: BTreeMap<NodeId, String>,
+    announced_addresses: BTreeMap<NodeId, String>,
     /// The name that each member has reported. After `ctl member set --name`, that is the member's former name.
     reported_names: BTreeMap<NodeId, String>,
 }
@@ -42,13 +42,13 @@ impl AddressBook {
             let moved = member.moved;
             let agreed_name = member.name.clone();
             let reported_name = member.configured.as_ref().map(|own| own.name.clone());
-            let replicated = of_message(member);
+            let replicated = member_from_protobuf(member);
             let listed = config.members.iter().find(|member| member.id == replicated.id);
             let mut member = match listed {
                 Some(listed) if !moved || replicated.peer.is_empty() => listed.clone(),
                 Some(listed) => {
                     if listed.peer != replicated.peer {
-                        others.configured.insert(replicated.id, listed.peer.clone());
+                        others.configured_addresses.insert(replicated.id, listed.peer.clone());
                     }
                     replicated
                 }
@@ -66,44 +66,53 @@ impl AddressBook {
     }
 
     pub fn members(&self) -> Vec<Member> {
-        self.all().members.clone()
+        self.current_addresses().members.clone()
     }
 
     pub fn find(&self, id: NodeId) -> Option<Member> {
-        self.all().members.iter().find(|member| member.id == id).cloned()
+        self.current_addresses().members.iter().find(|member| member.id == id).cloned()
     }
 
     /// The name that this member's certificate must have. A renamed member may use its old or its new name.
     pub fn certified_name(&self, id: NodeId, name_in_certificate: &str) -> String {
-        let reported =
-            self.all().reported_names.get(&id).filter(|name| *name == name_in_certificate).cloned();
+        let reported = self
+            .current_addresses()
+            .reported_names
+            .get(&id)
+            .filter(|name| *name == name_in_certificate)
+            .cloned();
         reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
     }
 
     /// For a member that has moved: its address in this node's configuration, if that differs from the new address.
     pub fn configured(&self, id: NodeId) -> Option<String> {
-        self.all().configured.get(&id).cloned()
+        self.current_addresses().configured_addresses.get(&id).cloned()
     }
 
     /// Records an address that a member has announced. It is used until the list of members changes.
-    pub(super) fn announce(&self, id: NodeId, address: &str) {
-        self.0.send_modify(|others| _ = others.announced.insert(id, address.to_owned()));
+    pub(super) fn record_announced_address(&self, id: NodeId, address: &str) {
+        self.0.send_modify(|others| _ = others.announced_addresses.insert(id, address.to_owned()));
     }
 
-    pub(super) fn announced(&self, id: NodeId) -> Option<String> {
-        self.all().announced.get(&id).cloned()
+    pub(super) fn announced_address(&self, id: NodeId) -> Option<String> {
+        self.current_addresses().announced_addresses.get(&id).cloned()
     }
 
     /// The members as reported to other nodes, which may be behind and not know a member yet.
-    pub fn told(&self) -> Vec<control::Member> {
-        let all = self.all();
+    pub fn members_for_hello(&self) -> Vec<control::Member> {
+        let all = self.current_addresses();
         let describe = |member: &Member| {
             let name =
                 all.reported_names.get(&member.id).filter(|name| **name != member.name).cloned();
             let configured = name.map(|name| control::Configured { name, ..Default::default() });
-            control::Member { configured, ..message(member) }
+            control::Member { configured, ..member_to_protobuf(member) }
         };
         all.members.iter().map(describe).collect()
+    }
+
+    #[doc(hidden)]
+    pub fn told(&self) -> Vec<control::Member> {
+        self.members_for_hello()
     }
 
     /// Returns when this node no longer accepts connections from the node `id`.
@@ -113,7 +122,7 @@ impl AddressBook {
         self.0.subscribe().wait_for(is_unlisted).await.expect("this book is the sender");
     }
 
-    fn all(&self) -> watch::Ref<'_, PeerAddresses> {
+    fn current_addresses(&self) -> watch::Ref<'_, PeerAddresses> {
         self.0.borrow()
     }
 }
@@ -128,14 +137,14 @@ pub fn has_moved(members: &[control::Member], config: &Config) -> bool {
     })
 }
 
-pub(in crate::node) fn of_message(member: control::Member) -> Member {
+pub(in crate::node) fn member_from_protobuf(member: control::Member) -> Member {
     let role = Role::from_name(&member.role).unwrap_or(Role::Voter);
     let control::Member { id, name, durus, peer, http, priority, may_be_master, .. } = member;
     Member { id: NodeId(id), name, durus, peer, http, priority, may_be_master, role }
 }
 
 /// A member as nodes describe it to each other.
-pub fn message(member: &Member) -> control::Member {
+pub fn member_to_protobuf(member: &Member) -> control::Member {
     member.message()
 }
 

@@ -9,8 +9,8 @@ use packmaster_core::node::Timing;
 use crate::config::{Config, RawTiming};
 
 /// One line `KEY = VALUE` for each setting. The members are left out: Raft has agreed on them.
-pub fn of(config: &Config) -> Vec<String> {
-    let timing = timing(&config.timing);
+pub fn shared_setting_lines(config: &Config) -> Vec<String> {
+    let timing = timing_with_defaults(&config.timing);
     vec![
         format!("timing.beat_ms = {}", timing.beat_ms),
         format!("timing.silence_ms = {}", timing.silence_ms),
@@ -20,7 +20,7 @@ pub fn of(config: &Config) -> Vec<String> {
     ]
 }
 
-pub fn timing(raw: &RawTiming) -> Timing {
+pub fn timing_with_defaults(raw: &RawTiming) -> Timing {
     let default = Timing::default();
     // An explicitly configured timeout for a silent master or Raft leader is not adapted.
     let is_fixed = raw.silence_ms.or(raw.raft_tick_ms).or(raw.raft_election_ticks).is_some();
@@ -60,7 +60,7 @@ mod tests {
     fn lines(edit: impl Fn(&mut Config)) -> Vec<String> {
         let mut config = Config::parse(EXAMPLE, "example", &[]).unwrap();
         edit(&mut config);
-        of(&config)
+        shared_setting_lines(&config)
     }
 
     #[test]

@@ -7,7 +7,7 @@ use packmaster_proto::entry::{NodeRequest, Request};
 use tokio::time::timeout;
 
 use super::listener::{PeerPortContext, ProtocolError};
-use crate::net::HELLO_WITHIN;
+use crate::net::HELLO_TIMEOUT;
 use crate::net::frame::{self, FrameError, FrameReader};
 use crate::node::admin::enrolment::{EnrolmentCaller, EnrolmentMessage, answer_caller};
 use crate::security::MaybeTlsStream;
@@ -25,17 +25,23 @@ pub(super) async fn converse(
             .kind
             .map_or(EnrolmentMessage::Unknown, EnrolmentMessage::Node),
     };
-    let caller = frames.stream().peer_certificate().own().map(CertificateFields::of).transpose();
+    let caller = frames
+        .stream()
+        .peer_certificate()
+        .leaf_certificate()
+        .map(CertificateFields::from_der)
+        .transpose();
     let caller = caller.map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
     let is_stranger = caller.is_none();
     let enrolment = port.gateway.enrolment().ok_or(ProtocolError::UnknownKind)?;
     let look_at = |node, address: &str| {
-        port.book.announce(node, address);
+        port.book.record_announced_address(node, address);
         port.bells.heard(node);
     };
-    let caller = EnrolmentCaller { certificate: caller, address: from, look_at: &look_at };
+    let caller =
+        EnrolmentCaller { certificate: caller, address: from, try_member_address: &look_at };
     let reply = answer_caller(enrolment, &port.gateway, call, caller).await;
-    let sent = timeout(HELLO_WITHIN, frame::send(frames.stream(), &reply)).await;
+    let sent = timeout(HELLO_TIMEOUT, frame::send(frames.stream(), &reply)).await;
     sent.map_err(|_| ProtocolError::Mute)?.map_err(FrameError::Io)?;
     if is_stranger && !reply.refused.is_empty() {
         Err(ProtocolError::Stranger(reply.refused))

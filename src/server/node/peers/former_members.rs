@@ -26,32 +26,32 @@ use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
 use crate::runtime::first_process::Pid1StartupSignals;
 
 /// Longer than a member's longest pause between two attempts to connect, which `links::dial` checks.
-pub(super) const LISTEN_FOR: Duration = Duration::from_millis(2500);
+pub(super) const LISTEN_DURATION: Duration = Duration::from_millis(2500);
 /// What every release since 0.3.0 offers, in this order. Browsers, scanners and TLS libraries offer more.
-const CIPHER_SUITES: [CipherSuite; 3] = [
+const PACKMASTER_CIPHER_SUITES: [CipherSuite; 3] = [
     CipherSuite::TLS13_AES_128_GCM_SHA256,
     CipherSuite::TLS13_AES_256_GCM_SHA384,
     CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
 ];
-const GROUPS: [NamedGroup; 2] = [NamedGroup::X25519, NamedGroup::secp256r1];
+const PACKMASTER_KEY_EXCHANGES: [NamedGroup; 2] = [NamedGroup::X25519, NamedGroup::secp256r1];
 
 /// Listens on this peer port for a moment. Returns the address of the first caller that looks like a member.
 pub fn listen(port: u16) -> io::Result<Option<IpAddr>> {
-    let _signals = Pid1StartupSignals::end_the_process();
+    let _signals = Pid1StartupSignals::install_exit_handlers();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(runtime.block_on(async {
         let (found, mut callers) = mpsc::channel(1);
-        for listener in bind_everywhere(port).await {
-            tokio::spawn(accept(listener, found.clone()));
+        for listener in bind_on_all_addresses(port).await {
+            tokio::spawn(report_member_like_callers(listener, found.clone()));
         }
         drop(found);
-        timeout(LISTEN_FOR, callers.recv()).await.ok().flatten()
+        timeout(LISTEN_DURATION, callers.recv()).await.ok().flatten()
     }))
 }
 
 /// Binds the port on all addresses, since the one that the members know is lost with the directory. Addresses that are
 /// covered already, or that another process has, fail to bind.
-async fn bind_everywhere(port: u16) -> Vec<TcpListener> {
+async fn bind_on_all_addresses(port: u16) -> Vec<TcpListener> {
     let interfaces = getifaddrs().into_iter().flatten().filter_map(|interface| {
         let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
@@ -65,7 +65,7 @@ async fn bind_everywhere(port: u16) -> Vec<TcpListener> {
     listeners
 }
 
-async fn accept(listener: TcpListener, found: mpsc::Sender<IpAddr>) {
+async fn report_member_like_callers(listener: TcpListener, found: mpsc::Sender<IpAddr>) {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
@@ -73,7 +73,7 @@ async fn accept(listener: TcpListener, found: mpsc::Sender<IpAddr>) {
         };
         let found = found.clone();
         tokio::spawn(async move {
-            if is_member(stream).await {
+            if caller_looks_like_member(stream).await {
                 // Fails if another caller was first.
                 let _ = found.try_send(from.ip().to_canonical());
             }
@@ -81,7 +81,7 @@ async fn accept(listener: TcpListener, found: mpsc::Sender<IpAddr>) {
     }
 }
 
-async fn is_member(stream: TcpStream) -> bool {
+async fn caller_looks_like_member(stream: TcpStream) -> bool {
     let mut first = [0];
     if stream.peek(&mut first).await.is_err() {
         return false;
@@ -100,8 +100,8 @@ async fn is_member(stream: TcpStream) -> bool {
 fn is_from_packmaster(hello: &ClientHello<'_>) -> bool {
     let suites = hello.cipher_suites().iter();
     let offered = suites.filter(|suite| **suite != CipherSuite::TLS_EMPTY_RENEGOTIATION_INFO_SCSV);
-    offered.eq(&CIPHER_SUITES)
-        && hello.named_groups() == Some(&GROUPS)
+    offered.eq(&PACKMASTER_CIPHER_SUITES)
+        && hello.named_groups() == Some(&PACKMASTER_KEY_EXCHANGES)
         && hello.server_name().is_none()
         && hello.alpn().is_none()
 }

@@ -107,12 +107,12 @@ impl OwnIdentity {
             name: config.me().name.clone(),
             boot,
             disk_uuid,
-            agreed: agreed::of(config).into(),
+            agreed: agreed::shared_setting_lines(config).into(),
             tokens: AddressValidationTokens::new(others).map_err(IdentityError::Random)?,
             last_node: Arc::default(),
             origin: Arc::default(),
             moved: Arc::default(),
-            member: Arc::new(address_book::message(config.me())),
+            member: Arc::new(address_book::member_to_protobuf(config.me())),
         })
     }
 

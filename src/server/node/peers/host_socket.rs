@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::hello::{HelloError, PeerKind};
-use super::listener::{PeerPortContext, ProtocolError, answer_admin};
+use super::listener::{PeerPortContext, ProtocolError, serve_admin_requests};
 use super::loopback_user;
 use super::relay::{self, RelayTarget};
 use crate::config::{Config, CtlSocketConfig, HostSystemFiles, UnixSocketPermissions};
@@ -27,17 +27,17 @@ use crate::net::bind::{BindError, unix};
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
 use crate::net::strangers::{Place, UnknownConnectionSlots};
 use crate::net::unix_socket::SocketFile;
-use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, frame, unix_socket};
+use crate::net::{ACCEPT_PAUSE, HELLO_TIMEOUT, frame, unix_socket};
 use crate::security::{Identity, Principal, Role};
 
-const NAME: &str = "ctl.sock";
+const SOCKET_FILE_NAME: &str = "ctl.sock";
 
 /// The listening Unix sockets for `ctl`, with the roles of their users.
 pub struct HostListener {
     // Fields are dropped in this order.
     sockets: Vec<UnixListener>,
     _file: Option<SocketFile>,
-    rules: CtlSocketConfig,
+    group_role_config: CtlSocketConfig,
 }
 
 impl HostListener {
@@ -47,12 +47,12 @@ impl HostListener {
     }
 }
 
-pub fn path(config: &Config) -> PathBuf {
+pub fn ctl_socket_path(config: &Config) -> PathBuf {
     // Systemd names the directory that it has made for this service in /run.
     let made = std::env::var("RUNTIME_DIRECTORY").ok().filter(|made| made.starts_with('/'));
     let made = made.and_then(|made| made.split(':').next().map(PathBuf::from));
     let directory = made.unwrap_or_else(|| config.data.clone());
-    config.ctl.path.clone().unwrap_or_else(|| directory.join(NAME))
+    config.ctl.path.clone().unwrap_or_else(|| directory.join(SOCKET_FILE_NAME))
 }
 
 /// Opens the socket. A failure is fatal only if the path is configured. Must be called before other threads create
@@ -60,7 +60,7 @@ pub fn path(config: &Config) -> PathBuf {
 pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindError> {
     const KEY: &str = "ctl.socket";
     let rules = config.ctl.clone();
-    let path = path(config);
+    let path = ctl_socket_path(config);
     // A user who is allowed to connect still needs a role.
     let umask = if rules.roles.is_empty() { 0o177 } else { 0o111 };
     let permissions =
@@ -83,36 +83,40 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
                 "path" => &name, "why" => %error);
         }
     }
-    if EnrolmentDirectory::of_node(config).is_some() {
+    if EnrolmentDirectory::from_node_config(config).is_some() {
         let address =
             SocketAddr::from_abstract_name(findable::name(&config.cluster, &config.me().name));
         let listener =
             address.and_then(|address| std::os::unix::net::UnixListener::bind_addr(&address));
         sockets.push(listener.and_then(unix).map_err(failed)?);
     }
-    Ok((!sockets.is_empty()).then_some(HostListener { sockets, _file: file, rules }))
+    Ok((!sockets.is_empty()).then_some(HostListener {
+        sockets,
+        _file: file,
+        group_role_config: rules,
+    }))
 }
 
 /// Accepts until the node stops.
-pub async fn accept(port: Arc<PeerPortContext>, listener: HostListener) {
+pub async fn run_accept_loop(port: Arc<PeerPortContext>, listener: HostListener) {
     let mut connections = JoinSet::new();
     let mut places = UnknownConnectionSlots::default();
-    let rules = Arc::new(listener.rules.clone());
+    let rules = Arc::new(listener.group_role_config.clone());
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
-            () = port.stop.seen() => break,
+            () = port.stop.wait_for_shutdown() => break,
         };
         match accepted {
             Ok(stream) => {
                 let port = port.clone();
                 let rules = rules.clone();
-                let place = places.take().await.0;
+                let place = places.acquire_evicting_oldest().await.0;
                 connections.spawn(async move {
                     let ended = tokio::select! {
-                        ended = converse(&port, stream, &rules, place) => ended,
-                        () = port.stop.seen() => Ok(()),
+                        ended = serve_ctl_connection(&port, stream, &rules, place) => ended,
+                        () = port.stop.wait_for_shutdown() => Ok(()),
                     };
                     if let Err(why) = ended {
                         debug!(port.log, "connection on the socket for ctl closed"; "why" => %why);
@@ -128,7 +132,7 @@ pub async fn accept(port: Arc<PeerPortContext>, listener: HostListener) {
     while connections.join_next().await.is_some() {}
 }
 
-async fn converse(
+async fn serve_ctl_connection(
     port: &PeerPortContext,
     stream: UnixStream,
     rules: &CtlSocketConfig,
@@ -137,20 +141,20 @@ async fn converse(
     let user = stream.peer_cred().map_err(frame::FrameError::Io)?.uid();
     let mut frames = FrameReader::new(stream);
     let first = tokio::select! {
-        first = timeout(HELLO_WITHIN, frames.next(HELLO_BYTES_MAX)) => first,
+        first = timeout(HELLO_TIMEOUT, frames.next(HELLO_BYTES_MAX)) => first,
         _ = &mut place => return Err(ProtocolError::Crowded),
     };
     let Some(first) = first.map_err(|_| ProtocolError::Mute)?? else { return Ok(()) };
     let hello: Hello = frame::decode("hello", first)?;
     let identity = match port.me.admit(&hello, &port.book) {
-        Ok(PeerKind::Admin) => identify(user, rules, &port.me.cluster),
+        Ok(PeerKind::Admin) => identity_of_local_user(user, rules, &port.me.cluster),
         Ok(_) => Err(AccessError::Node),
         Err(why) => Err(why.into()),
     };
     let refused = identity.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let route = match &identity {
         Ok(identity) if !hello.relay_to.is_empty() => {
-            relay::open(port, &hello.relay_to, identity, user).await
+            relay::open_relay_to_member(port, &hello.relay_to, identity, user).await
         }
         _ => None,
     };
@@ -160,7 +164,7 @@ async fn converse(
     let identity = identity.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
     let serve = async {
         let Some(RelayTarget::Through(mut member)) = route else {
-            return answer_admin(port, frames, Principal::User(identity, user)).await;
+            return serve_admin_requests(port, frames, Principal::User(identity, user)).await;
         };
         let copied = tokio::io::copy_bidirectional(frames.stream(), &mut member).await;
         Ok(copied.map(drop).map_err(frame::FrameError::Io)?)
@@ -196,7 +200,7 @@ enum AccessError {
 
 /// The user behind a connection without TLS to the loopback peer port of a node that has invited nobody yet. `ends` are
 /// the client's address and this node's.
-pub(super) async fn identify_on_loopback(
+pub(super) async fn authenticate_loopback_user(
     hello: &Hello,
     ends: (std::net::SocketAddr, std::net::SocketAddr),
     rules: &CtlSocketConfig,
@@ -210,8 +214,8 @@ pub(super) async fn identify_on_loopback(
     let rules = rules.clone();
     let cluster = cluster.to_owned();
     let found = tokio::task::spawn_blocking(move || {
-        let uid = loopback_user::uid(ends.0, ends.1).ok_or(AccessError::NoUser)?;
-        let user = identify(uid, &rules, &cluster)?;
+        let uid = loopback_user::uid_of_tcp_client(ends.0, ends.1).ok_or(AccessError::NoUser)?;
+        let user = identity_of_local_user(uid, &rules, &cluster)?;
         if user.role < needed {
             return Err(AccessError::LowRole(user.name, user.role.name(), needed.name()));
         }
@@ -221,14 +225,18 @@ pub(super) async fn identify_on_loopback(
 }
 
 /// The role of a user of this host.
-fn identify(user: u32, rules: &CtlSocketConfig, cluster: &str) -> Result<Identity, AccessError> {
+fn identity_of_local_user(
+    user: u32,
+    rules: &CtlSocketConfig,
+    cluster: &str,
+) -> Result<Identity, AccessError> {
     let known = User::from_uid(Uid::from_raw(user)).ok().flatten();
     let name = known.as_ref().map_or_else(|| format!("user {user}"), |known| known.name.clone());
     let trusted = user == 0 || user == Uid::effective().as_raw();
     let role = if trusted {
         Some(Role::Admin)
     } else {
-        known.and_then(|account| of_groups(&account, rules))
+        known.and_then(|account| highest_role_of_groups(&account, rules))
     };
     let cluster = cluster.to_owned();
     let at = format!("{name}@{}", HostSystemFiles::name());
@@ -236,7 +244,7 @@ fn identify(user: u32, rules: &CtlSocketConfig, cluster: &str) -> Result<Identit
 }
 
 /// The greatest role that one of the user's groups has.
-fn of_groups(user: &User, rules: &CtlSocketConfig) -> Option<Role> {
+fn highest_role_of_groups(user: &User, rules: &CtlSocketConfig) -> Option<Role> {
     let name = CString::new(user.name.as_str()).ok()?;
     let groups = getgrouplist(&name, user.gid).ok()?;
     let is_in = |group: &str| {
@@ -258,19 +266,21 @@ mod tests {
             roles: roles.iter().map(|(group, role)| ((*group).to_owned(), *role)).collect(),
         };
         let me = Uid::effective().as_raw();
-        assert_eq!(identify(me, &rules(&[]), "shop").unwrap().role, Role::Admin);
-        assert_eq!(identify(0, &rules(&[]), "shop").unwrap().role, Role::Admin);
+        assert_eq!(identity_of_local_user(me, &rules(&[]), "shop").unwrap().role, Role::Admin);
+        assert_eq!(identity_of_local_user(0, &rules(&[]), "shop").unwrap().role, Role::Admin);
         // This user and its group exist wherever /etc/passwd does.
         let Some(daemon) = User::from_name("daemon").unwrap().filter(|it| it.uid.as_raw() != me)
         else {
             return;
         };
         let user = daemon.uid.as_raw();
-        let why = identify(user, &rules(&[("root", Role::Admin)]), "shop").unwrap_err().to_string();
+        let why = identity_of_local_user(user, &rules(&[("root", Role::Admin)]), "shop")
+            .unwrap_err()
+            .to_string();
         assert!(why.contains("daemon has no role") && why.contains("[ctl]"), "{why}");
         let number = daemon.gid.as_raw().to_string();
         let both = rules(&[("daemon", Role::Operator), (&number, Role::Viewer)]);
-        let shown = identify(user, &both, "shop").unwrap();
+        let shown = identity_of_local_user(user, &both, "shop").unwrap();
         assert!(shown.role == Role::Operator && shown.name.starts_with("daemon@"), "{shown}");
     }
 }

@@ -11,10 +11,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use packmaster_core::admin::model::STARTING;
+use packmaster_core::admin::model::STARTING_REFUSAL;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::control::{MEMBERS_MAX, PROVISIONAL_ID_MIN, Role};
-use packmaster_core::datadir::founders::has_votes;
+use packmaster_core::datadir::founders::has_usable_raft_log;
 use packmaster_core::datadir::rescue;
 use packmaster_core::delays::ROUND_TRIP_MS_MAX;
 use packmaster_core::storage::{Disk, DiskError, promise, whole};
@@ -40,10 +40,10 @@ use crate::security::{HandshakeError, SecurityError, TransportSecurity, explain}
 
 /// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the
 /// node's name.
-const ANNOUNCED: &str = "joining";
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const ANNOUNCED_UUID_FILE_NAME: &str = "joining";
+const MEMBER_QUERY_INTERVAL: Duration = Duration::from_millis(200);
 /// Three round trips, for TCP, TLS and the question, and one to spare.
-const ANSWER_WITHIN: Duration = Duration::from_millis(4 * ROUND_TRIP_MS_MAX);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(4 * ROUND_TRIP_MS_MAX);
 
 /// Why the node at an address has not reported the members of this node's cluster.
 #[derive(Debug, thiserror::Error)]
@@ -78,16 +78,21 @@ pub async fn complete(
     let disk = PosixDisk::read_only(&config.data);
     let exists = config.data.is_dir();
     // A damaged identity is reported when the directory is opened.
-    let own_id = identity::look(&disk)?.map(|(_, id)| id);
-    let is_rescued = exists && rescue::decided(&disk)?.is_some();
+    let own_id = identity::read_cluster_and_node(&disk)?.map(|(_, id)| id);
+    let is_rescued = exists && rescue::read_decision(&disk)?.is_some();
     let state = if exists { rescue::known_state(&disk)? } else { None };
-    let knows = exists && has_votes(&disk)? && (state.is_some() || disk.exists(promise::NAME)?);
+    let knows =
+        exists && has_usable_raft_log(&disk)? && (state.is_some() || disk.exists(promise::NAME)?);
     let listed: Vec<_> =
         state.iter().flat_map(|state| state.members()).map(|member| member.message()).collect();
     if own_id.is_none() && !knows && !is_rescued {
         make_private(&config.data)
             .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
-        match announce(&PosixDisk::new(&config.data).private(), &config.me().name, new_disk) {
+        match load_or_store_disk_uuid(
+            &PosixDisk::new(&config.data).private(),
+            &config.me().name,
+            new_disk,
+        ) {
             Ok(announced) => new_disk = announced,
             // Ignored here: the start of the core waits for disk space, and reports that it does.
             Err(error) if error.space_needed().is_some() => {}
@@ -99,7 +104,8 @@ pub async fn complete(
     } else {
         wait_for_members(config, &listed, new_disk, own_id.is_some(), guard, log).await?
     };
-    let mut members: Vec<Member> = members.into_iter().map(address_book::of_message).collect();
+    let mut members: Vec<Member> =
+        members.into_iter().map(address_book::member_from_protobuf).collect();
     let mut me = config.me().clone();
     // A different name at the same address is a rename. At another address, this may be a copied data directory.
     let was_named = |id| {
@@ -132,10 +138,14 @@ pub async fn complete(
 
 /// Returns the uuid that this node has announced before, or else stores `new`. A copy of the directory that is used by
 /// a node with another name counts as another disk.
-fn announce(disk: &dyn Disk, name: &str, new: [u8; 16]) -> Result<[u8; 16], DiskError> {
+fn load_or_store_disk_uuid(
+    disk: &dyn Disk,
+    name: &str,
+    new: [u8; 16],
+) -> Result<[u8; 16], DiskError> {
     let mut uuid = new;
-    if disk.exists(ANNOUNCED)? {
-        let file = disk.open(ANNOUNCED)?;
+    if disk.exists(ANNOUNCED_UUID_FILE_NAME)? {
+        let file = disk.open(ANNOUNCED_UUID_FILE_NAME)?;
         let mut bytes = vec![0; new.len() + name.len()];
         if file.len()? == bytes.len() as u64 {
             file.read_at(0, &mut bytes)?;
@@ -144,14 +154,14 @@ fn announce(disk: &dyn Disk, name: &str, new: [u8; 16]) -> Result<[u8; 16], Disk
         }
     }
     // Always written, since an earlier process may have exited before its sync.
-    whole::write(disk, ANNOUNCED, &[&uuid[..], name.as_bytes()].concat())?;
+    whole::write(disk, ANNOUNCED_UUID_FILE_NAME, &[&uuid[..], name.as_bytes()].concat())?;
     Ok(uuid)
 }
 
 /// Removes the announced uuid once the identity has it. A directory that loses its identity must get a new uuid.
-pub(in crate::node) fn forget_announced(disk: &dyn Disk) -> Result<(), DiskError> {
-    if disk.exists(ANNOUNCED)? {
-        disk.remove(ANNOUNCED)?;
+pub(in crate::node) fn remove_announced_uuid_file(disk: &dyn Disk) -> Result<(), DiskError> {
+    if disk.exists(ANNOUNCED_UUID_FILE_NAME)? {
+        disk.remove(ANNOUNCED_UUID_FILE_NAME)?;
         disk.sync_dir()?;
     }
     Ok(())
@@ -167,14 +177,14 @@ async fn wait_for_members(
     guard: &TransportSecurity,
     log: &Logger,
 ) -> Result<Vec<control::Member>, IdentityError> {
-    let me = newcomer(config, disk)?;
+    let me = provisional_identity(config, disk)?;
     let mut members = former.to_vec();
     let mut logged = String::new();
     loop {
         // The Raft leader must hear of this node, whichever member that is.
         let known = members.iter().map(|member| &member.peer);
         let addresses = config.join.iter().flatten().chain(known);
-        let why = match ask_all(addresses, &me, guard).await {
+        let why = match query_newest_member_list(addresses, &me, guard).await {
             Ok(reported) if has_id || reported.iter().any(|member| member.name == me.name) => {
                 return Ok(reported);
             }
@@ -182,10 +192,10 @@ async fn wait_for_members(
                 members = reported;
                 if is_joining(config) {
                     let invited = "it was invited, and waits to be admitted".to_owned();
-                    startup::waiting(
+                    startup::set_stage_waiting(
                         &why_not_admitted().map_or(invited, |why| format!("{CANNOT_JOIN}: {why}")),
                     );
-                    sleep(ASK_EVERY).await;
+                    sleep(MEMBER_QUERY_INTERVAL).await;
                     continue;
                 }
                 let name = quoted(&me.name);
@@ -194,7 +204,7 @@ async fn wait_for_members(
             Err(failures) => {
                 let remedy = if has_id {
                     "If the members are lost for good, stop this node and see `packmaster ctl rescue show --help`"
-                } else if EnrolmentDirectory::of_node(config).is_some() {
+                } else if EnrolmentDirectory::from_node_config(config).is_some() {
                     "If this node was removed, it needs a new invitation: packmaster invite"
                 } else {
                     "Only if there has never been a cluster, stop one node and run `packmaster cluster init` for it"
@@ -207,31 +217,31 @@ async fn wait_for_members(
         };
         if why != logged {
             warn!(log, "this node waits for its cluster"; "why" => &why);
-            startup::waiting(&format!("waiting for its cluster: {why}"));
+            startup::set_stage_waiting(&format!("waiting for its cluster: {why}"));
             logged = why;
         }
-        sleep(ASK_EVERY).await;
+        sleep(MEMBER_QUERY_INTERVAL).await;
     }
 }
 
 /// A member of the cluster that runs at the addresses in `join`; None if none answers.
-pub async fn find_cluster(
+pub async fn find_running_member(
     config: &Config,
     guard: &TransportSecurity,
 ) -> Result<Option<control::Member>, IdentityError> {
-    let me = newcomer(config, identity::new_uuid()?)?;
-    let members = ask_all(config.join.iter().flatten(), &me, guard).await;
+    let me = provisional_identity(config, identity::new_uuid()?)?;
+    let members = query_newest_member_list(config.join.iter().flatten(), &me, guard).await;
     Ok(members.ok().and_then(|mut members| members.pop()))
 }
 
-fn newcomer(config: &Config, disk: [u8; 16]) -> Result<OwnIdentity, IdentityError> {
+fn provisional_identity(config: &Config, disk: [u8; 16]) -> Result<OwnIdentity, IdentityError> {
     let boot = identity::new_boot()?;
     let me = Member { id: NodeId(boot.0 | PROVISIONAL_ID_MIN), ..config.me().clone() };
     OwnIdentity::new(&Config { node: me.id, members: vec![me], ..config.clone() }, boot, disk)
 }
 
 /// The members according to the node with the newest state, with that node last; or the error for each address.
-async fn ask_all(
+async fn query_newest_member_list(
     addresses: impl Iterator<Item = &String>,
     me: &OwnIdentity,
     guard: &TransportSecurity,
@@ -243,7 +253,7 @@ async fn ask_all(
         let me = me.clone();
         let guard = guard.clone();
         queries.spawn(async move {
-            let answer = timeout(ANSWER_WITHIN, ask(&address, &me, &guard)).await;
+            let answer = timeout(ANSWER_TIMEOUT, exchange_hellos(&address, &me, &guard)).await;
             (answer.unwrap_or(Err(MemberQueryError::Silent)), address)
         });
     }
@@ -268,7 +278,7 @@ async fn ask_all(
     Ok(members.chain(newest.member).collect())
 }
 
-async fn ask(
+async fn exchange_hellos(
     address: &str,
     me: &OwnIdentity,
     guard: &TransportSecurity,
@@ -284,7 +294,7 @@ async fn ask(
     let hello: Hello = frame::decode("hello", answer.ok_or(MemberQueryError::Silent)?)?;
     // The text of a starting node's refusal may quote this node's own text.
     if hello.is_starting {
-        return Err(MemberQueryError::Refused(STARTING.to_owned()));
+        return Err(MemberQueryError::Refused(STARTING_REFUSAL.to_owned()));
     }
     me.check_version_and_cluster(&hello, false)?;
     let Some(member) = &hello.member else { return Err(MemberQueryError::Refused(hello.refused)) };

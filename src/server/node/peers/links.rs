@@ -58,20 +58,20 @@ mod elsewhere;
 
 use elsewhere::MemberConnectors;
 
-const WRITE_BYTES: usize = 1 << 20;
-const BATCH_MAX: usize = 256;
+const WRITE_BYTES_MAX: usize = 1 << 20;
+const BATCH_MESSAGES_MAX: usize = 256;
 /// A master counts as busy for about a second after its last message for clients.
-const BUSY_PULSES: u64 = 1000 / BUSY_PULSE_EVERY_MS;
+const FAST_KEEPALIVES_WHEN_BUSY: u64 = 1000 / BUSY_PULSE_EVERY_MS;
 /// The core's thread writes up to this many bytes of short messages per round. Longer messages are left to the link's
 /// task.
-const ROUND_BYTES: usize = 64 << 10;
+const DIRECT_WRITE_BYTES_MAX: usize = 64 << 10;
 
 /// All links. The core's thread sends through this. When it is dropped, every link sends its queue and closes.
 pub struct Links {
     links: BTreeMap<NodeId, LinksToPeer>,
-    bells: InboundPeerNotifier,
-    pub(in crate::node) wiring: SharedLinkContext,
-    tasks: JoinSet<()>,
+    inbound_notifier: InboundPeerNotifier,
+    pub(in crate::node) context: SharedLinkContext,
+    link_tasks: JoinSet<()>,
 }
 
 /// The links to one peer, one for each lane.
@@ -98,43 +98,43 @@ type Addresses = (String, Option<String>);
 /// The end of one link through which the core's thread sends.
 struct LinkSender {
     queue: UnboundedSender<QueuedMessage>,
-    gate: Arc<SharedLinkState>,
+    shared_state: Arc<SharedLinkState>,
     peer: NodeId,
     lane: Lane,
-    limits: Arc<LimitHitCounters>,
+    limit_counters: Arc<LimitHitCounters>,
     /// The short messages of this round.
-    round: BytesMut,
+    unflushed_frames: BytesMut,
     /// The value of `SharedLinkState::queue_version` when they were added.
-    round_era: u64,
+    unflushed_queue_version: u64,
 }
 
 /// State that is shared by the sender, the task and the listener.
 #[derive(Default)]
 struct SharedLinkState {
     /// Whether new messages are queued; otherwise they are dropped.
-    accepts: AtomicBool,
+    is_accepting_messages: AtomicBool,
     /// A counter that grows when queued messages become obsolete. Messages of an earlier version are dropped unless
     /// a part of them was sent: they were meant for a lost connection, and perhaps for a process that is gone.
-    era: AtomicU64,
+    queue_version: AtomicU64,
     queued_bytes: AtomicUsize,
     queued_bytes_max: usize,
-    connected: AtomicBool,
-    pulses: AtomicBool,
-    busy_pulses: AtomicU64,
+    is_connected: AtomicBool,
+    sends_keepalives: AtomicBool,
+    fast_keepalives_left: AtomicU64,
     /// The connection, while the task sends on it.
-    line: Mutex<Option<Arc<Connection>>>,
+    connection: Mutex<Option<Arc<Connection>>>,
     /// The queue has exceeded its limit since the connection was opened.
-    overflowed: AtomicBool,
-    overflow: Notify,
-    dial_now: Notify,
-    verify: Notify,
+    has_overflowed: AtomicBool,
+    overflow_signal: Notify,
+    reconnect_now_signal: Notify,
+    probe_port_signal: Notify,
 }
 
 /// A waiting message. Its length counts towards the queue until this is dropped.
 struct QueuedMessage {
-    waits: QueuedPayload,
-    era: u64,
-    charge: QueuedBytesGuard,
+    payload: QueuedPayload,
+    queue_version: u64,
+    queued_bytes_guard: QueuedBytesGuard,
 }
 
 enum QueuedPayload {
@@ -149,12 +149,12 @@ enum QueuedPayload {
 /// Counts `bytes` towards the length of a link's queue until it is dropped.
 struct QueuedBytesGuard {
     bytes: usize,
-    gate: Arc<SharedLinkState>,
+    link_state: Arc<SharedLinkState>,
 }
 
 impl Drop for QueuedBytesGuard {
     fn drop(&mut self) {
-        self.gate.queued_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
+        self.link_state.queued_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
     }
 }
 
@@ -166,7 +166,7 @@ impl InboundPeerNotifier {
     /// The peer has opened its control connection, so it is running.
     pub fn opened(&self, peer: NodeId) {
         if let Some(gate) = lock(&self.0).get(&peer) {
-            gate.dial_now.notify_one();
+            gate.reconnect_now_signal.notify_one();
         }
     }
 
@@ -178,20 +178,30 @@ impl InboundPeerNotifier {
     /// The peer's control connection has closed, so its port must be checked.
     pub fn closed(&self, peer: NodeId) {
         if let Some(gate) = lock(&self.0).get(&peer) {
-            gate.verify.notify_one();
+            gate.probe_port_signal.notify_one();
         }
     }
 }
 
 impl Links {
-    /// Creates no links until the first `sync_with_address_book`. The core requests that at its start, when it knows
+    /// Creates no links until the first `connect`. The core requests that at its start, when it knows
     /// who has moved.
-    pub fn new(wiring: SharedLinkContext) -> Links {
-        Links { links: BTreeMap::new(), bells: Default::default(), wiring, tasks: JoinSet::new() }
+    pub fn new(context: SharedLinkContext) -> Links {
+        Links {
+            links: BTreeMap::new(),
+            inbound_notifier: Default::default(),
+            context,
+            link_tasks: JoinSet::new(),
+        }
     }
 
+    pub fn inbound_notifier(&self) -> InboundPeerNotifier {
+        self.inbound_notifier.clone()
+    }
+
+    #[doc(hidden)]
     pub fn bells(&self) -> InboundPeerNotifier {
-        self.bells.clone()
+        self.inbound_notifier()
     }
 
     /// Follows a change of the members: opens links to new or moved members, and closes those to former members.
@@ -202,69 +212,69 @@ impl Links {
             match self.links.get(&peer.id) {
                 Some(lanes) if lanes.addresses == addresses => continue,
                 // A process at the old address must not be accepted any more.
-                Some(_) => self.wiring.me.tokens.renew(peer.id),
+                Some(_) => self.context.me.tokens.replace_token(peer.id),
                 None => {}
             }
-            self.open(peer, addresses, book);
+            self.open_links_to_peer(peer, addresses, book);
         }
         self.links.retain(|id, _| members.iter().any(|member| member.id == *id));
-        lock(&self.bells.0).retain(|id, _| self.links.contains_key(id));
+        lock(&self.inbound_notifier.0).retain(|id, _| self.links.contains_key(id));
     }
 
     /// Sets the origin, so that nodes of another cluster with the same name are refused. Empty means not known yet.
     pub fn set_origin(&self, origin: Bytes) {
         if !origin.is_empty() {
-            self.wiring.me.origin.get_or_init(|| origin);
+            self.context.me.origin.get_or_init(|| origin);
         }
     }
 
     /// Sets what later hellos report: the greatest id that a member ever had, and whether this node has moved.
     pub fn set_hello_fields(&self, last_node: u64, moved: bool) {
-        self.wiring.me.last_node.store(last_node, Ordering::Release);
-        self.wiring.me.moved.store(moved, Ordering::Release);
+        self.context.me.last_node.store(last_node, Ordering::Release);
+        self.context.me.moved.store(moved, Ordering::Release);
     }
 
-    fn open(&mut self, peer: &Member, addresses: Addresses, book: &AddressBook) {
+    fn open_links_to_peer(&mut self, peer: &Member, addresses: Addresses, book: &AddressBook) {
         let SharedLinkContext { me, guard, to_core, limits, queued_bytes_max, stop, log, runtime } =
-            &self.wiring;
-        me.tokens.add(peer.id);
+            &self.context;
+        me.tokens.create_token_if_missing(peer.id);
         let gates: [Arc<SharedLinkState>; LANES.len()] =
             std::array::from_fn(|_| Arc::new(SharedLinkState::new(*queued_bytes_max)));
         let uses_configured_address = Arc::new(AtomicBool::new(false));
         let lanes = LANES.map(|lane| {
-            let (queue, queued) = unbounded_channel();
-            let gate = gates[lane as usize].clone();
+            let (queue, message_queue) = unbounded_channel();
+            let shared_state = gates[lane as usize].clone();
             let dialler = OutboundLinkTask {
-                book: book.clone(),
-                me: me.clone(),
-                guard: guard.clone(),
-                is_plain: AtomicBool::new(false),
-                routes: MemberConnectors::new(&addresses.0, addresses.1.as_deref(), uses_configured_address.clone()),
+                address_book: book.clone(),
+                own_identity: me.clone(),
+                transport_security: guard.clone(),
+                peer_lacks_tls: AtomicBool::new(false),
+                connectors: MemberConnectors::new(&addresses.0, addresses.1.as_deref(), uses_configured_address.clone()),
                 peer: peer.clone(),
                 lane,
-                gate: gate.clone(),
-                queued,
-                control: gates[Lane::Control as usize].clone(),
-                others: if lane == Lane::Control { gates[1..].to_vec() } else { Vec::new() },
+                shared_state: shared_state.clone(),
+                message_queue,
+                control_lane_state: gates[Lane::Control as usize].clone(),
+                other_lane_states: if lane == Lane::Control { gates[1..].to_vec() } else { Vec::new() },
                 to_core: to_core.clone(),
-                stop: stop.clone(),
+                shutdown: stop.clone(),
                 log: log.new(slog::o!("peer" => peer.name.clone(), "lane" => lane.as_str_name().to_lowercase())),
-                up: false,
-                failing: false,
-                meets_other_authority: false,
-                turned_away: None,
+                was_connected: false,
+                has_logged_connect_failure: false,
+                has_reported_other_ca: false,
+                rejected_since: None,
             };
-            self.tasks.spawn_on(dialler.run(), runtime);
+            self.link_tasks.spawn_on(dialler.run(), runtime);
             let limits = limits.clone();
-            LinkSender { queue, gate, peer: peer.id, lane, limits, round: BytesMut::new(), round_era: 0 }
+            LinkSender { queue, shared_state, peer: peer.id, lane, limit_counters: limits, unflushed_frames: BytesMut::new(), unflushed_queue_version: 0 }
         });
-        lock(&self.bells.0).insert(peer.id, gates[Lane::Control as usize].clone());
+        lock(&self.inbound_notifier.0).insert(peer.id, gates[Lane::Control as usize].clone());
         self.links.insert(peer.id, LinksToPeer { addresses, lanes });
     }
 
     /// Closes all links. Their tasks first send the queued messages.
     pub fn close(self) -> JoinSet<()> {
-        self.tasks
+        self.link_tasks
     }
 
     /// Queues a message without waiting; it is sent by the next `flush`. Messages to unknown nodes are dropped.
@@ -274,7 +284,10 @@ impl Links {
             return;
         };
         if is_for_clients(&message) {
-            links.lanes[Lane::Bulk as usize].gate.busy_pulses.store(BUSY_PULSES, Ordering::Relaxed);
+            links.lanes[Lane::Bulk as usize]
+                .shared_state
+                .fast_keepalives_left
+                .store(FAST_KEEPALIVES_WHEN_BUSY, Ordering::Relaxed);
         }
         links.lanes[lane(&message, SMALL_COMMIT_BYTES_MAX) as usize].send(message);
     }
@@ -287,33 +300,35 @@ impl Links {
 
 impl LinkSender {
     fn send(&mut self, message: PeerMessage) {
-        if !self.gate.accepts.load(Ordering::Acquire) {
+        if !self.shared_state.is_accepting_messages.load(Ordering::Acquire) {
             return;
         }
         let bytes = message.encoded_len();
-        let era = self.gate.era.load(Ordering::Acquire);
-        if self.lane == Lane::Bulk || bytes > ROUND_BYTES {
+        let era = self.shared_state.queue_version.load(Ordering::Acquire);
+        if self.lane == Lane::Bulk || bytes > DIRECT_WRITE_BYTES_MAX {
             self.flush();
             return self.enqueue(QueuedPayload::Message(Box::new(message)), bytes, era);
         }
-        if era != self.round_era || self.round.len() + bytes > ROUND_BYTES {
+        if era != self.unflushed_queue_version
+            || self.unflushed_frames.len() + bytes > DIRECT_WRITE_BYTES_MAX
+        {
             self.flush();
         }
-        self.round_era = era;
-        frame::encode(&message, &mut self.round);
+        self.unflushed_queue_version = era;
+        frame::encode(&message, &mut self.unflushed_frames);
     }
 
     fn flush(&mut self) {
-        if self.round.is_empty() {
+        if self.unflushed_frames.is_empty() {
             return;
         }
-        let frames = self.round.split().freeze();
-        let gate = &self.gate;
+        let frames = self.unflushed_frames.split().freeze();
+        let gate = &self.shared_state;
         // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
         // writing.
         let (bytes, payload) = if gate.queued_bytes.load(Ordering::Acquire) == 0
-            && gate.era.load(Ordering::Acquire) == self.round_era
-            && let Some(line) = &*lock(&gate.line)
+            && gate.queue_version.load(Ordering::Acquire) == self.unflushed_queue_version
+            && let Some(line) = &*lock(&gate.connection)
         {
             match line.try_send(frames) {
                 UnsentBytes::Nothing => return,
@@ -325,22 +340,25 @@ impl LinkSender {
         } else {
             (frames.len(), QueuedPayload::Frames(frames))
         };
-        self.enqueue(payload, bytes, self.round_era);
+        self.enqueue(payload, bytes, self.unflushed_queue_version);
     }
 
-    fn enqueue(&self, waits: QueuedPayload, bytes: usize, era: u64) {
-        let gate = &self.gate;
+    fn enqueue(&self, payload: QueuedPayload, bytes: usize, queue_version: u64) {
+        let gate = &self.shared_state;
         let before = gate.queued_bytes.fetch_add(bytes, Ordering::AcqRel);
-        let queued =
-            QueuedMessage { waits, era, charge: QueuedBytesGuard { bytes, gate: gate.clone() } };
+        let queued = QueuedMessage {
+            payload,
+            queue_version,
+            queued_bytes_guard: QueuedBytesGuard { bytes, link_state: gate.clone() },
+        };
         // A message longer than the limit may enter an empty queue.
         if before > 0 && before + bytes > gate.queued_bytes_max {
-            if !gate.overflowed.swap(true, Ordering::AcqRel) {
+            if !gate.has_overflowed.swap(true, Ordering::AcqRel) {
                 let why = format!("{before} bytes are waiting to be sent; reconnecting");
                 let node = format!("node {}", self.peer);
-                self.limits.bit(limits::PEER_QUEUE_BYTES_MAX, &node, &why);
+                self.limit_counters.record_exceeded(limits::PEER_QUEUE_BYTES_MAX, &node, &why);
             }
-            gate.overflow.notify_one();
+            gate.overflow_signal.notify_one();
             return;
         }
         // Fails only if the link's task has ended at shutdown.
@@ -349,47 +367,51 @@ impl LinkSender {
 }
 
 impl SharedLinkState {
-    fn new_era(&self) {
-        self.era.fetch_add(1, Ordering::AcqRel);
+    fn invalidate_queued_messages(&self) {
+        self.queue_version.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Drops the queued messages, and also later ones.
-    fn shut(&self) {
-        self.accepts.store(false, Ordering::Release);
-        self.new_era();
+    fn stop_accepting_messages(&self) {
+        self.is_accepting_messages.store(false, Ordering::Release);
+        self.invalidate_queued_messages();
     }
 
     fn new(queued_bytes_max: usize) -> SharedLinkState {
-        SharedLinkState { accepts: AtomicBool::new(true), queued_bytes_max, ..Default::default() }
+        SharedLinkState {
+            is_accepting_messages: AtomicBool::new(true),
+            queued_bytes_max,
+            ..Default::default()
+        }
     }
 }
 
 /// The task of one link. It ends when the queue is closed and everything is sent, or at shutdown if it has no
 /// connection.
 struct OutboundLinkTask {
-    book: AddressBook,
-    me: OwnIdentity,
-    guard: TransportSecurity,
+    address_book: AddressBook,
+    own_identity: OwnIdentity,
+    transport_security: TransportSecurity,
     /// While the cluster changes to TLS: this peer does not use TLS yet.
-    is_plain: AtomicBool,
+    peer_lacks_tls: AtomicBool,
     peer: Member,
-    routes: MemberConnectors,
+    connectors: MemberConnectors,
     lane: Lane,
-    gate: Arc<SharedLinkState>,
-    queued: UnboundedReceiver<QueuedMessage>,
-    control: Arc<SharedLinkState>,
+    shared_state: Arc<SharedLinkState>,
+    message_queue: UnboundedReceiver<QueuedMessage>,
+    control_lane_state: Arc<SharedLinkState>,
     /// On the control link: the gates of the other lanes.
-    others: Vec<Arc<SharedLinkState>>,
+    other_lane_states: Vec<Arc<SharedLinkState>>,
     to_core: InputSender,
-    stop: ShutdownReceiver,
+    shutdown: ShutdownReceiver,
     log: Logger,
     /// The link has been open. On the control link: the core considers the peer connected.
-    up: bool,
-    failing: bool,
+    was_connected: bool,
+    has_logged_connect_failure: bool,
     /// The last attempt has met a certificate of another CA, and the core knows that.
-    meets_other_authority: bool,
+    has_reported_other_ca: bool,
     /// Since when the peer answers but refuses this connection, and whether that was reported.
-    turned_away: Option<(Instant, bool)>,
+    rejected_since: Option<(Instant, bool)>,
 }
 
 enum LinkEnd {
@@ -400,18 +422,18 @@ enum LinkEnd {
 }
 
 /// Waits for messages, sending pulses meanwhile if enabled. Fills `batch`, which stays empty if the queue is closed.
-async fn next_batch(
+async fn wait_for_batch_with_pulses(
     queued: &mut UnboundedReceiver<QueuedMessage>,
     batch: &mut Vec<QueuedMessage>,
     gate: &SharedLinkState,
     line: &Connection,
 ) -> std::io::Result<()> {
-    while gate.pulses.load(Ordering::Acquire) {
-        let is_busy = gate.busy_pulses.load(Ordering::Relaxed) > 0;
-        gate.busy_pulses.fetch_sub(is_busy.into(), Ordering::Relaxed);
+    while gate.sends_keepalives.load(Ordering::Acquire) {
+        let is_busy = gate.fast_keepalives_left.load(Ordering::Relaxed) > 0;
+        gate.fast_keepalives_left.fetch_sub(is_busy.into(), Ordering::Relaxed);
         let after_ms = if is_busy { BUSY_PULSE_EVERY_MS } else { PULSE_EVERY_MS };
         let pause = Duration::from_millis(after_ms);
-        if timeout(pause, queued.recv_many(batch, BATCH_MAX)).await.is_ok() {
+        if timeout(pause, queued.recv_many(batch, BATCH_MESSAGES_MAX)).await.is_ok() {
             return Ok(());
         }
         let mut pulse = BytesMut::new();
@@ -419,7 +441,7 @@ async fn next_batch(
         frame::encode(&PeerMessage { kind }, &mut pulse);
         line.send(&pulse).await?;
     }
-    queued.recv_many(batch, BATCH_MAX).await;
+    queued.recv_many(batch, BATCH_MESSAGES_MAX).await;
     Ok(())
 }
 
@@ -428,38 +450,38 @@ async fn write_queued(
     gate: &SharedLinkState,
     line: &Arc<Connection>,
 ) -> LinkEnd {
-    let mut batch = Vec::with_capacity(BATCH_MAX);
+    let mut batch = Vec::with_capacity(BATCH_MESSAGES_MAX);
     let mut out = BytesMut::new();
     let mut charges = Vec::new();
     loop {
-        if let Err(error) = next_batch(queued, &mut batch, gate, line).await {
+        if let Err(error) = wait_for_batch_with_pulses(queued, &mut batch, gate, line).await {
             return LinkEnd::Lost(error.to_string());
         }
         if batch.is_empty() {
-            line.close();
+            line.shut_down_sending();
             return LinkEnd::Finished;
         }
         let mut rest = batch.drain(..).peekable();
         while let Some(next) = rest.next() {
-            let is_due = match &next.waits {
+            let is_due = match &next.payload {
                 QueuedPayload::Rest(begun, _) => begun.as_ptr() == Arc::as_ptr(line),
-                _ => next.era == gate.era.load(Ordering::Acquire),
+                _ => next.queue_version == gate.queue_version.load(Ordering::Acquire),
             };
             if is_due {
-                match next.waits {
+                match next.payload {
                     QueuedPayload::Message(message) => frame::encode(&*message, &mut out),
                     QueuedPayload::Frames(frames) => out.extend_from_slice(&frames),
                     QueuedPayload::Rest(_, rest) => {
                         // The queue was empty when this remainder was left over, so it comes first.
                         debug_assert!(out.is_empty(), "the rest of a message follows another one");
-                        if let Err(error) = line.send_rest(&rest).await {
+                        if let Err(error) = line.send_encrypted_remainder(&rest).await {
                             return LinkEnd::Lost(error.to_string());
                         }
                     }
                 }
-                charges.push(next.charge);
+                charges.push(next.queued_bytes_guard);
             }
-            if rest.peek().is_some() && out.len() < WRITE_BYTES {
+            if rest.peek().is_some() && out.len() < WRITE_BYTES_MAX {
                 continue;
             }
             if let Err(error) = line.send(&out).await {
@@ -467,27 +489,27 @@ async fn write_queued(
             }
             charges.clear();
             out.clear();
-            if out.capacity() > 4 * WRITE_BYTES {
+            if out.capacity() > 4 * WRITE_BYTES_MAX {
                 out = BytesMut::new();
             }
         }
     }
 }
 
-async fn overflow(gate: &SharedLinkState) {
+async fn wait_for_queue_overflow(gate: &SharedLinkState) {
     loop {
-        gate.overflow.notified().await;
+        gate.overflow_signal.notified().await;
         // The notification may be left over from the last connection.
-        if gate.overflowed.load(Ordering::Acquire) {
+        if gate.has_overflowed.load(Ordering::Acquire) {
             return;
         }
     }
 }
 
 /// Checks the peer's port on each request, and returns once the port refuses connections.
-async fn refused(gate: &SharedLinkState, route: &PeerConnector) {
+async fn wait_until_port_refuses(gate: &SharedLinkState, route: &PeerConnector) {
     loop {
-        gate.verify.notified().await;
+        gate.probe_port_signal.notified().await;
         if matches!(route.connect().await, Err(ConnectFailure::Refused)) {
             return;
         }

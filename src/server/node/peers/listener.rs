@@ -20,11 +20,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-pub(in crate::node) use self::admin_requests::answer_admin;
-pub(in crate::node) use self::authentication::identify;
-use self::authentication::{host_user, turned_away};
+pub(in crate::node) use self::admin_requests::serve_admin_requests;
+pub(in crate::node) use self::authentication::identity_from_certificate;
+use self::authentication::{authenticate_host_user, reason_to_reject_member};
 pub use self::latest_connections::LatestConnections;
-use self::read_half::{MessageSource, take_messages};
+use self::read_half::{MessageSource, feed_messages_to_core};
 use super::address_book::AddressBook;
 use super::hello::{OwnIdentity, PeerKind};
 use super::links::InboundPeerNotifier;
@@ -34,7 +34,7 @@ use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MA
 use crate::net::handshakes::TlsHandshakeScheduler;
 use crate::net::sockets::{ShutdownReceiver, tune};
 use crate::net::strangers::{Place, UnknownConnectionSlots};
-use crate::net::{HELLO_WITHIN, frame};
+use crate::net::{HELLO_TIMEOUT, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::enrolment::Move;
 use crate::node::clients::limits::ClientConnectionQuota;
@@ -69,17 +69,17 @@ pub struct PeerPortContext {
 }
 
 impl PeerPortContext {
-    fn accepting(&self) -> TransportSecurity {
-        if self.gateway.enrolment().is_some_and(|enrolment| enrolment.is_private()) {
-            self.guard.lenient()
+    fn security_for_new_connections(&self) -> TransportSecurity {
+        if self.gateway.enrolment().is_some_and(|enrolment| enrolment.is_loopback_only()) {
+            self.guard.also_accepting_plain()
         } else {
             self.guard.clone()
         }
     }
 
-    async fn next_move(&self) -> Move {
+    async fn next_rebind_request(&self) -> Move {
         match self.gateway.enrolment() {
-            Some(enrolment) => enrolment.next_move().await,
+            Some(enrolment) => enrolment.next_peer_port_move().await,
             None => std::future::pending().await,
         }
     }
@@ -90,7 +90,7 @@ impl PeerPortContext {
 pub struct RefusalLogThrottles([LogThrottle; 7]);
 
 impl RefusalLogThrottles {
-    fn of(&self, error: &ProtocolError) -> &LogThrottle {
+    fn throttle_for(&self, error: &ProtocolError) -> &LogThrottle {
         &self.0[match error {
             ProtocolError::Frame(_) => 0,
             ProtocolError::Mute => 1,
@@ -110,7 +110,7 @@ pub(in crate::node) enum ProtocolError {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
-    #[error("no hello within {} s", HELLO_WITHIN.as_secs())]
+    #[error("no hello within {} s", HELLO_TIMEOUT.as_secs())]
     Mute,
     #[error("{0}")]
     Stranger(String),
@@ -133,17 +133,22 @@ pub async fn accept(port: Arc<PeerPortContext>, mut listener: TcpListener) {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             Some(_) = connections.join_next() => continue,
-            (address, answer) = port.next_move() => {
-                let Some(moved) = listen_at(listener, &address, answer).await else { break };
+            (address, answer) = port.next_rebind_request() => {
+                let Some(moved) = rebind_listener(listener, &address, answer).await else { break };
                 listener = moved;
                 continue;
             }
-            () = port.stop.seen() => break,
+            () = port.stop.wait_for_shutdown() => break,
         };
         match accepted {
             Ok((_, from)) if !port.admission.admits(PortKind::Peer, from.ip()) => {}
             Ok((stream, from)) => {
-                connections.spawn(serve(port.clone(), stream, from, places.take().await.0));
+                connections.spawn(serve_and_log_errors(
+                    port.clone(),
+                    stream,
+                    from,
+                    places.acquire_evicting_oldest().await.0,
+                ));
             }
             Err(error) => {
                 warn!(port.log, "cannot accept on the peer port"; "why" => %error);
@@ -155,7 +160,7 @@ pub async fn accept(port: Arc<PeerPortContext>, mut listener: TcpListener) {
 }
 
 /// Moves the listener to `address`. Closes the old one first, since the two may overlap, and reopens it on failure.
-async fn listen_at(
+async fn rebind_listener(
     old: TcpListener,
     address: &str,
     answer: oneshot::Sender<io::Result<()>>,
@@ -171,10 +176,15 @@ async fn listen_at(
     listener
 }
 
-async fn serve(port: Arc<PeerPortContext>, stream: TcpStream, from: SocketAddr, place: Place) {
+async fn serve_and_log_errors(
+    port: Arc<PeerPortContext>,
+    stream: TcpStream,
+    from: SocketAddr,
+    place: Place,
+) {
     let ended = tokio::select! {
-        ended = converse(&port, stream, from, place) => ended,
-        () = port.stop.seen() => Ok(()),
+        ended = authenticate_and_dispatch(&port, stream, from, place) => ended,
+        () = port.stop.wait_for_shutdown() => Ok(()),
     };
     match ended {
         Ok(()) => {}
@@ -189,13 +199,13 @@ async fn serve(port: Arc<PeerPortContext>, stream: TcpStream, from: SocketAddr, 
             if let ProtocolError::Handshake(HandshakeError::Refused(_)) = error
                 && let Some(enrolment) = port.gateway.enrolment()
             {
-                enrolment.note_refused_handshake(from.ip().to_canonical());
+                enrolment.record_refused_handshake(from.ip().to_canonical());
             }
             // Invalid frames also come from admitted members.
             if !matches!(error, ProtocolError::Frame(_) | ProtocolError::UnknownKind) {
-                port.admission.count(PortKind::Peer);
+                port.admission.count_denial(PortKind::Peer);
             }
-            if let Some(left_out) = port.refusals.of(&error).line() {
+            if let Some(left_out) = port.refusals.throttle_for(&error).admit_line() {
                 warn!(port.log, "connection on the peer port closed"; "from" => from, "why" => %error,
                     "lines_left_out" => left_out);
             }
@@ -203,7 +213,7 @@ async fn serve(port: Arc<PeerPortContext>, stream: TcpStream, from: SocketAddr, 
     }
 }
 
-async fn converse(
+async fn authenticate_and_dispatch(
     port: &PeerPortContext,
     stream: TcpStream,
     from: SocketAddr,
@@ -212,13 +222,13 @@ async fn converse(
     tune(&stream).map_err(FrameError::Io)?;
     let ends = (from, stream.local_addr().map_err(FrameError::Io)?);
     let greeted = tokio::select! {
-        greeted = timeout(HELLO_WITHIN, greet(port, stream)) => greeted,
+        greeted = timeout(HELLO_TIMEOUT, handshake_and_read_first_frame(port, stream)) => greeted,
         _ = &mut place => return Err(ProtocolError::Crowded),
     };
     let (mut frames, first) = greeted.map_err(|_| ProtocolError::Mute)??;
     // Without a first message, somebody has only checked whether the port is open.
     let Some(first) = first else { return Ok(()) };
-    if frames.stream().is_entry() {
+    if frames.stream().is_enrolment_connection() {
         return tokio::select! {
             ended = super::entry::converse(port, frames, first, from.ip().to_canonical()) => ended,
             _ = place => Err(ProtocolError::Crowded),
@@ -226,8 +236,12 @@ async fn converse(
     }
     let hello: Hello = frame::decode("hello", first)?;
     let (identity, user) = authenticate(port, frames.stream(), &hello, ends).await?;
-    // A relayed user comes with the certificate of a member, which `host_user` has checked.
-    let admitted = admit(port, &hello, if user.is_none() { identity.as_ref() } else { None });
+    // A relayed user comes with the certificate of a member, which `authenticate_host_user` has checked.
+    let admitted = check_hello_and_certificate(
+        port,
+        &hello,
+        if user.is_none() { identity.as_ref() } else { None },
+    );
     let counted = matches!(admitted, Ok(PeerKind::Proxy)).then(|| port.quota.take()).flatten();
     let refused = match &admitted {
         Ok(PeerKind::Proxy) if counted.is_none() => {
@@ -235,7 +249,7 @@ async fn converse(
         }
         Ok(PeerKind::Admin | PeerKind::Proxy) => None,
         Ok(PeerKind::Peer { node, disk_uuid, .. }) => {
-            turned_away(port, (*node, *disk_uuid), &hello, from, identity.is_some())
+            reason_to_reject_member(port, (*node, *disk_uuid), &hello, from, identity.is_some())
         }
         Ok(PeerKind::Newcomer(member)) => Some(not_a_member_message(&member.name)),
         Err(why) => Some(why.to_string()),
@@ -260,7 +274,7 @@ async fn converse(
             serve_proxy(port, frames, &principal).await
         }
         PeerKind::Admin => tokio::select! {
-            ended = answer_admin(port, frames, principal) => ended,
+            ended = serve_admin_requests(port, frames, principal) => ended,
             why = port.guard.until_refused(&certificate, false) => Err(ProtocolError::WrongCertificate(why)),
             _ = place => Err(ProtocolError::Crowded),
         },
@@ -279,8 +293,12 @@ async fn authenticate(
     hello: &Hello,
     ends: (SocketAddr, SocketAddr),
 ) -> Result<(Option<Identity>, Option<Principal>), ProtocolError> {
-    let (why, needs_tls) = match identify(&port.accepting(), &port.me.cluster, socket) {
-        Ok(identity) => match host_user(port, hello, identity.as_ref(), ends).await {
+    let (why, needs_tls) = match identity_from_certificate(
+        &port.security_for_new_connections(),
+        &port.me.cluster,
+        socket,
+    ) {
+        Ok(identity) => match authenticate_host_user(port, hello, identity.as_ref(), ends).await {
             Ok(user) => return Ok((identity, user)),
             Err(refusal) => refusal,
         },
@@ -300,7 +318,7 @@ async fn authenticate(
 }
 
 /// Checks the hello, and that the certificate of `identity` allows what the hello claims.
-fn admit(
+fn check_hello_and_certificate(
     port: &PeerPortContext,
     hello: &Hello,
     identity: Option<&Identity>,
@@ -323,11 +341,11 @@ fn hello_in_reply(port: &PeerPortContext, hello: &Hello, refused: String) -> Hel
     let lane = Lane::try_from(hello.lane).unwrap_or(Lane::Control);
     // Build the hello before reading the members: its greatest member id must be no newer than that list.
     let mut own = port.me.hello(lane);
-    let moved_to = port.gateway.enrolment().and_then(|enrolment| enrolment.moved_to());
+    let moved_to = port.gateway.enrolment().and_then(|enrolment| enrolment.new_peer_address());
     if let Some((member, peer)) = own.member.as_mut().zip(moved_to) {
         member.peer = peer;
     }
-    let members = if lane == Lane::Control { port.book.told() } else { Vec::new() };
+    let members = if lane == Lane::Control { port.book.members_for_hello() } else { Vec::new() };
     Hello { refused, members, proxy: hello.proxy, ..own }
 }
 
@@ -340,18 +358,18 @@ async fn serve_member(
     let MessageSource { node, lane, .. } = source;
     let certificate = frames.stream().peer_certificate();
     debug!(port.log, "a peer has connected"; "from" => from, "node" => node.0, "lane" => lane.as_str_name());
-    let (number, replaced) = port.current.enter(node, lane);
+    let (number, replaced) = port.current.register_replacing_older(node, lane);
     if lane == Lane::Control {
         port.bells.opened(node);
     }
     let ended = tokio::select! {
-        ended = take_messages(port, frames, source) => ended,
+        ended = feed_messages_to_core(port, frames, source) => ended,
         () = replaced.notified() => Ok(()),
         // The peer was only configured, or assumed to be a newer member. It asks to join when it reconnects.
         () = port.book.until_unlisted(node) => Ok(()),
         why = port.guard.until_refused(&certificate, true) => Err(ProtocolError::WrongCertificate(why)),
     };
-    let was_newest = port.current.leave(node, lane, number);
+    let was_newest = port.current.unregister_if_newest(node, lane, number);
     // The end of a replaced connection says nothing about the peer.
     if was_newest && lane == Lane::Control {
         info!(port.log, "a peer's control connection has closed"; "node" => node.0);
@@ -380,14 +398,17 @@ async fn serve_proxy(
 }
 
 /// Performs the handshake, and reads the first message. The caller limits the time.
-async fn greet(
+async fn handshake_and_read_first_frame(
     port: &PeerPortContext,
     stream: TcpStream,
 ) -> Result<(FrameReader<MaybeTlsStream>, Option<Bytes>), ProtocolError> {
-    let mut frames = FrameReader::new(port.handshakes.accept(port.accepting(), stream).await?);
+    let mut frames = FrameReader::new(
+        port.handshakes.accept(port.security_for_new_connections(), stream).await?,
+    );
     // A node sends its revocation lists on an enrolment connection.
     let is_node = |identity: Option<Identity>| identity.is_some_and(|own| own.role == Role::Node);
-    let is_long = frames.stream().is_entry() && frames.stream().identity().is_ok_and(is_node);
+    let is_long =
+        frames.stream().is_enrolment_connection() && frames.stream().identity().is_ok_and(is_node);
     let first = frames.next(if is_long { ADMIN_BYTES_MAX } else { HELLO_BYTES_MAX }).await?;
     Ok((frames, first))
 }

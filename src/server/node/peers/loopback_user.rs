@@ -3,17 +3,18 @@
 use std::net::{IpAddr, SocketAddr};
 
 /// How often each table is read. The kernel may skip a row of a table that changes while it is read.
-const READINGS: usize = 3;
+const TABLE_READ_ATTEMPTS: usize = 3;
 
 /// The uid of the socket at `client` that is connected to `server`. None if no process has that socket. Blocking.
-pub(super) fn uid(client: SocketAddr, server: SocketAddr) -> Option<u32> {
-    let mut tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].repeat(READINGS).into_iter();
+pub(super) fn uid_of_tcp_client(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+    let mut tables =
+        ["/proc/self/net/tcp", "/proc/self/net/tcp6"].repeat(TABLE_READ_ATTEMPTS).into_iter();
     tables.find_map(|path| find(&std::fs::read_to_string(path).ok()?, client, server))
 }
 
 fn find(table: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let is = |column: &str, wanted: SocketAddr| {
-        address(column) == Some((wanted.ip().to_canonical(), wanted.port()))
+        parse_proc_net_address(column) == Some((wanted.ip().to_canonical(), wanted.port()))
     };
     table.lines().find_map(|row| {
         let columns = Vec::from_iter(row.split_whitespace());
@@ -24,7 +25,7 @@ fn find(table: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {
 }
 
 /// Parses an address, which the kernel prints as hexadecimal words of 32 bits in native byte order.
-fn address(column: &str) -> Option<(IpAddr, u16)> {
+fn parse_proc_net_address(column: &str) -> Option<(IpAddr, u16)> {
     let (words, port) = column.split_once(':')?;
     let mut bytes = Vec::new();
     for at in (0..words.len()).step_by(8) {
@@ -53,7 +54,10 @@ mod tests {
             [TcpStream::connect(server).unwrap()].into_iter().chain(TcpStream::connect(mapped))
         {
             let (_accepted, client) = listener.accept().unwrap();
-            assert_eq!(uid(client, server), Some(rustix::process::geteuid().as_raw()));
+            assert_eq!(
+                uid_of_tcp_client(client, server),
+                Some(rustix::process::geteuid().as_raw())
+            );
             drop(stream);
         }
     }

@@ -18,7 +18,7 @@ use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
 use crate::security::{Identity, MaybeTlsStream, Principal, Role};
 
 /// `ctl` waits 2 s for the answer to its hello.
-const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Where a request of `ctl` is answered: on this node, or by another member through this connection.
 pub(super) enum RelayTarget {
@@ -28,13 +28,13 @@ pub(super) enum RelayTarget {
 }
 
 /// Opens the route to a member. None if this node does not or cannot relay there; then `ctl` connects directly.
-pub(super) async fn open(
+pub(super) async fn open_relay_to_member(
     port: &PeerPortContext,
     address: &str,
     user: &Identity,
     uid: u32,
 ) -> Option<RelayTarget> {
-    let moved_to = port.gateway.enrolment()?.moved_to();
+    let moved_to = port.gateway.enrolment()?.new_peer_address();
     if address == moved_to.as_ref().unwrap_or(&port.me.member.peer) {
         return Some(RelayTarget::Here);
     }
@@ -54,7 +54,7 @@ pub(super) async fn open(
             frame::decode("hello", frames.next(HELLO_BYTES_MAX).await.ok()??).ok()?;
         answer.refused.is_empty().then(|| RelayTarget::Through(frames.into_parts().0))
     };
-    timeout(CONNECT_WITHIN, connect).await.ok()?
+    timeout(CONNECT_TIMEOUT, connect).await.ok()?
 }
 
 /// The user on whose behalf the owner of this certificate connects. None unless that owner is a member.

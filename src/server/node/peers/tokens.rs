@@ -21,23 +21,23 @@ use packmaster_proto::control::Hello;
 
 use crate::system::lock;
 
-const LEN: usize = 16;
+const TOKEN_BYTES: usize = 16;
 /// Number of unproved tokens kept for a member. It is limited, since anyone can send such tokens.
-const CLAIMED_MAX: usize = 3;
+const UNVERIFIED_TOKENS_MAX: usize = 3;
 /// A process whose connections are refused for longer than this has not just started.
-const START: Duration = Duration::from_secs(1);
+const STARTUP_REJECTION_GRACE: Duration = Duration::from_secs(1);
 /// Refusals count as one series if no pause between them is longer than this.
-const QUIET: Duration = Duration::from_secs(5);
+const REJECTION_SERIES_GAP_MAX: Duration = Duration::from_secs(5);
 /// How long a member's host name may still resolve wrongly, or not at all. Kubernetes gives a pod a new address at
 /// every start, and its name servers cache for 30 s.
-const NAME_LAGS: Duration = Duration::from_secs(45);
+const DNS_STALENESS_MAX: Duration = Duration::from_secs(45);
 
 /// The address validation tokens that this node has exchanged with each peer.
 #[derive(Clone, Default)]
 pub struct AddressValidationTokens(Arc<Mutex<BTreeMap<NodeId, PeerTokenState>>>);
 
-fn new_token() -> Result<Bytes, getrandom::Error> {
-    let mut token = [0; LEN];
+fn random_token() -> Result<Bytes, getrandom::Error> {
+    let mut token = [0; TOKEN_BYTES];
     getrandom::fill(&mut token)?;
     Ok(Bytes::copy_from_slice(&token))
 }
@@ -46,22 +46,22 @@ fn new_token() -> Result<Bytes, getrandom::Error> {
 #[derive(Default)]
 struct PeerTokenState {
     /// The token that was sent to the peer's address, and nowhere else.
-    ours: Bytes,
+    token_sent_to_peer: Bytes,
     /// The token from a connection that has returned ours.
-    proved: Option<Bytes>,
+    verified_peer_token: Option<Bytes>,
     /// Tokens from other connections, oldest first.
-    claimed: VecDeque<Bytes>,
-    turned_away: Option<(Instant, Instant)>,
+    unverified_peer_tokens: VecDeque<Bytes>,
+    first_and_last_rejection: Option<(Instant, Instant)>,
 }
 
 #[derive(Debug, PartialEq)]
 pub struct TokenCheckResult {
     /// The hello comes from the process at the member's address.
-    pub proved: bool,
+    pub is_address_verified: bool,
     /// The hello has brought a new token, so connections to this member may be accepted now.
-    pub news: bool,
+    pub has_new_token: bool,
     /// Another process keeps connecting in this member's name.
-    pub stranger: bool,
+    pub is_impostor: bool,
 }
 
 impl AddressValidationTokens {
@@ -70,31 +70,36 @@ impl AddressValidationTokens {
     ) -> Result<AddressValidationTokens, getrandom::Error> {
         let mut all = BTreeMap::new();
         for peer in peers {
-            let ours = new_token()?;
-            all.insert(peer, PeerTokenState { ours, ..PeerTokenState::default() });
+            let token_sent_to_peer = random_token()?;
+            all.insert(peer, PeerTokenState { token_sent_to_peer, ..PeerTokenState::default() });
         }
         Ok(AddressValidationTokens(Arc::new(Mutex::new(all))))
     }
 
-    pub fn add(&self, peer: NodeId) {
+    pub fn create_token_if_missing(&self, peer: NodeId) {
         let new = || PeerTokenState {
-            ours: new_token().expect("there was one at the start"),
+            token_sent_to_peer: random_token().expect("there was one at the start"),
             ..PeerTokenState::default()
         };
         lock(&self.0).entry(peer).or_insert_with(new);
     }
 
     /// The member has moved: its new address gets a new token.
-    pub fn renew(&self, peer: NodeId) {
+    pub fn replace_token(&self, peer: NodeId) {
         if let Some(peer) = lock(&self.0).get_mut(&peer) {
-            peer.ours = new_token().expect("there was one at the start");
+            peer.token_sent_to_peer = random_token().expect("there was one at the start");
         }
     }
 
-    pub fn put(&self, peer: NodeId, hello: &mut Hello) {
+    pub fn add_tokens_to_hello(&self, peer: NodeId, hello: &mut Hello) {
         if let Some(peer) = lock(&self.0).get(&peer) {
-            hello.token = peer.ours.clone();
-            hello.shown = peer.proved.iter().chain(&peer.claimed).cloned().collect();
+            hello.token = peer.token_sent_to_peer.clone();
+            hello.shown = peer
+                .verified_peer_token
+                .iter()
+                .chain(&peer.unverified_peer_tokens)
+                .cloned()
+                .collect();
         }
     }
 
@@ -102,37 +107,48 @@ impl AddressValidationTokens {
     pub fn check_hello(&self, peer: NodeId, hello: &Hello, now: Instant) -> TokenCheckResult {
         let mut all = lock(&self.0);
         let Some(peer) = all.get_mut(&peer) else {
-            return TokenCheckResult { proved: false, news: false, stranger: true };
+            return TokenCheckResult {
+                is_address_verified: false,
+                has_new_token: false,
+                is_impostor: true,
+            };
         };
-        let token = Some(&hello.token).filter(|token| token.len() == LEN);
-        let is_known =
-            peer.proved.as_ref() == Some(&hello.token) || peer.claimed.contains(&hello.token);
-        let news = token.is_some() && !is_known;
-        let proved = hello.shown.contains(&peer.ours);
-        if proved {
-            peer.turned_away = None;
-            peer.claimed.retain(|claimed| *claimed != hello.token);
-            peer.proved = token.cloned().or(peer.proved.take());
-            return TokenCheckResult { proved, news, stranger: false };
+        let token = Some(&hello.token).filter(|token| token.len() == TOKEN_BYTES);
+        let is_known = peer.verified_peer_token.as_ref() == Some(&hello.token)
+            || peer.unverified_peer_tokens.contains(&hello.token);
+        let has_new_token = token.is_some() && !is_known;
+        let is_address_verified = hello.shown.contains(&peer.token_sent_to_peer);
+        if is_address_verified {
+            peer.first_and_last_rejection = None;
+            peer.unverified_peer_tokens.retain(|claimed| *claimed != hello.token);
+            peer.verified_peer_token = token.cloned().or(peer.verified_peer_token.take());
+            return TokenCheckResult { is_address_verified, has_new_token, is_impostor: false };
         }
-        if news {
-            peer.claimed.push_back(hello.token.clone());
-            if peer.claimed.len() > CLAIMED_MAX {
-                peer.claimed.pop_front();
+        if has_new_token {
+            peer.unverified_peer_tokens.push_back(hello.token.clone());
+            if peer.unverified_peer_tokens.len() > UNVERIFIED_TOKENS_MAX {
+                peer.unverified_peer_tokens.pop_front();
             }
         }
-        let again = peer.turned_away.filter(|(_, last)| now.duration_since(*last) < QUIET);
+        let again = peer
+            .first_and_last_rejection
+            .filter(|(_, last)| now.duration_since(*last) < REJECTION_SERIES_GAP_MAX);
         let since = again.map_or(now, |(since, _)| since);
-        peer.turned_away = Some((since, now));
-        TokenCheckResult { proved, news, stranger: now.duration_since(since) >= START }
+        peer.first_and_last_rejection = Some((since, now));
+        TokenCheckResult {
+            is_address_verified,
+            has_new_token,
+            is_impostor: now.duration_since(since) >= STARTUP_REJECTION_GRACE,
+        }
     }
 
     /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to
     /// date.
-    pub fn may_wait_for_dns(&self, peer: NodeId, address: &str) -> bool {
-        let turned_away = lock(&self.0).get(&peer).and_then(|peer| peer.turned_away);
+    pub fn may_be_stale_dns(&self, peer: NodeId, address: &str) -> bool {
+        let turned_away = lock(&self.0).get(&peer).and_then(|peer| peer.first_and_last_rejection);
         address.parse::<SocketAddr>().is_err()
-            && turned_away.is_some_and(|(since, last)| last.duration_since(since) < NAME_LAGS)
+            && turned_away
+                .is_some_and(|(since, last)| last.duration_since(since) < DNS_STALENESS_MAX)
     }
 }
 
@@ -149,14 +165,18 @@ mod tests {
 
     fn greeting(of: &AddressValidationTokens, to: NodeId) -> Hello {
         let mut hello = Hello::default();
-        of.put(to, &mut hello);
+        of.add_tokens_to_hello(to, &mut hello);
         hello
     }
 
     #[test]
     fn two_nodes_that_connect_to_each_other_are_accepted() {
         let (one, two, now) = (tokens(TWO), tokens(ONE), Instant::now());
-        let judged = |proved, news| TokenCheckResult { proved, news, stranger: false };
+        let judged = |is_address_verified, has_new_token| TokenCheckResult {
+            is_address_verified,
+            has_new_token,
+            is_impostor: false,
+        };
         assert_eq!(two.check_hello(ONE, &greeting(&one, TWO), now), judged(false, true));
         assert_eq!(
             two.check_hello(ONE, &greeting(&one, TWO), now),
@@ -177,9 +197,9 @@ mod tests {
         let (one, two, start) = (tokens(TWO), tokens(ONE), Instant::now());
         for second in 0..60 {
             one.check_hello(TWO, &greeting(&two, ONE), start + Duration::from_secs(second));
-            assert_eq!(one.may_wait_for_dns(TWO, "db2:3972"), second < 45, "after {second} s");
-            assert!(!one.may_wait_for_dns(TWO, "10.0.0.2:3972"));
-            assert!(!one.may_wait_for_dns(TWO, "[fd00::2]:3972"));
+            assert_eq!(one.may_be_stale_dns(TWO, "db2:3972"), second < 45, "after {second} s");
+            assert!(!one.may_be_stale_dns(TWO, "10.0.0.2:3972"));
+            assert!(!one.may_be_stale_dns(TWO, "[fd00::2]:3972"));
         }
     }
 
@@ -195,14 +215,18 @@ mod tests {
             [(0, false), (900, false), (1100, true), (5000, true), (11_000, false)]
         {
             let judged = judge(ms);
-            assert_eq!((judged.proved, judged.stranger), (false, stranger), "after {ms} ms");
+            assert_eq!(
+                (judged.is_address_verified, judged.is_impostor),
+                (false, stranger),
+                "after {ms} ms"
+            );
         }
         // However many tokens other processes send, the member's own one is used.
         for _ in 0..10 {
             one.check_hello(TWO, &greeting(&tokens(ONE), ONE), start);
         }
-        assert!(one.check_hello(TWO, &greeting(&two, ONE), start).proved);
-        assert!(two.check_hello(ONE, &greeting(&one, TWO), start).proved);
-        assert_eq!(greeting(&one, TWO).shown.len(), 1 + CLAIMED_MAX);
+        assert!(one.check_hello(TWO, &greeting(&two, ONE), start).is_address_verified);
+        assert!(two.check_hello(ONE, &greeting(&one, TWO), start).is_address_verified);
+        assert_eq!(greeting(&one, TWO).shown.len(), 1 + UNVERIFIED_TOKENS_MAX);
     }
 }

@@ -47,8 +47,8 @@ fn expiry_ends_the_connections_of_administrators_only() {
     let (n2, ann) =
         (chain(&all.certify(Role::Node, "n2")), chain(&all.certify(Role::Admin, "ann")));
     for (days, ends) in [(9, false), (11, true)] {
-        assert_eq!(check(&keys, &n2, true, in_days(days)), Ok(()));
-        let judged = check(&keys, &ann, false, in_days(days));
+        assert_eq!(check_peer_certificate(&keys, &n2, true, in_days(days)), Ok(()));
+        let judged = check_peer_certificate(&keys, &ann, false, in_days(days));
         assert_eq!(judged.is_err(), ends, "{judged:?}");
     }
 }
@@ -64,7 +64,9 @@ fn every_certificate_of_a_revoked_name_is_refused_and_a_new_one_is_not() {
     let of_file = all.dir.join("node-n2");
     assert_eq!(all.revoke(of_file.to_str().unwrap()), 1);
     n1.reload().unwrap();
-    let judge = |shown: &[CertificateDer<'_>]| check(&n1.get(), shown, true, UnixTime::now());
+    let judge = |shown: &[CertificateDer<'_>]| {
+        check_peer_certificate(&n1.get(), shown, true, UnixTime::now())
+    };
     let revoked = Err(Error::InvalidCertificate(rustls::CertificateError::Revoked));
     assert_eq!((judge(&renewed), judge(&present)), (Ok(()), revoked.clone()), "a file is one");
 
@@ -73,7 +75,9 @@ fn every_certificate_of_a_revoked_name_is_refused_and_a_new_one_is_not() {
     assert_eq!(all.revoke("n2"), 0);
     let new = chain(&all.certify(Role::Node, "n2"));
     n1.reload().unwrap();
-    let judge = |shown: &[CertificateDer<'_>]| check(&n1.get(), shown, true, UnixTime::now());
+    let judge = |shown: &[CertificateDer<'_>]| {
+        check_peer_certificate(&n1.get(), shown, true, UnixTime::now())
+    };
     assert_eq!((judge(&renewed), judge(&present)), (revoked.clone(), revoked));
     assert_eq!((judge(&new), judge(&admin)), (Ok(()), Ok(())));
 }

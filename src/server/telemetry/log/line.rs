@@ -41,7 +41,7 @@ impl Line {
             ts: OffsetDateTime::now_utc().format(form).unwrap_or_default(),
             level: rooms::level_name(record.level()).to_owned(),
             node: node.to_owned(),
-            room: rooms::of(record.module()).to_owned(),
+            room: rooms::component_of_module(record.module()).to_owned(),
             msg: record.msg().to_string(),
             trace: fields.remove("trace").and_then(|id| id.as_str().map(str::to_owned)),
             suppressed: fields.remove("suppressed").and_then(|count| count.as_u64()),
@@ -55,7 +55,7 @@ impl Line {
     }
 
     /// The message with its fields, not escaped.
-    pub(super) fn message(&self) -> String {
+    pub(super) fn message_with_fields(&self) -> String {
         let mut text = self.msg.clone();
         for (key, value) in &self.fields {
             text += &match value {
@@ -69,8 +69,8 @@ impl Line {
     }
 
     /// The level and the message with its fields, for a person at a terminal.
-    pub(super) fn brief(&self) -> String {
-        escaped(&format!("{}: {}", self.level, self.message()), &[]).into_owned()
+    pub(super) fn brief_text(&self) -> String {
+        escaped(&format!("{}: {}", self.level, self.message_with_fields()), &[]).into_owned()
     }
 
     pub(super) fn needs_escaping(&self) -> bool {
@@ -83,7 +83,7 @@ impl Line {
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Line { ts, level, node, room, .. } = self;
-        let text = format!("{ts:.23}Z {node} {level:<7} {room:<11} {}", self.message());
+        let text = format!("{ts:.23}Z {node} {level:<7} {room:<11} {}", self.message_with_fields());
         f.write_str(&escaped(&text, &[]))
     }
 }

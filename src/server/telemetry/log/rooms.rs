@@ -12,20 +12,20 @@ use crate::telemetry::lock;
 
 /// The names of the log levels, most important first.
 pub const LEVELS: [&str; 6] = ["critical", "error", "warning", "info", "debug", "trace"];
-pub(super) const DECISIONS: &str = "decisions";
+pub(super) const DECISIONS_COMPONENT: &str = "decisions";
 /// The room of all packmaster modules that no other room lists.
-const NODE: &str = "node";
+const DEFAULT_COMPONENT: &str = "node";
 /// Administrators do not need a library's INFO records, so only warnings and errors pass by default.
-const LIBRARIES: &str = "libraries";
+const LIBRARIES_COMPONENT: &str = "libraries";
 
 /// Each room with its modules. Of the names in a module's path, the last one that is listed counts.
-const ROOMS: [(&str, &[&str]); 11] = [
+const MODULES_BY_COMPONENT: [(&str, &[&str]); 11] = [
     ("clients", &["clients", "durus_listener", "limits", "admission", "proxies"]),
     ("commits", &["commits", "serve", "held", "large_commits"]),
-    (DECISIONS, &["decisions"]),
+    (DECISIONS_COMPONENT, &["decisions"]),
     ("elections", &["leader", "voter", "promise", "members"]),
-    (LIBRARIES, &[]),
-    (NODE, &[]),
+    (LIBRARIES_COMPONENT, &[]),
+    (DEFAULT_COMPONENT, &[]),
     ("pack", &["generations", "handover"]),
     ("peers", &["dial", "listener", "join", "certificate", "context", "heartbeats"]),
     ("raft", &["consensus", "raft"]),
@@ -54,18 +54,18 @@ pub enum UnknownLogNameError {
 }
 
 pub fn names() -> impl Iterator<Item = &'static str> {
-    ROOMS.iter().map(|(name, _)| *name)
+    MODULES_BY_COMPONENT.iter().map(|(name, _)| *name)
 }
 
-pub(super) fn of(module: &str) -> &'static str {
+pub(super) fn component_of_module(module: &str) -> &'static str {
     if !module.starts_with("packmaster") {
-        return LIBRARIES;
+        return LIBRARIES_COMPONENT;
     }
-    let room = |name| ROOMS.iter().find(|(_, modules)| modules.contains(&name));
-    module.rsplit("::").find_map(room).map_or(NODE, |(room, _)| room)
+    let room = |name| MODULES_BY_COMPONENT.iter().find(|(_, modules)| modules.contains(&name));
+    module.rsplit("::").find_map(room).map_or(DEFAULT_COMPONENT, |(room, _)| room)
 }
 
-pub(super) fn parse_room(text: &str) -> Result<&'static str, UnknownLogNameError> {
+pub(super) fn parse_component(text: &str) -> Result<&'static str, UnknownLogNameError> {
     names().find(|name| *name == text).ok_or_else(|| UnknownLogNameError::Room(text.to_owned()))
 }
 
@@ -92,41 +92,43 @@ pub struct RaisedLevel {
 pub(super) struct Levels {
     configured: Level,
     /// By room: the level, and when it ends.
-    raised: Mutex<BTreeMap<&'static str, (Level, Instant)>>,
+    raised_levels: Mutex<BTreeMap<&'static str, (Level, Instant)>>,
     /// The least important level that any room logs. Less important records are rejected without taking the lock.
     widest: AtomicUsize,
 }
 
 impl Levels {
     pub fn new(configured: Level) -> Levels {
-        Levels { configured, raised: Mutex::default(), widest: configured.as_usize().into() }
+        Levels { configured, raised_levels: Mutex::default(), widest: configured.as_usize().into() }
     }
 
-    pub fn may_pass(&self, level: Level) -> bool {
+    pub fn is_enabled_anywhere(&self, level: Level) -> bool {
         level.as_usize() <= self.widest.load(Ordering::Relaxed)
     }
 
-    pub fn passes(&self, room: &str, level: Level, now: Instant) -> bool {
-        if self.is_configured(room, level) {
+    pub fn expire_and_check_level(&self, room: &str, level: Level, now: Instant) -> bool {
+        if self.is_enabled_by_config(room, level) {
             return true;
         }
-        let mut raised = lock(&self.raised);
+        let mut raised = lock(&self.raised_levels);
         raised.retain(|_, (_, until)| now < *until);
         let levels = raised.values().map(|(level, _)| level.as_usize());
         self.widest.store(levels.fold(self.configured.as_usize(), usize::max), Ordering::Relaxed);
         raised.get(room).is_some_and(|(least, _)| level.is_at_least(*least))
     }
 
-    fn is_configured(&self, room: &str, level: Level) -> bool {
+    fn is_enabled_by_config(&self, room: &str, level: Level) -> bool {
         level.is_at_least(self.configured)
-            && (room != LIBRARIES || level.is_at_least(Level::Warning))
+            && (room != LIBRARIES_COMPONENT || level.is_at_least(Level::Warning))
     }
 
     /// Raises the level of `room` until the time `until`. Without a `room`, applies to all rooms except `libraries`.
-    pub fn set(&self, room: Option<&str>, level: Level, until: Instant) {
-        let mut raised = lock(&self.raised);
-        for name in names().filter(|name| room.map_or(*name != LIBRARIES, |room| room == *name)) {
-            if self.is_configured(name, level) {
+    pub fn raise_level_until(&self, room: Option<&str>, level: Level, until: Instant) {
+        let mut raised = lock(&self.raised_levels);
+        for name in
+            names().filter(|name| room.map_or(*name != LIBRARIES_COMPONENT, |room| room == *name))
+        {
+            if self.is_enabled_by_config(name, level) {
                 raised.remove(name)
             } else {
                 raised.insert(name, (level, until))
@@ -136,7 +138,7 @@ impl Levels {
     }
 
     pub fn raised(&self, now: Instant) -> Vec<RaisedLevel> {
-        let raised = lock(&self.raised);
+        let raised = lock(&self.raised_levels);
         let lasting = raised.iter().filter(|(_, (_, until))| now < *until);
         lasting
             .map(|(room, (level, until))| RaisedLevel {
@@ -156,26 +158,39 @@ mod tests {
 
     #[test]
     fn the_innermost_listed_module_decides() {
-        assert_eq!(of("packmaster_core::node::handlers::role::serve"), "commits");
-        assert_eq!(of("packmaster_core::node::handlers::role::slave"), "replication");
-        assert_eq!(of("packmaster_server::node::server"), NODE);
-        assert_eq!(of("raft::raft"), LIBRARIES);
+        assert_eq!(component_of_module("packmaster_core::node::handlers::role::serve"), "commits");
+        assert_eq!(
+            component_of_module("packmaster_core::node::handlers::role::slave"),
+            "replication"
+        );
+        assert_eq!(component_of_module("packmaster_server::node::server"), DEFAULT_COMPONENT);
+        assert_eq!(component_of_module("raft::raft"), LIBRARIES_COMPONENT);
     }
 
     #[test]
     fn a_level_is_raised_for_one_room_and_ends_by_itself() {
         let (levels, now) = (Levels::new(Level::Info), Instant::now());
         let until = now + Duration::from_secs(60);
-        levels.set(Some("pack"), Level::Debug, until);
-        assert!(levels.passes("pack", Level::Debug, now) && levels.may_pass(Level::Debug));
-        assert!(!levels.passes("raft", Level::Debug, now));
-        assert!(!levels.passes("pack", Level::Debug, until) && !levels.may_pass(Level::Debug));
-
-        levels.set(None, Level::Debug, until);
+        levels.raise_level_until(Some("pack"), Level::Debug, until);
         assert!(
-            levels.passes("raft", Level::Debug, now) && !levels.passes(LIBRARIES, Level::Info, now)
+            levels.expire_and_check_level("pack", Level::Debug, now)
+                && levels.is_enabled_anywhere(Level::Debug)
         );
-        levels.set(None, Level::Error, until);
-        assert!(levels.passes("raft", Level::Info, now) && levels.raised(now).is_empty());
+        assert!(!levels.expire_and_check_level("raft", Level::Debug, now));
+        assert!(
+            !levels.expire_and_check_level("pack", Level::Debug, until)
+                && !levels.is_enabled_anywhere(Level::Debug)
+        );
+
+        levels.raise_level_until(None, Level::Debug, until);
+        assert!(
+            levels.expire_and_check_level("raft", Level::Debug, now)
+                && !levels.expire_and_check_level(LIBRARIES_COMPONENT, Level::Info, now)
+        );
+        levels.raise_level_until(None, Level::Error, until);
+        assert!(
+            levels.expire_and_check_level("raft", Level::Info, now)
+                && levels.raised(now).is_empty()
+        );
     }
 }

@@ -10,7 +10,7 @@ use super::Line;
 use super::rooms::{RaisedLevel, parse_level};
 
 /// Greatest size of each ring, measured as JSON. Both rings together fit into one answer.
-const BYTES_MAX: usize = ADMIN_BYTES_MAX as usize / 2 - (8 << 10);
+const RING_BYTES_MAX: usize = ADMIN_BYTES_MAX as usize / 2 - (8 << 10);
 
 /// The answer to `ReadLog`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ struct BufferedLine {
 /// The newest lines, oldest first, and their total size.
 #[derive(Default)]
 struct LineRingBuffer {
-    kept: VecDeque<BufferedLine>,
+    lines: VecDeque<BufferedLine>,
     bytes: usize,
 }
 
@@ -44,31 +44,31 @@ pub(super) struct Tail {
     process: u64,
     next: u64,
     /// Debug lines have their own ring, so that they do not displace the lines that made somebody ask for them.
-    rings: [LineRingBuffer; 2],
+    debug_and_normal_rings: [LineRingBuffer; 2],
 }
 
 impl Tail {
     pub fn new(process: u64) -> Tail {
-        Tail { process, next: 0, rings: Default::default() }
+        Tail { process, next: 0, debug_and_normal_rings: Default::default() }
     }
 
     pub fn push(&mut self, line: Line, bytes: usize) {
         let level = parse_level(&line.level).unwrap_or(Level::Info);
-        let ring = &mut self.rings[usize::from(level.is_at_least(Level::Info))];
-        ring.kept.push_back(BufferedLine { number: self.next, bytes, level, line });
+        let ring = &mut self.debug_and_normal_rings[usize::from(level.is_at_least(Level::Info))];
+        ring.lines.push_back(BufferedLine { number: self.next, bytes, level, line });
         ring.bytes += bytes;
         self.next += 1;
-        while ring.bytes > BYTES_MAX
-            && let Some(oldest) = ring.kept.pop_front()
+        while ring.bytes > RING_BYTES_MAX
+            && let Some(oldest) = ring.lines.pop_front()
         {
             ring.bytes -= oldest.bytes;
         }
     }
 
-    pub fn read(&self, wanted: &ReadLog) -> Excerpt {
+    pub fn read_excerpt(&self, wanted: &ReadLog) -> Excerpt {
         let continues = wanted.process == self.process;
         let from = if continues { wanted.next.min(self.next) } else { 0 };
-        let all = self.rings.iter().flat_map(|ring| &ring.kept);
+        let all = self.debug_and_normal_rings.iter().flat_map(|ring| &ring.lines);
         let mut found: Vec<&BufferedLine> = all.filter(|kept| kept.number >= from).collect();
         let missed = if continues { self.next - from - found.len() as u64 } else { 0 };
         let least = parse_level(&wanted.level).unwrap_or(Level::Trace);
@@ -96,11 +96,11 @@ mod tests {
         {
             tail.push(
                 Line { level: level.into(), msg: msg.into(), ..Line::default() },
-                BYTES_MAX / 2,
+                RING_BYTES_MAX / 2,
             );
         }
         let read = |process, next, lines| {
-            let found = tail.read(&ReadLog { process, next, lines, ..ReadLog::default() });
+            let found = tail.read_excerpt(&ReadLog { process, next, lines, ..ReadLog::default() });
             (String::from_iter(found.lines.into_iter().map(|line| line.msg)), found.missed)
         };
         assert_eq!(read(0, 0, 9), ("bde".into(), 0));

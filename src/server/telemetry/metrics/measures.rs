@@ -14,35 +14,35 @@ use prometheus_client::registry::Registry;
 use crate::telemetry::timeline::CommitLatencyTotals;
 use crate::telemetry::{lock, wall_us};
 
-pub(in crate::telemetry) const BOUNDS: [f64; 19] = [
+pub(in crate::telemetry) const BUCKET_BOUNDS_S: [f64; 19] = [
     0.00001, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25,
     0.5, 1.0, 2.5, 5.0, 10.0, 60.0,
 ];
 /// Bucket bounds for steps of the core. There are few, since each kind of input has its own histogram.
-const STEP_BOUNDS: [f64; 6] = [0.00001, 0.0001, 0.001, 0.01, 0.1, 1.0];
+const STEP_BUCKET_BOUNDS_S: [f64; 6] = [0.00001, 0.0001, 0.001, 0.01, 0.1, 1.0];
 
 type Labelled<M> = Family<[(&'static str, &'static str); 1], M>;
 
 /// The durations of syncs. Global, since files are opened in many places.
-static FSYNC: LazyLock<Labelled<Histogram>> =
-    LazyLock::new(|| Labelled::new_with_constructor(durations));
+static FSYNC_DURATIONS: LazyLock<Labelled<Histogram>> =
+    LazyLock::new(|| Labelled::new_with_constructor(new_duration_histogram));
 
 /// From now on, the syncs of this process are measured.
-pub(in crate::telemetry) fn measure_syncs() {
-    crate::disk::posix::SYNC_OBSERVER.get_or_init(|| note_fsync);
+pub(in crate::telemetry) fn install_fsync_observer() {
+    crate::disk::posix::SYNC_OBSERVER.get_or_init(|| record_fsync_duration);
 }
 
-pub(super) fn note_fsync(name: &str, took: Duration) {
+pub(super) fn record_fsync_duration(name: &str, took: Duration) {
     let file = match name {
         _ if name.ends_with(".durus") => "data",
         _ if name.starts_with("raft") => "raft",
         _ => "other",
     };
-    FSYNC.get_or_create(&[("file", file)]).observe(took.as_secs_f64());
+    FSYNC_DURATIONS.get_or_create(&[("file", file)]).observe(took.as_secs_f64());
 }
 
-fn durations() -> Histogram {
-    Histogram::new(BOUNDS)
+fn new_duration_histogram() -> Histogram {
+    Histogram::new(BUCKET_BOUNDS_S)
 }
 
 pub fn reason_name(reason: Reason) -> String {
@@ -65,34 +65,34 @@ pub struct EventMetrics {
     pub loads: Counter,
     pub spans_dropped: Counter,
     pub(in crate::telemetry) pack_interruptions: Gauge,
-    by_part: Labelled<Histogram>,
-    steps: Labelled<Histogram>,
+    commit_phase_durations: Labelled<Histogram>,
+    step_durations: Labelled<Histogram>,
     conflicts: Labelled<Counter>,
-    packs: Labelled<Counter>,
-    elections: Family<[(&'static str, String); 1], Counter>,
+    packs_by_outcome: Labelled<Counter>,
+    elections_by_reason: Family<[(&'static str, String); 1], Counter>,
     latency: Mutex<CommitLatencyTotals>,
 }
 
 impl Default for EventMetrics {
     fn default() -> EventMetrics {
-        let by_part = Labelled::new_with_constructor(durations);
-        let part = |name| (name, by_part.get_or_create_owned(&[("part", name)]));
+        let commit_phase_durations = Labelled::new_with_constructor(new_duration_histogram);
+        let part = |name| (name, commit_phase_durations.get_or_create_owned(&[("part", name)]));
         let measures = EventMetrics {
             started_wall_us: wall_us(),
-            commit: durations(),
+            commit: new_duration_histogram(),
             parts: ["queue", "disk", "quorum"].map(part),
-            load: durations(),
-            sync: durations(),
-            failover: Histogram::new(BOUNDS.into_iter().filter(|bound| *bound >= 0.01)),
+            load: new_duration_histogram(),
+            sync: new_duration_histogram(),
+            failover: Histogram::new(BUCKET_BOUNDS_S.into_iter().filter(|bound| *bound >= 0.01)),
             commits: Counter::default(),
             loads: Counter::default(),
             spans_dropped: Counter::default(),
             pack_interruptions: Gauge::default(),
-            by_part,
-            steps: Labelled::new_with_constructor(|| Histogram::new(STEP_BOUNDS)),
+            commit_phase_durations,
+            step_durations: Labelled::new_with_constructor(|| Histogram::new(STEP_BUCKET_BOUNDS_S)),
             conflicts: Family::default(),
-            packs: Family::default(),
-            elections: Family::default(),
+            packs_by_outcome: Family::default(),
+            elections_by_reason: Family::default(),
             latency: Mutex::default(),
         };
         // Create all counters now: Prometheus sees no increase in a counter that appears with its first event.
@@ -112,7 +112,7 @@ impl Default for EventMetrics {
 
 impl EventMetrics {
     pub fn step(&self, input: &'static str) -> Histogram {
-        self.steps.get_or_create_owned(&[("input", input)])
+        self.step_durations.get_or_create_owned(&[("input", input)])
     }
 
     pub fn conflict(&self, why: ConflictCause) -> Counter {
@@ -128,11 +128,11 @@ impl EventMetrics {
     }
 
     pub fn pack(&self, outcome: &'static str) -> Counter {
-        self.packs.get_or_create_owned(&[("outcome", outcome)])
+        self.packs_by_outcome.get_or_create_owned(&[("outcome", outcome)])
     }
 
     pub fn election(&self, reason: Reason) -> Counter {
-        self.elections.get_or_create_owned(&[("reason", reason_name(reason))])
+        self.elections_by_reason.get_or_create_owned(&[("reason", reason_name(reason))])
     }
 
     pub fn note_latency(&self, us: u64) {
@@ -162,17 +162,17 @@ impl EventMetrics {
                 the answer"
                 => self.commit;
             "commit_part_duration_seconds", "Commits on the master, in three parts: queue, disk and quorum"
-                => self.by_part;
+                => self.commit_phase_durations;
             "load_duration_seconds", "Loads of one or many objects, from the command to the last answer" => self.load;
             "sync_duration_seconds", "Syncs of clients, with which their transactions begin" => self.sync;
-            "fsync_duration_seconds", "Calls of fdatasync, by file: data, raft or other" => FSYNC;
-            "step_duration_seconds", "Steps of the event loop, during which a node does nothing else" => self.steps;
+            "fsync_duration_seconds", "Calls of fdatasync, by file: data, raft or other" => FSYNC_DURATIONS;
+            "step_duration_seconds", "Steps of the event loop, during which a node does nothing else" => self.step_durations;
             "failover_duration_seconds", "How long clients waited for a new master, planned or not" => self.failover;
             "commits", "Stored commits of the clients of this node and its proxies" => self.commits;
             "loads", "Objects that the clients of this node and its proxies have asked for" => self.loads;
             "conflicts", "Conflicts that this node and its proxies have found" => self.conflicts;
-            "elections", "Elections that began in the cluster" => self.elections;
-            "packs", "Packs of the cluster: done, cancelled, or interrupted by an election" => self.packs;
+            "elections", "Elections that began in the cluster" => self.elections_by_reason;
+            "packs", "Packs of the cluster: done, cancelled, or interrupted by an election" => self.packs_by_outcome;
             "pack_interruptions", "How often elections have interrupted the present pack" => self.pack_interruptions;
             "spans_dropped", "Spans that did not reach the OpenTelemetry collector" => self.spans_dropped;
         }

@@ -11,7 +11,7 @@ use crate::system::BUILD_PROFILE;
 const TICKS_PER_S: f64 = 100.0;
 
 /// Adds the build info and the metrics of the process. Values that /proc does not provide are left out.
-pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
+pub(crate) fn add_process_metrics(started_wall_us: u64, out: &mut Exposition) {
     out.family(
         "packmaster_build_info",
         "The version and the build of packmaster; the value is always 1.",
@@ -26,7 +26,7 @@ pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
         value.split_whitespace().next()?.parse().ok()
     };
     let bytes = |key| number(key).map(|kib| kib * 1024.0);
-    let cpu = fs::read_to_string("/proc/self/stat").ok().and_then(|stat| cpu_seconds(&stat));
+    let cpu = fs::read_to_string("/proc/self/stat").ok().and_then(|stat| parse_cpu_seconds(&stat));
     let open = fs::read_dir("/proc/self/fd").ok().map(|all| all.count() as f64);
     let allowed = getrlimit(Resource::Nofile).current.map(|most| most as f64);
     let started = Some(started_wall_us as f64 / 1e6);
@@ -47,13 +47,13 @@ pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
 }
 
 /// Fields 14 and 15 of proc_pid_stat(5). Field 2 is the name of the program, which may contain anything.
-fn cpu_seconds(stat: &str) -> Option<f64> {
+fn parse_cpu_seconds(stat: &str) -> Option<f64> {
     let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
     Some(ticks.map(|field| field.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_S)
 }
 
 /// The limits: key, value (a count, bytes or seconds), and how often each was exceeded since the process started.
-pub fn limits(all: &[(&'static str, f64, u64)], out: &mut Exposition) {
+pub fn add_limit_metrics(all: &[(&'static str, f64, u64)], out: &mut Exposition) {
     crate::metrics! { out;
         "limit", "A key of [limits] in the configuration: a count, bytes, or seconds.",
             for &(key, value, _) in all => {"limit": key} value;
@@ -63,7 +63,7 @@ pub fn limits(all: &[(&'static str, f64, u64)], out: &mut Exposition) {
 }
 
 /// How many connections each port has denied since the process started.
-pub fn denied(all: &[(&'static str, u64)], out: &mut Exposition) {
+pub fn add_denied_connections(all: &[(&'static str, u64)], out: &mut Exposition) {
     crate::metrics! { out;
         "denied_connections_total", "Connections that were refused for their address, their certificate or their \
             greeting.",
@@ -76,6 +76,6 @@ mod tests {
     #[test]
     fn processor_time_is_that_of_user_and_system() {
         let stat = "7 (a) b) R 1 7 1 0 -1 4194304 81 0 0 0 150 25 3 4 20 0 1";
-        assert_eq!(super::cpu_seconds(stat), Some(1.75));
+        assert_eq!(super::parse_cpu_seconds(stat), Some(1.75));
     }
 }

@@ -10,10 +10,10 @@ use packmaster_core::admin::backups::Backups;
 
 use super::Exposition;
 use crate::metrics;
-use crate::telemetry::page::parse_time;
+use crate::telemetry::page::parse_rfc3339_us;
 
 /// The names of 0.1.0, and the metrics that they repeat.
-const DEPRECATED: [(&str, &str); 11] = [
+const DEPRECATED_METRIC_NAMES: [(&str, &str); 11] = [
     ("suspect", "quarantined"),
     ("decisions", "decisions_total"),
     ("pack_total_bytes", "pack_expected_bytes"),
@@ -27,11 +27,11 @@ const DEPRECATED: [(&str, &str); 11] = [
     ("rebase_seconds_left", "rebase_left_seconds"),
 ];
 
-pub fn put(status: &Status, out: &mut Exposition) {
-    cluster(status, out);
-    backups(&status.backups, out);
-    if let Some(own) = status.own() {
-        node(status, own, out);
+pub fn add_status_metrics(status: &Status, out: &mut Exposition) {
+    add_cluster_metrics(status, out);
+    add_backup_metrics(&status.backups, out);
+    if let Some(own) = status.own_node() {
+        add_own_node_metrics(status, own, out);
     }
     let learners = status.nodes.iter().filter(|node| node.is(NodeRole::Learner));
     // Several proxies may have certificates with the same name. The earliest expiry is reported.
@@ -62,14 +62,14 @@ pub fn put(status: &Status, out: &mut Exposition) {
             for node in &status.nodes => {"node": &node.name} status.has_full_disk(&node.name);
     }
     if let Some(pack) = &status.pack {
-        packing(&pack.nodes, out);
+        add_pack_metrics(&pack.nodes, out);
     }
-    for (old, present) in DEPRECATED {
-        out.deprecated(old, present);
+    for (old, present) in DEPRECATED_METRIC_NAMES {
+        out.add_deprecated_alias(old, present);
     }
 }
 
-fn backups(backups: &Backups, out: &mut Exposition) {
+fn add_backup_metrics(backups: &Backups, out: &mut Exposition) {
     let archive = backups.archive.as_ref();
     metrics! { out;
         "backup_age_seconds", "Age of the last `ctl backup` of the present state." => backups.last_backup_seconds_ago;
@@ -78,7 +78,7 @@ fn backups(backups: &Backups, out: &mut Exposition) {
         "archive_behind_seconds", "The archive has every commit that is older than this."
             => archive.and_then(|archive| archive.behind_seconds);
         "archive_oldest_seconds", "The oldest state in the archive, in seconds since 1970."
-            => archive.and_then(|archive| Some(parse_time(archive.reaches_back_to.as_deref())? / 1_000_000));
+            => archive.and_then(|archive| Some(parse_rfc3339_us(archive.reaches_back_to.as_deref())? / 1_000_000));
         "archive_verified_age_seconds", "Time since all of the archive was last read back and found intact."
             => archive.and_then(|archive| archive.verified_seconds_ago);
         "archive_failing", "1: the last update, verification or pruning of the archive has failed." =>
@@ -90,7 +90,7 @@ fn backups(backups: &Backups, out: &mut Exposition) {
     }
 }
 
-fn packing(nodes: &[NodePackProgress], out: &mut Exposition) {
+fn add_pack_metrics(nodes: &[NodePackProgress], out: &mut Exposition) {
     let phases = || nodes.iter().map(|node| (node, node.phase_name()));
     metrics! { out;
         "pack_done_bytes", "Bytes read and written in this phase of the pack.",
@@ -104,7 +104,7 @@ fn packing(nodes: &[NodePackProgress], out: &mut Exposition) {
     }
 }
 
-fn cluster(status: &Status, out: &mut Exposition) {
+fn add_cluster_metrics(status: &Status, out: &mut Exposition) {
     let verdict = match status.verdict {
         Verdict::Healthy => 0u8,
         Verdict::Degraded => 1,
@@ -141,7 +141,7 @@ fn cluster(status: &Status, out: &mut Exposition) {
     out.sample(&[("setting", &status.durability)], 1.0);
 }
 
-fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
+fn add_own_node_metrics(status: &Status, own: &NodeStatus, out: &mut Exposition) {
     out.family("packmaster_node_info", "Which node this is; the value is always 1.");
     out.sample(
         &[("cluster", &status.cluster), ("node", &own.name), ("version", &own.version)],
@@ -181,10 +181,10 @@ fn node(status: &Status, own: &NodeStatus, out: &mut Exposition) {
         "certificate_expires_seconds", "When the certificate of this node expires, in seconds since 1970."
             => own.certificate.as_ref().map(|certificate| certificate.expires_seconds);
     }
-    rebases(&own.rebases, out);
+    add_rebase_metrics(&own.rebases, out);
 }
 
-fn rebases(rebases: &RebaseStatus, out: &mut Exposition) {
+fn add_rebase_metrics(rebases: &RebaseStatus, out: &mut Exposition) {
     let methods = [("local", rebases.local), ("tail", rebases.tail), ("base", rebases.base)];
     let now = rebases.now.as_ref();
     metrics! { out;

@@ -38,9 +38,9 @@ fn all_metrics() -> String {
         "seconds_left": 1});
     own.rebases.now = from_value(rebase).unwrap();
     let monitor = monitor();
-    monitor.measures.step("tick");
-    super::measures::note_fsync("promise", Duration::ZERO);
-    monitor.metrics(Some(&status))
+    monitor.event_metrics.step("tick");
+    super::measures::record_fsync_duration("promise", Duration::ZERO);
+    monitor.render_metrics(Some(&status))
 }
 
 #[test]

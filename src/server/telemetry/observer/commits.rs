@@ -6,37 +6,37 @@ use packmaster_core::milestones::ConflictCause;
 use packmaster_core::types::{CommitId, Now, Seq};
 use slog::debug;
 
-use super::{TelemetrySinks, micros, seconds};
+use super::{TelemetrySinks, micros_between, seconds_between};
 use crate::telemetry::otlp::Span;
 
 /// Greatest length of each list. Some commits never reach their next milestone, for example those that are refused.
-const FOLLOWED_MAX: usize = 16_384;
+const TRACKED_COMMITS_MAX: usize = 16_384;
 
 /// Follows the commits in progress, to measure, log and trace their phases.
 #[derive(Default)]
 pub(super) struct CommitTracer {
     /// On the master: commits that are not appended yet.
-    arrived: BTreeMap<CommitId, Now>,
+    arrival_times: BTreeMap<CommitId, Now>,
     /// On the master: commits that are not acknowledged yet, in the order of the file.
-    open: VecDeque<CommitTrace>,
+    unacknowledged_commits: VecDeque<CommitTrace>,
     /// On a slave: commits that are not durable yet, but only those that are logged or traced.
-    copies: VecDeque<SlaveCommitTrace>,
+    unsynced_slave_commits: VecDeque<SlaveCommitTrace>,
     pub is_master: bool,
 }
 
 struct SlaveCommitTrace {
     id: CommitId,
     seq: Seq,
-    appended: Now,
+    appended_at: Now,
 }
 
 /// The times at which one commit has reached each phase on the master.
 struct CommitTrace {
     id: CommitId,
     seq: Seq,
-    arrived: Now,
-    appended: Now,
-    durable: Option<Now>,
+    arrived_at: Now,
+    appended_at: Now,
+    durable_at: Option<Now>,
 }
 
 impl CommitTracer {
@@ -45,66 +45,75 @@ impl CommitTracer {
     }
 
     pub fn on_arrived(&mut self, id: CommitId, now: Now) {
-        if self.arrived.len() >= FOLLOWED_MAX {
-            self.arrived.clear();
+        if self.arrival_times.len() >= TRACKED_COMMITS_MAX {
+            self.arrival_times.clear();
         }
-        self.arrived.entry(id).or_insert(now);
+        self.arrival_times.entry(id).or_insert(now);
         self.is_master = true;
     }
 
     pub fn on_conflict(&mut self, id: CommitId, why: ConflictCause, sinks: &TelemetrySinks) {
-        self.arrived.remove(&id);
-        sinks.measures.conflict(why).inc();
+        self.arrival_times.remove(&id);
+        sinks.event_metrics.conflict(why).inc();
     }
 
     pub fn on_appended(&mut self, id: CommitId, seq: Seq, now: Now, sinks: &TelemetrySinks) {
         let is_wanted = || {
-            sinks.control.may_debug()
-                || sinks.traces.as_ref().is_some_and(|traces| traces.wants(id))
+            sinks.control.is_debug_enabled()
+                || sinks.traces.as_ref().is_some_and(|traces| traces.is_commit_traced(id))
         };
-        match self.arrived.remove(&id) {
-            Some(arrived) => {
-                push(&mut self.open, CommitTrace { id, seq, arrived, appended: now, durable: None })
-            }
-            None if is_wanted() && id != CommitId::NONE => {
-                push(&mut self.copies, SlaveCommitTrace { id, seq, appended: now })
-            }
+        match self.arrival_times.remove(&id) {
+            Some(arrived_at) => push_bounded(
+                &mut self.unacknowledged_commits,
+                CommitTrace { id, seq, arrived_at, appended_at: now, durable_at: None },
+            ),
+            None if is_wanted() && id != CommitId::NONE => push_bounded(
+                &mut self.unsynced_slave_commits,
+                SlaveCommitTrace { id, seq, appended_at: now },
+            ),
             None => {}
         }
     }
 
     pub fn on_durable(&mut self, upto: Seq, now: Now, sinks: &TelemetrySinks) {
-        let from = self.open.partition_point(|open| open.durable.is_some());
-        for open in self.open.range_mut(from..).take_while(|open| open.seq <= upto) {
-            open.durable = Some(now);
-        }
-        while let Some(SlaveCommitTrace { id, seq, appended }) =
-            self.copies.pop_front_if(|copy| copy.seq <= upto)
+        let from = self.unacknowledged_commits.partition_point(|open| open.durable_at.is_some());
+        for open in
+            self.unacknowledged_commits.range_mut(from..).take_while(|open| open.seq <= upto)
         {
-            debug!(sinks.log, "commit: copied"; "trace" => %id, "seq" => seq.0, "disk_us" => micros(appended, now));
-            span(id, Some(seq), "copy", (appended, now), sinks);
+            open.durable_at = Some(now);
+        }
+        while let Some(SlaveCommitTrace { id, seq, appended_at }) =
+            self.unsynced_slave_commits.pop_front_if(|copy| copy.seq <= upto)
+        {
+            debug!(sinks.log, "commit: copied"; "trace" => %id, "seq" => seq.0, "disk_us" => micros_between(appended_at, now));
+            export_commit_span(id, Some(seq), "copy", (appended_at, now), sinks);
         }
     }
 
     pub fn on_acknowledged(&mut self, seq: Seq, now: Now, sinks: &TelemetrySinks) {
-        let at = self.open.binary_search_by_key(&seq, |open| open.seq).ok();
-        let Some(CommitTrace { id, arrived, appended, durable, .. }) =
-            at.and_then(|at| self.open.remove(at))
+        let at = self.unacknowledged_commits.binary_search_by_key(&seq, |open| open.seq).ok();
+        let Some(CommitTrace {
+            id,
+            arrived_at: arrived,
+            appended_at: appended,
+            durable_at: durable,
+            ..
+        }) = at.and_then(|at| self.unacknowledged_commits.remove(at))
         else {
             return;
         };
         // The slaves can be a majority before the master's own disk is done.
         let durable = durable.unwrap_or(now);
         let times = [(arrived, appended), (appended, durable), (durable, now)];
-        for ((part, histogram), (from, until)) in sinks.measures.parts.iter().zip(times) {
-            histogram.observe(seconds(from, until));
-            span(id, Some(seq), part, (from, until), sinks);
+        for ((part, histogram), (from, until)) in sinks.event_metrics.parts.iter().zip(times) {
+            histogram.observe(seconds_between(from, until));
+            export_commit_span(id, Some(seq), part, (from, until), sinks);
         }
-        sinks.measures.note_latency(micros(arrived, now));
-        if sinks.control.may_debug() {
+        sinks.event_metrics.note_latency(micros_between(arrived, now));
+        if sinks.control.is_debug_enabled() {
             debug!(sinks.log, "commit: acknowledged";
-                "trace" => %id, "seq" => seq.0, "queue_us" => micros(arrived, appended),
-                "disk_us" => micros(appended, durable), "quorum_us" => micros(durable, now));
+                "trace" => %id, "seq" => seq.0, "queue_us" => micros_between(arrived, appended),
+                "disk_us" => micros_between(appended, durable), "quorum_us" => micros_between(durable, now));
         }
     }
 
@@ -116,44 +125,46 @@ impl CommitTracer {
         sinks: &TelemetrySinks,
     ) {
         if seq.is_some() {
-            sinks.measures.commits.inc();
-            sinks.measures.commit.observe(seconds(since, now));
+            sinks.event_metrics.commits.inc();
+            sinks.event_metrics.commit.observe(seconds_between(since, now));
             if self.is_master {
                 // The commit was counted when acknowledged, but may have waited for an election before it arrived.
-                sinks.measures.note_slowest(micros(since, now))
+                sinks.event_metrics.note_slowest(micros_between(since, now))
             } else {
-                sinks.measures.note_latency(micros(since, now))
+                sinks.event_metrics.note_latency(micros_between(since, now))
             }
         }
-        if sinks.control.may_debug() {
+        if sinks.control.is_debug_enabled() {
             debug!(sinks.log, "commit: answered"; "trace" => %id, "seq" => seq.map(|seq| seq.0),
-                "stored" => seq.is_some(), "took_us" => micros(since, now));
+                "stored" => seq.is_some(), "took_us" => micros_between(since, now));
         }
-        span(id, seq, "commit", (since, now), sinks);
+        export_commit_span(id, seq, "commit", (since, now), sinks);
     }
 }
 
-fn push<T>(list: &mut VecDeque<T>, item: T) {
-    if list.len() >= FOLLOWED_MAX {
+fn push_bounded<T>(list: &mut VecDeque<T>, item: T) {
+    if list.len() >= TRACKED_COMMITS_MAX {
         list.pop_front();
     }
     list.push_back(item);
 }
 
-fn span(
+fn export_commit_span(
     id: CommitId,
     seq: Option<Seq>,
     name: &'static str,
     (from, until): (Now, Now),
     sinks: &TelemetrySinks,
 ) {
-    let Some(traces) = sinks.traces.as_ref().filter(|traces| traces.wants(id)) else { return };
+    let Some(traces) = sinks.traces.as_ref().filter(|traces| traces.is_commit_traced(id)) else {
+        return;
+    };
     let attribute = match seq {
         Some(seq) => ("packmaster.seq", seq.to_string()),
         None => ("packmaster.outcome", "conflict".to_owned()),
     };
-    let trace = u128::from_be_bytes(id.0);
+    let trace_id = u128::from_be_bytes(id.0);
     let wall_us = (from.wall_us, until.wall_us);
     let is_root = name == "commit";
-    traces.put(Span { trace, name, is_root, wall_us, attributes: vec![attribute] });
+    traces.enqueue_span(Span { trace_id, name, is_root, wall_us, attributes: vec![attribute] });
 }

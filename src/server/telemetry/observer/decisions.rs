@@ -14,73 +14,79 @@ pub(super) struct DecisionLogger {
     /// The time at which this process started. Older decisions are replayed from the Raft log, and an earlier process
     /// has already logged and counted them.
     started_wall_us: u64,
-    election: Option<ElectionTrace>,
+    current_election: Option<ElectionTrace>,
 }
 
 /// What is known of the election in progress, for its trace.
 struct ElectionTrace {
-    trace: u128,
+    trace_id: u128,
     reason: Reason,
-    fence: DecisionMilestone,
+    fence_decision: DecisionMilestone,
     /// When this node applied the fence and the choice of the master, by its wall clock.
     fenced_us: u64,
-    elected_us: u64,
+    elected_wall_us: u64,
 }
 
 impl DecisionLogger {
     pub fn new(node: &str, started_wall_us: u64) -> DecisionLogger {
-        DecisionLogger { node: node.to_owned(), started_wall_us, election: None }
+        DecisionLogger { node: node.to_owned(), started_wall_us, current_election: None }
     }
 
     pub fn on_decided(&mut self, decided: &DecisionMilestone, now: Now, sinks: &TelemetrySinks) {
         let kind = DecisionKind::of(&decided.what);
         if kind == DecisionKind::Fence {
-            self.election = Some(ElectionTrace {
-                trace: u128::from(decided.wall_us) << 64 | u128::from(decided.epoch.0),
+            self.current_election = Some(ElectionTrace {
+                trace_id: u128::from(decided.wall_us) << 64 | u128::from(decided.epoch.0),
                 reason: decided.reason.unwrap_or_default(),
-                fence: decided.clone(),
+                fence_decision: decided.clone(),
                 fenced_us: now.wall_us,
-                elected_us: now.wall_us,
+                elected_wall_us: now.wall_us,
             });
         }
         if decided.wall_us < self.started_wall_us {
             return;
         }
-        let election =
-            self.election.as_mut().filter(|election| election.fence.epoch == decided.epoch);
-        log(decided, election.as_deref(), sinks);
+        let election = self
+            .current_election
+            .as_mut()
+            .filter(|election| election.fence_decision.epoch == decided.epoch);
+        log_decision(decided, election.as_deref(), sinks);
         match (kind, election) {
             (DecisionKind::Fence, Some(election)) => {
-                _ = sinks.measures.election(election.reason).inc()
+                _ = sinks.event_metrics.election(election.reason).inc()
             }
-            (DecisionKind::Elect, Some(election)) => election.elected_us = now.wall_us,
+            (DecisionKind::Elect, Some(election)) => election.elected_wall_us = now.wall_us,
             (DecisionKind::Opened, Some(election)) => {
                 if election.reason != Reason::Bootstrap {
-                    sinks.measures.failover.observe(decided.clients_waited_us as f64 / 1e6);
+                    sinks.event_metrics.failover.observe(decided.clients_waited_us as f64 / 1e6);
                 }
                 election.export(decided, decided.node.as_ref() == Some(&self.node), now, sinks);
-                self.election = None;
+                self.current_election = None;
             }
             // The first generation comes from no pack.
             (DecisionKind::Generation, Some(ElectionTrace { reason: Reason::Bootstrap, .. })) => {}
-            (DecisionKind::Generation, _) => _ = sinks.measures.pack("done").inc(),
-            (DecisionKind::PackCancel, _) => _ = sinks.measures.pack("cancelled").inc(),
-            (DecisionKind::PackInterrupted, _) => _ = sinks.measures.pack("interrupted").inc(),
+            (DecisionKind::Generation, _) => _ = sinks.event_metrics.pack("done").inc(),
+            (DecisionKind::PackCancel, _) => _ = sinks.event_metrics.pack("cancelled").inc(),
+            (DecisionKind::PackInterrupted, _) => _ = sinks.event_metrics.pack("interrupted").inc(),
             _ => {}
         }
         match kind {
             DecisionKind::Generation | DecisionKind::PackCancel => {
-                _ = sinks.measures.pack_interruptions.set(0)
+                _ = sinks.event_metrics.pack_interruptions.set(0)
             }
-            DecisionKind::PackInterrupted => _ = sinks.measures.pack_interruptions.inc(),
+            DecisionKind::PackInterrupted => _ = sinks.event_metrics.pack_interruptions.inc(),
             _ => {}
         }
     }
 }
 
-fn log(decided: &DecisionMilestone, election: Option<&ElectionTrace>, sinks: &TelemetrySinks) {
+fn log_decision(
+    decided: &DecisionMilestone,
+    election: Option<&ElectionTrace>,
+    sinks: &TelemetrySinks,
+) {
     let mut log = sinks.log.clone();
-    if let Some(ElectionTrace { trace, reason, .. }) = election {
+    if let Some(ElectionTrace { trace_id: trace, reason, .. }) = election {
         log =
             log.new(slog::o!("reason" => reason_name(*reason), "trace" => format!("{trace:032x}")));
     }
@@ -108,17 +114,23 @@ impl ElectionTrace {
             let attributes = vec![
                 ("packmaster.epoch", opened.epoch.to_string()),
                 ("packmaster.reason", reason_name(self.reason)),
-                ("packmaster.why", self.fence.why.clone()),
+                ("packmaster.why", self.fence_decision.why.clone()),
             ];
             let is_root = name == "failover";
-            traces.put(Span { trace: self.trace, name, is_root, wall_us, attributes });
+            traces.enqueue_span(Span {
+                trace_id: self.trace_id,
+                name,
+                is_root,
+                wall_us,
+                attributes,
+            });
         };
         if is_master {
             let began_us = now.wall_us.saturating_sub(opened.clients_waited_us).min(self.fenced_us);
             put("failover", (began_us, now.wall_us));
             put("detect", (began_us, self.fenced_us));
         }
-        put("elect", (self.fenced_us, self.elected_us));
-        put("open", (self.elected_us, now.wall_us));
+        put("elect", (self.fenced_us, self.elected_wall_us));
+        put("open", (self.elected_wall_us, now.wall_us));
     }
 }

@@ -10,33 +10,33 @@ use packmaster_core::types::Now;
 use packmaster_proto::proxy::{Durations, Measured};
 use prometheus_client::metrics::histogram::Histogram;
 
-use super::micros;
+use super::micros_between;
 use crate::system::lock;
-use crate::telemetry::metrics::{BOUNDS, EventMetrics};
+use crate::telemetry::metrics::{BUCKET_BOUNDS_S, EventMetrics};
 
 /// Bounds the work for one ping, since a histogram takes one value at a time. No proxy has this many commands per ping.
-const COMMANDS_MAX: u32 = 200_000;
+const COMMANDS_PER_PING_MAX: u32 = 200_000;
 
 /// On a proxy: what its clients did since the last ping.
 #[derive(Clone, Default)]
 pub struct UnreportedProxyMetrics(Arc<Mutex<Option<Measured>>>);
 
 impl UnreportedProxyMetrics {
-    pub(super) fn add(&self, milestone: &Milestone, now: Now) {
+    pub(super) fn add_milestone(&self, milestone: &Milestone, now: Now) {
         let mut sums = lock(&self.0);
         let sums = sums.get_or_insert_default();
         match *milestone {
             Milestone::Answered(DurusCommandKind::Load(objects), since) => {
-                add(&mut sums.loads, micros(since, now));
+                add_to_bucket(&mut sums.loads, micros_between(since, now));
                 let objects = u32::try_from(objects).unwrap_or(u32::MAX);
                 sums.loaded_objects = sums.loaded_objects.saturating_add(objects);
             }
             Milestone::Answered(DurusCommandKind::Sync, since) => {
-                add(&mut sums.syncs, micros(since, now))
+                add_to_bucket(&mut sums.syncs, micros_between(since, now))
             }
             Milestone::Answered(DurusCommandKind::Commit(_, Some(_)), since) => {
-                add(&mut sums.commits, micros(since, now));
-                sums.slowest_commit_us = sums.slowest_commit_us.max(micros(since, now));
+                add_to_bucket(&mut sums.commits, micros_between(since, now));
+                sums.slowest_commit_us = sums.slowest_commit_us.max(micros_between(since, now));
             }
             Milestone::Conflict(_, ConflictCause::Aborted) => {
                 sums.aborted = sums.aborted.saturating_add(1)
@@ -54,8 +54,8 @@ impl UnreportedProxyMetrics {
     }
 }
 
-fn add(buckets: &mut Vec<Durations>, us: u64) {
-    let nth = BOUNDS.partition_point(|bound| *bound < us as f64 / 1e6);
+fn add_to_bucket(buckets: &mut Vec<Durations>, us: u64) {
+    let nth = BUCKET_BOUNDS_S.partition_point(|bound| *bound < us as f64 / 1e6);
     if buckets.len() <= nth {
         buckets.resize(nth + 1, Durations::default());
     }
@@ -65,10 +65,14 @@ fn add(buckets: &mut Vec<Durations>, us: u64) {
 
 /// Adds a proxy's measures to the node's. A master has already timed these commits for the status page, though not
 /// their wait for an election.
-pub(super) fn count(measured: &Measured, is_master: bool, measures: &EventMetrics) {
-    let commits = observe(&measured.commits, &measures.commit);
-    observe(&measured.loads, &measures.load);
-    observe(&measured.syncs, &measures.sync);
+pub(super) fn add_proxy_measurements(
+    measured: &Measured,
+    is_master: bool,
+    measures: &EventMetrics,
+) {
+    let commits = replay_into_histogram(&measured.commits, &measures.commit);
+    replay_into_histogram(&measured.loads, &measures.load);
+    replay_into_histogram(&measured.syncs, &measures.sync);
     measures.commits.inc_by(commits);
     measures.loads.inc_by(measured.loaded_objects.into());
     measures.conflict(ConflictCause::Aborted).inc_by(measured.aborted.into());
@@ -82,15 +86,15 @@ pub(super) fn count(measured: &Measured, is_master: bool, measures: &EventMetric
 }
 
 /// Observes each command at the mean of its bucket, which keeps counts and sum exact. Returns the number of commands.
-fn observe(buckets: &[Durations], histogram: &Histogram) -> u64 {
-    let mut left = COMMANDS_MAX;
+fn replay_into_histogram(buckets: &[Durations], histogram: &Histogram) -> u64 {
+    let mut left = COMMANDS_PER_PING_MAX;
     for bucket in buckets {
         let count = bucket.count.min(left);
         (0..count)
             .for_each(|_| histogram.observe(bucket.sum_us as f64 / f64::from(bucket.count) / 1e6));
         left -= count;
     }
-    (COMMANDS_MAX - left).into()
+    (COMMANDS_PER_PING_MAX - left).into()
 }
 
 #[cfg(test)]
@@ -107,12 +111,13 @@ mod tests {
         let commit =
             |seq| Milestone::Answered(DurusCommandKind::Commit(CommitId::NONE, seq), at(0));
         for us in [200_000, 240_000, 260_000] {
-            unreported.add(&commit(Some(Seq(1))), at(us));
+            unreported.add_milestone(&commit(Some(Seq(1))), at(us));
         }
-        unreported.add(&commit(None), at(1));
-        unreported.add(&Milestone::Answered(DurusCommandKind::Load(7), at(0)), at(5));
-        unreported.add(&Milestone::Conflict(CommitId::NONE, ConflictCause::Aborted), at(0));
-        count(&unreported.take().unwrap(), false, &measures);
+        unreported.add_milestone(&commit(None), at(1));
+        unreported.add_milestone(&Milestone::Answered(DurusCommandKind::Load(7), at(0)), at(5));
+        unreported
+            .add_milestone(&Milestone::Conflict(CommitId::NONE, ConflictCause::Aborted), at(0));
+        add_proxy_measurements(&unreported.take().unwrap(), false, &measures);
         assert_eq!(unreported.take(), None);
         let text = Exposition::default().text(&measures);
         for line in [

@@ -5,15 +5,15 @@ use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::render::milliseconds;
 use packmaster_core::control::{AUTOMATIC, DecisionKind, is_automatic};
 
-use super::{clock, parse_time, span};
+use super::{clock, format_duration, parse_rfc3339_us};
 
 /// Number of events that are shown. Older ones are folded away.
-const SHOWN: usize = 4;
+const UNFOLDED_EVENTS_MAX: usize = 4;
 
 /// An election or a pack, as the status page shows it.
 #[derive(Debug)]
 pub struct Event {
-    pub number: u64,
+    pub first_decision_number: u64,
     /// "election" or "pack".
     pub kind: &'static str,
     pub began_us: u64,
@@ -24,7 +24,7 @@ pub struct Event {
 }
 
 /// The events in the history, oldest first.
-pub fn of(history: &History) -> Vec<Event> {
+pub fn events_in_history(history: &History) -> Vec<Event> {
     let all = &history.decisions;
     all.iter().enumerate().filter_map(|(at, first)| event(first, &all[at + 1..])).collect()
 }
@@ -75,37 +75,37 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
         }
         _ => return None,
     };
-    let began_us = parse_time(first.time.as_deref())?;
-    let ended_us = end.and_then(|end| parse_time(end.time.as_deref()));
-    Some(Event { number: first.number, kind, began_us, ended_us, title, cause })
+    let began_us = parse_rfc3339_us(first.time.as_deref())?;
+    let ended_us = end.and_then(|end| parse_rfc3339_us(end.time.as_deref()));
+    Some(Event { first_decision_number: first.number, kind, began_us, ended_us, title, cause })
 }
 
-pub fn section(events: &[Event], wall_us: u64) -> Markup {
-    let (older, newest) = events.split_at(events.len().saturating_sub(SHOWN));
+pub fn render_events(events: &[Event], wall_us: u64) -> Markup {
+    let (older, newest) = events.split_at(events.len().saturating_sub(UNFOLDED_EVENTS_MAX));
     html! {
         section.card.events aria-labelledby="events" {
             h2 #events { "Elections and packs" }
-            (list(newest, wall_us))
-            @if !older.is_empty() { details { summary { (older.len()) " earlier" } (list(older, wall_us)) } }
+            (render_event_list(newest, wall_us))
+            @if !older.is_empty() { details { summary { (older.len()) " earlier" } (render_event_list(older, wall_us)) } }
             @match events.last() {
-                Some(last) => { p.note { "More: " code { "packmaster ctl history --explain " (last.number) } } }
+                Some(last) => { p.note { "More: " code { "packmaster ctl history --explain " (last.first_decision_number) } } }
                 None => { p.note { "None in the history." } }
             }
         }
     }
 }
 
-fn list(events: &[Event], wall_us: u64) -> Markup {
+fn render_event_list(events: &[Event], wall_us: u64) -> Markup {
     html! {
         ol {
             @for event in events.iter().rev() {
                 @let age = wall_us.saturating_sub(event.began_us) / 1_000_000;
                 li.(event.kind) {
-                    span.number { span.unseen { "decision " } (event.number) }
+                    span.number { span.unseen { "decision " } (event.first_decision_number) }
                     div {
                         p.title {
                             b { (event.title) }
-                            span.note { @if age < 7200 { (clock(event.began_us)) } @else { (span(age)) " ago" } }
+                            span.note { @if age < 7200 { (clock(event.began_us)) } @else { (format_duration(age)) " ago" } }
                         }
                         p.note { (event.cause) }
                     }

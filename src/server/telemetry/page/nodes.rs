@@ -5,17 +5,17 @@ use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::words::NodeRole;
 
-use super::{count, fact, percent, span};
+use super::{format_duration, format_with_commas, percent, render_labelled_value};
 
 /// The share of a bar that stands for the base. The rest is for the transactions since the last pack, to the same scale
 /// for all nodes.
-const BASE: f64 = 0.3;
+const BASE_WIDTH_FRACTION: f64 = 0.3;
 
-pub fn section(status: &Status) -> Markup {
+pub fn render_node_cards(status: &Status) -> Markup {
     html! {
         section.nodes aria-labelledby="nodes" {
             h2 #nodes .unseen { "Nodes" }
-            @for node in &status.nodes { (card(node, status)) }
+            @for node in &status.nodes { (render_node_card(node, status)) }
         }
         p.note {
             "In each node's bar, the box is the generation: the number of the data file, which grows with every pack. "
@@ -24,7 +24,7 @@ pub fn section(status: &Status) -> Markup {
     }
 }
 
-fn card(node: &NodeStatus, status: &Status) -> Markup {
+fn render_node_card(node: &NodeStatus, status: &Status) -> Markup {
     let health = match node {
         NodeStatus { in_step: true, .. } => "healthy",
         NodeStatus { answering: true, quarantined: None, failing: None, .. } => "degraded",
@@ -46,18 +46,18 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                         _ if is_own => { "this node" }
                         None => { "never seen" }
                         Some(ms) if ms < 1000 => { "seen just now" }
-                        Some(ms) => { "seen " (span(ms / 1000)) " ago" }
+                        Some(ms) => { "seen " (format_duration(ms / 1000)) " ago" }
                     }
                 }
             }
             p.state { (node.state_in_words()) }
             @if !node.is(NodeRole::Witness) && node.seen_ms_ago.is_some() {
-                (position(node, status))
+                (render_position_bar(node, status))
                 dl.facts {
-                    (fact("Clients", count(node.clients)))
-                    (fact("File", bytes(node.disk.file_bytes)))
-                    (fact("Free", bytes(node.disk.free_bytes)))
-                    (fact("Address", node.addresses.for_people()))
+                    (render_labelled_value("Clients", format_with_commas(node.clients)))
+                    (render_labelled_value("File", bytes(node.disk.file_bytes)))
+                    (render_labelled_value("Free", bytes(node.disk.free_bytes)))
+                    (render_labelled_value("Address", node.addresses.for_people()))
                 }
             }
             @if let Some(certificate) =
@@ -68,7 +68,7 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
     }
 }
 
-fn position(node: &NodeStatus, status: &Status) -> Markup {
+fn render_position_bar(node: &NodeStatus, status: &Status) -> Markup {
     let (current, cut) = status
         .generation
         .as_ref()
@@ -84,15 +84,15 @@ fn position(node: &NodeStatus, status: &Status) -> Markup {
     );
     html! {
         svg.position role="img" aria-label=(label) {
-            rect.base.old[is_old] width=(percent(BASE - 0.01)) height="100%" rx="4" {}
-            text x=(percent(BASE / 2.0 - 0.005)) y="15" text-anchor="middle" { "generation " (node.generation) }
-            rect.track x=(percent(BASE)) width=(percent(1.0 - BASE)) y="7" height="8" rx="4" {}
-            rect.tail x=(percent(BASE)) width=(percent(share * (1.0 - BASE))) y="7" height="8" rx="4" {}
+            rect.base.old[is_old] width=(percent(BASE_WIDTH_FRACTION - 0.01)) height="100%" rx="4" {}
+            text x=(percent(BASE_WIDTH_FRACTION / 2.0 - 0.005)) y="15" text-anchor="middle" { "generation " (node.generation) }
+            rect.track x=(percent(BASE_WIDTH_FRACTION)) width=(percent(1.0 - BASE_WIDTH_FRACTION)) y="7" height="8" rx="4" {}
+            rect.tail x=(percent(BASE_WIDTH_FRACTION)) width=(percent(share * (1.0 - BASE_WIDTH_FRACTION))) y="7" height="8" rx="4" {}
         }
         p.title.note {
-            span { "transaction " b { (count(node.seq)) } }
+            span { "transaction " b { (format_with_commas(node.seq)) } }
             span { @if is_old { "older generation, " } @if lacks == 0 { "up to date" }
-                @else { (count(lacks)) " behind" } }
+                @else { (format_with_commas(lacks)) " behind" } }
         }
     }
 }

@@ -5,13 +5,13 @@ use packmaster_core::admin::model::{DiskStatus, PackStatus};
 use packmaster_core::admin::render::bytes;
 use packmaster_core::control::PACK_ON_LOW_SPACE;
 
-use super::{StatusPageContent, percent, span};
+use super::{StatusPageContent, format_duration, percent};
 
-pub fn section(page: &StatusPageContent) -> Markup {
+pub fn render_pack_section(page: &StatusPageContent) -> Markup {
     let status = &page.status;
     let master = status.master.as_ref().and_then(|name| status.node(name));
     let DiskStatus { file_bytes, garbage_bytes, .. } =
-        master.or(status.own()).map(|node| node.disk).unwrap_or_default();
+        master.or(status.own_node()).map(|node| node.disk).unwrap_or_default();
     let share = garbage_bytes as f64 / file_bytes.max(1) as f64;
     let cramped =
         status.nodes.iter().filter(|node| node.disk.free_bytes < node.disk.pack_needs_bytes);
@@ -22,11 +22,11 @@ pub fn section(page: &StatusPageContent) -> Markup {
                 span.note { "about " b { ((100.0 * share) as u64) " %" }
                     ", " (bytes(garbage_bytes)) " of " (bytes(file_bytes)) }
             }
-            (bar(share, setting(page, "pack.garbage_share").and_then(|value| value.parse().ok())))
+            (render_progress_bar(share, setting(page, "pack.garbage_share").and_then(|value| value.parse().ok())))
             @if let Some(pack) = &status.pack {
-                (progress(pack))
+                (render_pack_progress(pack))
             } @else {
-                p.note { b { "Next pack: " } (next(page)) }
+                p.note { b { "Next pack: " } (render_next_pack_trigger(page)) }
                 @for node in cramped {
                     p.state.degraded { (node.name) " needs " (bytes(node.disk.pack_needs_bytes))
                         " of free disk space for the pack" }
@@ -37,7 +37,7 @@ pub fn section(page: &StatusPageContent) -> Markup {
 }
 
 /// A progress bar. It is hidden from screen readers, since the text beside it has the same numbers.
-fn bar(share: f64, mark_percent: Option<f64>) -> Markup {
+fn render_progress_bar(share: f64, mark_percent: Option<f64>) -> Markup {
     html! {
         svg.bar aria-hidden="true" {
             rect.track width="100%" height="100%" rx="4" {}
@@ -47,16 +47,16 @@ fn bar(share: f64, mark_percent: Option<f64>) -> Markup {
     }
 }
 
-fn progress(pack: &PackStatus) -> Markup {
+fn render_pack_progress(pack: &PackStatus) -> Markup {
     html! {
         h3 { "Packing to generation " (pack.generation) }
         @for node in &pack.nodes {
             p.title.note {
                 span { b { (node.name) } " " (node.phase) }
                 span { (node.percent as u64) " %"
-                    @if let Some(left) = node.seconds_left { ", " (span(left as u64)) " left" } }
+                    @if let Some(left) = node.seconds_left { ", " (format_duration(left as u64)) " left" } }
             }
-            (bar(node.percent / 100.0, None))
+            (render_progress_bar(node.percent / 100.0, None))
         }
     }
 }
@@ -67,7 +67,7 @@ fn setting<'a>(page: &'a StatusPageContent, name: &str) -> Option<&'a str> {
     Some(found.value.as_str()).filter(|value| !matches!(*value, "" | "0" | "0s"))
 }
 
-fn next(page: &StatusPageContent) -> Markup {
+fn render_next_pack_trigger(page: &StatusPageContent) -> Markup {
     let share = setting(page, "pack.garbage_share").map(|share| format!("at {share} % of garbage"));
     let written = setting(page, "pack.bytes").and_then(|value| value.parse().ok());
     let written = written.map(|written| format!("after {} of commits", bytes(written)));

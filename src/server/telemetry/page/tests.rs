@@ -47,7 +47,9 @@ fn decisions_become_elections_and_packs_with_their_causes() {
     page.history.decisions[0].asked_by = "automatic: garbage".into();
     page.history.decisions[6].asked_by = "ann".into();
     let told = Vec::from_iter(
-        events::of(&page.history).iter().map(|it| format!("{}: {}", it.title, it.cause)),
+        events::events_in_history(&page.history)
+            .iter()
+            .map(|it| format!("{}: {}", it.title, it.cause)),
     );
     assert_eq!(
         told,
@@ -81,7 +83,7 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
             _ => 1000,
         };
         let latency = CommitLatencyTotals { commits: 1, sum_us: us, slowest_us: us };
-        timeline.push(NOW_US - u64::from(age_s) * 1_000_000, &page.status, latency);
+        timeline.add_sample(NOW_US - u64::from(age_s) * 1_000_000, &page.status, latency);
     }
     page.samples = timeline.samples();
     assert_eq!(page.samples.len(), 1800);
@@ -91,6 +93,6 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
     page.minutes = Some(15);
     assert!(page.html().contains("slowest <b>1.0 ms"));
 
-    timeline.push(NOW_US - 600_000_000, &page.status, CommitLatencyTotals::default());
+    timeline.add_sample(NOW_US - 600_000_000, &page.status, CommitLatencyTotals::default());
     assert!(timeline.samples().is_sorted_by_key(|it| it.wall_us), "the clock was set back");
 }

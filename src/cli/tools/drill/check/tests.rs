@@ -17,7 +17,7 @@ const WRITER: &str = r#"{"connected":{"address":"a"}}
 
 fn writer() -> ClientHistory {
     let mut record = ClientHistory::default();
-    WRITER.lines().for_each(|line| record.add(serde_json::from_str(line).unwrap()));
+    WRITER.lines().for_each(|line| record.add_journal_line(serde_json::from_str(line).unwrap()));
     record
 }
 
@@ -38,7 +38,11 @@ fn each_wrong_database_is_noticed() {
         ([&[1], &[2, 1], &[2]], Err(Violation::NotAsSent(1))),
     ];
     for (stored, wanted) in cases {
-        assert_eq!(check(&[writer()], &books(stored), 100, &[]), wanted, "{stored:?}");
+        assert_eq!(
+            check_client_histories(&[writer()], &books(stored), 100, &[]),
+            wanted,
+            "{stored:?}"
+        );
     }
 }
 
@@ -47,9 +51,13 @@ fn each_wrong_read_is_noticed() {
     let judge = |reads: &[(Time, &[BookState])]| {
         let mut reader = ClientHistory::default();
         for &(asked, seen) in reads {
-            reader.add(ClientJournalLine::Read { asked, answered: asked + 1, seen: seen.to_vec() });
+            reader.add_journal_line(ClientJournalLine::Read {
+                asked,
+                answered: asked + 1,
+                seen: seen.to_vec(),
+            });
         }
-        check(&[writer(), reader], &books([&[1, 4], &[1, 2], &[2, 4]]), 100, &[])
+        check_client_histories(&[writer(), reader], &books([&[1, 4], &[1, 2], &[2, 4]]), 100, &[])
     };
     assert_eq!(judge(&[(22, &[(1, 1, 1), (2, 0, 0)]), (22, &[(1, 2, 2), (2, 1, 2)])]), Ok(()));
     assert_eq!(judge(&[(24, &[(1, 1, 1)])]), Err(Violation::StaleRead(2)));
@@ -63,15 +71,18 @@ fn each_wrong_read_is_noticed() {
 fn only_commits_of_a_period_that_was_given_up_may_be_missing() {
     let given_up = [TimePeriod { from: 15, until: 50 }];
     let rescued = books([&[1], &[1], &[]]);
-    assert_eq!(check(&[writer()], &rescued, 100, &given_up), Ok(()));
+    assert_eq!(check_client_histories(&[writer()], &rescued, 100, &given_up), Ok(()));
     assert_eq!(
-        check(&[writer()], &books([&[], &[], &[]]), 100, &given_up),
+        check_client_histories(&[writer()], &books([&[], &[], &[]]), 100, &given_up),
         Err(Violation::Lost(1))
     );
     let earlier = [TimePeriod { from: 14, until: 19 }];
-    assert_eq!(check(&[writer()], &rescued, 100, &earlier), Err(Violation::Lost(2)));
+    assert_eq!(
+        check_client_histories(&[writer()], &rescued, 100, &earlier),
+        Err(Violation::Lost(2))
+    );
 
-    let tally = tally(&[writer()], &rescued, TimePeriod { from: 0, until: 100 });
+    let tally = count_client_events(&[writer()], &rescued, TimePeriod { from: 0, until: 100 });
     assert_eq!((tally.acknowledged, tally.found, tally.conflicts, tally.reads), (2, 1, 1, 4));
     assert_eq!((tally.longest_pause_seconds, tally.errors["ShortRead"]), (10.0 / 1e9, 1));
 }
@@ -81,15 +92,23 @@ fn a_restore_gives_up_exactly_the_commits_between_its_state_and_one_moment() {
     // Another client, whose commit 5 is acknowledged at 18.
     let other = || {
         let mut record = ClientHistory::default();
-        record.add(ClientJournalLine::Read { asked: 15, answered: 16, seen: vec![(0, 1, 1)] });
-        record.add(ClientJournalLine::Send { at: 17, tag: 5 });
-        record.add(ClientJournalLine::Acknowledged { at: 18 });
+        record.add_journal_line(ClientJournalLine::Read {
+            asked: 15,
+            answered: 16,
+            seen: vec![(0, 1, 1)],
+        });
+        record.add_journal_line(ClientJournalLine::Send { at: 17, tag: 5 });
+        record.add_journal_line(ClientJournalLine::Acknowledged { at: 18 });
         record
     };
-    let judge = |asked, stored| {
+    let judge = |command_start_time, stored| {
         let (records, books) = ([writer(), other()], books(stored));
-        let period = given_up_by(RecordedRestore { state: 14, asked, done: 50 }, &records, &books)?;
-        check(&records, &books, 100, &[period])
+        let period = period_discarded_by_restore(
+            RecordedRestore { restored_state_time: 14, command_start_time, command_end_time: 50 },
+            &records,
+            &books,
+        )?;
+        check_client_histories(&records, &books, 100, &[period])
     };
     assert_eq!(judge(25, [&[1], &[1], &[]]), Ok(()));
     assert_eq!(judge(25, [&[], &[], &[]]), Err(Violation::Lost(1)));

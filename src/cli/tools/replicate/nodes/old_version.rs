@@ -14,48 +14,51 @@ use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
 use packmaster_server::security::Credentials;
 
-use super::{ConnectedSourceNode, SourceNodeListing, origin_of, usable};
+use super::{ConnectedSourceNode, SourceNodeListing, origin_of, usable_addresses};
 use crate::tools::replicate::remote::RemoteSource;
 
 /// How long a node may take to commit what the master has acknowledged, and how often it is asked.
-const CATCH_UP_MAX: Duration = Duration::from_secs(2);
-const POLL_EVERY: Duration = Duration::from_millis(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Connections by the names of members. A follower asks many times a second.
 pub(super) type MemberConnections = BTreeMap<String, RemoteSource>;
 
-pub(super) fn list_confirmed(
+pub(super) fn list_majority_confirmed_files(
     node: &mut ConnectedSourceNode,
     credentials: &Credentials,
 ) -> Result<SourceNodeListing, SourceError> {
-    let mut status = node.remote.status()?;
-    let acknowledged = acknowledged_seq(node, &status, credentials).map_err(|why| {
-        node.remote.lost(&format!(
+    let mut status = node.remote.fetch_cluster_status()?;
+    let acknowledged = newest_acknowledged_seq(node, &status, credentials).map_err(|why| {
+        node.remote.lost_error(&format!(
             "runs version 0.2.0 or older, so this command must ask the master and a majority itself, and {why} (an \
              upgraded node asks them on its own)"
         ))
     })?;
-    let until = Instant::now() + CATCH_UP_MAX;
-    while status.own().is_none_or(|own| own.committed_seq.min(own.durable_seq) < acknowledged) {
+    let until = Instant::now() + CATCH_UP_TIMEOUT;
+    while status.own_node().is_none_or(|own| own.committed_seq.min(own.durable_seq) < acknowledged)
+    {
         if Instant::now() >= until {
-            return Err(node.remote.lost(&format!("does not have seq {acknowledged} yet")));
+            return Err(node.remote.lost_error(&format!("does not have seq {acknowledged} yet")));
         }
-        sleep(POLL_EVERY);
-        status = node.remote.status()?;
+        sleep(STATUS_POLL_INTERVAL);
+        status = node.remote.fetch_cluster_status()?;
     }
-    let provenance = Provenance { confirmed: true, ..provenance(node, &status) };
+    let provenance = Provenance { confirmed: true, ..provenance_from_status(node, &status) };
     Ok(SourceNodeListing { files: node.remote.files()?, provenance })
 }
 
-pub(super) fn list_stale(node: &mut ConnectedSourceNode) -> Result<SourceNodeListing, SourceError> {
-    let status = node.remote.status()?;
+pub(super) fn list_unconfirmed_files(
+    node: &mut ConnectedSourceNode,
+) -> Result<SourceNodeListing, SourceError> {
+    let status = node.remote.fetch_cluster_status()?;
     let files = node.remote.files()?;
-    if let Some((own, newest)) = status.own().zip(files.first())
+    if let Some((own, newest)) = status.own_node().zip(files.first())
         && u64::from(newest.id) == own.generation
         && newest.len < own.offset
     {
         let file = format!("{}/current.durus", own.data_dir.as_deref().unwrap_or("DATA"));
-        return Err(node.remote.lost(&format!(
+        return Err(node.remote.lost_error(&format!(
             "runs version 0.2.0 or older, which offers only {} of the {} bytes that it holds: upgrade it, or copy its \
              file on its host with `packmaster replicate -s {} -d copy.durus`",
             newest.len,
@@ -63,20 +66,20 @@ pub(super) fn list_stale(node: &mut ConnectedSourceNode) -> Result<SourceNodeLis
             quoted(&file)
         )));
     }
-    Ok(SourceNodeListing { files, provenance: provenance(node, &status) })
+    Ok(SourceNodeListing { files, provenance: provenance_from_status(node, &status) })
 }
 
 /// The newest transaction that any client may know to be stored.
-fn acknowledged_seq(
+fn newest_acknowledged_seq(
     node: &mut ConnectedSourceNode,
     status: &Status,
     credentials: &Credentials,
 ) -> Result<u64, String> {
     let master = status.master.as_ref().ok_or("it has no master")?;
-    let of_master = status_of(node, status, master, credentials)?;
+    let of_master = fetch_member_status(node, status, master, credentials)?;
     let is_open =
         of_master.master.as_ref() == Some(master) && of_master.verdict != Verdict::Unavailable;
-    let own = if is_open { of_master.own() } else { None };
+    let own = if is_open { of_master.own_node() } else { None };
     let own = own.ok_or_else(|| format!("{master} is not a master with a majority"))?;
     let mut voters: Vec<_> = of_master.nodes.iter().filter(|row| row.raft_voter).collect();
     // A dead host costs a timeout, so the voters that answer the master are asked first.
@@ -88,10 +91,10 @@ fn acknowledged_seq(
         let theirs = if name == master {
             Ok(of_master.clone())
         } else {
-            status_of(node, status, name, credentials)
+            fetch_member_status(node, status, name, credentials)
         };
         match theirs {
-            Ok(theirs) if is_in_epoch(&theirs, of_master.epoch) => agreeing += 1,
+            Ok(theirs) if knows_no_later_epoch(&theirs, of_master.epoch) => agreeing += 1,
             Ok(_) => causes.push(format!("{name} is not in the epoch of {master}")),
             Err(why) => causes.push(why),
         }
@@ -103,12 +106,13 @@ fn acknowledged_seq(
 }
 
 /// Whether the answering node has neither seen nor promised a later epoch, and would remember if it had.
-fn is_in_epoch(status: &Status, epoch: u64) -> bool {
-    status.epoch == epoch && status.own().is_some_and(|own| own.epoch <= epoch && !own.has_no_votes)
+fn knows_no_later_epoch(status: &Status, epoch: u64) -> bool {
+    status.epoch == epoch
+        && status.own_node().is_some_and(|own| own.epoch <= epoch && !own.has_no_votes)
 }
 
 /// Asks a member for its own status. `status` is that of `node`, and was read after the request began.
-fn status_of(
+fn fetch_member_status(
     node: &mut ConnectedSourceNode,
     status: &Status,
     name: &str,
@@ -118,14 +122,15 @@ fn status_of(
         return Ok(status.clone());
     }
     let mut request_status =
-        |mut remote: RemoteSource| Ok::<_, SourceError>((remote.status()?, remote));
+        |mut remote: RemoteSource| Ok::<_, SourceError>((remote.fetch_cluster_status()?, remote));
     let (theirs, remote) = match node.others.remove(name).map(&mut request_status) {
         Some(Ok(answered)) => answered,
         _ => {
             let peer = status.node(name).map(|row| &row.addresses.peer);
-            let address = usable(&node.address, peer.into_iter()).pop();
+            let address = usable_addresses(&node.address, peer.into_iter()).pop();
             let address = address.ok_or_else(|| format!("{name} has no address for this host"))?;
-            let answered = RemoteSource::node(&address, credentials).and_then(request_status);
+            let answered =
+                RemoteSource::connect_to_node(&address, credentials).and_then(request_status);
             answered.map_err(|error| format!("{name} does not answer at {error}"))?
         }
     };
@@ -136,13 +141,13 @@ fn status_of(
     Ok(theirs)
 }
 
-fn provenance(node: &ConnectedSourceNode, status: &Status) -> Provenance {
+fn provenance_from_status(node: &ConnectedSourceNode, status: &Status) -> Provenance {
     let with_data = status.nodes.iter().filter(|row| !row.is(NodeRole::Witness));
     // The id is the origin until a rescue, and after one the hello always has the origin.
     let by_id = || Origin::from_hex(status.cluster_id.as_ref()?);
     Provenance {
         cluster: status.cluster.clone(),
-        origin: origin_of(node.remote.hello()).or_else(by_id),
+        origin: origin_of(node.remote.received_hello()).or_else(by_id),
         node: status.answered_by.clone(),
         peers: with_data.map(|row| row.addresses.peer.clone()).collect(),
         ..Provenance::default()

@@ -75,9 +75,9 @@ fn source(nodes: &mut ClusterSource) -> (String, bool) {
 fn a_failure_names_each_node_with_its_cause() {
     let (n1, dead) = (member("n1", 1, 1, &[]), closed_port());
     n1.cut_off();
-    let no_node = nodes(&[&dead, &n1.address], false).list().unwrap_err();
+    let no_node = nodes(&[&dead, &n1.address], false).list_files_of_usable_node().unwrap_err();
     let text = no_node.to_string();
-    assert!(no_node.was_reached && text.starts_with(&format!("{dead}: ")), "{text}");
+    assert!(no_node.was_any_node_reached && text.starts_with(&format!("{dead}: ")), "{text}");
     assert!(text.ends_with(&format!("{}: has no master", n1.address)), "{text}");
 }
 
@@ -97,13 +97,14 @@ fn a_learned_address_counts_only_with_the_same_origin() {
 fn a_patient_follower_moves_at_once_only_among_the_given_nodes() {
     let (n2, n3) = (member("n2", 1, 1, &[]), member("n3", 1, 1, &[]));
     let n1 = member("n1", 1, 1, &[&n3]);
-    let mut nodes = nodes(&[&n1.address, &n2.address], false).waiting_for_given(Duration::MAX);
+    let mut nodes =
+        nodes(&[&n1.address, &n2.address], false).with_wait_for_given_nodes(Duration::MAX);
     assert_eq!(source(&mut nodes).0, "n1");
     n1.cut_off();
     assert_eq!(source(&mut nodes).0, "n2");
     n2.cut_off();
     assert!(nodes.files().is_err());
-    assert_eq!(source(&mut nodes.waiting_for_given(Duration::ZERO)).0, "n3");
+    assert_eq!(source(&mut nodes.with_wait_for_given_nodes(Duration::ZERO)).0, "n3");
 }
 
 #[test]
@@ -120,8 +121,8 @@ fn stale_files_are_the_last_choice_and_those_of_the_fullest_node() {
 fn loopback_addresses_are_learned_only_from_this_host() {
     let peers =
         ["127.0.0.1:1", "[::1]:1", "localhost:1", "/run/ctl.sock", "db2:1"].map(String::from);
-    assert_eq!(usable("db1:3972", peers.iter()), ["db2:1"]);
+    assert_eq!(usable_addresses("db1:3972", peers.iter()), ["db2:1"]);
     for teacher in ["127.0.0.1:3972", "/run/packmaster/ctl.sock"] {
-        assert_eq!(usable(teacher, peers.iter()).len(), 4);
+        assert_eq!(usable_addresses(teacher, peers.iter()).len(), 4);
     }
 }

@@ -8,10 +8,10 @@ use anyhow::{Context, Result};
 
 use crate::client::units::SystemdUnit;
 
-const HEAD: &str = "# Variables for the service, such as AWS_ACCESS_KEY_ID=... for an archive in S3.\n\
+const FILE_HEADER_COMMENT: &str = "# Variables for the service, such as AWS_ACCESS_KEY_ID=... for an archive in S3.\n\
                     # After a change, run `packmaster service`.\n";
 
-const SESSION_TOKENS: [&str; 2] = ["AWS_SESSION_TOKEN", "AWS_TOKEN"];
+const SESSION_TOKEN_VARIABLES: [&str; 2] = ["AWS_SESSION_TOKEN", "AWS_TOKEN"];
 
 /// The file's path: outside the data directory, so that a system service's user cannot make systemd read other files.
 pub(super) fn file(unit: &SystemdUnit) -> PathBuf {
@@ -22,27 +22,29 @@ pub(super) fn file(unit: &SystemdUnit) -> PathBuf {
 }
 
 /// Adds the variables `AWS_*` of this command, and keeps all others, except for the session token of a replaced key.
-pub(super) fn update(file: &Path) -> Result<()> {
+pub(super) fn save_aws_variables(file: &Path) -> Result<()> {
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let present = std::fs::read_to_string(file).unwrap_or_else(|_| HEAD.to_owned());
-    store(file, &merged(&present, variables), 0o600)
+    let present = std::fs::read_to_string(file).unwrap_or_else(|_| FILE_HEADER_COMMENT.to_owned());
+    write_file_atomically(file, &merge_aws_variables(&present, variables), 0o600)
 }
 
-fn merged(present: &str, variables: impl Iterator<Item = (String, String)>) -> String {
+fn merge_aws_variables(present: &str, variables: impl Iterator<Item = (String, String)>) -> String {
     let mut lines = Vec::from_iter(present.lines().map(str::to_owned));
     let variables = Vec::from_iter(
         variables.filter(|(name, value)| name.starts_with("AWS_") && !value.contains('\n')),
     );
     // A session token is valid only with its own key. If the new key has one, it is added below.
     if variables.iter().any(|(name, _)| name == "AWS_ACCESS_KEY_ID") {
-        lines.retain(|line| !SESSION_TOKENS.iter().any(|name| assigns(line, name)));
+        lines.retain(|line| {
+            !SESSION_TOKEN_VARIABLES.iter().any(|name| is_assignment_to(line, name))
+        });
     }
     for (name, value) in variables {
         // systemd.exec(5): in double quotes, a backslash protects these characters.
         let escape = |c: char| "\"\\`$".contains(c).then_some('\\').into_iter().chain([c]);
         let line = format!("{name}=\"{}\"", String::from_iter(value.chars().flat_map(escape)));
-        match lines.iter_mut().rfind(|old| assigns(old, &name)) {
+        match lines.iter_mut().rfind(|old| is_assignment_to(old, &name)) {
             Some(old) => *old = line,
             None => lines.push(line),
         }
@@ -50,12 +52,12 @@ fn merged(present: &str, variables: impl Iterator<Item = (String, String)>) -> S
     lines.join("\n") + "\n"
 }
 
-fn assigns(line: &str, name: &str) -> bool {
+fn is_assignment_to(line: &str, name: &str) -> bool {
     line.split_once('=').is_some_and(|(left, _)| left.trim() == name)
 }
 
 /// The files that variables name, such as `AWS_CA_BUNDLE`.
-pub(super) fn named_files(file: &Path) -> Vec<PathBuf> {
+pub(super) fn paths_named_by_variables(file: &Path) -> Vec<PathBuf> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let values = text.lines().filter_map(|line| Some(line.split_once('=')?.1));
     let paths = values.map(|value| PathBuf::from(value.trim().trim_matches(['"', '\''])));
@@ -63,7 +65,7 @@ pub(super) fn named_files(file: &Path) -> Vec<PathBuf> {
 }
 
 /// Replaces the file atomically, so that a power cut leaves no partial unit.
-pub(super) fn store(file: &Path, text: &str, mode: u32) -> Result<()> {
+pub(super) fn write_file_atomically(file: &Path, text: &str, mode: u32) -> Result<()> {
     let write = || {
         let directory = file.parent().unwrap_or(Path::new("/"));
         std::fs::create_dir_all(directory)?;
@@ -85,7 +87,10 @@ mod tests {
     fn a_session_token_goes_with_its_key() {
         let present = "AWS_ACCESS_KEY_ID=\"old\"\nAWS_SESSION_TOKEN=\"old\"\n";
         let with = |names: &[&str]| {
-            merged(present, names.iter().map(|name| ((*name).to_owned(), "new".to_owned())))
+            merge_aws_variables(
+                present,
+                names.iter().map(|name| ((*name).to_owned(), "new".to_owned())),
+            )
         };
         assert_eq!(with(&[]), present);
         assert_eq!(with(&["AWS_ACCESS_KEY_ID"]), "AWS_ACCESS_KEY_ID=\"new\"\n");
@@ -100,7 +105,7 @@ mod tests {
         let given = [("AWS_SECRET_ACCESS_KEY", "a\"$b\\"), ("AWS_REGION", "eu"), ("HOME", "/root")];
         let given = given.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
         assert_eq!(
-            merged("# mine\r\nAWS_REGION = us\nHTTPS_PROXY=p", given),
+            merge_aws_variables("# mine\r\nAWS_REGION = us\nHTTPS_PROXY=p", given),
             "# mine\nAWS_REGION=\"eu\"\nHTTPS_PROXY=p\nAWS_SECRET_ACCESS_KEY=\"a\\\"\\$b\\\\\"\n"
         );
     }

@@ -7,39 +7,39 @@ use anyhow::{Context, Result, bail, ensure};
 use packmaster_server::sudo;
 use rustix::process::geteuid;
 
-use crate::client::units::own_user_units;
+use crate::client::units::user_unit_directory;
 
 /// The first version that knows `@system-service`. An older one would allow a node next to no system call.
 const SYSTEMD_VERSION_MIN: u32 = 239;
-const WITHOUT_SERVICE: &str =
+const NO_SYSTEMD_ADVICE: &str =
     "Let your supervisor run `packmaster serve` or `join` without --service";
 
 /// Checks that this user can install a systemd service. Call this before anything is created.
-pub(in crate::tools::setup) fn check_systemd() -> Result<()> {
+pub(in crate::tools::setup) fn check_systemd_is_usable() -> Result<()> {
     ensure!(
         Path::new("/run/systemd/system").exists(),
-        "systemd does not run here. {WITHOUT_SERVICE}"
+        "systemd does not run here. {NO_SYSTEMD_ADVICE}"
     );
     let printed =
         Command::new("systemctl").arg("--version").output().context("cannot run systemctl")?;
-    if let Some(version) = systemd_version(&String::from_utf8_lossy(&printed.stdout)) {
+    if let Some(version) = parse_systemd_version(&String::from_utf8_lossy(&printed.stdout)) {
         ensure!(
             version >= SYSTEMD_VERSION_MIN,
-            "this host has systemd {version}, and a service needs {SYSTEMD_VERSION_MIN} or later. {WITHOUT_SERVICE}"
+            "this host has systemd {version}, and a service needs {SYSTEMD_VERSION_MIN} or later. {NO_SYSTEMD_ADVICE}"
         );
     }
-    if geteuid().is_root() { check_program() } else { check_user_instance() }
+    if geteuid().is_root() { check_systemd_can_run_binary() } else { check_user_systemd_runs() }
 }
 
 /// The number in the output of `systemctl --version`.
-fn systemd_version(printed: &str) -> Option<u32> {
+fn parse_systemd_version(printed: &str) -> Option<u32> {
     printed.strip_prefix("systemd ")?.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
-fn check_user_instance() -> Result<()> {
+fn check_user_systemd_runs() -> Result<()> {
     let mut probe = Command::new("systemctl");
     probe.args(["--user", "show-environment"]).stdout(Stdio::null()).stderr(Stdio::null());
-    if own_user_units().is_some() && probe.status().is_ok_and(|status| status.success()) {
+    if user_unit_directory().is_some() && probe.status().is_ok_and(|status| status.success()) {
         return Ok(());
     }
     sudo::note_needs_root();
@@ -50,7 +50,7 @@ fn check_user_instance() -> Result<()> {
 }
 
 /// Lets systemd run the program once. It has other mounts than this command, and under SELinux other rights.
-fn check_program() -> Result<()> {
+fn check_systemd_can_run_binary() -> Result<()> {
     let program = std::env::current_exe()?;
     let mut trial = Command::new("systemd-run");
     trial.args(["--quiet", "--collect", "--service-type=oneshot", "--"]).arg(&program);
@@ -84,7 +84,7 @@ mod tests {
             ("systemd 258~rc3 (258~rc3-1)\n", Some(258)),
             ("", None),
         ] {
-            assert_eq!(systemd_version(printed), version, "{printed}");
+            assert_eq!(parse_systemd_version(printed), version, "{printed}");
         }
     }
 }

@@ -14,13 +14,13 @@ use sha1::{Digest, Sha1};
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 use crate::tools::setup::has_database;
 
-const PACKAGE_PROGRAM: &str = "/usr/bin/packmaster";
-const TARBALL_PROGRAM: &str = "/usr/local/bin/packmaster";
+const PACKAGE_BINARY_PATH: &str = "/usr/bin/packmaster";
+const TARBALL_BINARY_PATH: &str = "/usr/local/bin/packmaster";
 /// Where the Debian package, the RPM and the tarball have the program, and where they have their units.
-const PACKAGED_PLACES: [(&str, &str); 3] = [
-    (PACKAGE_PROGRAM, "/usr/lib/systemd/system"),
-    (PACKAGE_PROGRAM, "/lib/systemd/system"),
-    (TARBALL_PROGRAM, "/usr/local/lib/systemd/system"),
+const BINARY_AND_UNIT_LOCATIONS: [(&str, &str); 3] = [
+    (PACKAGE_BINARY_PATH, "/usr/lib/systemd/system"),
+    (PACKAGE_BINARY_PATH, "/lib/systemd/system"),
+    (TARBALL_BINARY_PATH, "/usr/local/lib/systemd/system"),
 ];
 
 /// In the packages, this is the name of the unit, of its user, and of its directory in /var/lib.
@@ -28,31 +28,31 @@ pub(super) fn packaged_name(role: Role) -> &'static str {
     if role == Role::Proxy { "packmaster-proxy" } else { "packmaster" }
 }
 
-pub(super) fn has_packaged(unit: &str) -> bool {
-    PACKAGED_PLACES.iter().any(|(_, units)| Path::new(units).join(unit).exists())
+pub(super) fn is_packaged_unit_installed(unit: &str) -> bool {
+    BINARY_AND_UNIT_LOCATIONS.iter().any(|(_, units)| Path::new(units).join(unit).exists())
 }
 
 /// Whether this program was installed together with that unit.
 fn is_packaged_with(unit: &str) -> bool {
     let own = std::env::current_exe().unwrap_or_default();
-    PACKAGED_PLACES
+    BINARY_AND_UNIT_LOCATIONS
         .iter()
         .any(|(program, units)| own == Path::new(program) && Path::new(units).join(unit).exists())
 }
 
 /// Warns if this is the tarball's program, and a package is installed too.
 pub(super) fn warn_if_installed_twice() {
-    let is_tarball = std::env::current_exe().is_ok_and(|own| own == Path::new(TARBALL_PROGRAM));
-    if is_tarball && Path::new(PACKAGE_PROGRAM).exists() {
+    let is_tarball = std::env::current_exe().is_ok_and(|own| own == Path::new(TARBALL_BINARY_PATH));
+    if is_tarball && Path::new(PACKAGE_BINARY_PATH).exists() {
         errln!(
-            "warning: the service runs {TARBALL_PROGRAM}, which upgrades of the package with {PACKAGE_PROGRAM} do not \
+            "warning: the service runs {TARBALL_BINARY_PATH}, which upgrades of the package with {PACKAGE_BINARY_PATH} do not \
              replace. To change to the package, see \"The tarball\" in guides/debian.md"
         );
     }
 }
 
 /// The drop-in for the packaged unit, if this is the packaged program and that unit was not configured by hand.
-fn packaged_drop_in(role: Role) -> Option<(String, PathBuf)> {
+fn packaged_unit_and_drop_in(role: Role) -> Option<(String, PathBuf)> {
     let name = format!("{}.service", packaged_name(role));
     let by_hand = if role == Role::Proxy {
         "/etc/packmaster/proxy.toml"
@@ -68,31 +68,31 @@ pub(in crate::tools::setup) fn packaged_directory(
     role: Role,
     is_own: impl Fn(&EnrolmentDirectory) -> bool,
 ) -> Option<PathBuf> {
-    let (_, drop_in) = packaged_drop_in(role)?;
+    let (_, drop_in) = packaged_unit_and_drop_in(role)?;
     let home = EnrolmentDirectory::new(&Path::new("/var/lib").join(packaged_name(role))).ok()?;
-    let is_unused = !drop_in.exists() && !home.has_note() && !has_database(home.path());
+    let is_unused = !drop_in.exists() && !home.has_metadata() && !has_database(home.path());
     (is_unused || is_own(&home)).then(|| home.path().to_owned())
 }
 
 /// The name of a unit that is not packaged, without its suffix.
-pub(super) fn usual_name(home: &EnrolmentDirectory) -> Result<String> {
+pub(super) fn default_unit_name(home: &EnrolmentDirectory) -> Result<String> {
     let identity = home.identity()?;
     Ok(format!("packmaster-{}-{}", identity.cluster, identity.name).replace('@', "_"))
 }
 
 /// The unit that this directory has, or else a new one.
-pub(super) fn unit(home: &EnrolmentDirectory) -> Result<SystemdUnit> {
-    if let Some(unit) = SystemdUnit::of(home) {
+pub(super) fn existing_or_new_unit(home: &EnrolmentDirectory) -> Result<SystemdUnit> {
+    if let Some(unit) = SystemdUnit::find_for_directory(home) {
         return Ok(unit);
     }
-    let usual = usual_name(home)?;
+    let usual = default_unit_name(home)?;
     let role = home.identity()?.role;
-    if let Some((name, file)) = packaged_drop_in(role).filter(|(_, file)| !file.exists()) {
-        return Ok(SystemdUnit { name, file, user: None, home: home.clone() });
+    if let Some((name, file)) = packaged_unit_and_drop_in(role).filter(|(_, file)| !file.exists()) {
+        return Ok(SystemdUnit { name, file, user: None, node_dir: home.clone() });
     }
     let user = (!geteuid().is_root()).then(|| user_name(geteuid().as_raw()));
     let directory = match user {
-        Some(_) => units::own_user_units().context("this user has no home directory")?,
+        Some(_) => units::user_unit_directory().context("this user has no home directory")?,
         None => SYSTEM_UNITS.into(),
     };
     let mut name = format!("{usual}.service");
@@ -101,5 +101,5 @@ pub(super) fn unit(home: &EnrolmentDirectory) -> Result<SystemdUnit> {
         let hash = Sha1::digest(home.path().as_os_str().as_bytes());
         name = format!("{usual}-{:02x}{:02x}{:02x}.service", hash[0], hash[1], hash[2]);
     }
-    Ok(SystemdUnit { file: directory.join(&name), name, user, home: home.clone() })
+    Ok(SystemdUnit { file: directory.join(&name), name, user, node_dir: home.clone() })
 }

@@ -20,7 +20,7 @@ use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 
 use super::environment;
-use super::place::{packaged_name, usual_name};
+use super::place::{default_unit_name, packaged_name};
 use super::user::ServiceUser;
 use crate::client::here;
 use crate::client::units::{CONDITION, DROP_IN, SYSTEM_UNITS, SystemdUnit};
@@ -48,7 +48,7 @@ SystemCallFilter=setpriority
 SystemCallErrorNumber=EPERM
 ";
 /// The settings of the packaged unit that need privileges, except those that depend on the paths.
-const FOR_SYSTEM: &str = "\
+const PRIVILEGED_SETTINGS: &str = "\
 LimitNOFILE=65536
 OOMScoreAdjust=-500
 CapabilityBoundingSet=
@@ -68,114 +68,116 @@ ProtectProc=invisible
 pub(super) struct SystemdUnitSpec {
     pub unit: SystemdUnit,
     pub user: ServiceUser,
-    pub program: PathBuf,
+    pub binary_path: PathBuf,
     /// The configuration, without what the process changes by itself.
-    pub settings: String,
+    pub config_fingerprint: String,
     /// The directories of the service's sockets and log.
-    pub outputs: BTreeSet<PathBuf>,
+    pub output_dirs: BTreeSet<PathBuf>,
     role: Role,
-    clients: Vec<DurusAddress>,
-    ports: Vec<String>,
-    readable: BTreeSet<PathBuf>,
-    writable: BTreeSet<PathBuf>,
-    changes_owner: bool,
+    client_addresses: Vec<DurusAddress>,
+    tcp_listen_addresses: Vec<String>,
+    readable_paths: BTreeSet<PathBuf>,
+    writable_paths: BTreeSet<PathBuf>,
+    changes_socket_owner: bool,
     /// The node looks in /proc/locks for a stock server that has the imported file open.
-    watches_file: bool,
+    watches_imported_file: bool,
 }
 
 impl SystemdUnitSpec {
     pub fn new(unit: SystemdUnit, user: ServiceUser) -> Result<SystemdUnitSpec> {
-        let home = unit.home.clone();
-        let program = std::env::current_exe()?;
+        let home = unit.node_dir.clone();
+        let binary_path = std::env::current_exe()?;
         let mut plan = SystemdUnitSpec {
-            readable: BTreeSet::from_iter(environment::named_files(&environment::file(&unit))),
-            writable: BTreeSet::from([home.path().to_owned()]),
+            readable_paths: BTreeSet::from_iter(environment::paths_named_by_variables(
+                &environment::file(&unit),
+            )),
+            writable_paths: BTreeSet::from([home.path().to_owned()]),
             role: home.identity()?.role,
-            settings: String::new(),
-            outputs: BTreeSet::new(),
-            clients: Vec::new(),
-            ports: Vec::new(),
-            changes_owner: false,
-            watches_file: false,
+            config_fingerprint: String::new(),
+            output_dirs: BTreeSet::new(),
+            client_addresses: Vec::new(),
+            tcp_listen_addresses: Vec::new(),
+            changes_socket_owner: false,
+            watches_imported_file: false,
             unit,
             user,
-            program,
+            binary_path,
         };
-        plan.readable.insert(plan.program.clone());
+        plan.readable_paths.insert(plan.binary_path.clone());
         let configuration = std::fs::read_to_string(home.configuration())?;
         let configuration = toml::Value::Table(configuration.parse().unwrap_or_default());
-        add_named_paths(&configuration, home.path(), &mut plan.readable);
+        collect_config_paths(&configuration, home.path(), &mut plan.readable_paths);
         match plan.role {
-            Role::Proxy => plan.add_proxy(&home)?,
-            _ => plan.add_node(&home)?,
+            Role::Proxy => plan.add_proxy_requirements(&home)?,
+            _ => plan.add_node_requirements(&home)?,
         }
         Ok(plan)
     }
 
-    fn add_proxy(&mut self, home: &EnrolmentDirectory) -> Result<()> {
+    fn add_proxy_requirements(&mut self, home: &EnrolmentDirectory) -> Result<()> {
         let config = RawProxy::load(Some(&home.configuration()), &[])?.check()?;
-        self.add_clients(&config.durus, &config.listeners, &config.unix);
-        self.ports.extend(config.http.iter().map(|(address, _)| address.clone()));
-        self.add_parent_of(config.log.file.as_deref());
+        self.add_client_listeners(&config.durus, &config.listeners, &config.unix);
+        self.tcp_listen_addresses.extend(config.http.iter().map(|(address, _)| address.clone()));
+        self.allow_writing_beside(config.log.file.as_deref());
         let text = std::fs::read_to_string(home.configuration())?;
-        self.settings =
+        self.config_fingerprint =
             String::from_iter(text.lines().filter(|line| !line.starts_with("nodes = ")));
         Ok(())
     }
 
-    fn add_node(&mut self, home: &EnrolmentDirectory) -> Result<()> {
+    fn add_node_requirements(&mut self, home: &EnrolmentDirectory) -> Result<()> {
         let mut config = home.read_node()?.check()?;
-        self.add_clients(&config.listen.durus, &config.listeners, &config.listen.unix);
-        self.ports.extend([config.listen.peer.clone(), config.listen.http.clone()]);
-        self.add_parent_of(config.log.file.as_deref());
-        self.add_parent_of(config.ctl.path.as_deref());
-        let original = home.note()?.original.map(|original| original.path);
-        self.watches_file = original.is_some();
-        self.readable.extend(original);
-        self.writable
+        self.add_client_listeners(&config.listen.durus, &config.listeners, &config.listen.unix);
+        self.tcp_listen_addresses.extend([config.listen.peer.clone(), config.listen.http.clone()]);
+        self.allow_writing_beside(config.log.file.as_deref());
+        self.allow_writing_beside(config.ctl.path.as_deref());
+        let original = home.metadata()?.original.map(|original| original.path);
+        self.watches_imported_file = original.is_some();
+        self.readable_paths.extend(original);
+        self.writable_paths
             .extend(SERVICE_MOUNTS.map(PathBuf::from).into_iter().chain(archive_directory(home)));
         let peer = config.me().peer.clone();
         config.members = Vec::new();
         config.join = None;
         config.import = None;
-        self.settings = format!("{config:?} {peer} {:?}", home.note()?.pack_bytes);
+        self.config_fingerprint = format!("{config:?} {peer} {:?}", home.metadata()?.pack_bytes);
         Ok(())
     }
 
-    fn add_parent_of(&mut self, file: Option<&Path>) {
+    fn allow_writing_beside(&mut self, file: Option<&Path>) {
         let parent = file.and_then(Path::parent).filter(|parent| parent.is_absolute());
-        self.outputs.extend(parent.map(Path::to_owned));
+        self.output_dirs.extend(parent.map(Path::to_owned));
     }
 
-    fn add_clients(
+    fn add_client_listeners(
         &mut self,
         plain: &[DurusAddress],
         listeners: &[Listener],
         unix: &UnixSocketPermissions,
     ) {
-        self.clients = plain.to_vec();
-        self.changes_owner = unix.owner.is_some() || unix.group.is_some();
+        self.client_addresses = plain.to_vec();
+        self.changes_socket_owner = unix.owner.is_some() || unix.group.is_some();
         for address in plain.iter().chain(listeners.iter().map(|listener| &listener.address)) {
             match address {
-                DurusAddress::Tcp(address) => self.ports.push(address.clone()),
-                DurusAddress::Path(socket) => self.add_parent_of(Some(socket)),
+                DurusAddress::Tcp(address) => self.tcp_listen_addresses.push(address.clone()),
+                DurusAddress::Path(socket) => self.allow_writing_beside(Some(socket)),
                 DurusAddress::Abstract(_) => {}
             }
         }
     }
 
     /// The whole unit, or the drop-in that adapts the packaged one.
-    pub fn text(&self) -> Result<String> {
+    pub fn render_unit_file(&self) -> Result<String> {
         let unit = &self.unit;
         let role = self.role.name();
-        let program = plain(&self.program)?;
-        let config = plain(&unit.home.configuration())?;
-        let directory = plain(unit.home.path())?;
-        let variables = plain(&environment::file(unit))?;
+        let program = escape_path_for_unit(&self.binary_path)?;
+        let config = escape_path_for_unit(&unit.node_dir.configuration())?;
+        let directory = escape_path_for_unit(unit.node_dir.path())?;
+        let variables = escape_path_for_unit(&environment::file(unit))?;
         let mut text = format!(
             "# Written by `packmaster service`, which overwrites it. Change it with `systemctl edit`.\n\
              [Unit]\nDescription=packmaster {role} {}\nRequiresMountsFor=\"{directory}\"\n",
-            unit.home.title()
+            unit.node_dir.title()
         );
         text += if unit.is_packaged() {
             "AssertPathExists=\n"
@@ -186,8 +188,8 @@ impl SystemdUnitSpec {
         writeln!(text, "{CONDITION}{config}\n\n[Service]")?;
         if unit.is_packaged() {
             text += "EnvironmentFile=\nExecStart=\n";
-        } else if let (Role::Proxy, Some(address)) = (self.role, self.clients.first()) {
-            let address = plain(Path::new(&address.to_string()))?;
+        } else if let (Role::Proxy, Some(address)) = (self.role, self.client_addresses.first()) {
+            let address = escape_path_for_unit(Path::new(&address.to_string()))?;
             writeln!(
                 text,
                 "{UNPRIVILEGED_SETTINGS}ExecReload=\"{program}\" proxy reload \"{address}\""
@@ -204,15 +206,15 @@ impl SystemdUnitSpec {
         if self.role == Role::Node {
             text += "# To list the addresses of this host.\nRestrictAddressFamilies=AF_NETLINK\n";
         }
-        if self.changes_owner {
+        if self.changes_socket_owner {
             text += "SystemCallFilter=@chown\n";
         }
         if unit.user.is_none() {
-            text += &self.system_settings()?;
+            text += &self.render_sandbox_settings()?;
         }
         match &unit.user {
             _ if unit.is_packaged() => {
-                write!(text, "\n[Install]\nAlias={}.service\n", usual_name(&unit.home)?)?
+                write!(text, "\n[Install]\nAlias={}.service\n", default_unit_name(&unit.node_dir)?)?
             }
             None => text += "\n[Install]\nWantedBy=multi-user.target\n",
             Some(_) => text += "\n[Install]\nWantedBy=default.target\n",
@@ -220,11 +222,11 @@ impl SystemdUnitSpec {
         Ok(text)
     }
 
-    fn system_settings(&self) -> Result<String> {
+    fn render_sandbox_settings(&self) -> Result<String> {
         let ServiceUser { uid, gid } = self.user;
         let is_packaged_user =
             self.unit.is_packaged() && user_name(uid) == packaged_name(self.role);
-        let mut text = String::from(if self.unit.is_packaged() { "" } else { FOR_SYSTEM });
+        let mut text = String::from(if self.unit.is_packaged() { "" } else { PRIVILEGED_SETTINGS });
         if !is_packaged_user {
             // This user may have other processes, and must not become the owner of the package's directories.
             write!(
@@ -233,7 +235,7 @@ impl SystemdUnitSpec {
             )?;
         }
         // A path may be a link into one of these directories.
-        let paths = self.readable.iter().chain(&self.writable).chain(&self.outputs);
+        let paths = self.readable_paths.iter().chain(&self.writable_paths).chain(&self.output_dirs);
         let paths = Vec::from_iter(
             paths.flat_map(|path| [Some(path.clone()), path.canonicalize().ok()]).flatten(),
         );
@@ -242,24 +244,25 @@ impl SystemdUnitSpec {
         let home = if uses(&["/home", "/root", "/run/user"]) { "read-only" } else { "yes" };
         writeln!(text, "ProtectHome={home}")?;
         writeln!(text, "PrivateTmp={}", if uses(&["/tmp", "/var/tmp"]) { "no" } else { "yes" })?;
-        writeln!(text, "ProcSubset={}", if self.watches_file { "all" } else { "pid" })?;
+        writeln!(text, "ProcSubset={}", if self.watches_imported_file { "all" } else { "pid" })?;
         let is_volatile =
             |path: &&PathBuf| path.starts_with("/run") || path.starts_with("/var/run");
-        for path in self.outputs.iter().filter(is_volatile) {
+        for path in self.output_dirs.iter().filter(is_volatile) {
             // A reboot removes the directory. RuntimeDirectory= would take over one that belongs to another service.
-            let path = plain(path)?;
+            let path = escape_path_for_unit(path)?;
             writeln!(
                 text,
                 "ExecStartPre=+/bin/sh -c 'test -d \"{path}\" || install -d -o {uid} -g {gid} \"{path}\"'"
             )?;
         }
-        for path in self.writable.union(&self.outputs) {
-            writeln!(text, "ReadWritePaths=\"-{}\"", plain(path)?)?;
+        for path in self.writable_paths.union(&self.output_dirs) {
+            writeln!(text, "ReadWritePaths=\"-{}\"", escape_path_for_unit(path)?)?;
         }
-        let mut ports = self.ports.iter().filter_map(|address| host_and_port(address));
+        let mut ports =
+            self.tcp_listen_addresses.iter().filter_map(|address| host_and_port(address));
         let has_low_port = ports.any(|(_, port)| port < 1024);
         let needs = [
-            (self.changes_owner, "CAP_CHOWN CAP_FOWNER"),
+            (self.changes_socket_owner, "CAP_CHOWN CAP_FOWNER"),
             (has_low_port, "CAP_NET_BIND_SERVICE"),
             (uid == 0, "CAP_DAC_OVERRIDE"),
         ];
@@ -270,43 +273,44 @@ impl SystemdUnitSpec {
     }
 
     /// The path and the text of the drop-in that adds a packaged proxy's addresses to its socket unit.
-    pub fn socket(&self) -> Result<Option<(PathBuf, String)>> {
+    pub fn render_socket_drop_in(&self) -> Result<Option<(PathBuf, String)>> {
         let mut text =
             "# Written by `packmaster service`, which overwrites it.\n[Socket]\nFreeBind=yes\n"
                 .to_owned();
-        for address in &self.clients {
-            let address =
-                plain(Path::new(&address.to_string().replace("localhost:", "127.0.0.1:")))?;
+        for address in &self.client_addresses {
+            let address = escape_path_for_unit(Path::new(
+                &address.to_string().replace("localhost:", "127.0.0.1:"),
+            ))?;
             writeln!(text, "ListenStream={address}")?;
         }
-        Ok(socket_drop_in(&self.unit).map(|file| (file, text)))
+        Ok(socket_drop_in_path(&self.unit).map(|file| (file, text)))
     }
 }
 
 /// Adds each text in a configuration that may be a path, such as that of a certificate, or of a hook's program.
-fn add_named_paths(value: &toml::Value, directory: &Path, paths: &mut BTreeSet<PathBuf>) {
+fn collect_config_paths(value: &toml::Value, directory: &Path, paths: &mut BTreeSet<PathBuf>) {
     match value {
         toml::Value::String(text) => {
             paths.insert(directory.join(text));
         }
         toml::Value::Array(values) => {
-            values.iter().for_each(|value| add_named_paths(value, directory, paths))
+            values.iter().for_each(|value| collect_config_paths(value, directory, paths))
         }
         toml::Value::Table(table) => {
-            table.values().for_each(|value| add_named_paths(value, directory, paths))
+            table.values().for_each(|value| collect_config_paths(value, directory, paths))
         }
         _ => {}
     }
 }
 
 /// The socket unit that a packaged proxy needs.
-pub(super) fn socket_unit(unit: &SystemdUnit) -> Option<String> {
+pub(super) fn proxy_socket_unit_name(unit: &SystemdUnit) -> Option<String> {
     let name = packaged_name(Role::Proxy);
     (unit.name == format!("{name}.service")).then(|| format!("{name}.socket"))
 }
 
-pub(super) fn socket_drop_in(unit: &SystemdUnit) -> Option<PathBuf> {
-    Some(Path::new(SYSTEM_UNITS).join(socket_unit(unit)? + ".d").join(DROP_IN))
+pub(super) fn socket_drop_in_path(unit: &SystemdUnit) -> Option<PathBuf> {
+    Some(Path::new(SYSTEM_UNITS).join(proxy_socket_unit_name(unit)? + ".d").join(DROP_IN))
 }
 
 /// The directory that must be writable for `archive.url`, if any: the archive's own, or its nearest existing ancestor.
@@ -329,7 +333,7 @@ fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
 }
 
 /// A path with its specifiers escaped (systemd.unit(5)).
-fn plain(path: &Path) -> Result<String> {
+fn escape_path_for_unit(path: &Path) -> Result<String> {
     let is_special = |c: char| c.is_control() || "\"'`\\$".contains(c);
     let text = path.to_str().filter(|text| !text.contains(is_special));
     let why = || {

@@ -15,10 +15,10 @@ use rustix::process::geteuid;
 use super::place::packaged_name;
 use super::text::SystemdUnitSpec;
 use crate::client::units::SystemdUnit;
-use crate::tools::setup::word;
+use crate::tools::setup::quoted_path;
 
 /// The id of the user `packmaster` on all hosts, as in deploy/packages/sysusers.conf.
-const COMMON_UID: u32 = 60972;
+const SHARED_UID: u32 = 60972;
 /// Where the user `packmaster` of a package may have files.
 const PACKAGED_DIRECTORIES: [&str; 4] =
     ["/var/lib/packmaster", "/var/log/packmaster", "/var/backups/packmaster", "/etc/packmaster"];
@@ -40,11 +40,11 @@ fn owner_of(path: &Path) -> std::io::Result<ServiceUser> {
     path.metadata().map(|file| ServiceUser { uid: file.uid(), gid: file.gid() })
 }
 
-pub(super) fn present_user(home: &EnrolmentDirectory) -> Result<ServiceUser> {
+pub(super) fn data_directory_owner(home: &EnrolmentDirectory) -> Result<ServiceUser> {
     Ok(owner_of(home.path())?)
 }
 
-fn run(program: &str, arguments: &[&str]) -> Result<()> {
+fn run_program(program: &str, arguments: &[&str]) -> Result<()> {
     let output = Command::new(program).args(arguments).output();
     let output = output.with_context(|| format!("cannot run {program}"))?;
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -54,47 +54,49 @@ fn run(program: &str, arguments: &[&str]) -> Result<()> {
 
 /// Creates the users and directories of the packaged units. The tarball has no script that would have done that.
 pub(super) fn create_packaged_users() -> Result<()> {
-    let has_user = |role| Account::named(packaged_name(role)).is_some();
+    let has_user = |role| Account::with_name(packaged_name(role)).is_some();
     if has_user(Role::Node) && has_user(Role::Proxy) {
         return Ok(());
     }
-    run("systemd-sysusers", &["packmaster.conf"])?;
-    run("systemd-tmpfiles", &["--create", "packmaster.conf"])
+    run_program("systemd-sysusers", &["packmaster.conf"])?;
+    run_program("systemd-tmpfiles", &["--create", "packmaster.conf"])
 }
 
 /// Whether the shell script succeeds for this user. The script gets `path` as `$0`.
-fn succeeds_as(account: &Account, script: &str, path: &Path) -> bool {
+fn script_succeeds_as_user(account: &Account, script: &str, path: &Path) -> bool {
     let mut trial = Command::new("/bin/sh");
     trial.args(["-c", script]).arg(path).uid(account.uid).gid(account.gid).current_dir("/");
     trial.stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
 }
 
 fn can_run_program(account: &Account, plan: &SystemdUnitSpec) -> bool {
-    succeeds_as(account, r#""$0" --version"#, &plan.program)
+    script_succeeds_as_user(account, r#""$0" --version"#, &plan.binary_path)
 }
 
 fn can_reach_directory(account: &Account, plan: &SystemdUnitSpec) -> bool {
-    succeeds_as(account, r#"[ -e "$0" ]"#, plan.unit.home.path())
+    script_succeeds_as_user(account, r#"[ -e "$0" ]"#, plan.unit.node_dir.path())
 }
 
 /// A missing directory in /run is created for the user.
-fn can_write_outputs(account: &Account, plan: &SystemdUnitSpec) -> bool {
-    plan.outputs.iter().all(|place| succeeds_as(account, r#"[ ! -e "$0" ] || [ -w "$0" ]"#, place))
+fn can_write_sockets_and_log(account: &Account, plan: &SystemdUnitSpec) -> bool {
+    plan.output_dirs
+        .iter()
+        .all(|place| script_succeeds_as_user(account, r#"[ ! -e "$0" ] || [ -w "$0" ]"#, place))
 }
 
 /// Chooses the user for a directory that root owns: the package's user, or else the owner of the imported file, who ran
 /// the stock server, or else the caller of sudo. Keeps root if none of them can use the program, sockets and log.
-pub(super) fn new_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
-    let home = &plan.unit.home;
+pub(super) fn choose_non_root_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
+    let home = &plan.unit.node_dir;
     if plan.user.uid != 0 || !geteuid().is_root() {
         return Ok(plan.user);
     }
     let packaged = if plan.unit.is_packaged() {
-        Account::named(packaged_name(home.identity()?.role))
+        Account::with_name(packaged_name(home.identity()?.role))
     } else {
         None
     };
-    let original = home.note()?.original;
+    let original = home.metadata()?.original;
     let of_file = original.and_then(|file| Account::with_uid(owner_of(&file.path).ok()?.uid));
     let of_sudo =
         std::env::var("SUDO_UID").ok().and_then(|uid| Account::with_uid(uid.parse().ok()?));
@@ -104,7 +106,7 @@ pub(super) fn new_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
     let chosen = accounts.iter().find(|account| {
         can_run_program(account, plan)
             && can_reach_directory(account, plan)
-            && can_write_outputs(account, plan)
+            && can_write_sockets_and_log(account, plan)
     });
     if let (None, Some(account)) = (chosen, accounts.first()) {
         errln!(
@@ -119,78 +121,83 @@ pub(super) fn new_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
 
 /// The user `packmaster`, which is created if it is missing. Fails unless it has the id that it has on all hosts, and
 /// can run this service.
-pub(super) fn common_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
+pub(super) fn ensure_packmaster_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
     let name = packaged_name(Role::Node);
-    if let Some(other) = Account::with_uid(COMMON_UID).filter(|account| account.name != name) {
+    if let Some(other) = Account::with_uid(SHARED_UID).filter(|account| account.name != name) {
         bail!(
-            "the user id {COMMON_UID} belongs to {} on this host. Give the nodes' users another id that is free on all \
+            "the user id {SHARED_UID} belongs to {} on this host. Give the nodes' users another id that is free on all \
              hosts, with usermod, or use an archive in S3",
             other.name
         );
     }
-    if Account::named(name).is_none() {
-        let line = format!(r#"u {name} {COMMON_UID} "packmaster node" /var/lib/packmaster"#);
-        run("systemd-sysusers", &["--inline", &line])?;
+    if Account::with_name(name).is_none() {
+        let line = format!(r#"u {name} {SHARED_UID} "packmaster node" /var/lib/packmaster"#);
+        run_program("systemd-sysusers", &["--inline", &line])?;
     }
-    let account =
-        Account::named(name).with_context(|| format!("the user {name} could not be created"))?;
+    let account = Account::with_name(name)
+        .with_context(|| format!("the user {name} could not be created"))?;
     ensure!(
-        account.uid == COMMON_UID,
-        "the user {name} has the id {} on this host, not {COMMON_UID}. To change that, run:\n  {}",
+        account.uid == SHARED_UID,
+        "the user {name} has the id {} on this host, not {SHARED_UID}. To change that, run:\n  {}",
         account.uid,
-        renumbering_command(&plan.unit, &account)
+        change_uid_command(&plan.unit, &account)
     );
     ensure!(
         can_run_program(&account, plan),
         "the user {name} cannot run {}. Install the package or the tarball, and repeat the command with that program",
-        plan.program.display()
+        plan.binary_path.display()
     );
-    let home = &plan.unit.home;
+    let home = &plan.unit.node_dir;
     ensure!(
         can_reach_directory(&account, plan),
         "the user {name} cannot reach {}. To move that directory, run:\n  {}",
         home.path().display(),
-        moving_command(home)
+        move_directory_command(home)
     );
     ensure!(
-        can_write_outputs(&account, plan),
+        can_write_sockets_and_log(&account, plan),
         "the user {name} cannot write to the directories of this node's sockets and log. Allow that, and repeat the \
          command. They are: {}",
-        Vec::from_iter(plan.outputs.iter().map(|path| word(path))).join(" ")
+        Vec::from_iter(plan.output_dirs.iter().map(|path| quoted_path(path))).join(" ")
     );
     Ok(ServiceUser::from(&account))
 }
 
 fn common_user_command(directory: &Path) -> String {
-    format!("sudo {} service --common-user {}", sudo::program(), word(directory))
+    format!(
+        "sudo {} service --common-user {}",
+        sudo::program_path_for_sudo(),
+        quoted_path(directory)
+    )
 }
 
-fn renumbering_command(unit: &SystemdUnit, account: &Account) -> String {
-    let directories = PACKAGED_DIRECTORIES.map(Path::new).into_iter().chain([unit.home.path()]);
-    let directories = Vec::from_iter(directories.filter(|path| path.exists()).map(word)).join(" ");
+fn change_uid_command(unit: &SystemdUnit, account: &Account) -> String {
+    let directories = PACKAGED_DIRECTORIES.map(Path::new).into_iter().chain([unit.node_dir.path()]);
+    let directories =
+        Vec::from_iter(directories.filter(|path| path.exists()).map(quoted_path)).join(" ");
     format!(
-        "sudo systemctl stop {}; sudo usermod --uid {COMMON_UID} {name} && sudo find {directories} -uid {} \
+        "sudo systemctl stop {}; sudo usermod --uid {SHARED_UID} {name} && sudo find {directories} -uid {} \
          -exec chown -h {name} {{}} + && {}",
         unit.name,
         account.uid,
-        common_user_command(unit.home.path()),
+        common_user_command(unit.node_dir.path()),
         name = account.name
     )
 }
 
-fn moving_command(home: &EnrolmentDirectory) -> String {
+fn move_directory_command(home: &EnrolmentDirectory) -> String {
     let new = Path::new("/var/lib").join(home.path().file_name().unwrap_or_default());
     format!(
         "sudo test ! -e {1} && sudo {2} service --remove {0} && sudo mv -T {0} {1} && {3}",
-        word(home.path()),
-        word(&new),
-        sudo::program(),
+        quoted_path(home.path()),
+        quoted_path(&new),
+        sudo::program_path_for_sudo(),
         common_user_command(&new)
     )
 }
 
 /// Gives the service's user what root has written below `path`.
-pub(super) fn hand_over(path: &Path, user: ServiceUser) -> std::io::Result<()> {
+pub(super) fn give_root_files_to_user(path: &Path, user: ServiceUser) -> std::io::Result<()> {
     if user.uid == 0 || !geteuid().is_root() {
         return Ok(());
     }

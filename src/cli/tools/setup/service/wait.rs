@@ -11,29 +11,31 @@ use packmaster_server::runtime::systemd::StatusKind;
 use crate::client::here;
 use crate::client::units::{SystemdUnit, UnitState};
 
-const POLL: Duration = Duration::from_millis(200);
+const STATE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit without progress. A start that makes progress may take any time.
-const STALLED_MAX: Duration = Duration::from_secs(60);
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a refused join is tolerated. A node reports it after about 5 s, but the cause may still go away.
-const REFUSED_MAX: Duration = Duration::from_secs(6);
+const REFUSED_JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time limit for a queued start. systemd shows the unit as stopped until it has begun the start.
-const QUEUED_MAX: Duration = Duration::from_secs(10);
+const QUEUED_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Describes the progress of the start. `None` when the service is ready.
-fn stage(unit: &SystemdUnit, state: &UnitState) -> Option<String> {
-    if !unit.home.is_node() {
+fn describe_start_progress(unit: &SystemdUnit, state: &UnitState) -> Option<String> {
+    if !unit.node_dir.is_node() {
         let proxy = local_proxies().into_iter().find(|proxy| proxy.pid == state.pid);
         let is_ready = proxy.is_some_and(|proxy| proxy.is_ready);
         return (!is_ready).then(|| "the proxy cannot reach a master".to_owned());
     }
-    let Some(node) = here::running_in(&unit.home) else { return Some(state.text.clone()) };
-    match node.status.own() {
+    let Some(node) = here::running_in(&unit.node_dir) else {
+        return Some(state.status_text.clone());
+    };
+    match node.status.own_node() {
         Some(own) if own.has_its_role() && node.status.master.is_some() => None,
         Some(own) => {
             let bytes = own.rebases.now.as_ref().map_or(own.offset, |now| now.bytes);
             Some(format!("{}, with {}", own.state_in_words(), HumanBytes(bytes)))
         }
-        None => Some(state.text.clone()),
+        None => Some(state.status_text.clone()),
     }
 }
 
@@ -46,15 +48,15 @@ pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()>
     let mut first = None;
     let problem = loop {
         let state = unit.state()?;
-        let restarts = *first.get_or_insert(state.restarts);
-        let has_begun = !state.text.is_empty() || began.elapsed() > QUEUED_MAX;
-        if state.restarts > restarts
-            || (!state.is_running && has_begun && began.elapsed() > POLL * 5)
+        let restarts = *first.get_or_insert(state.restart_count);
+        let has_begun = !state.status_text.is_empty() || began.elapsed() > QUEUED_START_TIMEOUT;
+        if state.restart_count > restarts
+            || (!state.is_running && has_begun && began.elapsed() > STATE_POLL_INTERVAL * 5)
         {
-            break format!("has stopped: {}", reason(unit, &state));
+            break format!("has stopped: {}", service_stop_reason(unit, &state));
         }
-        let stage = match stage(unit, &state) {
-            Some(stage) if needs_cluster || !state.has_started => stage,
+        let stage = match describe_start_progress(unit, &state) {
+            Some(stage) if needs_cluster || !state.has_reported_ready => stage,
             _ => {
                 spinner.finish_and_clear();
                 return Ok(());
@@ -65,23 +67,24 @@ pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()>
             last = stage;
             since = Instant::now();
         }
-        if StatusKind::of(&last) == StatusKind::CannotJoin && since.elapsed() > REFUSED_MAX {
+        if StatusKind::of(&last) == StatusKind::CannotJoin && since.elapsed() > REFUSED_JOIN_TIMEOUT
+        {
             break last;
         }
-        if since.elapsed() > STALLED_MAX {
+        if since.elapsed() > NO_PROGRESS_TIMEOUT {
             break format!("makes no progress ({last}): see `packmaster status`");
         }
         spinner.tick();
-        std::thread::sleep(POLL);
+        std::thread::sleep(STATE_POLL_INTERVAL);
     };
     spinner.finish_and_clear();
-    bail!("{} {}", unit.home.title(), printable(&problem))
+    bail!("{} {}", unit.node_dir.title(), printable(&problem))
 }
 
 /// Why the service has stopped: what the process has reported to systemd, or else its last lines in the journal.
-fn reason(unit: &SystemdUnit, state: &UnitState) -> String {
-    if StatusKind::of(&state.text) == StatusKind::CannotStart {
-        return state.text.clone();
+fn service_stop_reason(unit: &SystemdUnit, state: &UnitState) -> String {
+    if StatusKind::of(&state.status_text) == StatusKind::CannotStart {
+        return state.status_text.clone();
     }
     let option = if unit.user.is_some() { "--user-unit" } else { "--unit" };
     let mut journal = std::process::Command::new("journalctl");

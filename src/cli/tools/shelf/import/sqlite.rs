@@ -19,85 +19,85 @@ use rusqlite::{Connection, OpenFlags};
 use super::ImportStagingFile;
 
 /// How often the file is read before it counts as too busy, and the pause in between.
-const ATTEMPTS_MAX: u32 = 50;
-const PAUSE: Duration = Duration::from_millis(20);
+const READ_ATTEMPTS_MAX: u32 = 50;
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// After this many objects, a read checks that the file has not changed.
-const CHECK_EVERY: u64 = 4096;
+const OBJECTS_PER_CHANGE_CHECK: u64 = 4096;
 /// The beginning of SQLite's header, up to the end of the counter that every commit raises.
 const HEADER_LEN: usize = 28;
 /// The place of the header's write version, and its value in WAL mode.
-const WRITE_VERSION_AT: usize = 18;
-const WAL: u8 = 2;
+const WRITE_VERSION_OFFSET: usize = 18;
+const WRITE_VERSION_WAL: u8 = 2;
 
 /// A fingerprint that changes with any write to the file. A transaction that is rolled back changes only the time.
 #[derive(PartialEq, Eq)]
 struct SqliteFileFingerprint {
     header: [u8; HEADER_LEN],
     inode: u64,
-    modified: (i64, i64),
+    modification_time: (i64, i64),
 }
 
 /// Copies a consistent snapshot of all objects into a file, which `create` creates anew for each attempt.
-pub(super) fn read(
+pub(super) fn copy_consistent_snapshot(
     path: &Path,
     create: impl Fn() -> Result<ImportStagingFile>,
 ) -> Result<ImportStagingFile> {
     // The journal lies beside the file itself, and not beside a link to it.
     let path = &path.canonicalize()?;
     let mut has_changed = false;
-    let first = version(path)?;
-    if first.header[WRITE_VERSION_AT] == WAL {
+    let first = read_file_fingerprint(path)?;
+    if first.header[WRITE_VERSION_OFFSET] == WRITE_VERSION_WAL {
         let mut loose = create()?;
-        read_objects(&open(path, "mode=ro")?, &mut loose, || Ok(true))?;
+        copy_objects_to_staging(&open(path, "mode=ro")?, &mut loose, || Ok(true))?;
         return Ok(loose);
     }
-    for _ in 0..ATTEMPTS_MAX {
+    for _ in 0..READ_ATTEMPTS_MAX {
         let mut loose = create()?;
-        let before = version(path)?;
+        let before = read_file_fingerprint(path)?;
         has_changed |= before != first;
         if !is_being_written(path)? {
             // A commit raises the counter before it removes its journal, so one of the two shows it.
-            let is_same = || Ok(!is_being_written(path)? && version(path)? == before);
+            let is_same = || Ok(!is_being_written(path)? && read_file_fingerprint(path)? == before);
             let read = open(path, "immutable=1")
-                .and_then(|database| read_objects(&database, &mut loose, is_same));
+                .and_then(|database| copy_objects_to_staging(&database, &mut loose, is_same));
             // A mix of pages from before and after a commit may cause any error.
             if is_same()? && read? {
                 return Ok(loose);
             }
         }
-        sleep(PAUSE);
+        sleep(RETRY_PAUSE);
     }
     if !has_changed {
         bail!(
             "{} shows an unfinished transaction: if no server runs, start stock Durus on the file once, which rolls \
              it back",
-            journal(path).display()
+            journal_path(path).display()
         );
     }
     bail!(
-        "it was changed during each of {ATTEMPTS_MAX} attempts to read it, and locking it could make its server exit. \
+        "it was changed during each of {READ_ATTEMPTS_MAX} attempts to read it, and locking it could make its server exit. \
          Stop the server, or import from the server while it runs, with its address as the source: packmaster shelf \
          import HOST:PORT FILE"
     )
 }
 
-fn version(path: &Path) -> Result<SqliteFileFingerprint> {
+fn read_file_fingerprint(path: &Path) -> Result<SqliteFileFingerprint> {
     let mut file = File::open(path)?;
     let mut header = [0; HEADER_LEN];
     file.read_exact(&mut header).context("it is not an SQLite database")?;
     let meta = fs::metadata(path)?;
-    let modified = (meta.mtime(), meta.mtime_nsec());
-    Ok(SqliteFileFingerprint { header, inode: meta.ino(), modified })
+    let modification_time = (meta.mtime(), meta.mtime_nsec());
+    Ok(SqliteFileFingerprint { header, inode: meta.ino(), modification_time })
 }
 
-fn journal(path: &Path) -> PathBuf {
+fn journal_path(path: &Path) -> PathBuf {
     with_suffix(path, "-journal")
 }
 
 /// Whether the file may contain a part of a transaction. SQLite leaves the journal's first byte zero until it
 /// begins to write to the file.
 fn is_being_written(path: &Path) -> Result<bool> {
-    let journal = journal(path);
+    let journal = journal_path(path);
     let mut first = [0];
     match File::open(&journal).and_then(|mut file| file.read(&mut first)) {
         Ok(_) => Ok(first != [0]),
@@ -116,7 +116,7 @@ fn open(path: &Path, parameter: &str) -> Result<Connection> {
 }
 
 /// Copies all objects into `to`. Returns false if it stopped early because `should_continue` returned false.
-fn read_objects(
+fn copy_objects_to_staging(
     database: &Connection,
     to: &mut ImportStagingFile,
     should_continue: impl Fn() -> Result<bool>,
@@ -138,9 +138,9 @@ fn read_objects(
         record.extend_from_slice(&u32::try_from(data.len())?.to_be_bytes());
         record.extend_from_slice(data);
         record.extend_from_slice(refs);
-        to.put(oid, &record)?;
+        to.append_object(oid, &record)?;
         count += 1;
-        if count % CHECK_EVERY == 0 && !should_continue()? {
+        if count % OBJECTS_PER_CHANGE_CHECK == 0 && !should_continue()? {
             return Ok(false);
         }
     }

@@ -10,8 +10,11 @@ fn at(ms: u64) -> Now {
 }
 
 fn step(events: &mut EventDetector, view: &ClusterView, ms: u64) -> String {
-    let events =
-        events.step(&status(view), &history("", &view.state, 0).unwrap().decisions, at(ms));
+    let events = events.detect_events(
+        &status(view),
+        &history("", &view.state, 0).unwrap().decisions,
+        at(ms),
+    );
     events
         .iter()
         .map(|it| format!("{} {}", it.event.name(), it.state))

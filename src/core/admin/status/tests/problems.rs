@@ -204,7 +204,7 @@ fn other_versions_are_understood() {
     json.as_object_mut().unwrap().remove("problems");
     let mut older: Status = serde_json::from_value(json).unwrap();
     older.next.clear();
-    older.derive_problems();
+    older.derive_problems_for_old_node();
     assert_eq!(older.problems, status(&view).problems);
     assert_eq!(older.next, status(&view).next);
 }
@@ -233,7 +233,7 @@ fn hooks_learn_of_a_problem_that_lasts_and_of_its_end() {
     ] {
         let now = Now { mono_us: second * 1_000_000, wall_us: second * 1_000_000 };
         let mut found = Vec::new();
-        for event in detector.step(&status(view), &[], now) {
+        for event in detector.detect_events(&status(view), &[], now) {
             let json = serde_json::to_value(&event).unwrap();
             assert_eq!(json.get("code").is_some(), event.event == EventKind::Problem, "{json}");
             found.extend(event.problem.map(|problem| format!("{} {}", problem.code, event.state)));

@@ -6,7 +6,7 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Elect, Reason};
 
-use super::super::{ElectionOutcome, VoterPositionReport, decide};
+use super::super::{ElectionOutcome, VoterPositionReport, decide_election};
 use crate::control::{ApplyOutcome, State, command};
 use crate::failover::controller::ControllerAction;
 use crate::failover::fixture::{ControllerFixture, NIGHT_US, bytes20};
@@ -29,20 +29,20 @@ fn clean(seq: u64) -> VoterPositionReport {
         boot: BootId(50),
         position: at(1, seq),
         quarantined: None,
-        recovering: false,
-        bound: None,
-        next: None,
-        blank: false,
+        is_recovering: false,
+        ack_bound: None,
+        next_generation: None,
+        is_file_blank: false,
         may_be_master: true,
-        failing: false,
-        bad_from: None,
+        is_failing: false,
+        first_damaged_offset: None,
     }
 }
 
 fn damaged(bound: Option<u64>) -> VoterPositionReport {
     let bound = bound.map(|seq| Position { generation: Generation(0), ..at(1, seq) });
     let quarantined = Some("recovering: its file was damaged".into());
-    VoterPositionReport { recovering: true, quarantined, bound, ..clean(2) }
+    VoterPositionReport { is_recovering: true, quarantined, ack_bound: bound, ..clean(2) }
 }
 
 /// Epoch 2 is fenced. Process 1 of node 1 was elected in epoch 1.
@@ -57,7 +57,7 @@ fn verdict(reports: &[(u64, VoterPositionReport)]) -> ElectionOutcome {
     let state = fenced(3);
     let reports: BTreeMap<NodeId, VoterPositionReport> =
         reports.iter().map(|(id, report)| (NodeId(*id), report.clone())).collect();
-    decide(&state, state.fencing().unwrap(), &reports, true)
+    decide_election(&state, state.pending_election().unwrap(), &reports, true)
 }
 
 fn elected(reports: &[(u64, VoterPositionReport)]) -> Elect {
@@ -103,7 +103,7 @@ fn missing_transactions_block_the_election_and_are_named() {
     // At equal positions in files of one generation, the chains must be equal.
     let mut fork = damaged(Some(9));
     let bound = at(1, 9);
-    fork.bound = Some(Position { tip: Tip { chain: chain(8), ..bound.tip }, ..bound });
+    fork.ack_bound = Some(Position { tip: Tip { chain: chain(8), ..bound.tip }, ..bound });
     blocked(&[(1, clean(9)), (2, fork)]);
 }
 
@@ -129,7 +129,7 @@ fn half_of_the_voters_are_enough_while_another_one_recovers() {
     let voters_elected = |nodes, reports: &[VoterPositionReport]| {
         let (state, reports) =
             (fenced(nodes), (1..).map(NodeId).zip(reports.iter().cloned()).collect());
-        match decide(&state, state.fencing().unwrap(), &reports, true) {
+        match decide_election(&state, state.pending_election().unwrap(), &reports, true) {
             ElectionOutcome::Elect(elect) => Some((elect.master, elect.voters.len())),
             _ => None,
         }
@@ -144,7 +144,10 @@ fn half_of_the_voters_are_enough_while_another_one_recovers() {
 fn nodes_that_can_still_report_are_waited_for() {
     let state = fenced(3);
     let reports = BTreeMap::from([(NodeId(1), clean(9)), (NodeId(2), damaged(Some(9)))]);
-    assert_eq!(decide(&state, state.fencing().unwrap(), &reports, false), ElectionOutcome::Wait);
+    assert_eq!(
+        decide_election(&state, state.pending_election().unwrap(), &reports, false),
+        ElectionOutcome::Wait
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use packmaster_proto::control::Asked;
 use serde::{Deserialize, Serialize};
 
 /// Greatest number of requests that a leader remembers. Beyond it, the oldest are forgotten.
-const HEARD_MAX: usize = 10_000;
+const REMEMBERED_REQUESTS_MAX: usize = 10_000;
 
 /// Node, boot and number, as in `Asked`.
 type Key = (u64, u64, u64);
@@ -19,12 +19,12 @@ pub struct ForwardedRequests {
     /// The encoded answers. None: a command was proposed, and the log shows the result.
     answers: BTreeMap<Key, Option<Bytes>>,
     /// Oldest first.
-    order: VecDeque<Key>,
+    arrival_order: VecDeque<Key>,
 }
 
 impl ForwardedRequests {
     /// Calls `carry_out` if the request is new. Returns its answer, which is the same each time.
-    pub fn once(
+    pub fn execute_once(
         &mut self,
         term: u64,
         request_id: &Asked,
@@ -42,9 +42,9 @@ impl ForwardedRequests {
         }
         let answer = carry_out();
         self.answers.insert(key, answer.clone());
-        self.order.push_back(key);
-        if self.order.len() > HEARD_MAX
-            && let Some(oldest) = self.order.pop_front()
+        self.arrival_order.push_back(key);
+        if self.arrival_order.len() > REMEMBERED_REQUESTS_MAX
+            && let Some(oldest) = self.arrival_order.pop_front()
         {
             self.answers.remove(&oldest);
         }
@@ -59,13 +59,13 @@ mod tests {
     #[test]
     fn a_repeated_request_gets_the_first_answer_also_when_the_memory_is_full() {
         let mut heard = ForwardedRequests::default();
-        for number in 0..HEARD_MAX as u64 {
-            heard.once(1, &Asked { node: 3, boot: 1, number }, || None);
+        for number in 0..REMEMBERED_REQUESTS_MAX as u64 {
+            heard.execute_once(1, &Asked { node: 3, boot: 1, number }, || None);
         }
         let request_id = Asked { node: 2, boot: 1, number: 1 };
         let answer = |text: &'static str| Some(Bytes::from(text));
-        assert_eq!(heard.once(1, &request_id, || answer("first")), answer("first"));
-        assert_eq!(heard.once(1, &request_id, || answer("second")), answer("first"));
-        assert_eq!(heard.answers.len(), HEARD_MAX);
+        assert_eq!(heard.execute_once(1, &request_id, || answer("first")), answer("first"));
+        assert_eq!(heard.execute_once(1, &request_id, || answer("second")), answer("first"));
+        assert_eq!(heard.answers.len(), REMEMBERED_REQUESTS_MAX);
     }
 }

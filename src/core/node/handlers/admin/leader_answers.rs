@@ -8,10 +8,10 @@ use packmaster_proto::admin::{AdminRequest, ConfigSet, PackVerb};
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{Asked, Beat, HookRan, PackCancel, PackStart, Seen, Setting};
 
-use super::maintenance::{self, ask_drain, ask_pause, ask_schedule};
+use super::maintenance::{self, plan_drain, plan_pause, plan_scheduled_promote};
 use super::members::{
-    ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
-    what_was_set,
+    member_set_reply_text, plan_accept_loss, plan_add_member, plan_remove_member,
+    plan_replace_disk, plan_set_member,
 };
 use super::plan::{AdminRequestPlan, member_named};
 use super::rejection::Rejection;
@@ -32,26 +32,30 @@ pub(super) fn answer_as_leader(
 ) -> Option<Result<String, Rejection>> {
     let asked_by = request.asked_by;
     let decided = match request.verb {
-        Some(Verb::ReplaceDisk(replace)) => ask_replace_disk(&replace, asked_by, seen, own, cx),
-        Some(Verb::AddMember(add)) => ask_add_member(&add, asked_by, seen, cx),
-        Some(Verb::RemoveMember(remove)) => ask_remove_member(&remove, asked_by, seen, own, cx),
-        Some(Verb::SetMember(set)) => ask_set_member(&set, asked_by, seen, own, cx),
+        Some(Verb::ReplaceDisk(replace)) => plan_replace_disk(&replace, asked_by, seen, own, cx),
+        Some(Verb::AddMember(add)) => plan_add_member(&add, asked_by, seen, cx),
+        Some(Verb::RemoveMember(remove)) => plan_remove_member(&remove, asked_by, seen, own, cx),
+        Some(Verb::SetMember(set)) => plan_set_member(&set, asked_by, seen, own, cx),
         Some(Verb::Promote(promote)) if !promote.accept_loss => {
-            return Some(ask_promote(promote, asked_by, seen, own, cx).map_err(Rejection::from));
+            return Some(
+                request_promotion(promote, asked_by, seen, own, cx).map_err(Rejection::from),
+            );
         }
-        Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
-        Some(Verb::Restore(restore)) => restore::ask(restore, asked_by, seen, own, cx),
-        Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
-        verb => ask_other(verb, &request_id, asked_by, seen, own, cx).map_err(Rejection::from),
+        Some(Verb::Pack(pack)) => plan_pack_request(pack.verb(), asked_by, seen, own, cx),
+        Some(Verb::Restore(restore)) => restore::plan_restore(restore, asked_by, seen, own, cx),
+        Some(Verb::Drain(drain)) => plan_drain(drain, asked_by, seen, own, cx),
+        verb => {
+            plan_other_request(verb, &request_id, asked_by, seen, own, cx).map_err(Rejection::from)
+        }
     };
     match decided {
         Ok(AdminRequestPlan::Already(done)) => Some(Ok(done)),
         Ok(AdminRequestPlan::For(kind)) => {
-            let done = what_was_done(&kind, cx);
-            match consensus::propose_asked(request_id, kind, cx) {
+            let done = success_message(&kind, cx);
+            match consensus::propose_admin_command(request_id, kind, cx) {
                 Ok(()) if !mutant!(SaidBeforeDone) => None,
                 Ok(()) => Some(Ok(done)),
-                Err(why) => Some(Err(Rejection::soon(why))),
+                Err(why) => Some(Err(Rejection::retry_soon(why))),
             }
         }
         Err(why) => Some(Err(why)),
@@ -59,7 +63,7 @@ pub(super) fn answer_as_leader(
 }
 
 /// Plans the requests that need a Raft command, and whose refusals `ctl` never repeats.
-fn ask_other(
+fn plan_other_request(
     verb: Option<Verb>,
     request_id: &Asked,
     asked_by: String,
@@ -69,16 +73,16 @@ fn ask_other(
 ) -> Result<AdminRequestPlan, Refusal> {
     match verb {
         Some(Verb::Promote(promote)) if promote.accept_loss => {
-            ask_accept_loss(&promote, asked_by, seen, own, cx)
+            plan_accept_loss(&promote, asked_by, seen, own, cx)
         }
-        Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
+        Some(Verb::SetPause(pause)) => plan_pause(&pause, asked_by, seen, cx),
         Some(Verb::NoteHook(hook)) => {
             let ran =
                 HookRan { node: request_id.node, failed: hook.failed, text: hook.text, asked_by };
             Ok(AdminRequestPlan::For(CommandKind::HookRan(ran)))
         }
-        Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
-        Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
+        Some(Verb::SchedulePromote(promote)) => plan_scheduled_promote(promote, asked_by, seen, cx),
+        Some(Verb::ConfigSet(set)) => plan_setting_change(set, asked_by, seen, cx),
         _ => Err(
             "the Raft leader does not know this command: is this packmaster newer than the node?"
                 .into(),
@@ -86,7 +90,7 @@ fn ask_other(
     }
 }
 
-fn ask_promote(
+fn request_promotion(
     promote: packmaster_proto::admin::Promote,
     asked_by: String,
     seen: &Seen,
@@ -105,7 +109,7 @@ fn ask_promote(
         )
         .into());
     }
-    let lag = lag_of(target, cx);
+    let lag = describe_lag(target, cx);
     if promote.dry_run {
         return Ok(format!(
             "{} would take over: {lag}; clients of every node would wait for some milliseconds",
@@ -118,16 +122,16 @@ fn ask_promote(
         promote.reason
     };
     cx.emit(Event::PromoteAsked(PromoteRequest { target, asked_by, why }, epoch));
-    cx.decide_soon();
+    cx.request_controller_run();
     Ok(format!("{} takes over as soon as it has nearly caught up", promote.node))
 }
 
-fn lag_of(target: NodeId, cx: &Context) -> String {
+fn describe_lag(target: NodeId, cx: &Context) -> String {
     let seq = |id: NodeId| {
         if id == cx.setup.id {
             cx.file.durable().seq.0
         } else {
-            let position = cx.peers.health().beat(id).and_then(|beat| beat.position.as_ref());
+            let position = cx.peers.health().heartbeat(id).and_then(|beat| beat.position.as_ref());
             position.and_then(|position| position.tip.as_ref()).map_or(0, |tip| tip.seq)
         }
     };
@@ -138,7 +142,7 @@ fn lag_of(target: NodeId, cx: &Context) -> String {
     }
 }
 
-fn ask_pack(
+fn plan_pack_request(
     verb: PackVerb,
     asked_by: String,
     seen: &Seen,
@@ -148,7 +152,7 @@ fn ask_pack(
     match verb {
         PackVerb::Start => {
             let view = consensus::view(own, cx);
-            preflight(&view).map_err(|why| Rejection::by_preflight(why, &view))?;
+            preflight(&view).map_err(|why| Rejection::from_pack_check(why, &view))?;
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let generation = current.number.next().0;
             let start = PackStart { generation, asked_by, after: seen.packs_changed };
@@ -171,14 +175,14 @@ fn ask_pack(
     }
 }
 
-fn ask_setting(
+fn plan_setting_change(
     set: ConfigSet,
     asked_by: String,
     seen: &Seen,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Refusal> {
     let ConfigSet { name, value } = set;
-    let checked = settings::canonical(&name, &value)?;
+    let checked = settings::canonicalize_user_input(&name, &value)?;
     let value = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
     if checked.as_deref() == cx.control.setting(&name) {
         return Ok(AdminRequestPlan::Already(format!("{name} is {value:?} already")));
@@ -188,7 +192,7 @@ fn ask_setting(
 }
 
 /// The answer for the administrator who has requested this command.
-pub(super) fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
+pub(super) fn success_message(kind: &CommandKind, cx: &Context) -> String {
     match kind {
         CommandKind::PackStart(start) => format!("packing into generation {}", start.generation),
         CommandKind::PackCancel(cancel) => {
@@ -196,10 +200,10 @@ pub(super) fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
         }
         CommandKind::RestoreStart(restore) =>
             format!("restoring into generation {}", restore.start.as_ref().map_or(0, |start| start.generation)),
-        CommandKind::Pause(pause) => maintenance::paused(pause),
-        CommandKind::NodePause(pause) => maintenance::node_paused(pause, cx),
-        CommandKind::NodeDrain(drain) => maintenance::drained(drain, cx),
-        CommandKind::PromoteSchedule(schedule) => maintenance::scheduled(schedule, cx),
+        CommandKind::Pause(pause) => maintenance::pause_reply_text(pause),
+        CommandKind::NodePause(pause) => maintenance::node_pause_reply_text(pause, cx),
+        CommandKind::NodeDrain(drain) => maintenance::drain_reply_text(drain, cx),
+        CommandKind::PromoteSchedule(schedule) => maintenance::schedule_reply_text(schedule, cx),
         CommandKind::MemberAdded(added) => format!(
             "{} is joining. `packmaster ctl member list` shows its progress",
             added.member.as_ref().map_or("", |member| &member.name)
@@ -208,7 +212,7 @@ pub(super) fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
             "the node is leaving, and exits once the others continue without it. `packmaster ctl member list` shows \
              its progress".into()
         }
-        CommandKind::MemberSet(set) => what_was_set(set),
+        CommandKind::MemberSet(set) => member_set_reply_text(set),
         CommandKind::DiskReplaced(_) => "the new disk is admitted: the node fetches what it needs from the others, and \
             counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows its \
             progress"

@@ -11,7 +11,9 @@ use crate::admin::view::{ClusterView, LastBeat};
 use crate::admin::{config, data_reply, generations, history_reply, refusal, status_reply};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerLiveness;
-use crate::node::state::members::{believes_to_be_alone, other_disk, waiting_elsewhere};
+use crate::node::state::members::{
+    considers_itself_sole_member, members_at_new_addresses, unexpected_disk_of,
+};
 use crate::node::state::{Context, time};
 
 pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
@@ -21,13 +23,13 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
             Some(AdminReply { data, ..status_reply(request.id, &cluster_view(own, cx)) })
         }
         Some(Verb::History(history)) => {
-            let state = cx.control.message();
+            let state = cx.control.to_protobuf();
             Some(history_reply(request.id, &cx.setup.cluster, &state, history.number))
         }
         Some(Verb::ConfigShow(_)) => {
             let cluster = &cx.setup.cluster;
             let keep = cx.setup.keep_generations;
-            Some(data_reply(request.id, &config::show(cluster, &cx.control.message(), keep)))
+            Some(data_reply(request.id, &config::show(cluster, &cx.control.to_protobuf(), keep)))
         }
         Some(Verb::Generations(_)) => {
             Some(data_reply(request.id, &generations::generations(&cluster_view(own, cx))))
@@ -47,7 +49,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         cluster: cx.setup.cluster.clone(),
         own: me,
         durability: cx.settings.durability.name().to_string(),
-        state: cx.control.message(),
+        state: cx.control.to_protobuf(),
         raft_leader: cx.raft.driver().leader(),
         silence_ms: cx.setup.timing.silence_ms,
         beat_ms: cx.setup.timing.beat_ms,
@@ -63,22 +65,22 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         if health.peer_status(id, view.silence_ms, cx.now) == PeerLiveness::Refused {
             view.refused.insert(id);
         }
-        if peer.is_some_and(|peer| !peer.unreachable) {
+        if peer.is_some_and(|peer| !peer.is_unreachable) {
             view.accepting.insert(id);
         }
         if let Some(former) = peer.and_then(|peer| peer.former_certificate.clone()) {
             view.former_certificates.insert(id, former);
         }
-        if believes_to_be_alone(id, cx) {
+        if considers_itself_sole_member(id, cx) {
             view.believe_to_be_alone.insert(id);
         }
     }
-    for (id, kind, _) in cx.peers.disbelieved().iter() {
+    for (id, kind, _) in cx.peers.oddities().iter() {
         if kind == OddityKind::OtherAuthority {
             view.other_authorities.insert(id);
         }
     }
-    let with_other_disk = |id| Some((id, other_disk(id, cx)?.can_replace));
+    let with_other_disk = |id| Some((id, unexpected_disk_of(id, cx)?.may_replace_known_disk));
     view.other_disks =
         cx.control.members().filter_map(|member| with_other_disk(member.id)).collect();
     let is_strange = |known: &PeerView| {
@@ -88,12 +90,12 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     };
     let mut led = heard.values().filter(|last| last.beat.raft_leader != 0);
     view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
-    let newcomers = cx.members.newcomers().values();
+    let newcomers = cx.members.join_candidates().values();
     let asking = newcomers.filter(|(_, heard)| cx.now.since_ms(*heard) < NEWCOMER_MS);
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
-    let moved = waiting_elsewhere(cx).filter(|(_, moved)| !moved.certified);
+    let moved = members_at_new_addresses(cx).filter(|(_, moved)| !moved.is_proved_by_certificate);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
-    view.copies.clone_from(cx.members.twins());
+    view.copies.clone_from(cx.members.duplicate_process_addresses());
     view.heard = heard;
     view
 }

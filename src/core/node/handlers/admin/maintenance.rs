@@ -4,19 +4,19 @@ use packmaster_proto::admin::{Drain, SchedulePromote, SetPause};
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, NodeDrain, NodePause, Pause, PromoteSchedule, Seen};
 
-use super::plan::{AdminRequestPlan, member_named, try_out};
+use super::plan::{AdminRequestPlan, dry_run_command, member_named};
 use super::rejection::Rejection;
-use crate::admin::maintenance::clock_time;
+use crate::admin::maintenance::rfc3339_whole_seconds;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;
-use crate::failover::controller::may_drain;
+use crate::failover::controller::check_drain_allowed;
 use crate::node::state::{Context, consensus};
 use crate::types::NodeId;
 
 /// A scheduled time may lie this far in the past, since clocks differ and requests take time.
-const PASSED_US_MAX: u64 = 10_000_000;
+const SCHEDULE_IN_PAST_US_MAX: u64 = 10_000_000;
 
-pub(super) fn ask_pause(
+pub(super) fn plan_pause(
     set: &SetPause,
     asked_by: String,
     seen: &Seen,
@@ -42,7 +42,7 @@ pub(super) fn ask_pause(
         return Ok(AdminRequestPlan::For(Kind::Pause(pause)));
     }
     Ok(AdminRequestPlan::Already(
-        match maintenance.paused.keys().next().map(|id| cx.control.name_of(NodeId(*id))) {
+        match maintenance.paused.keys().next().map(|id| cx.control.member_name(NodeId(*id))) {
             _ if set.paused => {
                 "automatic elections are paused already; `packmaster ctl resume` ends that".into()
             }
@@ -54,7 +54,7 @@ pub(super) fn ask_pause(
     ))
 }
 
-pub(super) fn ask_drain(
+pub(super) fn plan_drain(
     drain: Drain,
     asked_by: String,
     seen: &Seen,
@@ -68,14 +68,15 @@ pub(super) fn ask_drain(
         return Ok(AdminRequestPlan::Already(format!("{} is {state} already", drain.node)));
     }
     if drained {
-        may_drain(&consensus::view(own, cx), node).map_err(Rejection::by_election)?;
+        check_drain_allowed(&consensus::view(own, cx), node)
+            .map_err(Rejection::caused_by_election)?;
     }
     let after = seen.pause_changed;
     let command = NodeDrain { node: node.0, drained, asked_by, reason: drain.reason, after };
     Ok(AdminRequestPlan::For(Kind::NodeDrain(command)))
 }
 
-pub(super) fn ask_schedule(
+pub(super) fn plan_scheduled_promote(
     promote: SchedulePromote,
     asked_by: String,
     seen: &Seen,
@@ -90,9 +91,9 @@ pub(super) fn ask_schedule(
             format!("no promote of {node} is scheduled: see `packmaster ctl status`").into()
         );
     }
-    if at_wall_us != 0 && cx.now.wall_us.saturating_sub(at_wall_us) > PASSED_US_MAX {
-        let at = clock_time(at_wall_us);
-        let now = clock_time(cx.now.wall_us);
+    if at_wall_us != 0 && cx.now.wall_us.saturating_sub(at_wall_us) > SCHEDULE_IN_PAST_US_MAX {
+        let at = rfc3339_whole_seconds(at_wall_us);
+        let now = rfc3339_whole_seconds(cx.now.wall_us);
         let name = &cx.setup.me.name;
         return Err(format!("{at} has passed: it is {now} on {name}. Give a later time").into());
     }
@@ -101,23 +102,30 @@ pub(super) fn ask_schedule(
     let kind =
         Kind::PromoteSchedule(PromoteSchedule { target, at_wall_us, asked_by, reason, after });
     if dry_run {
-        try_out(kind, format!("{node} would take over {}", when(at_wall_us)), cx)
+        dry_run_command(
+            kind,
+            format!("{node} would take over {}", schedule_time_text(at_wall_us)),
+            cx,
+        )
     } else {
         Ok(AdminRequestPlan::For(kind))
     }
 }
 
-pub(super) fn paused(pause: &Pause) -> String {
+pub(super) fn pause_reply_text(pause: &Pause) -> String {
     if pause.paused {
-        format!("automatic elections are paused{}; `packmaster ctl resume` ends that", until(pause))
+        format!(
+            "automatic elections are paused{}; `packmaster ctl resume` ends that",
+            pause_end_text(pause)
+        )
     } else {
         "automatic elections are on".into()
     }
 }
 
-pub(super) fn node_paused(command: &NodePause, cx: &Context) -> String {
-    let name = cx.control.name_of(NodeId(command.node));
-    match command.pause.as_ref().filter(|pause| pause.paused).map(until) {
+pub(super) fn node_pause_reply_text(command: &NodePause, cx: &Context) -> String {
+    let name = cx.control.member_name(NodeId(command.node));
+    match command.pause.as_ref().filter(|pause| pause.paused).map(pause_end_text) {
         Some(until) => format!(
             "{name} is paused{until}: automatic elections leave its role as it is; `packmaster ctl resume {name}` ends \
              that"
@@ -126,8 +134,8 @@ pub(super) fn node_paused(command: &NodePause, cx: &Context) -> String {
     }
 }
 
-pub(super) fn drained(drain: &NodeDrain, cx: &Context) -> String {
-    let name = cx.control.name_of(NodeId(drain.node));
+pub(super) fn drain_reply_text(drain: &NodeDrain, cx: &Context) -> String {
+    let name = cx.control.member_name(NodeId(drain.node));
     if drain.drained {
         format!("{name} is being drained")
     } else {
@@ -135,25 +143,25 @@ pub(super) fn drained(drain: &NodeDrain, cx: &Context) -> String {
     }
 }
 
-pub(super) fn scheduled(schedule: &PromoteSchedule, cx: &Context) -> String {
+pub(super) fn schedule_reply_text(schedule: &PromoteSchedule, cx: &Context) -> String {
     if schedule.target == 0 {
         return "the scheduled promote is cancelled".into();
     }
-    let name = cx.control.name_of(NodeId(schedule.target));
-    let when = when(schedule.at_wall_us);
+    let name = cx.control.member_name(NodeId(schedule.target));
+    let when = schedule_time_text(schedule.at_wall_us);
     format!("{name} takes over {when}; `packmaster ctl promote {name} --cancel` prevents that")
 }
 
-fn until(pause: &Pause) -> String {
+fn pause_end_text(pause: &Pause) -> String {
     match pause.until_wall_us {
         0 => String::new(),
-        until => format!(" until {}", clock_time(until)),
+        until => format!(" until {}", rfc3339_whole_seconds(until)),
     }
 }
 
-fn when(at_wall_us: u64) -> String {
+fn schedule_time_text(at_wall_us: u64) -> String {
     match at_wall_us {
         0 => format!("when nothing was committed for {} s", IDLE_MS / 1000),
-        at => format!("at {}", clock_time(at)),
+        at => format!("at {}", rfc3339_whole_seconds(at)),
     }
 }

@@ -8,7 +8,7 @@ use packmaster_proto::control::{
     MemberLeaves, MemberSet, Seen,
 };
 
-use super::plan::{AdminRequestPlan, member_named, try_out};
+use super::plan::{AdminRequestPlan, dry_run_command, member_named};
 use super::rejection::Rejection;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
@@ -19,7 +19,7 @@ use crate::types::{NodeId, Now};
 
 /// Plans `ctl member replace`. The old disk may have transactions that only one other voter has. So all other members
 /// must be in sync, unless the old disk is known to be gone for good.
-pub(super) fn ask_replace_disk(
+pub(super) fn plan_replace_disk(
     replace: &ReplaceDisk,
     asked_by: String,
     seen: &Seen,
@@ -29,23 +29,25 @@ pub(super) fn ask_replace_disk(
     let member = member_named(&replace.node, cx)?;
     let name = &member.name;
     let id = member.id;
-    let Some((was, disk)) = member.disk_uuid.zip(members::other_disk(id, cx)) else {
+    let Some((was, disk)) = member.disk_uuid.zip(members::unexpected_disk_of(id, cx)) else {
         return Err(no_new_disk_rejection(member, seen, cx));
     };
-    if !disk.can_replace {
-        return Err(Rejection::soon(format!(
+    if !disk.may_replace_known_disk {
+        return Err(Rejection::retry_soon(format!(
             "{name}'s disk still has a Raft log that the cluster does not know: {name} will set that log aside \
              automatically. Repeat this command in a few seconds"
         )));
     }
     if seen.other_disk[..] != disk.uuid {
-        return Err(Rejection::soon(format!(
+        return Err(Rejection::retry_soon(format!(
             "the node that was asked does not see this disk of {name}: see `packmaster ctl status`, and repeat the \
              request"
         )));
     }
-    let behind: Vec<String> =
-        members::others_behind(id, own, cx).into_iter().map(|id| cx.control.name_of(id)).collect();
+    let behind: Vec<String> = members::other_voters_out_of_sync(id, own, cx)
+        .into_iter()
+        .map(|id| cx.control.member_name(id))
+        .collect();
     if cx.control.voters() == [id] {
         return Err(format!(
             "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the \
@@ -53,7 +55,7 @@ pub(super) fn ask_replace_disk(
         ).into());
     }
     if !behind.is_empty() && !replace.force {
-        return Err(Rejection::soon(format!(
+        return Err(Rejection::retry_soon(format!(
             "{} is not in sync, so the old disk of {name} may have transactions that only one other node has. Wait \
              until `packmaster ctl status` shows all others in sync. If the old disk is gone for good, use --force \
              --reason TEXT: nothing that a majority has is lost",
@@ -75,8 +77,8 @@ pub(super) fn ask_replace_disk(
 fn no_new_disk_rejection(member: &Member, seen: &Seen, cx: &Context) -> Rejection {
     let Member { id, name, .. } = member;
     // A new process accepts connections before its first heartbeat has shown its disk.
-    let is_running =
-        peers::is_heard(*id, cx) && cx.peers.health().beat(*id).is_some() || *id == cx.setup.id;
+    let is_running = peers::is_peer_alive(*id, cx) && cx.peers.health().heartbeat(*id).is_some()
+        || *id == cx.setup.id;
     let now =
         if is_running { "runs on the disk that the cluster knows" } else { "does not answer" };
     let why = format!(
@@ -86,15 +88,15 @@ fn no_new_disk_rejection(member: &Member, seen: &Seen, cx: &Context) -> Rejectio
     if is_running {
         why.into()
     } else if seen.other_disk.is_empty() {
-        Rejection::until_it_runs(why)
+        Rejection::retry_when_node_runs(why)
     } else {
-        Rejection::soon(why) // the node that was asked already hears from the new disk
+        Rejection::retry_soon(why) // the node that was asked already hears from the new disk
     }
 }
 
 /// Plans `ctl promote --accept-loss`. It is allowed only if no voter that answers has its data, and the target has a
 /// file that counts in an election.
-pub(super) fn ask_accept_loss(
+pub(super) fn plan_accept_loss(
     promote: &Promote,
     asked_by: String,
     seen: &Seen,
@@ -106,7 +108,7 @@ pub(super) fn ask_accept_loss(
     let view = consensus::view(own, cx);
     let sound = |id: NodeId| view.live_heartbeat(id).filter(|beat| beat.quarantined.is_none());
     if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
-        let voter = cx.control.name_of(voter);
+        let voter = cx.control.member_name(voter);
         return Err(format!(
             "{voter} is running and counts as a voter, so nothing needs to be discarded: see \
             `packmaster ctl status`"
@@ -143,7 +145,7 @@ pub(super) fn ask_accept_loss(
         return Err(format!(
             "{} is silent, so it may just be cut off or suspended, and would continue to acknowledge commits. Make \
              sure that it has stopped, and repeat this with --force",
-            cx.control.name_of(silent)
+            cx.control.member_name(silent)
         ).into());
     }
     let after = seen.members_changed;
@@ -159,17 +161,18 @@ pub(super) fn ask_accept_loss(
          this without --dry-run",
         beat.written_seq
     );
-    try_out(kind, what, cx)
+    dry_run_command(kind, what, cx)
 }
 
 fn voter_that_may_still_run(cx: &Context) -> Option<NodeId> {
     cx.control.voters().into_iter().filter(|id| *id != cx.setup.id).find(|id| {
         let status = cx.peers.health().peer_status(*id, cx.setup.timing.silence_ms, cx.now);
-        matches!(status, PeerLiveness::Silent { .. }) && members::other_disk(*id, cx).is_none()
+        matches!(status, PeerLiveness::Silent { .. })
+            && members::unexpected_disk_of(*id, cx).is_none()
     })
 }
 
-pub(super) fn ask_add_member(
+pub(super) fn plan_add_member(
     add: &AddMember,
     asked_by: String,
     seen: &Seen,
@@ -182,8 +185,8 @@ pub(super) fn ask_add_member(
     let is_asking = |(member, heard): &&(MemberMessage, Now)| {
         member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
     };
-    let Some((member, _)) = cx.members.newcomers().values().find(is_asking) else {
-        return Err(Rejection::until_it_runs(format!(
+    let Some((member, _)) = cx.members.join_candidates().values().find(is_asking) else {
+        return Err(Rejection::retry_when_node_runs(format!(
             "no node named {name:?} is asking to join. Put the peer address of a member into `join` in the new node's \
              configuration, and start that node with an empty data directory. Then repeat this command"
         )));
@@ -201,7 +204,7 @@ pub(super) fn ask_add_member(
     plan_or_dry_run(CommandKind::MemberAdded(added), add.dry_run, effect, seen, cx)
 }
 
-pub(super) fn ask_remove_member(
+pub(super) fn plan_remove_member(
     remove: &RemoveMember,
     asked_by: String,
     seen: &Seen,
@@ -214,9 +217,9 @@ pub(super) fn ask_remove_member(
     if !remove.force {
         survives_without(id, name, own, cx)?;
     }
-    let is_given_up = remove.force && id != cx.setup.id && !peers::is_heard(id, cx);
+    let is_given_up = remove.force && id != cx.setup.id && !peers::is_peer_alive(id, cx);
     if !remove.dry_run && !is_given_up {
-        keeps_ca_key(id, name, cx)?;
+        check_ca_key_survives(id, name, cx)?;
     }
     let reason = remove.reason.clone();
     let leaves = MemberLeaves { node: id.0, asked_by, after: seen.members_changed, reason };
@@ -225,25 +228,25 @@ pub(super) fn ask_remove_member(
 }
 
 /// Refuses to remove the last member with the CA key. The node that was asked has normally passed the key on
-/// (`key_handover`), but only the leader can tell if two removals each rely on the other's member.
-fn keeps_ca_key(id: NodeId, name: &str, cx: &Context) -> Result<(), Rejection> {
+/// (`plan_ca_key_handover`), but only the leader can tell if two removals each rely on the other's member.
+fn check_ca_key_survives(id: NodeId, name: &str, cx: &Context) -> Result<(), Rejection> {
     let keeps_key = |id: NodeId| {
         let report = if id == cx.setup.id {
-            cx.peers.enrolment()
+            cx.peers.own_enrolment_report()
         } else {
-            cx.peers.health().beat(id).and_then(|beat| beat.report().enrolment.as_ref())
+            cx.peers.health().heartbeat(id).and_then(|beat| beat.report().enrolment.as_ref())
         };
         report.is_some_and(|report| report.has_key) && !cx.control.is_leaving(id)
     };
     if !keeps_key(id) || cx.control.members().any(|other| other.id != id && keeps_key(other.id)) {
         return Ok(());
     }
-    Err(Rejection::soon(format!(
+    Err(Rejection::retry_soon(format!(
         "{name} alone has the CA key. Copy the key first: packmaster ctl authority --copy-to NODE"
     )))
 }
 
-pub(super) fn ask_set_member(
+pub(super) fn plan_set_member(
     set: &SetMember,
     asked_by: String,
     seen: &Seen,
@@ -255,7 +258,7 @@ pub(super) fn ask_set_member(
     let id = member.id;
     let change = set.change.clone().unwrap_or_default();
     if change == MemberChange::default() {
-        return Err(format!("no change was specified for {name}: {CAN_BE_SET}").into());
+        return Err(format!("no change was specified for {name}: {MEMBER_SET_FLAGS_HINT}").into());
     }
     let changes = cx.control.changes_of(id, &change)?;
     if changes.is_empty() {
@@ -269,7 +272,7 @@ pub(super) fn ask_set_member(
         survives_without(id, name, own, cx)?;
     }
     let is_away = |member: &&Member| {
-        member.id != cx.setup.id && member.id != id && !peers::is_heard(member.id, cx)
+        member.id != cx.setup.id && member.id != id && !peers::is_peer_alive(member.id, cx)
     };
     if change.name.is_some()
         && !set.force
@@ -283,7 +286,7 @@ pub(super) fn ask_set_member(
         .into());
     }
     let moves = change.peer.as_ref().is_some_and(|peer| *peer != member.peer);
-    if moves && (id == cx.setup.id || peers::is_heard(id, cx)) && !set.force {
+    if moves && (id == cx.setup.id || peers::is_peer_alive(id, cx)) && !set.force {
         return Err(format!(
             "{name} is still running, and answers at {}. Two processes of one member would endanger the data: stop it \
              first. If both addresses lead to the same process, use --force --reason TEXT",
@@ -316,7 +319,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
             voters
         });
         let may_shrink = state.may_shrink() && raft.iter().any(|id| state.is_witness(*id));
-        quorums::survives(
+        quorums::tolerated_failures(
             VoterCounts::count(&raft, votes),
             VoterCounts::count(&data, works),
             may_shrink,
@@ -342,7 +345,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
             describe(now),
             describe(then)
         );
-        return Err(if is_changing(own, cx) { Rejection::soon(why) } else { why.into() });
+        return Err(if is_changing(own, cx) { Rejection::retry_soon(why) } else { why.into() });
     }
     Ok(())
 }
@@ -374,13 +377,13 @@ fn plan_or_dry_run(
     if !is_dry_run {
         return Ok(AdminRequestPlan::For(kind));
     }
-    try_out(kind, effect, cx).map_err(|why| Rejection::by_state(why, seen, cx))
+    dry_run_command(kind, effect, cx).map_err(|why| Rejection::from_state_machine(why, seen, cx))
 }
 
-const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl \
+const MEMBER_SET_FLAGS_HINT: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl \
     member set --help`)";
 
-pub(super) fn what_was_set(set: &MemberSet) -> String {
+pub(super) fn member_set_reply_text(set: &MemberSet) -> String {
     if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {
         return format!(
             "the member is called {name} now. Its old name stays valid in its configuration and its certificate until \

@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::command::Kind as CommandKind;
 
-use crate::admin::remedies::with_remedy;
+use crate::admin::remedies::refusal_with_remedy;
 use crate::control::{self, ApplyOutcome, Member, Refusal};
 use crate::node::state::Context;
 
@@ -20,7 +20,7 @@ pub(super) fn member_named<'a>(name: &str, cx: &'a Context) -> Result<&'a Member
 }
 
 /// Answers a dry run: whether the command would be refused, and if not, what it would do.
-pub(super) fn try_out(
+pub(super) fn dry_run_command(
     kind: CommandKind,
     what: String,
     cx: &Context,
@@ -29,6 +29,6 @@ pub(super) fn try_out(
     let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
     match state.apply(state.applied() + 1, &command) {
         ApplyOutcome::Changed => Ok(AdminRequestPlan::Already(what)),
-        ApplyOutcome::Refused(refusal) => Err(with_remedy(&refusal)),
+        ApplyOutcome::Refused(refusal) => Err(refusal_with_remedy(&refusal)),
     }
 }

@@ -19,27 +19,27 @@ pub(super) struct Rejection {
 
 impl Rejection {
     /// A rejection whose reason usually goes away by itself.
-    pub(super) fn soon(why: impl Into<Refusal>) -> Rejection {
+    pub(super) fn retry_soon(why: impl Into<Refusal>) -> Rejection {
         Rejection { try_again: TryAgain::Soon, ..Rejection::from(why) }
     }
 
     /// A rejection because the node that the request names has not been heard from.
-    pub(super) fn until_it_runs(why: String) -> Rejection {
+    pub(super) fn retry_when_node_runs(why: String) -> Rejection {
         Rejection { try_again: TryAgain::WhenItRuns, ..Rejection::from(why) }
     }
 
     /// A rejection that an election can cause. `ctl` repeats the request for a moment.
-    pub(super) fn by_election(why: Refusal) -> Rejection {
+    pub(super) fn caused_by_election(why: Refusal) -> Rejection {
         Rejection { code: RefusalCode::Election, ..Rejection::from(why) }
     }
 
     /// The rejection of a pack or a restore by `preflight`.
-    pub(super) fn by_preflight(why: Refusal, view: &ControllerView<'_>) -> Rejection {
+    pub(super) fn from_pack_check(why: Refusal, view: &ControllerView<'_>) -> Rejection {
         let state = view.state;
         let is_otherwise_free = state.pack().is_none() && !state.paused();
-        let lacks_voters = view.voters_in_sync() < majority(state.voters().len());
+        let lacks_voters = view.count_voters_in_sync() < majority(state.voters().len());
         if !state.is_open() || is_otherwise_free && lacks_voters {
-            Rejection::by_election(why)
+            Rejection::caused_by_election(why)
         } else {
             why.into()
         }
@@ -47,10 +47,10 @@ impl Rejection {
 
     /// A rejection by the replicated state. A retry may help if a change of the members has overtaken the request,
     /// which includes the automatic steps of an earlier change.
-    pub(super) fn by_state(why: Refusal, seen: &Seen, cx: &Context) -> Rejection {
+    pub(super) fn from_state_machine(why: Refusal, seen: &Seen, cx: &Context) -> Rejection {
         let is_overtaken = seen.members_changed != cx.control.members_changed();
         if is_overtaken || cx.control.mastership().is_none() {
-            Rejection::soon(why)
+            Rejection::retry_soon(why)
         } else {
             why.into()
         }
@@ -64,7 +64,7 @@ impl<T: Into<Refusal>> From<T> for Rejection {
 }
 
 /// Builds the reply. Only refusals of changes of the members are classified, so only these say whether to try again.
-pub(super) fn answer(request: &AdminRequest, done: Result<String, Rejection>) -> AdminReply {
+pub(super) fn build_reply(request: &AdminRequest, done: Result<String, Rejection>) -> AdminReply {
     let changes_members = matches!(
         request.verb,
         Some(

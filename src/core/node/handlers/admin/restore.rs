@@ -4,13 +4,13 @@ use packmaster_proto::admin::Restore;
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{Beat, PackStart, RestoreStart, Seen};
 
-use super::plan::{AdminRequestPlan, try_out};
+use super::plan::{AdminRequestPlan, dry_run_command};
 use super::rejection::Rejection;
 use crate::control;
 use crate::failover::controller::preflight;
 use crate::node::state::{Context, consensus};
 
-pub(super) fn ask(
+pub(super) fn plan_restore(
     restore: Restore,
     asked_by: String,
     seen: &Seen,
@@ -23,8 +23,8 @@ pub(super) fn ask(
             `packmaster ctl pack --wait`, and then restore"
             .into());
     }
-    preflight(&view).map_err(|why| Rejection::by_preflight(why, &view))?;
-    let beats = cx.control.members().filter_map(|member| view.beat(member.id));
+    preflight(&view).map_err(|why| Rejection::from_pack_check(why, &view))?;
+    let beats = cx.control.members().filter_map(|member| view.heartbeat(member.id));
     let mut proxies = beats.flat_map(|beat| &beat.report().proxies);
     if let Some(old) = proxies.find(|proxy| !proxy.knows_restores) {
         return Err(format!(
@@ -40,6 +40,6 @@ pub(super) fn ask(
         return Ok(AdminRequestPlan::For(kind));
     }
     let command = control::command(cx.control.epoch(), 0, cx.setup.id, kind.clone());
-    consensus::check_level(&command, cx)?;
-    Ok(try_out(kind, format!("the restore would create generation {generation}"), cx)?)
+    consensus::check_members_know_command(&command, cx)?;
+    Ok(dry_run_command(kind, format!("the restore would create generation {generation}"), cx)?)
 }

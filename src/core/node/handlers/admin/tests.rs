@@ -58,9 +58,9 @@ fn remove_during_an_election(name: &str, running: &[u64]) -> AdminReply {
     }
     let remove = RemoveMember { node: name.into(), ..Default::default() };
     let asks =
-        members::ask_remove_member(&remove, String::new(), &Seen::default(), &beat, &node.cx);
+        members::plan_remove_member(&remove, String::new(), &Seen::default(), &beat, &node.cx);
     let request = AdminRequest { verb: Some(Verb::RemoveMember(remove)), ..Default::default() };
-    rejection::answer(&request, asks.map(|_| "accepted".to_owned()))
+    rejection::build_reply(&request, asks.map(|_| "accepted".to_owned()))
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_refusal_by_an_election_has_a_code() {
             &Beat::default(),
             &mut node.cx,
         );
-        let reply = rejection::answer(&request, done.expect("nothing is proposed"));
+        let reply = rejection::build_reply(&request, done.expect("nothing is proposed"));
         assert_eq!(reply.outcome(), Outcome::Refused);
         reply.refusal_code()
     };

@@ -21,14 +21,14 @@ pub struct DurusClientHandler {
     sessions: Sessions,
     /// Whether this node serves clients. It starts once everything that its file shows is known to be committed; until
     /// then clients wait in `startup_queue`.
-    serving: bool,
+    is_serving: bool,
     has_served: bool,
     /// This node's mastership has ended, and its clients were shown more than is committed. They wait until those
     /// transactions are committed or cut off.
-    held: bool,
+    are_clients_held: bool,
     startup_queue: StartupQueue,
-    requests: PendingMasterRequests,
-    counting: Option<top::ActivitySamplingRun>,
+    master_requests: PendingMasterRequests,
+    activity_sampling: Option<top::ActivitySamplingRun>,
 }
 
 impl DurusClientHandler {
@@ -37,60 +37,62 @@ impl DurusClientHandler {
         let generation = shelf.generation();
         DurusClientHandler {
             sessions: Sessions::new(setup.limits.clone(), setup.boot, visible, generation),
-            serving: false,
+            is_serving: false,
             has_served: false,
-            held: false,
+            are_clients_held: false,
             startup_queue: StartupQueue::default(),
-            requests: PendingMasterRequests::default(),
-            counting: None,
+            master_requests: PendingMasterRequests::default(),
+            activity_sampling: None,
         }
     }
 
     /// Makes transactions up to `visible` visible, and informs the sessions. Proxies may still read as of `kept`.
-    pub fn show(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
+    pub fn make_visible_up_to(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
         let visible = if !mutant!(VisibleBeforeCommit) { visible } else { cx.file.tip().seq };
-        cx.file.shelf_mut().keep_before(self.sessions.reads_before().into_iter().chain(kept).min());
+        cx.file
+            .shelf_mut()
+            .keep_before(self.sessions.oldest_bulk_load_seq().into_iter().chain(kept).min());
         let applied = cx.file.shelf_mut().index_to(visible);
-        if !self.serving && !self.is_holding() {
-            return self.serve_queued(cx);
+        if !self.is_serving && !self.is_holding() {
+            return self.start_serving_if_committed(cx);
         }
         if applied.is_empty() && !self.is_holding() {
             return;
         }
         for tx in &applied {
             if let TransactionKind::EpochStart = tx.meta.kind {
-                cx.file.note_applied_epoch(tx.meta.epoch);
-                self.on_epoch_applied();
+                cx.file.set_applied_epoch(tx.meta.epoch);
+                self.on_epoch_start_applied();
             }
-            self.sessions.applied(tx.seq, &tx.oids, tx.meta.commit_id);
+            self.sessions.on_transaction_visible(tx.seq, &tx.stored_oids, tx.meta.commit_id);
         }
-        if self.is_holding() { self.continue_if_committed(cx) } else { self.wake_sessions(cx) }
+        if self.is_holding() { self.resume_held_if_committed(cx) } else { self.wake_sessions(cx) }
     }
 
     /// Updates the sessions after the current file was cut back to `seq`.
-    pub fn on_cut(&mut self, seq: Seq, cx: &mut Context) {
-        self.drop_shown(seq, cx.file.shelf().indexed(), cx);
+    pub fn on_file_truncated(&mut self, seq: Seq, cx: &mut Context) {
+        self.disconnect_clients_past_cut(seq, cx.file.shelf().indexed(), cx);
     }
 
     /// Tells the sessions that `generation` is current now, and that its pack has removed the objects in `removed`.
-    pub fn on_removed(
+    pub fn on_objects_packed_away(
         &mut self,
         generation: Generation,
         removed: RoaringTreemap,
         cx: &mut Context,
     ) {
-        if self.serving || self.is_holding() {
+        if self.is_serving || self.is_holding() {
             let removed = if !mutant!(PackNotTold) { removed } else { RoaringTreemap::new() };
             self.call_sessions(cx, |sessions, _, actions| {
-                sessions.removed(generation, &removed, actions)
+                sessions.on_objects_packed_away(generation, &removed, actions)
             });
         }
     }
 
     /// Updates the sessions after a flip from generation `from`. After a restore, any object may have changed.
-    pub fn on_flipped(&mut self, from: Generation, cx: &mut Context) {
+    pub fn on_generation_switched(&mut self, from: Generation, cx: &mut Context) {
         if cx.file.shelf().is_restored() && !mutant!(RestoreNotTold) {
-            self.sessions.jumped(self.sessions.newest_visible_seq());
+            self.sessions.on_visible_seq_jumped(self.sessions.newest_visible_seq());
         }
         if cx.control.has_reused_oids_since(from) {
             self.call_sessions(cx, |sessions, _, actions| {
@@ -101,25 +103,25 @@ impl DurusClientHandler {
 
     /// Whether a session waits for its next share of work.
     pub fn has_queued_work(&self) -> bool {
-        self.serving && self.sessions.has_queued_work()
+        self.is_serving && self.sessions.has_queued_work()
     }
 
     /// Tells the sessions that the current file was replaced by a file with another history, which ends at `end`.
-    pub fn on_jumped(&mut self, end: Seq) {
-        self.sessions.jumped(end);
+    pub fn on_history_replaced(&mut self, end: Seq) {
+        self.sessions.on_visible_seq_jumped(end);
     }
 
     /// Whether this node serves clients, which requires that the file shows nothing that they may not see.
     pub fn is_serving(&self) -> bool {
-        self.serving
+        self.is_serving
     }
 
-    pub fn count(&self) -> usize {
+    pub fn session_count(&self) -> usize {
         self.sessions.len()
     }
 
     /// When a client must be served or closed, in microseconds of the monotonic clock.
-    pub fn due_us(&self, cx: &Context) -> Option<u64> {
+    pub fn next_client_deadline_us(&self, cx: &Context) -> Option<u64> {
         let queued = self.startup_queue.deadline_us(&cx.setup.limits);
         [self.sessions.deadline(), self.has_queued_work().then_some(0), queued]
             .into_iter()
@@ -128,13 +130,13 @@ impl DurusClientHandler {
     }
 
     /// When the next request to the master is due, in microseconds of the monotonic clock.
-    pub fn requests_due_us(&self) -> Option<u64> {
-        self.requests.deadline_us()
+    pub fn next_master_request_us(&self) -> Option<u64> {
+        self.master_requests.resend_deadline_us()
     }
 
     /// Serves clients without waiting for a master.
     #[cfg(test)]
     pub fn serve_at_once(&mut self) {
-        self.serving = true;
+        self.is_serving = true;
     }
 }

@@ -28,59 +28,59 @@ use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
 struct ShelfView<'a> {
     shelf: &'a Shelf,
     damage: &'a DamagedBlockTable,
-    checker: &'a CommitChecker,
-    control: &'a State,
-    applied: Seq,
-    acknowledged: Seq,
+    commit_checker: &'a CommitChecker,
+    cluster_state: &'a State,
+    applied_seq: Seq,
+    acknowledged_seq: Seq,
 }
 
 impl durus::CommittedStateView for ShelfView<'_> {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
-        let unread = |error| self.damage.unread(self.shelf.generation(), &error);
+        let unread = |error| self.damage.classify_read_error(self.shelf.generation(), &error);
         self.shelf.load_cached(oid).map_err(unread)
     }
 
-    fn with_kept(&self, oid: Oid, take: &mut dyn FnMut(&[u8])) {
+    fn with_cached_record(&self, oid: Oid, take: &mut dyn FnMut(&[u8])) {
         self.shelf.with_kept(oid, take);
     }
 
-    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
-        let unread = |error| self.damage.unread(self.shelf.generation(), &error);
+    fn load_as_of_seq(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
+        let unread = |error| self.damage.classify_read_error(self.shelf.generation(), &error);
         self.shelf.load_before(oid, seq).map_err(unread)
     }
 
-    fn applied(&self) -> Seq {
-        self.applied
+    fn visible_seq(&self) -> Seq {
+        self.applied_seq
     }
 
-    fn acknowledged(&self) -> Seq {
-        self.acknowledged
+    fn acknowledged_seq(&self) -> Seq {
+        self.acknowledged_seq
     }
 
     fn is_only_node(&self) -> bool {
-        self.control.members().count() == 1
+        self.cluster_state.members().count() == 1
     }
 
     fn has_root(&self) -> bool {
         self.shelf.contains(Oid::ROOT)
     }
 
-    fn ahead(&self) -> Option<UncommittedTail> {
+    fn uncommitted_tail(&self) -> Option<UncommittedTail> {
         let tip = self.shelf.tip();
-        let oids = self.checker.changed_after(self.applied)?;
+        let oids = self.commit_checker.oids_changed_after(self.applied_seq)?;
         Some(UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids })
     }
 }
 
 /// Rejects new clients, since a quarantined node will not serve them. They should connect to another node.
-fn turn_away(input: Input, cx: &mut Context) {
+fn reject_new_client(input: Input, cx: &mut Context) {
     if let Input::ClientOpened { conn, .. } = input {
         let reason = if members::is_witness(cx) {
             "this node is a witness, and has no data: connect to another node".to_owned()
         } else {
-            format!("this node is quarantined: {}", cx.voter.why_quarantined())
+            format!("this node is quarantined: {}", cx.voter.quarantine_reason())
         };
-        cx.out.push(Action::ClientClose { conn, reason, limit: None });
+        cx.actions.push(Action::ClientClose { conn, reason, limit: None });
     }
 }
 
@@ -93,11 +93,11 @@ impl DurusClientHandler {
     ) {
         let mut actions = Vec::new();
         call(&mut self.sessions, cx.now, &mut actions);
-        self.on_session_actions(actions, cx);
+        self.perform_session_actions(actions, cx);
     }
 
     /// Like `call_sessions`, for a function that reads this node's committed state.
-    fn with_view(
+    fn call_sessions_with_view(
         &mut self,
         cx: &mut Context,
         call: impl FnOnce(&mut durus::Sessions, Now, &ShelfView<'_>, &mut Vec<SessionAction>),
@@ -105,21 +105,21 @@ impl DurusClientHandler {
         let view = ShelfView {
             shelf: cx.file.shelf(),
             damage: &cx.damage,
-            checker: cx.file.checker(),
-            control: &cx.control,
-            applied: cx.file.shelf().indexed(),
-            acknowledged: cx.acknowledged.upto(),
+            commit_checker: cx.file.checker(),
+            cluster_state: &cx.control,
+            applied_seq: cx.file.shelf().indexed(),
+            acknowledged_seq: cx.acknowledged_position.seq(),
         };
         let mut actions = Vec::new();
         call(&mut self.sessions, cx.now, &view, &mut actions);
-        self.on_session_actions(actions, cx);
+        self.perform_session_actions(actions, cx);
     }
 
     /// Rejects the clients in the startup queue if this node is quarantined.
-    pub fn turn_away_queued(&mut self, cx: &mut Context) {
-        if cx.voter.quarantined().is_some() || members::is_witness(cx) {
-            for input in self.startup_queue.take() {
-                turn_away(input, cx);
+    pub fn reject_queued_if_unfit(&mut self, cx: &mut Context) {
+        if cx.voter.quarantine().is_some() || members::is_witness(cx) {
+            for input in self.startup_queue.take_inputs() {
+                reject_new_client(input, cx);
             }
         }
     }
@@ -131,36 +131,38 @@ impl DurusClientHandler {
         } else if local_file::is_behind_on_full_disk(cx) {
             actions.push(SessionAction::Close { conn, reason: durus::CloseReason::DiskFull })
         } else {
-            self.sessions.opened(conn, access, cx.now, &mut actions)
+            self.sessions.on_client_connected(conn, access, cx.now, &mut actions)
         }
-        self.on_session_actions(actions, cx);
+        self.perform_session_actions(actions, cx);
     }
 
-    fn on_client_finished(&mut self, conn: ConnId, cx: &mut Context) {
-        self.call_sessions(cx, |sessions, _, actions| sessions.finished(conn, actions));
+    fn on_client_input_ended(&mut self, conn: ConnId, cx: &mut Context) {
+        self.call_sessions(cx, |sessions, _, actions| {
+            sessions.on_client_input_ended(conn, actions)
+        });
     }
 
     pub fn on_client_closed(&mut self, conn: ConnId, cx: &mut Context) {
-        self.call_sessions(cx, |sessions, _, actions| sessions.closed(conn, actions));
+        self.call_sessions(cx, |sessions, _, actions| sessions.on_connection_closed(conn, actions));
     }
 
     /// Carries out the sessions' actions: output goes to the shell, and requests go to the list of open requests.
-    pub fn on_session_actions(&mut self, actions: Vec<SessionAction>, cx: &mut Context) {
+    pub fn perform_session_actions(&mut self, actions: Vec<SessionAction>, cx: &mut Context) {
         for action in actions {
-            match Action::for_client(action) {
-                Ok(action) => cx.out.push(action),
+            match Action::from_session_action(action) {
+                Ok(action) => cx.actions.push(action),
                 Err(SessionAction::Prefetch { conn, oids, as_of, .. }) => {
                     let read = cx.file.shelf().prefetch(&oids, as_of);
-                    cx.out.push(Action::Prefetch { conn, read });
+                    cx.actions.push(Action::Prefetch { conn, read });
                 }
                 Err(SessionAction::Quit { conn }) => {
                     slog::info!(cx.log, "a client asked the server to stop"; "connection" => conn.0);
-                    stop::on_stop(cx);
+                    stop::on_stop_requested(cx);
                 }
                 Err(SessionAction::Release { id, session, asked }) => {
-                    self.requests.release(id, session, asked)
+                    self.master_requests.add_turn_release(id, session, asked)
                 }
-                Err(SessionAction::Ask { id, ask }) => self.requests.add(id, ask),
+                Err(SessionAction::Ask { id, ask }) => self.master_requests.add(id, ask),
                 Err(other) => unreachable!("{other:?} is for the client"),
             }
         }
@@ -174,22 +176,22 @@ impl DurusClientHandler {
         peers::followed_master(cx)
     }
 
-    fn send_register(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
-        if !self.requests.registers(epoch, &mut self.sessions, cx.now) {
+    fn send_registration(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
+        if !self.master_requests.take_registration_due(epoch, &mut self.sessions, cx.now) {
             return;
         }
-        let pools = self.sessions.pools().into_iter();
+        let pools = self.sessions.unused_oids_by_session().into_iter();
         let pools = pools.map(|(session, oids)| wire::put_pool(session, oids));
         let register = pb::Register {
             epoch: epoch.0,
             boot: cx.setup.boot.0,
             pools: pools.collect(),
-            told_generation: self.sessions.told_generation().0,
+            told_generation: self.sessions.generation_known_to_clients().0,
             proxy: None,
-            still_cached: self.sessions.still_cached().map(put_still_cached),
+            still_cached: self.sessions.removed_oids_still_cached().map(put_still_cached),
         };
-        if !self.requests.is_empty() {
-            cx.peers.flow_mut().on_request(cx.now);
+        if !self.master_requests.is_empty() {
+            cx.peers.stall_detector_mut().on_request_to_master(cx.now);
         }
         cx.send(master, Kind::Register(register));
     }
@@ -205,7 +207,7 @@ impl DurusClientHandler {
         if reply.boot != cx.setup.boot.0 || !is_current {
             return Ok(());
         }
-        self.requests.on_registered(Epoch(reply.epoch));
+        self.master_requests.on_registered(Epoch(reply.epoch));
         let revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
         self.call_sessions(cx, |sessions, _, actions| sessions.revoke(&revoked, actions));
         Ok(())
@@ -213,18 +215,18 @@ impl DurusClientHandler {
 
     /// Registers again, because the master of this epoch does not know this node's sessions.
     pub fn on_not_registered(&mut self, epoch: Epoch) {
-        if self.requests.is_registered(epoch) {
-            self.requests.register_again();
+        if self.master_requests.is_registered(epoch) {
+            self.master_requests.forget_registration();
         }
     }
 
     /// Sends the requests that this master has not received yet, or has not answered for too long.
-    pub fn send_open(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
+    pub fn send_due_requests(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
         // If an earlier master has left a commit in the history, it is found there and need not be sent again.
         let has_epoch_start = cx.file.applied_epoch() >= epoch || mutant!(CarriedSentAgain);
         let again_max = cx.setup.sent_again_bytes_max;
         for (id, ask) in
-            self.requests.take_due(epoch, has_epoch_start, again_max, &self.sessions, cx.now)
+            self.master_requests.take_due(epoch, has_epoch_start, again_max, &self.sessions, cx.now)
         {
             let request = RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
             voter::ask_master(master, request, cx);
@@ -232,8 +234,8 @@ impl DurusClientHandler {
     }
 
     /// Called when an epoch start was applied. Commits of earlier epochs that were not found may be sent again now.
-    pub fn on_epoch_applied(&mut self) {
-        self.requests.wake();
+    pub fn on_epoch_start_applied(&mut self) {
+        self.master_requests.mark_requests_due();
     }
 }
 
@@ -241,12 +243,12 @@ impl DurusClientHandler {
     // ---- from the sockets ----
 
     /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.
-    pub fn on_client(&mut self, input: Input, cx: &mut Context) {
-        if !self.serving && (cx.voter.quarantined().is_some() || members::is_witness(cx)) {
-            return turn_away(input, cx);
+    pub fn on_client_input(&mut self, input: Input, cx: &mut Context) {
+        if !self.is_serving && (cx.voter.quarantine().is_some() || members::is_witness(cx)) {
+            return reject_new_client(input, cx);
         }
-        if !self.serving {
-            let before = cx.out.len();
+        if !self.is_serving {
+            let before = cx.actions.len();
             match input {
                 Input::ClientClosed { conn } if self.is_holding() => {
                     self.on_client_closed(conn, cx)
@@ -255,28 +257,31 @@ impl DurusClientHandler {
                 Input::ClientFinished { conn }
                     if self.is_holding()
                         && self.sessions.is_open(conn)
-                        && !self.startup_queue.has_asked(conn) =>
+                        && !self.startup_queue.has_input_from(conn) =>
                 {
-                    return self.on_client_finished(conn, cx);
+                    return self.on_client_input_ended(conn, cx);
                 }
                 _ => {}
             }
             let awaited = match &input {
                 Input::ClientData { conn, .. } if self.is_holding() => {
-                    self.sessions.awaited_bytes(*conn)
+                    self.sessions.expected_commit_bytes_max(*conn)
                 }
                 _ => 0,
             };
-            self.startup_queue.put(input, awaited, &cx.setup.limits, cx.now, &mut cx.out);
-            return self.leave_held(before, cx);
+            self.startup_queue.enqueue(input, awaited, &cx.setup.limits, cx.now, &mut cx.actions);
+            return self.end_closed_held_sessions(before, cx);
         }
         match input {
-            Input::ClientOpened { .. } if cx.voter.quarantined().is_some() => turn_away(input, cx),
+            Input::ClientOpened { .. } if cx.voter.quarantine().is_some() => {
+                reject_new_client(input, cx)
+            }
             Input::ClientOpened { conn, access } => self.on_client_opened(conn, access, cx),
             Input::ClientData { conn, bytes } => self.on_client_data(conn, bytes, cx),
-            Input::ClientDrained { conn } => self
-                .call_sessions(cx, |sessions, now, actions| sessions.drained(conn, now, actions)),
-            Input::ClientFinished { conn } => self.on_client_finished(conn, cx),
+            Input::ClientDrained { conn } => self.call_sessions(cx, |sessions, now, actions| {
+                sessions.on_output_drained(conn, now, actions)
+            }),
+            Input::ClientFinished { conn } => self.on_client_input_ended(conn, cx),
             Input::ClientClosed { conn } => self.on_client_closed(conn, cx),
             _ => unreachable!("only inputs from clients come here"),
         }
@@ -284,47 +289,49 @@ impl DurusClientHandler {
 
     /// Begins to serve clients if everything in the file is known to be committed. After a start the file may show
     /// transactions that will be cut off.
-    pub fn serve_queued(&mut self, cx: &mut Context) {
+    pub fn start_serving_if_committed(&mut self, cx: &mut Context) {
         let shows_uncommitted = cx.file.committed() < cx.file.shelf().indexed();
         if shows_uncommitted && !mutant!(ServedTooEarly) {
             return;
         }
-        self.serving = true;
+        self.is_serving = true;
         let visible = cx.file.shelf().indexed();
         let generation = cx.file.generation();
         if !self.has_served {
             self.has_served = true;
             let limits = cx.setup.limits.clone();
             self.sessions = durus::Sessions::new(limits, cx.setup.boot, visible, generation)
-                .telling(cx.setup.invalidations_at_once)
-                .with_large_from(cx.setup.large_commit_bytes);
+                .with_invalidations_per_share(cx.setup.invalidations_at_once)
+                .with_large_commit_threshold(cx.setup.large_commit_bytes);
             // The new sessions begin again with the first request number, which an open request could have.
-            assert!(self.requests.is_empty(), "there are requests without a session");
+            assert!(self.master_requests.is_empty(), "there are requests without a session");
         } else {
-            self.sessions.begin_again(visible, generation);
+            self.sessions.reset_to_position(visible, generation);
         }
         // The master must learn which generation this node's clients know.
-        self.requests.register_again();
-        for input in self.startup_queue.take() {
-            self.on_client(input, cx);
+        self.master_requests.forget_registration();
+        for input in self.startup_queue.take_inputs() {
+            self.on_client_input(input, cx);
         }
     }
 
     fn on_client_data(&mut self, conn: ConnId, bytes: Bytes, cx: &mut Context) {
-        self.with_view(cx, |sessions, now, view, actions| {
-            sessions.data(conn, &bytes, now, view, actions)
+        self.call_sessions_with_view(cx, |sessions, now, view, actions| {
+            sessions.on_client_data(conn, &bytes, now, view, actions)
         });
     }
 
     /// Continues sessions that have waited for transactions that are now visible on this node.
     pub fn wake_sessions(&mut self, cx: &mut Context) {
-        self.with_view(cx, |sessions, now, view, actions| sessions.wake(now, view, actions));
+        self.call_sessions_with_view(cx, |sessions, now, view, actions| {
+            sessions.wake_waiters(now, view, actions)
+        });
     }
 
     /// Damaged blocks were repaired, or cannot be repaired. Continues the sessions that waited for that.
     pub fn resume_repaired_sessions(&mut self, cx: &mut Context) {
-        if self.serving && self.sessions.waits_for_repair() {
-            self.with_view(cx, |sessions, now, view, actions| {
+        if self.is_serving && self.sessions.has_session_awaiting_repair() {
+            self.call_sessions_with_view(cx, |sessions, now, view, actions| {
                 sessions.resume_after_repair(now, view, actions)
             });
         }
@@ -332,21 +339,21 @@ impl DurusClientHandler {
 
     /// Continues a session after the objects that it needs were read from the disk.
     pub fn on_prefetched(&mut self, conn: ConnId, read: UncachedReadResult, cx: &mut Context) {
-        if !self.serving {
+        if !self.is_serving {
             let mut actions = Vec::new();
-            self.sessions.prefetched_for_later(conn, &mut actions);
-            return self.on_session_actions(actions, cx);
+            self.sessions.requeue_after_prefetch(conn, &mut actions);
+            return self.perform_session_actions(actions, cx);
         }
         cx.file.shelf().add_prefetched(read);
-        self.with_view(cx, |sessions, now, view, actions| {
-            sessions.prefetched(conn, now, view, actions)
+        self.call_sessions_with_view(cx, |sessions, now, view, actions| {
+            sessions.on_prefetched(conn, now, view, actions)
         });
     }
 
     /// Gives the next waiting session its share of work. The node does other work between two calls.
     pub fn run_queued_work(&mut self, cx: &mut Context) {
-        if self.serving {
-            self.with_view(cx, |sessions, now, view, actions| {
+        if self.is_serving {
+            self.call_sessions_with_view(cx, |sessions, now, view, actions| {
                 sessions.run_queued_work(now, view, actions)
             });
         }
@@ -356,46 +363,46 @@ impl DurusClientHandler {
 
     /// Applies the time limits for clients, and sends what is due to the master.
     pub fn poll_requests(&mut self, cx: &mut Context) {
-        self.turn_away_queued(cx);
-        self.poll_top(cx);
-        let before = cx.out.len();
-        self.startup_queue.tick(&cx.setup.limits, cx.now, &mut cx.out);
-        self.leave_held(before, cx);
+        self.reject_queued_if_unfit(cx);
+        self.answer_top_when_sampled(cx);
+        let before = cx.actions.len();
+        self.startup_queue.close_timed_out_clients(&cx.setup.limits, cx.now, &mut cx.actions);
+        self.end_closed_held_sessions(before, cx);
         let mut actions = Vec::new();
         self.sessions.tick(cx.now, &mut actions);
-        if self.serving && cx.control.sends_clients_away(cx.setup.id) {
-            self.sessions.send_away(&durus::CloseReason::Drained, &mut actions);
+        if self.is_serving && cx.control.sends_clients_away(cx.setup.id) {
+            self.sessions.close_idle_sessions(&durus::CloseReason::Drained, &mut actions);
         }
-        if self.serving && local_file::is_behind_on_full_disk(cx) {
+        if self.is_serving && local_file::is_behind_on_full_disk(cx) {
             self.sessions.close_all(&durus::CloseReason::DiskFull, &mut actions);
         }
-        self.on_session_actions(actions, cx);
+        self.perform_session_actions(actions, cx);
         if self.sessions.needs_wake() {
             self.wake_sessions(cx);
         }
         let Some((epoch, master)) = self.master_to_ask(cx) else { return };
-        if !self.requests.is_registered(epoch) {
-            self.send_register(epoch, master, cx);
-        } else if self.requests.has_due(cx.now) {
-            self.send_open(epoch, master, cx);
+        if !self.master_requests.is_registered(epoch) {
+            self.send_registration(epoch, master, cx);
+        } else if self.master_requests.may_have_due_requests(cx.now) {
+            self.send_due_requests(epoch, master, cx);
         }
     }
 
     /// Handles the master's answer to a request. Late and implausible answers are ignored, and the request is repeated.
-    pub fn on_client_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
+    pub fn on_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
         let ReplyEnvelope { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot
-            || !self.requests.awaits(epoch, id)
-            || !peers::is_plausible_answer(from, &answer, cx)
+            || !self.master_requests.is_answer_awaited(epoch, id)
+            || !peers::check_master_answer(from, &answer, cx)
         {
             return;
         }
         let mut actions = Vec::new();
-        match self.requests.on_answer(epoch, id, answer, &mut self.sessions, &mut actions) {
-            Some(answer) => self.with_view(cx, |sessions, now, view, actions| {
-                sessions.on_answer(id, &answer, now, view, actions)
+        match self.master_requests.on_answer(epoch, id, answer, &mut self.sessions, &mut actions) {
+            Some(answer) => self.call_sessions_with_view(cx, |sessions, now, view, actions| {
+                sessions.on_master_answer(id, &answer, now, view, actions)
             }),
-            None => self.on_session_actions(actions, cx),
+            None => self.perform_session_actions(actions, cx),
         }
     }
 }

@@ -18,54 +18,54 @@ use crate::node::state::Context;
 use crate::types::{LinkId, Now};
 
 /// Greatest number of requests that wait for one count.
-const ASKERS_MAX: usize = 16;
+const WAITING_REQUESTS_MAX: usize = 16;
 /// Greatest number of record bytes that are read to find the classes of the listed objects.
-const READ_BYTES_MAX: usize = 4 << 20;
+const CLASS_LOOKUP_BYTES_MAX: usize = 4 << 20;
 
 /// A count of the clients' activity that is in progress (`ctl top`).
 #[derive(Serialize, Deserialize)]
 pub(super) struct ActivitySamplingRun {
-    since: Now,
-    for_ms: u32,
+    started_at: Now,
+    duration_ms: u32,
     /// The shell's number and the id of each request.
-    askers: Vec<(u64, u64)>,
+    waiting_requests: Vec<(u64, u64)>,
     /// The row of each proxy, which is listed like one client, and the number of the proxy's own clients.
-    proxies: BTreeMap<LinkId, (TopClient, u64)>,
+    proxy_rows: BTreeMap<LinkId, (TopClient, u64)>,
 }
 
 impl DurusClientHandler {
     /// Begins a count, or joins the one in progress.
-    pub fn ask_top(&mut self, request: u64, id: u64, for_ms: u32, cx: &mut Context) {
-        let counting = self.counting.get_or_insert_with(|| {
-            self.sessions.begin_count();
+    pub fn on_top_request(&mut self, request: u64, id: u64, for_ms: u32, cx: &mut Context) {
+        let counting = self.activity_sampling.get_or_insert_with(|| {
+            self.sessions.start_counting_activity();
             ActivitySamplingRun {
-                since: cx.now,
-                for_ms: for_ms.clamp(1, COUNT_MS_MAX),
-                askers: Vec::new(),
-                proxies: BTreeMap::new(),
+                started_at: cx.now,
+                duration_ms: for_ms.clamp(1, COUNT_MS_MAX),
+                waiting_requests: Vec::new(),
+                proxy_rows: BTreeMap::new(),
             }
         });
-        if counting.askers.len() < ASKERS_MAX {
-            counting.askers.push((request, id))
+        if counting.waiting_requests.len() < WAITING_REQUESTS_MAX {
+            counting.waiting_requests.push((request, id))
         } else {
             let why = "too many `ctl top` commands are running; try again later";
             cx.answer_request(request, refusal(id, why))
         }
     }
 
-    pub fn is_counting(&self) -> bool {
-        self.counting.is_some()
+    pub fn is_sampling_activity(&self) -> bool {
+        self.activity_sampling.is_some()
     }
 
     /// Adds the activity in a proxy's ping: the clients of a proxy that follows this node count like the node's own.
-    pub fn count_proxy(&mut self, link: LinkId, name: &str, ping: &Ping, cx: &Context) {
+    pub fn add_proxy_activity(&mut self, link: LinkId, name: &str, ping: &Ping, cx: &Context) {
         if let Some(measured) = &ping.measured {
-            self.sessions.add_latencies(&measured.commits, cx.now);
-            milestones::reach(Milestone::Proxied(Box::new(measured.clone())));
+            self.sessions.add_proxy_commit_latencies(&measured.commits, cx.now);
+            milestones::record_milestone(Milestone::Proxied(Box::new(measured.clone())));
         }
-        let Some(counting) = &mut self.counting else { return };
+        let Some(counting) = &mut self.activity_sampling else { return };
         let Some(counted) = &ping.counted else { return };
-        let (row, clients) = counting.proxies.entry(link).or_default();
+        let (row, clients) = counting.proxy_rows.entry(link).or_default();
         *clients = ping.clients.min(u32::MAX.into());
         row.from = Some(format!("proxy {name}"));
         row.counts += ActivityCounts {
@@ -74,22 +74,23 @@ impl DurusClientHandler {
             loads: counted.loads.into(),
         };
         row.written_bytes = row.written_bytes.saturating_add(counted.written_bytes);
-        self.sessions.add_to_count(&counted.objects);
+        self.sessions.add_proxy_activity(&counted.objects);
     }
 
-    pub(super) fn poll_top(&mut self, cx: &mut Context) {
-        let is_over =
-            |run: &mut ActivitySamplingRun| cx.now.since_ms(run.since) >= run.for_ms.into();
-        let Some(run) = self.counting.take_if(is_over) else { return };
-        let activity = self.sessions.end_count();
+    pub(super) fn answer_top_when_sampled(&mut self, cx: &mut Context) {
+        let is_over = |run: &mut ActivitySamplingRun| {
+            cx.now.since_ms(run.started_at) >= run.duration_ms.into()
+        };
+        let Some(run) = self.activity_sampling.take_if(is_over) else { return };
+        let activity = self.sessions.stop_counting_activity();
         let mut top = NodeActivityReport {
-            node: cx.control.name_of(cx.setup.id),
-            seconds: cx.now.since_ms(run.since) as f64 / 1000.0,
-            connected: self.count() as u64,
-            objects: objects(&activity, cx),
+            node: cx.control.member_name(cx.setup.id),
+            seconds: cx.now.since_ms(run.started_at) as f64 / 1000.0,
+            connected: self.session_count() as u64,
+            objects: busiest_objects(&activity, cx),
             ..NodeActivityReport::default()
         };
-        for (conn, client) in activity.clients {
+        for (conn, client) in activity.counts_by_client {
             let counts = ActivityCounts {
                 commits: client.commits,
                 conflicts: client.conflicts,
@@ -104,19 +105,19 @@ impl DurusClientHandler {
                 written_bytes: client.written_bytes,
             });
         }
-        for (row, clients) in run.proxies.into_values() {
+        for (row, clients) in run.proxy_rows.into_values() {
             top.connected += clients;
             top.total += row.counts;
             top.clients.push(row);
         }
         top.clients.sort_by_key(|client| Reverse(client.counts.sum()));
         top.clients.truncate(ROWS_MAX);
-        for (request, id) in run.askers {
+        for (request, id) in run.waiting_requests {
             cx.answer_request(request, data_reply(id, &top));
         }
     }
 
-    pub fn recent_outcomes(&self, cx: &Context) -> (u64, u64) {
+    pub fn recent_commits_and_conflicts(&self, cx: &Context) -> (u64, u64) {
         self.sessions.recent_outcomes(cx.now)
     }
 
@@ -128,26 +129,28 @@ impl DurusClientHandler {
     }
 }
 
-fn objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> {
-    let ActivityCounters { conflicts, loads, writes, .. } = activity;
+fn busiest_objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> {
+    let ActivityCounters { conflicts, loads_by_oid, writes_by_oid, .. } = activity;
     let mut listed = BTreeSet::new();
     let mut rows = Vec::new();
     let mut read_bytes = 0;
-    let hot = [conflicts, loads, writes].into_iter().flat_map(|tally| tally.most(ROWS_MAX));
+    let hot = [conflicts, loads_by_oid, writes_by_oid]
+        .into_iter()
+        .flat_map(|tally| tally.most_frequent(ROWS_MAX));
     for oid in hot {
         if !listed.insert(oid) {
             continue;
         }
-        let record = if read_bytes < READ_BYTES_MAX {
+        let record = if read_bytes < CLASS_LOOKUP_BYTES_MAX {
             cx.file.shelf().load_cached(oid).ok().flatten()
         } else {
             None
         };
         read_bytes += record.as_ref().map_or(0, |record| record.len());
         let counts = ActivityCounts {
-            commits: writes.of(oid),
-            conflicts: conflicts.of(oid),
-            loads: loads.of(oid),
+            commits: writes_by_oid.count_of(oid),
+            conflicts: conflicts.count_of(oid),
+            loads: loads_by_oid.count_of(oid),
         };
         rows.push(TopObject {
             oid: oid.0,

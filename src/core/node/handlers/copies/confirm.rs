@@ -19,7 +19,7 @@ use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Seq};
 
 /// Marks the ids of confirmations. The numbers of sessions' requests and fetches count from 1, and never have this bit.
-const OWN_ID: u64 = 1 << 63;
+const CONFIRMATION_ID_BIT: u64 = 1 << 63;
 
 /// The probe and the sync that are sent to one master for one request.
 #[derive(Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct MasterConfirmation {
     epoch: Epoch,
     master: NodeId,
     stage: ConfirmationStage,
-    asked: RetryTimer,
+    resend_timer: RetryTimer,
 }
 
 /// The progress of a confirmation. `len` is the length of the master's file in bytes.
@@ -50,28 +50,28 @@ impl MasterConfirmation {
     /// `number` must be new in this process.
     pub fn new(number: u64, (epoch, master): (Epoch, NodeId), cx: &Context) -> MasterConfirmation {
         // The answer to a probe does not name the process that has asked, so its id must differ between processes.
-        let id = cx.setup.boot.0.wrapping_add(number) | OWN_ID;
+        let id = cx.setup.boot.0.wrapping_add(number) | CONFIRMATION_ID_BIT;
         // The master's answer to its own node also covers the acknowledged commits that only the master has.
         let stage = if master == cx.setup.id {
             ConfirmationStage::Syncing { len: 0 }
         } else {
             ConfirmationStage::Probing
         };
-        MasterConfirmation { id, epoch, master, stage, asked: RetryTimer::default() }
+        MasterConfirmation { id, epoch, master, stage, resend_timer: RetryTimer::default() }
     }
 
-    pub fn is_of(&self, epoch: Epoch) -> bool {
+    pub fn is_for_epoch(&self, epoch: Epoch) -> bool {
         self.epoch == epoch
     }
 
     /// Sends the pending probe or sync if it is due. Returns whether this node's file has all that the master named.
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         if let ConfirmationStage::CatchingUp { len, seq } = self.stage {
-            let (committed, end) = cx.file.committed_end();
+            let (committed, end) = cx.file.durable_committed_end();
             let has_caught_up = committed >= seq && (end >= len || mutant!(CopyLacksAlone));
             return has_caught_up || mutant!(CopyNotAwaited);
         }
-        if !self.asked.take(ASK_AGAIN_MS, cx.now) {
+        if !self.resend_timer.take_if_due(ASK_AGAIN_MS, cx.now) {
             return false;
         }
         let MasterConfirmation { id, epoch, master, .. } = *self;
@@ -82,7 +82,10 @@ impl MasterConfirmation {
             cx.send(master, Kind::Probe(probe));
         } else {
             let ask = RequestToMaster::Sync;
-            cx.ask(master, RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask });
+            cx.send_request_to_master(
+                master,
+                RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask },
+            );
         }
         false
     }
@@ -91,14 +94,14 @@ impl MasterConfirmation {
         let is_awaited = (from, reply.id) == (self.master, self.id);
         if is_awaited && reply.has_file && matches!(self.stage, ConfirmationStage::Probing) {
             self.stage = ConfirmationStage::Syncing { len: reply.file_len };
-            self.asked.reset();
+            self.resend_timer.reset();
         }
     }
 
-    pub fn on_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
+    pub fn on_sync_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
         let ConfirmationStage::Syncing { len } = self.stage else { return };
         let is_awaited = (from, reply.epoch, reply.id) == (self.master, self.epoch, self.id);
-        if !is_awaited || !peers::is_plausible_answer(from, &reply.answer, cx) {
+        if !is_awaited || !peers::check_master_answer(from, &reply.answer, cx) {
             return;
         }
         match reply.answer {
@@ -109,8 +112,8 @@ impl MasterConfirmation {
     }
 
     /// What the request still waits for, as the rest of a sentence that begins with this node's name.
-    pub fn why_open(&self, cx: &Context) -> String {
-        let master = cx.control.name_of(self.master);
+    pub fn why_unconfirmed(&self, cx: &Context) -> String {
+        let master = cx.control.member_name(self.master);
         let is_master = self.master == cx.setup.id;
         match self.stage {
             ConfirmationStage::Probing => format!("gets no answer from the master {master}"),
@@ -131,8 +134,8 @@ impl MasterConfirmation {
 }
 
 /// Whether a reply of the master is for a confirmation, and not for a session.
-pub fn is_own_id(id: u64) -> bool {
-    id & OWN_ID != 0
+pub fn is_confirmation_id(id: u64) -> bool {
+    id & CONFIRMATION_ID_BIT != 0
 }
 
 /// Why there is no master to ask, as the rest of a sentence that begins with this node's name.

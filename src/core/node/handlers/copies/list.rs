@@ -9,16 +9,21 @@ use crate::node::state::{Context, ServedFile, VisibleExtent};
 use crate::replication::wire;
 
 /// Builds the list of files. `VisibleExtent::Committed` means that a majority has confirmed the end of the newest file.
-pub fn reply(id: u64, files: &[ServedFile], extent: VisibleExtent, cx: &Context) -> AdminReply {
+pub fn list_files_reply(
+    id: u64,
+    files: &[ServedFile],
+    extent: VisibleExtent,
+    cx: &Context,
+) -> AdminReply {
     AdminReply {
-        files: files.iter().map(|file| offered(file, extent, cx)).collect(),
+        files: files.iter().map(|file| describe_offered_file(file, extent, cx)).collect(),
         provenance: Some(provenance(extent == VisibleExtent::Committed, cx)),
         ..done_reply(id, String::new(), Vec::new())
     }
 }
 
-fn offered(file: &ServedFile, extent: VisibleExtent, cx: &Context) -> OfferedFile {
-    let ServedFile { generation, len, .. } = file;
+fn describe_offered_file(file: &ServedFile, extent: VisibleExtent, cx: &Context) -> OfferedFile {
+    let ServedFile { generation, visible_bytes, .. } = file;
     let base = if *generation == cx.file.generation() {
         Some(cx.file.base_hash())
     } else {
@@ -30,7 +35,7 @@ fn offered(file: &ServedFile, extent: VisibleExtent, cx: &Context) -> OfferedFil
         id: file.id() | stale,
         name: format!("generation {generation} of {}", cx.setup.cluster),
         identity: format!("{}/{generation}/{base}", cx.setup.cluster),
-        len: *len,
+        len: *visible_bytes,
     }
 }
 

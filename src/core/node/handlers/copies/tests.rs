@@ -81,7 +81,7 @@ fn only_a_stale_copy_reads_what_is_not_known_to_be_committed() {
 #[test]
 fn a_quarantined_node_gives_stale_copies_only() {
     let (mut core, file) = restarted();
-    core.cx.voter.change(VotingEligibilityChange::Forgot("its disk was reset".into()));
+    core.cx.voter.change_eligibility(VotingEligibilityChange::Forgot("its disk was reset".into()));
     let refused = list(&mut core, false).expect("it need not wait");
     assert_eq!(refused.outcome(), Outcome::Elsewhere);
     assert!(refused.message.contains("n1 is quarantined (its disk was reset)"), "{refused:?}");

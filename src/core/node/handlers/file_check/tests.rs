@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::node::handlers::role::Role;
-use crate::node::router::heartbeat::full_heartbeat;
+use crate::node::router::heartbeat::heartbeat_with_report;
 use crate::node::testing::{carry_out, first_of_three};
 use crate::node::{Core, Input};
 use crate::shelf::Shelf;
@@ -33,15 +33,15 @@ fn node() -> (Core, Arc<MemDisk>) {
 #[test]
 fn a_removed_file_and_link_are_restored_within_a_second_and_the_file_is_verified() {
     let (mut core, disk) = node();
-    tick(&mut core, NAMES_EVERY_MS);
+    tick(&mut core, FILE_CHECK_EVERY_MS);
     assert_eq!(core.file_checker.files_report(&core.cx), None);
     disk.remove(FIRST).unwrap();
     disk.remove(CURRENT).unwrap();
-    tick(&mut core, 2 * NAMES_EVERY_MS);
+    tick(&mut core, 2 * FILE_CHECK_EVERY_MS);
     assert_eq!(disk.read_link(CURRENT).unwrap().as_deref(), Some(FIRST));
     assert_eq!(Shelf::open(&*disk, FIRST).unwrap().shelf.tip(), core.cx.file.tip());
     assert_eq!(core.file_checker.files_report(&core.cx).unwrap().restored, 2);
-    assert!(core.scrub.scrubbing(&core.cx).running, "it verifies the file");
+    assert!(core.scrub.status_report(&core.cx).running, "it verifies the file");
 }
 
 #[test]
@@ -54,15 +54,16 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
         .on_checked(FileCheckFindings { nameless, ..FileCheckFindings::default() }, &mut core.cx);
     commit(core.cx.file.shelf_mut(), &[(0, b"more", &[])]);
     let (generation, tip) = (core.cx.file.generation(), core.cx.file.tip());
-    core.cx.file.on_appended(generation, tip);
+    core.cx.file.on_append_durable(generation, tip);
     assert_eq!((core.cx.file.durable(), tip.seq), (before, Seq(before.seq.0 + 1)));
     assert!(
-        !core.role.in_step(&core.cx) && core.role.failing(&core.cx).unwrap().contains("no room")
+        !core.role.is_in_sync(&core.cx)
+            && core.role.failure_reason(&core.cx).unwrap().contains("no room")
     );
-    assert!(full_heartbeat(&core).report().state.contains("was removed or replaced"));
+    assert!(heartbeat_with_report(&core).report().state.contains("was removed or replaced"));
     core.file_checker.on_checked(FileCheckFindings::default(), &mut core.cx);
     assert_eq!(core.cx.file.durable(), tip);
-    assert_eq!(core.role.failing(&core.cx), None);
+    assert_eq!(core.role.failure_reason(&core.cx), None);
     assert_eq!(core.file_checker.files_report(&core.cx), None, "nothing is missing any more");
 }
 
@@ -77,7 +78,7 @@ fn a_mark_that_is_being_removed_is_not_restored() {
         bound: None,
     };
     core.cx.voter.begin_recovery(loss);
-    assert_eq!(expected(&core.cx).loss, Some(loss));
-    core.cx.disk(DiskTaskPurpose::Recovered, DiskTask::Remove { names: Vec::new() });
-    assert_eq!(expected(&core.cx).loss, None);
+    assert_eq!(expected_files(&core.cx).loss, Some(loss));
+    core.cx.queue_task(DiskTaskPurpose::Recovered, DiskTask::Remove { names: Vec::new() });
+    assert_eq!(expected_files(&core.cx).loss, None);
 }

@@ -25,7 +25,7 @@ use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::NewBaseStage;
 use crate::node::handlers::generations::rebase::RebaseStage;
-use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, HandlerResult, bad, jobs};
+use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, HandlerResult, jobs, refuse};
 use crate::pack::blocks::{CheckCopyJob, CopyCheckResult, PartialHashList};
 use crate::pack::{BaseBlockHashes, Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -40,7 +40,7 @@ const PARTIAL: &str = "fetching";
 #[derive(Serialize, Deserialize)]
 pub struct BaseFetch {
     id: u64,
-    record: GenerationRecord,
+    generation: GenerationRecord,
     sources: BaseFetchSources,
     stage: BaseFetchStage,
 }
@@ -66,38 +66,38 @@ impl Default for BaseFetchStage {
 /// The download of the list of a base's block hashes.
 #[derive(Default, Serialize, Deserialize)]
 struct BlockListDownload {
-    asked: Option<(NodeId, Now)>,
-    parts: Option<(NodeId, PartialHashList)>,
+    pending_request: Option<(NodeId, Now)>,
+    partial_list: Option<(NodeId, PartialHashList)>,
     /// Peers that could not send the list, and when they were last asked.
-    not_now: BTreeMap<NodeId, Now>,
+    peers_to_retry_later: BTreeMap<NodeId, Now>,
 }
 
 /// The complete list of a base's block hashes, and the peer that sent it.
 #[derive(Serialize, Deserialize)]
 struct FetchedBlockList {
-    blocks: Arc<BaseBlockHashes>,
-    from: NodeId,
+    block_hashes: Arc<BaseBlockHashes>,
+    sender: NodeId,
 }
 
 /// The download of a base's blocks into a file.
 #[derive(Serialize, Deserialize)]
 struct BlockDownload {
-    list: FetchedBlockList,
+    block_list: FetchedBlockList,
     file: Arc<dyn DiskFile>,
-    plan: BlockFetchScheduler,
+    scheduler: BlockFetchScheduler,
     /// Bytes of the base that are on the disk and verified.
-    done: u64,
+    written_bytes: u64,
 }
 
 /// What this process remembers of earlier base fetches.
 #[derive(Default, Serialize, Deserialize)]
 pub struct PastBaseFetchState {
     /// The hash of the last fetched base, and its sources. Some of them are not asked for a while.
-    sources: Option<(Chain, BaseFetchSources)>,
+    last_base_sources: Option<(Chain, BaseFetchSources)>,
     /// The generation whose base no peer has any more.
-    given_up: Option<Generation>,
-    begun: bool,
-    tidied: bool,
+    unavailable_generation: Option<Generation>,
+    has_written_partial: bool,
+    are_partials_removed: bool,
 }
 
 /// The name of the file into which a base is fetched. It identifies the base. The content is verified before it is
@@ -107,269 +107,287 @@ pub fn partial_name(generation: Generation, base_hash: Chain) -> String {
 }
 
 /// The generation in the name of an unfinished base; 0 if there is none.
-fn generation_of(partial: &str) -> Generation {
+fn generation_of_partial(partial: &str) -> Generation {
     let number = partial.strip_prefix(PARTIAL).and_then(|rest| rest.get(2..10));
     Generation(number.and_then(|digits| digits.parse().ok()).unwrap_or(0))
 }
 
 /// Removes unfinished bases, except the wanted one, and those of generations that this node does not know yet.
-fn remove_partials(wanted: Option<&str>, cx: &mut Context) {
+fn remove_unneeded_partials(wanted: Option<&str>, cx: &mut Context) {
     let Some(current) = cx.control.generation().map(|record| record.number) else { return };
     let names = cx.setup.disk.list().unwrap_or_default();
     let is_unneeded = |name: &String| {
-        name.starts_with(PARTIAL) && Some(name.as_str()) != wanted && generation_of(name) <= current
+        name.starts_with(PARTIAL)
+            && Some(name.as_str()) != wanted
+            && generation_of_partial(name) <= current
     };
     let names: Vec<String> = names.into_iter().filter(is_unneeded).collect();
     if !names.is_empty() {
         slog::info!(cx.log, "an unfinished base that nobody wants is removed"; "files" => names.join(", "));
-        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names });
+        cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names });
     }
 }
 
 impl GenerationHandler {
     /// Begins to fetch a base, or continues an unfinished one. That may be the base of an older generation, from which
     /// the next one can then be built.
-    pub fn fetch_base(&mut self, current: GenerationRecord, cx: &mut Context) {
-        let record = self.begun_base(&current, cx).unwrap_or(current);
+    pub fn start_base_fetch(&mut self, current: GenerationRecord, cx: &mut Context) {
+        let record = self.partly_fetched_generation(&current, cx).unwrap_or(current);
         slog::info!(cx.log, "rebasing: fetching the base"; "generation" => record.number.0);
         let name = partial_name(record.number, record.base_hash);
-        remove_partials(Some(&name), cx);
-        self.rebase_stats.begin(RebaseMethod::Base, record.number, cx.now);
+        remove_unneeded_partials(Some(&name), cx);
+        self.rebase_stats.begin_rebase(RebaseMethod::Base, record.number, cx.now);
         let me = cx.setup.id;
-        let mut sources = match self.past_fetches.sources.take() {
+        let mut sources = match self.past_fetches.last_base_sources.take() {
             Some((base, sources)) if base == record.base_hash => sources,
             _ => BaseFetchSources::new(
                 cx.control.data_members().map(|member| member.id).filter(|id| *id != me),
             ),
         };
-        sources.begin_again();
-        let id = cx.jobs.next_job();
-        self.base_fetch = Some(BaseFetch { id, record, sources, stage: BaseFetchStage::default() });
-        self.past_fetches.tidied = false;
+        sources.reset_for_new_attempt();
+        let id = cx.jobs.allocate_job_id();
+        self.base_fetch =
+            Some(BaseFetch { id, generation: record, sources, stage: BaseFetchStage::default() });
+        self.past_fetches.are_partials_removed = false;
         self.rebase = Some(RebaseStage::Fetching);
-        cx.heartbeat_soon();
-        self.poll_fetch(cx);
+        cx.request_heartbeat();
+        self.poll_base_fetch(cx);
     }
 
     /// The newest base of which a part is on the disk, unless no peer has the rest.
-    fn begun_base(&self, current: &GenerationRecord, cx: &Context) -> Option<GenerationRecord> {
+    fn partly_fetched_generation(
+        &self,
+        current: &GenerationRecord,
+        cx: &Context,
+    ) -> Option<GenerationRecord> {
         let names = cx.setup.disk.list().unwrap_or_default();
         let is_begun = |record: &&GenerationRecord| {
             names.contains(&partial_name(record.number, record.base_hash))
-                && Some(record.number) != self.past_fetches.given_up
+                && Some(record.number) != self.past_fetches.unavailable_generation
                 && (record.number > cx.file.generation() || record.number == current.number)
         };
         cx.control.generations().rev().find(is_begun).cloned()
     }
 
     /// Removes unfinished bases, once. Called when this node has the current generation and needs none of them.
-    pub fn tidy_partials(&mut self, cx: &mut Context) {
-        if !self.past_fetches.tidied {
-            self.past_fetches.tidied = true;
-            remove_partials(None, cx);
+    pub fn remove_partial_bases_once(&mut self, cx: &mut Context) {
+        if !self.past_fetches.are_partials_removed {
+            self.past_fetches.are_partials_removed = true;
+            remove_unneeded_partials(None, cx);
         }
     }
 
     /// When the next block may be requested, in microseconds of the monotonic clock. None if no blocks are being
     /// fetched, or if no request waits for a time.
-    pub fn fetch_deadline_us(&self) -> Option<u64> {
+    pub fn next_block_request_us(&self) -> Option<u64> {
         match &self.base_fetch.as_ref()?.stage {
-            BaseFetchStage::Fetching(fetching) => fetching.plan.due_us(),
+            BaseFetchStage::Fetching(fetching) => fetching.scheduler.next_request_due_us(),
             _ => None,
         }
     }
 
     /// Asks peers for whatever the fetch needs next. Gives up if no peer has the base.
-    pub fn poll_fetch(&mut self, cx: &mut Context) {
+    pub fn poll_base_fetch(&mut self, cx: &mut Context) {
         let now = cx.now;
         let me = cx.setup.id;
         let master = cx.control.master().map(|(master, _)| master).filter(|id| *id != me);
         let Some(fetch) = &mut self.base_fetch else { return };
         fetch.sources.set_master(master);
         let id = fetch.id;
-        let generation = fetch.record.number.0;
-        let base_hash = wire::put_chain(fetch.record.base_hash);
-        for peer in fetch.sources.probe(now) {
+        let generation = fetch.generation.number.0;
+        let base_hash = wire::put_chain(fetch.generation.base_hash);
+        for peer in fetch.sources.take_peers_to_probe(now) {
             let base_hash = base_hash.clone();
             let probe = pb::Probe { id, generation, base_hash, points: Vec::new() };
             cx.send(peer, Kind::Probe(probe));
         }
         match &fetch.stage {
             BaseFetchStage::Checking { .. } | BaseFetchStage::Creating(_) => {}
-            BaseFetchStage::Listing(_) if fetch.sources.is_hopeless() => self.on_fetch_failed(cx),
-            BaseFetchStage::Listing(_) => self.poll_listing(cx),
+            BaseFetchStage::Listing(_) if fetch.sources.all_lack_base_or_are_silent() => {
+                self.on_base_fetch_failed(cx)
+            }
+            BaseFetchStage::Listing(_) => self.request_block_list(cx),
             // If a part of the base is here, the node waits for silent peers. If it began again, it would have to check
             // that part again.
-            BaseFetchStage::Fetching(_) if fetch.sources.all_lack_it() => self.on_fetch_failed(cx),
-            BaseFetchStage::Fetching(_) => self.poll_blocks(cx),
+            BaseFetchStage::Fetching(_) if fetch.sources.all_report_lacking_base() => {
+                self.on_base_fetch_failed(cx)
+            }
+            BaseFetchStage::Fetching(_) => self.request_missing_blocks(cx),
         }
     }
 
-    fn on_fetch_failed(&mut self, cx: &mut Context) {
-        let Some(GenerationRecord { number, .. }) = self.stop_fetching() else { return };
+    fn on_base_fetch_failed(&mut self, cx: &mut Context) {
+        let Some(GenerationRecord { number, .. }) = self.stop_base_fetch() else { return };
         let why = if cx.control.generation().is_some_and(|current| current.number == number) {
             "no peer has the current generation's base".to_string()
         } else {
-            self.past_fetches.given_up = Some(number);
+            self.past_fetches.unavailable_generation = Some(number);
             format!("no peer has the base of generation {number} any more")
         };
         slog::warn!(cx.log, "rebase: tried every peer"; "why" => &why);
-        self.rebase_stats.give_up();
+        self.rebase_stats.abandon_rebase();
         self.rebase = Some(RebaseStage::Failed { why, at: cx.now });
     }
 
     /// Handles an opened or lost connection to a peer. Requests on the old connection may be lost.
-    pub fn fetch_connection(&mut self, peer: NodeId, up: bool) {
+    pub fn on_fetch_connection_changed(&mut self, peer: NodeId, up: bool) {
         let Some(fetch) = &mut self.base_fetch else { return };
-        fetch.sources.on_connection(peer, up);
+        fetch.sources.on_connection_changed(peer, up);
         match &mut fetch.stage {
             BaseFetchStage::Listing(listing) => {
-                listing.asked.take_if(|(source, _)| *source == peer);
+                listing.pending_request.take_if(|(source, _)| *source == peer);
             }
-            BaseFetchStage::Fetching(fetching) => fetching.plan.give_back_all_of(peer, !up),
+            BaseFetchStage::Fetching(fetching) => fetching.scheduler.requeue_requests_to(peer, !up),
             _ => {}
         }
     }
 
     // ---- the list ----
 
-    fn poll_listing(&mut self, cx: &mut Context) {
+    fn request_block_list(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some(fetch) = &mut self.base_fetch else { return };
         let BaseFetchStage::Listing(listing) = &mut fetch.stage else { return };
-        if let Some((peer, at)) = listing.asked {
+        if let Some((peer, at)) = listing.pending_request {
             if now.since_ms(at) < LIST_PATIENCE_MS {
                 return;
             }
-            listing.not_now.insert(peer, now);
+            listing.peers_to_retry_later.insert(peer, now);
         }
-        listing.asked = None;
-        let usable = fetch.sources.usable(now);
+        listing.pending_request = None;
+        let usable = fetch.sources.usable_sources(now);
         let may_retry = |peer: &&NodeId| {
-            listing.not_now.get(peer).is_none_or(|at| now.since_ms(*at) >= LIST_AGAIN_MS)
+            listing
+                .peers_to_retry_later
+                .get(peer)
+                .is_none_or(|at| now.since_ms(*at) >= LIST_AGAIN_MS)
         };
-        let sender = listing.parts.as_ref().map(|(peer, _)| *peer);
+        let sender = listing.partial_list.as_ref().map(|(peer, _)| *peer);
         let sender = usable.iter().filter(may_retry).find(|peer| Some(**peer) == sender);
         let Some(peer) = sender.or_else(|| usable.iter().find(may_retry)).copied() else { return };
-        listing.parts.take_if(|(sender, _)| *sender != peer);
-        listing.asked = Some((peer, now));
+        listing.partial_list.take_if(|(sender, _)| *sender != peer);
+        listing.pending_request = Some((peer, now));
         let request = pb::BlockListRequest {
             id: fetch.id,
-            generation: fetch.record.number.0,
-            base_hash: wire::put_chain(fetch.record.base_hash),
-            first: listing.parts.as_ref().map_or(0, |(_, parts)| parts.next()),
+            generation: fetch.generation.number.0,
+            base_hash: wire::put_chain(fetch.generation.base_hash),
+            first: listing.partial_list.as_ref().map_or(0, |(_, parts)| parts.next_missing()),
         };
         cx.send(peer, Kind::BlockListRequest(request));
     }
 
-    fn on_list(&mut self, list: FetchedBlockList, cx: &mut Context) {
+    fn on_block_list_complete(&mut self, list: FetchedBlockList, cx: &mut Context) {
         let now = cx.now;
         let Some(fetch) = &mut self.base_fetch else { return };
-        if fetch.record.block_root.is_some_and(|agreed| agreed != list.blocks.root()) {
-            let ms = fetch.sources.refuse(list.from, now);
+        if fetch.generation.block_root.is_some_and(|agreed| agreed != list.block_hashes.root()) {
+            let ms = fetch.sources.ban_for_wrong_data(list.sender, now);
             slog::error!(cx.log, "fetch: a peer's list of blocks is not the agreed one; that peer is skipped for a \
                 while";
-                "peer" => list.from.0, "ms" => ms);
-            return self.poll_listing(cx);
+                "peer" => list.sender.0, "ms" => ms);
+            return self.request_block_list(cx);
         }
-        let name = partial_name(fetch.record.number, fetch.record.base_hash);
+        let name = partial_name(fetch.generation.number, fetch.generation.base_hash);
         let disk = cx.setup.disk.clone();
         let partial_len = disk.open(&name).and_then(|file| file.len());
-        let base_len = list.blocks.base_len();
+        let base_len = list.block_hashes.base_len();
         let wanted = base_len.saturating_sub(*partial_len.as_ref().unwrap_or(&0)) + FREE_BYTES_MIN;
         if let Some(free) = disk.free_bytes().ok().filter(|free| *free < wanted) {
             let why = format!("the base needs {wanted} bytes on the disk, and {free} are free");
-            if fetch.record.block_root.is_none() {
+            if fetch.generation.block_root.is_none() {
                 // The base may be shorter than this peer says.
-                fetch.sources.refuse(list.from, now);
+                fetch.sources.ban_for_wrong_data(list.sender, now);
             }
-            self.stop_fetching();
-            return self.cannot_rebase(why, cx);
+            self.stop_base_fetch();
+            return self.fail_rebase_attempt(why, cx);
         }
         // A file that is longer than the base cannot be completed.
         if partial_len.is_ok_and(|len| len > 0 && len <= base_len) {
-            let check = Job::Check(CheckCopyJob::new(name, list.blocks.clone()));
+            let check = Job::Check(CheckCopyJob::new(name, list.block_hashes.clone()));
             let job = jobs::start_job(GenerationJob::CheckPartial, check, cx);
-            self.rebase_stats.at("check", 0, base_len, now);
-            self.set_stage(BaseFetchStage::Checking { job, list });
+            self.rebase_stats.set_progress("check", 0, base_len, now);
+            self.set_base_fetch_stage(BaseFetchStage::Checking { job, list });
         } else {
-            self.create_partial(list, cx);
+            self.create_partial_base_file(list, cx);
         }
     }
 
-    fn create_partial(&mut self, list: FetchedBlockList, cx: &mut Context) {
+    fn create_partial_base_file(&mut self, list: FetchedBlockList, cx: &mut Context) {
         let Some(fetch) = &mut self.base_fetch else { return };
-        let name = partial_name(fetch.record.number, fetch.record.base_hash);
+        let name = partial_name(fetch.generation.number, fetch.generation.base_hash);
         fetch.stage = BaseFetchStage::Creating(list);
-        cx.disk(DiskTaskPurpose::BaseFile { fetch: fetch.id }, DiskTask::Create { name });
+        cx.queue_task(DiskTaskPurpose::BaseFile { fetch: fetch.id }, DiskTask::Create { name });
     }
 
-    fn set_stage(&mut self, stage: BaseFetchStage) {
+    fn set_base_fetch_stage(&mut self, stage: BaseFetchStage) {
         if let Some(fetch) = &mut self.base_fetch {
             fetch.stage = stage;
         }
     }
 
     /// Ends the fetch, but keeps the fetched blocks and what is known about the peers.
-    fn stop_fetching(&mut self) -> Option<GenerationRecord> {
+    fn stop_base_fetch(&mut self) -> Option<GenerationRecord> {
         let fetch = self.base_fetch.take()?;
-        self.past_fetches.sources = Some((fetch.record.base_hash, fetch.sources));
-        Some(fetch.record)
+        self.past_fetches.last_base_sources = Some((fetch.generation.base_hash, fetch.sources));
+        Some(fetch.generation)
     }
 
     // ---- blocks that are already on the disk ----
 
-    pub fn is_fetch_job(&self, job: u64) -> bool {
+    pub fn is_partial_check_job(&self, job: u64) -> bool {
         self.base_fetch.as_ref().is_some_and(
             |fetch| matches!(&fetch.stage, BaseFetchStage::Checking { job: its, .. } if *its == job),
         )
     }
 
-    pub fn on_fetch_job(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
+    pub fn on_partial_base_checked(
+        &mut self,
+        result: Result<JobOutcome, JobError>,
+        cx: &mut Context,
+    ) {
         let Some(fetch) = &mut self.base_fetch else { return };
         let stage = std::mem::take(&mut fetch.stage);
         let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
         match result {
             Ok(JobOutcome::Checked(CopyCheckResult { file, have })) => {
-                self.continue_fetch(list, file, have, cx);
-                self.poll_fetch(cx);
+                self.start_block_download(list, file, have, cx);
+                self.poll_base_fetch(cx);
             }
             Ok(_) => {}
             Err(error) => {
                 slog::warn!(cx.log, "fetch: the unfinished base can't be read; the fetch starts again";
                     "error" => %error);
-                self.create_partial(list, cx);
+                self.create_partial_base_file(list, cx);
             }
         }
     }
 
-    pub fn on_base_file(&mut self, id: u64, done: DiskTaskResult, cx: &mut Context) {
+    pub fn on_base_file_created(&mut self, id: u64, done: DiskTaskResult, cx: &mut Context) {
         let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
             return;
         };
         let stage = std::mem::take(&mut fetch.stage);
         match (stage, done) {
             (BaseFetchStage::Creating(list), DiskTaskResult::Created(file)) => {
-                let none = vec![false; list.blocks.count() as usize];
-                self.continue_fetch(list, file, none, cx);
-                self.poll_fetch(cx);
+                let none = vec![false; list.block_hashes.count() as usize];
+                self.start_block_download(list, file, none, cx);
+                self.poll_base_fetch(cx);
             }
             (stage, _) => fetch.stage = stage,
         }
     }
 
-    fn continue_fetch(
+    fn start_block_download(
         &mut self,
-        list: FetchedBlockList,
+        block_list: FetchedBlockList,
         file: Arc<dyn DiskFile>,
         have: Vec<bool>,
         cx: &mut Context,
     ) {
-        let blocks = &list.blocks;
+        let blocks = &block_list.block_hashes;
         let here = have.iter().enumerate().filter(|(_, have)| **have);
         let done: u64 = here.map(|(block, _)| blocks.len(block as u64)).sum();
         if done > 0 {
-            let earlier = !self.past_fetches.begun;
+            let earlier = !self.past_fetches.has_written_partial;
             let message = if earlier {
                 "fetch: continues where an earlier process stopped"
             } else {
@@ -377,75 +395,79 @@ impl GenerationHandler {
             };
             slog::info!(cx.log, "{}", message; "bytes_here" => done, "bytes" => blocks.base_len());
             if earlier {
-                self.rebase_stats.reused(done);
+                self.rebase_stats.count_reused_bytes(done);
             }
         }
-        self.past_fetches.begun = true;
-        let plan = BlockFetchScheduler::new(have, cx.setup.fetch_bytes_per_s_max);
-        self.rebase_stats.at("fetch", done, blocks.base_len(), cx.now);
-        let download = BlockDownload { list, file, plan, done };
-        self.set_stage(BaseFetchStage::Fetching(Box::new(download)));
-        cx.heartbeat_soon();
+        self.past_fetches.has_written_partial = true;
+        let scheduler = BlockFetchScheduler::new(have, cx.setup.fetch_bytes_per_s_max);
+        self.rebase_stats.set_progress("fetch", done, blocks.base_len(), cx.now);
+        let download = BlockDownload { block_list, file, scheduler, written_bytes: done };
+        self.set_base_fetch_stage(BaseFetchStage::Fetching(Box::new(download)));
+        cx.request_heartbeat();
     }
 
     // ---- blocks ----
 
-    fn poll_blocks(&mut self, cx: &mut Context) {
+    fn request_missing_blocks(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some(fetch) = &mut self.base_fetch else { return };
         let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
-        for peer in fetching.plan.expire(&mut fetch.sources, now) {
+        for peer in fetching.scheduler.requeue_timed_out_requests(&mut fetch.sources, now) {
             slog::info!(cx.log, "fetch: a source does not answer"; "peer" => peer.0);
         }
-        let blocks = fetching.list.blocks.clone();
+        let blocks = fetching.block_list.block_hashes.clone();
         let mut requests = Vec::new();
-        while let Some(request) = fetching.plan.next(&fetch.sources, now, |block| blocks.len(block))
+        while let Some(request) =
+            fetching.scheduler.next(&fetch.sources, now, |block| blocks.len(block))
         {
-            if request.elsewhere {
+            if request.has_failed_elsewhere {
                 slog::info!(cx.log, "fetch: a block is asked of another peer";
-                    "peer" => request.of.0, "block" => request.block);
+                    "peer" => request.source.0, "block" => request.block_index);
             }
             requests.push(request);
         }
-        self.rebase_stats.at("fetch", fetching.done, blocks.base_len(), now);
-        if fetching.plan.is_complete() {
-            return self.on_base_whole(cx);
+        self.rebase_stats.set_progress("fetch", fetching.written_bytes, blocks.base_len(), now);
+        if fetching.scheduler.is_complete() {
+            return self.on_all_blocks_written(cx);
         }
         let id = fetch.id;
-        let generation = fetch.record.number.0;
-        let base_hash = wire::put_chain(fetch.record.base_hash);
+        let generation = fetch.generation.number.0;
+        let base_hash = wire::put_chain(fetch.generation.base_hash);
         for request in requests {
-            let offset = blocks.offset(request.block);
-            let len = blocks.len(request.block) as u32;
+            let offset = blocks.offset(request.block_index);
+            let len = blocks.len(request.block_index) as u32;
             let base_hash = base_hash.clone();
-            cx.send(request.of, Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len }));
+            cx.send(
+                request.source,
+                Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len }),
+            );
         }
     }
 
     /// The id in the requests of the present fetch, which the replies repeat.
-    pub fn fetch_id(&self) -> Option<u64> {
+    pub fn base_fetch_id(&self) -> Option<u64> {
         self.base_fetch.as_ref().map(|fetch| fetch.id)
     }
 
     /// Handles a peer's reply about whether it has the base.
-    pub fn on_source_found(&mut self, from: NodeId, reply: &pb::ProbeReply, cx: &mut Context) {
+    pub fn on_base_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply, cx: &mut Context) {
         if let Some(fetch) = &mut self.base_fetch {
             fetch.sources.on_probe_reply(from, reply.has_file, cx.now);
-            self.poll_fetch(cx);
+            self.poll_base_fetch(cx);
         }
     }
 
     /// Handles a block from a peer. `data` is empty if the peer does not have the block.
-    pub fn on_block(&mut self, from: NodeId, offset: u64, data: Bytes, cx: &mut Context) {
+    pub fn on_block_received(&mut self, from: NodeId, offset: u64, data: Bytes, cx: &mut Context) {
         let now = cx.now;
         let len = data.len() as u64;
-        cx.file.count_fetched(len);
-        self.rebase_stats.took(len);
+        cx.file.count_fetched_bytes(len);
+        self.rebase_stats.count_received_bytes(len);
         let Some(fetch) = &mut self.base_fetch else { return };
         let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
         let sources = &mut fetch.sources;
-        let plan = &mut fetching.plan;
-        let blocks = &fetching.list.blocks;
+        let plan = &mut fetching.scheduler;
+        let blocks = &fetching.block_list.block_hashes;
         let block = offset / blocks.block_bytes();
         let is_block_start = blocks.offset(block) == offset && block < blocks.count();
         if !is_block_start || !plan.on_reply(sources, from, block, now) {
@@ -453,22 +475,22 @@ impl GenerationHandler {
         }
         if data.is_empty() {
             slog::info!(cx.log, "fetch: a source does not have a block"; "peer" => from.0, "block" => block);
-            plan.absent(sources, from, block);
+            plan.on_block_absent(sources, from, block);
         } else if !blocks.proves(block, &data) {
-            let ms = sources.refuse(from, now);
-            plan.bad(from, block);
-            self.rebase_stats.refused(len);
+            let ms = sources.ban_for_wrong_data(from, now);
+            plan.on_corrupt_block(from, block);
+            self.rebase_stats.count_bad_block_bytes(len);
             slog::error!(cx.log, "fetch: a peer sent a bad block of the base: check its disk. That peer is skipped for \
                 a while";
                 "peer" => from.0, "block" => block, "ms" => ms);
         } else {
-            plan.proved(sources, from, block);
+            plan.on_block_verified(sources, from, block);
             // Exactly these bytes are verified, and later reads are checked against them (`storage::checked`). If the
             // list is a peer's own, the file is also opened and verified by its seal before anything else reads it.
             let work = DiskTask::Append { file: fetching.file.clone(), offset, bytes: data };
-            cx.disk(DiskTaskPurpose::BaseBlock { fetch: fetch.id, block }, work);
+            cx.queue_task(DiskTaskPurpose::BaseBlock { fetch: fetch.id, block }, work);
         }
-        self.poll_fetch(cx);
+        self.poll_base_fetch(cx);
     }
 
     pub fn on_block_written(&mut self, id: u64, block: u64, cx: &mut Context) {
@@ -476,42 +498,47 @@ impl GenerationHandler {
             return;
         };
         let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
-        fetching.plan.written(block);
-        fetching.done += fetching.list.blocks.len(block);
-        self.poll_fetch(cx);
+        fetching.scheduler.on_block_written(block);
+        fetching.written_bytes += fetching.block_list.block_hashes.len(block);
+        self.poll_base_fetch(cx);
     }
 
     /// Ends the fetch once the complete base is durable. Before it counts, it is read back and verified like any file.
-    fn on_base_whole(&mut self, cx: &mut Context) {
+    fn on_all_blocks_written(&mut self, cx: &mut Context) {
         let Some(BaseFetch { stage: BaseFetchStage::Fetching(fetching), .. }) = &self.base_fetch
         else {
             return;
         };
-        let blocks = fetching.list.blocks.clone();
-        let lister = fetching.list.from;
-        let Some(record) = self.stop_fetching() else { return };
-        self.rebase_stats.at("verify", 0, blocks.base_len(), cx.now);
-        let base = NewBaseStage::fetched(&record, blocks, lister, cx);
+        let blocks = fetching.block_list.block_hashes.clone();
+        let lister = fetching.block_list.sender;
+        let Some(record) = self.stop_base_fetch() else { return };
+        self.rebase_stats.set_progress("verify", 0, blocks.base_len(), cx.now);
+        let base = NewBaseStage::start_verifying_fetched(&record, blocks, lister, cx);
         self.rebase = Some(RebaseStage::Making { base, record });
     }
 
     /// Handles a fetched base whose blocks match the list, but whose hash is wrong. If the list was a peer's own, that
     /// peer is at fault.
-    pub fn on_base_wrong(&mut self, record: &GenerationRecord, lister: NodeId, cx: &mut Context) {
+    pub fn on_fetched_base_hash_wrong(
+        &mut self,
+        record: &GenerationRecord,
+        lister: NodeId,
+        cx: &mut Context,
+    ) {
         if record.block_root.is_some() {
             return;
         }
-        if let Some((base, sources)) = &mut self.past_fetches.sources
+        if let Some((base, sources)) = &mut self.past_fetches.last_base_sources
             && *base == record.base_hash
         {
-            let ms = sources.refuse(lister, cx.now);
+            let ms = sources.ban_for_wrong_data(lister, cx.now);
             slog::error!(cx.log, "fetch: a peer's list of blocks does not match the base: check its disk. That peer is \
                 skipped for a while"; "peer" => lister.0, "ms" => ms);
         }
     }
 
     /// Handles a part of the block list from a peer, or its reply that it cannot send the list.
-    pub fn on_block_list(
+    pub fn on_block_list_part(
         &mut self,
         from: NodeId,
         answer: pb::BlockList,
@@ -521,31 +548,39 @@ impl GenerationHandler {
         let block_bytes = cx.setup.block_bytes;
         let Some(fetch) = &mut self.base_fetch else { return Ok(()) };
         let BaseFetchStage::Listing(listing) = &mut fetch.stage else { return Ok(()) };
-        if fetch.id != answer.id || listing.asked.is_none_or(|(peer, _)| peer != from) {
+        if fetch.id != answer.id || listing.pending_request.is_none_or(|(peer, _)| peer != from) {
             return Ok(());
         }
-        if answer.first != listing.parts.as_ref().map_or(0, |(_, parts)| parts.next()) {
+        if answer.first
+            != listing.partial_list.as_ref().map_or(0, |(_, parts)| parts.next_missing())
+        {
             return Ok(()); // a repeated answer
         }
-        listing.asked = None;
+        listing.pending_request = None;
         if answer.hashes.is_empty() {
-            listing.not_now.insert(from, now);
+            listing.peers_to_retry_later.insert(from, now);
             if !answer.has_file {
-                fetch.sources.lacks(from);
+                fetch.sources.mark_as_lacking_base(from);
             }
-            self.poll_listing(cx);
+            self.request_block_list(cx);
             return Ok(());
         }
-        match take_part(listing, from, &answer, block_bytes) {
+        match add_block_list_part(listing, from, &answer, block_bytes) {
             Ok(true) => {
-                let (_, parts) = listing.parts.take().expect("just taken into");
-                self.on_list(FetchedBlockList { blocks: Arc::new(parts.whole()), from }, cx);
+                let (_, parts) = listing.partial_list.take().expect("just taken into");
+                self.on_block_list_complete(
+                    FetchedBlockList {
+                        block_hashes: Arc::new(parts.into_complete_list()),
+                        sender: from,
+                    },
+                    cx,
+                );
             }
-            Ok(false) => self.poll_listing(cx),
+            Ok(false) => self.request_block_list(cx),
             Err(why) => {
-                listing.parts = None;
-                fetch.sources.refuse(from, now);
-                return bad(format!("block list: {}", why.why()));
+                listing.partial_list = None;
+                fetch.sources.ban_for_wrong_data(from, now);
+                return refuse(format!("block list: {}", why.reason()));
             }
         }
         Ok(())
@@ -553,20 +588,20 @@ impl GenerationHandler {
 }
 
 /// Adds a part of the list. Returns true when the list is complete.
-fn take_part(
+fn add_block_list_part(
     listing: &mut BlockListDownload,
     from: NodeId,
     answer: &pb::BlockList,
     block_bytes: u64,
 ) -> HandlerResult<bool> {
     if answer.block_bytes != block_bytes {
-        return bad(format!("blocks of {} bytes", answer.block_bytes));
+        return refuse(format!("blocks of {} bytes", answer.block_bytes));
     }
-    if listing.parts.is_none() {
-        listing.parts = Some((from, PartialHashList::new(answer.base_len, block_bytes)?));
+    if listing.partial_list.is_none() {
+        listing.partial_list = Some((from, PartialHashList::new(answer.base_len, block_bytes)?));
     }
-    let (_, parts) = listing.parts.as_mut().expect("just made");
-    Ok(parts.take(answer.base_len, answer.first, &answer.hashes)?)
+    let (_, parts) = listing.partial_list.as_mut().expect("just made");
+    Ok(parts.add_hashes(answer.base_len, answer.first, &answer.hashes)?)
 }
 
 #[cfg(test)]

@@ -26,48 +26,48 @@ use crate::types::{Generation, NodeId, Seq, Tip};
 
 /// Number of reads for other nodes that run at once, and of those that wait. A node has only a few requests open at a
 /// time. Further requests are dropped, and the node repeats them.
-const READS_MAX: usize = 2;
-const WAITING_MAX: usize = 64;
+const CONCURRENT_READS_MAX: usize = 2;
+const QUEUED_READS_MAX: usize = 64;
 /// Number of hashes in one message: 160 KiB.
-const LIST_HASHES: usize = 8192;
+const HASHES_PER_MESSAGE: usize = 8192;
 
 /// Reads of bases for other nodes: those in progress, and those that wait.
 #[derive(Default, Serialize, Deserialize)]
 pub struct BaseFetchServer {
     /// By job: the node that asked, and the answer without its data.
-    reads: BTreeMap<u64, (NodeId, pb::FetchReply)>,
-    waiting: VecDeque<(NodeId, pb::FetchReply, ReadBlockJob)>,
+    replies_by_read_job: BTreeMap<u64, (NodeId, pb::FetchReply)>,
+    queued_reads: VecDeque<(NodeId, pb::FetchReply, ReadBlockJob)>,
 }
 
 /// The end of the transaction after `seq`, if other nodes may have it.
-fn durable_after(shelf: &Shelf, seq: Seq, cx: &Context) -> HandlerResult<Option<pb::Tip>> {
+fn next_durable_tip(shelf: &Shelf, seq: Seq, cx: &Context) -> HandlerResult<Option<pb::Tip>> {
     let next = seq.0.checked_add(1).map(|next| shelf.tip_at(Seq(next))).transpose();
     let next = next?.flatten();
     let is_current = shelf.generation() == cx.file.generation();
     let durable = |tip: &Tip| !is_current || tip.offset <= cx.file.durable().offset;
-    Ok(next.filter(durable).as_ref().map(wire::put_tip))
+    Ok(next.filter(durable).as_ref().map(wire::encode_tip))
 }
 
-fn listing(job: u64, cx: &Context) -> Option<Generation> {
+fn generation_hashed_by_job(job: u64, cx: &Context) -> Option<Generation> {
     let mut lists = cx.file.lists().iter();
     let is_this_job = |listed: &BlockListState| matches!(listed, BlockListState::Counting { job: its } if *its == job);
     lists.find(|(_, (_, listed))| is_this_job(listed)).map(|(generation, _)| *generation)
 }
 
-fn on_listed(generation: Generation, blocks: BaseBlockHashes, cx: &mut Context) {
+fn on_block_hashes_computed(generation: Generation, blocks: BaseBlockHashes, cx: &mut Context) {
     let Some(&(base, _)) = cx.file.lists().get(&generation) else { return };
     let record = cx.control.generation_record(generation);
     let agreed =
         record.filter(|record| record.base_hash == base).and_then(|record| record.block_root);
     if agreed.is_some_and(|agreed| agreed != blocks.root()) {
-        cx.file.put_list(generation, base, BlockListState::Damaged(blocks));
+        cx.file.set_block_list_state(generation, base, BlockListState::Damaged(blocks));
         slog::error!(cx.log, "this node's own base is not what was agreed: it is repaired from the other nodes";
             "generation" => generation.0);
         // This makes the node fetch the agreed list, which shows where the damage is.
-        local_file::doubt(generation, 0, cx);
+        local_file::mark_block_suspect(generation, 0, cx);
         return;
     }
-    cx.file.put_list(generation, base, BlockListState::Here(Arc::new(blocks)));
+    cx.file.set_block_list_state(generation, base, BlockListState::Here(Arc::new(blocks)));
 }
 
 impl GenerationHandler {
@@ -75,19 +75,20 @@ impl GenerationHandler {
     /// generation, it is opened for the peer's next attempt.
     pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> HandlerResult {
         let mut reply = pb::ProbeReply { id: probe.id, ..pb::ProbeReply::default() };
-        let peer_points = wire::tips("points", &probe.points)?;
-        match local_file::file_of(probe.generation, &probe.base_hash, cx) {
+        let peer_points = wire::decode_tips("points", &probe.points)?;
+        match local_file::servable_file_with_base(probe.generation, &probe.base_hash, cx) {
             Some(shelf) => {
-                let found = points::newest_match(&peer_points, |tip| shelf.find(tip))?;
+                let found =
+                    points::find_newest_common_point(&peer_points, |tip| shelf.has_tip(tip))?;
                 reply.has_file = true;
-                reply.r#match = found.map(|found| wire::put_tip(&found.point));
+                reply.r#match = found.map(|found| wire::encode_tip(&found.point));
                 let differs = found.and_then(|found| found.newer_mismatch);
                 // A point beyond the end of this file is no mismatch: the asking node only has more of the same
                 // history.
                 let differs = differs.filter(|tip| tip.seq <= shelf.tip().seq);
-                reply.newer_mismatch = differs.as_ref().map(wire::put_tip);
+                reply.newer_mismatch = differs.as_ref().map(wire::encode_tip);
                 reply.next = match found {
-                    Some(found) => durable_after(shelf, found.point.seq, cx)?,
+                    Some(found) => next_durable_tip(shelf, found.point.seq, cx)?,
                     None => None,
                 };
                 reply.file_len = shelf.tip().offset;
@@ -106,16 +107,16 @@ impl GenerationHandler {
     pub fn on_fetch(&mut self, from: NodeId, fetch: pb::Fetch, cx: &mut Context) -> HandlerResult {
         let len = u64::from(fetch.len.min(FETCH_BYTES_MAX));
         let mut reply = pb::FetchReply { id: fetch.id, offset: fetch.offset, data: Bytes::new() };
-        match local_file::file_of(fetch.generation, &fetch.base_hash, cx) {
+        match local_file::servable_file_with_base(fetch.generation, &fetch.base_hash, cx) {
             None => {}
             Some(shelf) if fetch.offset < shelf.base_end() => {
                 let len = len.min(shelf.base_end() - fetch.offset);
                 let read =
-                    ReadBlockJob { name: shelf.name().to_string(), offset: fetch.offset, len };
-                if self.fetch_server.waiting.len() < WAITING_MAX {
-                    self.fetch_server.waiting.push_back((from, reply, read));
+                    ReadBlockJob { file_name: shelf.name().to_string(), offset: fetch.offset, len };
+                if self.fetch_server.queued_reads.len() < QUEUED_READS_MAX {
+                    self.fetch_server.queued_reads.push_back((from, reply, read));
                 }
-                self.read_for_peers(cx);
+                self.start_queued_peer_reads(cx);
                 return Ok(());
             }
             Some(shelf) => {
@@ -133,12 +134,12 @@ impl GenerationHandler {
         Ok(())
     }
 
-    fn read_for_peers(&mut self, cx: &mut Context) {
-        while self.fetch_server.reads.len() < READS_MAX
-            && let Some((from, reply, read)) = self.fetch_server.waiting.pop_front()
+    fn start_queued_peer_reads(&mut self, cx: &mut Context) {
+        while self.fetch_server.replies_by_read_job.len() < CONCURRENT_READS_MAX
+            && let Some((from, reply, read)) = self.fetch_server.queued_reads.pop_front()
         {
             let job = jobs::start_job(GenerationJob::Serve, Job::Read(read), cx);
-            self.fetch_server.reads.insert(job, (from, reply));
+            self.fetch_server.replies_by_read_job.insert(job, (from, reply));
         }
     }
 
@@ -152,7 +153,7 @@ impl GenerationHandler {
     ) -> HandlerResult {
         let mut list = pb::BlockList { id: request.id, first: request.first, ..Default::default() };
         let generation = Generation(request.generation);
-        let found = local_file::file_of(generation.0, &request.base_hash, cx);
+        let found = local_file::servable_file_with_base(generation.0, &request.base_hash, cx);
         match found.map(|shelf| (shelf.base_hash(), shelf.name().to_string(), shelf.base_end())) {
             Some((base, name, base_len)) => {
                 list.has_file = true;
@@ -160,7 +161,7 @@ impl GenerationHandler {
                     Some((_, BlockListState::Here(blocks))) => {
                         list.base_len = blocks.base_len();
                         list.block_bytes = blocks.block_bytes();
-                        list.hashes = blocks.part(request.first, LIST_HASHES);
+                        list.hashes = blocks.part(request.first, HASHES_PER_MESSAGE);
                     }
                     Some((_, BlockListState::Counting { .. })) => list.counting = true,
                     Some((_, BlockListState::Damaged(_))) => {}
@@ -169,7 +170,11 @@ impl GenerationHandler {
                         let work =
                             Job::List(HashBlocksJob::new(name, base_len, cx.setup.block_bytes));
                         let job = jobs::start_job(GenerationJob::Serve, work, cx);
-                        cx.file.put_list(generation, base, BlockListState::Counting { job });
+                        cx.file.set_block_list_state(
+                            generation,
+                            base,
+                            BlockListState::Counting { job },
+                        );
                     }
                 }
             }
@@ -181,11 +186,16 @@ impl GenerationHandler {
         Ok(())
     }
 
-    pub fn on_served(&mut self, job: u64, result: Result<JobOutcome, JobError>, cx: &mut Context) {
-        if let Some((to, mut reply)) = self.fetch_server.reads.remove(&job) {
+    pub fn on_serve_job_done(
+        &mut self,
+        job: u64,
+        result: Result<JobOutcome, JobError>,
+        cx: &mut Context,
+    ) {
+        if let Some((to, mut reply)) = self.fetch_server.replies_by_read_job.remove(&job) {
             match result {
                 Ok(JobOutcome::Read(bytes)) => {
-                    self.rebase_stats.gave(bytes.len() as u64);
+                    self.rebase_stats.count_sent_bytes(bytes.len() as u64);
                     reply.data = bytes;
                 }
                 Ok(_) => {}
@@ -195,14 +205,14 @@ impl GenerationHandler {
                 }
             }
             cx.send(to, Kind::FetchReply(reply));
-            return self.read_for_peers(cx);
+            return self.start_queued_peer_reads(cx);
         }
-        let Some(generation) = listing(job, cx) else { return };
+        let Some(generation) = generation_hashed_by_job(job, cx) else { return };
         match result {
-            Ok(JobOutcome::Listed(blocks)) => on_listed(generation, blocks, cx),
+            Ok(JobOutcome::Listed(blocks)) => on_block_hashes_computed(generation, blocks, cx),
             Ok(_) => {}
             Err(error) => {
-                cx.file.drop_list(generation);
+                cx.file.drop_block_list(generation);
                 slog::warn!(cx.log, "the blocks of a base can't be listed";
                     "generation" => generation.0, "error" => %error);
             }
@@ -210,11 +220,15 @@ impl GenerationHandler {
     }
 
     /// The files that tools may copy, newest generation first.
-    pub fn given(&self, extent: VisibleExtent, cx: &Context) -> Result<Vec<ServedFile>, Refusal> {
-        local_file::may_give(extent, cx)?;
+    pub fn offered_files(
+        &self,
+        extent: VisibleExtent,
+        cx: &Context,
+    ) -> Result<Vec<ServedFile>, Refusal> {
+        local_file::check_tools_may_copy(extent, cx)?;
         let len = match extent {
             VisibleExtent::Held if !mutant!(StaleOnlyCommitted) => cx.file.durable().offset,
-            VisibleExtent::Held => cx.file.committed_end().1,
+            VisibleExtent::Held => cx.file.durable_committed_end().1,
             VisibleExtent::Committed if mutant!(CopyUncommitted) => cx.file.durable().offset,
             VisibleExtent::Committed => {
                 // A copy continues while this node is on its way to a newer generation.
@@ -223,15 +237,16 @@ impl GenerationHandler {
                     let name = &cx.setup.me.name;
                     return Err(format!("{name} lacks the cluster's file: ask another node").into());
                 }
-                cx.file.committed_end().1
+                cx.file.durable_committed_end().1
             }
         };
         let generation = cx.file.generation();
         let name = cx.file.shelf().name().to_owned();
-        let mut files = vec![ServedFile { generation, name, len }];
-        for (generation, name, len) in self.old_files.there().filter(|(old, ..)| *old < generation)
+        let mut files = vec![ServedFile { generation, name, visible_bytes: len }];
+        for (generation, name, len) in
+            self.old_files.iter_files().filter(|(old, ..)| *old < generation)
         {
-            files.push(ServedFile { generation, name: name.to_owned(), len });
+            files.push(ServedFile { generation, name: name.to_owned(), visible_bytes: len });
         }
         files.sort_by_key(|file| std::cmp::Reverse(file.generation));
         Ok(files)

@@ -32,24 +32,24 @@ use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
 use crate::types::{Chain, Generation};
 
-const BUILDING: &str = "building";
+const BUILDING_FILE_PREFIX: &str = "building";
 
 /// The name of the base that this job builds. Each job has its own name, so that a cancelled job cannot interfere with
 /// the next one.
 pub fn building_name(job: u64) -> String {
-    format!("{BUILDING}-{job}.durus")
+    format!("{BUILDING_FILE_PREFIX}-{job}.durus")
 }
 
 /// Drops the result of a job that nothing waits for any more. If the job has built a base, the file is removed.
-pub fn discard(done: JobDone, cx: &mut Context) {
+pub fn discard_job_result(done: JobDone, cx: &mut Context) {
     if let Ok(JobOutcome::Built(_)) = done.result {
-        local_file::remove(vec![building_name(done.job)], cx);
+        local_file::remove_files(vec![building_name(done.job_id)], cx);
     }
 }
 
 /// Whether this is the name of an unfinished base: one that is being built, or one that a crash has left behind.
 pub fn is_building(name: &str) -> bool {
-    name.starts_with(BUILDING)
+    name.starts_with(BUILDING_FILE_PREFIX)
 }
 
 /// The file name of a generation that was made by a pack.
@@ -59,7 +59,7 @@ pub fn file_name(generation: Generation, base_hash: Chain) -> String {
 
 /// Whether the file is a leftover of a pack that was cancelled. A pack never makes the first generation. If it is not
 /// known which base was agreed for a generation, its files are kept.
-fn is_left(
+fn is_cancelled_pack_leftover(
     name: &str,
     current: (Generation, &str),
     agreed: impl Fn(Generation) -> Option<Chain>,
@@ -89,14 +89,14 @@ fn generation_of_file(name: &str, cx: &Context) -> Option<Generation> {
 }
 
 /// The name of this node's file with that base.
-fn find_file(generation: Generation, base_hash: &[u8], cx: &Context) -> Option<String> {
+fn find_generation_file(generation: Generation, base_hash: &[u8], cx: &Context) -> Option<String> {
     let imported = || (imported_generation(cx)? == generation).then(|| FIRST.to_owned());
     file_of_base(&cx.setup.disk.list().ok()?, generation, base_hash).or_else(imported)
 }
 
 /// Finds the file of this base by its name. The first generation's file may have any name with its number.
 fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) -> Option<String> {
-    let base = wire::chain("base hash", base_hash).ok()?;
+    let base = wire::decode_chain("base hash", base_hash).ok()?;
     let exact = file_name(generation, base);
     let named = |wanted: &str| names.iter().find(|name| *name == wanted);
     let first = || {
@@ -113,30 +113,30 @@ pub struct GenerationHandler {
     rebase: Option<RebaseStage>,
     tail_fetch: Option<TailFetch>,
     /// A tail fetch whose epoch has ended. Its last answer may still arrive.
-    late_fetch: Option<tail_fetch::AbandonedFetchRequest>,
+    abandoned_tail_request: Option<tail_fetch::AbandonedFetchRequest>,
     base_fetch: Option<BaseFetch>,
     past_fetches: base_fetch::PastBaseFetchState,
     fetch_server: BaseFetchServer,
     rebase_stats: RebaseStats,
     /// How the last rebase was done, for the status.
-    last_rebase: Option<String>,
+    last_rebase_summary: Option<String>,
     /// No peer had the transactions that this node needs to reach the cut of this generation.
-    tail_failed_for: Option<Generation>,
+    tail_fetch_failed_for: Option<Generation>,
     /// The restore generation whose base this node has tried to build. If the build fails, the base is fetched.
-    restore_tried: Option<Generation>,
+    restore_build_tried_for: Option<Generation>,
     /// The job that opens an older file for other nodes, and the file's generation and name.
-    opening_old: Option<(u64, Generation, String)>,
-    unopened_old: Option<String>,
+    old_file_open_job: Option<(u64, Generation, String)>,
+    old_file_failed_to_open: Option<String>,
     /// The files of older generations on the disk, open or not.
     old_files: OldFiles,
     space: SpaceWatch,
     /// A generation, and how many bytes of unreachable objects a mark has found in its file.
-    dead_bytes: (Generation, u64),
+    unreachable_bytes: (Generation, u64),
 }
 
 impl GenerationHandler {
     /// Whether this node is moving to another generation, or fetching transactions that are missing from its file.
-    pub fn is_moving(&self) -> bool {
+    pub fn is_rebasing_or_fetching(&self) -> bool {
         self.rebase.is_some() || self.tail_fetch.is_some()
     }
 
@@ -153,68 +153,73 @@ impl GenerationHandler {
         if !local_file::next_is_elected(cx) || cx.file.next_complete().is_none() {
             return None;
         }
-        let next = cx.file.take_next()?;
-        self.pack.forget_building();
+        let next = cx.file.take_next_file()?;
+        self.pack.reset_build_state();
         Some(next)
     }
 
-    pub fn on_flipped(&mut self, cx: &mut Context) {
-        self.space.on_flipped(cx);
-        self.old_files.search_soon();
+    pub fn on_generation_switched(&mut self, cx: &mut Context) {
+        self.space.on_generation_switched(cx);
+        self.old_files.rescan_directory_soon();
     }
 
     /// A job has ended. The pack, rebase or fetch that started it may have ended before.
     pub fn on_job(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
-        let job = done.job;
+        let job = done.job_id;
         match purpose {
-            GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job(done, cx),
-            GenerationJob::Mark if self.space.has_job(job) => self.space.on_marked(done, cx),
+            GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job_done(done, cx),
+            GenerationJob::Mark if self.space.is_own_mark_job(job) => {
+                self.space.on_mark_job_done(done, cx)
+            }
             GenerationJob::NewBase if self.pack.has_job(job) => {
-                cx.heartbeat_soon();
-                self.advance_pack(|base, cx| base.on_job(done, None, cx), cx);
+                cx.request_heartbeat();
+                self.advance_pack_base(|base, cx| base.on_job_done(done, None, cx), cx);
             }
             GenerationJob::NewBase if self.is_rebase_job(job) => {
-                self.advance_rebase(|base, record, cx| base.on_job(done, Some(record), cx), cx);
+                self.advance_rebase_base(
+                    |base, record, cx| base.on_job_done(done, Some(record), cx),
+                    cx,
+                );
             }
-            GenerationJob::CheckPartial if self.is_fetch_job(job) => {
-                self.on_fetch_job(done.result, cx)
+            GenerationJob::CheckPartial if self.is_partial_check_job(job) => {
+                self.on_partial_base_checked(done.result, cx)
             }
             GenerationJob::Mark | GenerationJob::NewBase | GenerationJob::CheckPartial => {
-                discard(done, cx)
+                discard_job_result(done, cx)
             }
-            GenerationJob::OpenOld => self.on_old_opened(done.result, cx),
-            GenerationJob::Serve => self.on_served(job, done.result, cx),
+            GenerationJob::OpenOld => self.on_old_file_opened(done.result, cx),
+            GenerationJob::Serve => self.on_serve_job_done(job, done.result, cx),
         }
     }
 
-    pub fn on_base_named(&mut self, task: u64, cx: &mut Context) {
-        self.advance_pack(|base, cx| base.on_named(task, cx), cx);
-        self.advance_rebase(|base, _, cx| base.on_named(task, cx), cx);
+    pub fn on_base_renamed(&mut self, task: u64, cx: &mut Context) {
+        self.advance_pack_base(|base, cx| base.on_renamed(task, cx), cx);
+        self.advance_rebase_base(|base, _, cx| base.on_renamed(task, cx), cx);
     }
 
     pub fn on_job_progress(&mut self, job: u64, permille: u32, moved: u64, cx: &mut Context) {
-        self.pack.on_progress(job, permille, moved);
+        self.pack.on_job_progress(job, permille, moved);
         self.on_rebase_progress(job, permille, cx);
     }
 
     /// The current file was truncated. The next generation's file, which followed it, may be gone.
-    pub fn on_cut(&mut self, cx: &Context) {
-        if cx.file.next().is_none() {
-            self.pack.next_gone();
+    pub fn on_file_truncated(&mut self, cx: &Context) {
+        if cx.file.next_file().is_none() {
+            self.pack.on_next_file_removed();
         }
     }
 
     pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
         beat.pack = self.pack_progress(cx);
-        beat.garbage_bytes = self.garbage_bytes(cx);
+        beat.garbage_bytes = self.estimated_garbage_bytes(cx);
         beat.releasable_bytes = self.old_files.releasable_bytes();
         beat.pack_space = self.space.report();
     }
 
-    pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {
-        report.rebase = self.last_rebase.clone().unwrap_or_default();
+    pub fn fill_node_report(&self, report: &mut NodeReport, cx: &Context) {
+        report.rebase = self.last_rebase_summary.clone().unwrap_or_default();
         report.rebases = Some(self.rebase_stats.report(cx.now));
-        self.old_files.put_report(report);
+        self.old_files.fill_node_report(report);
     }
 }
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::node::handlers::generations::base_fetch::partial_name;
-use crate::node::handlers::generations::{building_name, file_name, find_file};
+use crate::node::handlers::generations::{building_name, file_name, find_generation_file};
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
 use crate::pack::{
     BaseBlockHashes, BuildBaseJob, FinishedBase, Job, JobError, JobOutcome, RestoreBuildParams,
@@ -80,25 +80,25 @@ pub enum BaseStepOutcome {
 
 impl NewBaseStage {
     /// Starts to build `generation`, whose pack marked at `p` and has its cut at `f`. The build skips examined damage.
-    pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBaseStage {
-        let job = cx.jobs.next_job();
+    pub fn start_build(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBaseStage {
+        let job = cx.jobs.allocate_job_id();
         let file = cx.file.shelf().name().to_string();
         let build = BuildBaseJob::new(file, generation, p, f, building_name(job))
             .skipping_damage(local_file::damage_map_at(p, cx));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
-        jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
+        jobs::start_job_with_id(job, GenerationJob::NewBase, work, cx);
         NewBaseStage::Building { job }
     }
 
     /// Starts to build `generation`, which a restore has sealed at `cut`. None if this node has no file with that
     /// state.
-    pub fn restore(
+    pub fn start_restore_build(
         source: &RestoreSource,
         generation: Generation,
         cut: Seq,
         cx: &mut Context,
     ) -> Option<NewBaseStage> {
-        let file = source_file(source, cx)?;
+        let file = restore_source_file(source, cx)?;
         let shelf = cx.file.shelf();
         let chain = if source.generation == 0 { None } else { Chain::from_slice(&source.chain) };
         let past = RestoreBuildParams {
@@ -106,15 +106,15 @@ impl NewBaseStage {
             cut: shelf.tip_at(cut).ok()??,
             time_us: shelf.meta_at(cut).ok()??.time_us,
         };
-        let job = cx.jobs.next_job();
+        let job = cx.jobs.allocate_job_id();
         let build = BuildBaseJob::restore(file, generation, past, building_name(job));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
-        jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
+        jobs::start_job_with_id(job, GenerationJob::NewBase, work, cx);
         Some(NewBaseStage::Building { job })
     }
 
     /// Starts to verify a fetched base, all of whose blocks are durable.
-    pub fn fetched(
+    pub fn start_verifying_fetched(
         record: &GenerationRecord,
         blocks: Arc<BaseBlockHashes>,
         lister: NodeId,
@@ -126,7 +126,7 @@ impl NewBaseStage {
     }
 
     /// The job of this base has ended. `elected`: the record of its generation, which exists only after the pack.
-    pub fn on_job(
+    pub fn on_job_done(
         self,
         done: JobDone,
         elected: Option<&GenerationRecord>,
@@ -136,15 +136,17 @@ impl NewBaseStage {
             (NewBaseStage::Building { job }, Ok(JobOutcome::Built(built))) => {
                 BaseStepOutcome::Pending(NewBaseStage::Built { file: building_name(job), built })
             }
-            (NewBaseStage::Building { .. }, Err(error)) if done.damaged => {
+            (NewBaseStage::Building { .. }, Err(error)) if done.has_hit_damaged_block => {
                 BaseStepOutcome::Damaged(error)
             }
-            (NewBaseStage::Opening { removed, .. }, result) => match verified(result, elected) {
-                Ok(shelf) => BaseStepOutcome::Open { shelf, removed: Some(removed) },
-                Err(why) => BaseStepOutcome::Failed { why, lister: None },
-            },
+            (NewBaseStage::Opening { removed, .. }, result) => {
+                match check_opened_base(result, elected) {
+                    Ok(shelf) => BaseStepOutcome::Open { shelf, removed: Some(removed) },
+                    Err(why) => BaseStepOutcome::Failed { why, lister: None },
+                }
+            }
             (NewBaseStage::Verifying { blocks, lister, .. }, result) => {
-                match verified(result, elected) {
+                match check_opened_base(result, elected) {
                     Ok(mut shelf) => {
                         let &GenerationRecord { number, base_hash, .. } =
                             elected.expect("only elected generations are fetched");
@@ -162,7 +164,7 @@ impl NewBaseStage {
     }
 
     /// Gives the built base its final name, now that it is known to be the agreed one.
-    pub fn agreed(
+    pub fn rename_agreed_base(
         file: String,
         built: FinishedBase,
         generation: Generation,
@@ -174,7 +176,7 @@ impl NewBaseStage {
 
     /// The disk has renamed a file. The rename is recognised by its task number, not by the name: a slow disk may only
     /// now have renamed an earlier file to the same name, and will remove that file next.
-    pub fn on_named(self, done: u64, cx: &mut Context) -> BaseStepOutcome {
+    pub fn on_renamed(self, done: u64, cx: &mut Context) -> BaseStepOutcome {
         match self {
             NewBaseStage::Naming { task, name, removed } if task == done => {
                 let job = jobs::start_job(GenerationJob::NewBase, Job::Open(name.clone()), cx);
@@ -187,7 +189,7 @@ impl NewBaseStage {
         }
     }
 
-    pub fn job(&self) -> Option<u64> {
+    pub fn running_job(&self) -> Option<u64> {
         match self {
             NewBaseStage::Building { job }
             | NewBaseStage::Opening { job, .. }
@@ -200,7 +202,7 @@ impl NewBaseStage {
 
     /// The base is not needed any more: ends its job and removes its file.
     pub fn cancel(self, cx: &mut Context) {
-        if let Some(job) = self.job() {
+        if let Some(job) = self.running_job() {
             jobs::cancel_job(job, cx);
         }
         match self {
@@ -209,17 +211,17 @@ impl NewBaseStage {
             // A later fetch continues with this file, or removes it.
             NewBaseStage::Verifying { .. } => {}
             NewBaseStage::NamingFetched { shelf, .. } => {
-                local_file::remove(vec![shelf.name().to_owned()], cx)
+                local_file::remove_files(vec![shelf.name().to_owned()], cx)
             }
             NewBaseStage::Built { file: name, .. }
             | NewBaseStage::Naming { name, .. }
-            | NewBaseStage::Opening { name, .. } => local_file::remove(vec![name], cx),
+            | NewBaseStage::Opening { name, .. } => local_file::remove_files(vec![name], cx),
         }
     }
 }
 
 /// The name of this node's file that may contain the state to restore. Only a job can find out whether it does.
-pub fn source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
+pub fn restore_source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
     let generation = Generation(source.generation);
     if generation == cx.file.generation() {
         return Some(cx.file.shelf().name().to_owned());
@@ -228,7 +230,7 @@ pub fn source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
         let names = cx.setup.disk.list().ok()?;
         return names.into_iter().find(|name| *name == upload_name(source.upload));
     }
-    find_file(generation, &source.base_hash, cx)
+    find_generation_file(generation, &source.base_hash, cx)
 }
 
 /// Why a base that was built or fetched is of no use.
@@ -244,7 +246,7 @@ pub enum BaseDefect {
 
 impl BaseDefect {
     /// The failed operation on the new file, if that is the cause of the defect. The node's other files are then fine.
-    pub fn failed_output(&self) -> Option<(&str, &std::io::Error)> {
+    pub fn output_file_error(&self) -> Option<(&str, &std::io::Error)> {
         match self {
             BaseDefect::Job(
                 JobError::Disk(DiskError::Io { verb, name, source })
@@ -255,8 +257,8 @@ impl BaseDefect {
     }
 
     /// Describes the defect for administrators, who do not know the names of temporary files.
-    pub fn explained(&self) -> String {
-        match self.failed_output() {
+    pub fn text_for_operator(&self) -> String {
+        match self.output_file_error() {
             Some((verb, source)) => {
                 format!("cannot {verb} the packed file in its data directory: {source}")
             }
@@ -266,7 +268,7 @@ impl BaseDefect {
 }
 
 /// Returns the opened base, or an error if a different base was elected.
-fn verified(
+fn check_opened_base(
     result: Result<JobOutcome, JobError>,
     elected: Option<&GenerationRecord>,
 ) -> Result<Box<Shelf>, BaseDefect> {
@@ -289,8 +291,8 @@ fn give_name(
     cx: &mut Context,
 ) -> (u64, String) {
     if let Some(blocks) = blocks {
-        cx.file.keep_list(generation, base_hash, blocks);
+        cx.file.store_block_hashes(generation, base_hash, blocks);
     }
     let name = file_name(generation, base_hash);
-    (cx.disk(DiskTaskPurpose::BaseNamed, DiskTask::Rename { from, to: name.clone() }), name)
+    (cx.queue_task(DiskTaskPurpose::BaseNamed, DiskTask::Rename { from, to: name.clone() }), name)
 }

@@ -8,26 +8,26 @@ use packmaster_proto::control::{NodeReport, OldFile, ReleasedFile, RetentionClas
 use serde::{Deserialize, Serialize};
 
 use super::release::{PendingSpace, SpaceNeed};
-use super::{GenerationHandler, generation_of_file, is_left};
+use super::{GenerationHandler, generation_of_file, is_cancelled_pack_leftover};
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
 use crate::node::state::{Context, archive, local_file, peers, way_back};
 use crate::policy::disk_space;
 use crate::policy::keep::{
-    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, class_of, why_kept,
+    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, retention_class_of, why_kept,
 };
 use crate::types::Generation;
 
 /// The data files of older generations, as they were when the directory was last searched.
 #[derive(Default, Serialize, Deserialize)]
 pub struct OldFiles {
-    searched: RetryTimer,
+    directory_scan_timer: RetryTimer,
     /// Oldest first.
     pub(super) files: Vec<RetainedFile>,
-    pub(super) pending: Option<PendingSpace>,
+    pub(super) space_being_freed: Option<PendingSpace>,
     /// The newest pre-restore generation that was removed to free space.
-    pub(super) evicted: Generation,
+    pub(super) evicted_restore_generation: Generation,
     /// The files that were removed to free space, oldest first.
-    pub(super) released: Vec<ReleasedFile>,
+    pub(super) removed_for_space: Vec<ReleasedFile>,
 }
 
 /// A data file of an older generation that is still on the disk.
@@ -43,48 +43,49 @@ pub(super) struct RetainedFile {
 }
 
 impl OldFiles {
-    pub fn search_soon(&mut self) {
-        self.searched.reset();
+    pub fn rescan_directory_soon(&mut self) {
+        self.directory_scan_timer.reset();
     }
 
     /// Generation, name and length in bytes of each file.
-    pub fn there(&self) -> impl Iterator<Item = (Generation, &str, u64)> {
+    pub fn iter_files(&self) -> impl Iterator<Item = (Generation, &str, u64)> {
         self.files.iter().map(|file| (file.generation, file.name.as_str(), file.bytes))
     }
 
-    pub fn put_report(&self, report: &mut NodeReport) {
-        let reported =
-            self.there().map(|(generation, _, bytes)| OldFile { generation: generation.0, bytes });
+    pub fn fill_node_report(&self, report: &mut NodeReport) {
+        let reported = self
+            .iter_files()
+            .map(|(generation, _, bytes)| OldFile { generation: generation.0, bytes });
         report.old_files = reported.collect();
-        report.evicted_generation = self.evicted.0;
-        report.released_files.clone_from(&self.released);
+        report.evicted_generation = self.evicted_restore_generation.0;
+        report.released_files.clone_from(&self.removed_for_space);
     }
 
     /// Decides again about the files that others need, since they may have caught up.
-    pub(super) fn reclassify_held(&mut self, cx: &Context) {
-        if self.held_bytes() > 0 {
-            self.classify(cx);
+    pub(super) fn reclassify_needed_files(&mut self, cx: &Context) {
+        if self.still_needed_bytes() > 0 {
+            self.apply_retention_policy(cx);
         }
     }
 
     /// Decides for each file whether it is kept, and how soon it is released.
-    fn classify(&mut self, cx: &Context) {
+    fn apply_retention_policy(&mut self, cx: &Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
         let mut members: Vec<MemberGeneration> = others
             .map(|member| {
-                let beat = cx.peers.health().beat(member.id);
+                let beat = cx.peers.health().heartbeat(member.id);
                 let position = beat.and_then(|beat| beat.position.as_ref());
                 let generation = position.map(|position| position.generation);
                 MemberGeneration {
                     name: member.name.clone(),
                     generation,
-                    answers: peers::is_heard(member.id, cx),
+                    is_reachable: peers::is_peer_alive(member.id, cx),
                 }
             })
             .collect();
         let has_archive = !cx.settings.archive_url.is_empty() && !mutant!(UnarchivedRemoved);
         if has_archive {
-            members.push(MemberGeneration::archive(archive::newest_report(cx)));
+            members.push(MemberGeneration::for_archive(archive::furthest_archive_report(cx)));
         }
         let archive = if has_archive { members.last() } else { None };
         let records = cx.control.generations();
@@ -93,10 +94,10 @@ impl OldFiles {
             settings: &cx.settings,
             keep_generations: u64::from(cx.setup.keep_generations),
             members: &members,
-            since_wall_us: &since,
+            generation_start_wall_us: &since,
             now_wall_us: cx.now.wall_us,
-            ages_wall_us: cx.clock.ages_us(),
-            ways_back: &way_back::kept(cx),
+            wall_us_for_ages: cx.clock.wall_us_for_ages(),
+            pre_restore_files: &way_back::kept_pre_restore_files(cx),
         };
         let sizes: Vec<OldGenerationSize> = self
             .files
@@ -105,7 +106,12 @@ impl OldFiles {
             .collect();
         let watches_space = cx.setup.timing.pack_gain_bytes_min.is_some();
         for (file, why) in self.files.iter_mut().zip(why_kept(&sizes, &rules)) {
-            let class = class_of(file.generation.0, why.as_ref(), archive, rules.ways_back);
+            let class = retention_class_of(
+                file.generation.0,
+                why.as_ref(),
+                archive,
+                rules.pre_restore_files,
+            );
             let is_releasable = watches_space || matches!(why, Some(KeepReason::Restore { .. }));
             file.is_kept = why.is_some();
             file.class = is_releasable.then_some(class);
@@ -113,68 +119,68 @@ impl OldFiles {
     }
 
     /// Closes and deletes the files in `gone`, which the caller has already taken out of `files`.
-    pub(super) fn remove(&mut self, gone: Vec<RetainedFile>, cx: &mut Context) {
+    pub(super) fn delete_files(&mut self, gone: Vec<RetainedFile>, cx: &mut Context) {
         let releasable = gone.iter().filter(|file| file.class.is_some());
-        self.expect_space(releasable.map(|file| file.bytes).sum(), cx);
+        self.expect_freed_bytes(releasable.map(|file| file.bytes).sum(), cx);
         let open: Vec<_> = gone.iter().map(|file| cx.file.take_old(file.generation)).collect();
-        cx.free(open);
+        cx.drop_on_other_thread(open);
         let oldest = self.files.first().map_or(cx.file.generation(), |old| old.generation);
-        cx.file.drop_lists_below(oldest);
+        cx.file.drop_block_lists_below(oldest);
         let names: Vec<String> = gone.into_iter().map(|file| file.name).collect();
         slog::info!(cx.log, "removing older generations"; "files" => names.join(" "));
-        local_file::remove(names, cx);
+        local_file::remove_files(names, cx);
     }
 }
 
 /// Removes leftovers of packs that were cancelled, perhaps while this node was not running. They are also removed
 /// from `names`.
-fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
+fn remove_pack_leftovers(names: &mut Vec<String>, cx: &mut Context) {
     let current = (cx.file.generation(), cx.file.shelf().name());
     let agreed = |of| cx.control.generation_record(of).map(|record| record.base_hash);
     let leftovers: Vec<String> =
-        names.extract_if(.., |name| is_left(name, current, agreed)).collect();
+        names.extract_if(.., |name| is_cancelled_pack_leftover(name, current, agreed)).collect();
     if !leftovers.is_empty() {
-        cx.file.close_old(|old| leftovers.iter().any(|name| name == old));
+        cx.file.close_old_shelves_if(|old| leftovers.iter().any(|name| name == old));
         slog::info!(cx.log, "removing what a pack has left"; "files" => leftovers.join(" "));
-        local_file::remove(leftovers, cx);
+        local_file::remove_files(leftovers, cx);
     }
 }
 
 impl GenerationHandler {
     /// Removes the files that need not be kept, and those whose space is needed.
-    pub fn poll_generations(&mut self, cx: &mut Context) {
-        self.search_old(cx);
-        self.poll_space(cx);
-        let needed = disk_space::for_commits(cx.file.tip().offset);
-        self.old_files.make_space(needed, SpaceNeed::Commits, cx);
+    pub fn poll_old_files_and_space(&mut self, cx: &mut Context) {
+        self.scan_and_prune_old_files(cx);
+        self.poll_disk_space(cx);
+        let needed = disk_space::needed_for_commits(cx.file.tip().offset);
+        self.old_files.remove_files_for_space(needed, SpaceNeed::Commits, cx);
     }
 
     /// Searches the directory periodically. While this node rebases, it removes nothing but may need to release files.
-    fn search_old(&mut self, cx: &mut Context) {
-        let due = self.old_files.searched.is_due(OLD_FILES_EVERY_MS, cx.now);
-        let is_sound = cx.voter.quarantined().is_none() && cx.voter.recovering().is_none();
-        let settled = local_file::is_current_file(cx) && !self.is_moving();
+    fn scan_and_prune_old_files(&mut self, cx: &mut Context) {
+        let due = self.old_files.directory_scan_timer.is_due(OLD_FILES_EVERY_MS, cx.now);
+        let is_sound = cx.voter.quarantine().is_none() && cx.voter.unrecovered_loss().is_none();
+        let settled = local_file::is_current_file(cx) && !self.is_rebasing_or_fetching();
         let may_need_space = self.is_rebasing() && cx.setup.timing.pack_gain_bytes_min.is_some();
         if !due || !is_sound || !(settled || may_need_space) {
             return;
         }
-        self.old_files.searched = RetryTimer::since(cx.now);
+        self.old_files.directory_scan_timer = RetryTimer::since(cx.now);
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };
-        if settled && cx.control.pack().is_none() && cx.file.next().is_none() {
-            remove_leftovers(&mut names, cx);
+        if settled && cx.control.pack().is_none() && cx.file.next_file().is_none() {
+            remove_pack_leftovers(&mut names, cx);
         }
-        self.list_old(&names, cx);
-        self.old_files.classify(cx);
+        self.refresh_old_file_list(&names, cx);
+        self.old_files.apply_retention_policy(cx);
         if settled && cx.control.restoring().is_none() {
             let gone = Vec::from_iter(self.old_files.files.extract_if(.., |file| !file.is_kept));
             if !gone.is_empty() {
-                self.old_files.remove(gone, cx);
+                self.old_files.delete_files(gone, cx);
             }
         }
     }
 
-    fn list_old(&mut self, names: &[String], cx: &mut Context) {
+    fn refresh_old_file_list(&mut self, names: &[String], cx: &mut Context) {
         let current = cx.file.generation();
         let before = std::mem::take(&mut self.old_files.files);
         for name in names.iter().filter(|name| *name != cx.file.shelf().name()) {

@@ -62,7 +62,7 @@ enum BuildState {
         base: NewBaseStage,
         proposed: RetryTimer,
     },
-    /// `LocalFile::next` follows the current file.
+    /// `LocalFile::next_file` follows the current file.
     Following {
         proposed: RetryTimer,
     },
@@ -78,65 +78,65 @@ impl BuildState {
 /// This node's part in the pack in progress. Empty if there is none.
 #[derive(Default, Serialize, Deserialize)]
 pub struct PackRun {
-    of: Option<(PackId, Generation)>,
+    pack_and_generation: Option<(PackId, Generation)>,
     /// The committed or acknowledged position when the pack began. The pack must include everything up to this
     /// position, since the client that requested the pack may have seen it.
-    from: Seq,
-    marking: MarkState,
-    building: BuildState,
-    mine: Option<BuiltBase>,
+    must_include_seq: Seq,
+    mark_state: MarkState,
+    build_state: BuildState,
+    own_base: Option<BuiltBase>,
     may_build: bool,
     /// The pack whose seal has shown how much of the file is garbage.
-    sealed: Option<PackId>,
+    garbage_recorded_for: Option<PackId>,
     /// On the master: when it last tried to cancel the pack because the agreed seal is not its own.
-    foreign: RetryTimer,
-    progress: PackJobProgress,
-    began: Now,
+    foreign_seal_cancel_timer: RetryTimer,
+    job_progress: PackJobProgress,
+    phase_started_at: Now,
     /// On the master of a restore: the value of `reuses_oids` for its seal.
     reuses_oids: bool,
-    lacks_source: Option<String>,
+    why_cannot_build_restore: Option<String>,
     /// The base of the restore that this node has begun to fetch instead of building it.
-    fetching: Option<(Generation, Chain)>,
+    fetched_restore: Option<(Generation, Chain)>,
 }
 
 impl PackRun {
     pub fn id(&self) -> Option<PackId> {
-        self.of.map(|(id, _)| id)
+        self.pack_and_generation.map(|(id, _)| id)
     }
 
     /// Resets the build state, since the built file has become the current one.
-    pub fn forget_building(&mut self) {
-        self.building = BuildState::default();
+    pub fn reset_build_state(&mut self) {
+        self.build_state = BuildState::default();
     }
 
-    pub fn next_gone(&mut self) {
-        if let BuildState::Following { .. } = self.building {
-            self.building = BuildState::Failed("the file was cut back meanwhile".into());
+    pub fn on_next_file_removed(&mut self) {
+        if let BuildState::Following { .. } = self.build_state {
+            self.build_state = BuildState::Failed("the file was cut back meanwhile".into());
         }
     }
 
-    pub fn on_progress(&mut self, job: u64, permille: u32, moved: u64) {
+    pub fn on_job_progress(&mut self, job: u64, permille: u32, processed_bytes: u64) {
         if self.has_job(job) {
-            self.progress = PackJobProgress { permille, moved };
+            self.job_progress = PackJobProgress { permille, processed_bytes };
         }
     }
 
-    fn begin(&mut self, now: Now) {
-        self.progress = PackJobProgress::default();
-        self.began = now;
+    fn start_phase(&mut self, now: Now) {
+        self.job_progress = PackJobProgress::default();
+        self.phase_started_at = now;
     }
 
     pub fn has_job(&self, job: u64) -> bool {
-        self.jobs().any(|mine| mine == job)
+        self.running_jobs().any(|mine| mine == job)
     }
 
-    fn jobs(&self) -> impl Iterator<Item = u64> {
-        let marking = match &self.marking {
+    fn running_jobs(&self) -> impl Iterator<Item = u64> {
+        let marking = match &self.mark_state {
             MarkState::Running { job, .. } => Some(*job),
             _ => None,
         };
-        let building = match &self.building {
-            BuildState::Making { base, .. } => base.job(),
+        let building = match &self.build_state {
+            BuildState::Making { base, .. } => base.running_job(),
             _ => None,
         };
         marking.into_iter().chain(building)
@@ -144,7 +144,7 @@ impl PackRun {
 }
 
 /// The newest transaction that a job may read: it is committed, and durable on this node.
-pub(super) fn settled(cx: &Context) -> Seq {
+pub(super) fn settled_seq(cx: &Context) -> Seq {
     let durable = cx.file.durable().seq;
     if !mutant!(UncommittedPacked) { cx.file.committed().min(durable) } else { durable }
 }
@@ -156,74 +156,74 @@ fn propose_base(pack: &Pack, built: BuiltBase, cx: &mut Context) {
         base_hash: wire::put_chain(built.base_hash),
         node: cx.setup.id.0,
         base_len: built.base_len,
-        block_root: wire::put_root(built.block_root),
+        block_root: wire::encode_block_root(built.block_root),
     };
     consensus::propose(CommandKind::PackBase(base), cx);
 }
 
-fn is_due(proposed: RetryTimer, cx: &Context) -> bool {
+fn is_proposal_due(proposed: RetryTimer, cx: &Context) -> bool {
     proposed.is_due(PROPOSE_AGAIN_MS, cx.now)
 }
 
 impl GenerationHandler {
     /// Applies `step` to the pack's new base, if there is one, and acts on the result.
-    pub fn advance_pack(
+    pub fn advance_pack_base(
         &mut self,
         step: impl FnOnce(NewBaseStage, &mut Context) -> BaseStepOutcome,
         cx: &mut Context,
     ) {
-        let (base, proposed) = match std::mem::take(&mut self.pack.building) {
+        let (base, proposed) = match std::mem::take(&mut self.pack.build_state) {
             BuildState::Making { base, proposed } => (base, proposed),
-            other => return self.pack.building = other,
+            other => return self.pack.build_state = other,
         };
         let was_building = matches!(base, NewBaseStage::Building { .. });
-        self.pack.building = match step(base, cx) {
+        self.pack.build_state = match step(base, cx) {
             BaseStepOutcome::Pending(base) => {
                 match &base {
                     NewBaseStage::Built { built, .. } if was_building => {
                         slog::info!(cx.log, "pack: built"; "base_hash" => %built.base_hash, "bytes" => built.base_len,
-                            "took_ms" => cx.now.since_ms(self.pack.began));
+                            "took_ms" => cx.now.since_ms(self.pack.phase_started_at));
                     }
-                    NewBaseStage::Opening { .. } => self.pack.begin(cx.now),
+                    NewBaseStage::Opening { .. } => self.pack.start_phase(cx.now),
                     _ => {}
                 }
                 BuildState::Making { base, proposed }
             }
             BaseStepOutcome::Open { shelf, removed } => {
-                cx.file.begin_next(NextGenerationFile::new(*shelf, removed, cx.now));
-                self.pack.begin(cx.now);
+                cx.file.set_next_file(NextGenerationFile::new(*shelf, removed, cx.now));
+                self.pack.start_phase(cx.now);
                 BuildState::Following { proposed: RetryTimer::default() }
             }
             BaseStepOutcome::Damaged(error) if cx.control.restoring().is_some() => {
-                self.pack.lacks_source = Some(error.to_string());
+                self.pack.why_cannot_build_restore = Some(error.to_string());
                 BuildState::Waiting
             }
             BaseStepOutcome::Failed { why, .. }
                 if cx.control.restoring().is_some()
                     && was_building
-                    && why.failed_output().is_none() =>
+                    && why.output_file_error().is_none() =>
             {
                 if matches!(why, BaseDefect::Job(JobError::BuildsDiffer)) {
                     slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it"; "why" => %why);
                 } else {
-                    slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.explained());
+                    slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.text_for_operator());
                 }
-                self.pack.lacks_source = Some(why.explained());
+                self.pack.why_cannot_build_restore = Some(why.text_for_operator());
                 BuildState::Waiting
             }
             BaseStepOutcome::Damaged(_) => BuildState::Waiting,
             BaseStepOutcome::Failed { why, .. } => {
-                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why.explained());
-                BuildState::Failed(why.explained())
+                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why.text_for_operator());
+                BuildState::Failed(why.text_for_operator())
             }
         };
     }
 
-    pub fn drop_next(&mut self, cx: &mut Context) {
-        if let Some(next) = cx.file.take_next() {
-            local_file::remove(vec![next.shelf.name().to_string()], cx);
-            cx.free(next);
-            self.pack.next_gone();
+    pub fn remove_next_generation_file(&mut self, cx: &mut Context) {
+        if let Some(next) = cx.file.take_next_file() {
+            local_file::remove_files(vec![next.shelf.name().to_string()], cx);
+            cx.drop_on_other_thread(next);
+            self.pack.on_next_file_removed();
         }
     }
 
@@ -231,40 +231,40 @@ impl GenerationHandler {
         let mine = cx.file.shelf().tip_at(seal.cut_seq).ok().flatten().map(|tip| tip.chain);
         if mine != Some(seal.cut_chain) {
             // This cannot happen below the committed position. But a wrong base must never be built.
-            self.pack.building =
+            self.pack.build_state =
                 BuildState::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
             return;
         }
-        if let Some(source) = restore::source(cx)
+        if let Some(source) = restore::current_restore_source(cx)
             && self.check_disk_space(pack, seal, cx).is_ok()
         {
-            return self.start_restore(pack, seal, &source, cx);
+            return self.build_or_fetch_restore_base(pack, seal, &source, cx);
         }
-        if local_file::bad_from(cx).is_some()
+        if local_file::first_suspect_offset(cx).is_some()
             && local_file::damage_map_at(seal.pack_seq, cx).is_none()
         {
-            return self.fail_for_damage(cx);
+            return self.fail_build_for_damage(cx);
         }
         if let Err(why) = self.check_disk_space(pack, seal, cx) {
             slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
-            self.pack.building = BuildState::Failed(why.to_string());
-            return cx.heartbeat_soon();
+            self.pack.build_state = BuildState::Failed(why.to_string());
+            return cx.request_heartbeat();
         }
         slog::info!(cx.log, "pack: building"; "generation" => pack.generation.0);
-        let base = NewBaseStage::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
-        self.pack.begin(cx.now);
-        self.pack.building = BuildState::making(base);
-        cx.heartbeat_soon();
+        let base = NewBaseStage::start_build(pack.generation, seal.pack_seq, seal.cut_seq, cx);
+        self.pack.start_phase(cx.now);
+        self.pack.build_state = BuildState::making(base);
+        cx.request_heartbeat();
     }
 
     /// Fails the build because the damage is too recent for this pack: it is in transactions that the pack needs whole,
     /// or was found after the index had forgotten the state at which the pack marked (P).
-    fn fail_for_damage(&mut self, cx: &mut Context) {
+    fn fail_build_for_damage(&mut self, cx: &mut Context) {
         let why = "its file is damaged, and no node can repair it: only a pack that starts later can skip the damage";
         slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
-        self.drop_next(cx);
-        self.pack.building = BuildState::Failed(why.to_owned());
-        cx.heartbeat_soon();
+        self.remove_next_generation_file(cx);
+        self.pack.build_state = BuildState::Failed(why.to_owned());
+        cx.request_heartbeat();
     }
 
     /// Checks that the disk has enough space for the build. A node whose disk is full cannot continue.
@@ -275,24 +275,24 @@ impl GenerationHandler {
         cx: &Context,
     ) -> Result<(), SpaceShortage> {
         let needed = self.least_space_to_build(pack, seal, cx);
-        cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
+        cx.file.free_disk_bytes().map_or(Ok(()), |free| disk_space::check_free_bytes(free, needed))
     }
 
-    fn base_bytes(&self, pack: &Pack, seal: &PackMarkResult, cx: &Context) -> u64 {
+    fn estimated_base_bytes(&self, pack: &Pack, seal: &PackMarkResult, cx: &Context) -> u64 {
         match pack.base_len.max(seal.kept_bytes) {
-            0 => cx.file.tip().offset.saturating_sub(self.garbage_bytes(cx)),
+            0 => cx.file.tip().offset.saturating_sub(self.estimated_garbage_bytes(cx)),
             base => base,
         }
     }
 
     /// A pack that has begun is not given up because commits have used some of its space: only its end frees any.
     fn least_space_to_build(&self, pack: &Pack, seal: &PackMarkResult, cx: &Context) -> u64 {
-        let base_bytes = self.base_bytes(pack, seal, cx);
+        let base_bytes = self.estimated_base_bytes(pack, seal, cx);
         if cx.control.restoring().is_some() {
-            disk_space::for_base(base_bytes)
+            disk_space::needed_for_base(base_bytes)
         } else {
             let cut = cx.file.shelf().end_of(seal.cut_seq).unwrap_or(u64::MAX);
-            disk_space::for_writing(base_bytes + cx.file.tip().offset.saturating_sub(cut))
+            disk_space::needed_to_write_file(base_bytes + cx.file.tip().offset.saturating_sub(cut))
         }
     }
 
@@ -303,16 +303,16 @@ impl GenerationHandler {
         seal: &PackMarkResult,
         cx: &mut Context,
     ) -> bool {
-        let wanted = disk_space::for_base(self.base_bytes(pack, seal, cx));
+        let wanted = disk_space::needed_for_base(self.estimated_base_bytes(pack, seal, cx));
         let least = self.least_space_to_build(pack, seal, cx);
-        self.old_files.make_space(wanted, SpaceNeed::Build, cx)
-            || self.old_files.make_space(least, SpaceNeed::Build, cx)
+        self.old_files.remove_files_for_space(wanted, SpaceNeed::Build, cx)
+            || self.old_files.remove_files_for_space(least, SpaceNeed::Build, cx)
     }
 
     /// Handles an agreed base that differs from this node's. Drops this node's base if it was outvoted, or if the node
     /// has already continued with it. Otherwise keeps it, since it may still become the agreed one.
-    fn give_up_other_base(&mut self, pack: &Pack, cx: &mut Context) {
-        let keeps_base = match &self.pack.building {
+    fn drop_own_base_if_outvoted(&mut self, pack: &Pack, cx: &mut Context) {
+        let keeps_base = match &self.pack.build_state {
             BuildState::Making { base: NewBaseStage::Building { .. }, .. } => true,
             BuildState::Making { base: NewBaseStage::Built { .. }, .. } => {
                 !pack.is_outvoted(cx.setup.id)
@@ -323,7 +323,7 @@ impl GenerationHandler {
         if keeps_base {
             return;
         }
-        let ours = self.pack.mine.map(|mine| mine.base_hash).unwrap_or_default();
+        let ours = self.pack.own_base.map(|mine| mine.base_hash).unwrap_or_default();
         let agreed = pack.base_hash.unwrap_or_default();
         let why = format!(
             "this node has built the base {ours}, but {} nodes have built {agreed}: this node's disk or memory \
@@ -331,41 +331,41 @@ impl GenerationHandler {
             pack.agreed().map_or(0, |base| pack.votes(&base))
         );
         slog::crit!(cx.log, "pack: this node's base was outvoted; it will fetch the agreed one"; "why" => &why);
-        let building = std::mem::replace(&mut self.pack.building, BuildState::Failed(why));
+        let building = std::mem::replace(&mut self.pack.build_state, BuildState::Failed(why));
         if let BuildState::Making { base, .. } = building {
             base.cancel(cx);
         }
-        self.drop_next(cx);
-        cx.heartbeat_soon();
+        self.remove_next_generation_file(cx);
+        cx.request_heartbeat();
     }
 
     /// The replicated state has changed. Notices if a pack has begun or ended.
     pub fn on_pack_changed(&mut self, cx: &mut Context) {
-        self.learn_garbage(cx);
+        self.record_garbage_from_seal(cx);
         let of = cx.control.pack().map(|pack| (pack.id, pack.generation));
-        if of == self.pack.of {
+        if of == self.pack.pack_and_generation {
             return;
         }
-        self.drop_pack(cx);
-        self.pack.of = of;
-        self.pack.from = cx.file.committed().max(cx.acknowledged.upto());
+        self.clean_up_ended_pack(cx);
+        self.pack.pack_and_generation = of;
+        self.pack.must_include_seq = cx.file.committed().max(cx.acknowledged_position.seq());
     }
 
-    fn drop_pack(&mut self, cx: &mut Context) {
-        if let MarkState::Running { job, .. } = self.pack.marking {
+    fn clean_up_ended_pack(&mut self, cx: &mut Context) {
+        if let MarkState::Running { job, .. } = self.pack.mark_state {
             jobs::cancel_job(job, cx);
         }
-        if let BuildState::Making { base, .. } = std::mem::take(&mut self.pack.building) {
+        if let BuildState::Making { base, .. } = std::mem::take(&mut self.pack.build_state) {
             base.cancel(cx);
         }
         if !local_file::next_is_elected(cx) {
-            self.drop_next(cx);
+            self.remove_next_generation_file(cx);
         }
-        self.end_early_fetch(cx);
-        self.old_files.search_soon();
+        self.end_restore_base_fetch(cx);
+        self.old_files.rescan_directory_soon();
         self.pack = PackRun::default();
-        cx.file.note_revived(None);
-        cx.file.note_dropped(None);
+        cx.file.set_revived_oids(None);
+        cx.file.set_dead_oids(None);
         cx.emit(Event::EndHold);
     }
 
@@ -375,7 +375,7 @@ impl GenerationHandler {
         if turn.pack != 0 && self.pack.id() == Some(PackId(turn.pack)) {
             match turn.hold_for {
                 0 => self.pack.may_build = true,
-                _ if self.pack.foreign.was_done() => {}
+                _ if self.pack.foreign_seal_cancel_timer.was_done() => {}
                 transfer_target => cx.emit(Event::HoldCommits(NodeId(transfer_target))),
             }
         }
@@ -388,26 +388,31 @@ impl GenerationHandler {
         if self.pack.id() != Some(pack.id) || members::is_witness(cx) {
             return;
         }
-        match &pack.seal {
+        match &pack.mark_result {
             None => self.poll_mark(&pack, master, cx),
-            Some(seal) if self.is_foreign(&pack, seal, master) => self.cancel_foreign(seal, cx),
+            Some(seal) if self.is_seal_from_other_master(&pack, seal, master) => {
+                self.cancel_pack_for_foreign_seal(seal, cx)
+            }
             Some(seal) => self.poll_build(&pack, seal, cx),
         }
-        local_file::poll_follow(cx);
+        local_file::poll_rechain(cx);
     }
 
     fn poll_build(&mut self, pack: &Pack, seal: &PackMarkResult, cx: &mut Context) {
-        if self.pack.mine.is_some() && pack.agreed() != self.pack.mine {
-            self.give_up_other_base(pack, cx);
+        if self.pack.own_base.is_some() && pack.agreed() != self.pack.own_base {
+            self.drop_own_base_if_outvoted(pack, cx);
         }
-        let is_stuck = cx.file.next().is_some_and(|next| next.stuck && !next.said_ready);
+        let is_stuck = cx
+            .file
+            .next_file()
+            .is_some_and(|next| next.is_rechain_stuck && !next.is_reported_ready);
         if is_stuck && local_file::examination(cx).is_some() && !local_file::next_is_elected(cx) {
-            return self.fail_for_damage(cx);
+            return self.fail_build_for_damage(cx);
         }
-        let due = match &self.pack.building {
+        let due = match &self.pack.build_state {
             BuildState::Waiting => {
-                let has_cut = settled(cx) >= seal.cut_seq || mutant!(BuiltBeforeCut);
-                if !self.pack.may_build || !has_cut || local_file::is_damage_open(cx) {
+                let has_cut = settled_seq(cx) >= seal.cut_seq || mutant!(BuiltBeforeCut);
+                if !self.pack.may_build || !has_cut || local_file::is_damage_unassessed(cx) {
                     return;
                 }
                 let is_freeing_space = self.make_space_to_build(pack, seal, cx);
@@ -415,21 +420,21 @@ impl GenerationHandler {
             }
             // The other nodes may have agreed on this base by now.
             BuildState::Making { base: NewBaseStage::Built { .. }, .. } => true,
-            BuildState::Following { proposed, .. } => is_due(*proposed, cx),
+            BuildState::Following { proposed, .. } => is_proposal_due(*proposed, cx),
             _ => false,
         };
         if !due {
             return;
         }
-        match std::mem::take(&mut self.pack.building) {
+        match std::mem::take(&mut self.pack.build_state) {
             BuildState::Waiting => self.start_build(pack, seal, cx),
             BuildState::Making { base: NewBaseStage::Built { file, built }, proposed } => {
-                self.on_built(pack, file, built, proposed, cx);
+                self.propose_or_adopt_built_base(pack, file, built, proposed, cx);
             }
             BuildState::Following { proposed } => {
                 let complete = cx.file.next_complete().is_some();
                 if complete && !pack.ready.contains(&cx.setup.id) {
-                    self.report_fetched(pack, cx);
+                    self.propose_fetched_base(pack, cx);
                     let ready = PackReady {
                         generation: pack.generation.0,
                         node: cx.setup.id.0,
@@ -437,18 +442,18 @@ impl GenerationHandler {
                         base_hash: wire::put_chain(pack.base_hash.unwrap_or_default()),
                     };
                     consensus::propose(CommandKind::PackReady(ready), cx);
-                    cx.file.note_said_ready();
+                    cx.file.mark_next_file_reported_ready();
                 }
                 let proposed = if complete { RetryTimer::since(cx.now) } else { proposed };
-                self.pack.building = BuildState::Following { proposed };
+                self.pack.build_state = BuildState::Following { proposed };
             }
-            other => self.pack.building = other,
+            other => self.pack.build_state = other,
         }
     }
 
     /// This node's base is built: proposes it, and continues with it once it is the agreed one. As long as it is not
     /// known whose base is right, the file is kept, since another node may still build the same base.
-    fn on_built(
+    fn propose_or_adopt_built_base(
         &mut self,
         pack: &Pack,
         file: String,
@@ -461,25 +466,25 @@ impl GenerationHandler {
             block_root: built.blocks.as_ref().map(|blocks| blocks.root()),
             base_len: built.base_len,
         };
-        self.pack.mine = Some(mine);
-        if pack.builds.get(&cx.setup.id) == Some(&mine) {
+        self.pack.own_base = Some(mine);
+        if pack.built_bases.get(&cx.setup.id) == Some(&mine) {
             if pack.agreed() == Some(mine) {
-                let base = NewBaseStage::agreed(file, built, pack.generation, cx);
-                self.pack.building = BuildState::making(base);
+                let base = NewBaseStage::rename_agreed_base(file, built, pack.generation, cx);
+                self.pack.build_state = BuildState::making(base);
                 return;
             }
             if proposed.was_done() {
                 slog::crit!(cx.log, "pack: this node built another base than the others"; "ours" => %mine.base_hash,
                     "agreed" => %pack.base_hash.unwrap_or_default());
-                cx.heartbeat_soon();
+                cx.request_heartbeat();
             }
-            self.pack.building = BuildState::making(NewBaseStage::Built { file, built });
+            self.pack.build_state = BuildState::making(NewBaseStage::Built { file, built });
             return;
         }
-        if proposed.take(PROPOSE_AGAIN_MS, cx.now) {
+        if proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now) {
             propose_base(pack, mine, cx);
         }
-        self.pack.building =
+        self.pack.build_state =
             BuildState::Making { base: NewBaseStage::Built { file, built }, proposed };
     }
 }

@@ -15,7 +15,7 @@ use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
 use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
-use crate::node::handlers::generations::{GenerationHandler, find_file};
+use crate::node::handlers::generations::{GenerationHandler, find_generation_file};
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, GenerationJob, NextGenerationFile, RebasedFile, jobs,
     local_file, members, rechain_onto,
@@ -47,20 +47,20 @@ pub enum RebaseStage {
 }
 
 /// Whether this node's file is the one that the cluster had for this generation, as far as is known.
-fn descends(ours: Generation, cx: &Context) -> bool {
+fn is_own_base_the_agreed_one(ours: Generation, cx: &Context) -> bool {
     cx.control.generation_record(ours).is_none_or(|record| record.base_hash == cx.file.base_hash())
 }
 
 /// Whether `ctl rescue` has restarted the cluster from a generation older than this node's; nothing else makes
 /// generations go back. This is certain only if this node knows the epoch of the open master.
-fn is_past_rescue(cx: &Context) -> bool {
-    let master = cx.control.master().and_then(|(id, _)| cx.peers.health().beat(id));
+fn has_rescue_rewound_cluster(cx: &Context) -> bool {
+    let master = cx.control.master().and_then(|(id, _)| cx.peers.health().heartbeat(id));
     let is_present = |beat: &Beat| beat.open && beat.promised == cx.control.epoch().0;
     !cx.control.rescues().is_empty() && master.is_some_and(is_present)
 }
 
 /// The node to ask first: the master, which has everything, or any other node if there is no master yet.
-fn likely_source(cx: &Context) -> NodeId {
+fn preferred_fetch_source(cx: &Context) -> NodeId {
     let me = cx.setup.id;
     let elected = cx.control.mastership().map(|mastership| mastership.master);
     elected
@@ -71,7 +71,7 @@ fn likely_source(cx: &Context) -> NodeId {
 
 impl GenerationHandler {
     /// What the rebase is doing, for the status; None if there is none.
-    pub fn rebase_text(&self, cx: &Context) -> Option<String> {
+    pub fn rebase_status_text(&self, cx: &Context) -> Option<String> {
         let progress = self.rebase_stats.progress_text(cx.now);
         Some(match self.rebase.as_ref()? {
             RebaseStage::Making { base: NewBaseStage::Building { .. }, record } => {
@@ -88,64 +88,64 @@ impl GenerationHandler {
     }
 
     /// Continues as soon as the file is repaired. If no node can repair it, the base is fetched.
-    fn poll_damaged(&mut self, since: Now, cx: &mut Context) {
-        if local_file::bad_from(cx).is_none() {
+    fn resume_rebase_after_repair(&mut self, since: Now, cx: &mut Context) {
+        if local_file::first_suspect_offset(cx).is_none() {
             self.rebase = None;
         } else if local_file::nobody_repairs(cx) && cx.now.since_ms(since) >= REBASE_AGAIN_MS {
             let current = cx.control.generation().cloned();
             if let Some(current) = current.filter(|record| record.number > cx.file.generation()) {
-                self.fetch_base(current, cx);
+                self.start_base_fetch(current, cx);
             }
         }
     }
 
-    fn cannot_read(&mut self, why: String, cx: &mut Context) {
-        local_file::note_suspect_blocks(cx);
-        match local_file::bad_from(cx) {
+    fn on_own_file_unreadable(&mut self, why: String, cx: &mut Context) {
+        local_file::collect_suspects_from_reads(cx);
+        match local_file::first_suspect_offset(cx) {
             Some(_) => {
-                self.rebase_stats.give_up();
+                self.rebase_stats.abandon_rebase();
                 self.rebase = Some(RebaseStage::Damaged { since: cx.now });
             }
-            None => self.cannot_rebase(why, cx),
+            None => self.fail_rebase_attempt(why, cx),
         }
     }
 
     /// No peer has the missing transactions. The next attempt fetches the base instead.
     pub fn on_tail_fetch_failed(&mut self, goal: TailFetchGoal, cx: &mut Context) {
         if let TailFetchGoal::OldTail { .. } = goal {
-            self.tail_failed_for = Some(cx.file.generation().next());
+            self.tail_fetch_failed_for = Some(cx.file.generation().next());
         }
     }
 
     // ---- rebasing onto a base ----
 
     pub fn is_rebase_job(&self, job: u64) -> bool {
-        matches!(&self.rebase, Some(RebaseStage::Making { base, .. }) if base.job() == Some(job))
+        matches!(&self.rebase, Some(RebaseStage::Making { base, .. }) if base.running_job() == Some(job))
     }
 
     pub fn on_rebase_progress(&mut self, job: u64, permille: u32, cx: &mut Context) {
-        if self.is_rebase_job(job) || self.is_fetch_job(job) {
-            self.rebase_stats.at_permille(permille, cx.now);
+        if self.is_rebase_job(job) || self.is_partial_check_job(job) {
+            self.rebase_stats.set_progress_permille(permille, cx.now);
         }
     }
 
     /// Ends this attempt. The next one begins after `REBASE_AGAIN_MS`.
-    pub fn cannot_rebase(&mut self, why: String, cx: &mut Context) {
-        self.rebase_stats.give_up();
+    pub fn fail_rebase_attempt(&mut self, why: String, cx: &mut Context) {
+        self.rebase_stats.abandon_rebase();
         slog::error!(cx.log, "rebase failed; trying again"; "error" => &why);
         self.rebase = Some(RebaseStage::Failed { why, at: cx.now });
     }
 
     /// Records that this node has reached `generation`. `built`: the base was built locally, not fetched.
     pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &mut Context) {
-        let bytes = self.rebase_stats.finish(cx.now);
+        let bytes = self.rebase_stats.finish_rebase(cx.now);
         let how = if built {
             format!("built generation {generation} locally, {bytes} bytes fetched")
         } else {
             format!("fetched the base of generation {generation}, {bytes} bytes")
         };
         slog::info!(cx.log, "rebased"; "how" => &how);
-        self.last_rebase = Some(how);
+        self.last_rebase_summary = Some(how);
     }
 
     // ---- serving older generations to other nodes ----
@@ -157,28 +157,28 @@ impl GenerationHandler {
         if generation >= cx.file.generation() {
             return false;
         }
-        let Some(name) = find_file(generation, base_hash, cx) else { return false };
-        if cx.file.old().get(&generation).is_some_and(|old| old.name() == name) {
+        let Some(name) = find_generation_file(generation, base_hash, cx) else { return false };
+        if cx.file.old_shelves().get(&generation).is_some_and(|old| old.name() == name) {
             return false; // it has another base, or this node serves no files now
         }
-        let may_open = self.unopened_old.as_ref() != Some(&name);
-        if self.opening_old.is_none() {
+        let may_open = self.old_file_failed_to_open.as_ref() != Some(&name);
+        if self.old_file_open_job.is_none() {
             let job = jobs::start_job(GenerationJob::OpenOld, Job::Open(name.clone()), cx);
-            self.opening_old = Some((job, generation, name));
+            self.old_file_open_job = Some((job, generation, name));
         }
         may_open
     }
 
-    pub fn on_old_opened(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
-        let Some((_, generation, name)) = self.opening_old.take() else { return };
-        self.unopened_old.take_if(|unopened| *unopened == name);
+    pub fn on_old_file_opened(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
+        let Some((_, generation, name)) = self.old_file_open_job.take() else { return };
+        self.old_file_failed_to_open.take_if(|unopened| *unopened == name);
         match result {
-            Ok(JobOutcome::Opened(opened)) => cx.file.keep_old(generation, opened.shelf),
+            Ok(JobOutcome::Opened(opened)) => cx.file.add_old_shelf(generation, opened.shelf),
             Ok(_) => {}
             Err(error) => {
                 slog::warn!(cx.log, "an older generation can't be served";
                     "generation" => generation.0, "error" => %error);
-                self.unopened_old = Some(name);
+                self.old_file_failed_to_open = Some(name);
             }
         }
     }
@@ -189,97 +189,107 @@ impl GenerationHandler {
             return;
         }
         self.poll_tail_fetch(cx);
-        self.poll_fetch(cx);
+        self.poll_base_fetch(cx);
         match &self.rebase {
             Some(RebaseStage::FetchingTail) if self.tail_fetch.is_none() => self.rebase = None,
             Some(RebaseStage::Failed { at, .. }) if cx.now.since_ms(*at) >= REBASE_AGAIN_MS => {
                 self.rebase = None
             }
-            Some(RebaseStage::Damaged { since }) => return self.poll_damaged(*since, cx),
+            Some(RebaseStage::Damaged { since }) => {
+                return self.resume_rebase_after_repair(*since, cx);
+            }
             Some(_) => return,
             None => {}
         }
         let Some(current) = cx.control.generation().cloned() else { return };
         let ours = cx.file.generation();
-        let is_file_busy = cx.file.cutting()
+        let is_file_busy = cx.file.is_cutting()
             || self.tail_fetch.is_some()
             || cx.file.durable().seq != cx.file.tip().seq;
         if local_file::is_current_file(cx) {
-            return self.tidy_partials(cx);
+            return self.remove_partial_bases_once(cx);
         }
-        if is_file_busy || cx.voter.quarantined().is_some() {
+        if is_file_busy || cx.voter.quarantine().is_some() {
             return;
         }
-        if ours > current.number && !is_past_rescue(cx) {
+        if ours > current.number && !has_rescue_rewound_cluster(cx) {
             // After a restart, this node has not yet reapplied the whole Raft log.
             return;
         }
         if local_file::next_is_elected(cx) {
-            return self.poll_late_flip(cx);
+            return self.continue_late_rechain(cx);
         }
-        self.drop_next(cx);
+        self.remove_next_generation_file(cx);
         let next = cx.control.generation_record(ours.next()).cloned();
         // After a rescue without a Raft log, it is not known at which transaction the pack marked.
         let next = next.filter(|record| record.pack_seq.0 > 0 || cx.control.rescues().is_empty());
-        let can_build = ours < current.number && descends(ours, cx);
+        let can_build = ours < current.number && is_own_base_the_agreed_one(ours, cx);
         match next {
-            Some(record) if can_build && !mutant!(NeedlessCopy) => self.step_to(record, cx),
-            _ => self.fetch_base(current, cx),
+            Some(record) if can_build && !mutant!(NeedlessCopy) => self.start_rebase_to(record, cx),
+            _ => self.start_base_fetch(current, cx),
         }
     }
 
-    fn step_to(&mut self, record: GenerationRecord, cx: &mut Context) {
+    fn start_rebase_to(&mut self, record: GenerationRecord, cx: &mut Context) {
         let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
             Ok(at_cut) => at_cut,
-            Err(error) => return self.cannot_read(error.to_string(), cx),
+            Err(error) => return self.on_own_file_unreadable(error.to_string(), cx),
         };
         if at_cut.is_some_and(|tip| tip.chain == record.cut_chain) {
             // Everything in the agreed generation is committed. A damaged block of it can only be repaired once this is
             // known.
-            cx.file.commit_to(record.cut_seq);
+            cx.file.raise_committed_seq(record.cut_seq);
             cx.emit(Event::Committed);
             slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
-            let Some(base) = self.build_elected(&record, cx) else {
+            let Some(base) = self.start_building_elected_base(&record, cx) else {
                 let current = cx.control.generation().expect("checked by the caller").clone();
-                return self.fetch_base(current, cx);
+                return self.start_base_fetch(current, cx);
             };
-            self.rebase_stats.begin(RebaseMethod::Local, record.number, cx.now);
-            self.rebase_stats.at("build", 0, cx.file.tip().offset, cx.now);
+            self.rebase_stats.begin_rebase(RebaseMethod::Local, record.number, cx.now);
+            self.rebase_stats.set_progress("build", 0, cx.file.tip().offset, cx.now);
             self.rebase = Some(RebaseStage::Making { base, record });
-        } else if self.tail_failed_for == Some(record.number) {
-            self.tail_failed_for = None;
+        } else if self.tail_fetch_failed_for == Some(record.number) {
+            self.tail_fetch_failed_for = None;
             let current = cx.control.generation().expect("checked by the caller").clone();
-            self.fetch_base(current, cx);
+            self.start_base_fetch(current, cx);
         } else {
             slog::info!(cx.log, "rebasing: fetching what our generation lacks up to the cut";
                 "from_seq" => cx.file.tip().seq.0, "cut" => record.cut_seq.0);
             let generation = cx.file.generation();
             let base_hash = cx.file.base_hash();
             let goal = TailFetchGoal::OldTail { until: record.cut_seq, chain: record.cut_chain };
-            self.start_tail_fetch(goal, generation, base_hash, likely_source(cx), cx);
-            self.rebase_stats.begin(RebaseMethod::Tail, record.number, cx.now);
+            self.start_tail_fetch(goal, generation, base_hash, preferred_fetch_source(cx), cx);
+            self.rebase_stats.begin_rebase(RebaseMethod::Tail, record.number, cx.now);
             self.rebase = Some(RebaseStage::FetchingTail);
         }
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
 
     /// Starts to build the base of an elected generation. None if a restore has made the generation, and this node
     /// cannot read the earlier state.
-    fn build_elected(
+    fn start_building_elected_base(
         &mut self,
         record: &GenerationRecord,
         cx: &mut Context,
     ) -> Option<NewBaseStage> {
         let restore = cx.control.restore_of(record.number);
         let Some(source) = restore.and_then(|restore| restore.source.clone()) else {
-            return Some(NewBaseStage::begin(record.number, record.pack_seq, record.cut_seq, cx));
+            return Some(NewBaseStage::start_build(
+                record.number,
+                record.pack_seq,
+                record.cut_seq,
+                cx,
+            ));
         };
-        let is_first_try = self.restore_tried.replace(record.number) != Some(record.number);
-        is_first_try.then(|| NewBaseStage::restore(&source, record.number, record.cut_seq, cx))?
+        let is_first_try =
+            self.restore_build_tried_for.replace(record.number) != Some(record.number);
+        is_first_try.then(|| {
+            NewBaseStage::start_restore_build(&source, record.number, record.cut_seq, cx)
+        })?
     }
 
     /// Applies `step` to the rebase's new base, if there is one, and acts on the result.
-    pub fn advance_rebase(
+    pub fn advance_rebase_base(
         &mut self,
         step: impl FnOnce(NewBaseStage, &GenerationRecord, &mut Context) -> BaseStepOutcome,
         cx: &mut Context,
@@ -293,59 +303,61 @@ impl GenerationHandler {
                 if built.base_hash != record.base_hash {
                     slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a \
                         bug; the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
-                    local_file::remove(vec![file], cx);
-                    return self.fetch_base(record, cx);
+                    local_file::remove_files(vec![file], cx);
+                    return self.start_base_fetch(record, cx);
                 }
-                let base = NewBaseStage::agreed(file, built, record.number, cx);
+                let base = NewBaseStage::rename_agreed_base(file, built, record.number, cx);
                 self.rebase = Some(RebaseStage::Making { base, record });
             }
             BaseStepOutcome::Pending(base) => {
                 self.rebase = Some(RebaseStage::Making { base, record })
             }
-            BaseStepOutcome::Open { shelf, .. } if is_early => self.on_fetched_early(*shelf, cx),
-            BaseStepOutcome::Open { shelf, removed } => {
-                self.rebase_onto(*shelf, record, removed, cx)
+            BaseStepOutcome::Open { shelf, .. } if is_early => {
+                self.on_restore_base_fetched(*shelf, cx)
             }
-            BaseStepOutcome::Damaged(error) => self.cannot_read(error.to_string(), cx),
+            BaseStepOutcome::Open { shelf, removed } => {
+                self.rechain_tail_onto_base(*shelf, record, removed, cx)
+            }
+            BaseStepOutcome::Damaged(error) => self.on_own_file_unreadable(error.to_string(), cx),
             BaseStepOutcome::Failed { why, lister } => {
                 if let Some(lister) = lister {
-                    self.on_base_wrong(&record, lister, cx);
+                    self.on_fetched_base_hash_wrong(&record, lister, cx);
                 }
-                if why.failed_output().is_some() {
-                    self.restore_tried = None;
+                if why.output_file_error().is_some() {
+                    self.restore_build_tried_for = None;
                 }
-                self.cannot_rebase(why.to_string(), cx);
+                self.fail_rebase_attempt(why.to_string(), cx);
             }
         }
     }
 
     /// Re-chains this node's own transactions after the cut onto the new base. Then the flip follows.
-    fn rebase_onto(
+    fn rechain_tail_onto_base(
         &mut self,
         mut base: Shelf,
         record: GenerationRecord,
         removed: Option<RoaringTreemap>,
         cx: &mut Context,
     ) {
-        let durable: Tip = base.tip();
-        let built = removed.is_some();
+        let durable_tip: Tip = base.tip();
+        let is_built_locally = removed.is_some();
         // A failed read does not mean that the file lacks the cut.
         let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
             Ok(at_cut) => at_cut,
-            Err(error) => return self.cannot_read(error.to_string(), cx),
+            Err(error) => return self.on_own_file_unreadable(error.to_string(), cx),
         };
-        let shares_cut =
+        let continues_old_file =
             record.cut_seq > Seq(0) && at_cut.is_some_and(|tip| tip.chain == record.cut_chain);
-        if shares_cut {
-            cx.file.commit_to(record.cut_seq);
+        if continues_old_file {
+            cx.file.raise_committed_seq(record.cut_seq);
             let lacking = cx.file.tip().offset - at_cut.map_or(0, |tip| tip.offset);
             let current = cx.control.generation();
             let is_elected = current.is_some_and(|current| current.base_hash == record.base_hash);
-            let at_once = lacking <= local_file::at_once_bytes(cx) || mutant!(TailLeftOut);
-            if !at_once && is_elected && cx.file.next().is_none() {
+            let at_once = lacking <= local_file::rechain_at_once_bytes(cx) || mutant!(TailLeftOut);
+            if !at_once && is_elected && cx.file.next_file().is_none() {
                 // This takes several steps, as if the generation was built during the pack and was not ready at the
                 // switch.
-                cx.file.begin_next(NextGenerationFile::new(base, removed, cx.now));
+                cx.file.set_next_file(NextGenerationFile::new(base, removed, cx.now));
                 // The sessions must learn what is committed before the new file shows it.
                 return cx.emit(Event::Committed);
             }
@@ -353,13 +365,16 @@ impl GenerationHandler {
             if base.tip().seq < cx.file.tip().seq {
                 // What was acknowledged must not be lost, so the old file stays current until all of it was read.
                 let why = format!("can't read our own file after seq {}", base.tip().seq);
-                return self.cannot_read(why, cx);
+                return self.on_own_file_unreadable(why, cx);
             }
             if let Some((tip, offset, blob)) = tail
                 && !mutant!(TailLeftOut)
             {
                 let work = DiskTask::Append { file: base.file(), offset, bytes: blob };
-                cx.disk(DiskTaskPurpose::AppendNext { generation: base.generation(), tip }, work);
+                cx.queue_task(
+                    DiskTaskPurpose::AppendNext { generation: base.generation(), tip },
+                    work,
+                );
             }
         } else {
             // This node's data was never part of the cluster's history: its file is blank, or has another history
@@ -367,21 +382,27 @@ impl GenerationHandler {
             let kept = cx.file.shelf().name().to_string();
             // After a start, the committed position is unknown, and so is the amount that is lost.
             if cx.file.committed() > cx.file.shelf().cut() {
-                local_file::note_lost(cx.file.committed(), &kept, cx);
+                local_file::record_lost_commits(cx.file.committed(), &kept, cx);
             }
         }
-        let rebased = RebasedFile { shelf: base, durable, removed, built, shares_cut };
+        let rebased = RebasedFile {
+            shelf: base,
+            durable_tip,
+            removed_oids: removed,
+            is_built_locally,
+            continues_old_file,
+        };
         cx.emit(Event::Rebased(Box::new(rebased)));
     }
 
     /// Continues to re-chain into a generation that was elected before this node was ready. If the current file cannot
     /// be read, re-chaining makes no progress, and a normal rebase begins instead.
-    pub fn poll_late_flip(&mut self, cx: &mut Context) {
-        let before = cx.file.next_at();
-        let is_due = local_file::follow_due_us(cx).is_some_and(|due| due <= cx.now.mono_us);
-        local_file::poll_follow(cx);
-        if is_due && cx.file.next_at() == before {
-            return self.drop_next(cx);
+    pub fn continue_late_rechain(&mut self, cx: &mut Context) {
+        let before = cx.file.next_file_progress();
+        let is_due = local_file::rechain_due_us(cx).is_some_and(|due| due <= cx.now.mono_us);
+        local_file::poll_rechain(cx);
+        if is_due && cx.file.next_file_progress() == before {
+            return self.remove_next_generation_file(cx);
         }
         if cx.file.next_complete().is_some() {
             cx.emit(Event::NextComplete);

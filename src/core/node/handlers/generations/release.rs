@@ -12,16 +12,16 @@ use crate::policy::keep::release_text;
 use crate::types::Now;
 
 /// The space of a removed file is expected to be free after this time at the latest.
-const FREED_WITHIN_MS: u64 = 30_000;
-const REPORTED_MAX: usize = 8;
+const SPACE_FREED_WITHIN_MS: u64 = 30_000;
+const REPORTED_RELEASES_MAX: usize = 8;
 
 /// Files that were removed, and whose space the disk does not show as free yet.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct PendingSpace {
     pub(super) bytes: u64,
     /// The least free space since the removal. Commits continue to use space meanwhile.
-    free_bytes_min: u64,
-    since: Now,
+    lowest_free_bytes_seen: u64,
+    removed_at: Now,
 }
 
 /// What space is needed for. This decides which files may be released.
@@ -39,47 +39,53 @@ impl OldFiles {
     /// The space that this node can free, or is freeing.
     pub fn releasable_bytes(&self) -> u64 {
         let releasable = self.files.iter().filter(|file| file.class.is_some());
-        releasable.map(|file| file.bytes).sum::<u64>() + self.pending_bytes()
+        releasable.map(|file| file.bytes).sum::<u64>() + self.bytes_being_freed()
     }
 
     /// The part of `releasable_bytes` that members, the archive or the undoing of a restore need.
-    pub fn held_bytes(&self) -> u64 {
+    pub fn still_needed_bytes(&self) -> u64 {
         let held = self.files.iter().filter(|file| file.class > Some(RetentionClass::Spare));
         held.map(|file| file.bytes).sum()
     }
 
-    pub fn is_freeing(&self) -> bool {
-        self.pending.is_some()
+    pub fn is_freeing_space(&self) -> bool {
+        self.space_being_freed.is_some()
     }
 
-    fn pending_bytes(&self) -> u64 {
-        self.pending.map_or(0, |pending| pending.bytes)
+    fn bytes_being_freed(&self) -> u64 {
+        self.space_being_freed.map_or(0, |pending| pending.bytes)
     }
 
-    pub(super) fn expect_space(&mut self, bytes: u64, cx: &Context) {
-        let Some(free_bytes_min) = cx.file.free_bytes() else { return };
-        let bytes = bytes + self.pending_bytes();
-        self.pending = Some(PendingSpace { bytes, free_bytes_min, since: cx.now });
+    pub(super) fn expect_freed_bytes(&mut self, bytes: u64, cx: &Context) {
+        let Some(lowest_free_bytes_seen) = cx.file.free_disk_bytes() else { return };
+        let bytes = bytes + self.bytes_being_freed();
+        self.space_being_freed =
+            Some(PendingSpace { bytes, lowest_free_bytes_seen, removed_at: cx.now });
     }
 
-    fn note_free_bytes(&mut self, free_bytes: u64, now: Now) {
-        let Some(pending) = &mut self.pending else { return };
-        pending.free_bytes_min = pending.free_bytes_min.min(free_bytes);
-        let has_arrived = free_bytes - pending.free_bytes_min >= pending.bytes / 2;
-        if has_arrived || now.since_ms(pending.since) >= FREED_WITHIN_MS {
-            self.pending = None;
+    fn check_space_was_freed(&mut self, free_bytes: u64, now: Now) {
+        let Some(pending) = &mut self.space_being_freed else { return };
+        pending.lowest_free_bytes_seen = pending.lowest_free_bytes_seen.min(free_bytes);
+        let has_arrived = free_bytes - pending.lowest_free_bytes_seen >= pending.bytes / 2;
+        if has_arrived || now.since_ms(pending.removed_at) >= SPACE_FREED_WITHIN_MS {
+            self.space_being_freed = None;
         }
     }
 
     /// Releases files if less than `needed` bytes are free. Returns whether that much space is about to become free.
-    pub(super) fn make_space(&mut self, needed: u64, need: SpaceNeed, cx: &mut Context) -> bool {
-        let Some(free) = cx.file.free_bytes() else { return false };
-        self.note_free_bytes(free, cx.now);
+    pub(super) fn remove_files_for_space(
+        &mut self,
+        needed: u64,
+        need: SpaceNeed,
+        cx: &mut Context,
+    ) -> bool {
+        let Some(free) = cx.file.free_disk_bytes() else { return false };
+        self.check_space_was_freed(free, cx.now);
         if free >= needed {
             return false;
         }
-        let mut expected = free + self.pending_bytes();
-        let mut candidates = self.candidates(need, cx);
+        let mut expected = free + self.bytes_being_freed();
+        let mut candidates = self.removable_files(need, cx);
         let most: u64 = candidates.iter().map(|file| file.bytes).sum();
         let is_worthwhile = match need {
             SpaceNeed::Build => expected + most >= needed,
@@ -100,21 +106,21 @@ impl OldFiles {
         }
         let removed = Vec::from_iter(self.files.extract_if(.., |file| names.contains(&file.name)));
         for file in &removed {
-            self.report_release(file, needed, cx);
+            self.log_and_record_release(file, needed, cx);
         }
         if !removed.is_empty() {
-            self.remove(removed, cx);
+            self.delete_files(removed, cx);
         }
         expected >= needed
     }
 
-    fn candidates(&self, need: SpaceNeed, cx: &Context) -> Vec<&RetainedFile> {
+    fn removable_files(&self, need: SpaceNeed, cx: &Context) -> Vec<&RetainedFile> {
         let source = cx.control.restoring().and_then(|restore| restore.source.as_ref());
         let is_source = |file: &RetainedFile| {
             source.is_some_and(|source| source.generation == file.generation.0)
         };
         // On a disk that has lost data, an older file may be the only copy of it.
-        let is_sound = cx.voter.quarantined().is_none() && cx.voter.recovering().is_none();
+        let is_sound = cx.voter.quarantine().is_none() && cx.voter.unrecovered_loss().is_none();
         let may_remove = |file: &&RetainedFile| match file.class {
             None => false,
             Some(_) if is_source(file) || !is_sound => false,
@@ -125,21 +131,22 @@ impl OldFiles {
         self.files.iter().filter(may_remove).collect()
     }
 
-    fn report_release(&mut self, file: &RetainedFile, needed: u64, cx: &Context) {
+    fn log_and_record_release(&mut self, file: &RetainedFile, needed: u64, cx: &Context) {
         let class = file.class.unwrap_or_default();
         let kept = release_text(class);
         slog::warn!(cx.log, "the disk is short of space: removing an older generation"; "was_kept" => kept,
-            "generation" => file.generation.0, "bytes" => file.bytes, "free_bytes" => cx.file.free_bytes(),
+            "generation" => file.generation.0, "bytes" => file.bytes, "free_bytes" => cx.file.free_disk_bytes(),
             "needed_bytes" => needed);
         if class == RetentionClass::Restore {
-            self.evicted = self.evicted.max(file.generation);
+            self.evicted_restore_generation = self.evicted_restore_generation.max(file.generation);
         }
-        if self.released.len() == REPORTED_MAX {
+        if self.removed_for_space.len() == REPORTED_RELEASES_MAX {
             // The releases that have consequences stay longest.
-            let least = (0..REPORTED_MAX).min_by_key(|nth| self.released[*nth].class);
-            self.released.remove(least.unwrap_or(0));
+            let least =
+                (0..REPORTED_RELEASES_MAX).min_by_key(|nth| self.removed_for_space[*nth].class);
+            self.removed_for_space.remove(least.unwrap_or(0));
         }
-        self.released.push(ReleasedFile {
+        self.removed_for_space.push(ReleasedFile {
             generation: file.generation.0,
             bytes: file.bytes,
             class: class.into(),
@@ -150,20 +157,20 @@ impl OldFiles {
 
 impl GenerationHandler {
     /// Keeps the space for the next base free, whether a pack or a rebase will write it.
-    pub(super) fn release_for_next_pack(&mut self, cx: &mut Context) {
-        self.old_files.reclassify_held(cx);
+    pub(super) fn free_space_for_next_base(&mut self, cx: &mut Context) {
+        self.old_files.reclassify_needed_files(cx);
         let file_bytes = cx.file.tip().offset;
-        let mut needed = disk_space::for_pack(file_bytes, self.garbage_bytes(cx));
+        let mut needed = disk_space::needed_for_pack(file_bytes, self.estimated_garbage_bytes(cx));
         let mut need = SpaceNeed::Reserve;
         if self.is_rebasing() {
-            let master = cx.control.master().and_then(|(id, _)| cx.peers.health().beat(id));
+            let master = cx.control.master().and_then(|(id, _)| cx.peers.health().heartbeat(id));
             let base_bytes =
                 master.map_or(0, |beat| beat.file_bytes.saturating_sub(beat.tail_bytes));
-            needed = disk_space::for_base(base_bytes);
+            needed = disk_space::needed_for_base(base_bytes);
             if matches!(self.rebase, Some(RebaseStage::Failed { .. })) {
                 need = SpaceNeed::Build;
             }
         }
-        self.old_files.make_space(needed, need, cx);
+        self.old_files.remove_files_for_space(needed, need, cx);
     }
 }

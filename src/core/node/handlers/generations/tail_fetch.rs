@@ -3,7 +3,7 @@
 //!
 //! The fetch asks one peer after the other whether it has the file, and finds the common point with it. Then it fetches
 //! what comes after that, in pieces that may end anywhere. Each transaction is verified by its chain before it is
-//! appended to this node's file. An incomplete transaction is kept in `LocalFile::incoming`, even after the end of the
+//! appended to this node's file. An incomplete transaction is kept in `LocalFile::incoming_pieces`, even after the end of the
 //! fetch and of its epoch.
 //!
 //! Only one request is outstanding at a time. It asks for about what the connection carries in a fraction of a second.
@@ -20,7 +20,7 @@ use crate::delays::{
     TAIL_FETCH_PATIENCE_MS,
 };
 use crate::node::handlers::generations::GenerationHandler;
-use crate::node::state::{Context, HandlerResult, bad, local_file};
+use crate::node::state::{Context, HandlerResult, local_file, refuse};
 use crate::replication::points;
 use crate::replication::transfer::TransactionKey;
 use crate::replication::wire::{self, Position};
@@ -31,9 +31,9 @@ use crate::types::{Chain, Generation, NodeId, Now, Seq, Tip};
 /// A request asks for at least this many bytes. The first one asks for as many as the slowest permitted connection
 /// carries in a second, so that a lost answer is noticed soon. The number is doubled after a quick answer, and halved
 /// after a slow one.
-const ASK_BYTES_MIN: u64 = 8 << 10;
-const QUICK_MS: u64 = 150;
-const SLOW_MS: u64 = 600;
+const REQUEST_BYTES_MIN: u64 = 8 << 10;
+const FAST_REPLY_MS: u64 = 150;
+const SLOW_REPLY_MS: u64 = 600;
 
 /// The purpose of a fetch.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -71,14 +71,14 @@ pub struct TailFetch {
     goal: TailFetchGoal,
     generation: Generation,
     base_hash: Chain,
-    source: NodeId,
-    failed: Vec<NodeId>,
+    source_peer: NodeId,
+    failed_peers: Vec<NodeId>,
     opening: Option<Now>,
     stage: TailFetchStage,
     /// The length of the source's file in bytes, according to the source.
-    file_len: u64,
-    next: Option<TransactionKey>,
-    ask_bytes: u64,
+    source_file_bytes: u64,
+    next_transaction: Option<TransactionKey>,
+    request_bytes: u64,
     took_ms: Option<u64>,
 }
 
@@ -86,40 +86,46 @@ pub struct TailFetch {
 #[derive(Serialize, Deserialize)]
 pub struct AbandonedFetchRequest {
     id: u64,
-    source: NodeId,
-    next: TransactionKey,
+    source_peer: NodeId,
+    next_transaction: TransactionKey,
 }
 
 impl TailFetch {
     /// How long to wait for an answer. A late answer still arrives before the answer to the next request.
-    fn patience_ms(&self, rate_min: u64) -> u64 {
+    fn reply_timeout_ms(&self, rate_min: u64) -> u64 {
         let TailFetchStage::Fetching { .. } = self.stage else { return TAIL_FETCH_PATIENCE_MS };
-        let expected_ms = self.took_ms.map_or(self.ask_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
+        let expected_ms =
+            self.took_ms.map_or(self.request_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
         TAIL_FETCH_PATIENCE_MS + expected_ms
     }
 
-    fn answered(&mut self, after_ms: u64, ask_bytes_max: u64) {
+    fn adapt_request_size(&mut self, after_ms: u64, ask_bytes_max: u64) {
         self.took_ms = Some(after_ms);
-        if after_ms <= QUICK_MS {
-            self.ask_bytes = (2 * self.ask_bytes).min(ask_bytes_max);
-        } else if after_ms >= SLOW_MS {
-            self.ask_bytes = (self.ask_bytes / 2).max(ASK_BYTES_MIN.min(ask_bytes_max));
+        if after_ms <= FAST_REPLY_MS {
+            self.request_bytes = (2 * self.request_bytes).min(ask_bytes_max);
+        } else if after_ms >= SLOW_REPLY_MS {
+            self.request_bytes = (self.request_bytes / 2).max(REQUEST_BYTES_MIN.min(ask_bytes_max));
         }
     }
 }
 
 /// Keeps the data of a late answer, if it still continues this node's file.
-fn keep_fetched(next: &TransactionKey, reply: &pb::FetchReply, cx: &mut Context) -> HandlerResult {
+fn keep_late_reply_data(
+    next: &TransactionKey,
+    reply: &pb::FetchReply,
+    cx: &mut Context,
+) -> HandlerResult {
     let ours = (cx.file.generation(), cx.file.base_hash(), cx.file.tip());
-    if ours != (next.generation, next.base_hash, next.prev) || !cx.file.incoming().is_free_for(next)
+    if ours != (next.generation, next.base_hash, next.prev)
+        || !cx.file.incoming_pieces().is_free_for(next)
     {
         return Ok(());
     }
     let Some(offset) = reply.offset.checked_sub(next.prev.offset) else { return Ok(()) };
-    let Some(len) = next.bytes() else { return Ok(()) };
+    let Some(len) = next.total_bytes() else { return Ok(()) };
     // Data after this transaction is not kept.
     let data_max = len.saturating_sub(offset).min(reply.data.len() as u64) as usize;
-    Ok(cx.file.incoming_mut().take(next, offset.min(len), &reply.data[..data_max])?)
+    Ok(cx.file.incoming_pieces_mut().add_piece(next, offset.min(len), &reply.data[..data_max])?)
 }
 
 impl GenerationHandler {
@@ -129,25 +135,25 @@ impl GenerationHandler {
         goal: TailFetchGoal,
         generation: Generation,
         base_hash: Chain,
-        source: NodeId,
+        source_peer: NodeId,
         cx: &mut Context,
     ) {
-        let id = cx.jobs.next_job();
+        let id = cx.jobs.allocate_job_id();
         self.tail_fetch = Some(TailFetch {
             id,
             goal,
             generation,
             base_hash,
-            source,
-            failed: Vec::new(),
+            source_peer,
+            failed_peers: Vec::new(),
             opening: None,
             stage: TailFetchStage::Probing { sent_at: None, points: Vec::new() },
-            file_len: 0,
-            next: None,
-            ask_bytes: cx.setup.pacing.rate_min.min(u64::from(cx.setup.fetch_bytes)),
+            source_file_bytes: 0,
+            next_transaction: None,
+            request_bytes: cx.setup.pacing.rate_min.min(u64::from(cx.setup.fetch_bytes)),
             took_ms: None,
         });
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
 
     /// On the elected master: fetches the missing transactions up to the greatest reported position, from the node that
@@ -164,21 +170,25 @@ impl GenerationHandler {
 
     /// Ends an elected master's fetch when its election ends. The next election has its own floor, and transactions
     /// that were only on a lost disk cannot be fetched from any node.
-    pub fn drop_floor_fetch(&mut self) {
+    pub fn cancel_floor_fetch(&mut self) {
         let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, TailFetchGoal::Floor(_)));
-        if let Some(TailFetch { id, source, next: Some(next), .. }) = ended {
-            self.late_fetch = Some(AbandonedFetchRequest { id, source, next });
+        if let Some(TailFetch {
+            id, source_peer, next_transaction: Some(next_transaction), ..
+        }) = ended
+        {
+            self.abandoned_tail_request =
+                Some(AbandonedFetchRequest { id, source_peer, next_transaction });
         }
         if mutant!(TransferForgotten) {
-            self.late_fetch = None;
+            self.abandoned_tail_request = None;
         }
     }
 
     /// Sends the next request if it is due. Ends the fetch when its goal is reached.
     pub fn poll_tail_fetch(&mut self, cx: &mut Context) {
-        if self.tail_fetch_is_done(cx) {
+        if self.is_tail_fetch_done(cx) {
             self.tail_fetch = None;
-            cx.heartbeat_soon();
+            cx.request_heartbeat();
             return;
         }
         let now = cx.now;
@@ -195,15 +205,15 @@ impl GenerationHandler {
             }
         };
         match sent_at {
-            None => self.ask_source(cx),
-            Some(at) if now.since_ms(at) >= fetch.patience_ms(cx.setup.pacing.rate_min) => {
-                self.next_source(cx)
+            None => self.send_tail_request(cx),
+            Some(at) if now.since_ms(at) >= fetch.reply_timeout_ms(cx.setup.pacing.rate_min) => {
+                self.try_next_tail_source(cx)
             }
             Some(_) => {}
         }
     }
 
-    fn tail_fetch_is_done(&self, cx: &Context) -> bool {
+    fn is_tail_fetch_done(&self, cx: &Context) -> bool {
         let Some(fetch) = &self.tail_fetch else { return false };
         match fetch.goal {
             TailFetchGoal::Floor(tip) => cx.file.durable().order() >= tip.order(),
@@ -214,7 +224,7 @@ impl GenerationHandler {
         }
     }
 
-    pub fn continue_tail(&mut self, cx: &mut Context) {
+    pub fn resume_tail_fetch_after_write(&mut self, cx: &mut Context) {
         if let Some(fetch) = &mut self.tail_fetch
             && matches!(fetch.stage, TailFetchStage::Writing)
             && cx.file.durable().seq == cx.file.tip().seq
@@ -224,13 +234,13 @@ impl GenerationHandler {
         }
     }
 
-    fn ask_source(&mut self, cx: &mut Context) {
-        let coarse = cx.file.coarse_points();
+    fn send_tail_request(&mut self, cx: &mut Context) {
+        let coarse = cx.file.coarse_sample_tips();
         let now = cx.now;
         let tip = cx.file.tip();
         let Some(fetch) = &mut self.tail_fetch else { return };
         let base_hash = wire::put_chain(fetch.base_hash);
-        let TailFetch { id, source, .. } = *fetch;
+        let TailFetch { id, source_peer, .. } = *fetch;
         let generation = fetch.generation.0;
         let request = match &mut fetch.stage {
             TailFetchStage::Probing { sent_at, points } => {
@@ -238,38 +248,41 @@ impl GenerationHandler {
                 if points.is_empty() {
                     *points = coarse;
                 }
-                let points = wire::put_tips(points);
+                let points = wire::encode_tips(points);
                 Kind::Probe(pb::Probe { id, generation, base_hash, points })
             }
             TailFetchStage::Fetching { sent_at } => {
                 *sent_at = Some(now);
-                let received = fetch.next.as_ref().map_or(0, |next| cx.file.incoming().has(next));
+                let received = fetch
+                    .next_transaction
+                    .as_ref()
+                    .map_or(0, |next| cx.file.incoming_pieces().received_byte_count(next));
                 let offset = tip.offset + received;
-                let len = fetch.ask_bytes as u32;
+                let len = fetch.request_bytes as u32;
                 Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len })
             }
             TailFetchStage::Writing | TailFetchStage::Resting { .. } => return,
         };
-        cx.send(source, request);
+        cx.send(source_peer, request);
     }
 
     /// Tries the next source, because the present one does not have what is needed or does not answer.
-    fn next_source(&mut self, cx: &mut Context) {
+    fn try_next_tail_source(&mut self, cx: &mut Context) {
         let Some(fetch) = &mut self.tail_fetch else { return };
         if let TailFetchGoal::Floor(_) = fetch.goal {
             // Only the source is known to have the floor. If the source is dead, the election ends by its own timeout.
             fetch.stage = TailFetchStage::Resting { since: cx.now, ms: ASK_HOLDER_AGAIN_MS };
             return;
         }
-        fetch.failed.push(fetch.source);
-        let is_untried = |id: &NodeId| *id != cx.setup.id && !fetch.failed.contains(id);
+        fetch.failed_peers.push(fetch.source_peer);
+        let is_untried = |id: &NodeId| *id != cx.setup.id && !fetch.failed_peers.contains(id);
         let untried = cx.control.data_members().map(|member| member.id).find(is_untried);
         match untried {
             Some(next) => {
-                fetch.source = next;
+                fetch.source_peer = next;
                 fetch.opening = None;
                 fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
-                self.ask_source(cx);
+                self.send_tail_request(cx);
             }
             None => {
                 let goal = fetch.goal;
@@ -280,13 +293,13 @@ impl GenerationHandler {
     }
 
     /// The source does not have the file, or is still opening it.
-    fn on_no_file(&mut self, opening: bool, cx: &mut Context) {
+    fn on_source_lacks_file(&mut self, opening: bool, cx: &mut Context) {
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
         if opening && now.since_ms(*fetch.opening.get_or_insert(now)) < OPENING_PATIENCE_MS {
             fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_OPENING_AGAIN_MS };
         } else {
-            self.next_source(cx);
+            self.try_next_tail_source(cx);
         }
     }
 
@@ -297,45 +310,46 @@ impl GenerationHandler {
         reply: pb::FetchReply,
         cx: &mut Context,
     ) -> HandlerResult {
-        if self.fetch_id() == Some(reply.id) {
-            self.on_block(from, reply.offset, reply.data, cx);
+        if self.base_fetch_id() == Some(reply.id) {
+            self.on_block_received(from, reply.offset, reply.data, cx);
             return Ok(());
         }
-        if let Some(late) =
-            self.late_fetch.take_if(|late| (late.id, late.source) == (reply.id, from))
+        if let Some(late) = self
+            .abandoned_tail_request
+            .take_if(|late| (late.id, late.source_peer) == (reply.id, from))
         {
-            return keep_fetched(&late.next, &reply, cx);
+            return keep_late_reply_data(&late.next_transaction, &reply, cx);
         }
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
-        let next = match fetch.next {
-            Some(next) if (fetch.id, fetch.source) == (reply.id, from) => next,
+        let next = match fetch.next_transaction {
+            Some(next) if (fetch.id, fetch.source_peer) == (reply.id, from) => next,
             _ => return Ok(()),
         };
-        let wanted = next.prev.offset + cx.file.incoming().has(&next);
+        let wanted = next.prev.offset + cx.file.incoming_pieces().received_byte_count(&next);
         let TailFetchStage::Fetching { sent_at } = &mut fetch.stage else {
             // This node has stopped waiting for this answer.
-            return keep_fetched(&next, &reply, cx);
+            return keep_late_reply_data(&next, &reply, cx);
         };
         if reply.offset != wanted {
             return Ok(());
         }
         let after_ms = sent_at.take().map_or(0, |at| cx.now.since_ms(at));
         if reply.data.is_empty() {
-            self.next_source(cx);
+            self.try_next_tail_source(cx);
             return Ok(());
         }
-        fetch.answered(after_ms, u64::from(cx.setup.fetch_bytes));
+        fetch.adapt_request_size(after_ms, u64::from(cx.setup.fetch_bytes));
         let bytes = reply.data.len() as u64;
         let goal = fetch.goal;
-        cx.file.count_fetched(bytes);
+        cx.file.count_fetched_bytes(bytes);
         if let TailFetchGoal::OldTail { .. } = goal {
-            self.rebase_stats.took(bytes);
-            self.rebase_stats.at("fetch", wanted, fetch.file_len, cx.now);
+            self.rebase_stats.count_received_bytes(bytes);
+            self.rebase_stats.set_progress("fetch", wanted, fetch.source_file_bytes, cx.now);
         }
-        let mut received = cx.file.incoming_mut().take_out(&next);
+        let mut received = cx.file.incoming_pieces_mut().take_received_bytes(&next);
         received.extend_from_slice(&reply.data);
-        if next.bytes().is_some_and(|len| (received.len() as u64) < len) {
-            cx.file.incoming_mut().put_back(&next, received);
+        if next.total_bytes().is_some_and(|len| (received.len() as u64) < len) {
+            cx.file.incoming_pieces_mut().restore_received_bytes(&next, received);
             self.poll_tail_fetch(cx);
             return Ok(());
         }
@@ -343,11 +357,11 @@ impl GenerationHandler {
             TailFetchGoal::Floor(tip) => tip.seq,
             TailFetchGoal::OldTail { until, .. } => until,
         };
-        self.take_fetched(Bytes::from(received), until, cx)
+        self.verify_and_append_fetched(Bytes::from(received), until, cx)
     }
 
     /// Begins to fetch the source's transaction `next`, which follows `point`, this node's tip.
-    fn fetch_after(
+    fn fetch_transaction_after(
         &mut self,
         from: NodeId,
         point: Tip,
@@ -357,20 +371,20 @@ impl GenerationHandler {
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
         if next.is_none() || point != cx.file.tip() {
             // The next transaction is not on the source's disk yet.
-            self.next_source(cx);
+            self.try_next_tail_source(cx);
             return Ok(());
         }
-        let end = wire::tip("next", next)?;
+        let end = wire::decode_tip("next", next)?;
         let TailFetch { generation, base_hash, .. } = *fetch;
         let next = TransactionKey { generation, base_hash, prev: point, end };
-        let len = if end.offset <= fetch.file_len { next.bytes() } else { None };
+        let len = if end.offset <= fetch.source_file_bytes { next.total_bytes() } else { None };
         let len = len.ok_or_else(|| format!("node {from} has {end} after {point}"))?;
-        fetch.next = Some(next);
+        fetch.next_transaction = Some(next);
         fetch.stage = TailFetchStage::Fetching { sent_at: None };
         // The whole transaction may already be here, from appends or from an earlier fetch.
-        if cx.file.incoming().has(&next) == len {
-            let whole = cx.file.incoming_mut().take_out(&next);
-            self.take_fetched(Bytes::from(whole), end.seq, cx)
+        if cx.file.incoming_pieces().received_byte_count(&next) == len {
+            let whole = cx.file.incoming_pieces_mut().take_received_bytes(&next);
+            self.verify_and_append_fetched(Bytes::from(whole), end.seq, cx)
         } else {
             self.poll_tail_fetch(cx);
             Ok(())
@@ -378,7 +392,12 @@ impl GenerationHandler {
     }
 
     /// Verifies the fetched transactions, and appends those up to `until` to this node's file.
-    fn take_fetched(&mut self, data: Bytes, until: Seq, cx: &mut Context) -> HandlerResult {
+    fn verify_and_append_fetched(
+        &mut self,
+        data: Bytes,
+        until: Seq,
+        cx: &mut Context,
+    ) -> HandlerResult {
         if data.len() > SHORT_APPEND_BYTES && !local_file::has_space_for_copy(data.len() as u64, cx)
         {
             if let Some(fetch) = &mut self.tail_fetch {
@@ -403,7 +422,7 @@ impl GenerationHandler {
                         break;
                     }
                     len += bytes.len();
-                    cx.file.extend(&parsed, bytes);
+                    cx.file.append_in_memory(&parsed, bytes);
                 }
                 Err(error) => {
                     slog::warn!(cx.log, "fetched a transaction that does not verify"; "error" => %error);
@@ -412,7 +431,7 @@ impl GenerationHandler {
             }
         }
         if len == 0 {
-            self.next_source(cx);
+            self.try_next_tail_source(cx);
             return Ok(());
         }
         if let Some(fetch) = &mut self.tail_fetch {
@@ -429,53 +448,53 @@ impl GenerationHandler {
         reply: pb::ProbeReply,
         cx: &mut Context,
     ) -> HandlerResult {
-        if self.fetch_id() == Some(reply.id) {
-            self.on_source_found(from, &reply, cx);
+        if self.base_fetch_id() == Some(reply.id) {
+            self.on_base_probe_reply(from, &reply, cx);
             return Ok(());
         }
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
         if fetch.id != reply.id
-            || fetch.source != from
+            || fetch.source_peer != from
             || !matches!(fetch.stage, TailFetchStage::Probing { .. })
         {
             return Ok(());
         }
-        fetch.file_len = reply.file_len;
+        fetch.source_file_bytes = reply.file_len;
         if !reply.has_file {
-            self.on_no_file(reply.opening, cx);
+            self.on_source_lacks_file(reply.opening, cx);
             return Ok(());
         }
         fetch.opening = None;
         let Some(point) = &reply.r#match else {
-            return bad(format!(
+            return refuse(format!(
                 "node {from} has this generation, but no common point with this node"
             ));
         };
-        let point = wire::tip("match", Some(point))?;
-        if !cx.file.shelf().find(&point)? {
-            return bad(format!(
+        let point = wire::decode_tip("match", Some(point))?;
+        if !cx.file.shelf().has_tip(&point)? {
+            return refuse(format!(
                 "node {from} names a common point that this node does not have: {point}"
             ));
         }
         let mismatch = match reply.newer_mismatch.as_ref() {
             None => Seq(0),
             reported => {
-                let mismatch = wire::tip("newer mismatch", reported)?;
-                if !cx.file.shelf().find(&mismatch)? {
+                let mismatch = wire::decode_tip("newer mismatch", reported)?;
+                if !cx.file.shelf().has_tip(&mismatch)? {
                     return Ok(()); // the answer is about an earlier state of this file
                 }
                 mismatch.seq
             }
         };
         if mismatch == Seq(0) || point == cx.file.tip() {
-            self.fetch_after(from, point, reply.next.as_ref(), cx)?;
+            self.fetch_transaction_after(from, point, reply.next.as_ref(), cx)?;
         } else if mismatch > point.seq.next() {
-            let points = cx.file.tips_at(&points::fine(point.seq, mismatch));
+            let points = cx.file.tips_at(&points::sample_seqs_between(point.seq, mismatch));
             fetch.stage = TailFetchStage::Probing { sent_at: None, points };
             self.poll_tail_fetch(cx);
-        } else if !cx.file.cutting() {
+        } else if !cx.file.is_cutting() {
             fetch.stage = TailFetchStage::Writing;
-            local_file::cut_back(
+            local_file::cut_file_back(
                 point,
                 &format!("what node {from} has, at {}", cx.now.wall_us),
                 cx,

@@ -27,7 +27,7 @@ fn file_names_contain_the_generation() {
 fn a_file_is_left_over_if_another_base_was_agreed() {
     let agreed = |of| (of == Generation(3)).then_some(Chain([0x33; 20]));
     let current = (Generation(4), "g00000004-44444444.durus");
-    let is_left = |name: &str| is_left(name, current, agreed);
+    let is_left = |name: &str| is_cancelled_pack_leftover(name, current, agreed);
     for left in ["building-1.durus", "g00000003-00000000.durus", "g00000004-00000000.durus"] {
         assert!(is_left(left), "{left}");
     }
@@ -81,7 +81,7 @@ fn leftovers_of_packs_that_were_cancelled_are_removed() {
     for name in left {
         put(&disk, name, b"whatever");
     }
-    core.generations.poll_generations(&mut core.cx);
+    core.generations.poll_old_files_and_space(&mut core.cx);
     let out = asked_for(&mut core);
     let removed = out.iter().find_map(|action| match action {
         Action::Disk { work: DiskTask::Remove { names }, .. } => Some(names.clone()),

@@ -18,7 +18,7 @@ impl OldestMissingByMember {
     pub(super) fn update(&mut self, cx: &Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
         let lacking = others.filter_map(|member| {
-            let beat = cx.peers.health().beat(member.id)?;
+            let beat = cx.peers.health().heartbeat(member.id)?;
             let seq = Seq(beat.position.as_ref()?.tip.as_ref()?.seq.checked_add(1)?);
             if seq > cx.file.committed() {
                 return None;

@@ -22,15 +22,15 @@ const MISSED_CHECKS_MAX: u64 = 20;
 /// Detects dead proxies: counts the consecutive checks in which no node has reported each enrolled proxy.
 #[derive(Default, Serialize, Deserialize)]
 pub struct DeadProxyDetector {
-    missed: BTreeMap<BootId, u64>,
-    checked: RetryTimer,
+    missed_checks: BTreeMap<BootId, u64>,
+    check_timer: RetryTimer,
     /// The proxy that holds the oid of the missing root object, and since when no node has heard from that proxy.
     blocker: Option<(BootId, Now)>,
 }
 
 fn heard_peers(cx: &Context) -> impl Iterator<Item = NodeId> {
     let members = cx.control.members().map(|member| member.id);
-    members.filter(|id| *id != cx.setup.id && peers::is_heard(*id, cx))
+    members.filter(|id| *id != cx.setup.id && peers::is_peer_alive(*id, cx))
 }
 
 /// The proxies that follow any node that this node hears, and then `own`.
@@ -38,18 +38,23 @@ pub(super) fn reported_proxies<'a>(
     own: &'a [ProxyReport],
     cx: &'a Context,
 ) -> impl Iterator<Item = &'a ProxyReport> {
-    let beats = heard_peers(cx).filter_map(|id| cx.peers.health().beat(id));
+    let beats = heard_peers(cx).filter_map(|id| cx.peers.health().heartbeat(id));
     beats.flat_map(|beat| &beat.report().proxies).chain(own)
 }
 
 impl DeadProxyDetector {
-    pub fn is_due(&mut self, cx: &Context) -> bool {
-        self.checked.take(cx.setup.timing.proxy_forgotten_ms / MISSED_CHECKS_MAX, cx.now)
+    pub fn take_due_check(&mut self, cx: &Context) -> bool {
+        self.check_timer.take_if_due(cx.setup.timing.proxy_forgotten_ms / MISSED_CHECKS_MAX, cx.now)
     }
 
     /// Forgets `blocker`, the proxy that holds the oid of the missing root object, if it stays silent. `own`: the
     /// proxies that use this node.
-    pub fn poll_root(&mut self, blocker: Option<BootId>, own: &[ProxyReport], cx: &mut Context) {
+    pub fn forget_silent_root_holder(
+        &mut self,
+        blocker: Option<BootId>,
+        own: &[ProxyReport],
+        cx: &mut Context,
+    ) {
         let is_silent =
             |proxy: &BootId| reported_proxies(own, cx).all(|report| report.id != proxy.0);
         self.blocker = blocker.filter(is_silent).map(|proxy| {
@@ -68,7 +73,7 @@ impl DeadProxyDetector {
     }
 
     /// Counts one check; the master forgets proxies that have missed too many. `own`: the proxies that use this node.
-    pub fn poll(&mut self, own: &[ProxyReport], cx: &mut Context) {
+    pub fn forget_dead_proxies(&mut self, own: &[ProxyReport], cx: &mut Context) {
         let me = cx.setup.id;
         let master = peers::followed_master(cx).map(|(_, id)| id);
         let voters = cx.control.raft_voters();
@@ -79,12 +84,13 @@ impl DeadProxyDetector {
         if master.is_none() || 2 * present <= voters.len() {
             return;
         }
-        let missed = |(id, _)| (id, self.missed.get(&id).map_or(1, |count| count + 1));
-        self.missed = cx.control.proxies().map(missed).collect();
+        let missed = |(id, _)| (id, self.missed_checks.get(&id).map_or(1, |count| count + 1));
+        self.missed_checks = cx.control.proxies().map(missed).collect();
         for proxy in reported_proxies(own, cx) {
-            self.missed.remove(&BootId(proxy.id));
+            self.missed_checks.remove(&BootId(proxy.id));
         }
-        let is_gone = |id| master == Some(me) && self.missed.get(&id) > Some(&MISSED_CHECKS_MAX);
+        let is_gone =
+            |id| master == Some(me) && self.missed_checks.get(&id) > Some(&MISSED_CHECKS_MAX);
         let gone: Vec<_> = cx.control.proxies().filter(|(id, _)| is_gone(*id)).collect();
         for (id, enrolled) in gone {
             slog::info!(cx.log, "forgetting a silent proxy"; "id" => format!("{:016x}", id.0));

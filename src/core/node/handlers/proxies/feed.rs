@@ -15,21 +15,21 @@ use serde::{Deserialize, Serialize};
 
 use super::pieces::{LongRecord, LongRecordSender, NextRecordPart};
 use super::proof::chain_at;
-use crate::durus::{OIDS_AT_ONCE, ReadError};
-use crate::node::state::{Action, Context, HandlerResult, LOADED_WINDOW_BYTES, LOADS_MAX, bad};
-use crate::replication::requests::put_oid_set;
+use crate::durus::{OIDS_PER_WORK_SHARE, ReadError};
+use crate::node::state::{Action, Context, HandlerResult, LOADED_WINDOW_BYTES, LOADS_MAX, refuse};
+use crate::replication::requests::encode_oid_set;
 use crate::replication::wire::put_chain;
 use crate::types::{ConnId, Generation, LinkId, Oid, Seq};
 
 /// Disk reads and client connections use one range of ids. The ids of reads for proxies begin at this value.
-pub const FIRST_READ: u64 = 1 << 63;
+pub const FIRST_PROXY_READ_ID: u64 = 1 << 63;
 /// A message ends with the transaction or record that reaches one of these limits.
-const CHANGES_MAX: usize = 1024;
-const CHANGED_OIDS_MAX: usize = 64 << 10;
-const LOADED_BYTES_MAX: usize = 1 << 20;
+const CHANGES_PER_MESSAGE_MAX: usize = 1024;
+const OIDS_PER_MESSAGE_MAX: usize = 64 << 10;
+const LOAD_REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// The newest transaction that proxies may see. With durability `local`, the master shows more to its own clients.
-pub fn newest(cx: &Context) -> Seq {
+pub fn newest_seq_for_proxies(cx: &Context) -> Seq {
     let visible = cx.file.shelf().indexed();
     if !mutant!(ProxyFedUncommitted) { visible.min(cx.file.committed()) } else { visible }
 }
@@ -37,17 +37,21 @@ pub fn newest(cx: &Context) -> Seq {
 /// This node's last change of the generation.
 #[derive(Serialize, Deserialize)]
 pub struct LastGenerationFlip {
-    from: Generation,
+    previous_generation: Generation,
     /// The transaction at the flip. In earlier states, the removed objects may still be reachable.
-    at: Seq,
-    removed: Bytes,
+    flip_seq: Seq,
+    removed_oids: Bytes,
 }
 
 impl LastGenerationFlip {
-    pub fn new(from: Generation, removed: &RoaringTreemap, cx: &Context) -> LastGenerationFlip {
+    pub fn new(
+        previous_generation: Generation,
+        removed: &RoaringTreemap,
+        cx: &Context,
+    ) -> LastGenerationFlip {
         let removed = if !mutant!(ProxyNotToldOfPack) { removed } else { &RoaringTreemap::new() };
-        let at = newest(cx).max(cx.file.shelf().cut());
-        LastGenerationFlip { from, at, removed: put_oid_set(removed) }
+        let flip_seq = newest_seq_for_proxies(cx).max(cx.file.shelf().cut());
+        LastGenerationFlip { previous_generation, flip_seq, removed_oids: encode_oid_set(removed) }
     }
 }
 
@@ -57,20 +61,20 @@ pub struct ProxyFeedSender {
     link: LinkId,
     incarnation: u64,
     /// The proxy's position when everything that was sent has arrived.
-    seq: Seq,
+    sent_seq: Seq,
     generation: Generation,
-    oldest: Seq,
+    oldest_readable_seq: Seq,
     /// Set if the proxy's position is unverified: the next message is then a gap with this value as `proved_from`.
-    unproved: Option<Seq>,
+    pending_gap_proved_from: Option<Seq>,
     /// The proxy has connected without a chain, and is sent one even if nothing changes.
-    lacks_chain: bool,
-    loads: VecDeque<pb::Load>,
+    proxy_needs_chain: bool,
+    queued_loads: VecDeque<pb::Load>,
     /// Loads that wait for the disk, with the number of the read.
-    reading: Vec<(ConnId, pb::Load)>,
-    pieces: LongRecordSender,
+    loads_waiting_for_disk: Vec<(ConnId, pb::Load)>,
+    long_records: LongRecordSender,
     /// Bytes of records that were sent to the proxy, and bytes whose arrival the proxy has confirmed.
     sent_bytes: u64,
-    arrived_bytes: u64,
+    acknowledged_bytes: u64,
 }
 
 impl ProxyFeedSender {
@@ -78,112 +82,124 @@ impl ProxyFeedSender {
         ProxyFeedSender {
             link,
             incarnation,
-            seq: Seq(follow.seq),
+            sent_seq: Seq(follow.seq),
             generation: Generation(follow.generation),
-            oldest: Seq(follow.seq),
-            unproved: None,
-            lacks_chain: follow.chain.is_empty(),
-            loads: VecDeque::new(),
-            reading: Vec::new(),
-            pieces: LongRecordSender::new(follow),
+            oldest_readable_seq: Seq(follow.seq),
+            pending_gap_proved_from: None,
+            proxy_needs_chain: follow.chain.is_empty(),
+            queued_loads: VecDeque::new(),
+            loads_waiting_for_disk: Vec::new(),
+            long_records: LongRecordSender::new(follow),
             sent_bytes: 0,
-            arrived_bytes: 0,
+            acknowledged_bytes: 0,
         }
     }
 
     /// The oldest state that the proxy may still read. None if it has no position.
-    pub fn oldest(&self) -> Option<Seq> {
-        (self.generation > Generation(0)).then_some(self.oldest)
+    pub fn oldest_readable_seq(&self) -> Option<Seq> {
+        (self.generation > Generation(0)).then_some(self.oldest_readable_seq)
     }
 
     pub fn begin_with_gap(&mut self, proved_from: Seq) {
-        self.unproved = Some(proved_from);
+        self.pending_gap_proved_from = Some(proved_from);
     }
 
     /// Whether the proxy knows all that this node has committed.
-    pub fn is_at_end(&self, cx: &Context) -> bool {
-        (self.seq, self.generation) == (newest(cx), cx.file.generation())
+    pub fn is_proxy_caught_up(&self, cx: &Context) -> bool {
+        (self.sent_seq, self.generation) == (newest_seq_for_proxies(cx), cx.file.generation())
     }
 
     pub fn on_ping(&mut self, ping: &pb::Ping) {
-        self.oldest = Seq(ping.oldest_seq).min(self.seq);
-        self.arrived_bytes = ping.loaded_bytes.min(self.sent_bytes);
+        self.oldest_readable_seq = Seq(ping.oldest_seq).min(self.sent_seq);
+        self.acknowledged_bytes = ping.loaded_bytes.min(self.sent_bytes);
     }
 
-    pub fn on_load(&mut self, load: pb::Load) -> HandlerResult {
-        let is_full = self.loads.len() + self.reading.len() + self.pieces.loads() >= LOADS_MAX;
-        if is_full || load.oids.len() > OIDS_AT_ONCE || load.seq > self.seq.0 {
-            return bad("it asks for too many objects, or for a state that it was not told of");
+    pub fn queue_load(&mut self, load: pb::Load) -> HandlerResult {
+        let is_full = self.queued_loads.len()
+            + self.loads_waiting_for_disk.len()
+            + self.long_records.pending_load_count()
+            >= LOADS_MAX;
+        if is_full || load.oids.len() > OIDS_PER_WORK_SHARE || load.seq > self.sent_seq.0 {
+            return refuse("it asks for too many objects, or for a state that it was not told of");
         }
-        self.loads.push_back(load);
+        self.queued_loads.push_back(load);
         Ok(())
     }
 
     /// A disk read has finished. Its data is in memory during this step only, so its load is answered first.
-    pub fn on_read(&mut self, number: ConnId) {
-        if let Some(at) = self.reading.iter().position(|(of, _)| *of == number) {
-            self.loads.push_front(self.reading.swap_remove(at).1);
+    pub fn on_disk_read_done(&mut self, number: ConnId) {
+        if let Some(at) = self.loads_waiting_for_disk.iter().position(|(of, _)| *of == number) {
+            self.queued_loads.push_front(self.loads_waiting_for_disk.swap_remove(at).1);
         }
     }
 
     /// Sends at most one message with changes, and one piece, and answers at most one load. Returns whether more can be
     /// done at once.
-    pub fn serve(
+    pub fn send_changes_and_loads(
         &mut self,
         flip: Option<&LastGenerationFlip>,
         reads: &mut u64,
         cx: &mut Context,
     ) -> bool {
-        let end = (newest(cx), cx.file.generation());
+        let end = (newest_seq_for_proxies(cx), cx.file.generation());
         // The proxy may be ahead of this node, if it has followed another node before.
-        if self.seq > end.0 || self.generation > end.1 || end.0 < cx.file.shelf().cut() {
+        if self.sent_seq > end.0 || self.generation > end.1 || end.0 < cx.file.shelf().cut() {
             return false;
         }
-        let lacks_chain = std::mem::take(&mut self.lacks_chain);
-        if (self.seq, self.generation) != end || self.unproved.is_some() || lacks_chain {
-            let next = if self.unproved.is_some() { None } else { self.next(flip, cx) };
-            let feed = next.unwrap_or_else(|| self.gap(cx));
-            let acknowledged_seq = cx.acknowledged.upto().min(self.seq).0;
-            let chain = chain_at(self.generation, self.seq, cx).map(put_chain).unwrap_or_default();
+        let lacks_chain = std::mem::take(&mut self.proxy_needs_chain);
+        if (self.sent_seq, self.generation) != end
+            || self.pending_gap_proved_from.is_some()
+            || lacks_chain
+        {
+            let next =
+                if self.pending_gap_proved_from.is_some() { None } else { self.next(flip, cx) };
+            let feed = next.unwrap_or_else(|| self.skip_to_newest_with_gap(cx));
+            let acknowledged_seq = cx.acknowledged_position.seq().min(self.sent_seq).0;
+            let chain =
+                chain_at(self.generation, self.sent_seq, cx).map(put_chain).unwrap_or_default();
             self.send(Kind::Feed(pb::Feed { acknowledged_seq, chain, ..feed }), cx);
         }
-        if (self.seq, self.generation) != end {
+        if (self.sent_seq, self.generation) != end {
             return true;
         }
-        if self.sent_bytes - self.arrived_bytes >= LOADED_WINDOW_BYTES
-            || !cx.file.shelf().knows_state(self.seq)
+        if self.sent_bytes - self.acknowledged_bytes >= LOADED_WINDOW_BYTES
+            || !cx.file.shelf().knows_state(self.sent_seq)
         {
             return false;
         }
-        if let Some(load) = self.loads.pop_front() {
-            self.answer(load, reads, cx);
+        if let Some(load) = self.queued_loads.pop_front() {
+            self.answer_load(load, reads, cx);
         }
-        let has_sent = self.send_piece(cx);
-        self.loads.extend(self.pieces.take_put_off());
-        has_sent || !self.loads.is_empty()
+        let has_sent = self.send_long_record_piece(cx);
+        self.queued_loads.extend(self.long_records.take_postponed_load());
+        has_sent || !self.queued_loads.is_empty()
     }
 
     /// Sends the next piece of a long record. Returns whether a piece was due.
-    fn send_piece(&mut self, cx: &mut Context) -> bool {
+    fn send_long_record_piece(&mut self, cx: &mut Context) -> bool {
         let shelf = cx.file.shelf();
-        match self.pieces.next(self.sent_bytes - self.arrived_bytes) {
+        match self.long_records.next_part(self.sent_bytes - self.acknowledged_bytes) {
             None => return false,
             Some(NextRecordPart::Piece(piece)) => {
                 self.sent_bytes += piece.data.len() as u64;
                 self.send(Kind::Piece(piece), cx);
             }
-            Some(NextRecordPart::End(LongRecord { load, generation, at, rest, offset }))
-                if generation == shelf.generation() && shelf.knows_state(at) =>
-            {
+            Some(NextRecordPart::End(LongRecord {
+                load,
+                generation,
+                as_of_seq: at,
+                unsent_data: rest,
+                sent_bytes: offset,
+            })) if generation == shelf.generation() && shelf.knows_state(at) => {
                 self.sent_bytes += rest.len() as u64;
-                let current = shelf.is_unchanged(Oid(load.oids[0]), at, self.seq);
+                let current = shelf.is_unchanged(Oid(load.oids[0]), at, self.sent_seq);
                 let objects = vec![pb::Version { record: rest, current }];
                 let loaded =
                     pb::Loaded { id: load.id, seq: at.0, objects, offset, ..Default::default() };
                 self.send(Kind::Loaded(loaded), cx);
             }
             // It is no longer known whether the record is current, so the load is answered again from the beginning.
-            Some(NextRecordPart::End(long)) => self.loads.push_front(long.load),
+            Some(NextRecordPart::End(long)) => self.queued_loads.push_front(long.load),
         }
         true
     }
@@ -191,59 +207,70 @@ impl ProxyFeedSender {
     /// The next message with changes. None if this node does not know what follows the proxy's position.
     fn next(&mut self, flip: Option<&LastGenerationFlip>, cx: &Context) -> Option<pb::Feed> {
         let mut feed = pb::Feed::default();
-        let mut end = newest(cx);
+        let mut end = newest_seq_for_proxies(cx);
         if self.generation < cx.file.generation() {
-            let flip = flip.filter(|flip| flip.from == self.generation)?;
-            end = end.min(flip.at);
-            if self.seq >= end {
+            let flip = flip.filter(|flip| flip.previous_generation == self.generation)?;
+            end = end.min(flip.flip_seq);
+            if self.sent_seq >= end {
                 self.generation = cx.file.generation();
-                let removed = flip.removed.clone();
+                let removed = flip.removed_oids.clone();
                 feed.packed = Some(pb::Packed { generation: self.generation.0, removed });
             }
         }
         let mut count = 0;
-        while self.seq < end && feed.changes.len() < CHANGES_MAX && count < CHANGED_OIDS_MAX {
-            let (commit_id, oids) = cx.file.checker().transaction(self.seq.next())?;
-            self.seq = self.seq.next();
+        while self.sent_seq < end
+            && feed.changes.len() < CHANGES_PER_MESSAGE_MAX
+            && count < OIDS_PER_MESSAGE_MAX
+        {
+            let (commit_id, oids) =
+                cx.file.checker().commit_id_and_oids_at(self.sent_seq.next())?;
+            self.sent_seq = self.sent_seq.next();
             count += oids.len();
             let commit_id = commit_id.0.to_vec().into();
             let oids = oids.iter().map(|oid| oid.0).collect();
-            feed.changes.push(pb::Change { seq: self.seq.0, commit_id, oids });
+            feed.changes.push(pb::Change { seq: self.sent_seq.0, commit_id, oids });
         }
         Some(feed)
     }
 
-    fn gap(&mut self, cx: &Context) -> pb::Feed {
-        self.seq = newest(cx);
+    fn skip_to_newest_with_gap(&mut self, cx: &Context) -> pb::Feed {
+        self.sent_seq = newest_seq_for_proxies(cx);
         self.generation = cx.file.generation();
         let has_root = cx.file.shelf().contains(Oid::ROOT);
-        let proved_from = self.unproved.take().unwrap_or_default().0;
-        let gap = pb::Gap { seq: self.seq.0, generation: self.generation.0, has_root, proved_from };
+        let proved_from = self.pending_gap_proved_from.take().unwrap_or_default().0;
+        let gap =
+            pb::Gap { seq: self.sent_seq.0, generation: self.generation.0, has_root, proved_from };
         pb::Feed { gap: Some(gap), ..pb::Feed::default() }
     }
 
-    fn answer(&mut self, load: pb::Load, reads: &mut u64, cx: &mut Context) {
+    fn answer_load(&mut self, load: pb::Load, reads: &mut u64, cx: &mut Context) {
         let shelf = cx.file.shelf();
-        let at = Some(Seq(load.seq)).filter(|at| shelf.knows_state(*at)).unwrap_or(self.seq);
+        let at = Some(Seq(load.seq)).filter(|at| shelf.knows_state(*at)).unwrap_or(self.sent_seq);
         let oids = load.oids.iter().copied().map(Oid);
         let mut loaded = pb::Loaded { id: load.id, seq: at.0, ..Default::default() };
         let mut bytes = 0;
         for oid in oids.clone() {
             let found = shelf.load_before(oid, at);
-            match found.map_err(|error| cx.damage.unread(shelf.generation(), &error)) {
-                Ok(Some(Some(rest))) if self.pieces.is_long(&rest) => {
+            match found.map_err(|error| cx.damage.classify_read_error(shelf.generation(), &error)) {
+                Ok(Some(Some(unsent_data))) if self.long_records.needs_splitting(&unsent_data) => {
                     if loaded.objects.is_empty() {
                         let generation = shelf.generation();
-                        let long = LongRecord { load, generation, at, rest, offset: 0 };
-                        return self.pieces.add(long);
+                        let long = LongRecord {
+                            load,
+                            generation,
+                            as_of_seq: at,
+                            unsent_data,
+                            sent_bytes: 0,
+                        };
+                        return self.long_records.enqueue_record(long);
                     }
                 }
                 Ok(record) => {
                     let record = record.expect("the state is known").unwrap_or_default();
                     bytes += record.len();
-                    let current = shelf.is_unchanged(oid, at, self.seq);
+                    let current = shelf.is_unchanged(oid, at, self.sent_seq);
                     loaded.objects.push(pb::Version { record, current });
-                    if bytes < LOADED_BYTES_MAX {
+                    if bytes < LOAD_REPLY_BYTES_MAX {
                         continue;
                     }
                 }
@@ -252,10 +279,10 @@ impl ProxyFeedSender {
                 Err(ReadError::Failed(why)) => loaded.failed = why,
                 Err(ReadError::NotCached) => {
                     *reads += 1;
-                    let conn = ConnId(FIRST_READ + *reads);
+                    let conn = ConnId(FIRST_PROXY_READ_ID + *reads);
                     let read = shelf.prefetch(&Vec::from_iter(oids), at);
-                    cx.out.push(Action::Prefetch { conn, read });
-                    return self.reading.push((conn, load));
+                    cx.actions.push(Action::Prefetch { conn, read });
+                    return self.loads_waiting_for_disk.push((conn, load));
                 }
             }
             break;
@@ -265,6 +292,6 @@ impl ProxyFeedSender {
     }
 
     fn send(&self, kind: Kind, cx: &mut Context) {
-        cx.out.push(Action::on_link(self.link, self.incarnation, kind));
+        cx.actions.push(Action::send_on_link(self.link, self.incarnation, kind));
     }
 }

@@ -12,55 +12,55 @@ use serde::{Deserialize, Serialize};
 use super::feed::{self, LastGenerationFlip, ProxyFeedSender};
 use super::proof::{PositionVerdict, ProxyClaimedPosition};
 use crate::durus::{Limits, MasterAnswer, RequestToMaster};
-use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
+use crate::node::state::{Action, Context, HandlerResult, peers, refuse, voter};
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
 #[derive(Serialize, Deserialize)]
 pub struct FollowingProxy {
     link: LinkId,
-    proxy: BootId,
+    proxy_id: BootId,
     incarnation: u64,
-    enrolled: u64,
+    enrollment_index: u64,
     name: String,
-    clients: u64,
-    outcomes: (u64, u64),
-    certificate: (String, u64),
+    client_count: u64,
+    commits_and_conflicts: (u64, u64),
+    certificate_name_and_expiry: (String, u64),
     feed: ProxyFeedSender,
-    claim: Option<ProxyClaimedPosition>,
-    proof: PositionVerdict,
+    claimed_position: Option<ProxyClaimedPosition>,
+    position_verdict: PositionVerdict,
     /// The master's answer to the registration, held back until the proxy's position is verified.
-    registered: Option<pb::RegisterReply>,
+    held_register_reply: Option<pb::RegisterReply>,
     is_admitted: bool,
     /// Commits based on a transaction before this one may have read data that is lost.
-    proved_from: Seq,
-    knows_restores: bool,
+    oldest_valid_commit_base: Seq,
+    supports_restores: bool,
 }
 
 impl FollowingProxy {
     pub fn new(link: LinkId, incarnation: u64, name: String, follow: &Follow) -> FollowingProxy {
-        let claim = ProxyClaimedPosition::of(follow);
+        let claim = ProxyClaimedPosition::from_follow_message(follow);
         FollowingProxy {
             link,
-            proxy: BootId(follow.proxy),
+            proxy_id: BootId(follow.proxy),
             incarnation,
-            enrolled: follow.enrolled,
+            enrollment_index: follow.enrolled,
             name,
-            clients: 0,
-            outcomes: (0, 0),
-            certificate: Default::default(),
+            client_count: 0,
+            commits_and_conflicts: (0, 0),
+            certificate_name_and_expiry: Default::default(),
             feed: ProxyFeedSender::new(link, incarnation, follow),
-            claim,
-            proof: claim.map_or(PositionVerdict::Proved, |_| PositionVerdict::Pending),
-            registered: None,
+            claimed_position: claim,
+            position_verdict: claim.map_or(PositionVerdict::Proved, |_| PositionVerdict::Pending),
+            held_register_reply: None,
             is_admitted: claim.is_none(),
-            proved_from: Seq(follow.proved_from),
-            knows_restores: follow.knows_restores,
+            oldest_valid_commit_base: Seq(follow.proved_from),
+            supports_restores: follow.knows_restores,
         }
     }
 
-    pub fn proxy(&self) -> BootId {
-        self.proxy
+    pub fn proxy_id(&self) -> BootId {
+        self.proxy_id
     }
 
     pub fn incarnation(&self) -> u64 {
@@ -71,54 +71,56 @@ impl FollowingProxy {
         &self.name
     }
 
-    pub fn outcomes(&self) -> (u64, u64) {
-        self.outcomes
+    pub fn commits_and_conflicts(&self) -> (u64, u64) {
+        self.commits_and_conflicts
     }
 
-    pub fn oldest(&self) -> Option<Seq> {
-        self.feed.oldest()
+    pub fn oldest_readable_seq(&self) -> Option<Seq> {
+        self.feed.oldest_readable_seq()
     }
 
     /// Whether the proxy's present position is known to be in this history.
-    pub fn is_proved(&self) -> bool {
-        self.proof == PositionVerdict::Proved
+    pub fn is_position_verified(&self) -> bool {
+        self.position_verdict == PositionVerdict::Proved
     }
 
     fn unverified_claim(&self) -> Option<ProxyClaimedPosition> {
-        if self.proof == PositionVerdict::Pending { self.claim } else { None }
+        if self.position_verdict == PositionVerdict::Pending { self.claimed_position } else { None }
     }
 
     pub fn report(&self) -> ProxyReport {
         ProxyReport {
-            id: self.proxy.0,
+            id: self.proxy_id.0,
             incarnation: self.incarnation,
             name: self.name.clone(),
-            clients: self.clients,
-            unproved: !self.is_proved(),
-            knows_restores: self.knows_restores || self.claim.is_none() && self.enrolled == 0,
-            certificate_name: self.certificate.0.clone(),
-            certificate_expires_s: self.certificate.1,
+            clients: self.client_count,
+            unproved: !self.is_position_verified(),
+            knows_restores: self.supports_restores
+                || self.claimed_position.is_none() && self.enrollment_index == 0,
+            certificate_name: self.certificate_name_and_expiry.0.clone(),
+            certificate_expires_s: self.certificate_name_and_expiry.1,
         }
     }
 
     pub fn on_ping(&mut self, ping: &Ping) {
-        self.clients = ping.clients;
-        let name = ping.certificate_name.chars().take(super::NAME_MAX).collect();
-        self.certificate = (name, ping.certificate_expires_s);
-        self.outcomes = (ping.recent_commits, ping.recent_conflicts);
+        self.client_count = ping.clients;
+        let name = ping.certificate_name.chars().take(super::PROXY_NAME_CHARS_MAX).collect();
+        self.certificate_name_and_expiry = (name, ping.certificate_expires_s);
+        self.commits_and_conflicts = (ping.recent_commits, ping.recent_conflicts);
         self.feed.on_ping(ping);
-        let is_past_claim = self.claim.is_some_and(|claim| ping.oldest_seq > claim.seq.0);
-        if self.proof == PositionVerdict::Unproved && is_past_claim {
-            self.proof = PositionVerdict::Proved;
+        let is_past_claim =
+            self.claimed_position.is_some_and(|claim| ping.oldest_seq > claim.seq.0);
+        if self.position_verdict == PositionVerdict::Unproved && is_past_claim {
+            self.position_verdict = PositionVerdict::Proved;
         }
     }
 
-    pub fn on_load(&mut self, load: Load) -> HandlerResult {
-        self.feed.on_load(load)
+    pub fn queue_load(&mut self, load: Load) -> HandlerResult {
+        self.feed.queue_load(load)
     }
 
-    pub fn on_read(&mut self, number: ConnId) {
-        self.feed.on_read(number);
+    pub fn on_disk_read_done(&mut self, number: ConnId) {
+        self.feed.on_disk_read_done(number);
     }
 
     /// Verifies the proxy's position and sends its feed, on a serving node. Returns whether more can be done at once.
@@ -130,27 +132,29 @@ impl FollowingProxy {
         cx: &mut Context,
     ) -> bool {
         // Unless the replicated state has the proxy's enrollment, the proxy's position may belong to another history.
-        if cx.control.enrolled(self.proxy) != Some(self.enrolled) {
+        if cx.control.enrolled(self.proxy_id) != Some(self.enrollment_index) {
             return false;
         }
         if let Some(claim) = self.unverified_claim() {
             self.verify_position(claim, is_known, cx);
         }
         // Loads need no master, as long as the position does not change.
-        let may_read = self.is_admitted || self.is_proved() && self.feed.is_at_end(cx);
-        may_read && self.feed.serve(flip, reads, cx)
+        let may_read =
+            self.is_admitted || self.is_position_verified() && self.feed.is_proxy_caught_up(cx);
+        may_read && self.feed.send_changes_and_loads(flip, reads, cx)
     }
 
     fn verify_position(&mut self, claim: ProxyClaimedPosition, is_known: bool, cx: &mut Context) {
-        self.proof = claim.verify(is_known, cx);
-        match self.proof {
+        self.position_verdict = claim.verify(is_known, cx);
+        match self.position_verdict {
             PositionVerdict::Pending => return,
             PositionVerdict::Proved => {}
             PositionVerdict::Unproved => {
                 slog::info!(cx.log, "a proxy cannot prove its position, and must empty its cache";
                     "proxy" => &self.name, "seq" => claim.seq.0);
-                self.proved_from = claim.seq.next().min(feed::newest(cx));
-                self.feed.begin_with_gap(self.proved_from);
+                self.oldest_valid_commit_base =
+                    claim.seq.next().min(feed::newest_seq_for_proxies(cx));
+                self.feed.begin_with_gap(self.oldest_valid_commit_base);
             }
             PositionVerdict::Lost => {
                 slog::warn!(cx.log, "a proxy has seen a transaction that this cluster does not have: the proxy's \
@@ -158,7 +162,7 @@ impl FollowingProxy {
                         "proxy" => &self.name, "seq" => claim.seq.0);
             }
         }
-        if let Some(reply) = self.registered.take() {
+        if let Some(reply) = self.held_register_reply.take() {
             self.on_register_reply(reply, cx);
         }
     }
@@ -166,13 +170,14 @@ impl FollowingProxy {
     pub fn pass_register(&self, mut register: pb::Register, cx: &mut Context) -> HandlerResult {
         let enrollment = match &mut register.proxy {
             Some(enrollment)
-                if (register.boot, enrollment.incarnation) == (self.proxy.0, self.incarnation) =>
+                if (register.boot, enrollment.incarnation)
+                    == (self.proxy_id.0, self.incarnation) =>
             {
                 enrollment
             }
-            _ => return bad("it registers under the identity of another proxy"),
+            _ => return refuse("it registers under the identity of another proxy"),
         };
-        enrollment.leaves |= self.proof == PositionVerdict::Lost;
+        enrollment.leaves |= self.position_verdict == PositionVerdict::Lost;
         if let Some(claim) = self.unverified_claim() {
             enrollment.seq = claim.seq.0;
             enrollment.generation = claim.generation.0;
@@ -180,16 +185,16 @@ impl FollowingProxy {
         if let Some((_, master)) =
             peers::followed_master(cx).filter(|(epoch, _)| epoch.0 == register.epoch)
         {
-            cx.peers.flow_mut().on_request(cx.now);
+            cx.peers.stall_detector_mut().on_request_to_master(cx.now);
             cx.send(master, peer_message::Kind::Register(register));
         }
         Ok(())
     }
 
     pub fn on_register_reply(&mut self, reply: pb::RegisterReply, cx: &mut Context) {
-        match self.proof {
+        match self.position_verdict {
             _ if reply.enrolled == 0 => self.send(Kind::RegisterReply(reply), cx),
-            PositionVerdict::Pending => self.registered = Some(reply),
+            PositionVerdict::Pending => self.held_register_reply = Some(reply),
             PositionVerdict::Proved | PositionVerdict::Unproved => {
                 self.is_admitted = true;
                 self.send(Kind::RegisterReply(reply), cx);
@@ -199,19 +204,19 @@ impl FollowingProxy {
     }
 
     pub fn pass_request(&self, request: pb::ClientRequest, cx: &mut Context) -> HandlerResult {
-        let request = requests::request(request)?;
+        let request = requests::decode_request(request)?;
         let RequestEnvelope { epoch, boot, incarnation, id, .. } = request;
         let is_own_commit = match &request.ask {
             RequestToMaster::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
             RequestToMaster::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
             _ => true,
         };
-        if (boot, incarnation) != (self.proxy, self.incarnation) || !is_own_commit {
-            return bad("it sends a request under the identity of another proxy");
+        if (boot, incarnation) != (self.proxy_id, self.incarnation) || !is_own_commit {
+            return refuse("it sends a request under the identity of another proxy");
         }
-        if let Some(why) = self.refusal(&request.ask, cx) {
+        if let Some(why) = self.why_commit_is_refused(&request.ask, cx) {
             let reply = ReplyEnvelope { epoch, boot, id, answer: MasterAnswer::Refused(why) };
-            self.send(Kind::Reply(requests::put_reply(reply)), cx);
+            self.send(Kind::Reply(requests::encode_reply(reply)), cx);
         } else if let Some((_, master)) = peers::followed_master(cx).filter(|(of, _)| *of == epoch)
         {
             voter::ask_master(master, request, cx);
@@ -219,25 +224,25 @@ impl FollowingProxy {
         Ok(())
     }
 
-    fn refusal(&self, ask: &RequestToMaster, cx: &Context) -> Option<String> {
+    fn why_commit_is_refused(&self, ask: &RequestToMaster, cx: &Context) -> Option<String> {
         // An earlier copy of the commit may have been stored, so this is not a conflict.
         if let RequestToMaster::Commit(commit) = ask
-            && commit.base < self.proved_from
+            && commit.base < self.oldest_valid_commit_base
         {
             let base = commit.base;
             return Some(format!("outcome unknown: based on {base}, which the proxy cannot prove"));
         }
-        let key = exceeded(ask, &cx.setup.limits)?;
+        let key = exceeded_limit_name(ask, &cx.setup.limits)?;
         Some(format!("the commit exceeds limits.{key} of node {}", cx.setup.me.name))
     }
 
     pub fn send(&self, kind: Kind, cx: &mut Context) {
-        cx.out.push(Action::on_link(self.link, self.incarnation, kind));
+        cx.actions.push(Action::send_on_link(self.link, self.incarnation, kind));
     }
 }
 
 /// The key of this node's limit that a commit exceeds, if any. A proxy has its own limits, which may be higher.
-fn exceeded(ask: &RequestToMaster, limits: &Limits) -> Option<&'static str> {
+fn exceeded_limit_name(ask: &RequestToMaster, limits: &Limits) -> Option<&'static str> {
     let RequestToMaster::Commit(commit) = ask else { return None };
     let longest = commit.records.iter().map(|(_, record)| record.len() as u64).max();
     [

@@ -25,18 +25,18 @@ use self::expiry::DeadProxyDetector;
 use self::feed::LastGenerationFlip;
 use self::follower::FollowingProxy;
 use self::silent::ProxySightings;
-use crate::admin::readiness::cut_off_ms;
+use crate::admin::readiness::cut_off_threshold_ms;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
 use crate::failover::speed::Steps;
-use crate::node::state::{Action, Context, HandlerResult, bad, local_file, peers, speed, voter};
+use crate::node::state::{Action, Context, HandlerResult, local_file, peers, refuse, speed, voter};
 use crate::replication::quorum::majority;
 use crate::replication::requests::{self, ReplyEnvelope};
 use crate::shelf::UncachedReadResult;
 use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
 
-const NAME_MAX: usize = 64;
-const STRAYS_MAX: usize = 16;
+const PROXY_NAME_CHARS_MAX: usize = 64;
+const REPORTED_FOREIGN_PROXIES_MAX: usize = 16;
 const TROUBLES_MAX: usize = 16;
 const PONG_EVERY_US: u64 = PING_EVERY_MS * 1500;
 /// While a long message arrives, the proxy's pings wait behind it. So the node sends a pong unasked at this interval.
@@ -48,72 +48,77 @@ pub struct ConnectedProxies {
     links: BTreeMap<LinkId, ProxyConnection>,
     flip: Option<LastGenerationFlip>,
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
-    at_last_poll: (NodeState, Seq, u64),
-    due_us: u64,
-    reads: u64,
-    expiry: DeadProxyDetector,
+    state_at_last_poll: (NodeState, Seq, u64),
+    next_poll_us: u64,
+    disk_reads_started: u64,
+    dead_proxy_detector: DeadProxyDetector,
     sightings: ProxySightings,
     /// The proxies whose positions this process has seen to be in this node's history (`proof`).
-    known: BTreeSet<BootId>,
+    verified_proxies: BTreeSet<BootId>,
     /// The members that keep data, as they are reported to proxies.
-    members: Vec<Member>,
+    data_members: Vec<Member>,
     /// When `verified_proxies` and `data_members` were last brought up to date.
-    learned: RetryTimer,
+    refresh_timer: RetryTimer,
 }
 
 /// The connection of one proxy, which need not follow this node.
 #[derive(Serialize, Deserialize)]
 struct ProxyConnection {
-    peer: String,
-    heard: Now,
+    peer_identity: String,
+    last_heard: Now,
     pong_due_us: u64,
     follower: Option<FollowingProxy>,
-    knows_members: bool,
+    has_current_member_list: bool,
     /// The proxy follows this node and would leave it after a short silence, so it gets pongs during long messages too.
-    sends_busy: bool,
+    pongs_during_long_messages: bool,
     /// The proxy's name, if it belongs to another cluster and reaches no node of that cluster.
-    stray: Option<String>,
+    foreign_proxy_name: Option<String>,
     /// The proxy's name and the `Cause`, if its last ping has said that it cannot serve.
-    trouble: Option<(String, i32)>,
+    reported_trouble: Option<(String, i32)>,
 }
 
 impl ConnectedProxies {
-    pub fn on_opened(&mut self, link: LinkId, peer: String, cx: &Context) {
+    pub fn on_link_opened(&mut self, link: LinkId, peer_identity: String, cx: &Context) {
         let opened = ProxyConnection {
-            peer,
-            heard: cx.now,
+            peer_identity,
+            last_heard: cx.now,
             pong_due_us: 0,
             follower: None,
-            knows_members: false,
-            sends_busy: false,
-            stray: None,
-            trouble: None,
+            has_current_member_list: false,
+            pongs_during_long_messages: false,
+            foreign_proxy_name: None,
+            reported_trouble: None,
         };
         self.links.insert(link, opened);
-        self.learn_members(cx);
-        self.due_us = 0;
+        self.refresh_data_members(cx);
+        self.next_poll_us = 0;
     }
 
-    pub fn on_closed(&mut self, link: LinkId) {
+    pub fn on_link_closed(&mut self, link: LinkId) {
         self.links.remove(&link);
     }
 
     pub fn on_message(&mut self, link: LinkId, message: LinkMessage, cx: &mut Context) {
-        if let Err(wrong) = self.take(link, message, cx) {
+        if let Err(wrong) = self.handle_link_message(link, message, cx) {
             self.links.remove(&link);
-            cx.out.push(Action::LinkClose { link, reason: wrong.why().to_owned() });
+            cx.actions.push(Action::LinkClose { link, reason: wrong.reason().to_owned() });
         }
     }
 
-    fn take(&mut self, id: LinkId, message: LinkMessage, cx: &mut Context) -> HandlerResult {
+    fn handle_link_message(
+        &mut self,
+        id: LinkId,
+        message: LinkMessage,
+        cx: &mut Context,
+    ) -> HandlerResult {
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
-        link.heard = cx.now;
-        let state = self.at_last_poll.0;
+        link.last_heard = cx.now;
+        let state = self.state_at_last_poll.0;
         let LinkMessage { incarnation, kind: Some(kind) } = message else {
-            if link.sends_busy
+            if link.pongs_during_long_messages
                 && cx.now.mono_us + PONG_EVERY_US >= link.pong_due_us + PONG_WHILE_READING_US
             {
-                link.pong(id, 0, state, &self.members, cx);
+                link.send_pong(id, 0, state, &self.data_members, cx);
             }
             return Ok(());
         };
@@ -124,36 +129,44 @@ impl ConnectedProxies {
                 } else if let Some(follower) = follower {
                     follower.on_ping(&ping);
                 }
-                link.sends_busy = ping.takes_busy && cx.setup.timing.stall_ms.is_some();
-                link.stray = (!ping.stray.is_empty()).then(|| link.name(&ping.stray));
-                link.trouble =
-                    ping.trouble.map(|trouble| (link.name(&trouble.name), trouble.cause));
-                link.pong(id, ping.sent_us, state, &self.members, cx);
+                link.pongs_during_long_messages =
+                    ping.takes_busy && cx.setup.timing.stall_ms.is_some();
+                link.foreign_proxy_name =
+                    (!ping.stray.is_empty()).then(|| link.display_name(&ping.stray));
+                link.reported_trouble =
+                    ping.trouble.map(|trouble| (link.display_name(&trouble.name), trouble.cause));
+                link.send_pong(id, ping.sent_us, state, &self.data_members, cx);
             }
             (Kind::Follow(follow), _)
                 if incarnation > 0 && BootId(follow.proxy).for_proxy().0 == follow.proxy =>
             {
-                let name = link.name(&follow.name);
+                let name = link.display_name(&follow.name);
                 link.follower = Some(FollowingProxy::new(id, incarnation, name, &follow));
             }
-            (Kind::Load(load), Some(follower)) => follower.on_load(load)?,
+            (Kind::Load(load), Some(follower)) => follower.queue_load(load)?,
             (Kind::Register(register), Some(follower)) => {
                 return follower.pass_register(register, cx);
             }
             (Kind::Request(request), Some(follower)) => return follower.pass_request(request, cx),
-            _ => return bad("it has sent a message that no proxy sends here"),
+            _ => return refuse("it has sent a message that no proxy sends here"),
         }
-        if link.serve(state, &mut self.known, self.flip.as_ref(), &mut self.reads, cx) {
-            self.due_us = 0;
+        if link.serve_follower(
+            state,
+            &mut self.verified_proxies,
+            self.flip.as_ref(),
+            &mut self.disk_reads_started,
+            cx,
+        ) {
+            self.next_poll_us = 0;
         }
         Ok(())
     }
 
-    pub fn on_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
-        if let Some(follower) = self.follower(reply.boot)
-            && peers::is_plausible_answer(from, &reply.answer, cx)
+    pub fn forward_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
+        if let Some(follower) = self.find_follower_mut(reply.boot)
+            && peers::check_master_answer(from, &reply.answer, cx)
         {
-            follower.send(Kind::Reply(requests::put_reply(reply)), cx);
+            follower.send(Kind::Reply(requests::encode_reply(reply)), cx);
         }
     }
 
@@ -162,17 +175,17 @@ impl ConnectedProxies {
         reply: pb::RegisterReply,
         cx: &mut Context,
     ) -> HandlerResult {
-        if let Some(follower) = self.follower(BootId(reply.boot)) {
+        if let Some(follower) = self.find_follower_mut(BootId(reply.boot)) {
             follower.on_register_reply(reply, cx);
-            self.due_us = 0;
+            self.next_poll_us = 0;
         }
         Ok(())
     }
 
     /// The newest incarnation of this proxy. This node may not have noticed yet that an earlier link is gone.
-    fn follower(&mut self, proxy: BootId) -> Option<&mut FollowingProxy> {
+    fn find_follower_mut(&mut self, proxy: BootId) -> Option<&mut FollowingProxy> {
         let all = self.links.values_mut().filter_map(|link| link.follower.as_mut());
-        all.filter(|follower| follower.proxy() == proxy)
+        all.filter(|follower| follower.proxy_id() == proxy)
             .max_by_key(|follower| follower.incarnation())
     }
 
@@ -186,21 +199,21 @@ impl ConnectedProxies {
         Some((self.links.get(&link)?.follower.as_ref()?.name(), ping))
     }
 
-    pub fn add_outcomes(&self, own: (u64, u64)) -> (u64, u64) {
+    pub fn add_commits_and_conflicts(&self, own: (u64, u64)) -> (u64, u64) {
         let add = |sum: u64, count: u64| sum + count.min(u32::MAX.into());
-        let reported = self.followers().map(FollowingProxy::outcomes);
+        let reported = self.followers().map(FollowingProxy::commits_and_conflicts);
         reported.fold(own, |sum, counts| (add(sum.0, counts.0), add(sum.1, counts.1)))
     }
 
-    pub fn has_asked(&self, read: ConnId) -> bool {
-        read.0 >= feed::FIRST_READ
+    pub fn is_proxy_disk_read(&self, read: ConnId) -> bool {
+        read.0 >= feed::FIRST_PROXY_READ_ID
     }
 
     pub fn on_prefetched(&mut self, number: ConnId, read: UncachedReadResult, cx: &mut Context) {
         cx.file.shelf().add_prefetched(read);
         let followers = self.links.values_mut().filter_map(|link| link.follower.as_mut());
-        followers.for_each(|follower| follower.on_read(number));
-        self.due_us = 0;
+        followers.for_each(|follower| follower.on_disk_read_done(number));
+        self.next_poll_us = 0;
     }
 
     /// The current file has replaced one of generation `from`. `removed`: the oids removed by the pack, if known.
@@ -211,23 +224,23 @@ impl ConnectedProxies {
             }
             _ => None,
         };
-        self.due_us = 0;
+        self.next_poll_us = 0;
     }
 
-    pub fn reads_before(&self) -> Option<Seq> {
-        self.followers().filter_map(FollowingProxy::oldest).min()
+    pub fn oldest_readable_seq(&self) -> Option<Seq> {
+        self.followers().filter_map(FollowingProxy::oldest_readable_seq).min()
     }
 
     /// Forgets silent proxies. `blocker`: the proxy that holds the oid of a missing root while another client waits for
     /// it at this master.
-    pub fn poll_expiry(&mut self, blocker: Option<BootId>, cx: &mut Context) {
-        let own = blocker.map(|_| self.report(cx)).unwrap_or_default();
-        self.expiry.poll_root(blocker, &own, cx);
-        if self.expiry.is_due(cx) {
-            self.expiry.poll(&self.report(cx), cx);
+    pub fn expire_silent_proxies(&mut self, blocker: Option<BootId>, cx: &mut Context) {
+        let own = blocker.map(|_| self.follower_reports(cx)).unwrap_or_default();
+        self.dead_proxy_detector.forget_silent_root_holder(blocker, &own, cx);
+        if self.dead_proxy_detector.take_due_check(cx) {
+            self.dead_proxy_detector.forget_dead_proxies(&self.follower_reports(cx), cx);
         }
-        if self.sightings.is_due(cx) {
-            self.sightings.update(&self.report(cx), cx);
+        if self.sightings.take_due_update(cx) {
+            self.sightings.record_reported_proxies(&self.follower_reports(cx), cx);
         }
     }
 
@@ -236,124 +249,134 @@ impl ConnectedProxies {
         if self.links.is_empty() {
             return;
         }
-        let state = state(serving, counts, cx);
-        let present = (state, feed::newest(cx), cx.control.applied());
-        let before = std::mem::replace(&mut self.at_last_poll, present);
-        if before == self.at_last_poll && cx.now.mono_us < self.due_us {
+        let state = node_state_for_proxies(serving, counts, cx);
+        let present = (state, feed::newest_seq_for_proxies(cx), cx.control.applied());
+        let before = std::mem::replace(&mut self.state_at_last_poll, present);
+        if before == self.state_at_last_poll && cx.now.mono_us < self.next_poll_us {
             return;
         }
-        if self.learned.take(PING_EVERY_MS, cx.now) {
-            self.learn_known(cx);
-            self.learn_members(cx);
+        if self.refresh_timer.take_if_due(PING_EVERY_MS, cx.now) {
+            self.refresh_verified_proxies(cx);
+            self.refresh_data_members(cx);
         }
-        self.due_us = u64::MAX;
+        self.next_poll_us = u64::MAX;
         self.links.retain(|id, link| {
-            if cx.now.since_ms(link.heard) >= LINK_SILENT_MS {
-                cx.out.push(Action::LinkClose { link: *id, reason: "the proxy is silent".into() });
+            if cx.now.since_ms(link.last_heard) >= LINK_SILENT_MS {
+                cx.actions
+                    .push(Action::LinkClose { link: *id, reason: "the proxy is silent".into() });
                 return false;
             }
             if state != before.0 || cx.now.mono_us >= link.pong_due_us {
-                link.pong(*id, 0, state, &self.members, cx);
+                link.send_pong(*id, 0, state, &self.data_members, cx);
             }
-            let has_more =
-                link.serve(state, &mut self.known, self.flip.as_ref(), &mut self.reads, cx);
-            self.due_us = self.due_us.min(if has_more { 0 } else { link.pong_due_us });
+            let has_more = link.serve_follower(
+                state,
+                &mut self.verified_proxies,
+                self.flip.as_ref(),
+                &mut self.disk_reads_started,
+                cx,
+            );
+            self.next_poll_us = self.next_poll_us.min(if has_more { 0 } else { link.pong_due_us });
             true
         });
     }
 
     /// When `poll` is due next, in microseconds of the monotonic clock.
-    pub fn due_us(&self) -> Option<u64> {
-        (!self.links.is_empty()).then_some(self.due_us)
+    pub fn next_poll_us(&self) -> Option<u64> {
+        (!self.links.is_empty()).then_some(self.next_poll_us)
     }
 
-    pub fn report(&self, cx: &Context) -> Vec<ProxyReport> {
-        let heard = self.links.values().filter(|link| link.is_heard(cx));
+    pub fn follower_reports(&self, cx: &Context) -> Vec<ProxyReport> {
+        let heard = self.links.values().filter(|link| link.is_recently_heard(cx));
         heard.flat_map(|link| &link.follower).map(FollowingProxy::report).collect()
     }
 
     /// The names of proxies that belong to another cluster, but reach only this cluster.
-    pub fn strays(&self, cx: &Context) -> Vec<String> {
-        let heard = self.links.values().filter(|link| link.is_heard(cx));
-        heard.filter_map(|link| link.stray.clone()).take(STRAYS_MAX).collect()
+    pub fn foreign_proxy_names(&self, cx: &Context) -> Vec<String> {
+        let heard = self.links.values().filter(|link| link.is_recently_heard(cx));
+        heard
+            .filter_map(|link| link.foreign_proxy_name.clone())
+            .take(REPORTED_FOREIGN_PROXIES_MAX)
+            .collect()
     }
 
     /// The proxies that tell this node that they cannot serve.
-    pub fn troubles(&self) -> Vec<ProxyTrouble> {
-        let troubles = self.links.values().filter_map(|link| link.trouble.clone());
+    pub fn reported_troubles(&self) -> Vec<ProxyTrouble> {
+        let troubles = self.links.values().filter_map(|link| link.reported_trouble.clone());
         troubles.map(|(name, cause)| ProxyTrouble { name, cause }).take(TROUBLES_MAX).collect()
     }
 
     /// The proxies that no node hears any more.
-    pub fn silent(&self) -> impl Iterator<Item = ProxyTrouble> {
+    pub fn silent_proxy_troubles(&self) -> impl Iterator<Item = ProxyTrouble> {
         let trouble =
             |name: &str| ProxyTrouble { name: name.to_owned(), cause: Cause::Silent.into() };
-        self.sightings.silent().take(TROUBLES_MAX).map(trouble)
+        self.sightings.silent_proxy_names().take(TROUBLES_MAX).map(trouble)
     }
 
     /// Notes the proxies whose positions other nodes have verified.
-    fn learn_known(&mut self, cx: &Context) {
-        let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
+    fn refresh_verified_proxies(&mut self, cx: &Context) {
+        let beats =
+            cx.control.members().filter_map(|member| cx.peers.health().heartbeat(member.id));
         let reports = beats.flat_map(|beat| &beat.report().proxies);
-        self.known
+        self.verified_proxies
             .extend(reports.filter(|report| !report.unproved).map(|report| BootId(report.id)));
-        self.known.retain(|proxy| cx.control.enrolled(*proxy).is_some());
+        self.verified_proxies.retain(|proxy| cx.control.enrolled(*proxy).is_some());
     }
 
-    fn learn_members(&mut self, cx: &Context) {
+    fn refresh_data_members(&mut self, cx: &Context) {
         let members = cx.control.data_members().filter(|member| !member.peer.is_empty());
         let members =
             members.map(|member| Member { name: member.name.clone(), peer: member.peer.clone() });
         let members: Vec<Member> = members.collect();
-        if members != self.members {
-            self.members = members;
-            self.links.values_mut().for_each(|link| link.knows_members = false);
+        if members != self.data_members {
+            self.data_members = members;
+            self.links.values_mut().for_each(|link| link.has_current_member_list = false);
         }
     }
 }
 
-fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
+fn node_state_for_proxies(serving: bool, counts: bool, cx: &Context) -> NodeState {
     let me = cx.setup.id;
     let master = peers::followed_master(cx);
     let voters = cx.control.mastership().map_or(&[][..], |elected| &elected.voters);
     let is_voter = voters.contains(&me) || mutant!(LearnerConfirms);
     NodeState {
-        confirms: is_voter && master.is_some_and(|(epoch, _)| voter::confirms(epoch, cx)),
+        confirms: is_voter && master.is_some_and(|(epoch, _)| voter::may_confirm_epoch(epoch, cx)),
         majority: majority(voters.len()) as u32,
         epoch: master.map_or(0, |(epoch, _)| epoch.0),
         serves: serving
-            && cx.voter.quarantined().is_none()
+            && cx.voter.quarantine().is_none()
             && local_file::is_current_file(cx)
-            && !cx.file.is_left_behind(),
-        hears_master: master.is_some_and(|(_, id)| peers::reaches_master(id, cx)),
+            && !cx.file.is_behind_for_lack_of_space(),
+        hears_master: master.is_some_and(|(_, id)| peers::is_master_reachable(id, cx)),
         is_master: master.is_some_and(|(_, id)| id == me),
-        drained: cx.control.sends_clients_away(me) || cx.stopping.is_leaving(),
+        drained: cx.control.sends_clients_away(me) || cx.shutdown.is_stop_requested(),
         counts,
     }
 }
 
 /// Whether this node's master has heard no majority of the voters for as long as makes a node fail `/ready`.
-fn lacks_majority(cx: &Context) -> bool {
+fn master_lacks_majority(cx: &Context) -> bool {
     let Some((_, master)) = peers::followed_master(cx) else { return false };
     let Some(elected) = cx.control.mastership() else { return false };
     let health = cx.peers.health();
-    let views = match health.beat(master) {
+    let views = match health.heartbeat(master) {
         _ if master == cx.setup.id => &health.views(cx.now),
         Some(beat) => &beat.views,
         None => return false,
     };
-    let limit_ms = cut_off_ms(cx.setup.timing.beat_ms);
+    let limit_ms = cut_off_threshold_ms(cx.setup.timing.beat_ms);
     let is_missing = |voter: &&NodeId| {
         let is_silent = views.iter().any(|view| view.node == voter.0 && view.silent_ms >= limit_ms);
-        let abstains = health.beat(**voter).is_some_and(|beat| !beat.takes_part);
-        **voter != master && (is_silent || (abstains && peers::is_heard(**voter, cx)))
+        let abstains = health.heartbeat(**voter).is_some_and(|beat| !beat.takes_part);
+        **voter != master && (is_silent || (abstains && peers::is_peer_alive(**voter, cx)))
     };
     let missing = elected.voters.iter().filter(is_missing).count();
     elected.voters.len() - missing < majority(elected.voters.len())
 }
 
 impl ProxyConnection {
-    fn pong(
+    fn send_pong(
         &mut self,
         id: LinkId,
         sent_us: u64,
@@ -362,24 +385,24 @@ impl ProxyConnection {
         cx: &mut Context,
     ) {
         self.pong_due_us = cx.now.mono_us + PONG_EVERY_US;
-        let knows_members = std::mem::replace(&mut self.knows_members, true);
+        let knows_members = std::mem::replace(&mut self.has_current_member_list, true);
         let pong = Pong {
             sent_us,
-            unheard_ms: cx.now.since_ms(self.heard),
+            unheard_ms: cx.now.since_ms(self.last_heard),
             name: cx.control.member(cx.setup.id).map_or(&cx.setup.me.name, |me| &me.name).clone(),
             origin: cx.control.origin().map(|origin| origin.to_vec().into()).unwrap_or_default(),
-            seq: feed::newest(cx).0,
+            seq: feed::newest_seq_for_proxies(cx).0,
             state: Some(state),
             members: if knows_members { Vec::new() } else { members.to_vec() },
-            sends_busy: self.sends_busy,
-            lacks_majority: lacks_majority(cx),
-            commit_ms: speed::ms_for(Steps::COMMIT, cx),
+            sends_busy: self.pongs_during_long_messages,
+            lacks_majority: master_lacks_majority(cx),
+            commit_ms: speed::time_for_ms(Steps::COMMIT, cx),
         };
-        cx.out.push(Action::on_link(id, 0, Kind::Pong(pong)));
+        cx.actions.push(Action::send_on_link(id, 0, Kind::Pong(pong)));
     }
 
     /// Serves the proxy, if it follows this node. Returns whether more can be done at once.
-    fn serve(
+    fn serve_follower(
         &mut self,
         state: NodeState,
         known: &mut BTreeSet<BootId>,
@@ -391,20 +414,20 @@ impl ProxyConnection {
             Some(follower) if state.serves => follower,
             _ => return false,
         };
-        let has_more = follower.serve(known.contains(&follower.proxy()), flip, reads, cx);
-        if follower.is_proved() {
-            known.insert(follower.proxy());
+        let has_more = follower.serve(known.contains(&follower.proxy_id()), flip, reads, cx);
+        if follower.is_position_verified() {
+            known.insert(follower.proxy_id());
         }
         has_more
     }
 
-    fn is_heard(&self, cx: &Context) -> bool {
-        cx.now.since_ms(self.heard) < NODE_SILENT_MS
+    fn is_recently_heard(&self, cx: &Context) -> bool {
+        cx.now.since_ms(self.last_heard) < NODE_SILENT_MS
     }
 
     /// The name that a proxy gives itself, followed by the peer identity that its connection proves.
-    fn name(&self, claimed: &str) -> String {
-        let claimed: String = claimed.chars().take(NAME_MAX).collect();
-        format!("{} ({})", printable(&claimed), self.peer)
+    fn display_name(&self, claimed: &str) -> String {
+        let claimed: String = claimed.chars().take(PROXY_NAME_CHARS_MAX).collect();
+        format!("{} ({})", printable(&claimed), self.peer_identity)
     }
 }

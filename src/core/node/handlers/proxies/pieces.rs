@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Generation, Seq};
 
-const WINDOW: u64 = 8;
+const PIECES_IN_FLIGHT_MAX: u64 = 8;
 /// At most this many pieces are held in memory, plus one more record. Further records are read again in their turn.
-const HELD_MAX: usize = 512;
+const BUFFERED_PIECES_MAX: usize = 512;
 /// Limits of the piece size that a proxy may ask for, in bytes.
 const PIECE_BYTES_MIN: usize = 64;
 const PIECE_BYTES_MAX: usize = 1 << 20;
@@ -21,10 +21,10 @@ const PIECE_BYTES_MAX: usize = 1 << 20;
 pub struct LongRecord {
     pub(super) load: pb::Load,
     pub(super) generation: Generation,
-    pub(super) at: Seq,
+    pub(super) as_of_seq: Seq,
     /// The part of the record that is not sent yet, and the number of bytes already sent.
-    pub(super) rest: Bytes,
-    pub(super) offset: u64,
+    pub(super) unsent_data: Bytes,
+    pub(super) sent_bytes: u64,
 }
 
 pub enum NextRecordPart {
@@ -38,49 +38,58 @@ pub enum NextRecordPart {
 pub struct LongRecordSender {
     /// The size of a piece. None if the proxy takes only whole records.
     piece_bytes: Option<usize>,
-    held: VecDeque<LongRecord>,
-    put_off: VecDeque<pb::Load>,
+    buffered_records: VecDeque<LongRecord>,
+    postponed_loads: VecDeque<pb::Load>,
 }
 
 impl LongRecordSender {
     pub fn new(follow: &pb::Follow) -> LongRecordSender {
         let piece_bytes = (follow.piece_bytes > 0)
             .then(|| (follow.piece_bytes as usize).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX));
-        LongRecordSender { piece_bytes, held: VecDeque::new(), put_off: VecDeque::new() }
+        LongRecordSender {
+            piece_bytes,
+            buffered_records: VecDeque::new(),
+            postponed_loads: VecDeque::new(),
+        }
     }
 
-    pub fn loads(&self) -> usize {
-        self.held.len() + self.put_off.len()
+    pub fn pending_load_count(&self) -> usize {
+        self.buffered_records.len() + self.postponed_loads.len()
     }
 
-    pub fn is_long(&self, record: &Bytes) -> bool {
+    pub fn needs_splitting(&self, record: &Bytes) -> bool {
         self.piece_bytes.is_some_and(|bytes| record.len() > bytes)
     }
 
-    pub fn add(&mut self, long: LongRecord) {
-        let held: usize = self.held.iter().map(|long| long.rest.len()).sum();
-        if held < HELD_MAX * self.piece_bytes.unwrap_or_default() {
-            self.held.push_back(long)
+    pub fn enqueue_record(&mut self, long: LongRecord) {
+        let held: usize = self.buffered_records.iter().map(|long| long.unsent_data.len()).sum();
+        if held < BUFFERED_PIECES_MAX * self.piece_bytes.unwrap_or_default() {
+            self.buffered_records.push_back(long)
         } else {
-            self.put_off.push_back(long.load)
+            self.postponed_loads.push_back(long.load)
         }
     }
 
     /// Takes a postponed load to be answered again, once no other record is held.
-    pub fn take_put_off(&mut self) -> Option<pb::Load> {
-        self.put_off.pop_front_if(|_| self.held.is_empty())
+    pub fn take_postponed_load(&mut self) -> Option<pb::Load> {
+        self.postponed_loads.pop_front_if(|_| self.buffered_records.is_empty())
     }
 
     /// The next part to send, if any. `in_flight_bytes`: bytes of records whose arrival the proxy has not confirmed.
-    pub fn next(&mut self, in_flight_bytes: u64) -> Option<NextRecordPart> {
-        let bytes = self.piece_bytes.filter(|bytes| in_flight_bytes < WINDOW * *bytes as u64)?;
-        let long = self.held.front_mut()?;
-        if long.rest.len() <= bytes {
-            return self.held.pop_front().map(NextRecordPart::End);
+    pub fn next_part(&mut self, in_flight_bytes: u64) -> Option<NextRecordPart> {
+        let bytes = self
+            .piece_bytes
+            .filter(|bytes| in_flight_bytes < PIECES_IN_FLIGHT_MAX * *bytes as u64)?;
+        let long = self.buffered_records.front_mut()?;
+        if long.unsent_data.len() <= bytes {
+            return self.buffered_records.pop_front().map(NextRecordPart::End);
         }
-        let piece =
-            pb::Piece { id: long.load.id, offset: long.offset, data: long.rest.split_to(bytes) };
-        long.offset += bytes as u64;
+        let piece = pb::Piece {
+            id: long.load.id,
+            offset: long.sent_bytes,
+            data: long.unsent_data.split_to(bytes),
+        };
+        long.sent_bytes += bytes as u64;
         Some(NextRecordPart::Piece(piece))
     }
 }

@@ -10,7 +10,7 @@
 use packmaster_proto::proxy::Follow;
 use serde::{Deserialize, Serialize};
 
-use super::feed::newest;
+use super::feed::newest_seq_for_proxies;
 use crate::node::state::Context;
 use crate::shelf::Shelf;
 use crate::types::{Chain, CommitId, Generation, Seq};
@@ -38,7 +38,7 @@ pub enum PositionVerdict {
 
 impl ProxyClaimedPosition {
     /// None if the proxy has no position.
-    pub fn of(follow: &Follow) -> Option<ProxyClaimedPosition> {
+    pub fn from_follow_message(follow: &Follow) -> Option<ProxyClaimedPosition> {
         (follow.generation > 0).then(|| ProxyClaimedPosition {
             seq: Seq(follow.seq),
             generation: Generation(follow.generation),
@@ -50,7 +50,7 @@ impl ProxyClaimedPosition {
     /// Checks the position against this node's history. `is_known`: this process has seen the proxy in that history.
     pub fn verify(&self, is_known: bool, cx: &Context) -> PositionVerdict {
         let shelf = cx.file.shelf();
-        let newest = newest(cx);
+        let newest = newest_seq_for_proxies(cx);
         // A generation begins with an election, whose epoch start comes after every position of an earlier generation.
         let lacks_start = self.generation < shelf.generation() && self.seq == newest;
         if self.seq > newest || self.generation > shelf.generation() || lacks_start {
@@ -62,14 +62,14 @@ impl ProxyClaimedPosition {
         match self.chain.zip(chain_at(self.generation, self.seq, cx)) {
             Some((theirs, ours)) if theirs == ours => PositionVerdict::Proved,
             Some(_) => PositionVerdict::Lost,
-            None if self.names_another_commit(shelf) => PositionVerdict::Lost,
+            None if self.has_different_commit_id(shelf) => PositionVerdict::Lost,
             None if is_known => PositionVerdict::Proved,
             None => PositionVerdict::Unproved,
         }
     }
 
     /// Whether this node has another commit id at the position. A pack changes chains after its cut, but not ids.
-    fn names_another_commit(&self, shelf: &Shelf) -> bool {
+    fn has_different_commit_id(&self, shelf: &Shelf) -> bool {
         let Some(theirs) = self.commit_id else { return false };
         self.seq > shelf.cut()
             && shelf
@@ -83,7 +83,7 @@ impl ProxyClaimedPosition {
 pub fn chain_at(generation: Generation, seq: Seq, cx: &Context) -> Option<Chain> {
     let mut shelf = cx.file.shelf();
     while shelf.generation() > generation {
-        let older = cx.file.old().get(&Generation(shelf.generation().0 - 1))?;
+        let older = cx.file.old_shelves().get(&Generation(shelf.generation().0 - 1))?;
         let is_parent = older.tip_at(shelf.cut()).ok()??.chain == shelf.seal().previous_chain;
         // After the cut, the older file may end with transactions that were never committed.
         let has_transaction =

@@ -9,8 +9,8 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use super::{FileReconstructor, start};
-use crate::node::state::{Context, HandlerResult, bad, jobs};
+use super::{FileReconstructor, start_job};
+use crate::node::state::{Context, HandlerResult, jobs, refuse};
 use crate::pack::{JobError, JobOutcome};
 use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
 use crate::storage::CHECK_BLOCK;
@@ -28,7 +28,7 @@ pub(super) struct BlockCompareServer {
 #[derive(Serialize, Deserialize)]
 struct ComparisonJob {
     job: u64,
-    id: u64,
+    request_id: u64,
 }
 
 impl FileReconstructor {
@@ -46,25 +46,27 @@ impl FileReconstructor {
         let end = match offset.checked_add(len) {
             Some(end) if fits => end,
             _ => {
-                return bad(format!(
+                return refuse(format!(
                     "comparison: {} bytes of checksums for {len} at {offset}",
                     sums.len()
                 ));
             }
         };
-        let layers = self.layers(Generation(generation), cx);
-        let job = start(ReconstructJob::Compare { layers, range: offset..end, sums }, cx);
-        if let Some(earlier) = self.lending.jobs.insert(from, ComparisonJob { job, id }) {
+        let layers = self.files_holding_generation(Generation(generation), cx);
+        let job = start_job(ReconstructJob::Compare { layers, range: offset..end, sums }, cx);
+        if let Some(earlier) =
+            self.compare_server.jobs.insert(from, ComparisonJob { job, request_id: id })
+        {
             jobs::cancel_job(earlier.job, cx);
         }
         Ok(())
     }
 
-    fn layers(&self, generation: Generation, cx: &Context) -> Vec<SetAsidePiece> {
+    fn files_holding_generation(&self, generation: Generation, cx: &Context) -> Vec<SetAsidePiece> {
         let whole = |name: &str| SetAsidePiece { offset: 0, name: name.to_owned() };
-        let open = cx.file.shelf_of(generation).filter(|shelf| !shelf.is_placeholder());
+        let open = cx.file.shelf_of(generation).filter(|shelf| !shelf.is_empty_placeholder());
         let mut layers = Vec::from_iter(open.map(|shelf| whole(shelf.name())));
-        let kept = self.kept.iter().filter(|kept| kept.generation == generation);
+        let kept = self.set_aside_file.iter().filter(|kept| kept.generation == generation);
         layers.extend(kept.flat_map(|kept| kept.layers()));
         if layers.is_empty() && generation < cx.file.generation() {
             let names = cx.setup.disk.list().unwrap_or_default();
@@ -74,15 +76,17 @@ impl FileReconstructor {
         layers
     }
 
-    pub(super) fn on_compared(
+    pub(super) fn send_compare_reply(
         &mut self,
         job: u64,
         result: Result<JobOutcome, JobError>,
         cx: &mut Context,
     ) {
-        let asker = self.lending.jobs.iter().find(|(_, comparison)| comparison.job == job);
-        let Some((to, id)) = asker.map(|(to, comparison)| (*to, comparison.id)) else { return };
-        self.lending.jobs.remove(&to);
+        let asker = self.compare_server.jobs.iter().find(|(_, comparison)| comparison.job == job);
+        let Some((to, id)) = asker.map(|(to, comparison)| (*to, comparison.request_id)) else {
+            return;
+        };
+        self.compare_server.jobs.remove(&to);
         let mut reply = pb::CompareReply { id, ..Default::default() };
         if let Ok(JobOutcome::Restore(ReconstructOutcome::Compared(found))) = result {
             let block = |(offset, data)| pb::DifferingBlock { offset, data };

@@ -12,21 +12,21 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::node::handlers::repair::BlockRepair;
-use crate::node::state::{Context, HandlerResult, JobPurpose, bad, jobs, local_file};
+use crate::node::state::{Context, HandlerResult, JobPurpose, jobs, local_file, refuse};
 use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::replication::wire::{self, WireError};
 use crate::shelf::ShelfError;
 use crate::types::{NodeId, Seq, Tip};
 
-pub const REPAIR_BYTES_MAX: u64 = 64 << 10;
+pub const REPAIR_REPLY_BYTES_MAX: u64 = 64 << 10;
 /// Number of reads for other nodes that run at once. Further requests are answered with "busy", and are repeated.
-const READS_MAX: usize = 2;
+const CONCURRENT_READS_MAX: usize = 2;
 
 /// The reads in progress, by job: the node that asked, and the answer without its data.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct BlockServer {
-    reads: BTreeMap<u64, (NodeId, pb::RepairReply)>,
+    replies_by_read_job: BTreeMap<u64, (NodeId, pb::RepairReply)>,
 }
 
 /// Why this node cannot send the bytes. The texts go to the other node, whose status shows them after this node's name.
@@ -51,17 +51,17 @@ enum ServeRefusal {
 /// Checks that this node can serve the request, and returns the name of the file to read from.
 fn may_serve_blocks(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, ServeRefusal> {
     let end = request.offset.checked_add(request.len.into()).ok_or(ServeRefusal::Offset)?;
-    let shelf = local_file::file_of(request.generation, &request.base_hash, cx)
+    let shelf = local_file::servable_file_with_base(request.generation, &request.base_hash, cx)
         .ok_or(ServeRefusal::NoFile(request.generation))?;
     let name = shelf.name().to_string();
     let Some(anchor) = &request.anchor else {
         return if end <= shelf.base_end() { Ok(name) } else { Err(ServeRefusal::AfterBase) };
     };
-    let anchor = wire::tip("anchor", Some(anchor))?;
+    let anchor = wire::decode_tip("anchor", Some(anchor))?;
     if anchor.offset < end || anchor.seq > cx.file.committed() {
         return Err(ServeRefusal::Uncommitted(anchor.seq));
     }
-    if shelf.find(&anchor)? { Ok(name) } else { Err(ServeRefusal::OtherHistory(anchor)) }
+    if shelf.has_tip(&anchor)? { Ok(name) } else { Err(ServeRefusal::OtherHistory(anchor)) }
 }
 
 impl BlockRepair {
@@ -75,14 +75,14 @@ impl BlockRepair {
         let pb::RepairRequest { id, offset, .. } = request;
         let mut reply = pb::RepairReply { id, offset, ..Default::default() };
         let len = u64::from(request.len);
-        if len == 0 || len > REPAIR_BYTES_MAX {
-            return bad(format!("repair: {len} bytes in one request"));
+        if len == 0 || len > REPAIR_REPLY_BYTES_MAX {
+            return refuse(format!("repair: {len} bytes in one request"));
         }
         match may_serve_blocks(&request, cx) {
-            Ok(name) if self.lending.reads.len() < READS_MAX => {
-                let read = Job::Read(ReadBlockJob { name, offset, len });
+            Ok(file_name) if self.block_server.replies_by_read_job.len() < CONCURRENT_READS_MAX => {
+                let read = Job::Read(ReadBlockJob { file_name, offset, len });
                 let job = jobs::start_job(JobPurpose::ServeBlocks, read, cx);
-                self.lending.reads.insert(job, (from, reply));
+                self.block_server.replies_by_read_job.insert(job, (from, reply));
                 return Ok(());
             }
             Ok(_) => {
@@ -101,7 +101,9 @@ impl BlockRepair {
         result: Result<JobOutcome, JobError>,
         cx: &mut Context,
     ) {
-        let Some((to, mut reply)) = self.lending.reads.remove(&job) else { return };
+        let Some((to, mut reply)) = self.block_server.replies_by_read_job.remove(&job) else {
+            return;
+        };
         match result {
             Ok(JobOutcome::Read(bytes)) => reply.data = bytes,
             Ok(_) => reply.data = Bytes::new(),

@@ -22,62 +22,68 @@ pub(super) struct DamageExaminationProgress {
     /// The number of the running mark job, and the transaction as of which it marks.
     running: Option<(u64, Seq)>,
     /// When the last attempt was made, and how many in a row have failed.
-    tried: RetryTimer,
+    retry_timer: RetryTimer,
     failures: u32,
     /// An object was lost as of this transaction. The result cannot change before there is a newer transaction.
-    lost_at: Option<Seq>,
+    object_lost_at_seq: Option<Seq>,
 }
 
 impl BlockRepair {
     pub(super) fn poll_examination(&mut self, cx: &mut Context) {
         if local_file::examination(cx).is_none()
-            && let Some(outdated) = cx.damage.replace_examination(None)
+            && let Some(outdated) = cx.damage.replace_assessment(None)
         {
-            if let Some((job, _)) = std::mem::take(&mut self.examining).running {
+            if let Some((job, _)) = std::mem::take(&mut self.examination).running {
                 jobs::cancel_job(job, cx);
             }
-            cx.free(outdated);
-            cx.heartbeat_soon();
+            cx.drop_on_other_thread(outdated);
+            cx.request_heartbeat();
         }
-        let examining = &mut self.examining;
+        let examining = &mut self.examination;
         let settled = cx.file.committed().min(cx.file.durable().seq);
-        if !cx.damage.has_examination() {
-            let is_due = local_file::is_beyond_repair(cx)
+        if !cx.damage.has_assessment() {
+            let is_due = local_file::is_all_damage_unrepairable(cx)
                 && local_file::is_current_file(cx)
-                && !cx.file.cutting();
-            if !is_due || !examining.tried.take(REPAIR_AGAIN_MS, cx.now) {
+                && !cx.file.is_cutting();
+            if !is_due || !examining.retry_timer.take_if_due(REPAIR_AGAIN_MS, cx.now) {
                 return;
             }
-            let blocks = cx.damage.of(cx.file.generation());
+            let blocks = cx.damage.suspect_offset_set(cx.file.generation());
             let Some(damage_map) = cx.file.shelf().damage_map(blocks, settled) else { return };
             let damage_map = Arc::new(damage_map);
-            let finding = DamageRelevance::Pending;
-            cx.damage.replace_examination(Some(DamageAssessment { damage_map, finding }));
-            examining.begin(settled, cx);
-            cx.heartbeat_soon();
-        } else if examining.is_due_again(settled, cx) {
-            examining.begin(settled, cx);
+            let relevance = DamageRelevance::Pending;
+            cx.damage.replace_assessment(Some(DamageAssessment { damage_map, relevance }));
+            examining.start_mark_job(settled, cx);
+            cx.request_heartbeat();
+        } else if examining.is_retry_due(settled, cx) {
+            examining.start_mark_job(settled, cx);
         }
     }
 
-    pub fn on_examined(&mut self, done: JobDone, cx: &mut Context) {
-        let examining = &mut self.examining;
-        let Some((_, seq)) = examining.running.take_if(|(job, _)| *job == done.job) else { return };
-        examining.tried = RetryTimer::since(cx.now);
+    pub fn on_examination_done(&mut self, done: JobDone, cx: &mut Context) {
+        let examining = &mut self.examination;
+        let Some((_, seq)) = examining.running.take_if(|(job, _)| *job == done.job_id) else {
+            return;
+        };
+        examining.retry_timer = RetryTimer::since(cx.now);
         match done.result {
             Ok(outcome) => {
                 if let JobOutcome::Marked(marked) = outcome {
-                    cx.free(marked);
+                    cx.drop_on_other_thread(marked);
                 }
                 examining.failures = 0;
-                local_file::note_finding(DamageRelevance::Garbage, cx);
+                local_file::record_damage_relevance(DamageRelevance::Garbage, cx);
             }
             Err(error) => {
                 examining.failures += 1;
-                examining.lost_at = matches!(error, JobError::Lost { .. }).then_some(seq);
+                examining.object_lost_at_seq =
+                    matches!(error, JobError::Lost { .. }).then_some(seq);
                 // If the job has failed on further damage, there is no result yet: that damage may still be repaired.
-                if !done.damaged {
-                    local_file::note_finding(DamageRelevance::Needed(error.to_string()), cx);
+                if !done.has_hit_damaged_block {
+                    local_file::record_damage_relevance(
+                        DamageRelevance::Needed(error.to_string()),
+                        cx,
+                    );
                 }
             }
         }
@@ -86,15 +92,15 @@ impl BlockRepair {
 }
 
 impl DamageExaminationProgress {
-    fn is_due_again(&self, settled: Seq, cx: &Context) -> bool {
+    fn is_retry_due(&self, settled: Seq, cx: &Context) -> bool {
         let pause_ms = (EXAMINE_AGAIN_MS << self.failures.min(16)).min(EXAMINE_AGAIN_MS_MAX);
         self.running.is_none()
-            && !local_file::holds_only_garbage(cx)
-            && self.lost_at != Some(settled)
-            && self.tried.is_due(pause_ms, cx.now)
+            && !local_file::is_damage_only_garbage(cx)
+            && self.object_lost_at_seq != Some(settled)
+            && self.retry_timer.is_due(pause_ms, cx.now)
     }
 
-    fn begin(&mut self, settled: Seq, cx: &mut Context) {
+    fn start_mark_job(&mut self, settled: Seq, cx: &mut Context) {
         let Some(damage_map) = local_file::damage_map_at(settled, cx) else { return };
         let mark = MarkJob::new(cx.file.shelf().name().to_owned(), settled)
             .skipping_damage(Some(damage_map));

@@ -8,19 +8,19 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use super::block_server::REPAIR_BYTES_MAX;
-use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
+use super::block_server::REPAIR_REPLY_BYTES_MAX;
+use crate::delays::{LENDER_BUSY_MS, REPAIR_PEER_TIMEOUT_MS};
 use crate::failover::health::PeerLiveness;
 use crate::node::handlers::repair::BlockRepair;
 use crate::node::state::{
-    Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, RepairBlocker, bad, jobs,
-    local_file,
+    Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, RepairBlocker, jobs, local_file,
+    refuse,
 };
 use crate::pack::blocks::PartialHashList;
 use crate::pack::{BlockVerdict, BlockVerifier, HashCheckPlan, Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::wire;
-use crate::shelf::blocks_of;
+use crate::shelf::blocks_covering;
 use crate::storage::block_repair::{BlockPatch, RepairOutcome};
 use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::storage::{CHECK_BLOCK, DiskFile};
@@ -29,14 +29,14 @@ use crate::types::{Chain, Generation, NodeId, Now, Tip};
 mod list;
 mod plan;
 
-pub(super) use plan::new_case;
+pub(super) use plan::plan_repair_task;
 
 /// How often a busy peer is asked again, before another one is asked.
-const BUSY_MAX: u32 = 200;
+const BUSY_RETRIES_MAX: u32 = 200;
 /// Bytes of blocks that one repair may hold in memory. So this also limits the length of a transaction that can be
 /// repaired if more of it is damaged than the checksums show.
-const CASE_BYTES_MAX: u64 = 64 << 20;
-const SAID_MAX: usize = 200;
+const TASK_BYTES_MAX: u64 = 64 << 20;
+const PEER_REFUSAL_CHARS_MAX: usize = 200;
 
 /// The repair of one group of suspect blocks that the same hashes cover. See the module `repair`.
 #[derive(Serialize, Deserialize)]
@@ -45,21 +45,21 @@ pub(super) struct RepairTask {
     id: u64,
     generation: Generation,
     base_hash: Chain,
-    name: String,
+    file_name: String,
     file: Arc<dyn DiskFile>,
-    proof: HashCheckPlan,
+    hash_check_plan: HashCheckPlan,
     /// The length of each suspect block in bytes, by its offset. The hashes cover all of these blocks.
-    blocks: BTreeMap<u64, u64>,
+    block_lengths: BTreeMap<u64, u64>,
     /// The end of the last transaction with a part in these blocks. None if all of them are in the base.
-    anchor: Option<Tip>,
+    last_affected_tip: Option<Tip>,
     /// The blocks that the present peer has sent, by offset.
-    got: BTreeMap<u64, Bytes>,
+    fetched_blocks: BTreeMap<u64, Bytes>,
     /// Peers that could not help, and why.
-    tried: BTreeMap<NodeId, String>,
+    failed_peers: BTreeMap<NodeId, String>,
     /// The hashes have shown more damage than the checksums, so everything that they cover was requested.
-    widened: bool,
+    covers_whole_hash_range: bool,
     /// No peer sends the list of blocks, so the base is checked as a whole.
-    without_list: bool,
+    is_block_list_unavailable: bool,
     stage: RepairStage,
 }
 
@@ -91,49 +91,50 @@ enum RepairStage {
 /// A request for a range of bytes that this node has sent to a peer.
 #[derive(Serialize, Deserialize)]
 struct PendingBlockRequest {
-    of: NodeId,
-    at: Now,
+    peer: NodeId,
+    sent_at: Now,
     offset: u64,
     len: u64,
-    /// How often the peer has answered that it is busy. While `is_backing_off` is true, the peer is not asked.
-    busy: u32,
-    rests: bool,
+    /// How often the peer has answered that it is busy. While `is_resting` is true, the peer is not asked.
+    busy_replies: u32,
+    is_resting: bool,
 }
 
 impl RepairTask {
-    fn starts(&self) -> BTreeSet<u64> {
-        self.blocks.keys().copied().collect()
+    fn block_offsets(&self) -> BTreeSet<u64> {
+        self.block_lengths.keys().copied().collect()
     }
 
-    pub(super) fn due_us(&self) -> Option<u64> {
+    pub(super) fn request_deadline_us(&self) -> Option<u64> {
         let (RepairStage::Listing { outstanding, .. } | RepairStage::Asking { outstanding, .. }) =
             &self.stage
         else {
             return None;
         };
         Some(outstanding.as_ref().map_or(0, |request| {
-            request.at.mono_us
-                + 1000 * if request.rests { LENDER_BUSY_MS } else { LENDER_PATIENCE_MS }
+            request.sent_at.mono_us
+                + 1000 * if request.is_resting { LENDER_BUSY_MS } else { REPAIR_PEER_TIMEOUT_MS }
         }))
     }
 
     /// The connection to the peer was lost, and with it perhaps the outstanding request.
-    pub(super) fn lost(&mut self, peer: NodeId) {
+    pub(super) fn on_peer_disconnected(&mut self, peer: NodeId) {
         if let RepairStage::Listing { outstanding, .. } | RepairStage::Asking { outstanding, .. } =
             &mut self.stage
-            && outstanding.as_ref().is_some_and(|request| request.of == peer)
+            && outstanding.as_ref().is_some_and(|request| request.peer == peer)
         {
             *outstanding = None;
         }
     }
 
     /// The next bytes to ask for: consecutive blocks.
-    fn next_wanted(&self) -> Option<(u64, u64)> {
-        let mut missing = self.blocks.iter().filter(|(at, _)| !self.got.contains_key(at));
+    fn next_range_to_fetch(&self) -> Option<(u64, u64)> {
+        let mut missing =
+            self.block_lengths.iter().filter(|(at, _)| !self.fetched_blocks.contains_key(at));
         let (offset, len) = missing.next().map(|(at, len)| (*at, *len))?;
         let mut end = offset + len;
         for (at, len) in missing {
-            if *at != end || end + len - offset > REPAIR_BYTES_MAX {
+            if *at != end || end + len - offset > REPAIR_REPLY_BYTES_MAX {
                 break;
             }
             end += len;
@@ -147,46 +148,52 @@ fn is_alive(peer: NodeId, cx: &Context) -> bool {
 }
 
 impl BlockRepair {
-    fn set_case_stage(&mut self, stage: RepairStage) {
-        if let Some(case) = &mut self.case {
+    fn set_task_stage(&mut self, stage: RepairStage) {
+        if let Some(case) = &mut self.current_task {
             case.stage = stage;
         }
     }
 
     fn waits_for_job(&self, job: u64) -> bool {
-        let Some(case) = &self.case else { return false };
+        let Some(case) = &self.current_task else { return false };
         matches!(case.stage, RepairStage::Ours { job: own } | RepairStage::Theirs { job: own, .. } if own == job)
     }
 
     /// The next live peer that was not asked yet.
     fn next_peer(&self, cx: &Context) -> Option<NodeId> {
-        let case = self.case.as_ref()?;
+        let case = self.current_task.as_ref()?;
         let me = cx.setup.id;
         let others = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
-        others.filter(|id| !case.tried.contains_key(id)).find(|id| is_alive(*id, cx))
+        others.filter(|id| !case.failed_peers.contains_key(id)).find(|id| is_alive(*id, cx))
     }
 
     /// Requests the next missing bytes. If none are missing, verifies all the fetched blocks.
-    fn ask(&mut self, cx: &mut Context) {
+    fn request_next_range(&mut self, cx: &mut Context) {
         let now = cx.now;
-        let Some(case) = &mut self.case else { return };
-        let wanted = case.next_wanted();
+        let Some(case) = &mut self.current_task else { return };
+        let wanted = case.next_range_to_fetch();
         let RepairStage::Asking { from: Some(peer), outstanding } = &mut case.stage else { return };
         let peer = *peer;
         let Some((offset, len)) = wanted else {
-            let patches = std::mem::take(&mut case.got);
+            let patches = std::mem::take(&mut case.fetched_blocks);
             return self.verify_fetched_blocks(peer, patches, cx);
         };
-        let busy = outstanding.as_ref().map_or(0, |request| request.busy);
-        *outstanding =
-            Some(PendingBlockRequest { of: peer, at: now, offset, len, busy, rests: false });
+        let busy_replies = outstanding.as_ref().map_or(0, |request| request.busy_replies);
+        *outstanding = Some(PendingBlockRequest {
+            peer,
+            sent_at: now,
+            offset,
+            len,
+            busy_replies,
+            is_resting: false,
+        });
         let request = pb::RepairRequest {
             id: case.id,
             generation: case.generation.0,
             base_hash: wire::put_chain(case.base_hash),
             offset,
             len: len as u32,
-            anchor: case.anchor.as_ref().map(wire::put_tip),
+            anchor: case.last_affected_tip.as_ref().map(wire::encode_tip),
         };
         cx.send(peer, Kind::RepairRequest(request));
     }
@@ -200,9 +207,10 @@ impl BlockRepair {
         if mutant!(MendUnjudged) {
             return self.write(patches.into_iter().collect(), Some(from), cx);
         }
-        let Some(case) = &mut self.case else { return };
-        case.got.clone_from(&patches);
-        let verifier = BlockVerifier::of_theirs(case.name.clone(), case.proof.clone(), patches);
+        let Some(case) = &mut self.current_task else { return };
+        case.fetched_blocks.clone_from(&patches);
+        let verifier =
+            BlockVerifier::of_theirs(case.file_name.clone(), case.hash_check_plan.clone(), patches);
         let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
         case.stage = RepairStage::Theirs { job, from };
     }
@@ -216,49 +224,49 @@ impl BlockRepair {
             let why = format!(
                 "the damaged bytes can't be set aside: only {free} bytes are free on the disk"
             );
-            return self.end_case(RepairBlocker::Here(why), cx);
+            return self.postpone_task(RepairBlocker::Here(why), cx);
         }
-        let Some(case) = &self.case else { return };
-        let RepairTask { file, name, generation, base_hash, .. } = case;
-        let patch = BlockPatch::of_node(
+        let Some(case) = &self.current_task else { return };
+        let RepairTask { file, file_name, generation, base_hash, .. } = case;
+        let patch = BlockPatch::for_running_node(
             file.clone(),
-            name,
+            file_name,
             *generation,
             *base_hash,
             blocks,
             cx.now.wall_us,
         );
-        let task = cx.disk(DiskTaskPurpose::Repair, DiskTask::Mend(patch));
-        self.set_case_stage(RepairStage::Writing { task, from });
+        let task = cx.queue_task(DiskTaskPurpose::Repair, DiskTask::Mend(patch));
+        self.set_task_stage(RepairStage::Writing { task, from });
     }
 
-    fn end_case(&mut self, why: RepairBlocker, cx: &mut Context) {
-        if let Some(case) = self.case.take() {
-            local_file::put_off(case.generation, &case.starts(), why, cx);
+    fn postpone_task(&mut self, why: RepairBlocker, cx: &mut Context) {
+        if let Some(case) = self.current_task.take() {
+            local_file::postpone_repair(case.generation, &case.block_offsets(), why, cx);
         }
     }
 
     /// This node's bytes are right, so the table of checksums was wrong. Where the table cannot be corrected, the same
     /// bytes are written again.
-    fn on_ours_right(&mut self, verdict: BlockVerdict, cx: &mut Context) {
-        cx.damage.count_vouched(verdict.vouched);
+    fn on_own_blocks_intact(&mut self, verdict: BlockVerdict, cx: &mut Context) {
+        cx.damage.count_vouched_blocks(verdict.vouched);
         if verdict.unvouched.is_empty() {
             let how = "the file was right, and its table of checksums was wrong";
-            return self.end_right(how, None, cx);
+            return self.finish_task_as_repaired(how, None, cx);
         }
-        let Some(case) = &mut self.case else { return };
+        let Some(case) = &mut self.current_task else { return };
         let is_unvouched = |at: &u64| verdict.unvouched.iter().any(|(left, _)| left == at);
         let vouched: Vec<u64> =
-            case.blocks.keys().copied().filter(|at| !is_unvouched(at)).collect();
-        cx.damage.made_right(case.generation, vouched.into_iter(), cx.now);
-        case.blocks =
+            case.block_lengths.keys().copied().filter(|at| !is_unvouched(at)).collect();
+        cx.damage.mark_blocks_intact(case.generation, vouched.into_iter(), cx.now);
+        case.block_lengths =
             verdict.unvouched.iter().map(|(at, bytes)| (*at, bytes.len() as u64)).collect();
         self.write(verdict.unvouched, None, cx);
     }
 
     /// The disk has written the blocks of the repair task, or has failed to.
     pub fn on_blocks_written(&mut self, done: u64, result: DiskTaskResult, cx: &mut Context) {
-        let Some(case) = &self.case else { return };
+        let Some(case) = &self.current_task else { return };
         let RepairStage::Writing { task, from } = case.stage else { return };
         let DiskTaskResult::Mended(mended) = result else { return };
         if task != done {
@@ -266,76 +274,102 @@ impl BlockRepair {
         }
         match mended {
             RepairOutcome::Done => {
-                cx.damage.count_repaired(case.blocks.len() as u64);
-                self.end_right("written again; the damaged bytes are kept in orphans/", from, cx);
+                cx.damage.count_repaired_blocks(case.block_lengths.len() as u64);
+                self.finish_task_as_repaired(
+                    "written again; the damaged bytes are kept in orphans/",
+                    from,
+                    cx,
+                );
             }
             RepairOutcome::Grown => {
-                self.end_case(RepairBlocker::Soon("the block has grown".into()), cx)
+                self.postpone_task(RepairBlocker::Soon("the block has grown".into()), cx)
             }
             RepairOutcome::NotKept { offset } => {
                 let why = format!("the disk does not keep what is written at {offset}: replace it");
                 let why = BTreeMap::from([(cx.setup.id, why)]);
-                self.end_case(RepairBlocker::Nobody(why), cx);
+                self.postpone_task(RepairBlocker::Nobody(why), cx);
             }
         }
     }
 
     // ---- ending a repair ----
 
-    fn end_right(&mut self, how: &str, from: Option<NodeId>, cx: &mut Context) {
-        let Some(case) = self.case.take() else { return };
-        let first = case.blocks.first_key_value().map_or(0, |(at, _)| *at);
+    fn finish_task_as_repaired(&mut self, how: &str, from: Option<NodeId>, cx: &mut Context) {
+        let Some(case) = self.current_task.take() else { return };
+        let first = case.block_lengths.first_key_value().map_or(0, |(at, _)| *at);
         slog::warn!(cx.log, "damaged blocks are repaired"; "generation" => case.generation.0, "offset" => first,
-            "blocks" => case.blocks.len(), "from" => from.map(|id| id.0), "how" => how);
+            "blocks" => case.block_lengths.len(), "from" => from.map(|id| id.0), "how" => how);
         // Everything else that these hashes cover is right, too.
-        cx.damage.made_right(case.generation, case.blocks.into_keys(), cx.now);
+        cx.damage.mark_blocks_intact(case.generation, case.block_lengths.into_keys(), cx.now);
         cx.emit(Event::Repaired);
     }
 
     /// Restarts the repair task with additional blocks, since more damage was found.
-    fn replan(&mut self, more: BTreeSet<u64>, cx: &mut Context) -> bool {
-        let Some(old) = self.case.take() else { return false };
-        let mut starts = old.starts();
+    fn extend_task_with_blocks(&mut self, more: BTreeSet<u64>, cx: &mut Context) -> bool {
+        let Some(old) = self.current_task.take() else { return false };
+        let mut starts = old.block_offsets();
         starts.extend(more);
-        let new = match new_case(old.generation, starts, cx) {
+        let new = match plan_repair_task(old.generation, starts, cx) {
             Ok(new) => new,
             Err(why) => {
-                why.postpone(old.generation, &old.starts(), cx);
+                why.postpone(old.generation, &old.block_offsets(), cx);
                 return false;
             }
         };
-        let bytes: u64 = new.blocks.values().sum();
-        if bytes > CASE_BYTES_MAX {
+        let bytes: u64 = new.block_lengths.values().sum();
+        if bytes > TASK_BYTES_MAX {
             let why = format!("{bytes} bytes in one piece are damaged, more than can be repaired");
-            local_file::put_off(old.generation, &new.starts(), RepairBlocker::Here(why), cx);
+            local_file::postpone_repair(
+                old.generation,
+                &new.block_offsets(),
+                RepairBlocker::Here(why),
+                cx,
+            );
             return false;
         }
-        let RepairTask { mut got, tried, widened, without_list, stage, .. } = old;
+        let RepairTask {
+            mut fetched_blocks,
+            failed_peers,
+            covers_whole_hash_range,
+            is_block_list_unavailable,
+            stage,
+            ..
+        } = old;
         // The received bytes of a block stay valid if its length is still the same.
-        got.retain(|at, bytes| new.blocks.get(at) == Some(&(bytes.len() as u64)));
-        self.case = Some(RepairTask { got, tried, widened, without_list, stage, ..new });
+        fetched_blocks.retain(|at, bytes| new.block_lengths.get(at) == Some(&(bytes.len() as u64)));
+        self.current_task = Some(RepairTask {
+            fetched_blocks,
+            failed_peers,
+            covers_whole_hash_range,
+            is_block_list_unavailable,
+            stage,
+            ..new
+        });
         true
     }
 
     // ---- our own bytes ----
 
     pub(super) fn verify_own_blocks(&mut self, cx: &mut Context) {
-        if self.wants_list(cx) {
+        if self.needs_block_hash_list(cx) {
             let stage = RepairStage::Listing {
                 outstanding: None,
                 parts: None,
                 failed_peers: BTreeSet::new(),
             };
-            return self.set_case_stage(stage);
+            return self.set_task_stage(stage);
         }
-        let Some(case) = &mut self.case else { return };
-        let verifier =
-            BlockVerifier::of_ours(case.name.clone(), case.proof.clone(), case.blocks.clone());
+        let Some(case) = &mut self.current_task else { return };
+        let verifier = BlockVerifier::of_ours(
+            case.file_name.clone(),
+            case.hash_check_plan.clone(),
+            case.block_lengths.clone(),
+        );
         let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
         case.stage = RepairStage::Ours { job };
     }
 
-    pub fn on_repair_job(
+    pub fn on_verify_job_done(
         &mut self,
         job: u64,
         result: Result<JobOutcome, JobError>,
@@ -348,21 +382,21 @@ impl BlockRepair {
             Ok(JobOutcome::Judged(verdict)) => verdict,
             Ok(_) => {
                 return self
-                    .end_case(RepairBlocker::Here("the check had another result".into()), cx);
+                    .postpone_task(RepairBlocker::Here("the check had another result".into()), cx);
             }
-            Err(error) => return self.end_case(RepairBlocker::Here(error.to_string()), cx),
+            Err(error) => return self.postpone_task(RepairBlocker::Here(error.to_string()), cx),
         };
-        let Some(case) = &self.case else { return };
-        local_file::suspect_more(case.generation, &verdict.rot, cx);
+        let Some(case) = &self.current_task else { return };
+        local_file::mark_blocks_suspect(case.generation, &verdict.rot, cx);
         match case.stage {
-            RepairStage::Ours { .. } if verdict.right => self.on_ours_right(verdict, cx),
+            RepairStage::Ours { .. } if verdict.right => self.on_own_blocks_intact(verdict, cx),
             RepairStage::Ours { .. } => {
                 let is_all = verdict.rot.is_empty();
-                if is_all || self.replan(verdict.rot, cx) {
-                    self.ask_anew(cx);
+                if is_all || self.extend_task_with_blocks(verdict.rot, cx) {
+                    self.start_fetching_from_peers(cx);
                 }
             }
-            RepairStage::Theirs { from, .. } => self.on_fetched_verified(from, verdict, cx),
+            RepairStage::Theirs { from, .. } => self.on_fetched_blocks_checked(from, verdict, cx),
             _ => {}
         }
     }
@@ -370,62 +404,66 @@ impl BlockRepair {
     // ---- a peer's bytes ----
 
     /// This node's bytes are damaged: asks the peers for them, if that is possible.
-    fn ask_anew(&mut self, cx: &mut Context) {
-        let Some(case) = &mut self.case else { return };
-        if let Some(anchor) = case.anchor.filter(|tip| tip.seq > cx.file.committed()) {
-            return self.end_case(RepairBlocker::Uncommitted(anchor.seq), cx);
+    fn start_fetching_from_peers(&mut self, cx: &mut Context) {
+        let Some(case) = &mut self.current_task else { return };
+        if let Some(anchor) = case.last_affected_tip.filter(|tip| tip.seq > cx.file.committed()) {
+            return self.postpone_task(RepairBlocker::Uncommitted(anchor.seq), cx);
         }
         if cx.control.data_members().count() <= 1 {
-            self.end_case(RepairBlocker::Alone, cx);
+            self.postpone_task(RepairBlocker::Alone, cx);
             return cx.emit(Event::Repaired);
         }
-        case.got.clear();
+        case.fetched_blocks.clear();
         case.stage = RepairStage::Asking { from: None, outstanding: None };
-        self.poll_case(cx);
+        self.poll_task(cx);
     }
 
-    pub(super) fn poll_case(&mut self, cx: &mut Context) {
+    pub(super) fn poll_task(&mut self, cx: &mut Context) {
         let now = cx.now;
-        let Some(case) = &mut self.case else { return };
-        if cx.file.generation() != case.generation && !cx.file.old().contains_key(&case.generation)
+        let Some(case) = &mut self.current_task else { return };
+        if cx.file.generation() != case.generation
+            && !cx.file.old_shelves().contains_key(&case.generation)
         {
             // The task's file was closed.
             if let RepairStage::Ours { job } | RepairStage::Theirs { job, .. } = case.stage {
                 jobs::cancel_job(job, cx);
             }
-            self.case = None;
+            self.current_task = None;
             return;
         }
         match &mut case.stage {
             RepairStage::Ours { .. } | RepairStage::Theirs { .. } | RepairStage::Writing { .. } => {
             }
-            RepairStage::Listing { .. } => self.poll_list(cx),
+            RepairStage::Listing { .. } => self.request_block_hash_list(cx),
             RepairStage::Asking { outstanding: Some(request), .. } => {
-                let waited_ms = now.since_ms(request.at);
-                if request.rests && waited_ms >= LENDER_BUSY_MS {
-                    self.ask(cx);
-                } else if !request.rests && waited_ms >= LENDER_PATIENCE_MS {
-                    let peer = request.of;
-                    self.next_block_source(peer, format!("no answer for {waited_ms} ms"), cx);
+                let waited_ms = now.since_ms(request.sent_at);
+                if request.is_resting && waited_ms >= LENDER_BUSY_MS {
+                    self.request_next_range(cx);
+                } else if !request.is_resting && waited_ms >= REPAIR_PEER_TIMEOUT_MS {
+                    let peer = request.peer;
+                    self.skip_failed_peer(peer, format!("no answer for {waited_ms} ms"), cx);
                 }
             }
             // Each failed attempt to connect resets the request, so it would never time out.
             RepairStage::Asking { from: Some(peer), outstanding: None } if !is_alive(*peer, cx) => {
                 let peer = *peer;
-                self.next_block_source(peer, "it cannot be reached".into(), cx);
+                self.skip_failed_peer(peer, "it cannot be reached".into(), cx);
             }
-            RepairStage::Asking { from: Some(_), outstanding: None } => self.ask(cx),
+            RepairStage::Asking { from: Some(_), outstanding: None } => self.request_next_range(cx),
             RepairStage::Asking { from: None, outstanding: None } => match self.next_peer(cx) {
                 Some(peer) => {
-                    self.set_case_stage(RepairStage::Asking {
+                    self.set_task_stage(RepairStage::Asking {
                         from: Some(peer),
                         outstanding: None,
                     });
-                    self.ask(cx);
+                    self.request_next_range(cx);
                 }
                 None => {
-                    let refusals = self.case.as_mut().map(|case| std::mem::take(&mut case.tried));
-                    self.end_case(RepairBlocker::Nobody(refusals.unwrap_or_default()), cx);
+                    let refusals = self
+                        .current_task
+                        .as_mut()
+                        .map(|case| std::mem::take(&mut case.failed_peers));
+                    self.postpone_task(RepairBlocker::Nobody(refusals.unwrap_or_default()), cx);
                 }
             },
         }
@@ -439,82 +477,90 @@ impl BlockRepair {
         cx: &mut Context,
     ) -> HandlerResult {
         let now = cx.now;
-        let Some(case) = &mut self.case else { return Ok(()) };
+        let Some(case) = &mut self.current_task else { return Ok(()) };
         let RepairStage::Asking { outstanding: Some(request), .. } = &mut case.stage else {
             return Ok(());
         };
         // The answer is late, or was not asked for.
-        if (reply.id, reply.offset, from) != (case.id, request.offset, request.of) || request.rests
+        if (reply.id, reply.offset, from) != (case.id, request.offset, request.peer)
+            || request.is_resting
         {
             return Ok(());
         }
-        if reply.busy && request.busy < BUSY_MAX {
-            request.busy += 1;
-            request.rests = true;
-            request.at = now;
+        if reply.busy && request.busy_replies < BUSY_RETRIES_MAX {
+            request.busy_replies += 1;
+            request.is_resting = true;
+            request.sent_at = now;
             return Ok(());
         }
         if reply.data.is_empty() {
             let why =
                 if reply.refused.is_empty() { "it sent nothing".into() } else { reply.refused };
-            let why =
-                why.chars().filter(|character| !character.is_control()).take(SAID_MAX).collect();
-            self.next_block_source(from, why, cx);
+            let why = why
+                .chars()
+                .filter(|character| !character.is_control())
+                .take(PEER_REFUSAL_CHARS_MAX)
+                .collect();
+            self.skip_failed_peer(from, why, cx);
             return Ok(());
         }
         let PendingBlockRequest { offset, len, .. } = *request;
         if reply.data.len() as u64 != len {
             let why = format!("it sent {} bytes instead of {len}", reply.data.len());
-            self.next_block_source(from, why.clone(), cx);
-            return bad(format!("repair: {why}"));
+            self.skip_failed_peer(from, why.clone(), cx);
+            return refuse(format!("repair: {why}"));
         }
-        for at in blocks_of(offset, offset + len) {
+        for at in blocks_covering(offset, offset + len) {
             let begin = (at - offset) as usize;
             let end = ((at - offset) + CHECK_BLOCK).min(len) as usize;
-            case.got.insert(at, reply.data.slice(begin..end));
+            case.fetched_blocks.insert(at, reply.data.slice(begin..end));
         }
-        cx.file.count_repair(len);
-        self.set_case_stage(RepairStage::Asking { from: Some(from), outstanding: None });
-        self.ask(cx);
+        cx.file.count_repair_bytes(len);
+        self.set_task_stage(RepairStage::Asking { from: Some(from), outstanding: None });
+        self.request_next_range(cx);
         Ok(())
     }
 
     /// Notes why `peer` cannot help, and tries the next peer.
-    fn next_block_source(&mut self, peer: NodeId, why: String, cx: &mut Context) {
-        let Some(case) = &mut self.case else { return };
-        case.tried.insert(peer, why);
-        case.got.clear();
+    fn skip_failed_peer(&mut self, peer: NodeId, why: String, cx: &mut Context) {
+        let Some(case) = &mut self.current_task else { return };
+        case.failed_peers.insert(peer, why);
+        case.fetched_blocks.clear();
         case.stage = RepairStage::Asking { from: None, outstanding: None };
-        self.poll_case(cx);
+        self.poll_task(cx);
     }
 
-    fn on_fetched_verified(&mut self, from: NodeId, verdict: BlockVerdict, cx: &mut Context) {
-        let Some(case) = &mut self.case else { return };
+    fn on_fetched_blocks_checked(&mut self, from: NodeId, verdict: BlockVerdict, cx: &mut Context) {
+        let Some(case) = &mut self.current_task else { return };
         if verdict.right {
-            let patches = std::mem::take(&mut case.got);
+            let patches = std::mem::take(&mut case.fetched_blocks);
             return self.write(patches.into_iter().collect(), Some(from), cx);
         }
         case.stage = RepairStage::Asking { from: Some(from), outstanding: None };
         if !verdict.rot.is_empty() {
-            if self.replan(verdict.rot, cx) {
-                self.ask(cx);
+            if self.extend_task_with_blocks(verdict.rot, cx) {
+                self.request_next_range(cx);
             }
             return;
         }
-        let all: BTreeSet<u64> =
-            case.proof.ranges().into_iter().flat_map(|(from, to)| blocks_of(from, to)).collect();
-        if !case.widened && all.len() > case.blocks.len() {
+        let all: BTreeSet<u64> = case
+            .hash_check_plan
+            .ranges()
+            .into_iter()
+            .flat_map(|(from, to)| blocks_covering(from, to))
+            .collect();
+        if !case.covers_whole_hash_range && all.len() > case.block_lengths.len() {
             // The checksums are right, but a hash is wrong. So everything that the hashes cover is requested.
-            case.widened = true;
+            case.covers_whole_hash_range = true;
             let generation = case.generation;
             all.iter().for_each(|block| cx.damage.add_suspect_block(generation, *block, cx.now));
-            if self.replan(all, cx) {
-                self.ask(cx);
+            if self.extend_task_with_blocks(all, cx) {
+                self.request_next_range(cx);
             }
             return;
         }
         slog::error!(cx.log, "repair: the bytes from a peer do not match the hashes: check that peer's disk";
             "peer" => from.0);
-        self.next_block_source(from, "its bytes do not match the hashes".into(), cx);
+        self.skip_failed_peer(from, "its bytes do not match the hashes".into(), cx);
     }
 }

@@ -50,7 +50,7 @@ impl Fixture {
         disk.set_link(CURRENT, FIRST).unwrap();
         let mut core = first_of(nodes, Arc::new(disk.clone()), at(0));
         core.cx.file.set_committed(core.cx.file.tip().seq);
-        core.cx.voter.change(VotingEligibilityChange::Checked);
+        core.cx.voter.change_eligibility(VotingEligibilityChange::Checked);
         core.clients.serve_at_once();
         let good = disk.bytes(FIRST);
         let mut fixture = Fixture { core, disk, good, now: at(1) };
@@ -106,7 +106,7 @@ impl Fixture {
         let mut out = self.step(Input::ClientData { conn, bytes: bytes.into() });
         // The session asks once when it begins, and once for its command.
         for _ in 0..3 {
-            self.core.clients.send_open(Epoch(9), NodeId(2), &mut self.core.cx);
+            self.core.clients.send_due_requests(Epoch(9), NodeId(2), &mut self.core.cx);
             let asked = asked_for(&mut self.core);
             for request in messages(&asked) {
                 let Kind::ClientRequest(request) = request else { continue };
@@ -155,7 +155,7 @@ impl Fixture {
 
     fn is_healed(&self) -> bool {
         self.disk.bytes(FIRST) == self.good
-            && local_file::rot_report(&self.core.cx).is_none_or(|rot| rot.bad.is_empty())
+            && local_file::corruption_report(&self.core.cx).is_none_or(|rot| rot.bad.is_empty())
     }
 
     fn kept(&self) -> Vec<String> {
@@ -218,10 +218,10 @@ fn a_client_that_needs_a_damaged_block_is_answered_after_the_repair_and_others_a
     let requests = asked(&out);
     let [(2, request)] = &requests[..] else { panic!("{requests:?}") };
     assert_eq!(request.offset, place - place % CHECK_BLOCK);
-    let anchor = wire::tip("anchor", request.anchor.as_ref()).unwrap();
+    let anchor = wire::decode_tip("anchor", request.anchor.as_ref()).unwrap();
     assert!(
         anchor.seq <= fixture.core.cx.file.committed()
-            && fixture.core.cx.file.shelf().find(&anchor).unwrap()
+            && fixture.core.cx.file.shelf().has_tip(&anchor).unwrap()
     );
 
     let out = fixture.load(OTHER, 3);
@@ -233,7 +233,10 @@ fn a_client_that_needs_a_damaged_block_is_answered_after_the_repair_and_others_a
     let answer = sent_to(&out, CLIENT);
     assert!(answer.windows(1000).any(|window| window == [20; 1000]), "{} bytes", answer.len());
     assert!(fixture.is_healed());
-    assert_eq!((fixture.core.cx.damage.found(), fixture.core.cx.damage.repaired()), (1, 1));
+    assert_eq!(
+        (fixture.core.cx.damage.found_block_count(), fixture.core.cx.damage.repaired_block_count()),
+        (1, 1)
+    );
     // The damaged bytes are kept, with their offset.
     let kept = fixture.kept();
     let [name] = &kept[..] else { panic!("{kept:?}") };
@@ -304,7 +307,7 @@ fn a_failed_repair_is_reported_and_repeated_after_increasing_pauses() {
     assert_eq!(third, 3, "the answer was too short, so the next peer is asked");
     let out = fixture.refuses(3, &request, "no \x1b[2J");
     assert!(asked(&out).is_empty(), "all peers were asked");
-    let report = local_file::rot_report(&fixture.core.cx).unwrap();
+    let report = local_file::corruption_report(&fixture.core.cx).unwrap();
     assert_eq!((report.bad.len(), &report.bad[0].waits_for[..]), (1, &[2, 3][..]));
     assert!(report.bad[0].why.contains("n3: no") && !report.bad[0].why.contains('\x1b'));
     // From now on the pauses increase. When a peer connects, it is asked at once.
@@ -336,7 +339,7 @@ fn blocks_that_may_be_uncommitted_are_not_repaired_from_other_nodes() {
     assert!(asked(&out).is_empty());
     let out = fixture.wait(100);
     assert!(asked(&out).is_empty());
-    assert!(local_file::bad_from(&fixture.core.cx).is_some(), "the damage is reported");
+    assert!(local_file::first_suspect_offset(&fixture.core.cx).is_some(), "the damage is reported");
     fixture.core.cx.file.set_committed(fixture.core.cx.file.tip().seq);
     let out = fixture.wait(100);
     let (_, request) = asked(&out).remove(0);
@@ -352,12 +355,12 @@ fn fork(committed: Seq, offset: impl Fn(&Shelf) -> u64) -> (Fixture, Kind) {
     let base_hash = wire::put_chain(fixture.core.cx.file.base_hash());
     let generation = pb::GenerationRecord { number: 1, base_hash, ..Default::default() };
     fixture.core.cx.control = agreed(generation.clone());
-    fixture.core.role.follow(Epoch(1), NodeId(2), BootId(22), &mut fixture.core.cx);
-    fixture.core.cx.voter.promise(Epoch(1));
+    fixture.core.role.become_slave_of(Epoch(1), NodeId(2), BootId(22), &mut fixture.core.cx);
+    fixture.core.cx.voter.set_promised_epoch(Epoch(1));
     voter::on_promise_durable(Epoch(1), &mut fixture.core.cx);
     fixture.core.cx.file.set_committed(committed);
     let tip =
-        |seq| Some(wire::put_tip(&fixture.core.cx.file.shelf().tip_at(seq).unwrap().unwrap()));
+        |seq| Some(wire::encode_tip(&fixture.core.cx.file.shelf().tip_at(seq).unwrap().unwrap()));
     let common = rep::CommonPoint {
         epoch: 1,
         boot: 22,
@@ -367,7 +370,7 @@ fn fork(committed: Seq, offset: impl Fn(&Shelf) -> u64) -> (Fixture, Kind) {
         newer_mismatch: tip(Seq(21)),
     };
     let offset = offset(fixture.core.cx.file.shelf());
-    fixture.core.cx.file.shelf_mut().forget_undo();
+    fixture.core.cx.file.shelf_mut().clear_undo_log();
     fixture.flip(offset);
     (fixture, Kind::CommonPoint(common))
 }
@@ -383,12 +386,14 @@ fn a_damaged_end_that_differs_from_the_masters_is_cut_off_or_left_to_the_next_st
         fixture.says(2, common);
         assert_eq!(fixture.core.cx.file.tip(), tip, "what it would keep can't be read");
         fixture.wait(DAMAGED_TAIL_PATIENCE_MS - 100);
-        assert!(fixture.core.cx.voter.recovering().is_none() && !fixture.core.cx.is_exited());
+        assert!(
+            fixture.core.cx.voter.unrecovered_loss().is_none() && !fixture.core.cx.has_exited()
+        );
         let out = fixture.wait(200);
         let exits = out.iter().any(|action| matches!(action, Action::Exit { failed: true, .. }));
-        assert_eq!((exits, fixture.core.cx.is_exited()), (!goes_on, !goes_on));
+        assert_eq!((exits, fixture.core.cx.has_exited()), (!goes_on, !goes_on));
         if goes_on {
-            assert_eq!(fixture.core.cx.voter.recovering().unwrap().bound, Some(tip));
+            assert_eq!(fixture.core.cx.voter.unrecovered_loss().unwrap().bound, Some(tip));
             assert!(fixture.core.cx.file.tip().seq < Seq(20), "all of it is fetched again");
         }
     }
@@ -402,7 +407,13 @@ fn a_wrong_table_is_corrected_without_other_nodes() {
     let out = fixture.load(CLIENT, 20);
     assert!(asked(&out).is_empty());
     assert!(sent_to(&out, CLIENT).len() > 1000);
-    assert_eq!((fixture.core.cx.damage.vouched(), fixture.core.cx.damage.repaired()), (1, 0));
+    assert_eq!(
+        (
+            fixture.core.cx.damage.vouched_block_count(),
+            fixture.core.cx.damage.repaired_block_count()
+        ),
+        (1, 0)
+    );
     assert!(fixture.is_healed() && fixture.kept().is_empty());
 }
 
@@ -427,7 +438,7 @@ fn a_node_alone_disconnects_only_the_client_that_needs_the_damaged_block() {
     let [(CLIENT, why)] = &closed[..] else { panic!("{closed:?}") };
     assert!(why.contains("the only node") && why.contains("backup"), "{why}");
     assert!(sent_to(&fixture.load(OTHER, 3), OTHER).len() > 1000);
-    let report = local_file::rot_report(&fixture.core.cx).unwrap();
+    let report = local_file::corruption_report(&fixture.core.cx).unwrap();
     assert!(report.bad[0].why.contains("backup"), "{}", report.bad[0].why);
 }
 
@@ -444,7 +455,7 @@ fn many_blocks_of_one_transaction_are_repaired_together() {
     let mut requests = asked(&out);
     let mut answered = 0;
     while let Some((peer, request)) = requests.pop() {
-        assert!(u64::from(request.len) <= REPAIR_BYTES_MAX);
+        assert!(u64::from(request.len) <= REPAIR_REPLY_BYTES_MAX);
         let out = fixture.gives(peer, &request, &good);
         requests.extend(asked(&out));
         answered += sent_to(&out, CLIENT).len();
@@ -458,7 +469,7 @@ fn many_blocks_of_one_transaction_are_repaired_together() {
     assert!(
         answered > 1000 && fixture.is_healed(),
         "{:?}",
-        local_file::rot_report(&fixture.core.cx)
+        local_file::corruption_report(&fixture.core.cx)
     );
 }
 
@@ -475,7 +486,7 @@ fn agreed(generation: pb::GenerationRecord) -> crate::control::State {
     let floor = rep::Position {
         generation: generation.number,
         base_hash: generation.base_hash.clone(),
-        tip: Some(wire::put_tip(&Tip::default())),
+        tip: Some(wire::encode_tip(&Tip::default())),
     };
     let elect = pb::Elect {
         epoch: 1,
@@ -509,12 +520,12 @@ fn a_base_is_checked_with_the_agreed_list_from_a_peer() {
     let record = pb::GenerationRecord {
         number: 1,
         base_hash: wire::put_chain(fixture.core.cx.file.base_hash()),
-        block_root: wire::put_root(Some(list.root())),
+        block_root: wire::encode_block_root(Some(list.root())),
         ..Default::default()
     };
     fixture.core.cx.control = agreed(record);
     fixture.flip(10);
-    local_file::doubt(Generation(1), 0, &mut fixture.core.cx);
+    local_file::mark_block_suspect(Generation(1), 0, &mut fixture.core.cx);
     let out = fixture.step(Input::Tick);
     let lists: Vec<_> = messages(&out)
         .into_iter()
@@ -536,10 +547,15 @@ fn a_base_is_checked_with_the_agreed_list_from_a_peer() {
     let (peer, request) = asked(&out).remove(0);
     let good = fixture.good.clone();
     fixture.gives(peer, &request, &good);
-    assert!(fixture.is_healed(), "{:?}", local_file::rot_report(&fixture.core.cx));
+    assert!(fixture.is_healed(), "{:?}", local_file::corruption_report(&fixture.core.cx));
     // The list is kept, for this node and for others.
     assert!(
-        fixture.core.cx.file.list_here(Generation(1), fixture.core.cx.file.base_hash()).is_some()
+        fixture
+            .core
+            .cx
+            .file
+            .block_hashes_of_base(Generation(1), fixture.core.cx.file.base_hash())
+            .is_some()
     );
 }
 
@@ -548,12 +564,12 @@ fn a_base_is_checked_with_the_agreed_list_from_a_peer() {
 fn the_base_of_the_first_generation_is_checked_by_its_hash() {
     let mut fixture = Fixture::new(3);
     fixture.flip(10);
-    local_file::doubt(Generation(1), 0, &mut fixture.core.cx);
+    local_file::mark_block_suspect(Generation(1), 0, &mut fixture.core.cx);
     let out = fixture.step(Input::Tick);
     let (peer, request) = asked(&out).remove(0);
     let good = fixture.good.clone();
     fixture.gives(peer, &request, &good);
-    assert!(fixture.is_healed(), "{:?}", local_file::rot_report(&fixture.core.cx));
+    assert!(fixture.is_healed(), "{:?}", local_file::corruption_report(&fixture.core.cx));
 }
 
 // ---- blocks for other nodes ----
@@ -566,7 +582,7 @@ fn request(fixture: &Fixture, seq: Seq, offset: u64, len: u32) -> rep::RepairReq
         base_hash: wire::put_chain(fixture.core.cx.file.base_hash()),
         offset,
         len,
-        anchor: Some(wire::put_tip(&anchor)),
+        anchor: Some(wire::encode_tip(&anchor)),
     }
 }
 
@@ -626,15 +642,15 @@ fn a_read_of_an_older_file_for_another_node_starts_no_repair() {
     for nth in 0..40u64 {
         commit(&mut old, &[(nth, &[nth as u8; 1000], &[])]);
     }
-    fixture.core.cx.file.keep_old(Generation(7), old);
+    fixture.core.cx.file.add_old_shelf(Generation(7), old);
     fixture.disk.flip("old", 8200);
     for (purpose, found) in [(JobPurpose::ServeBlocks, 0), (JobPurpose::Copy, 1)] {
         let read =
-            crate::pack::blocks::ReadBlockJob { name: "old".into(), offset: 8192, len: 4096 };
+            crate::pack::blocks::ReadBlockJob { file_name: "old".into(), offset: 8192, len: 4096 };
         jobs::start_job(purpose, crate::pack::Job::Read(read), &mut fixture.core.cx);
         let out = asked_for(&mut fixture.core);
         fixture.carry_out(out);
-        assert_eq!(fixture.core.cx.damage.found(), found);
+        assert_eq!(fixture.core.cx.damage.found_block_count(), found);
     }
 }
 
@@ -673,8 +689,8 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
         boot: 11,
         generation: 1,
         base_hash: wire::put_chain(fixture.core.cx.file.base_hash()),
-        durable: Some(wire::put_tip(&before)),
-        bad_after: Some(Box::new(wire::put_tip(&before))),
+        durable: Some(wire::encode_tip(&before)),
+        bad_after: Some(Box::new(wire::encode_tip(&before))),
         ..Default::default()
     };
     let out = fixture.says(2, Kind::AppendReply(reply));
@@ -693,8 +709,8 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
 fn a_slave_that_receives_the_same_wrong_data_twice_tells_its_master() {
     let mut fixture = Fixture::new(3);
     let tip = fixture.core.cx.file.tip();
-    fixture.core.role.follow(Epoch(1), NodeId(2), BootId(22), &mut fixture.core.cx);
-    fixture.core.cx.voter.promise(Epoch(1));
+    fixture.core.role.become_slave_of(Epoch(1), NodeId(2), BootId(22), &mut fixture.core.cx);
+    fixture.core.cx.voter.set_promised_epoch(Epoch(1));
     voter::on_promise_durable(Epoch(1), &mut fixture.core.cx);
     let meta = crate::shelf::TxMeta {
         kind: crate::shelf::TransactionKind::Commit,
@@ -711,9 +727,9 @@ fn a_slave_that_receives_the_same_wrong_data_twice_tells_its_master() {
         boot: 22,
         generation: 1,
         base_hash: wire::put_chain(fixture.core.cx.file.base_hash()),
-        prev: Some(wire::put_tip(&tip)),
+        prev: Some(wire::encode_tip(&tip)),
         transactions: bytes.into(),
-        commit: Some(wire::put_tip(&tip)),
+        commit: Some(wire::encode_tip(&tip)),
         number: 3,
         ..Default::default()
     };
@@ -727,6 +743,6 @@ fn a_slave_that_receives_the_same_wrong_data_twice_tells_its_master() {
     let out = fixture.says(2, Kind::Append(append.clone()));
     assert_eq!(told(&out), None, "once may be a fault of the network");
     let out = fixture.says(2, Kind::Append(append));
-    assert_eq!(told(&out), Some(Box::new(wire::put_tip(&tip))));
+    assert_eq!(told(&out), Some(Box::new(wire::encode_tip(&tip))));
     assert!(matches!(fixture.core.role, Role::Slave(slave::Slave { .. })));
 }

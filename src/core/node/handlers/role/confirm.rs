@@ -26,18 +26,18 @@ use crate::types::{BootId, Epoch, NodeId};
 /// Answers a master that asks whether it is still the master.
 pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> HandlerResult {
     let pb::Confirm { epoch, boot, round } = confirm;
-    if voter::confirms(Epoch(epoch), cx) {
+    if voter::may_confirm_epoch(Epoch(epoch), cx) {
         cx.send(from, Kind::ConfirmReply(pb::ConfirmReply { epoch, boot, round }));
     }
     Ok(())
 }
 
 /// The boot id and the disk uuid under which this node knows the member. None if either is unknown.
-fn identify(id: NodeId, cx: &Context) -> Option<Voter> {
+fn voter_identity(id: NodeId, cx: &Context) -> Option<Voter> {
     let (boot, disk) = if id == cx.setup.id {
         (cx.setup.boot.0, cx.setup.disk_uuid)
     } else {
-        (cx.peers.health().beat(id)?.boot, cx.control.member(id)?.disk_uuid?)
+        (cx.peers.health().heartbeat(id)?.boot, cx.control.member(id)?.disk_uuid?)
     };
     Some(Voter { boot, disk: disk.to_vec().into() })
 }
@@ -49,36 +49,36 @@ impl Master {
         incarnation: u64,
         cx: &mut Context,
     ) -> Option<MasterPosition> {
-        if !self.open || self.epoch.0 != question.epoch {
+        if !self.is_open || self.epoch.0 != question.epoch {
             return None;
         }
         let committed = cx.file.committed();
         // The registration shows that the proxy's position belongs to this history.
         let followed = self.node_of_proxy(BootId(question.proxy), incarnation)?;
         // The proxy waits until the node that it follows has forwarded this position.
-        cx.peers.note_awaited(followed, committed);
+        cx.peers.raise_awaited_seq(followed, committed);
         let members = cx.control.members().map(|member| member.id);
-        let voters = members.filter(|id| self.confirm.is_voter(*id));
+        let voters = members.filter(|id| self.confirm_rounds.is_voter(*id));
         Some(MasterPosition {
             committed_seq: committed.0,
-            voters: voters.filter_map(|id| identify(id, cx)).collect(),
-            majority: self.confirm.majority() as u32,
+            voters: voters.filter_map(|id| voter_identity(id, cx)).collect(),
+            majority: self.confirm_rounds.majority_size() as u32,
         })
     }
 
-    pub fn poll_confirm(&mut self, cx: &mut Context) {
-        let is_new_round = self.confirm.begin().is_some();
-        if let Some(round) = self.confirm.pending()
-            && (is_new_round || self.confirm_sent.is_due(ASK_AGAIN_MS, cx.now))
+    pub fn poll_confirm_round(&mut self, cx: &mut Context) {
+        let is_new_round = self.confirm_rounds.begin_round_if_needed().is_some();
+        if let Some(round) = self.confirm_rounds.round_in_progress()
+            && (is_new_round || self.confirm_resend_timer.is_due(ASK_AGAIN_MS, cx.now))
         {
-            self.confirm_sent = RetryTimer::since(cx.now);
+            self.confirm_resend_timer = RetryTimer::since(cx.now);
             let confirm = pb::Confirm { epoch: self.epoch.0, boot: cx.setup.boot.0, round };
             for voter in self.followers.keys() {
                 cx.send(*voter, Kind::Confirm(confirm));
             }
         }
-        let done = self.confirm.done();
-        self.answer_synced(done, cx);
+        let done = self.confirm_rounds.take_confirmed_reads();
+        self.answer_syncs(done, cx);
     }
 
     pub fn on_confirm_reply(
@@ -88,16 +88,20 @@ impl Master {
         cx: &mut Context,
     ) -> HandlerResult {
         if reply.epoch == self.epoch.0 && reply.boot == cx.setup.boot.0 {
-            let done = self.confirm.confirmed(from, reply.round);
-            self.answer_synced(done, cx);
+            let done = self.confirm_rounds.record_confirmation(from, reply.round);
+            self.answer_syncs(done, cx);
         }
         Ok(())
     }
 
-    pub(super) fn answer_synced(&mut self, waiting: Vec<RequestKey>, cx: &mut Context) {
+    pub(super) fn answer_syncs(&mut self, waiting: Vec<RequestKey>, cx: &mut Context) {
         for asker in waiting {
             // The answer covers every commit that clients of the asking node may already have seen.
-            let seq = if asker.is_of(cx.setup.id) { self.visible(cx) } else { cx.file.committed() };
+            let seq = if asker.is_from_client_of(cx.setup.id) {
+                self.visible_seq(cx)
+            } else {
+                cx.file.committed()
+            };
             send_answer(asker, MasterAnswer::Synced(seq), cx);
         }
     }
@@ -111,8 +115,8 @@ impl Role {
         incarnation: u64,
         cx: &mut Context,
     ) -> proxy::ConfirmReply {
-        let confirms = voter::confirms(Epoch(question.epoch), cx);
-        let voter = if confirms { identify(cx.setup.id, cx) } else { None };
+        let confirms = voter::may_confirm_epoch(Epoch(question.epoch), cx);
+        let voter = if confirms { voter_identity(cx.setup.id, cx) } else { None };
         let master = match self {
             Role::Master(master) if confirms => master.position_for(question, incarnation, cx),
             _ => None,

@@ -17,56 +17,58 @@ use crate::types::NodeId;
 #[derive(Default, Serialize, Deserialize)]
 pub struct HandoverCommitHold {
     /// The slave for which commits are held, and until when, in microseconds of the monotonic clock.
-    hold: Option<(NodeId, u64)>,
+    target_and_deadline_us: Option<(NodeId, u64)>,
     /// A heartbeat was sent for the news that the slave has everything.
-    is_reported: bool,
+    is_catch_up_reported: bool,
 }
 
 impl Master {
     /// Begins to hold commits for `slave`. The leader repeats this request; after a failed attempt there is a
     /// pause.
-    pub fn hold_commits(&mut self, slave: NodeId, cx: &mut Context) {
-        if !self.open {
+    pub fn hold_commits_for_handover(&mut self, slave: NodeId, cx: &mut Context) {
+        if !self.is_open {
             return;
         }
         let now_us = cx.now.mono_us;
-        let hold_us = (HOLD_COMMITS_MS + speed::ms_for(Steps::COMMIT, cx)) * 1000;
-        let hold = &mut self.handover.hold;
+        let hold_us = (HOLD_COMMITS_MS + speed::time_for_ms(Steps::COMMIT, cx)) * 1000;
+        let hold = &mut self.handover_hold.target_and_deadline_us;
         if hold.is_none_or(|(_, until_us)| now_us >= until_us + HOLD_COMMITS_AGAIN_MS * 1000) {
             *hold = Some((slave, now_us + hold_us));
             slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => slave.0);
         }
     }
 
-    pub fn end_hold(&mut self) {
-        self.handover = HandoverCommitHold::default();
+    pub fn end_handover_hold(&mut self) {
+        self.handover_hold = HandoverCommitHold::default();
     }
 
-    pub fn holds_for(&self, cx: &Context) -> Option<NodeId> {
-        let (slave, until_us) = self.handover.hold?;
+    pub fn handover_target(&self, cx: &Context) -> Option<NodeId> {
+        let (slave, until_us) = self.handover_hold.target_and_deadline_us?;
         (cx.now.mono_us < until_us).then_some(slave)
     }
 
-    pub fn drained_for(&self, cx: &Context) -> Option<NodeId> {
-        let slave = self.holds_for(cx)?;
+    pub fn caught_up_handover_target(&self, cx: &Context) -> Option<NodeId> {
+        let slave = self.handover_target(cx)?;
         let tip = cx.file.tip();
-        let has_all = self.followers.get(&slave).is_some_and(|follower| follower.acked() == tip);
+        let has_all =
+            self.followers.get(&slave).is_some_and(|follower| follower.durable_tip() == tip);
         (has_all && cx.file.committed() == tip.seq).then_some(slave)
     }
 
     /// Sends a heartbeat once, as soon as the slave has everything.
     pub fn poll_handover(&mut self, cx: &mut Context) {
-        if self.drained_for(cx).is_some() && !self.handover.is_reported {
-            self.handover.is_reported = true;
-            cx.heartbeat_soon();
-        } else if self.holds_for(cx).is_none() {
-            self.handover.is_reported = false;
+        if self.caught_up_handover_target(cx).is_some() && !self.handover_hold.is_catch_up_reported
+        {
+            self.handover_hold.is_catch_up_reported = true;
+            cx.request_heartbeat();
+        } else if self.handover_target(cx).is_none() {
+            self.handover_hold.is_catch_up_reported = false;
         }
     }
 
     /// When the master stops holding commits for a handover, in microseconds of the monotonic clock.
-    pub fn handover_due_us(&self) -> Option<u64> {
-        let (_, until_us) = self.handover.hold?;
-        (!self.held.is_empty()).then_some(until_us)
+    pub fn handover_hold_end_us(&self) -> Option<u64> {
+        let (_, until_us) = self.handover_hold.target_and_deadline_us?;
+        (!self.held_commits.is_empty()).then_some(until_us)
     }
 }

@@ -10,16 +10,16 @@ use crate::durus::{
     UncommittedTail, allowed_turn_ms,
 };
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::{RequestKey, send_answer, send_sign_of_life};
+use crate::node::handlers::role::serve::{RequestKey, send_answer, send_keepalive_to_proxy};
 use crate::node::state::Context;
 use crate::types::{Oid, Seq};
 
 /// Lets a session continue, and names the changes after `changes_after` if it has asked for them.
-fn send_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Context) {
+fn send_turn_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Context) {
     let tip = cx.file.tip();
     let after =
         if !mutant!(TurnNamesOnlyUncommitted) { changes_after } else { Some(cx.file.committed()) };
-    let oids = after.and_then(|after| cx.file.checker().changed_after(after));
+    let oids = after.and_then(|after| cx.file.checker().oids_changed_after(after));
     let tail = oids.map(|oids| UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids });
     send_answer(asker, MasterAnswer::Turn(TurnGrant { seq: tip.seq, tail }), cx);
 }
@@ -28,12 +28,12 @@ fn send_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Context) {
 fn send_still_waiting(asker: RequestKey, thread: Option<ClientThread>, cx: &mut Context) {
     match thread {
         Some(_) => send_answer(asker, MasterAnswer::StillWaiting, cx),
-        None => send_sign_of_life(asker, cx),
+        None => send_keepalive_to_proxy(asker, cx),
     }
 }
 
 impl Master {
-    /// A session asks for a turn. `poll_held` grants it.
+    /// A session asks for a turn. `poll_held_commits_and_turns` grants it.
     pub(super) fn on_turn_request(
         &mut self,
         asker: RequestKey,
@@ -43,113 +43,123 @@ impl Master {
         let TurnRequest { changes_after, thread, .. } = request;
         let max_ms = cx.setup.limits.turn_ms_max().min(cx.settings.turn_ms_max);
         let Some(hold_ms) = allowed_turn_ms(&request, max_ms) else {
-            return send_grant(asker, changes_after, cx);
+            return send_turn_grant(asker, changes_after, cx);
         };
-        let session = asker.session(request.session);
+        let session = asker.session_key(request.session);
         let request = TurnRequest { hold_ms, ..request };
-        match self.turns.ask(QueuedTurn { asker, id: asker.id, session, request }, cx.now) {
+        match self.turn_queue.enqueue_request(
+            QueuedTurn { reply_to: asker, request_id: asker.request_id, session, request },
+            cx.now,
+        ) {
             TurnStatus::Queued => {}
             TurnStatus::StillWaiting => send_still_waiting(asker, thread, cx),
-            TurnStatus::MayContinue => send_grant(asker, changes_after, cx),
+            TurnStatus::MayContinue => send_turn_grant(asker, changes_after, cx),
         }
     }
 
     /// Ends the turn that the session requested before this request, since the session no longer needs it.
     pub fn end_turn(&mut self, asker: &RequestKey, session: u64) {
-        self.turns.end(asker.session(session), asker.id);
+        self.turn_queue.end_turn_of_session(asker.session_key(session), asker.request_id);
     }
 
-    pub(super) fn answer_held(&mut self, asker: RequestKey, cx: &mut Context) {
-        let held = self.held.iter().find(|(held, _)| *held == asker);
+    pub(super) fn answer_still_held(&mut self, asker: RequestKey, cx: &mut Context) {
+        let held = self.held_commits.iter().find(|(held, _)| *held == asker);
         send_still_waiting(asker, held.and_then(|(_, commit)| commit.thread), cx);
     }
 
-    pub fn unless_held(
+    pub fn hold_or_return_commit(
         &mut self,
         asker: RequestKey,
         commit: Arc<ForwardedCommit>,
         cx: &mut Context,
     ) -> Option<Arc<ForwardedCommit>> {
-        let session = asker.session(commit.session);
+        let session = asker.session_key(commit.session);
         let exists = |oid| cx.file.shelf().contains(oid);
-        let is_free = self.holds_for(cx).is_none() && self.preparing.is_none();
-        if is_free && !self.turns.holds_back(session, &commit, &exists, cx.now) {
+        let is_free = self.handover_target(cx).is_none() && self.large_commit_in_progress.is_none();
+        if is_free && !self.turn_queue.must_delay_commit(session, &commit, &exists, cx.now) {
             return Some(commit);
         }
         if is_free {
             // The data has arrived, and other commits must not wait for an attempt turn because this one does.
-            self.turns.end_commit_turn(session, asker.id);
+            self.turn_queue.end_commit_turn(session, asker.request_id);
         } else {
-            self.held_for_other_reason = true;
+            self.has_commits_held_without_turn = true;
         }
-        self.held.push((asker, commit));
+        self.held_commits.push((asker, commit));
         None
     }
 
     /// Whether the commit of this request is delayed, or is being built.
-    pub fn is_held(&self, asker: &RequestKey) -> bool {
-        self.held.iter().any(|(held, _)| held == asker)
+    pub fn is_commit_held(&self, asker: &RequestKey) -> bool {
+        self.held_commits.iter().any(|(held, _)| held == asker)
             || self.without_space.contains(asker)
-            || self.preparing.as_ref().is_some_and(|large| large.asker == *asker)
+            || self
+                .large_commit_in_progress
+                .as_ref()
+                .is_some_and(|large| large.request_key == *asker)
     }
 
     /// Answers clients that wait for the first root: with the committed seq if the root exists, or with 0 if the client
     /// may create the root.
-    pub fn poll_first_root(&mut self, cx: &mut Context) {
-        if !self.open {
+    pub fn answer_first_root_waiters(&mut self, cx: &mut Context) {
+        if !self.is_open {
             return;
         }
         if cx.file.shelf().contains(Oid::ROOT) {
-            for asker in self.first_root.all() {
+            for asker in self.root_creation_arbiter.take_all_waiting() {
                 send_answer(asker, MasterAnswer::Root(cx.file.committed()), cx);
             }
         }
-        self.first_root.set_holder(self.oids.owner(Oid::ROOT));
-        while let Some(asker) = self.first_root.next(cx.now) {
+        self.root_creation_arbiter.set_root_oid_holder(self.oids.session_holding(Oid::ROOT));
+        while let Some(asker) = self.root_creation_arbiter.grant_next_creator(cx.now) {
             send_answer(asker, MasterAnswer::Root(Seq(0)), cx);
         }
     }
 
     /// When a handover or a turn ends, or the next client may create the root, in microseconds of the monotonic clock.
     pub fn waiting_clients_due_us(&self) -> Option<u64> {
-        [self.handover_due_us(), self.turns.due_us(), self.first_root.due_us()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.handover_hold_end_us(),
+            self.turn_queue.next_change_due_us(),
+            self.root_creation_arbiter.next_grant_due_us(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Checks the delayed commits. Then grants the next turn, whose client is told of all these commits.
-    pub fn poll_held(&mut self, cx: &mut Context) {
+    pub fn poll_held_commits_and_turns(&mut self, cx: &mut Context) {
         self.poll_handover(cx);
-        if self.holds_for(cx).is_some() {
+        if self.handover_target(cx).is_some() {
             return;
         }
         // A delayed commit may be large, and is being built then. If a turn began meanwhile, that commit would be
         // delayed again, and built again after that.
-        while self.preparing.is_none() {
-            let is_other_reason_over = std::mem::take(&mut self.held_for_other_reason);
-            if self.turns.take_ended(cx.now) || is_other_reason_over {
-                self.check_held(cx);
+        while self.large_commit_in_progress.is_none() {
+            let is_other_reason_over = std::mem::take(&mut self.has_commits_held_without_turn);
+            if self.turn_queue.take_has_turn_ended(cx.now) || is_other_reason_over {
+                self.recheck_held_commits(cx);
                 continue;
             }
-            if let Some(turn) = self.turns.begin(cx.now) {
-                send_grant(turn.asker, turn.request.changes_after, cx);
+            if let Some(turn) = self.turn_queue.grant_next_turn(cx.now) {
+                send_turn_grant(turn.reply_to, turn.request.changes_after, cx);
             }
             break;
         }
     }
 
-    fn check_held(&mut self, cx: &mut Context) {
-        let mut held = std::mem::take(&mut self.held);
+    fn recheck_held_commits(&mut self, cx: &mut Context) {
+        let mut held = std::mem::take(&mut self.held_commits);
         // The next process of the node may have given the same oids to other sessions.
-        held.retain(|(asker, _)| self.has_registered(asker));
+        held.retain(|(asker, _)| self.is_sender_registered(asker));
         // The commit for which the others have waited goes first.
         held.sort_by_key(|(asker, commit)| {
-            !self.turns.was_granted_to(asker.session(commit.session))
+            !self.turn_queue.was_granted_to(asker.session_key(commit.session))
         });
         for (asker, commit) in held {
             if let Err(why) = self.on_commit(asker, commit, cx) {
-                slog::warn!(cx.log, "can't check a delayed commit"; "why" => why.why());
+                slog::warn!(cx.log, "can't check a delayed commit"; "why" => why.reason());
             }
         }
     }

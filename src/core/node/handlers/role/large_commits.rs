@@ -19,45 +19,50 @@ use crate::shelf::TxBuilder;
 /// The commit whose transaction is being built.
 #[derive(Serialize, Deserialize)]
 pub struct LargeCommit {
-    pub(super) asker: RequestKey,
+    pub(super) request_key: RequestKey,
     commit: Arc<ForwardedCommit>,
-    building: TxBuilder,
+    tx_builder: TxBuilder,
 }
 
 /// Whether the commit is too long to be built in the step in which it is appended.
-pub(super) fn is_large(commit: &ForwardedCommit, cx: &Context) -> bool {
+pub(super) fn needs_several_steps(commit: &ForwardedCommit, cx: &Context) -> bool {
     commit.bytes() > cx.setup.pacing.piece_max
 }
 
 impl Master {
-    pub fn prepare(&mut self, asker: RequestKey, commit: Arc<ForwardedCommit>, cx: &mut Context) {
-        let building = TxBuilder::new(&cx.file.tip().chain, &commit.records);
-        assert!(self.preparing.is_none(), "other commits are held meanwhile");
-        self.preparing = Some(LargeCommit { asker, commit, building });
+    pub fn begin_large_commit(
+        &mut self,
+        request_key: RequestKey,
+        commit: Arc<ForwardedCommit>,
+        cx: &mut Context,
+    ) {
+        let tx_builder = TxBuilder::new(&cx.file.tip().chain, &commit.records);
+        assert!(self.large_commit_in_progress.is_none(), "other commits are held meanwhile");
+        self.large_commit_in_progress = Some(LargeCommit { request_key, commit, tx_builder });
     }
 
-    pub fn is_preparing(&self) -> bool {
-        self.preparing.is_some()
+    pub fn is_building_large_commit(&self) -> bool {
+        self.large_commit_in_progress.is_some()
     }
 
     /// Builds the next piece. After the last one the commit is appended.
     pub fn continue_large_commit(&mut self, cx: &mut Context) {
         let bytes_max = cx.setup.pacing.piece_max as usize;
-        let Some(mut large) = self.preparing.take() else { return };
-        if !large.building.go_on(&large.commit.records, bytes_max) {
-            self.preparing = Some(large);
+        let Some(mut large) = self.large_commit_in_progress.take() else { return };
+        if !large.tx_builder.add_records(&large.commit.records, bytes_max) {
+            self.large_commit_in_progress = Some(large);
             return;
         }
-        let LargeCommit { asker, commit, building } = large;
+        let LargeCommit { request_key: asker, commit, tx_builder } = large;
         // The next process of the node may have given the same oids to other sessions.
-        if !self.has_registered(&asker) {
+        if !self.is_sender_registered(&asker) {
             return;
         }
-        let Some(commit) = self.unless_held(asker, commit, cx) else { return };
+        let Some(commit) = self.hold_or_return_commit(asker, commit, cx) else { return };
         if let Err(why) =
-            self.check_and_append(asker, commit, Some(building), WithoutSpace::Wait, cx)
+            self.check_and_append(asker, commit, Some(tx_builder), WithoutSpace::Wait, cx)
         {
-            slog::warn!(cx.log, "can't check a large commit"; "why" => why.why());
+            slog::warn!(cx.log, "can't check a large commit"; "why" => why.reason());
         }
     }
 }

@@ -23,10 +23,10 @@ use crate::node::handlers::role::handover::HandoverCommitHold;
 use crate::node::handlers::role::large_commits::LargeCommit;
 use crate::node::handlers::role::register::OidHolderRegistration;
 use crate::node::handlers::role::serve::{OidRequest, RequestKey};
-use crate::node::state::{Context, Event, HandlerResult, bad, consensus, local_file, members};
+use crate::node::state::{Context, Event, HandlerResult, consensus, local_file, members, refuse};
 use crate::replication::confirm::ReadConfirmRounds;
 use crate::replication::follower::{AppendAck, FollowerProgress};
-use crate::replication::points::newest_match;
+use crate::replication::points::find_newest_common_point;
 use crate::replication::quorum::QuorumAckTracker;
 use crate::replication::transfer::TransferredBytesCounter;
 use crate::replication::wire::{self, Position};
@@ -35,11 +35,11 @@ use crate::types::{CommitId, Epoch, NodeId, Now, Oid, Seq, Tip};
 
 /// The positions in a slave's answer, after the check of their format.
 struct ParsedAck {
-    durable: Tip,
-    written: Tip,
-    number: u64,
-    /// The end of the transaction after `written`, and how many bytes of it have arrived.
-    incoming: Option<(Tip, u64)>,
+    durable_tip: Tip,
+    written_tip: Tip,
+    append_number: u64,
+    /// The end of the transaction after `written_tip`, and how many bytes of it have arrived.
+    partial_transaction: Option<(Tip, u64)>,
     is_recovering: bool,
 }
 
@@ -49,43 +49,43 @@ pub struct Master {
     pub(super) epoch: Epoch,
     pub(super) voters: Vec<NodeId>,
     /// This mastership's voters are not the settled ones, so it commits nothing before Raft has recorded its `Opened`.
-    pub(super) has_new_voters: bool,
+    pub(super) has_unsettled_voters: bool,
     /// Slaves that are behind this node's durable data: how many bytes were transferred to each, and since when.
-    pub(super) lagging: BTreeMap<NodeId, (u64, Now)>,
+    pub(super) lagging_slaves: BTreeMap<NodeId, (u64, Now)>,
     /// The position that this node must have before it opens, and a node that has it.
     floor: Position,
     floor_holder: NodeId,
     /// The seq of the epoch start, once it is written.
-    pub(super) start: Option<Seq>,
-    pub(super) open: bool,
+    pub(super) start_seq: Option<Seq>,
+    pub(super) is_open: bool,
     /// How much data this node's own file has received since the election.
-    pub(super) moved: TransferredBytesCounter,
+    pub(super) opening_progress: TransferredBytesCounter,
     pub(super) quorum: QuorumAckTracker,
     pub(super) followers: BTreeMap<NodeId, FollowerProgress>,
-    pub(super) missed: missed::CatchUpPrefetcher,
+    pub(super) catch_up_prefetcher: missed::CatchUpPrefetcher,
     /// Reads that wait until a majority has confirmed this mastership.
-    pub(super) confirm: ReadConfirmRounds<RequestKey>,
-    pub(super) confirm_sent: RetryTimer,
-    pub(super) in_flight: BTreeMap<Seq, RequestKey>,
+    pub(super) confirm_rounds: ReadConfirmRounds<RequestKey>,
+    pub(super) confirm_resend_timer: RetryTimer,
+    pub(super) unacknowledged_commits: BTreeMap<Seq, RequestKey>,
     pub(super) registered: BTreeMap<SessionHost, OidHolderRegistration>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
-    pub(super) refused: BTreeMap<RequestKey, MasterAnswer>,
+    pub(super) refused_commit_answers: BTreeMap<RequestKey, MasterAnswer>,
     pub(super) oids: OidPool,
-    pub(super) oids_wanted: VecDeque<OidRequest>,
-    pub(super) block_asked: RetryTimer,
+    pub(super) waiting_oid_requests: VecDeque<OidRequest>,
+    pub(super) oid_block_request_timer: RetryTimer,
     pub(super) oid_blocks: Vec<(Oid, Oid)>,
     /// When a pack was last proposed for a client. Reset when the replicated state changes.
-    pub(super) pack_asked: RetryTimer,
+    pub(super) pack_proposal_timer: RetryTimer,
     pub(super) opened_at: Option<Now>,
-    pub(super) handover: HandoverCommitHold,
-    pub(super) turns: TurnQueue<RequestKey>,
-    pub(super) first_root: RootCreationArbiter<RequestKey>,
-    pub(super) held: Vec<(RequestKey, Arc<ForwardedCommit>)>,
+    pub(super) handover_hold: HandoverCommitHold,
+    pub(super) turn_queue: TurnQueue<RequestKey>,
+    pub(super) root_creation_arbiter: RootCreationArbiter<RequestKey>,
+    pub(super) held_commits: Vec<(RequestKey, Arc<ForwardedCommit>)>,
     /// Some held commits were delayed for a reason other than a turn, and need not wait for its end.
-    pub(super) held_for_other_reason: bool,
+    pub(super) has_commits_held_without_turn: bool,
     /// The large commit that is being built. Other commits wait for it.
-    pub(super) preparing: Option<LargeCommit>,
+    pub(super) large_commit_in_progress: Option<LargeCommit>,
     pub(super) without_space: CommitsWithoutSpace,
 }
 
@@ -102,38 +102,38 @@ impl Master {
             epoch,
             floor,
             floor_holder,
-            has_new_voters: false,
-            lagging: BTreeMap::new(),
-            start: None,
-            open: false,
-            moved: TransferredBytesCounter::default(),
+            has_unsettled_voters: false,
+            lagging_slaves: BTreeMap::new(),
+            start_seq: None,
+            is_open: false,
+            opening_progress: TransferredBytesCounter::default(),
             quorum: QuorumAckTracker::new(voters.iter().copied(), Seq(u64::MAX)),
             followers: BTreeMap::new(),
-            missed: missed::CatchUpPrefetcher::default(),
-            confirm: ReadConfirmRounds::new(me, voters.iter().copied()),
+            catch_up_prefetcher: missed::CatchUpPrefetcher::default(),
+            confirm_rounds: ReadConfirmRounds::new(me, voters.iter().copied()),
             voters,
-            confirm_sent: RetryTimer::since(now),
-            in_flight: BTreeMap::new(),
+            confirm_resend_timer: RetryTimer::since(now),
+            unacknowledged_commits: BTreeMap::new(),
             registered: BTreeMap::new(),
-            refused: BTreeMap::new(),
+            refused_commit_answers: BTreeMap::new(),
             oids: OidPool::default(),
-            oids_wanted: VecDeque::new(),
-            block_asked: RetryTimer::default(),
+            waiting_oid_requests: VecDeque::new(),
+            oid_block_request_timer: RetryTimer::default(),
             oid_blocks: Vec::new(),
-            pack_asked: RetryTimer::default(),
+            pack_proposal_timer: RetryTimer::default(),
             opened_at: None,
-            handover: HandoverCommitHold::default(),
-            turns: TurnQueue::default(),
-            first_root: RootCreationArbiter::default(),
-            held: Vec::new(),
-            held_for_other_reason: false,
-            preparing: None,
+            handover_hold: HandoverCommitHold::default(),
+            turn_queue: TurnQueue::default(),
+            root_creation_arbiter: RootCreationArbiter::default(),
+            held_commits: Vec::new(),
+            has_commits_held_without_turn: false,
+            large_commit_in_progress: None,
             without_space: CommitsWithoutSpace::default(),
         }
     }
 
     /// Makes every other data member a slave. `tip`: the end of this node's file, where a new slave's stream begins.
-    pub fn lead_all(&mut self, tip: Tip, cx: &Context) {
+    pub fn update_followers(&mut self, tip: Tip, cx: &Context) {
         let slaves = members::other_data_members(cx);
         self.followers.retain(|id, _| slaves.contains(id));
         for id in slaves {
@@ -144,9 +144,9 @@ impl Master {
 
     /// Number of oids that can be given out before the next block is needed, including blocks that arrived before this
     /// master opened.
-    pub fn oid_left(&self) -> u64 {
+    pub fn available_oid_count(&self) -> u64 {
         let early: u64 = self.oid_blocks.iter().map(|(from, below)| below.0 - from.0).sum();
-        self.oids.blocks_left() + early
+        self.oids.oids_left_in_blocks() + early
     }
 
     fn start_epoch(&mut self, cx: &mut Context) {
@@ -157,15 +157,15 @@ impl Master {
             "LeaderCompleteness: elected at {before} below the floor {floor}"
         );
         let start = before.seq.next();
-        self.start = Some(start);
+        self.start_seq = Some(start);
         self.quorum = QuorumAckTracker::new(self.voters.iter().copied(), start);
         // Members that are not voters follow, too, but their acknowledgements do not count.
         self.followers = BTreeMap::new();
-        self.lead_all(before, cx);
+        self.update_followers(before, cx);
         slog::info!(cx.log, "elected: opening the epoch"; "epoch" => self.epoch.0, "seq" => start.0);
         self.append_own(TransactionKind::EpochStart, CommitId::NONE, &[], None, cx);
         if mutant!(ServeBeforeEpochStart) {
-            self.open(cx);
+            self.open_epoch(cx);
         }
     }
 
@@ -193,57 +193,59 @@ impl Master {
         };
         let tx = shelf::parse(&built.bytes).expect("a transaction that was just built");
         assert!(meta.epoch >= tip.epoch, "ChainEpochMonotone: {} after {tip}", meta.epoch);
-        cx.file.extend(&tx, built.bytes.clone());
+        cx.file.append_in_memory(&tx, built.bytes.clone());
         local_file::write_appended(tip.offset, built.bytes, cx);
         if mutant!(OwnUnsyncedCounts) {
-            self.quorum.acked(cx.setup.id, meta.seq);
+            self.quorum.record_ack(cx.setup.id, meta.seq);
         }
     }
 
     /// Opens the epoch once a majority has the epoch start: from now on this master accepts commits and allocates oids.
-    pub fn open(&mut self, cx: &mut Context) {
-        if self.open {
+    pub fn open_epoch(&mut self, cx: &mut Context) {
+        if self.is_open {
             return;
         }
         let base = FileOidBounds {
-            unused: cx.file.shelf().base_unused().cloned(),
-            map_end: cx.file.shelf().map_end(),
-            objects_end: cx.file.shelf().next_free(),
-            packed_below: cx.control.packed_below(),
+            base_holes: cx.file.shelf().base_unused().cloned(),
+            base_oids_end: cx.file.shelf().map_end(),
+            file_oids_end: cx.file.shelf().next_free(),
+            packed_oids_end: cx.control.packed_below(),
         };
         let oid_limit = cx.control.oid_limit();
-        self.open = true;
+        self.is_open = true;
         self.opened_at = Some(cx.now);
         self.oids = OidPool::new(base, oid_limit);
         for (from, below) in std::mem::take(&mut self.oid_blocks) {
             self.oids.add_block(from, below);
         }
         slog::info!(cx.log, "open: serving as master"; "epoch" => self.epoch.0, "oid_limit" => oid_limit.0);
-        self.register_kept(cx);
-        cx.heartbeat_soon();
+        self.process_early_registrations(cx);
+        cx.request_heartbeat();
     }
 
     /// Begins the epoch once this node has all the required data. Then does all periodic work of a master.
     pub fn poll(&mut self, is_fetching: bool, cx: &mut Context) {
-        if self.start.is_none() {
-            if !self.may_start(is_fetching, cx) {
+        if self.start_seq.is_none() {
+            if !self.check_ready_to_start_epoch(is_fetching, cx) {
                 return;
             }
             self.start_epoch(cx);
         }
-        self.note_lagging(cx);
-        self.poll_oid_block(cx);
-        self.poll_confirm(cx);
+        self.update_lagging_slaves(cx);
+        self.request_oid_block_if_low(cx);
+        self.poll_confirm_round(cx);
         self.poll_commits_without_space(cx);
-        self.poll_held(cx);
-        self.poll_first_root(cx);
-        self.stream(cx);
+        self.poll_held_commits_and_turns(cx);
+        self.answer_first_root_waiters(cx);
+        self.send_appends_to_slaves(cx);
     }
 
     /// Whether the elected node can begin its epoch: it must have the agreed file, with everything up to the greatest
     /// reported position.
-    fn may_start(&self, is_fetching: bool, cx: &mut Context) -> bool {
-        if !local_file::is_current_file(cx) || cx.file.cutting() || cx.voter.quarantined().is_some()
+    fn check_ready_to_start_epoch(&self, is_fetching: bool, cx: &mut Context) -> bool {
+        if !local_file::is_current_file(cx)
+            || cx.file.is_cutting()
+            || cx.voter.quarantine().is_some()
         {
             return false;
         }
@@ -256,9 +258,9 @@ impl Master {
 
     /// Follows the changes of members, oid blocks, proxies and settings since the replicated state `before`.
     pub(super) fn on_control_changed(&mut self, before: &State, cx: &mut Context) {
-        self.pack_asked.reset();
-        if before.members_changed() != cx.control.members_changed() && self.start.is_some() {
-            self.lead_all(cx.file.tip(), cx);
+        self.pack_proposal_timer.reset();
+        if before.members_changed() != cx.control.members_changed() && self.start_seq.is_some() {
+            self.update_followers(cx.file.tip(), cx);
         }
         if cx.control.oid_limit() > before.oid_limit() {
             self.on_oid_block(before.oid_limit(), cx);
@@ -267,36 +269,38 @@ impl Master {
         let changed =
             Vec::from_iter(all.filter(|id| before.enrolled(*id) != cx.control.enrolled(*id)));
         for proxy in changed {
-            self.on_enrollment(proxy, cx);
+            self.on_proxy_enrollment_changed(proxy, cx);
         }
         let old_durability = cx.settings.durability;
-        consensus::adopt_settings(cx);
+        consensus::reload_cluster_settings(cx);
         if cx.settings.durability != old_durability {
             self.advance_acknowledged(cx);
         }
-        self.open_if_settled(cx);
+        self.commit_if_voters_settled(cx);
     }
 
     pub fn on_peer_up(&mut self, peer: NodeId, cx: &Context) {
         if let Some(follower) = self.followers.get_mut(&peer) {
-            follower.on_connection(cx.now);
+            follower.on_reconnected(cx.now);
         }
     }
 
     /// When the master must next send something to a slave, in microseconds of the monotonic clock.
-    pub fn followers_due_us(&self, cx: &Context) -> Option<u64> {
+    pub fn next_send_to_slaves_us(&self, cx: &Context) -> Option<u64> {
         let due = self.followers.values().filter_map(|follower| follower.deadline_us()).min()?;
         // Data that must be repaired or fetched before it can be sent is tried again after 20 ms, not at once.
-        let waits = local_file::bad_from(cx).is_some() || self.missed.is_reading();
+        let waits = local_file::first_suspect_offset(cx).is_some()
+            || self.catch_up_prefetcher.has_pending_prefetch();
         let soonest = if waits { cx.now.mono_us + 20_000 } else { 0 };
         Some(due.max(soonest))
     }
 
     /// Counts what an elected master's own file receives before it opens.
     pub fn note_opening_progress(&mut self, cx: &mut Context) {
-        if !self.open {
-            let incoming = cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes);
-            self.moved.is_at(cx.file.tip().offset + cx.file.durable().offset + incoming);
+        if !self.is_open {
+            let incoming = cx.file.incoming_progress().map_or(0, |(_, bytes)| bytes);
+            self.opening_progress
+                .record_position(cx.file.tip().offset + cx.file.durable().offset + incoming);
         }
     }
 
@@ -322,25 +326,30 @@ impl Master {
         }
         let text = |error: wire::WireError| format!("append reply: {error}");
         if let Some(bad_after) = &reply.bad_after {
-            let bad_after = wire::tip("bad after", Some(&**bad_after)).map_err(text)?;
+            let bad_after = wire::decode_tip("bad after", Some(&**bad_after)).map_err(text)?;
             slog::warn!(cx.log, "a slave has twice received bytes with a wrong chain: this node checks its own file \
                 there"; "node" => from.0, "after" => %bad_after);
-            local_file::suspect_after(&bad_after, cx);
+            local_file::mark_block_after_tip_suspect(&bad_after, cx);
         }
-        let durable = wire::tip("durable", reply.durable.as_ref()).map_err(text)?;
+        let durable_tip = wire::decode_tip("durable", reply.durable.as_ref()).map_err(text)?;
         if !reply.matched {
-            let points = wire::tips("points", &reply.points).map_err(text)?;
+            let points = wire::decode_tips("points", &reply.points).map_err(text)?;
             return self.on_mismatch(from, &points, (!reply.hello).then_some(reply.number), cx);
         }
-        let written = reply.written.as_ref().map(|tip| wire::tip("written", Some(tip)));
+        let written = reply.written.as_ref().map(|tip| wire::decode_tip("written", Some(tip)));
         let ack = ParsedAck {
-            durable,
-            written: written.transpose().map_err(text)?.unwrap_or(durable),
-            number: reply.number,
-            incoming: reply.incoming.as_deref().map(wire::incoming).transpose().map_err(text)?,
+            durable_tip,
+            written_tip: written.transpose().map_err(text)?.unwrap_or(durable_tip),
+            append_number: reply.number,
+            partial_transaction: reply
+                .incoming
+                .as_deref()
+                .map(wire::decode_incoming)
+                .transpose()
+                .map_err(text)?,
             is_recovering: reply.recovering,
         };
-        self.on_acknowledged(from, &ack, cx)
+        self.on_slave_ack(from, &ack, cx)
     }
 
     fn on_mismatch(
@@ -351,17 +360,17 @@ impl Master {
         number: Option<u64>,
         cx: &mut Context,
     ) -> HandlerResult {
-        let found = newest_match(points, |tip| cx.file.shelf().find(tip))?;
+        let found = find_newest_common_point(points, |tip| cx.file.shelf().has_tip(tip))?;
         let Some(found) = found else {
-            return bad(format!(
+            return refuse(format!(
                 "node {from} has no common point with this node, not even the seal"
             ));
         };
         let Some(newer_mismatch) = found.newer_mismatch else {
             if let Some(follower) = self.followers.get_mut(&from) {
-                follower.mismatched(found.point, number.unwrap_or(0));
+                follower.on_append_refused(found.point, number.unwrap_or(0));
                 if number.is_none() {
-                    follower.restart_from(found.point);
+                    follower.probe_at_once_from(found.point);
                 }
             }
             return Ok(());
@@ -371,21 +380,16 @@ impl Master {
             boot: cx.setup.boot.0,
             generation: cx.file.generation().0,
             base_hash: wire::put_chain(cx.file.base_hash()),
-            point: Some(wire::put_tip(&found.point)),
-            newer_mismatch: Some(wire::put_tip(&newer_mismatch)),
+            point: Some(wire::encode_tip(&found.point)),
+            newer_mismatch: Some(wire::encode_tip(&newer_mismatch)),
         };
         cx.send(from, Kind::CommonPoint(common));
         Ok(())
     }
 
-    fn on_acknowledged(
-        &mut self,
-        from: NodeId,
-        ack: &ParsedAck,
-        cx: &mut Context,
-    ) -> HandlerResult {
-        let durable = ack.durable;
-        let find = |tip| cx.file.shelf().find(tip).map_err(|error| error.to_string());
+    fn on_slave_ack(&mut self, from: NodeId, ack: &ParsedAck, cx: &mut Context) -> HandlerResult {
+        let durable = ack.durable_tip;
+        let find = |tip| cx.file.shelf().has_tip(tip).map_err(|error| error.to_string());
         if !find(&durable)? && !mutant!(AckBySeqOnly) {
             // The slave has transactions of an earlier epoch that this node lacks. The next append will show it the
             // difference.
@@ -394,22 +398,31 @@ impl Master {
         // In a continuous stream of complete transactions, this node knows what the slave has written. Otherwise it
         // takes that position from the slave's answer.
         let follower = self.followers.get(&from);
-        let needs_position =
-            follower.is_some_and(|follower| !follower.is_streaming() || follower.is_sent_pieces());
-        let written = if needs_position && find(&ack.written)? { ack.written } else { durable };
-        let incoming = match ack.incoming {
+        let needs_position = follower
+            .is_some_and(|follower| !follower.is_streaming() || follower.is_sending_pieces());
+        let written =
+            if needs_position && find(&ack.written_tip)? { ack.written_tip } else { durable };
+        let partial_bytes = match ack.partial_transaction {
             Some((end, bytes)) if end.seq == written.seq.next() && find(&end)? => {
                 bytes.min(end.offset - written.offset)
             }
             _ => 0,
         };
         if let Some(follower) = self.followers.get_mut(&from) {
-            follower.matched(AppendAck { durable, written, number: ack.number, incoming }, cx.now);
+            follower.on_ack(
+                AppendAck {
+                    durable_tip: durable,
+                    written_tip: written,
+                    last_append_number: ack.append_number,
+                    partial_bytes,
+                },
+                cx.now,
+            );
         }
         let counts = !ack.is_recovering || mutant!(RecoveringCounts);
-        if counts && self.quorum.acked(from, durable.seq) {
+        if counts && self.quorum.record_ack(from, durable.seq) {
             cx.peers.health_mut().on_acked(from, self.epoch.0, durable.seq.0);
-            self.advance_commit(cx);
+            self.advance_committed_seq(cx);
         }
         Ok(())
     }
@@ -417,29 +430,31 @@ impl Master {
     // ---- commit ----
 
     /// More of the master's own file is durable, which counts like a slave's acknowledgement.
-    pub fn on_own_durable(&mut self, cx: &mut Context) {
+    pub fn on_own_file_durable(&mut self, cx: &mut Context) {
         let seq = cx.file.durable().seq;
         assert_eq!(self.epoch, cx.voter.promised(), "a fenced master has no role");
-        if self.start.is_some_and(|start| seq >= start) && self.quorum.acked(cx.setup.id, seq) {
-            self.advance_commit(cx);
+        if self.start_seq.is_some_and(|start| seq >= start)
+            && self.quorum.record_ack(cx.setup.id, seq)
+        {
+            self.advance_committed_seq(cx);
         }
     }
 
-    pub(super) fn advance_commit(&mut self, cx: &mut Context) {
+    pub(super) fn advance_committed_seq(&mut self, cx: &mut Context) {
         let known = cx.file.committed();
-        if self.has_new_voters {
-            return cx.heartbeat_soon();
+        if self.has_unsettled_voters {
+            return cx.request_heartbeat();
         }
-        let Some(committed) = self.quorum.committed().filter(|seq| *seq > known) else {
+        let Some(committed) = self.quorum.committed_seq().filter(|seq| *seq > known) else {
             // Only the acknowledged position may have changed.
             return self.advance_acknowledged(cx);
         };
-        let start = self.start.expect("nothing is acknowledged before the start");
+        let start = self.start_seq.expect("nothing is acknowledged before the start");
         let is_of_own_epoch = committed >= start || mutant!(CommitByCounting);
         assert!(is_of_own_epoch, "CommitNeedsOwnEpoch: {committed} before the start {start}");
-        cx.file.commit_to(committed);
+        cx.file.raise_committed_seq(committed);
         self.advance_acknowledged(cx);
-        if !self.open {
+        if !self.is_open {
             cx.emit(Event::Open);
         }
     }

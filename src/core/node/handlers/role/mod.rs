@@ -35,7 +35,7 @@ pub enum Role {
 }
 
 impl Role {
-    pub fn master(&mut self) -> Option<&mut Master> {
+    pub fn as_master_mut(&mut self) -> Option<&mut Master> {
         if let Role::Master(master) = self { Some(master) } else { None }
     }
 
@@ -43,33 +43,34 @@ impl Role {
         if let Role::Master(master) = self { Some(master) } else { None }
     }
 
-    pub fn slave(&mut self) -> Option<&mut Slave> {
+    pub fn as_slave_mut(&mut self) -> Option<&mut Slave> {
         if let Role::Slave(slave) = self { Some(slave) } else { None }
     }
 
-    pub fn mastership(&self) -> Option<MastershipInfo> {
-        self.as_master().map(|master| MastershipInfo { epoch: master.epoch, open: master.open })
+    pub fn mastership_info(&self) -> Option<MastershipInfo> {
+        self.as_master()
+            .map(|master| MastershipInfo { epoch: master.epoch, is_open: master.is_open })
     }
 
     pub fn on_control_changed(&mut self, before: &State, cx: &mut Context) {
         match self {
             Role::Master(master) => master.on_control_changed(before, cx),
-            Role::Slave(_) | Role::None => consensus::adopt_settings(cx),
+            Role::Slave(_) | Role::None => consensus::reload_cluster_settings(cx),
         }
     }
 
-    pub fn on_durable(&mut self, cx: &mut Context) {
+    pub fn on_own_file_durable(&mut self, cx: &mut Context) {
         match self {
-            Role::Master(master) => master.on_own_durable(cx),
-            Role::Slave(slave) => slave.acknowledge(cx),
+            Role::Master(master) => master.on_own_file_durable(cx),
+            Role::Slave(slave) => slave.acknowledge_durable_tip(cx),
             Role::None => {}
         }
     }
 
     /// If this node is a slave, tells the master that it can take appends now.
-    pub fn hello_master(&mut self, cx: &mut Context) {
-        if let Some(slave) = self.slave() {
-            slave.hello_master(cx);
+    pub fn send_hello_to_master(&mut self, cx: &mut Context) {
+        if let Some(slave) = self.as_slave_mut() {
+            slave.send_hello_to_master(cx);
         }
     }
 
@@ -77,7 +78,7 @@ impl Role {
     pub fn on_elected(&mut self, elected: &Mastership, cx: &mut Context) {
         let me = cx.setup.id;
         let epoch = elected.epoch;
-        let floor = match wire::position("floor", Some(&elected.floor)) {
+        let floor = match wire::decode_position("floor", Some(&elected.floor)) {
             Ok(floor) => floor,
             Err(error) => {
                 slog::error!(cx.log, "can't read the floor of an election"; "error" => %error);
@@ -86,26 +87,26 @@ impl Role {
         };
         let is_this_process = elected.boot == cx.setup.boot || mutant!(MasterBootIgnored);
         if elected.master == me && is_this_process {
-            if cx.voter.quarantined().is_none() {
+            if cx.voter.quarantine().is_none() {
                 let voters = elected.voters.clone();
                 let mut master =
                     Master::new(me, epoch, voters, floor, elected.floor_holder, cx.now);
-                master.has_new_voters =
+                master.has_unsettled_voters =
                     elected.voters != cx.control.voters() && !mutant!(OpenedNotAwaited);
                 *self = Role::Master(Box::new(master));
             }
         } else if elected.master != me && !members::is_witness(cx) {
             if !matches!(self, Role::Slave(slave) if slave.epoch == epoch) {
-                self.follow(epoch, elected.master, elected.boot, cx);
+                self.become_slave_of(epoch, elected.master, elected.boot, cx);
             }
             if mutant!(CutToCommitted)
-                && !cx.file.cutting()
+                && !cx.file.is_cutting()
                 && let Ok(Some(point)) = cx.file.shelf().tip_at(cx.file.committed())
             {
-                local_file::cut_back(point, "what it knows to be committed", cx);
+                local_file::cut_file_back(point, "what it knows to be committed", cx);
             }
             if local_file::is_current_file(cx) {
-                self.hello_master(cx);
+                self.send_hello_to_master(cx);
             }
         }
     }

@@ -16,68 +16,70 @@ use crate::types::{Epoch, Generation, NodeId};
 impl Role {
     /// The promise is on the disk: this node may report its position and acknowledge in this epoch.
     pub fn on_promise_durable(&mut self, epoch: Epoch, cx: &mut Context) {
-        assert!(epoch > cx.voter.promise_durable(), "promises are made durable in order");
+        assert!(epoch > cx.voter.durable_promise(), "promises are made durable in order");
         match voter::on_promise_durable(epoch, cx) {
             // The leader's request can arrive before this node has applied the fence.
-            Some(leader) => self.report(leader, cx),
-            None => self.report_to_leader(cx),
+            Some(leader) => self.send_fence_report(leader, cx),
+            None => self.report_position_if_fenced(cx),
         }
-        if let Some(slave) = self.slave() {
-            slave.acknowledge(cx);
+        if let Some(slave) = self.as_slave_mut() {
+            slave.acknowledge_durable_tip(cx);
         }
     }
 
     /// Reports this node's position if an election is in progress. This is also called after a rebase, which makes the
     /// position count.
-    pub fn report_to_leader(&mut self, cx: &mut Context) {
-        let fenced = cx.control.fencing().map(|fencing| fencing.epoch) == Some(cx.voter.promised());
+    pub fn report_position_if_fenced(&mut self, cx: &mut Context) {
+        let fenced =
+            cx.control.pending_election().map(|fencing| fencing.epoch) == Some(cx.voter.promised());
         if fenced
-            && cx.voter.promise_durable() == cx.voter.promised()
+            && cx.voter.durable_promise() == cx.voter.promised()
             && let Some(leader) = cx.raft.driver().leader()
         {
-            self.report(leader, cx);
+            self.send_fence_report(leader, cx);
         }
     }
 
-    fn report(&mut self, to: NodeId, cx: &mut Context) {
+    fn send_fence_report(&mut self, to: NodeId, cx: &mut Context) {
         // When an older promise becomes durable, a newer one may still be on its way to the disk. It must not be
         // reported before it is durable.
         let is_promise_durable =
-            cx.voter.promise_durable() == cx.voter.promised() || mutant!(PositionBeforePromise);
-        let is_file_durable = (!cx.file.cutting() && cx.file.durable().seq == cx.file.tip().seq)
+            cx.voter.durable_promise() == cx.voter.promised() || mutant!(PositionBeforePromise);
+        let is_file_durable = (!cx.file.is_cutting() && cx.file.durable().seq == cx.file.tip().seq)
             || mutant!(UnsettledReported);
-        let is_settled =
-            is_file_durable && !cx.file.next_is_coming() && !local_file::is_just_damaged(cx);
+        let is_settled = is_file_durable
+            && !cx.file.is_next_file_catching_up()
+            && !local_file::has_fresh_damage(cx);
         if cx.voter.is_unproved() || voter::is_accused(cx) || !is_promise_durable || !is_settled {
             return; // the leader asks again soon
         }
-        if let Some(why) = voter::other_file(cx) {
+        if let Some(why) = voter::replaced_data_file_error(cx) {
             return cx.exit(&why, true);
         }
         let next = cx.file.next_complete();
         let report = FenceReport {
             epoch: cx.voter.promised().0,
             boot: cx.setup.boot.0,
-            position: Some(wire::put_position(&cx.file.position())),
-            quarantined: cx.voter.told_quarantine(),
+            position: Some(wire::encode_position(&cx.file.durable_position())),
+            quarantined: cx.voter.quarantine_to_report(),
             next_generation: next.map_or(0, |(generation, _)| generation.0),
             next_base_hash: next.map(|(_, base)| wire::put_chain(base)).unwrap_or_default(),
             next_pack: next.and(cx.control.pack()).map(|pack| pack.id).map_or(0, |id| id.0),
             blank: cx.file.shelf().is_blank(),
-            may_be_master: !cx.stopping.is_leaving(),
-            failing: self.failing(cx).is_some(),
-            bad_from: local_file::bad_for_election(cx).map_or(0, |offset| offset + 1),
-            recovering: cx.voter.recovering().is_some() && cx.voter.quarantined().is_none(),
-            bound: voter::bound(cx).map(|bound| wire::put_position(&bound)),
+            may_be_master: !cx.shutdown.is_stop_requested(),
+            failing: self.failure_reason(cx).is_some(),
+            bad_from: local_file::damage_offset_for_election(cx).map_or(0, |offset| offset + 1),
+            recovering: cx.voter.unrecovered_loss().is_some() && cx.voter.quarantine().is_none(),
+            bound: voter::acknowledged_upper_bound(cx).map(|bound| wire::encode_position(&bound)),
         };
         cx.send(to, Kind::FenceReport(report));
     }
 
     /// Promises `epoch`: from now on this node accepts nothing from earlier epochs. The disk first writes everything
     /// that was appended before, and then the promise.
-    pub fn promise(&mut self, epoch: Epoch, cx: &mut Context) {
+    pub fn promise_epoch(&mut self, epoch: Epoch, cx: &mut Context) {
         assert!(epoch > cx.voter.promised(), "promise {epoch} after {}", cx.voter.promised());
-        cx.voter.promise(epoch);
+        cx.voter.set_promised_epoch(epoch);
         // The next master may not have the transaction for which there was no space.
         cx.file.end_wait_for_space();
         let keeps_role = match self {
@@ -92,13 +94,13 @@ impl Role {
             cx.emit(Event::Fenced);
         }
         if mutant!(TransferForgotten) {
-            cx.file.forget_incoming();
+            cx.file.discard_incoming_pieces();
         }
         // If the next generation's file follows the current one, both must have the last transactions when this node
         // reports.
-        local_file::follow_at_once(cx);
-        cx.disk(DiskTaskPurpose::Promise { epoch }, DiskTask::Promise { epoch });
-        cx.heartbeat_soon();
+        local_file::rechain_at_once(cx);
+        cx.queue_task(DiskTaskPurpose::Promise { epoch }, DiskTask::Promise { epoch });
+        cx.request_heartbeat();
     }
 
     /// The Raft leader asks for this node's promise and position.
@@ -112,19 +114,19 @@ impl Role {
             return Ok(()); // the leader asks again soon
         }
         let epoch = Epoch(request.epoch);
-        if !voter::is_plausible_epoch(from, "epoch of a fence", epoch, cx) {
+        if !voter::check_epoch_plausible(from, "epoch of a fence", epoch, cx) {
             return Ok(());
         }
-        if epoch > cx.voter.promise_durable() && epoch >= cx.voter.promised() {
-            cx.voter.report_later(epoch, from);
+        if epoch > cx.voter.durable_promise() && epoch >= cx.voter.promised() {
+            cx.voter.report_when_promise_durable(epoch, from);
         }
         if epoch > cx.voter.promised() {
-            self.promise(epoch, cx);
+            self.promise_epoch(epoch, cx);
             if mutant!(PositionBeforePromise) {
-                self.report(from, cx);
+                self.send_fence_report(from, cx);
             }
-        } else if epoch == cx.voter.promise_durable() && epoch == cx.voter.promised() {
-            self.report(from, cx);
+        } else if epoch == cx.voter.durable_promise() && epoch == cx.voter.promised() {
+            self.send_fence_report(from, cx);
         }
         Ok(())
     }
@@ -132,33 +134,35 @@ impl Role {
     /// A barrier was applied (`voter::barrier`).
     pub fn on_barrier(&mut self, barrier: &Barrier, cx: &mut Context) {
         let ours = (barrier.node, barrier.boot) == (cx.setup.id.0, cx.setup.boot.0);
-        if !ours || !matches!(cx.voter.lost_promise(), Some(PromiseRecoveryStage::Unknown { .. })) {
+        if !ours
+            || !matches!(cx.voter.promise_recovery(), Some(PromiseRecoveryStage::Unknown { .. }))
+        {
             return;
         }
         let epoch = cx.control.epoch();
         if epoch == Epoch(0) {
             // There was no election yet, so nothing was ever promised or acknowledged.
-            cx.voter.change(VotingEligibilityChange::PromiseReplaced);
-            cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Promise { epoch });
+            cx.voter.change_eligibility(VotingEligibilityChange::PromiseReplaced);
+            cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Promise { epoch });
             cx.emit(Event::TakesPart);
             return;
         }
         let me = cx.setup.id;
-        cx.voter.change(VotingEligibilityChange::BarrierApplied);
+        cx.voter.change_eligibility(VotingEligibilityChange::BarrierApplied);
         let elected =
             cx.control.mastership().is_some_and(|mastership| mastership.voters.contains(&me));
         let counts = elected || cx.control.voters().contains(&me);
         if !counts && cx.control.promise_of(me) == Epoch(0) {
             slog::info!(cx.log, "this node has never counted for commits, and takes part now"; "epoch" => epoch.0);
-            return self.promise(epoch, cx);
+            return self.promise_epoch(epoch, cx);
         }
         slog::warn!(cx.log, "this disk had lost its promise; Raft shows the latest epoch that it can have promised. \
             Until the next epoch, this node neither votes nor acknowledges"; "epoch" => epoch.0);
         // Only an epoch after this one shows that the file has everything that this node has acknowledged.
         let unknown =
             LossBound { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
-        let loss = cx.voter.recovering().map_or(unknown, |loss| LossBound { epoch, ..loss });
+        let loss = cx.voter.unrecovered_loss().map_or(unknown, |loss| LossBound { epoch, ..loss });
         voter::record_loss(loss, cx);
-        self.promise(epoch, cx);
+        self.promise_epoch(epoch, cx);
     }
 }

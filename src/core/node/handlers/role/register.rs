@@ -19,13 +19,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::PROXIES_MAX;
 use crate::durus::{
-    BLOCK_SESSION, ForwardedCommit, MasterAnswer, OidOwnership, RemovedOidsStillCached,
+    BLOCK_SESSION_ID, ForwardedCommit, MasterAnswer, OidOwnership, RemovedOidsStillCached,
     SessionHost, SessionKey,
 };
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestKey, send_answer};
-use crate::node::state::{Context, HandlerResult, bad, consensus};
+use crate::node::state::{Context, HandlerResult, consensus, refuse};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
 
@@ -34,32 +34,33 @@ use crate::types::{BootId, Generation, NodeId, Oid};
 pub struct OidHolderRegistration {
     pub(super) boot: BootId,
     /// The node that has sent the registration, or passed it on for a proxy.
-    node: NodeId,
+    via_node: NodeId,
     incarnation: u64,
-    told: Generation,
-    still_cached: Option<RemovedOidsStillCached>,
+    notified_generation: Generation,
+    removed_oids_still_cached: Option<RemovedOidsStillCached>,
     /// By session: oids that the session considers unused, although a restore has brought their objects back.
-    revived: BTreeMap<u64, Vec<Oid>>,
+    revived_oids_by_session: BTreeMap<u64, Vec<Oid>>,
 }
 
 impl OidHolderRegistration {
     /// Whether the commit would store a new object in place of a restored one. The transaction may have begun before
     /// its session learned of the restore.
-    pub(super) fn is_mistaken(&self, commit: &ForwardedCommit) -> bool {
-        let of = |session| self.revived.get(&session).into_iter().flatten();
+    pub(super) fn overwrites_revived_object(&self, commit: &ForwardedCommit) -> bool {
+        let of = |session| self.revived_oids_by_session.get(&session).into_iter().flatten();
         of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
-            || of(BLOCK_SESSION).any(|oid| commit.claimed.contains(oid))
+            || of(BLOCK_SESSION_ID).any(|oid| commit.claimed.contains(oid))
     }
 
-    fn has_sent(&self, asker: &RequestKey) -> bool {
-        self.boot == asker.boot && self.incarnation == asker.incarnation
+    fn is_sender_of(&self, asker: &RequestKey) -> bool {
+        self.boot == asker.boot && self.incarnation == asker.proxy_incarnation
     }
 
     /// The removed objects that the holder's clients may still cache. None if all of its clients were notified of this
     /// generation, or if the set is unknown.
-    fn cached(&self, generation: Generation) -> Option<&RoaringTreemap> {
-        let cached = self.still_cached.as_ref()?;
-        (self.told < generation && cached.generation == generation).then_some(&cached.oids)
+    fn cached_removed_oids(&self, generation: Generation) -> Option<&RoaringTreemap> {
+        let cached = self.removed_oids_still_cached.as_ref()?;
+        (self.notified_generation < generation && cached.generation == generation)
+            .then_some(&cached.oids)
     }
 }
 
@@ -74,14 +75,15 @@ impl Role {
         // A late registration of an ended process would release the oids that the next process's sessions hold. If the
         // registration of a restarted node overtakes its first heartbeat, it is also ignored, and the node repeats it.
         let is_of_peer = register.proxy.is_none() && from != cx.setup.id;
-        if is_of_peer && cx.peers.health().beat(from).is_some_and(|beat| beat.boot != register.boot)
+        if is_of_peer
+            && cx.peers.health().heartbeat(from).is_some_and(|beat| beat.boot != register.boot)
         {
             return Ok(());
         }
         match self {
-            Role::Master(master) if master.open => master.register_or_keep(from, register, cx),
+            Role::Master(master) if master.is_open => master.register_or_defer(from, register, cx),
             _ => {
-                keep_for_coming_epoch(from, register, cx);
+                defer_for_coming_epoch(from, register, cx);
                 Ok(())
             }
         }
@@ -89,18 +91,18 @@ impl Role {
 }
 
 impl Master {
-    pub fn has_registered(&self, asker: &RequestKey) -> bool {
-        self.registered.get(&asker.holder()).is_some_and(|known| known.has_sent(asker))
+    pub fn is_sender_registered(&self, asker: &RequestKey) -> bool {
+        self.registered.get(&asker.session_host()).is_some_and(|known| known.is_sender_of(asker))
     }
 
     /// The node that this incarnation of a proxy follows. None if the incarnation has not registered.
     pub(super) fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
         let known = self.registered.get(&SessionHost::Proxy(proxy))?;
-        (known.incarnation == incarnation).then_some(known.node)
+        (known.incarnation == incarnation).then_some(known.via_node)
     }
 
     /// The evidence that a proxy comes from another history, if there is any.
-    fn sign_of_lost_history(&self, register: &pb::Register, cx: &Context) -> Option<&'static str> {
+    fn lost_history_evidence(&self, register: &pb::Register, cx: &Context) -> Option<&'static str> {
         if mutant!(PositionNotProved) {
             return None;
         }
@@ -122,10 +124,11 @@ impl Master {
             return Some("it has oids that were never given out");
         }
         // Only the oids of a first registration are checked: commits that use them may overtake a later registration.
-        let holder = SessionHost::Proxy(BootId(register.boot));
-        let is_first = !self.registered.contains_key(&holder);
-        let block = register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION);
-        let key = SessionKey { holder, session: BLOCK_SESSION };
+        let host = SessionHost::Proxy(BootId(register.boot));
+        let is_first = !self.registered.contains_key(&host);
+        let block =
+            register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION_ID);
+        let key = SessionKey { host, session: BLOCK_SESSION_ID };
         let exists = |oid| shelf.contains(oid);
         let restore = cx.control.last_restore();
         let missed_restore =
@@ -133,61 +136,61 @@ impl Master {
         let is_taken = block
             .flat_map(|pool| &pool.oids)
             .map(|oid| Oid(*oid))
-            .filter(|oid| !(missed_restore && is_revived(*oid, cx)))
-            .map(|oid| self.oids.check(key, oid, &exists))
+            .filter(|oid| !(missed_restore && is_oid_revived(*oid, cx)))
+            .map(|oid| self.oids.ownership_of(key, oid, &exists))
             .any(|owner| matches!(owner, OidOwnership::Existing | OidOwnership::Foreign));
         is_taken.then_some("it has oids that were given to others")
     }
 
     /// The proxy that holds the oid of a missing root, if another client waits for the root.
-    pub fn root_blocker(&self) -> Option<BootId> {
-        self.first_root.blocker()
+    pub fn proxy_blocking_root_creation(&self) -> Option<BootId> {
+        self.root_creation_arbiter.blocking_proxy()
     }
 
-    pub(super) fn register_kept(&mut self, cx: &mut Context) {
+    pub(super) fn process_early_registrations(&mut self, cx: &mut Context) {
         let epoch = self.epoch;
-        let kept = std::mem::take(cx.peers.early_registers_mut()).into_values();
+        let kept = std::mem::take(cx.peers.early_registrations_mut()).into_values();
         for (from, register) in kept.filter(|(_, register)| register.epoch == epoch.0) {
-            let done = self.register(from, register, cx);
-            cx.note_refused(from, done);
+            let done = self.process_registration(from, register, cx);
+            cx.log_if_message_refused(from, done);
         }
     }
 
-    pub(super) fn on_enrollment(&mut self, proxy: BootId, cx: &mut Context) {
-        if !self.open {
+    pub(super) fn on_proxy_enrollment_changed(&mut self, proxy: BootId, cx: &mut Context) {
+        if !self.is_open {
             return;
         }
         let holder = SessionHost::Proxy(proxy);
         self.registered.remove(&holder);
-        self.oids.unregister(holder);
-        if let Some((from, register)) = cx.peers.early_registers_mut().remove(&holder) {
-            let done = self.register_or_keep(from, register, cx);
-            cx.note_refused(from, done);
+        self.oids.unregister_host(holder);
+        if let Some((from, register)) = cx.peers.early_registrations_mut().remove(&holder) {
+            let done = self.register_or_defer(from, register, cx);
+            cx.log_if_message_refused(from, done);
         }
         self.update_usable_holes(cx);
     }
 
-    fn register_or_keep(
+    fn register_or_defer(
         &mut self,
         from: NodeId,
         register: pb::Register,
         cx: &mut Context,
     ) -> HandlerResult {
         if register.epoch == self.epoch.0 {
-            return self.register(from, register, cx);
+            return self.process_registration(from, register, cx);
         }
-        keep_for_coming_epoch(from, register, cx);
+        defer_for_coming_epoch(from, register, cx);
         Ok(())
     }
 
-    fn register(
+    fn process_registration(
         &mut self,
         from: NodeId,
         register: pb::Register,
         cx: &mut Context,
     ) -> HandlerResult {
         let Some(enrollment) = register.proxy else {
-            self.take_registration(from, register, 0, cx);
+            self.accept_registration(from, register, 0, cx);
             return Ok(());
         };
         // A proposed command carries the epoch of the replicated state. That must be this master's epoch, so that Raft
@@ -198,15 +201,15 @@ impl Master {
         let proxy = register.boot;
         let command = match cx.control.enrolled(BootId(proxy)) {
             None if enrollment.enrolled == 0 && cx.control.proxies().len() >= PROXIES_MAX => {
-                return bad(format!("a proxy must wait: {PROXIES_MAX} are enrolled already"));
+                return refuse(format!("a proxy must wait: {PROXIES_MAX} are enrolled already"));
             }
             None if enrollment.enrolled == 0 => CommandKind::ProxyEnrolled(ProxyEnrolled { proxy }),
             Some(enrolled) if enrollment.enrolled == enrolled && enrollment.leaves => {
                 CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
             }
             Some(enrolled) if [0, enrolled].contains(&enrollment.enrolled) => {
-                let Some(why) = self.sign_of_lost_history(&register, cx) else {
-                    self.take_registration(from, register, enrolled, cx);
+                let Some(why) = self.lost_history_evidence(&register, cx) else {
+                    self.accept_registration(from, register, enrolled, cx);
                     return Ok(());
                 };
                 slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still self. Were the \
@@ -221,19 +224,19 @@ impl Master {
             }
         };
         consensus::propose(command, cx);
-        keep(from, register, cx);
+        defer_registration(from, register, cx);
         Ok(())
     }
 
     /// Accepts a registration. The answer says which of its oids now belong to other sessions.
-    pub(super) fn take_registration(
+    pub(super) fn accept_registration(
         &mut self,
         from: NodeId,
         register: pb::Register,
         enrolled: u64,
         cx: &mut Context,
     ) {
-        let holder = holder(from, &register);
+        let holder = session_host_of(from, &register);
         let boot = BootId(register.boot);
         let incarnation = incarnation(&register);
         if self.registered.get(&holder).is_some_and(|known| known.incarnation > incarnation) {
@@ -244,26 +247,33 @@ impl Master {
         let mut revoked = self.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
         let knows_restore = cx.control.last_restore().is_some() && !mutant!(RevivedOidOverwritten);
         if matches!(holder, SessionHost::Proxy(_)) || knows_restore {
-            revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
+            revoked = add_oids_of_stored_objects(revoked, &pools, |oid| shelf.contains(oid));
         }
-        let revived = if knows_restore { revived_by_session(&pools, cx) } else { BTreeMap::new() };
-        revoked.extend(revived.get(&BLOCK_SESSION).map(|oids| (BLOCK_SESSION, oids.clone())));
+        let revived_oids_by_session =
+            if knows_restore { revived_by_session(&pools, cx) } else { BTreeMap::new() };
+        revoked.extend(
+            revived_oids_by_session
+                .get(&BLOCK_SESSION_ID)
+                .map(|oids| (BLOCK_SESSION_ID, oids.clone())),
+        );
         // No client can know of a generation that the master does not have. Such a number counts as 0.
         let claimed = Generation(register.told_generation);
         let notified = if claimed <= shelf.generation() { claimed } else { Generation(0) };
         // Without a readable set, the master waits until all clients were notified of the pack.
-        let still_cached =
+        let removed_oids_still_cached =
             register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
         let registered = OidHolderRegistration {
             boot,
-            node: from,
+            via_node: from,
             incarnation,
-            told: notified,
-            still_cached,
-            revived,
+            notified_generation: notified,
+            removed_oids_still_cached,
+            revived_oids_by_session,
         };
         // Turns of an earlier process or incarnation have ended.
-        self.turns.retain(|turn| turn.asker.holder() != holder || registered.has_sent(&turn.asker));
+        self.turn_queue.retain(|turn| {
+            turn.reply_to.session_host() != holder || registered.is_sender_of(&turn.reply_to)
+        });
         self.registered.insert(holder, registered);
         let revoked =
             revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids)).collect();
@@ -272,24 +282,29 @@ impl Master {
         self.update_usable_holes(cx);
     }
 
-    pub(super) fn on_told(&mut self, asker: RequestKey, generation: Generation, cx: &mut Context) {
-        if let Some(known) = self.registered.get_mut(&asker.holder()) {
-            known.told = known.told.max(generation);
+    pub(super) fn on_clients_notified_of_pack(
+        &mut self,
+        asker: RequestKey,
+        generation: Generation,
+        cx: &mut Context,
+    ) {
+        if let Some(known) = self.registered.get_mut(&asker.session_host()) {
+            known.notified_generation = known.notified_generation.max(generation);
         }
         self.update_usable_holes(cx);
         send_answer(asker, MasterAnswer::Done, cx);
     }
 
-    pub(super) fn on_still_cached(
+    pub(super) fn on_still_cached_report(
         &mut self,
         asker: RequestKey,
         cached: RemovedOidsStillCached,
         cx: &mut Context,
     ) {
-        if let Some(known) = self.registered.get_mut(&asker.holder())
+        if let Some(known) = self.registered.get_mut(&asker.session_host())
             && cached.generation == cx.file.generation()
         {
-            known.still_cached = Some(cached);
+            known.removed_oids_still_cached = Some(cached);
         }
         self.update_usable_holes(cx);
         send_answer(asker, MasterAnswer::Done, cx);
@@ -306,27 +321,28 @@ impl Master {
             hosts.extend(cx.control.proxies().map(|(id, _)| SessionHost::Proxy(id)));
         }
         let has_notified = |known: &OidHolderRegistration| {
-            known.told >= generation
-                || known.cached(generation).is_some()
+            known.notified_generation >= generation
+                || known.cached_removed_oids(generation).is_some()
                 || mutant!(HolesBeforeTold)
         };
         let all_registered = hosts.iter().all(|id| self.registered.contains_key(id));
         let all_notified = hosts.iter().all(|id| self.registered.get(id).is_some_and(has_notified));
-        self.oids.set_usable(
+        self.oids.set_usable_sources(
             all_registered || mutant!(HolesTooEarly),
             all_notified || mutant!(HolesTooEarly),
         );
-        let cached = self.registered.values().filter_map(|known| known.cached(generation));
+        let cached =
+            self.registered.values().filter_map(|known| known.cached_removed_oids(generation));
         let cached = cached.cloned().reduce(|all, oids| all | oids);
-        self.oids.set_cached(if !mutant!(HolesBeforeTold) { cached } else { None });
-        if all_registered && !self.oids_wanted.is_empty() {
-            self.grant_wanted(cx);
+        self.oids.set_still_cached_oids(if !mutant!(HolesBeforeTold) { cached } else { None });
+        if all_registered && !self.waiting_oid_requests.is_empty() {
+            self.grant_waiting_oid_requests(cx);
         }
     }
 }
 
 /// Whether the base has an object for an oid that a session holds as unused. Only a restore can cause that.
-fn is_revived(oid: Oid, cx: &Context) -> bool {
+fn is_oid_revived(oid: Oid, cx: &Context) -> bool {
     let shelf = cx.file.shelf();
     cx.control.last_restore().is_some()
         && oid < shelf.map_end()
@@ -335,20 +351,20 @@ fn is_revived(oid: Oid, cx: &Context) -> bool {
 
 fn revived_by_session(pools: &[(u64, Vec<Oid>)], cx: &Context) -> BTreeMap<u64, Vec<Oid>> {
     let revived =
-        |oids: &[Oid]| Vec::from_iter(oids.iter().copied().filter(|oid| is_revived(*oid, cx)));
+        |oids: &[Oid]| Vec::from_iter(oids.iter().copied().filter(|oid| is_oid_revived(*oid, cx)));
     let sessions = pools.iter().map(|(session, oids)| (*session, revived(oids)));
     sessions.filter(|(_, oids)| !oids.is_empty()).collect()
 }
 
 /// Extends `revoked` by those oids of `pools` for which an object exists. Only their holder knows whether its session
 /// has stored them, or whether a lost history allocated them or a restore has brought their objects back.
-fn with_stored(
+fn add_oids_of_stored_objects(
     revoked: Vec<(u64, Vec<Oid>)>,
     pools: &[(u64, Vec<Oid>)],
     exists: impl Fn(Oid) -> bool,
 ) -> Vec<(u64, Vec<Oid>)> {
     let mut revoked = BTreeMap::from_iter(revoked);
-    for (session, oids) in pools.iter().filter(|(session, _)| *session != BLOCK_SESSION) {
+    for (session, oids) in pools.iter().filter(|(session, _)| *session != BLOCK_SESSION_ID) {
         for oid in oids.iter().filter(|oid| **oid != Oid::ROOT && exists(**oid)) {
             revoked.entry(*session).or_default().push(*oid);
         }
@@ -356,7 +372,7 @@ fn with_stored(
     revoked.into_iter().collect()
 }
 
-fn holder(from: NodeId, register: &pb::Register) -> SessionHost {
+fn session_host_of(from: NodeId, register: &pb::Register) -> SessionHost {
     register.proxy.map_or(SessionHost::Node(from), |_| SessionHost::Proxy(BootId(register.boot)))
 }
 
@@ -365,16 +381,16 @@ fn incarnation(register: &pb::Register) -> u64 {
 }
 
 /// The sender may have learned of this node's election before this node has.
-fn keep_for_coming_epoch(from: NodeId, register: pb::Register, cx: &mut Context) {
+fn defer_for_coming_epoch(from: NodeId, register: pb::Register, cx: &mut Context) {
     if register.epoch >= cx.voter.promised().0 {
-        keep(from, register, cx);
+        defer_registration(from, register, cx);
     }
 }
 
 /// Keeps a registration for later. If there is no space, it is dropped, and the proxy repeats it.
-fn keep(from: NodeId, register: pb::Register, cx: &mut Context) {
-    let kept = cx.peers.early_registers_mut();
-    let holder = holder(from, &register);
+fn defer_registration(from: NodeId, register: pb::Register, cx: &mut Context) {
+    let kept = cx.peers.early_registrations_mut();
+    let holder = session_host_of(from, &register);
     let is_late =
         kept.get(&holder).is_some_and(|(_, known)| incarnation(known) > incarnation(&register));
     if !is_late && (register.proxy.is_none() || kept.len() < PROXIES_MAX) {

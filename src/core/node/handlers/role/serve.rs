@@ -15,80 +15,80 @@ use crate::durus::{
     OidAllocationOutcome, RequestToMaster, SessionHost, SessionKey,
 };
 use crate::milestones::{self, Milestone};
-use crate::node::handlers::role::acknowledged::acknowledged_for;
+use crate::node::handlers::role::acknowledged::acknowledged_seq_for;
 use crate::node::handlers::role::full_disks::WithoutSpace;
-use crate::node::handlers::role::large_commits::is_large;
+use crate::node::handlers::role::large_commits::needs_several_steps;
 use crate::node::handlers::role::master::Master;
 use crate::node::state::{Context, HandlerResult, consensus, members, peers};
-use crate::plausible::{ImplausibleNumber, SESSION_MAX, within};
+use crate::plausible::{ImplausibleNumber, SESSION_NUMBER_MAX, not_far_ahead};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::shelf::{TransactionKind, TxBuilder};
 use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
 
 /// Number of oids that are taken through Raft at a time.
-const OID_BLOCK: u64 = 16_384;
-const OID_BLOCK_LOW: u64 = 4096;
+const OIDS_PER_BLOCK: u64 = 16_384;
+const OID_REFILL_THRESHOLD: u64 = 4096;
 
 /// Greatest number of refused commits that are remembered. Beyond it, old ones are forgotten.
-const REFUSED_MAX: usize = 10_000;
+const REMEMBERED_REFUSALS_MAX: usize = 10_000;
 
 /// Identifies a request by the process that sent it and the request's number. The next process of the same node begins
 /// again with number 1, so the answer for one process must never be sent to another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestKey {
     /// The node that gets the answer. For a proxy, this is the node that has forwarded the request.
-    pub(super) node: NodeId,
+    pub(super) reply_node: NodeId,
     pub(super) boot: BootId,
-    pub(super) incarnation: u64,
-    pub(super) id: u64,
+    pub(super) proxy_incarnation: u64,
+    pub(super) request_id: u64,
 }
 
 /// A request for oids, which waits if the master has too few left.
 #[derive(Serialize, Deserialize)]
 pub struct OidRequest {
-    asker: RequestKey,
+    request_key: RequestKey,
     session: u64,
     count: u32,
 }
 
 impl RequestKey {
-    pub fn is_of(&self, node: NodeId) -> bool {
-        self.holder() == SessionHost::Node(node)
+    pub fn is_from_client_of(&self, node: NodeId) -> bool {
+        self.session_host() == SessionHost::Node(node)
     }
 
-    pub fn holder(&self) -> SessionHost {
-        match self.incarnation {
-            0 => SessionHost::Node(self.node),
+    pub fn session_host(&self) -> SessionHost {
+        match self.proxy_incarnation {
+            0 => SessionHost::Node(self.reply_node),
             _ => SessionHost::Proxy(self.boot),
         }
     }
 
-    pub fn session(&self, session: u64) -> SessionKey {
-        SessionKey { holder: self.holder(), session }
+    pub fn session_key(&self, session: u64) -> SessionKey {
+        SessionKey { host: self.session_host(), session }
     }
 }
 
 pub(super) fn send_answer(to: RequestKey, answer: MasterAnswer, cx: &mut Context) {
-    let RequestKey { node, boot, id, .. } = to;
+    let RequestKey { reply_node, boot, request_id: id, .. } = to;
     let epoch = cx.voter.promised();
     // After a sync or a conflict, a session may also wait for a transaction that is not committed yet.
     let seq = if let MasterAnswer::Committed(seq) = answer { seq } else { cx.file.tip().seq };
-    cx.peers.note_awaited(node, seq);
-    cx.reply(node, ReplyEnvelope { epoch, boot, id, answer });
+    cx.peers.raise_awaited_seq(reply_node, seq);
+    cx.send_master_reply(reply_node, ReplyEnvelope { epoch, boot, id, answer });
 }
 
 /// Sends a proxy a keepalive for a repeated request that must still wait. A proxy that gets no answers leaves its node,
 /// and its sessions lose their turns. No request has the answer's number, 0, so it has no other effect.
-pub(super) fn send_sign_of_life(to: RequestKey, cx: &mut Context) {
-    if matches!(to.holder(), SessionHost::Proxy(_)) {
-        send_answer(RequestKey { id: 0, ..to }, MasterAnswer::Done, cx);
+pub(super) fn send_keepalive_to_proxy(to: RequestKey, cx: &mut Context) {
+    if matches!(to.session_host(), SessionHost::Proxy(_)) {
+        send_answer(RequestKey { request_id: 0, ..to }, MasterAnswer::Done, cx);
     }
 }
 
 /// Checks a position that a client was told of before it was committed: transaction `seq` of `epoch` in its node's
 /// file. Returns `seq` if this node's file has that transaction, and therefore all before it. No two transactions have
 /// the same epoch and seq.
-fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq>> {
+fn verify_uncommitted_position(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq>> {
     if seq == Seq(0) || seq > cx.file.tip().seq {
         return Ok(None);
     }
@@ -98,16 +98,16 @@ fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq
 }
 
 /// Whether this node has the generation that a request refers to. If not, the sender repeats the request.
-fn has_generation(asker: &RequestKey, generation: Generation, cx: &mut Context) -> bool {
-    let checked = within("told generation", generation.0, cx.file.generation().0, 0);
+fn check_reported_generation(asker: &RequestKey, generation: Generation, cx: &mut Context) -> bool {
+    let checked = not_far_ahead("told generation", generation.0, cx.file.generation().0, 0);
     report_if_implausible(asker, checked, cx)
 }
 
 /// No client can know of transactions that the master does not have. With a base after the master's tip, the commit
 /// could overwrite changes that its client has not seen. Returns whether the numbers are plausible.
 fn check_commit_numbers(asker: &RequestKey, commit: &ForwardedCommit, cx: &mut Context) -> bool {
-    let base = within("base of a commit", commit.base.0, cx.file.tip().seq.0, 0);
-    let session = within("session of a commit", commit.session, 0, SESSION_MAX);
+    let base = not_far_ahead("base of a commit", commit.base.0, cx.file.tip().seq.0, 0);
+    let session = not_far_ahead("session of a commit", commit.session, 0, SESSION_NUMBER_MAX);
     if mutant!(FarSeqBelieved) {
         return true;
     }
@@ -121,34 +121,34 @@ fn report_if_implausible(
     cx: &mut Context,
 ) -> bool {
     if let Err(number) = &checked
-        && asker.is_of(asker.node)
+        && asker.is_from_client_of(asker.reply_node)
     {
-        consensus::report_implausible(asker.node, &number.to_string(), cx);
+        consensus::report_implausible(asker.reply_node, &number.to_string(), cx);
     }
     checked.is_ok()
 }
 
 impl Master {
     /// A node asks for the outcome of a commit, giving only its id. The commit may or may not have arrived.
-    fn on_commit_again(
+    fn on_commit_outcome_query(
         &mut self,
         asker: RequestKey,
         commit_id: CommitId,
         copy: u32,
         cx: &mut Context,
     ) {
-        if self.answer_refused(&asker, cx) {
+        if self.repeat_earlier_refusal(&asker, cx) {
             return;
         }
-        let acknowledged = acknowledged_for(&asker, cx);
-        match cx.file.checker().find(commit_id) {
+        let acknowledged = acknowledged_seq_for(&asker, cx);
+        match cx.file.checker().seq_of_commit(commit_id) {
             Some(seq) if seq <= acknowledged || mutant!(AgainIsTold) => {
                 send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
             Some(seq) => {
-                self.in_flight.insert(seq, asker);
+                self.unacknowledged_commits.insert(seq, asker);
             }
-            None if self.is_held(&asker) => self.answer_held(asker, cx),
+            None if self.is_commit_held(&asker) => self.answer_still_held(asker, cx),
             // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
             None => send_answer(asker, MasterAnswer::SendRecords { copy }, cx),
         }
@@ -161,24 +161,24 @@ impl Master {
         builder: Option<TxBuilder>,
         cx: &mut Context,
     ) {
-        if self.in_flight.is_empty() {
-            cx.acknowledged.begin_wait(cx.now);
+        if self.unacknowledged_commits.is_empty() {
+            cx.acknowledged_position.restart_wait_clock(cx.now);
         }
-        self.in_flight.insert(cx.file.tip().seq.next(), asker);
-        self.oids.used(request.records.iter().map(|(oid, _)| *oid));
+        self.unacknowledged_commits.insert(cx.file.tip().seq.next(), asker);
+        self.oids.mark_stored(request.records.iter().map(|(oid, _)| *oid));
         self.append_own(TransactionKind::Commit, request.commit_id, request.records, builder, cx);
     }
 
     // ---- oids ----
 
     fn grant_oids(&mut self, wanted: OidRequest, cx: &mut Context) {
-        let OidRequest { asker, session, count } = wanted;
-        let key = asker.session(session);
+        let OidRequest { request_key: asker, session, count } = wanted;
+        let key = asker.session_key(session);
         let shelf = cx.file.shelf();
-        let exists = |oid| shelf.contains(oid) || cx.file.is_revived(oid);
-        let answer = match self.oids.allocate(key, asker.id, count, &exists) {
+        let exists = |oid| shelf.contains(oid) || cx.file.is_oid_being_revived(oid);
+        let answer = match self.oids.allocate(key, asker.request_id, count, &exists) {
             OidAllocationOutcome::Granted(oids) => MasterAnswer::Oids(oids),
-            OidAllocationOutcome::NeedBlock => return self.oids_wanted.push_back(wanted),
+            OidAllocationOutcome::NeedBlock => return self.waiting_oid_requests.push_back(wanted),
             OidAllocationOutcome::Gone => return,
             OidAllocationOutcome::RegisterFirst => MasterAnswer::RegisterFirst,
         };
@@ -187,22 +187,22 @@ impl Master {
 
     /// How many oids earlier masters have reserved but not allocated, and whether more of them will be usable soon.
     /// That is the case if all nodes are alive and about to register their sessions.
-    fn earlier_oids(&self, limit: Oid, cx: &Context) -> (u64, bool) {
-        let usable = self.oids.earlier_left(false);
+    fn oids_left_by_earlier_masters(&self, limit: Oid, cx: &Context) -> (u64, bool) {
+        let usable = self.oids.leftover_oid_count(false);
         if self.oids.are_holes_usable() {
             return (usable, false);
         }
         let others = members::other_data_members(cx);
-        let all_heard = others.iter().all(|id| peers::is_heard(*id, cx));
+        let all_heard = others.iter().all(|id| peers::is_peer_alive(*id, cx));
         let takes_part =
-            |id: &NodeId| cx.peers.health().beat(*id).is_some_and(|beat| beat.takes_part);
+            |id: &NodeId| cx.peers.health().heartbeat(*id).is_some_and(|beat| beat.takes_part);
         let will_register = !self.oids.is_everybody_known() && others.iter().all(takes_part);
         let wait_ms = if will_register { REGISTER_MS_MAX } else { REGISTER_MS };
-        let needs_none = self.oid_left() == 0 && self.oids_wanted.is_empty();
+        let needs_none = self.available_oid_count() == 0 && self.waiting_oid_requests.is_empty();
         let left = match self.opened_at {
             None if all_heard => limit.0.saturating_sub(cx.file.shelf().next_free().0),
             Some(at) if all_heard && (cx.now.since_ms(at) < wait_ms || needs_none) => {
-                self.oids.earlier_left(true)
+                self.oids.leftover_oid_count(true)
             }
             _ => usable,
         };
@@ -214,25 +214,25 @@ impl Master {
         let from = before.max(cx.file.shelf().next_free());
         let below = cx.control.oid_limit();
         if self.epoch == cx.control.epoch() && from < below {
-            self.use_block(from, below, cx);
+            self.add_oid_block(from, below, cx);
         }
     }
 
-    pub fn use_block(&mut self, from: Oid, below: Oid, cx: &mut Context) {
-        self.block_asked.reset();
-        if !self.open {
+    pub fn add_oid_block(&mut self, from: Oid, below: Oid, cx: &mut Context) {
+        self.oid_block_request_timer.reset();
+        if !self.is_open {
             self.oid_blocks.push((from, below));
             return;
         }
         self.oids.add_block(from, below);
-        self.grant_wanted(cx);
+        self.grant_waiting_oid_requests(cx);
     }
 
-    pub(super) fn grant_wanted(&mut self, cx: &mut Context) {
-        let mut wanted = std::mem::take(&mut self.oids_wanted);
+    pub(super) fn grant_waiting_oid_requests(&mut self, cx: &mut Context) {
+        let mut wanted = std::mem::take(&mut self.waiting_oid_requests);
         // If oids were given to a session of an exited process, no session would return them, and the root's oid could
         // be among them.
-        wanted.retain(|request| self.has_registered(&request.asker));
+        wanted.retain(|request| self.is_sender_registered(&request.request_key));
         for wanted in wanted {
             self.grant_oids(wanted, cx);
         }
@@ -247,19 +247,19 @@ impl Master {
         commit: Arc<ForwardedCommit>,
         cx: &mut Context,
     ) -> HandlerResult {
-        if self.answer_refused(&asker, cx) {
+        if self.repeat_earlier_refusal(&asker, cx) {
             return Ok(());
         }
-        milestones::reach(Milestone::Arrived(commit.commit_id));
-        match self.unless_held(asker, commit, cx) {
+        milestones::record_milestone(Milestone::Arrived(commit.commit_id));
+        match self.hold_or_return_commit(asker, commit, cx) {
             Some(commit) => self.check_and_append(asker, commit, None, WithoutSpace::Wait, cx),
             None => Ok(()),
         }
     }
 
     /// Repeats the answer if the commit was refused before, and returns whether it was.
-    fn answer_refused(&mut self, asker: &RequestKey, cx: &mut Context) -> bool {
-        match self.refused.get(asker) {
+    fn repeat_earlier_refusal(&mut self, asker: &RequestKey, cx: &mut Context) -> bool {
+        match self.refused_commit_answers.get(asker) {
             Some(answer) if !mutant!(ConflictForgotten) => {
                 send_answer(*asker, answer.clone(), cx);
                 true
@@ -278,49 +278,49 @@ impl Master {
         without_space: WithoutSpace,
         cx: &mut Context,
     ) -> HandlerResult {
-        let session = asker.session(commit.session);
-        self.oids.claim(session, &commit.claimed);
-        let ahead = match commit.ahead {
-            Some((epoch, seq)) => known_ahead(epoch, seq, cx)?,
+        let session = asker.session_key(commit.session);
+        self.oids.claim_from_proxy_block(session, &commit.claimed);
+        let known_uncommitted_seq = match commit.ahead {
+            Some((epoch, seq)) => verify_uncommitted_position(epoch, seq, cx)?,
             None => None,
         };
         let request = CommitRequest {
             commit_id: commit.commit_id,
             session,
-            base: commit.base,
-            ahead,
+            base_seq: commit.base,
+            known_uncommitted_seq,
             records: &commit.records,
-            touched: commit.touched.as_ref(),
+            read_set: commit.touched.as_ref(),
         };
         let verdict = self.decide_commit(&asker, &request, &commit, cx)?;
         if verdict != CommitVerdict::SendTouched {
             self.end_turn(&asker, commit.session);
         }
         let answer = match verdict {
-            CommitVerdict::Accept if !self.has_space_for(&commit, cx) => {
+            CommitVerdict::Accept if !self.voters_have_space_for(&commit, cx) => {
                 if without_space == WithoutSpace::Wait {
-                    self.wait_for_space(asker, commit, cx);
+                    self.hold_commit_for_space(asker, commit, cx);
                     return Ok(());
                 }
-                self.refuse_for_space(&commit, cx);
+                self.refuse_commit_for_space(&commit, cx);
                 MasterAnswer::NoSpace
             }
             CommitVerdict::Accept => {
-                if builder.is_none() && is_large(&commit, cx) {
-                    self.prepare(asker, commit, cx)
+                if builder.is_none() && needs_several_steps(&commit, cx) {
+                    self.begin_large_commit(asker, commit, cx)
                 } else {
                     self.append_commit(asker, &request, builder, cx)
                 }
                 return Ok(());
             }
             CommitVerdict::InFlight(seq) => {
-                self.in_flight.insert(seq, asker);
+                self.unacknowledged_commits.insert(seq, asker);
                 return Ok(());
             }
             CommitVerdict::AlreadyCommitted(seq) => MasterAnswer::Committed(seq),
             CommitVerdict::SendTouched => MasterAnswer::SendTouched,
             CommitVerdict::Conflict { why, dead, changed_by } => {
-                slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id, "node" => asker.node.0, "why" => &why);
+                slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id, "node" => asker.reply_node.0, "why" => &why);
                 MasterAnswer::Conflict { why, dead, changed_by }
             }
             CommitVerdict::Refused(why) => MasterAnswer::Refused(why),
@@ -336,9 +336,9 @@ impl Master {
             MasterAnswer::Conflict { .. } | MasterAnswer::NoSpace | MasterAnswer::Refused(_)
         );
         if is_refusal {
-            self.refused.insert(asker, answer.clone());
-            while self.refused.len() > REFUSED_MAX {
-                self.refused.pop_first();
+            self.refused_commit_answers.insert(asker, answer.clone());
+            while self.refused_commit_answers.len() > REMEMBERED_REFUSALS_MAX {
+                self.refused_commit_answers.pop_first();
             }
         }
         send_answer(asker, answer, cx);
@@ -351,20 +351,20 @@ impl Master {
         commit: &ForwardedCommit,
         cx: &mut Context,
     ) -> HandlerResult<CommitVerdict> {
-        let acknowledged = acknowledged_for(asker, cx);
+        let acknowledged = acknowledged_seq_for(asker, cx);
         // A master serves before Raft has recorded its `Opened`. While `opened_seq` is 0, its epoch start is used.
         let restored =
             cx.control.last_restore().map_or(Seq(0), |restore| match restore.opened_seq {
-                0 => self.start.unwrap_or_default(),
+                0 => self.start_seq.unwrap_or_default(),
                 seq => Seq(seq),
             });
-        if mutant!(RefusedBeforeLookup) && !self.has_space_for(commit, cx) {
+        if mutant!(RefusedBeforeLookup) && !self.voters_have_space_for(commit, cx) {
             return Ok(CommitVerdict::Accept);
         }
         let verdict = cx.file.check_commit(request, acknowledged, restored, &self.oids)?;
-        let registered = self.registered.get(&asker.holder());
+        let registered = self.registered.get(&asker.session_host());
         if verdict == CommitVerdict::Accept
-            && registered.is_some_and(|known| known.is_mistaken(commit))
+            && registered.is_some_and(|known| known.overwrites_revived_object(commit))
         {
             let why = "it uses an oid that a restore has given back to its former object";
             return Ok(CommitVerdict::Refused(why.into()));
@@ -382,49 +382,58 @@ impl Master {
         cx: &mut Context,
     ) -> HandlerResult {
         let RequestEnvelope { epoch, boot, incarnation, id, ask } = request;
-        if !self.open || epoch != self.epoch {
+        if !self.is_open || epoch != self.epoch {
             return Ok(());
         }
-        let asker = RequestKey { node: from, boot, incarnation, id };
-        if !self.has_registered(&asker) {
+        let asker =
+            RequestKey { reply_node: from, boot, proxy_incarnation: incarnation, request_id: id };
+        if !self.is_sender_registered(&asker) {
             send_answer(asker, MasterAnswer::RegisterFirst, cx);
             return Ok(());
         }
         match ask {
-            RequestToMaster::Commit(_) if self.is_held(&asker) => self.answer_held(asker, cx),
+            RequestToMaster::Commit(_) if self.is_commit_held(&asker) => {
+                self.answer_still_held(asker, cx)
+            }
             RequestToMaster::Commit(commit) => {
                 if check_commit_numbers(&asker, &commit, cx) {
                     return self.on_commit(asker, commit, cx);
                 }
             }
             RequestToMaster::CommitAgain { commit_id, copy } => {
-                self.on_commit_again(asker, commit_id, copy, cx)
+                self.on_commit_outcome_query(asker, commit_id, copy, cx)
             }
             RequestToMaster::NewOids { session, count } => {
                 let count = count.min(BLOCK_OIDS_MAX);
-                self.grant_oids(OidRequest { asker, session, count }, cx);
+                self.grant_oids(OidRequest { request_key: asker, session, count }, cx);
             }
             // The request is its sender's confirmation of this epoch.
-            RequestToMaster::ConfirmedSync if self.confirm.is_majority_with(from) => {
-                self.answer_synced(vec![asker], cx)
+            RequestToMaster::ConfirmedSync if self.confirm_rounds.is_majority_with(from) => {
+                self.answer_syncs(vec![asker], cx)
             }
-            RequestToMaster::Sync | RequestToMaster::ConfirmedSync => self.confirm.ask(asker),
+            RequestToMaster::Sync | RequestToMaster::ConfirmedSync => {
+                self.confirm_rounds.queue_read(asker)
+            }
             RequestToMaster::Pack => {
                 self.propose_pack(from, cx);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
             RequestToMaster::PackSeen(generation) => {
-                if has_generation(&asker, generation, cx) {
-                    self.on_told(asker, generation, cx);
+                if check_reported_generation(&asker, generation, cx) {
+                    self.on_clients_notified_of_pack(asker, generation, cx);
                 }
             }
             RequestToMaster::StillCached(cached) => {
-                if has_generation(&asker, cached.generation, cx) {
-                    self.on_still_cached(asker, cached, cx);
+                if check_reported_generation(&asker, cached.generation, cx) {
+                    self.on_still_cached_report(asker, cached, cx);
                 }
             }
             RequestToMaster::FirstRoot { session } => {
-                self.first_root.ask(asker, asker.session(session), cx.now);
+                self.root_creation_arbiter.enqueue_request(
+                    asker,
+                    asker.session_key(session),
+                    cx.now,
+                );
             }
             RequestToMaster::Turn(request) => self.on_turn_request(asker, request, cx),
             RequestToMaster::Release { session } => {
@@ -432,10 +441,10 @@ impl Master {
                 send_answer(asker, MasterAnswer::Done, cx);
             }
             RequestToMaster::FreeSession { session } => {
-                let session = asker.session(session);
-                self.oids.free(session);
-                self.first_root.end(session);
-                self.turns.end(session, asker.id);
+                let session = asker.session_key(session);
+                self.oids.free_session_oids(session);
+                self.root_creation_arbiter.forget_session(session);
+                self.turn_queue.end_turn_of_session(session, asker.request_id);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
         }
@@ -445,7 +454,9 @@ impl Master {
     /// Proposes a pack for a client, which may ask repeatedly. The proposal is repeated only if the state has changed
     /// or the first one must have been lost.
     fn propose_pack(&mut self, from: NodeId, cx: &mut Context) {
-        if cx.control.pack().is_some() || !self.pack_asked.take(ASK_AGAIN_MS, cx.now) {
+        if cx.control.pack().is_some()
+            || !self.pack_proposal_timer.take_if_due(ASK_AGAIN_MS, cx.now)
+        {
             return;
         }
         let generation = cx.file.generation().next().0;
@@ -454,23 +465,23 @@ impl Master {
         consensus::propose(CommandKind::PackStart(PackStart { generation, asked_by, after }), cx);
     }
 
-    pub fn poll_oid_block(&mut self, cx: &mut Context) {
+    pub fn request_oid_block_if_low(&mut self, cx: &mut Context) {
         let limit = cx.control.oid_limit();
         let from = limit.max(cx.file.shelf().next_free());
-        let (earlier, is_more_coming) = self.earlier_oids(limit, cx);
-        let is_requested = !self.block_asked.is_due(ASK_AGAIN_MS, cx.now);
-        let has_enough = self.oid_left() + earlier >= OID_BLOCK_LOW;
+        let (earlier, is_more_coming) = self.oids_left_by_earlier_masters(limit, cx);
+        let is_requested = !self.oid_block_request_timer.is_due(ASK_AGAIN_MS, cx.now);
+        let has_enough = self.available_oid_count() + earlier >= OID_REFILL_THRESHOLD;
         let is_new = self.opened_at.is_none_or(|at| cx.now.since_ms(at) < OID_BLOCK_AFTER_MS);
         if is_requested
             || has_enough && is_more_coming
-            || (has_enough || is_new) && self.oids_wanted.is_empty()
+            || (has_enough || is_new) && self.waiting_oid_requests.is_empty()
         {
             return;
         }
-        self.block_asked = RetryTimer::since(cx.now);
-        let below = from.0.saturating_add(OID_BLOCK);
+        self.oid_block_request_timer = RetryTimer::since(cx.now);
+        let below = from.0.saturating_add(OIDS_PER_BLOCK);
         if mutant!(OidsBeforeRaft) {
-            return self.use_block(from, Oid(below), cx);
+            return self.add_oid_block(from, Oid(below), cx);
         }
         let block = OidBlock { epoch: self.epoch.0, below, from: limit.0 };
         consensus::propose(CommandKind::OidBlock(block), cx);

@@ -6,12 +6,12 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::full_disks::take_space;
+use crate::node::handlers::role::full_disks::check_space_or_pause_appends;
 use crate::node::state::{
-    BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, TransactionPiece, bad, consensus,
-    local_file, peers, voter,
+    BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, TransactionPiece, consensus,
+    local_file, peers, refuse, voter,
 };
-use crate::plausible::{SEQ_AHEAD_MAX, within};
+use crate::plausible::{SEQ_AHEAD_MAX, not_far_ahead};
 use crate::replication::wire;
 use crate::storage::task::{DiskTask, RECOVERING, SHORT_APPEND_BYTES};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
@@ -24,50 +24,50 @@ mod cut_back;
 pub struct Slave {
     pub(super) epoch: Epoch,
     pub(super) master: NodeId,
-    boot: BootId,
+    master_boot: BootId,
     /// An append of this epoch has matched this node's file.
-    pub(super) matched: bool,
+    pub(super) has_matched_append: bool,
     /// Appends of this epoch have verified that this node's file equals the master's up to this transaction.
-    proved: Seq,
+    verified_seq: Seq,
     /// The committed position that the master has announced last. The status shows how far this node is behind it.
     pub(super) announced: Tip,
     /// The number of the append that was processed last. The greatest number is not used, since a wrong number far
     /// ahead would then be echoed in every answer.
-    number: u64,
+    last_append_number: u64,
     /// The transaction after which wrong data arrived, and how often that has happened in a row.
-    bad_after: Option<(Tip, u32)>,
+    corrupt_append_streak: Option<(Tip, u32)>,
 }
 
 /// If wrong data arrives this often, the network is not the cause, and this node reports it to the master.
-const BAD_TIMES: u32 = 2;
+const CORRUPT_APPENDS_TO_REPORT: u32 = 2;
 
 struct ParsedAppend {
     epoch: Epoch,
-    boot: BootId,
+    master_boot: BootId,
     generation: Generation,
     base_hash: Chain,
     prev: Tip,
     commit: Tip,
-    acknowledged: Seq,
+    acknowledged_seq: Seq,
     transactions: Bytes,
     want_reply: bool,
-    number: u64,
+    append_number: u64,
     piece: Option<TransactionPiece>,
 }
 
-fn checked(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
+fn parse_append(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
     Ok(ParsedAppend {
         epoch: Epoch(append.epoch),
-        boot: BootId(append.boot),
+        master_boot: BootId(append.boot),
         generation: Generation(append.generation),
-        base_hash: wire::chain("base hash", &append.base_hash)?,
-        prev: wire::tip("prev", append.prev.as_ref())?,
-        commit: wire::tip("commit", append.commit.as_ref())?,
-        acknowledged: Seq(append.acknowledged_seq),
+        base_hash: wire::decode_chain("base hash", &append.base_hash)?,
+        prev: wire::decode_tip("prev", append.prev.as_ref())?,
+        commit: wire::decode_tip("commit", append.commit.as_ref())?,
+        acknowledged_seq: Seq(append.acknowledged_seq),
         transactions: append.transactions,
         want_reply: append.want_reply,
-        number: append.number,
-        piece: append.piece.map(|piece| TransactionPiece::checked(*piece)).transpose()?,
+        append_number: append.number,
+        piece: append.piece.map(|piece| TransactionPiece::decode(*piece)).transpose()?,
     })
 }
 
@@ -103,9 +103,9 @@ impl Role {
         append: pb::Append,
         cx: &mut Context,
     ) -> HandlerResult {
-        let append = checked(append).map_err(|error| format!("append: {error}"))?;
-        if !voter::is_plausible_epoch(from, "epoch of an append", append.epoch, cx)
-            || !takes_appends(cx)
+        let append = parse_append(append).map_err(|error| format!("append: {error}"))?;
+        if !voter::check_epoch_plausible(from, "epoch of an append", append.epoch, cx)
+            || !may_accept_appends(cx)
         {
             return Ok(());
         }
@@ -113,9 +113,9 @@ impl Role {
             return self.on_stale_append(from, append, cx);
         }
         if append.epoch > cx.voter.promised() {
-            self.promise(append.epoch, cx);
+            self.promise_epoch(append.epoch, cx);
         }
-        self.slave_of_sender(from, &append, cx)?
+        self.follow_sender_of_append(from, &append, cx)?
             .map_or(Ok(()), |slave| slave.on_append(&append, cx))
     }
 
@@ -128,10 +128,10 @@ impl Role {
     ) -> HandlerResult {
         if let Some(piece) = &append.piece {
             let key = piece.key(append.generation, append.base_hash, append.prev);
-            cx.file.take_late_piece(&key, piece)?;
+            cx.file.keep_piece_of_ended_epoch(&key, piece)?;
             // If the sender is master again in the present epoch, it asks what this node has anyway, and needs no
             // answer to this append.
-            if matches!(self, Role::Slave(slave) if slave.follows(from, append.boot)) {
+            if matches!(self, Role::Slave(slave) if slave.is_slave_of(from, append.master_boot)) {
                 return Ok(());
             }
         }
@@ -141,7 +141,7 @@ impl Role {
     }
 
     /// This node as a slave, if the append comes from its master. The first append of an epoch determines that master.
-    fn slave_of_sender(
+    fn follow_sender_of_append(
         &mut self,
         from: NodeId,
         append: &ParsedAppend,
@@ -150,53 +150,59 @@ impl Role {
         match &*self {
             // Raft has elected this node in this epoch. So no other node can be its master.
             Role::Master(master) if master.epoch == append.epoch => {
-                return bad(format!("EpochUnique: two masters in {}", append.epoch));
+                return refuse(format!("EpochUnique: two masters in {}", append.epoch));
             }
             Role::Master(_) => {}
             Role::Slave(slave) if slave.epoch == append.epoch => {}
-            _ => self.follow(append.epoch, from, append.boot, cx),
+            _ => self.become_slave_of(append.epoch, from, append.master_boot, cx),
         }
-        Ok(self.slave().filter(|slave| slave.follows(from, append.boot)))
+        Ok(self.as_slave_mut().filter(|slave| slave.is_slave_of(from, append.master_boot)))
     }
 
-    pub fn follow(&mut self, epoch: Epoch, master: NodeId, boot: BootId, cx: &mut Context) {
+    pub fn become_slave_of(
+        &mut self,
+        epoch: Epoch,
+        master: NodeId,
+        master_boot: BootId,
+        cx: &mut Context,
+    ) {
         *self = Role::Slave(Slave {
             epoch,
             master,
-            boot,
-            matched: false,
-            proved: Seq(0),
+            master_boot,
+            has_matched_append: false,
+            verified_seq: Seq(0),
             announced: Tip::default(),
-            number: 0,
-            bad_after: None,
+            last_append_number: 0,
+            corrupt_append_streak: None,
         });
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
 
     /// Ends the recovery: all that this node may have acknowledged is back and durable, so the node counts again.
     pub fn on_recovered(&mut self, cx: &mut Context) {
-        if cx.voter.recovering().is_some() {
+        if cx.voter.unrecovered_loss().is_some() {
             slog::info!(cx.log, "recovered: this node votes and acknowledges again"; "seq" => cx.file.durable().seq.0);
         }
         cx.voter.end_recovery();
         // The marker is written at once, since only it shows at the next start whether data is missing from the file.
-        local_file::note_synced_at_once(cx);
-        cx.heartbeat_soon();
-        if let Some(slave) = self.slave() {
-            slave.acknowledge(cx);
+        local_file::write_sync_marker_now(cx);
+        cx.request_heartbeat();
+        if let Some(slave) = self.as_slave_mut() {
+            slave.acknowledge_durable_tip(cx);
         }
-        self.report_to_leader(cx);
+        self.report_position_if_fenced(cx);
     }
 }
 
 impl Slave {
     /// Whether this node's file, which ends at `tip`, is verified to be a prefix of the master's file.
-    pub fn is_prefix(&self, tip: Seq) -> bool {
-        self.matched && (self.proved >= tip || mutant!(ForkMatches))
+    pub fn is_verified_prefix(&self, tip: Seq) -> bool {
+        self.has_matched_append && (self.verified_seq >= tip || mutant!(ForkMatches))
     }
 
-    fn follows(&self, master: NodeId, boot: BootId) -> bool {
-        self.master == master && self.boot == boot
+    fn is_slave_of(&self, master: NodeId, boot: BootId) -> bool {
+        self.master == master && self.master_boot == boot
     }
 
     fn on_append(&mut self, append: &ParsedAppend, cx: &mut Context) -> HandlerResult {
@@ -204,12 +210,12 @@ impl Slave {
             refuse_append(self.master, append, cx);
             return Ok(());
         }
-        if cx.file.awaits_space() {
+        if cx.file.is_waiting_for_space() {
             return self.take_position(append, cx);
         }
         let tip = cx.file.tip();
         if mutant!(CommitBeforeMatch) {
-            cx.file.commit_to(append.commit.seq.min(tip.seq));
+            cx.file.raise_committed_seq(append.commit.seq.min(tip.seq));
         }
         let has_prev = append.prev == tip
             || (append.prev.seq < tip.seq && is_readable_in_file(&append.prev, cx)?)
@@ -218,9 +224,9 @@ impl Slave {
             refuse_append(self.master, append, cx);
             return Ok(());
         }
-        self.number = append.number;
+        self.last_append_number = append.append_number;
         match &append.piece {
-            Some(piece) => self.take_piece(append, piece, cx),
+            Some(piece) => self.receive_transaction_piece(append, piece, cx),
             None => self.append_transactions(append, cx),
         }
     }
@@ -231,9 +237,10 @@ impl Slave {
         let mut comparison = Comparison::equal_up_to(append.prev.seq);
         let mut outcome = Ok(());
         for tx in shelf::split_transactions(&append.transactions) {
-            let received = tx
-                .map_err(|error| BadMessage::from(format!("append: {error}")))
-                .and_then(|tx| take_one(append, append.transactions.slice_ref(tx), None, cx));
+            let received =
+                tx.map_err(|error| BadMessage::from(format!("append: {error}"))).and_then(|tx| {
+                    verify_and_append(append, append.transactions.slice_ref(tx), None, cx)
+                });
             match received {
                 Ok(ReceivedTransactionKind::New(bytes, seq)) => {
                     appended.push(bytes);
@@ -256,15 +263,15 @@ impl Slave {
         // Appended transactions are in the file, even if something after them in the message was wrong.
         self.learn_positions(append, comparison, old_tip.seq, cx);
         if !appended.is_empty() {
-            local_file::write_appended(old_tip.offset, join(appended), cx);
+            local_file::write_appended(old_tip.offset, concatenate_bytes(appended), cx);
         } else if append.want_reply && outcome.is_ok() && !comparison.is_forked {
-            self.acknowledge(cx);
+            self.acknowledge_durable_tip(cx);
         }
         cx.emit(Event::Committed);
         outcome
     }
 
-    fn take_piece(
+    fn receive_transaction_piece(
         &mut self,
         append: &ParsedAppend,
         piece: &TransactionPiece,
@@ -275,22 +282,22 @@ impl Slave {
         let mut outcome = Ok(());
         if append.prev == tip {
             // The probe of a new master also names its epoch start as a piece.
-            let long_bytes = key.bytes().filter(|bytes| *bytes > SHORT_APPEND_BYTES as u64);
+            let long_bytes = key.total_bytes().filter(|bytes| *bytes > SHORT_APPEND_BYTES as u64);
             if let Some(bytes) = long_bytes
-                && !take_space(bytes, cx)
+                && !check_space_or_pause_appends(bytes, cx)
             {
                 return self.take_position(append, cx);
             }
-            let incoming = cx.file.incoming_mut();
-            outcome = incoming.take(&key, piece.offset, &piece.data).map_err(BadMessage::from);
-        } else if !cx.file.shelf().find(&key.end)? {
+            let incoming = cx.file.incoming_pieces_mut();
+            outcome = incoming.add_piece(&key, piece.offset, &piece.data).map_err(BadMessage::from);
+        } else if !cx.file.shelf().has_tip(&key.end)? {
             refuse_append(self.master, append, cx);
             let fork = Comparison { equal_up_to: append.prev.seq, is_forked: true };
             self.learn_positions(append, fork, tip.seq, cx);
             cx.emit(Event::Committed);
             return Ok(());
         }
-        let assembled = cx.file.incoming_mut().take_whole(&key);
+        let assembled = cx.file.incoming_pieces_mut().take_if_complete(&key);
         if let Some((bytes, chain)) = assembled
             && append.prev == tip
         {
@@ -302,7 +309,7 @@ impl Slave {
         let equal_seq = if has_whole || mutant!(PieceProvesWhole) { key.end.seq } else { tip.seq };
         self.learn_positions(append, Comparison::equal_up_to(equal_seq), tip.seq, cx);
         // Acknowledge even if the transaction was wrong: the master must learn that this node has kept none of it.
-        self.acknowledge(cx);
+        self.acknowledge_durable_tip(cx);
         cx.emit(Event::Committed);
         outcome
     }
@@ -315,15 +322,15 @@ impl Slave {
             self.learn_positions(append, Comparison::equal_up_to(append.prev.seq), tip, cx);
             cx.emit(Event::Committed);
         }
-        if append.commit.seq > cx.file.committed() && !cx.file.is_left_behind() {
+        if append.commit.seq > cx.file.committed() && !cx.file.is_behind_for_lack_of_space() {
             let has_commit = append.commit.seq <= tip && is_readable_in_file(&append.commit, cx)?;
             if !has_commit {
-                cx.file.note_left_behind();
-                cx.heartbeat_soon();
+                cx.file.mark_behind_for_lack_of_space();
+                cx.request_heartbeat();
             }
         }
         if append.want_reply {
-            self.acknowledge(cx);
+            self.acknowledge_durable_tip(cx);
         }
         Ok(())
     }
@@ -337,16 +344,19 @@ impl Slave {
         cx: &mut Context,
     ) {
         if outcome.is_ok() {
-            self.bad_after = None;
+            self.corrupt_append_streak = None;
             return;
         }
         let tip = cx.file.tip();
-        let times = self.bad_after.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times) + 1;
-        self.bad_after = Some((tip, times));
-        if times >= BAD_TIMES {
-            let mut reply = append_reply(self.boot, &cx.file.coarse_points(), cx);
-            reply.number = append.number;
-            reply.bad_after = Some(Box::new(wire::put_tip(&tip)));
+        let times =
+            self.corrupt_append_streak.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times)
+                + 1;
+        self.corrupt_append_streak = Some((tip, times));
+        if times >= CORRUPT_APPENDS_TO_REPORT {
+            let mut reply =
+                unmatched_append_reply(self.master_boot, &cx.file.coarse_sample_tips(), cx);
+            reply.number = append.append_number;
+            reply.bad_after = Some(Box::new(wire::encode_tip(&tip)));
             cx.send(self.master, Kind::AppendReply(reply));
         }
     }
@@ -360,33 +370,33 @@ impl Slave {
         old_tip: Seq,
         cx: &mut Context,
     ) {
-        let was_prefix = self.is_prefix(old_tip);
-        self.matched |= !comparison.is_forked || mutant!(ForkMatches);
-        self.proved = self.proved.max(comparison.equal_up_to);
-        if self.is_prefix(cx.file.tip().seq) != was_prefix {
-            cx.heartbeat_soon();
+        let was_prefix = self.is_verified_prefix(old_tip);
+        self.has_matched_append |= !comparison.is_forked || mutant!(ForkMatches);
+        self.verified_seq = self.verified_seq.max(comparison.equal_up_to);
+        if self.is_verified_prefix(cx.file.tip().seq) != was_prefix {
+            cx.request_heartbeat();
         }
         self.learn_committed(append.commit, comparison.equal_up_to, cx);
         // With durability `local` a master may have acknowledged more than it has committed or sent, but never more
         // than it has written.
         let written = peers::newest_known_seq(self.master, cx);
-        match within("acknowledged seq", append.acknowledged.0, written, SEQ_AHEAD_MAX) {
+        match not_far_ahead("acknowledged seq", append.acknowledged_seq.0, written, SEQ_AHEAD_MAX) {
             Err(number) if !mutant!(FarSeqBelieved) => {
                 consensus::report_implausible(self.master, &number.to_string(), cx)
             }
-            _ => local_file::learn_acknowledged(append.acknowledged, cx),
+            _ => local_file::learn_acknowledged(append.acknowledged_seq, cx),
         }
     }
 
     /// The announced position counts only as far as this node's file is verified to equal the master's.
     fn learn_committed(&mut self, commit: Tip, equal_up_to: Seq, cx: &mut Context) {
         let tip = cx.file.tip().seq;
-        let has_chain = commit.seq <= tip && cx.file.shelf().find(&commit).unwrap_or(false);
+        let has_chain = commit.seq <= tip && cx.file.shelf().has_tip(&commit).unwrap_or(false);
         // If the chain of the announced position is not in this file, only its seq is used: it says how much of the
         // verified part is committed. It must be plausible.
         if !has_chain
             && let Err(number) =
-                within("commit position", commit.seq.0, equal_up_to.0, SEQ_AHEAD_MAX)
+                not_far_ahead("commit position", commit.seq.0, equal_up_to.0, SEQ_AHEAD_MAX)
             && !mutant!(FarSeqBelieved)
         {
             return consensus::report_implausible(self.master, &number.to_string(), cx);
@@ -395,32 +405,32 @@ impl Slave {
             self.announced = commit;
         }
         let verified = if !mutant!(CommitBeyondProved) { equal_up_to } else { tip };
-        cx.file.commit_to(if has_chain { commit.seq } else { verified.min(commit.seq) });
+        cx.file.raise_committed_seq(if has_chain { commit.seq } else { verified.min(commit.seq) });
     }
 
     /// Reports this node's durable position to the master, after checking the promise again.
-    pub fn acknowledge(&mut self, cx: &mut Context) {
+    pub fn acknowledge_durable_tip(&mut self, cx: &mut Context) {
         let is_durable =
-            cx.voter.promise_durable() == cx.voter.promised() || mutant!(AckBeforePromise);
+            cx.voter.durable_promise() == cx.voter.promised() || mutant!(AckBeforePromise);
         let is_promised = (self.epoch == cx.voter.promised() && is_durable)
             || mutant!(PromiseNotRechecked)
             || mutant!(AppendBelowPromise);
-        if !is_promised || !self.matched || voter::is_accused(cx) {
+        if !is_promised || !self.has_matched_append || voter::is_accused(cx) {
             return; // the master asks again soon
         }
         let is_recovered = self.check_recovery(cx);
         let reply = pb::AppendReply {
             epoch: self.epoch.0,
-            number: self.number,
+            number: self.last_append_number,
             matched: true,
-            written: Some(wire::put_tip(&cx.file.tip())),
-            incoming: cx.file.incoming_told().map(Box::new),
-            ..append_reply(self.boot, &[], cx)
+            written: Some(wire::encode_tip(&cx.file.tip())),
+            incoming: cx.file.encode_incoming_progress().map(Box::new),
+            ..unmatched_append_reply(self.master_boot, &[], cx)
         };
         cx.send(self.master, Kind::AppendReply(reply));
         if is_recovered {
             let names = vec![RECOVERING.to_string()];
-            cx.disk(DiskTaskPurpose::Recovered, DiskTask::Remove { names });
+            cx.queue_task(DiskTaskPurpose::Recovered, DiskTask::Remove { names });
         }
     }
 
@@ -436,31 +446,31 @@ impl Slave {
         let has_announced = self.announced.epoch == self.epoch && durable.seq >= self.announced.seq;
         let mut is_recovered = false;
         let mut awaits_epoch = false;
-        if let Some(loss) = cx.voter.recovering()
+        if let Some(loss) = cx.voter.unrecovered_loss()
             && !voter::is_remembered_beyond(self.epoch, durable.seq, cx)
         {
             let has =
-                |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().find(tip).unwrap_or(false);
+                |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().has_tip(tip).unwrap_or(false);
             is_recovered =
-                loss.is_made_good(self.epoch, cx.file.generation(), durable, has_announced, has);
+                loss.is_recovered(self.epoch, cx.file.generation(), durable, has_announced, has);
             awaits_epoch = has_announced && !is_recovered;
         }
-        if cx.voter.note_awaits_epoch(awaits_epoch.then_some(self.epoch)) {
-            cx.heartbeat_soon();
+        if cx.voter.set_recovered_within_epoch(awaits_epoch.then_some(self.epoch)) {
+            cx.request_heartbeat();
         }
         is_recovered
     }
 
     /// Notifies the epoch's master, unasked, that this node can take appends now.
-    pub fn hello_master(&mut self, cx: &mut Context) {
-        let reply = append_reply(self.boot, &cx.file.coarse_points(), cx);
+    pub fn send_hello_to_master(&mut self, cx: &mut Context) {
+        let reply = unmatched_append_reply(self.master_boot, &cx.file.coarse_sample_tips(), cx);
         cx.send(self.master, Kind::AppendReply(pb::AppendReply { hello: true, ..reply }));
     }
 }
 
-fn takes_appends(cx: &Context) -> bool {
-    (cx.voter.quarantined().is_none() || mutant!(SuspectTakes))
-        && (!cx.file.cutting() || mutant!(AppendWhileCutting))
+fn may_accept_appends(cx: &Context) -> bool {
+    (cx.voter.quarantine().is_none() || mutant!(SuspectTakes))
+        && (!cx.file.is_cutting() || mutant!(AppendWhileCutting))
         && (!cx.voter.is_unproved() || mutant!(UnprovedTakes))
         && !voter::is_accused(cx)
 }
@@ -468,15 +478,15 @@ fn takes_appends(cx: &Context) -> bool {
 /// Whether this node's file has `tip`. Also false if the file is damaged at that position: then this node sends the
 /// master other positions.
 fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
-    match cx.file.shelf().find(tip) {
+    match cx.file.shelf().has_tip(tip) {
         Ok(found) => Ok(found),
-        Err(error) if local_file::doubted(&error, cx) => Ok(false),
-        Err(error) => bad(error),
+        Err(error) if local_file::record_damage_from_error(&error, cx) => Ok(false),
+        Err(error) => refuse(error),
     }
 }
 
 /// Verifies and appends one transaction. `known_chain`: its chain after this node's tip, if already computed.
-fn take_one(
+fn verify_and_append(
     append: &ParsedAppend,
     bytes: Bytes,
     known_chain: Option<Chain>,
@@ -496,23 +506,23 @@ fn take_one(
         });
     }
     let tx = match known_chain {
-        Some(chain) => shelf::verify_made(chain, &bytes),
+        Some(chain) => shelf::verify_with_computed_chain(chain, &bytes),
         None => shelf::verify(&tip.chain, &bytes),
     };
     let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
     cx.file.shelf().check_next(&tx).map_err(|why| format!("append: {why}"))?;
     if tx.meta.epoch > append.epoch {
-        return bad(format!(
+        return refuse(format!(
             "append: seq {seq} is of epoch {}, which is later than the append's",
             tx.meta.epoch
         ));
     }
     // An epoch start is tiny, and without it no master could serve reads.
     let is_epoch_start = matches!(tx.meta.kind, shelf::TransactionKind::EpochStart);
-    if !is_epoch_start && !take_space(bytes.len() as u64, cx) {
+    if !is_epoch_start && !check_space_or_pause_appends(bytes.len() as u64, cx) {
         return Ok(ReceivedTransactionKind::NoSpace);
     }
-    cx.file.extend(&tx, bytes.clone());
+    cx.file.append_in_memory(&tx, bytes.clone());
     Ok(ReceivedTransactionKind::New(bytes, seq))
 }
 
@@ -527,41 +537,41 @@ fn append_assembled(
     let offset = cx.file.tip().offset;
     // A valid chain is not enough: the assembled transaction must end with the chain that the master announced.
     let received = if bytes.ends_with(&end.chain.0) {
-        take_one(append, bytes, Some(chain), cx)?
+        verify_and_append(append, bytes, Some(chain), cx)?
     } else {
         ReceivedTransactionKind::Fork
     };
     match received {
         ReceivedTransactionKind::New(bytes, _) => local_file::write_appended(offset, bytes, cx),
         ReceivedTransactionKind::NoSpace => {}
-        _ => return bad(format!("the received pieces are not {end}")),
+        _ => return refuse(format!("the received pieces are not {end}")),
     }
     Ok(())
 }
 
 fn refuse_append(to: NodeId, append: &ParsedAppend, cx: &mut Context) {
-    let reply = append_reply(append.boot, &cx.file.coarse_points(), cx);
-    cx.send(to, Kind::AppendReply(pb::AppendReply { number: append.number, ..reply }));
+    let reply = unmatched_append_reply(append.master_boot, &cx.file.coarse_sample_tips(), cx);
+    cx.send(to, Kind::AppendReply(pb::AppendReply { number: append.append_number, ..reply }));
 }
 
 /// An answer that acknowledges nothing. The master looks for the common point among `points`.
-fn append_reply(boot: BootId, points: &[Tip], cx: &Context) -> pb::AppendReply {
+fn unmatched_append_reply(boot: BootId, points: &[Tip], cx: &Context) -> pb::AppendReply {
     pb::AppendReply {
         epoch: cx.voter.promised().0,
         boot: boot.0,
         generation: cx.file.generation().0,
         base_hash: wire::put_chain(cx.file.base_hash()),
-        durable: Some(wire::put_tip(&cx.file.durable())),
-        recovering: cx.voter.recovering().is_some(),
-        points: wire::put_tips(points),
+        durable: Some(wire::encode_tip(&cx.file.durable())),
+        recovering: cx.voter.unrecovered_loss().is_some(),
+        points: wire::encode_tips(points),
         ..Default::default()
     }
 }
 
-fn join(mut parts: Vec<Bytes>) -> Bytes {
+fn concatenate_bytes(mut parts: Vec<Bytes>) -> Bytes {
     if parts.len() == 1 {
         return parts.remove(0);
     }
-    work::copied(parts.iter().map(Bytes::len).sum());
+    work::count_copied_bytes(parts.iter().map(Bytes::len).sum());
     parts.concat().into()
 }

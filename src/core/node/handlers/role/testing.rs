@@ -7,17 +7,17 @@ use crate::types::{NodeId, Seq};
 
 impl Master {
     pub fn set_open(&mut self) {
-        self.open = true;
+        self.is_open = true;
     }
 
     /// The epoch has begun at `start`, and has this slave.
     pub fn set_started(&mut self, start: Seq, slave: NodeId, follower: FollowerProgress) {
-        self.start = Some(start);
+        self.start_seq = Some(start);
         self.followers.insert(slave, follower);
     }
 
     pub fn has_started(&self) -> bool {
-        self.start.is_some()
+        self.start_seq.is_some()
     }
 
     pub fn oids(&self) -> &OidPool {

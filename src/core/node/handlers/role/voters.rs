@@ -11,45 +11,46 @@ use crate::types::NodeId;
 
 impl Master {
     /// Lets a master with new voters commit, once Raft has recorded its `Opened`.
-    pub(super) fn open_if_settled(&mut self, cx: &mut Context) {
-        if self.has_new_voters && cx.control.is_open() && cx.control.epoch() == self.epoch {
-            self.has_new_voters = false;
-            self.advance_commit(cx);
+    pub(super) fn commit_if_voters_settled(&mut self, cx: &mut Context) {
+        if self.has_unsettled_voters && cx.control.is_open() && cx.control.epoch() == self.epoch {
+            self.has_unsettled_voters = false;
+            self.advance_committed_seq(cx);
         }
     }
 
     /// Notes since when each slave has made no progress. Only clusters with a witness act on that.
-    pub(super) fn note_lagging(&mut self, cx: &Context) {
+    pub(super) fn update_lagging_slaves(&mut self, cx: &Context) {
         if !cx.control.may_shrink() {
-            return self.lagging.clear();
+            return self.lagging_slaves.clear();
         }
         for (id, follower) in &self.followers {
-            let moved = follower.moved_bytes();
-            if follower.acked().seq >= cx.file.durable().seq {
-                self.lagging.remove(id);
-            } else if self.lagging.get(id).is_none_or(|(before, _)| *before != moved) {
-                self.lagging.insert(*id, (moved, cx.now));
+            let moved = follower.transferred_bytes();
+            if follower.durable_tip().seq >= cx.file.durable().seq {
+                self.lagging_slaves.remove(id);
+            } else if self.lagging_slaves.get(id).is_none_or(|(before, _)| *before != moved) {
+                self.lagging_slaves.insert(*id, (moved, cx.now));
             }
         }
     }
 
     /// Fills in the master's fields of a heartbeat that are about its voters.
-    pub(super) fn put_voters(&self, beat: &mut Beat, cx: &Context) {
-        let ready = if self.has_new_voters { self.quorum.committed() } else { None };
+    pub(super) fn report_absent_and_ready(&self, beat: &mut Beat, cx: &Context) {
+        let ready = if self.has_unsettled_voters { self.quorum.committed_seq() } else { None };
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
         let me = cx.setup.id;
         let health = cx.peers.health();
         // After a pause of this master, its slaves briefly seem absent. Dropping one would cancel a pack.
-        let patient_ms = cx.setup.timing.patient_silence_ms(&cx.control);
+        let patient_ms = cx.setup.timing.silence_limit_during_pack_ms(&cx.control);
         let silence_ms = patient_ms.unwrap_or(cx.setup.timing.silence_ms);
-        let stalled_ms = patient_ms.unwrap_or(SLAVE_STALLED_MS) + speed::ms_for(Steps::COMMIT, cx);
+        let stalled_ms =
+            patient_ms.unwrap_or(SLAVE_STALLED_MS) + speed::time_for_ms(Steps::COMMIT, cx);
         let is_absent = |id: &NodeId| {
-            let lagging = self.lagging.get(id);
+            let lagging = self.lagging_slaves.get(id);
             lagging.is_some_and(|(_, since)| cx.now.since_ms(*since) >= stalled_ms)
-                || !health.is_mutual(me, *id, silence_ms, cx.now)
-                || cx.peers.is_stalled(*id)
-                || self.is_held_back_by(*id, cx)
-                || health.beat(*id).is_some_and(|beat| beat.quarantined.is_some())
+                || !health.hear_each_other(me, *id, silence_ms, cx.now)
+                || cx.peers.is_link_stalled(*id)
+                || self.is_blocked_by_full_slave(*id, cx)
+                || health.heartbeat(*id).is_some_and(|beat| beat.quarantined.is_some())
         };
         beat.absent =
             members::other_data_members(cx).into_iter().filter(is_absent).map(|id| id.0).collect();

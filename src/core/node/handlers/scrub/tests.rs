@@ -74,17 +74,17 @@ fn a_requested_scrub_begins_at_once_and_reports_its_progress() {
     assert_eq!(outcome(&out), Some(Outcome::Done.into()));
     let (job, work, paced) = begun(out).expect("a scrub");
     assert!(!paced, "an administrator waits");
-    assert!(core.scrub.scrubbing(&core.cx).running);
+    assert!(core.scrub.status_report(&core.cx).running);
     step(&mut core, at(6), Input::JobProgress { job, permille: 400, moved: 1 });
     assert_eq!(
-        (core.scrub.scrubbing(&core.cx).permille, core.scrub.scrubbing(&core.cx).until_seq),
+        (core.scrub.status_report(&core.cx).permille, core.scrub.status_report(&core.cx).until_seq),
         (400, 2)
     );
     assert!(begun(ask(&mut core, at(7))).is_none(), "the pass that runs is joined");
     let result = work.run(&*disk);
     step(&mut core, at(70), Input::JobDone { job, result });
-    assert_eq!(core.cx.file.verified(), (Seq(2), 70));
-    let told = core.scrub.scrubbing(&core.cx);
+    assert_eq!(core.cx.file.last_verified(), (Seq(2), 70));
+    let told = core.scrub.status_report(&core.cx);
     assert!(!told.running && told.found.is_empty(), "{told:?}");
 }
 
@@ -136,7 +136,7 @@ fn damaged(nodes: u64) -> (Core, Vec<Action>) {
 #[test]
 fn a_node_with_peers_stops_if_its_file_is_damaged() {
     let (core, out) = damaged(3);
-    assert!(core.cx.is_exited());
+    assert!(core.cx.has_exited());
     let told = |it: &Action| matches!(it, Action::Exit { reason, failed: true } if reason.contains("repairs"));
     assert!(out.iter().any(told));
 }
@@ -149,8 +149,8 @@ fn a_scrub_that_finds_a_damaged_block_waits_for_its_repair() {
     let rot = DiskError::Rot { name: FIRST.into(), offset: 0 };
     let out = step(&mut core, at(8), Input::JobDone { job, result: Err(rot.into()) });
     assert!(begun(out).is_none(), "the block is damaged still");
-    assert!(core.scrub.scrubbing(&core.cx).running && !core.cx.is_exited());
-    assert!(local_file::bad_from(&core.cx).is_some());
+    assert!(core.scrub.status_report(&core.cx).running && !core.cx.has_exited());
+    assert!(local_file::first_suspect_offset(&core.cx).is_some());
 }
 
 #[test]
@@ -158,9 +158,9 @@ fn a_scrub_waits_during_a_cut_and_is_refused_on_a_quarantined_node() {
     let (mut core, _) = node(3);
     core.cx.file.begin_cut();
     assert!(begun(ask(&mut core, at(5))).is_none());
-    core.cx.file.end_cut();
+    core.cx.file.finish_cut_back();
     assert!(begun(step(&mut core, at(6), Input::Tick)).is_some());
-    core.cx.voter.change(VotingEligibilityChange::Contradicted("a bad disk".into()));
+    core.cx.voter.change_eligibility(VotingEligibilityChange::Contradicted("a bad disk".into()));
     assert_eq!(outcome(&ask(&mut core, at(7))), Some(Outcome::Refused.into()));
 }
 
@@ -194,10 +194,10 @@ fn after_a_start_by_the_index_a_scrub_begins_when_it_can_cover_the_prefix() {
     assert!(begun(step(&mut core, at(2), Input::Tick)).is_none());
     core.cx.file.set_committed(Seq(2));
     let (job, work, paced) = begun(step(&mut core, at(3), Input::Tick)).expect("a scrub");
-    assert!(paced && core.cx.file.verified() == (Seq(0), 0));
+    assert!(paced && core.cx.file.last_verified() == (Seq(0), 0));
     let result = work.run(&*core.cx.setup.disk);
     assert!(begun(step(&mut core, at(4), Input::JobDone { job, result })).is_none());
-    assert!(!core.scrub.is_owed() && core.cx.file.verified() == (Seq(2), 4));
+    assert!(!core.scrub.has_unverified_prefix() && core.cx.file.last_verified() == (Seq(2), 4));
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn damage_that_a_start_by_the_index_meets_leads_to_a_full_verification() {
     bytes[first as usize - 1] ^= 4;
     put(&disk, FIRST, &bytes);
     let core = started_again(&disk);
-    assert!(core.cx.voter.recovering().is_some() && !disk.exists(INDEX).unwrap());
+    assert!(core.cx.voter.unrecovered_loss().is_some() && !disk.exists(INDEX).unwrap());
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn the_index_is_removed_before_a_node_stops_because_of_a_wrong_chain() {
     let (job, ..) = begun(step(&mut core, at(3), Input::Tick)).expect("a scrub");
     let wrong = ShelfError::Corrupt { name: FIRST.into(), offset: 0, seq: Seq(1), why: "x".into() };
     step(&mut core, at(4), Input::JobDone { job, result: Err(wrong.into()) });
-    assert!(!core.cx.is_exited() && !disk.exists(INDEX).unwrap());
+    assert!(!core.cx.has_exited() && !disk.exists(INDEX).unwrap());
     let out = step(&mut core, at(300_000), Input::Tick);
     assert!(out.iter().any(|action| matches!(action, Action::Exit { failed: true, .. })));
 }
@@ -230,11 +230,11 @@ fn lasting_damage_removes_the_index_and_restarts_only_a_node_that_is_not_verifie
         let disk = indexed();
         let mut core = started_again(&disk);
         if is_verified {
-            core.scrub.scrubbed(&mut core.cx);
+            core.scrub.on_verified_file_adopted(&mut core.cx);
         }
         let generation = core.cx.file.generation();
-        local_file::doubt(generation, 0, &mut core.cx);
-        local_file::put_off(
+        local_file::mark_block_suspect(generation, 0, &mut core.cx);
+        local_file::postpone_repair(
             generation,
             &[0].into(),
             RepairBlocker::Uncommitted(Seq(2)),
@@ -243,7 +243,7 @@ fn lasting_damage_removes_the_index_and_restarts_only_a_node_that_is_not_verifie
         step(&mut core, at(2_000_000), Input::Tick);
         assert!(disk.exists(INDEX).unwrap());
         step(&mut core, at(3_100_000), Input::Tick);
-        assert!(!core.cx.is_exited() && !disk.exists(INDEX).unwrap());
+        assert!(!core.cx.has_exited() && !disk.exists(INDEX).unwrap());
         let out = step(&mut core, at(3_400_000), Input::Tick);
         let starts_again = out.iter().any(|action| matches!(action, Action::StartAgain { .. }));
         assert_eq!(starts_again, !is_verified);

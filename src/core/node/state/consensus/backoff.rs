@@ -19,7 +19,7 @@ pub(super) struct CampaignBackoff {
     leaderless_terms: u32,
     /// This node has let a better candidate go first in this term. It does that only once, since that candidate may be
     /// unable to win.
-    has_given_way: bool,
+    has_yielded_in_term: bool,
     /// When the newest election began, and the time that it gets in addition to its syncs and round trips.
     election: Option<(Now, u64)>,
 }
@@ -30,17 +30,23 @@ impl CampaignBackoff {
         CampaignBackoff { term, ..CampaignBackoff::default() }
     }
 
-    pub(super) fn is_new(&self, term: u64) -> bool {
+    pub(super) fn is_new_term(&self, term: u64) -> bool {
         term > self.term
     }
 
     /// Notes a new term without a leader. The wait doubles with each such term. It grows with this node's
     /// `rank` among the `voters`, so that two nodes do not split the votes again and again.
-    pub(super) fn begin(&mut self, term: u64, rank: usize, voters: usize, now: Now) {
+    pub(super) fn begin_leaderless_term(
+        &mut self,
+        term: u64,
+        rank: usize,
+        voters: usize,
+        now: Now,
+    ) {
         let failed = self.leaderless_terms;
         self.term = term;
         self.leaderless_terms = failed.saturating_add(1);
-        self.has_given_way = false;
+        self.has_yielded_in_term = false;
         let steps_ms = CAMPAIGN_STEP_MS * (voters + 1 + 2 * rank) as u64;
         let wait_ms = if !mutant!(CampaignWithoutBackoff) {
             steps_ms << failed.min(DOUBLINGS_MAX)
@@ -51,18 +57,18 @@ impl CampaignBackoff {
     }
 
     /// Lets a better candidate go first. Returns false if this node has done that in this term before.
-    pub(super) fn give_way(&mut self, now: Now) -> bool {
-        if self.has_given_way {
+    pub(super) fn yield_once_per_term(&mut self, now: Now) -> bool {
+        if self.has_yielded_in_term {
             return false;
         }
-        self.has_given_way = true;
+        self.has_yielded_in_term = true;
         self.election = Some((now, self.election.map_or(CAMPAIGN_STEP_MS, |(_, wait_ms)| wait_ms)));
         true
     }
 
     /// The node starts no campaign before this time of the monotonic clock. `steps_ms` gives the time for the syncs and
     /// round trips of an election.
-    pub(super) fn until_us(&self, steps_ms: impl FnOnce() -> u64) -> u64 {
+    pub(super) fn earliest_campaign_us(&self, steps_ms: impl FnOnce() -> u64) -> u64 {
         self.election.map_or(0, |(began, wait_ms)| began.mono_us + (wait_ms + steps_ms()) * 1000)
     }
 }
@@ -80,19 +86,19 @@ mod tests {
         {
             let mut backoff = CampaignBackoff::reset(0);
             let waited_ms = [1, 2, 3, 4, 5, 6].map(|term| {
-                backoff.begin(term, rank, 3, NOW);
-                backoff.until_us(|| 1000) / 1000 - 1000
+                backoff.begin_leaderless_term(term, rank, 3, NOW);
+                backoff.earliest_campaign_us(|| 1000) / 1000 - 1000
             });
             assert_eq!(waited_ms, waits_ms);
         }
-        assert_eq!(CampaignBackoff::reset(6).until_us(|| 1000), 0);
+        assert_eq!(CampaignBackoff::reset(6).earliest_campaign_us(|| 1000), 0);
     }
 
     #[test]
     fn a_node_gives_way_once_in_a_term() {
         let mut backoff = CampaignBackoff::reset(1);
-        assert!(backoff.give_way(NOW) && !backoff.give_way(NOW));
-        backoff.begin(2, 0, 3, NOW);
-        assert!(backoff.give_way(NOW));
+        assert!(backoff.yield_once_per_term(NOW) && !backoff.yield_once_per_term(NOW));
+        backoff.begin_leaderless_term(2, 0, 3, NOW);
+        assert!(backoff.yield_once_per_term(NOW));
     }
 }

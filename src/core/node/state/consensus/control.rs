@@ -8,47 +8,48 @@ use packmaster_proto::control::{
 };
 use prost::Message;
 
-use super::leadership::{give_way, leave_dead_leader};
+use super::leadership::{forget_dead_leader_on_vote, yield_to_better_candidate};
 use crate::control::{self, INSTALL_NEWER, Refusal, Settings, State};
 use crate::delays::{COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::failover::controller::ControllerView;
 use crate::failover::speed::Steps;
 use crate::milestones::{self, DecisionMilestone, Milestone};
 use crate::node::state::{
-    Action, Context, HandlerResult, REMEDY, VotingEligibilityChange, bad, consensus, speed, voter,
+    AMNESIA_REMEDY, Action, Context, HandlerResult, VotingEligibilityChange, consensus, refuse,
+    speed, voter,
 };
 use crate::plausible::{ImplausibleNumber, PeerClaimKind};
-use crate::raft::{Driver, DriverError, HEARTBEAT, RaftOutput, SYNCS_PER_RECORD};
+use crate::raft::{Driver, DriverError, HEARTBEAT_MESSAGE_TYPE, RaftOutput, SYNCS_PER_RECORD};
 use crate::storage::DiskError;
 use crate::types::NodeId;
 
 /// Gives a peer's message to Raft, unless this node must not take part or the message is implausible.
 pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> HandlerResult {
     if message.from != from.0 {
-        return bad(format!("a Raft message of node {}, sent by node {from}", message.from));
+        return refuse(format!("a Raft message of node {}, sent by node {from}", message.from));
     }
-    if cx.voter.rejoins() {
+    if cx.voter.is_awaiting_raft_log() {
         return Ok(());
     }
-    let silent = voter::is_silent(cx);
+    let silent = voter::must_stay_silent(cx);
     let votes = Driver::is_about_votes(&message) && !mutant!(UnprovedVotes);
-    if cx.voter.quarantined().is_some() || (silent && votes) {
+    if cx.voter.quarantine().is_some() || (silent && votes) {
         return Ok(());
     }
-    if let Err(number) = check_snapshot(&message) {
+    if let Err(number) = check_snapshot_position(&message) {
         report_implausible(from, &number.to_string(), cx);
         return Ok(());
     }
-    if is_replaced_by(&message, cx) {
+    if replaces_own_disk(&message, cx) {
         return Ok(());
     }
-    leave_dead_leader(&message, cx);
+    forget_dead_leader_on_vote(&message, cx);
     match cx.raft.driver.step(&message) {
         Ok(()) => {
-            if message.msg_type == HEARTBEAT {
-                cx.peers.claims_mut().withdraw(from, PeerClaimKind::RaftLogForgotten);
+            if message.msg_type == HEARTBEAT_MESSAGE_TYPE {
+                cx.peers.claims_mut().withdraw_claim(from, PeerClaimKind::RaftLogForgotten);
             }
-            give_way(&message, cx);
+            yield_to_better_candidate(&message, cx);
         }
         Err(DriverError::Disbelieved { number, .. }) => {
             report_implausible(from, &number.to_string(), cx)
@@ -57,17 +58,17 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
             return on_raft_claim(from, &message, claim, &number, cx);
         }
         Err(error @ DriverError::Contradicts { .. }) => {
-            cx.peers.claims_mut().make(from, PeerClaimKind::OtherLog, cx.now);
+            cx.peers.claims_mut().record_claim(from, PeerClaimKind::OtherLog, cx.now);
             report_implausible(from, &error.to_string(), cx);
         }
-        Err(error) => return bad(error),
+        Err(error) => return refuse(error),
     }
     Ok(())
 }
 
 /// Whether the message has the command that replaces this disk. The replaced disk must not acknowledge it: a node that
 /// then votes for this disk must lack the command, so a majority must have it without this disk (model `raft_rejoin`).
-fn is_replaced_by(message: &RaftMessage, cx: &Context) -> bool {
+fn replaces_own_disk(message: &RaftMessage, cx: &Context) -> bool {
     // The leader may send entries from before this disk was admitted. They are about earlier disks.
     let entries = message.entries.iter().filter(|entry| entry.index > cx.raft.driver.applied());
     let commands = entries.filter_map(|entry| Command::decode(&entry.data[..]).ok());
@@ -87,51 +88,51 @@ fn on_raft_claim(
     number: &ImplausibleNumber,
     cx: &mut Context,
 ) -> HandlerResult {
-    if !cx.peers.claims_mut().make(from, claim, cx.now) {
+    if !cx.peers.claims_mut().record_claim(from, claim, cx.now) {
         let what = number.to_string();
         if claim != PeerClaimKind::RaftLogForgotten {
             report_implausible(from, &what, cx);
-        } else if cx.peers.disbelieved_mut().note(from, OddityKind::Number, &what, cx.now) {
+        } else if cx.peers.oddities_mut().record_oddity(from, OddityKind::Number, &what, cx.now) {
             slog::warn!(cx.log, "a peer sends what can't be true unless this disk was reset; it counts only if it is \
                 repeated";
-                "peer" => cx.control.name_of(from), "what" => what);
-            cx.heartbeat_soon();
+                "peer" => cx.control.member_name(from), "what" => what);
+            cx.request_heartbeat();
         }
         return Ok(());
     }
     if claim == PeerClaimKind::FarAhead {
         return Ok(cx.raft.driver.step_claimed(message)?);
     }
-    let name = cx.control.name_of(from);
+    let name = cx.control.member_name(from);
     let why = format!(
         "its Raft log is behind what it has acknowledged: it acknowledged index {} to {name}, the Raft leader, and the \
-         log ends at {}. The disk was reset or replaced. {REMEDY}",
-        number.theirs, number.ours
+         log ends at {}. The disk was reset or replaced. {AMNESIA_REMEDY}",
+        number.peer_value, number.own_value
     );
-    cx.voter.change(VotingEligibilityChange::Forgot(why));
+    cx.voter.change_eligibility(VotingEligibilityChange::Forgot(why));
     slog::warn!(cx.log, "this node has forgotten what it acknowledged; it is quarantined";
-        "why" => cx.voter.why_quarantined());
-    voter::mark_amnesiac(cx);
+        "why" => cx.voter.quarantine_reason());
+    voter::write_rollback_markers(cx);
     Ok(())
 }
 
 /// Reports an implausible value from a peer in the log and in the status. The caller ignores the message.
 pub fn report_implausible(from: NodeId, what: &str, cx: &mut Context) {
-    if cx.peers.disbelieved_mut().note(from, OddityKind::Number, what, cx.now) {
+    if cx.peers.oddities_mut().record_oddity(from, OddityKind::Number, what, cx.now) {
         slog::error!(cx.log, "a peer sends what can't be true; the message is ignored";
-            "node" => cx.control.name_of(from),
+            "node" => cx.control.member_name(from),
             "what" => what);
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
 }
 
 /// The shell has noticed something unusual about a peer. An empty `what` means that the condition has ended.
-pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context) {
+pub fn on_peer_oddity(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context) {
     if what.is_empty() {
-        return cx.peers.disbelieved_mut().forget(peer, kind);
+        return cx.peers.oddities_mut().remove_oddity(peer, kind);
     }
-    if cx.peers.disbelieved_mut().note(peer, kind, what, cx.now) {
-        let node = cx.control.name_of(peer);
+    if cx.peers.oddities_mut().record_oddity(peer, kind, what, cx.now) {
+        let node = cx.control.member_name(peer);
         match kind {
             OddityKind::Stranger => {
                 slog::warn!(cx.log, "another process claims to be a member; its connection is refused"; "node" => node,
@@ -143,14 +144,14 @@ pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context)
             // The other kinds are logged by the code that detects them.
             _ => {}
         }
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
 }
 
 /// The shell has written the record with this number to the Raft log. If the write failed, the process exits.
 pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context) {
-    if let Some(since) = cx.raft.persist_since.take() {
-        cx.tasks.note_sync(cx.now.since_ms(since) / SYNCS_PER_RECORD, cx.now);
+    if let Some(since) = cx.raft.pending_write_since.take() {
+        cx.tasks.record_sync_duration(cx.now.since_ms(since) / SYNCS_PER_RECORD, cx.now);
     }
     match result {
         Ok(()) => cx.raft.driver.persisted(number),
@@ -158,12 +159,12 @@ pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context
     }
     // A member that leaves waits until this node has stored its departure.
     if cx.control.members().any(|member| cx.control.is_leaving(member.id)) {
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
 }
 
 /// Encodes a snapshot: the replicated state, and the Raft index and term at which it was taken.
-pub fn snapshot_of_control(cx: &Context) -> Vec<u8> {
+pub fn encode_state_snapshot(cx: &Context) -> Vec<u8> {
     let raft_index = cx.raft.driver.applied();
     let raft_term = cx.raft.driver.applied_term();
     let place = SnapshotPlace { raft_index, raft_term };
@@ -171,56 +172,60 @@ pub fn snapshot_of_control(cx: &Context) -> Vec<u8> {
 }
 
 /// Replaces the applied entries by a snapshot, if there are many of them or the members have changed.
-pub fn compact_raft(cx: &mut Context) {
+pub fn compact_raft_log_if_due(cx: &mut Context) {
     let applied = cx.raft.driver.applied();
     let is_long = applied >= cx.raft.compacted_index + cx.setup.timing.raft_compact_every;
     // A later start knows the members from the snapshot, whatever its configuration says by then.
     let has_new_members = cx.control.members_changed() > cx.raft.compacted_index;
     if is_long || has_new_members {
         cx.raft.compacted_index = applied;
-        let snapshot = snapshot_of_control(cx);
+        let snapshot = encode_state_snapshot(cx);
         cx.raft.driver.compact(applied, snapshot);
     }
 }
 
 /// Creates a command that is based on the state as this node has applied it.
-fn command(kind: CommandKind, cx: &Context) -> Command {
+fn new_command(kind: CommandKind, cx: &Context) -> Command {
     // The age of an old generation counts from the election of the next one.
     let may_switch = matches!(kind, CommandKind::Elect(_)) && cx.control.pack().is_some();
-    let at_wall_us = if may_switch { cx.clock.birth_us() } else { cx.now.wall_us };
+    let at_wall_us = if may_switch { cx.clock.creation_time_us() } else { cx.now.wall_us };
     control::command(cx.control.epoch(), at_wall_us, cx.setup.id, kind)
 }
 
 /// On the leader: proposes a command for an administrator who waits for the result. After an error the command is
 /// not in the log and never will be.
-pub fn propose_asked(asked: Asked, kind: CommandKind, cx: &mut Context) -> Result<(), Refusal> {
-    let command = Command { asked: Some(asked), ..command(kind, cx) };
-    propose_here(&command, cx)
+pub fn propose_admin_command(
+    asked: Asked,
+    kind: CommandKind,
+    cx: &mut Context,
+) -> Result<(), Refusal> {
+    let command = Command { asked: Some(asked), ..new_command(kind, cx) };
+    propose_as_leader(&command, cx)
 }
 
-fn propose_here(command: &Command, cx: &mut Context) -> Result<(), Refusal> {
-    check_level(command, cx)?;
+fn propose_as_leader(command: &Command, cx: &mut Context) -> Result<(), Refusal> {
+    check_members_know_command(command, cx)?;
     // This ensures that a node with a change of the members in its log knows that the previous change is committed
     // (`raft::driver`).
     let appended = if changes_members(command) && !cx.raft.driver.is_up_to_date() {
         Err(DriverError::Busy)
     } else {
-        cx.raft.proposed = true;
+        cx.raft.has_new_proposal = true;
         cx.raft.driver.propose(command.encode_to_vec())
     };
     appended.map_err(|error| format!("{error}; try again").into())
 }
 
 /// Refuses a command that the version of a member may not know (`control::levels`).
-pub fn check_level(command: &Command, cx: &Context) -> Result<(), Refusal> {
+pub fn check_members_know_command(command: &Command, cx: &Context) -> Result<(), Refusal> {
     let known = |id| {
         if id == cx.setup.id {
             Some(cx.setup.command_level)
         } else {
-            cx.peers.health().beat(id).map(|beat| beat.command_level)
+            cx.peers.health().heartbeat(id).map(|beat| beat.command_level)
         }
     };
-    let Some(member) = cx.control.member_below(command.level, known) else { return Ok(()) };
+    let Some(member) = cx.control.member_lacking_level(command.level, known) else { return Ok(()) };
     Err(format!(
         "{} does not answer, or runs a version that does not know this command: see `packmaster ctl upgrade check`",
         member.name
@@ -228,22 +233,22 @@ pub fn check_level(command: &Command, cx: &Context) -> Result<(), Refusal> {
     .into())
 }
 
-/// On the leader: takes a command from any node. A request for a pack is checked first (`ControllerRunner::decide`).
-pub fn consider(command: Command, cx: &mut Context) {
+/// On the leader: takes a command from any node. A request for a pack is checked first (`ControllerRunner::run_controller`).
+pub fn queue_or_propose_command(command: Command, cx: &mut Context) {
     match &command.kind {
-        Some(CommandKind::PackStart(_)) => cx.raft.packs_asked.push(command),
-        _ => try_propose(&command, cx),
+        Some(CommandKind::PackStart(_)) => cx.raft.unchecked_pack_requests.push(command),
+        _ => propose_unless_in_log(&command, cx),
     }
 }
 
 /// Proposes a command. If that fails, its sender proposes it again, until the state shows the effect.
-pub fn try_propose(command: &Command, cx: &mut Context) {
+pub fn propose_unless_in_log(command: &Command, cx: &mut Context) {
     // On a slow disk, each repetition would delay the next command by a record of the log.
     let is_in_log = unapplied_commands(cx).any(|earlier| is_repeated_by(&earlier, command));
     if is_in_log && !mutant!(ProposalsPileUp) {
         return;
     }
-    if let Err(error) = propose_here(command, cx) {
+    if let Err(error) = propose_as_leader(command, cx) {
         slog::debug!(cx.log, "not proposed"; "why" => %error);
     }
 }
@@ -274,16 +279,16 @@ pub fn unapplied_fence(cx: &Context) -> Option<FenceCommand> {
     )
 }
 
-pub fn tell_of_decisions(before: &State, cx: &Context) {
-    tell_of_bases(before, cx);
+pub fn log_new_decisions(before: &State, cx: &Context) {
+    log_outvoted_bases(before, cx);
     if before.pack_again().is_none() && cx.control.pack_again().is_some() {
         slog::info!(cx.log, "pack: an election cancelled it; it starts again automatically");
     }
     let known = before.history().next_back().map_or(0, |entry| entry.number);
     for entry in cx.control.history().filter(|entry| entry.number > known) {
-        let fencing = cx.control.fencing().filter(|fencing| fencing.epoch == entry.epoch);
+        let fencing = cx.control.pending_election().filter(|fencing| fencing.epoch == entry.epoch);
         let member = entry.node.and_then(|id| cx.control.member(id).or(before.member(id)));
-        milestones::reach(Milestone::Decided(Box::new(DecisionMilestone {
+        milestones::record_milestone(Milestone::Decided(Box::new(DecisionMilestone {
             number: entry.number,
             wall_us: entry.wall_us,
             epoch: entry.epoch,
@@ -297,9 +302,9 @@ pub fn tell_of_decisions(before: &State, cx: &Context) {
     }
 }
 
-fn tell_of_bases(before: &State, cx: &Context) {
-    let known: Vec<_> = before.odd_builds().collect();
-    for (node, odd) in cx.control.odd_builds().filter(|odd| !known.contains(odd)) {
+fn log_outvoted_bases(before: &State, cx: &Context) {
+    let known: Vec<_> = before.outvoted_builds().collect();
+    for (node, odd) in cx.control.outvoted_builds().filter(|odd| !known.contains(odd)) {
         slog::error!(cx.log, "pack: a node's base was outvoted: check or replace its disk and memory"; "node" => node.0,
             "base" => %odd.base_hash);
     }
@@ -326,11 +331,11 @@ pub fn view<'a>(own_heartbeat: &'a Beat, cx: &'a Context) -> ControllerView<'a> 
 /// Proposes a command if this node is the Raft leader, or sends it to the leader. The state shows whether it was
 /// applied.
 pub fn propose(kind: CommandKind, cx: &mut Context) {
-    let command = command(kind, cx);
+    let command = new_command(kind, cx);
     match cx.raft.driver.leader() {
-        Some(leader) if leader == cx.setup.id => consider(command, cx),
+        Some(leader) if leader == cx.setup.id => queue_or_propose_command(command, cx),
         // An older leader would drop the parts that it does not know.
-        Some(leader) if check_level(&command, cx).is_ok() => {
+        Some(leader) if check_members_know_command(&command, cx).is_ok() => {
             cx.send(leader, Kind::Propose(Propose { command: Some(command) }));
         }
         _ => {}
@@ -340,7 +345,7 @@ pub fn propose(kind: CommandKind, cx: &mut Context) {
 /// A peer asks this node, as the Raft leader, to propose a command.
 pub fn on_propose(from: NodeId, propose: Propose, cx: &mut Context) -> HandlerResult {
     let mut command = propose.command.ok_or("propose without a command")?;
-    if !cx.raft.driver.is_leader() || !consensus::is_plausible_proposal(from, &command, cx)? {
+    if !cx.raft.driver.is_leader() || !consensus::check_peer_proposal(from, &command, cx)? {
         return Ok(());
     }
     // The command is decided here and now, so the leader's time counts: a time far ahead would stay in the state.
@@ -349,12 +354,12 @@ pub fn on_propose(from: NodeId, propose: Propose, cx: &mut Context) -> HandlerRe
     command.by = from.0;
     command.asked = None;
     command.format = control::COMMAND_FORMAT;
-    consider(command, cx);
+    queue_or_propose_command(command, cx);
     Ok(())
 }
 
 /// Announces this node's disk, and what its configuration says about it, to the cluster through Raft.
-pub fn poll_member_up(cx: &mut Context) {
+pub fn announce_own_member_data(cx: &mut Context) {
     let Some(known) = cx.control.member(cx.setup.id) else { return };
     let me = &cx.setup.me;
     let is_announced = known.configured.as_ref().is_some_and(|configured| {
@@ -365,13 +370,13 @@ pub fn poll_member_up(cx: &mut Context) {
     });
     let is_known = known.disk_uuid == Some(cx.setup.disk_uuid);
     if is_known && is_announced {
-        return tell_of_configuration(cx);
+        return log_overridden_configuration(cx);
     }
-    if cx.voter.quarantined().is_some() || cx.voter.is_unproved() {
+    if cx.voter.quarantine().is_some() || cx.voter.is_unproved() {
         return;
     }
     if known.disk_uuid.is_some() && !is_known {
-        return voter::quarantine_amnesiac("the cluster knows another disk under its id", cx);
+        return voter::quarantine_for_rollback("the cluster knows another disk under its id", cx);
     }
     if !cx.raft.member_up_sent.is_due(PROPOSE_AGAIN_MS, cx.now) || cx.raft.driver.leader().is_none()
     {
@@ -384,12 +389,12 @@ pub fn poll_member_up(cx: &mut Context) {
 }
 
 /// Logs once which values administrators have set differently from this node's configuration.
-fn tell_of_configuration(cx: &mut Context) {
+fn log_overridden_configuration(cx: &mut Context) {
     let changed = cx.control.members_changed();
-    if cx.raft.configuration_told == Some(changed) {
+    if cx.raft.logged_members_change == Some(changed) {
         return;
     }
-    cx.raft.configuration_told = Some(changed);
+    cx.raft.logged_members_change = Some(changed);
     let me = cx.control.member(cx.setup.id).expect("this node is a member");
     let differs = me.differs_from_configuration();
     if !differs.is_empty() {
@@ -406,7 +411,7 @@ pub fn restore_control(snapshot: &[u8], cx: &mut Context) -> Option<State> {
     let error = match State::decode(snapshot) {
         Ok(state) if state.applied() <= applied => {
             cx.raft.compacted_index = applied;
-            voter::on_restored_after_loss(cx);
+            voter::remove_rejoining_marker(cx);
             return Some(std::mem::replace(&mut cx.control, state));
         }
         Ok(state) => format!("its state is of index {}, and Raft is at {applied}", state.applied()),
@@ -436,29 +441,29 @@ pub fn known_command(index: u64, bytes: &[u8], cx: &mut Context) -> Option<Comma
 
 /// Returns Raft's pending work. During an election, entries follow each other at once and clients wait for each one. So
 /// the commit index then gets no record of its own, which would delay them.
-pub fn poll_driver(cx: &mut Context) -> RaftOutput {
+pub fn poll_raft_driver(cx: &mut Context) -> RaftOutput {
     if !cx.raft.driver.has_unwritten() {
-        cx.raft.all_given = cx.now;
+        cx.raft.last_fully_written_time = cx.now;
     }
     let waits = cx.control.is_electing()
-        && !cx.stopping.is_leaving()
-        && cx.now.since_ms(cx.raft.all_given)
-            < COMMIT_INDEX_WAIT_MS + speed::ms_for(Steps::PHASE, cx);
+        && !cx.shutdown.is_stop_requested()
+        && cx.now.since_ms(cx.raft.last_fully_written_time)
+            < COMMIT_INDEX_WAIT_MS + speed::time_for_ms(Steps::ELECTION_OR_PACK_PHASE, cx);
     cx.raft.driver.let_commit_wait(waits);
     cx.raft.driver.poll()
 }
 
 /// Gives the shell a record for the Raft log, and sends messages that need not wait for it.
-pub fn keep_and_send(
+pub fn persist_record_and_send(
     persist: Option<(u64, RaftRecord)>,
     messages: Vec<RaftMessage>,
     cx: &mut Context,
 ) {
     if let Some((number, record)) = persist {
-        cx.raft.persist_since = Some(cx.now);
-        cx.out.push(Action::RaftPersist { number, record });
+        cx.raft.pending_write_since = Some(cx.now);
+        cx.actions.push(Action::RaftPersist { number, record });
     }
-    if cx.voter.rejoins() {
+    if cx.voter.is_awaiting_raft_log() {
         return; // it has nothing to say in Raft yet
     }
     for message in messages {
@@ -466,7 +471,7 @@ pub fn keep_and_send(
     }
 }
 
-pub fn adopt_settings(cx: &mut Context) {
+pub fn reload_cluster_settings(cx: &mut Context) {
     cx.settings = Settings::of(&cx.control);
 }
 
@@ -477,7 +482,7 @@ fn changes_members(command: &Command) -> bool {
 
 /// The data of a snapshot contains the Raft index and term at which it was taken. The message must name the same ones,
 /// because they become the end of this node's log. With wrong ones, no leader could ever continue this log.
-pub fn check_snapshot(message: &RaftMessage) -> Result<(), ImplausibleNumber> {
+pub fn check_snapshot_position(message: &RaftMessage) -> Result<(), ImplausibleNumber> {
     let Some(snapshot) = &message.snapshot else { return Ok(()) };
     let place = SnapshotPlace::decode(&snapshot.data[..]).unwrap_or_default();
     if place == SnapshotPlace::default() || mutant!(FarIndexBelieved) {
@@ -488,7 +493,9 @@ pub fn check_snapshot(message: &RaftMessage) -> Result<(), ImplausibleNumber> {
         ("snapshot term", snapshot.term, place.raft_term),
     ];
     match both.into_iter().find(|(_, theirs, ours)| theirs != ours) {
-        Some((what, theirs, ours)) => Err(ImplausibleNumber { what, theirs, ours }),
+        Some((field, theirs, ours)) => {
+            Err(ImplausibleNumber { field, peer_value: theirs, own_value: ours })
+        }
         None => Ok(()),
     }
 }

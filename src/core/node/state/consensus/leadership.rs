@@ -13,34 +13,34 @@ use crate::types::NodeId;
 
 /// Counts Raft's ticks, replaces a leader whose process is gone, and resigns if this node's disk hangs.
 pub fn poll_raft_clock(cx: &mut Context) {
-    let waits_until_us = back_off(cx);
+    let waits_until_us = apply_campaign_backoff(cx);
     if cx.now.mono_us >= cx.raft.tick_due_us {
-        peers::look_for_overdue((cx.now.mono_us - cx.raft.tick_due_us) / 1000, cx);
-        peers::check_flow(cx);
+        peers::detect_overdue_peers((cx.now.mono_us - cx.raft.tick_due_us) / 1000, cx);
+        peers::check_links_for_stalls(cx);
         // Without ticks this node never campaigns.
-        if !voter::is_silent(cx) && cx.now.mono_us >= waits_until_us {
+        if !voter::must_stay_silent(cx) && cx.now.mono_us >= waits_until_us {
             cx.raft.driver.tick();
         }
         // A late tick counts as one tick, so that the time for which the process was suspended does not count towards
         // Raft's timeouts.
         cx.raft.tick_due_us = cx.now.mono_us + cx.setup.timing.raft_tick_ms * 1000;
     }
-    peers::watch_master(cx);
-    replace_dead_leader(cx);
-    yield_leadership(cx);
+    peers::probe_silent_master(cx);
+    campaign_if_leader_is_dead(cx);
+    resign_if_disk_hangs(cx);
 }
 
 /// When this node campaigns next, in microseconds of the monotonic clock. None while it must not.
 pub fn next_campaign_us(cx: &Context) -> Option<u64> {
     let due_us = cx.raft.campaign_due_us?;
-    (!voter::is_silent(cx)).then_some(due_us)
+    (!voter::must_stay_silent(cx)).then_some(due_us)
 }
 
 /// Forgets a dead leader when a vote request arrives. A follower that has a leader ignores vote requests, and otherwise
 /// forgets the leader only when a majority is known to find its port closed. The vote request can overtake the
 /// heartbeat in which the candidate reports that. But a candidate has no leader, and this node itself finds the port
 /// closed. So the request is handled like any other. The same holds for a leader that is overdue.
-pub(super) fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
+pub(super) fn forget_dead_leader_on_vote(message: &RaftMessage, cx: &mut Context) {
     if !asks_for_vote(message) {
         return;
     }
@@ -58,11 +58,11 @@ pub(super) fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
 
 /// Lets a better candidate go first. Over a long distance, two nodes begin to campaign before either hears of the
 /// other, and would split the votes.
-pub(super) fn give_way(message: &RaftMessage, cx: &mut Context) {
+pub(super) fn yield_to_better_candidate(message: &RaftMessage, cx: &mut Context) {
     if cx.raft.driver.leader().is_none()
         && cx.raft.driver.is_from_better_candidate(message)
         && !mutant!(CandidatesCompete)
-        && cx.raft.backoff.give_way(cx.now)
+        && cx.raft.backoff.yield_once_per_term(cx.now)
     {
         cx.raft.driver.withdraw_candidacy();
     }
@@ -70,13 +70,13 @@ pub(super) fn give_way(message: &RaftMessage, cx: &mut Context) {
 
 /// If a majority finds the port of the Raft leader closed or the leader overdue, its process is gone or stopped. Then a
 /// new leader is elected at once, without waiting for timeouts.
-fn replace_dead_leader(cx: &mut Context) {
+fn campaign_if_leader_is_dead(cx: &mut Context) {
     let me = cx.setup.id;
     let voters = cx.control.raft_voters();
     if let Some(leader) = cx.raft.driver.leader().filter(|leader| *leader != me) {
         let silence_ms = cx.setup.timing.silence_ms;
-        let opinions = cx.peers.health().count(me, leader, &voters, silence_ms, cx.now);
-        if opinions.refused + opinions.overdue < majority(voters.len()) {
+        let opinions = cx.peers.health().count_votes(me, leader, &voters, silence_ms, cx.now);
+        if opinions.refused + opinions.overdue_count < majority(voters.len()) {
             cx.raft.campaign_due_us = None;
             return;
         }
@@ -94,16 +94,17 @@ fn replace_dead_leader(cx: &mut Context) {
 
 /// Postpones this node's next campaign while an election may still succeed. Returns the end of that time, in
 /// microseconds of the monotonic clock.
-fn back_off(cx: &mut Context) -> u64 {
+fn apply_campaign_backoff(cx: &mut Context) -> u64 {
     let term = cx.raft.driver.term();
     if cx.raft.driver.leader().is_some() {
         cx.raft.backoff = CampaignBackoff::reset(term);
-    } else if cx.raft.backoff.is_new(term) {
+    } else if cx.raft.backoff.is_new_term(term) {
         let voters = cx.control.raft_voters();
         let rank = voters.iter().filter(|id| **id < cx.setup.id).count();
-        cx.raft.backoff.begin(term, rank, voters.len(), cx.now);
+        cx.raft.backoff.begin_leaderless_term(term, rank, voters.len(), cx.now);
     }
-    let until_us = cx.raft.backoff.until_us(|| speed::ms_for(Steps::RAFT_ELECTION, cx));
+    let until_us =
+        cx.raft.backoff.earliest_campaign_us(|| speed::time_for_ms(Steps::RAFT_ELECTION, cx));
     cx.raft.campaign_due_us = cx.raft.campaign_due_us.map(|due_us| due_us.max(until_us));
     until_us
 }
@@ -111,7 +112,7 @@ fn back_off(cx: &mut Context) -> u64 {
 /// Plans a campaign, at least `steps_min` steps from now. Living nodes with lower ids campaign first.
 fn plan_campaign(steps_min: u64, cx: &mut Context) {
     let me = cx.setup.id;
-    let alive = |id: &NodeId| peers::is_heard(*id, cx) && !cx.peers.health().is_overdue(*id);
+    let alive = |id: &NodeId| peers::is_peer_alive(*id, cx) && !cx.peers.health().is_overdue(*id);
     let others = cx.control.raft_voters().into_iter();
     let rank = others.filter(|id| *id < me).filter(alive).count() as u64;
     let wait_us = rank.max(steps_min) * CAMPAIGN_STEP_MS * 1000;
@@ -120,8 +121,8 @@ fn plan_campaign(steps_min: u64, cx: &mut Context) {
 
 /// A Raft leader whose disk hangs still sends heartbeats, so no other node replaces it. But it applies nothing, so
 /// none of its decisions takes effect. Therefore it must resign by itself.
-fn yield_leadership(cx: &mut Context) {
-    let Some(ms) = local_file::stuck_ms(cx) else { return };
+fn resign_if_disk_hangs(cx: &mut Context) {
+    let Some(ms) = local_file::disk_stuck_ms(cx) else { return };
     if !cx.raft.driver.is_leader() || !cx.raft.yielded.is_due(YIELD_AGAIN_MS, cx.now) {
         return;
     }

@@ -22,19 +22,19 @@ pub struct Consensus {
     campaign_due_us: Option<u64>,
     backoff: CampaignBackoff,
     /// When a record was last given to the disk; None once the disk has answered.
-    persist_since: Option<Now>,
+    pending_write_since: Option<Now>,
     /// When Raft last had nothing more to give to the disk.
-    all_given: Now,
+    last_fully_written_time: Now,
     yielded: RetryTimer,
     /// The Raft log was last compacted up to this index.
     compacted_index: u64,
     /// A command was proposed since Raft was last polled.
-    proposed: bool,
-    packs_asked: Vec<Command>,
+    has_new_proposal: bool,
+    unchecked_pack_requests: Vec<Command>,
     /// When this node last announced its disk and addresses to the cluster (`MemberUp`).
     member_up_sent: RetryTimer,
     /// The last change of the members for which this node has logged how its configuration differs.
-    configuration_told: Option<u64>,
+    logged_members_change: Option<u64>,
 }
 
 impl Consensus {
@@ -44,33 +44,33 @@ impl Consensus {
             driver,
             tick_due_us: now.mono_us,
             campaign_due_us: None,
-            persist_since: None,
-            all_given: now,
+            pending_write_since: None,
+            last_fully_written_time: now,
             yielded: RetryTimer::default(),
             compacted_index: 0,
-            proposed: false,
-            packs_asked: Vec::new(),
+            has_new_proposal: false,
+            unchecked_pack_requests: Vec::new(),
             member_up_sent: RetryTimer::default(),
-            configuration_told: None,
+            logged_members_change: None,
         }
     }
 
-    getters!(copy tick_due_us: u64, persist_since: Option<Now>);
-    getters!(ref driver: Driver, packs_asked: [Command]);
+    getters!(copy tick_due_us: u64, pending_write_since: Option<Now>);
+    getters!(ref driver: Driver, unchecked_pack_requests: [Command]);
 
     pub fn driver_mut(&mut self) -> &mut Driver {
         &mut self.driver
     }
 
-    pub fn tick_now(&mut self, now: Now) {
+    pub fn make_tick_due(&mut self, now: Now) {
         self.tick_due_us = now.mono_us;
     }
 
-    pub fn take_proposed(&mut self) -> bool {
-        std::mem::take(&mut self.proposed)
+    pub fn take_new_proposal_flag(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_proposal)
     }
 
-    pub fn take_packs_asked(&mut self) -> Vec<Command> {
-        std::mem::take(&mut self.packs_asked)
+    pub fn take_pack_requests(&mut self) -> Vec<Command> {
+        std::mem::take(&mut self.unchecked_pack_requests)
     }
 }

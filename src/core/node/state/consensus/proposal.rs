@@ -9,12 +9,12 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Command, RestoreSeal};
 
 use crate::node::state::{Context, HandlerResult, consensus, peers};
-use crate::plausible::{ImplausibleNumber, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
+use crate::plausible::{ImplausibleNumber, OID_AHEAD_MAX, SEQ_AHEAD_MAX, not_far_ahead};
 use crate::types::NodeId;
 
 /// Whether the leader may propose another node's command. If not, the sender will repeat it. `ctl status` names the
 /// sender of an implausible command.
-pub fn is_plausible_proposal(
+pub fn check_peer_proposal(
     from: NodeId,
     command: &Command,
     cx: &mut Context,
@@ -48,34 +48,39 @@ pub fn is_plausible_proposal(
         }
         Some(Kind::MemberUp(up)) => {
             let node = up.member.as_ref().map_or(0, |member| member.id);
-            speaks_for("member that comes up", node, from)
+            check_sender("member that comes up", node, from)
         }
         Some(Kind::Barrier(barrier)) => {
-            speaks_for("node that lost its promise", barrier.node, from)
+            check_sender("node that lost its promise", barrier.node, from)
         }
-        Some(Kind::PackBase(base)) => speaks_for("node that built a base", base.node, from),
-        Some(Kind::PackReady(ready)) => speaks_for("node that is ready", ready.node, from),
-        Some(Kind::TailLost(lost)) => speaks_for("node that lost a tail", lost.node, from),
+        Some(Kind::PackBase(base)) => check_sender("node that built a base", base.node, from),
+        Some(Kind::PackReady(ready)) => check_sender("node that is ready", ready.node, from),
+        Some(Kind::TailLost(lost)) => check_sender("node that lost a tail", lost.node, from),
         Some(Kind::RestoreSeal(RestoreSeal { seal: None, .. })) => {
             return Err("a restore's seal without a seal".into());
         }
         Some(Kind::PackSeal(seal) | Kind::RestoreSeal(RestoreSeal { seal: Some(seal), .. })) => {
-            if !is_of_master(from, command, cx) {
+            if !check_sender_is_master(from, command, cx) {
                 return Ok(false);
             }
             // The state checks that P is not after F.
-            within("F of a seal", seal.cut_seq, peers::newest_known_seq(from, cx), SEQ_AHEAD_MAX)
+            not_far_ahead(
+                "F of a seal",
+                seal.cut_seq,
+                peers::newest_known_seq(from, cx),
+                SEQ_AHEAD_MAX,
+            )
         }
         Some(Kind::OidBlock(block)) => {
-            if !is_of_master(from, command, cx) {
+            if !check_sender_is_master(from, command, cx) {
                 return Ok(false);
             }
             // The first block begins above the oids of an imported file.
             let known = cx.control.oid_limit().max(cx.file.shelf().next_free()).0;
-            within("oid limit", block.below, known, OID_AHEAD_MAX)
+            not_far_ahead("oid limit", block.below, known, OID_AHEAD_MAX)
         }
         Some(Kind::ProxyEnrolled(_) | Kind::ProxyForgotten(_)) => {
-            return Ok(is_of_master(from, command, cx));
+            return Ok(check_sender_is_master(from, command, cx));
         }
         Some(Kind::PackStart(_) | Kind::PackCancel(_)) => Ok(()),
     };
@@ -88,22 +93,25 @@ pub fn is_plausible_proposal(
 /// Whether the command, which only a master may send, comes from the elected master of this epoch. A master that
 /// was replaced in the meantime is only late, and a new leader may not have applied the election yet: neither is
 /// reported as implausible.
-fn is_of_master(from: NodeId, command: &Command, cx: &mut Context) -> bool {
+fn check_sender_is_master(from: NodeId, command: &Command, cx: &mut Context) -> bool {
     let master = cx.control.master().map(|(master, _)| master);
     let present = command.on_epoch == cx.control.epoch().0;
     if let Some(ours) = master.filter(|master| *master != from && present) {
-        let number =
-            ImplausibleNumber { what: "master of the epoch", theirs: from.0, ours: ours.0 };
+        let number = ImplausibleNumber {
+            field: "master of the epoch",
+            peer_value: from.0,
+            own_value: ours.0,
+        };
         consensus::report_implausible(from, &number.to_string(), cx);
     }
     present && master == Some(from)
 }
 
-fn speaks_for(what: &'static str, node: u64, from: NodeId) -> Result<(), ImplausibleNumber> {
+fn check_sender(field: &'static str, node: u64, from: NodeId) -> Result<(), ImplausibleNumber> {
     if node == from.0 {
         Ok(())
     } else {
-        Err(ImplausibleNumber { what, theirs: node, ours: from.0 })
+        Err(ImplausibleNumber { field, peer_value: node, own_value: from.0 })
     }
 }
 

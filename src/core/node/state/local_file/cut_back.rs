@@ -8,8 +8,8 @@ use crate::types::{Seq, Tip};
 
 impl LocalFile {
     /// The coarse sample of positions that is sent first to a master that looks for the common point.
-    pub fn coarse_points(&self) -> Vec<Tip> {
-        self.tips_at(&points::coarse(self.shelf.cut(), self.shelf.tip().seq))
+    pub fn coarse_sample_tips(&self) -> Vec<Tip> {
+        self.tips_at(&points::coarse_sample_seqs(self.shelf.cut(), self.shelf.tip().seq))
     }
 
     /// The positions of these transactions, leaving out those that the file does not have or that cannot be read.
@@ -20,19 +20,19 @@ impl LocalFile {
 
 /// Cuts the file back to `point`. The removed part is kept as an orphan, whose header contains `whose` as the
 /// reason.
-pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
+pub fn cut_file_back(point: Tip, whose: &str, cx: &mut Context) {
     let tip = cx.file.shelf.tip();
     let is_committed = point.seq < cx.file.committed;
-    if is_committed || (point.seq < cx.acknowledged.upto() && mutant!(LocalNeverCut)) {
+    if is_committed || (point.seq < cx.acknowledged_position.seq() && mutant!(LocalNeverCut)) {
         let why = format!(
             "asked to cut back to seq {} for {whose}, but seq {} is known to be committed",
             point.seq, cx.file.committed
         );
-        cx.voter.change(VotingEligibilityChange::Contradicted(why));
+        cx.voter.change_eligibility(VotingEligibilityChange::Contradicted(why));
         slog::crit!(cx.log, "committed data would be cut off: this node is quarantined, and an administrator must \
             investigate";
-            "why" => cx.voter.why_quarantined());
-        cx.heartbeat_soon();
+            "why" => cx.voter.quarantine_reason());
+        cx.request_heartbeat();
         return;
     }
     let generation = cx.file.shelf.generation();
@@ -43,8 +43,8 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
         tip.seq,
         &tip.chain.to_string()[..8]
     );
-    let unreported = cx.losses.untold();
-    let lost = local_file::note_lost(point.seq, &keep_as, cx);
+    let unreported = cx.unreported_cut_tails.unreported_count();
+    let lost = local_file::record_lost_commits(point.seq, &keep_as, cx);
     let header = format!(
         "packmaster orphan 1\ngeneration {generation}\nbase_hash {}\nafter {point}\nto {tip}\ncut_for {whose}\n\
          cut_at_wall_us {}\n{lost}\n",
@@ -54,24 +54,24 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
     slog::warn!(cx.log, "cut back to the common point; what was cut is kept";
         "to" => %point, "from" => %tip, "orphan" => &keep_as, "for" => whose);
     if let Err(error) = cx.file.shelf.cut_to(point.seq) {
-        if local_file::doubted(&error, cx) {
+        if local_file::record_damage_from_error(&error, cx) {
             // After the repair the file is cut again, and the losses are counted again.
-            return cx.losses.forget_newer(unreported);
+            return cx.unreported_cut_tails.truncate(unreported);
         }
         return cx.exit(&format!("can't read the file while cutting it back: {error}"), true);
     }
-    cx.file.checker.truncated(point.seq);
+    cx.file.checker.forget_transactions_after(point.seq);
     // The disk may still be writing transactions before the point. These are not durable yet.
     if cx.file.durable.seq > point.seq && !mutant!(CutStillDurable) {
         cx.file.durable = point;
     }
-    cx.file.held_nameless = None;
-    if let Some(next) = cx.file.next.take() {
-        local_file::remove(vec![next.shelf.name().to_string()], cx);
+    cx.file.tip_synced_while_unlinked = None;
+    if let Some(next) = cx.file.next_file.take() {
+        local_file::remove_files(vec![next.shelf.name().to_string()], cx);
     }
     cx.emit(Event::Cut(point.seq));
-    cx.file.cutting = true;
+    cx.file.is_cutting = true;
     let file = cx.file.shelf.file();
     let work = DiskTask::CutBack { file, offset: point.offset, keep_as, header };
-    cx.disk(DiskTaskPurpose::CutBack, work);
+    cx.queue_task(DiskTaskPurpose::CutBack, work);
 }

@@ -14,7 +14,7 @@ use crate::types::Seq;
 #[derive(Serialize, Deserialize)]
 pub struct DamageAssessment {
     pub damage_map: Arc<DamageMap>,
-    pub finding: DamageRelevance,
+    pub relevance: DamageRelevance,
 }
 
 /// What the damaged blocks hold.
@@ -31,36 +31,43 @@ pub enum DamageRelevance {
 /// The examination, if it covers exactly the damage that is known now.
 pub fn examination(cx: &Context) -> Option<&DamageAssessment> {
     let shelf = &cx.file.shelf;
-    let examination = cx.damage.examination.as_ref()?;
-    examination.damage_map.fits(shelf, cx.damage.blocks(shelf.generation())).then_some(examination)
+    let examination = cx.damage.assessment.as_ref()?;
+    examination
+        .damage_map
+        .still_describes(shelf, cx.damage.suspect_offsets(shelf.generation()))
+        .then_some(examination)
 }
 
 /// The map for skipping all damage, if it is valid for a job that reads the state after this transaction.
 pub fn damage_map_at(seq: Seq, cx: &Context) -> Option<Arc<DamageMap>> {
     let damage_map = &examination(cx)?.damage_map;
-    (cx.file.shelf.end_of(seq)? >= damage_map.valid_from).then(|| damage_map.clone())
+    (cx.file.shelf.end_of(seq)? >= damage_map.valid_from_offset).then(|| damage_map.clone())
 }
 
 /// Whether a pack has to wait, because damage is still being repaired or examined.
-pub fn is_damage_open(cx: &Context) -> bool {
-    local_file::bad_from(cx).is_some()
-        && examination(cx).is_none_or(|found| found.finding == DamageRelevance::Pending)
+pub fn is_damage_unassessed(cx: &Context) -> bool {
+    local_file::first_suspect_offset(cx).is_some()
+        && examination(cx).is_none_or(|found| found.relevance == DamageRelevance::Pending)
 }
 
-pub fn holds_only_garbage(cx: &Context) -> bool {
-    examination(cx).is_some_and(|found| found.finding == DamageRelevance::Garbage)
+pub fn is_damage_only_garbage(cx: &Context) -> bool {
+    examination(cx).is_some_and(|found| found.relevance == DamageRelevance::Garbage)
 }
 
 /// The first damaged block that an election must take into account. Damage that a pack removes does not count: a
 /// pack needs a master, and ends with an election.
-pub fn bad_for_election(cx: &Context) -> Option<u64> {
+pub fn damage_offset_for_election(cx: &Context) -> Option<u64> {
     let is_packed = examination(cx).is_some() && cx.file.next_complete().is_some();
-    if holds_only_garbage(cx) || is_packed { None } else { local_file::bad_from(cx) }
+    if is_damage_only_garbage(cx) || is_packed {
+        None
+    } else {
+        local_file::first_suspect_offset(cx)
+    }
 }
 
-pub fn note_finding(finding: DamageRelevance, cx: &mut Context) {
-    let Some(examination) = &mut cx.damage.examination else { return };
-    if examination.finding == finding {
+pub fn record_damage_relevance(finding: DamageRelevance, cx: &mut Context) {
+    let Some(examination) = &mut cx.damage.assessment else { return };
+    if examination.relevance == finding {
         return;
     }
     match &finding {
@@ -75,13 +82,13 @@ pub fn note_finding(finding: DamageRelevance, cx: &mut Context) {
         }
         DamageRelevance::Pending => {}
     }
-    examination.finding = finding;
-    cx.heartbeat_soon();
+    examination.relevance = finding;
+    cx.request_heartbeat();
 }
 
 /// For the heartbeat: what the damaged blocks of the current file hold, also as words to add to a sentence.
-pub(super) fn damage_content(cx: &Context) -> (DamageContent, String) {
-    match examination(cx).map(|found| &found.finding) {
+pub(super) fn describe_damage_content(cx: &Context) -> (DamageContent, String) {
+    match examination(cx).map(|found| &found.relevance) {
         None => (DamageContent::Repairing, String::new()),
         Some(DamageRelevance::Pending) => {
             (DamageContent::Examining, "; the node examines whether it is garbage".into())

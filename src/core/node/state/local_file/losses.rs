@@ -14,50 +14,50 @@ use crate::storage::{Disk, DiskError};
 use crate::types::{Epoch, NodeId, Seq};
 
 /// When the end of the file is cut off, at most this many of its transactions are counted, the newest ones.
-const COUNTED_MAX: u64 = 10_000;
+const COUNTED_TRANSACTIONS_MAX: u64 = 10_000;
 
 /// Begins a line in the header of an orphan file. Five numbers follow: an epoch, how many client transactions of that
 /// epoch were cut, the seq after which the file was cut, the newest seq of these transactions, and the time in
 /// microseconds since 1970.
-const COMMITS: &str = "commits_of_epoch ";
+const LOST_COMMITS_LINE_PREFIX: &str = "commits_of_epoch ";
 
 /// At a start the headers of the newest orphan files are read: of at most this many files, and at most this many bytes
 /// of each.
 const ORPHANS_READ_MAX: usize = 32;
-const HEAD_BYTES: u64 = 4096;
+const ORPHAN_HEADER_BYTES_MAX: u64 = 4096;
 
-const UNTOLD_MAX: usize = 64;
+const UNREPORTED_LOSSES_MAX: usize = 64;
 
 /// What was cut from this node's file and is not in the replicated state yet.
 #[derive(Default, Serialize, Deserialize)]
 pub struct UnreportedCutTails {
-    untold: Vec<TailLost>,
-    sent: RetryTimer,
+    lost_tails: Vec<TailLost>,
+    report_timer: RetryTimer,
 }
 
 impl UnreportedCutTails {
     /// `untold`: losses that earlier processes of this node have not reported.
-    pub fn new(untold: Vec<TailLost>) -> UnreportedCutTails {
-        UnreportedCutTails { untold, sent: RetryTimer::default() }
+    pub fn new(lost_tails: Vec<TailLost>) -> UnreportedCutTails {
+        UnreportedCutTails { lost_tails, report_timer: RetryTimer::default() }
     }
 
-    pub fn untold(&self) -> usize {
-        self.untold.len()
+    pub fn unreported_count(&self) -> usize {
+        self.lost_tails.len()
     }
 
     /// Drops all losses but the first `untold` ones, since the file was not cut back after all.
-    pub fn forget_newer(&mut self, untold: usize) {
-        self.untold.truncate(untold);
+    pub fn truncate(&mut self, untold: usize) {
+        self.lost_tails.truncate(untold);
     }
 }
 
 /// Counts the clients' transactions after `point`. The file is about to be cut back to there, or to be replaced by
 /// one that has nothing of it after `point`. `kept` is the file that keeps the removed part. Returns lines for the
 /// header of that file, which tell the node's next process what it may still have to report.
-pub fn note_lost(point: Seq, kept: &str, cx: &mut Context) -> String {
+pub fn record_lost_commits(point: Seq, kept: &str, cx: &mut Context) -> String {
     let mut lost: BTreeMap<Epoch, (u64, Seq)> = BTreeMap::new();
     let tip = cx.file.shelf.tip();
-    let first = Seq(point.0.max(tip.seq.0.saturating_sub(COUNTED_MAX)) + 1);
+    let first = Seq(point.0.max(tip.seq.0.saturating_sub(COUNTED_TRANSACTIONS_MAX)) + 1);
     for seq in (first.0..=tip.seq.0).map(Seq) {
         let Ok(Some(meta)) = cx.file.shelf.meta_at(seq) else { continue };
         if let TransactionKind::Commit = meta.kind {
@@ -70,9 +70,11 @@ pub fn note_lost(point: Seq, kept: &str, cx: &mut Context) -> String {
     for (epoch, (transactions, newest)) in lost {
         let at_wall_us = cx.now.wall_us;
         let after_seq = point.0;
-        lines += &format!("{COMMITS}{epoch} {transactions} {after_seq} {newest} {at_wall_us}\n");
-        if cx.losses.untold.len() < UNTOLD_MAX {
-            cx.losses.untold.push(TailLost {
+        lines += &format!(
+            "{LOST_COMMITS_LINE_PREFIX}{epoch} {transactions} {after_seq} {newest} {at_wall_us}\n"
+        );
+        if cx.unreported_cut_tails.lost_tails.len() < UNREPORTED_LOSSES_MAX {
+            cx.unreported_cut_tails.lost_tails.push(TailLost {
                 node: cx.setup.id.0,
                 epoch: epoch.0,
                 transactions,
@@ -88,23 +90,25 @@ pub fn note_lost(point: Seq, kept: &str, cx: &mut Context) -> String {
 
 /// Reports what was cut off to the cluster, until the replicated state contains it. The state decides whether any
 /// of it was acknowledged.
-pub fn poll_losses(cx: &mut Context) {
+pub fn report_lost_tails(cx: &mut Context) {
     // The orphan file that the report names must exist by then.
-    if cx.losses.untold.is_empty() || cx.file.cutting {
+    if cx.unreported_cut_tails.lost_tails.is_empty() || cx.file.is_cutting {
         return;
     }
     let control = &cx.control;
     // This node's copy of the state may not have reached the end of that epoch yet.
     let is_over = |lost: &TailLost| control.epoch().0 > lost.epoch;
-    cx.losses.untold.retain(|lost| !is_over(lost) || control.may_be_lost(lost).is_ok());
-    let due = cx.losses.sent.is_due(LOSS_AGAIN_MS, cx.now);
+    cx.unreported_cut_tails
+        .lost_tails
+        .retain(|lost| !is_over(lost) || control.may_be_lost(lost).is_ok());
+    let due = cx.unreported_cut_tails.report_timer.is_due(LOSS_AGAIN_MS, cx.now);
     if !due || cx.raft.driver().leader().is_none() {
         return;
     }
     let judged: Vec<TailLost> =
-        cx.losses.untold.iter().filter(|lost| is_over(lost)).cloned().collect();
+        cx.unreported_cut_tails.lost_tails.iter().filter(|lost| is_over(lost)).cloned().collect();
     if !judged.is_empty() {
-        cx.losses.sent = RetryTimer::since(cx.now);
+        cx.unreported_cut_tails.report_timer = RetryTimer::since(cx.now);
     }
     for lost in judged {
         consensus::propose(CommandKind::TailLost(lost), cx);
@@ -113,25 +117,32 @@ pub fn poll_losses(cx: &mut Context) {
 
 /// What earlier processes of this node have cut off, according to the headers of the newest orphan files. The state
 /// knows most of it already. An unreadable header is skipped, since it only serves to inform people.
-pub fn cut_before(disk: &dyn Disk, node: NodeId) -> Result<Vec<TailLost>, DiskError> {
+pub fn read_earlier_losses(disk: &dyn Disk, node: NodeId) -> Result<Vec<TailLost>, DiskError> {
     let names = disk.list()?.into_iter().filter(|name| name.ends_with(".orphan"));
     let mut names: Vec<String> = names.collect();
     names.sort();
     let newest = names.split_off(names.len().saturating_sub(ORPHANS_READ_MAX));
-    Ok(newest.iter().flat_map(|name| lines_of(disk, name, node).unwrap_or_default()).collect())
+    Ok(newest
+        .iter()
+        .flat_map(|name| read_orphan_losses(disk, name, node).unwrap_or_default())
+        .collect())
 }
 
-fn lines_of(disk: &dyn Disk, name: &str, node: NodeId) -> Result<Vec<TailLost>, DiskError> {
+fn read_orphan_losses(
+    disk: &dyn Disk,
+    name: &str,
+    node: NodeId,
+) -> Result<Vec<TailLost>, DiskError> {
     let file = disk.open(name)?;
-    let mut head = vec![0; file.len()?.min(HEAD_BYTES) as usize];
+    let mut head = vec![0; file.len()?.min(ORPHAN_HEADER_BYTES_MAX) as usize];
     file.read_at(0, &mut head)?;
     let text = String::from_utf8_lossy(&head);
     let header = text.split("\n\n").next().unwrap_or_default();
-    let lines = header.lines().filter_map(|line| line.strip_prefix(COMMITS));
-    Ok(lines.filter_map(|line| get_line(line, name, node)).collect())
+    let lines = header.lines().filter_map(|line| line.strip_prefix(LOST_COMMITS_LINE_PREFIX));
+    Ok(lines.filter_map(|line| parse_lost_tail_line(line, name, node)).collect())
 }
 
-fn get_line(line: &str, kept: &str, node: NodeId) -> Option<TailLost> {
+fn parse_lost_tail_line(line: &str, kept: &str, node: NodeId) -> Option<TailLost> {
     let mut numbers = line.split(' ').map(|number| number.parse::<u64>().ok());
     let mut next = || numbers.next().flatten();
     Some(TailLost {

@@ -35,43 +35,43 @@ pub struct LocalFile {
     shelf: Shelf,
     durable: Tip,
     /// The handlers have not been notified of `durable` yet.
-    durable_is_new: bool,
+    is_durable_event_due: bool,
     /// How far the current file is known to be committed, because a chain has matched.
     committed: Seq,
     /// Epoch of the newest epoch start that is committed and applied here.
     applied_epoch: Epoch,
     /// How far the file was verified against its chain, and when, in microseconds since 1970.
-    verified: (Seq, u64),
+    last_verified: (Seq, u64),
     /// How far the file was last noted as synced (`storage::synced`).
-    synced_noted: Option<LastSyncMarker>,
+    last_sync_marker: Option<LastSyncMarker>,
     /// The disk is cutting back the file. Nothing is appended in the meantime.
-    cutting: bool,
+    is_cutting: bool,
     /// The next generation's file, which follows the current one during a pack.
-    next: Option<NextGenerationFile>,
+    next_file: Option<NextGenerationFile>,
     /// Dead objects of the pack in progress, once this master has marked them: no commit may refer to them any more.
-    dropped: Option<RoaringTreemap>,
+    dead_oids: Option<RoaringTreemap>,
     /// Unused oids that the restore in progress gives back to their objects, once this master has found them.
-    revived: Option<RoaringTreemap>,
+    revived_oids: Option<RoaringTreemap>,
     /// Open files of older generations, for nodes that still need them.
-    old: BTreeMap<Generation, Shelf>,
+    old_shelves: BTreeMap<Generation, Shelf>,
     lists: BTreeMap<Generation, (Chain, BlockListState)>,
     /// Finds conflicts and repeated commits among the newest transactions.
     checker: CommitChecker,
-    incoming: TransactionAssembler,
+    incoming_pieces: TransactionAssembler,
     /// If the current file was removed from the directory while open: why its name cannot be restored.
-    nameless: Option<String>,
+    unlinked_reason: Option<String>,
     /// What was written to the current file while it had no name. It counts as durable when the file has its name
     /// again.
-    held_nameless: Option<(Generation, Tip)>,
+    tip_synced_while_unlinked: Option<(Generation, Tip)>,
     /// Bytes of file data that this process has received from other nodes.
     fetched_bytes: u64,
-    repair_bytes: u64,
+    received_repair_bytes: u64,
     /// Free bytes on the disk when it was last checked; None if that is unknown.
-    free_bytes: Option<u64>,
+    free_disk_bytes: Option<u64>,
     /// A pack cannot finish if the file grows beyond this length meanwhile; 0 if that is unknown.
-    pack_limit_bytes: u64,
+    file_bytes_max_for_pack: u64,
     /// How far the file can grow; None if the data directory has no reserve.
-    space: Option<SpaceLimit>,
+    space_limit: Option<SpaceLimit>,
 }
 
 impl LocalFile {
@@ -81,44 +81,44 @@ impl LocalFile {
         let tip = shelf.tip();
         LocalFile {
             durable: tip,
-            durable_is_new: false,
+            is_durable_event_due: false,
             committed: shelf.cut(),
             applied_epoch: Epoch(0),
-            verified: verified_wall_us.map_or_else(Default::default, |at| (tip.seq, at)),
-            synced_noted: None,
-            cutting: false,
-            next: None,
-            dropped: None,
-            revived: None,
-            old: BTreeMap::new(),
+            last_verified: verified_wall_us.map_or_else(Default::default, |at| (tip.seq, at)),
+            last_sync_marker: None,
+            is_cutting: false,
+            next_file: None,
+            dead_oids: None,
+            revived_oids: None,
+            old_shelves: BTreeMap::new(),
             lists: BTreeMap::new(),
             checker,
-            incoming: TransactionAssembler::default(),
-            nameless: None,
-            held_nameless: None,
+            incoming_pieces: TransactionAssembler::default(),
+            unlinked_reason: None,
+            tip_synced_while_unlinked: None,
             fetched_bytes: 0,
-            repair_bytes: 0,
-            free_bytes: None,
-            pack_limit_bytes: 0,
-            space: None,
+            received_repair_bytes: 0,
+            free_disk_bytes: None,
+            file_bytes_max_for_pack: 0,
+            space_limit: None,
             shelf,
         }
     }
 
-    getters!(as_ref next: NextGenerationFile, dropped: RoaringTreemap, nameless: String);
-    getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, verified: (Seq, u64));
-    getters!(copy cutting: bool, fetched_bytes: u64, repair_bytes: u64, free_bytes: Option<u64>);
-    getters!(copy pack_limit_bytes: u64);
-    getters!(ref shelf: Shelf, old: BTreeMap<Generation, Shelf>);
+    getters!(as_ref next_file: NextGenerationFile, dead_oids: RoaringTreemap, unlinked_reason: String);
+    getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, last_verified: (Seq, u64));
+    getters!(copy is_cutting: bool, fetched_bytes: u64, received_repair_bytes: u64, free_disk_bytes: Option<u64>);
+    getters!(copy file_bytes_max_for_pack: u64);
+    getters!(ref shelf: Shelf, old_shelves: BTreeMap<Generation, Shelf>);
     getters!(ref lists: BTreeMap<Generation, (Chain, BlockListState)>, checker: CommitChecker);
-    getters!(ref incoming: TransactionAssembler);
+    getters!(ref incoming_pieces: TransactionAssembler);
 
     pub fn shelf_mut(&mut self) -> &mut Shelf {
         &mut self.shelf
     }
 
-    pub fn incoming_mut(&mut self) -> &mut TransactionAssembler {
-        &mut self.incoming
+    pub fn incoming_pieces_mut(&mut self) -> &mut TransactionAssembler {
+        &mut self.incoming_pieces
     }
 
     pub fn tip(&self) -> Tip {
@@ -134,121 +134,130 @@ impl LocalFile {
     }
 
     /// The file, if it is exactly as the start has verified it.
-    pub fn into_untouched(self) -> Option<Shelf> {
+    pub fn into_shelf_if_untouched(self) -> Option<Shelf> {
         let tip = self.shelf.tip();
         let is_unused =
-            self.applied_epoch == Epoch(0) && self.fetched_bytes + self.repair_bytes == 0;
+            self.applied_epoch == Epoch(0) && self.fetched_bytes + self.received_repair_bytes == 0;
         let is_same =
-            (self.durable, self.verified.0, self.shelf.indexed()) == (tip, tip.seq, tip.seq);
-        let is_sound = self.verified.1 != 0 && !self.shelf.has_doubts() && self.nameless.is_none();
+            (self.durable, self.last_verified.0, self.shelf.indexed()) == (tip, tip.seq, tip.seq);
+        let is_sound =
+            self.last_verified.1 != 0 && !self.shelf.has_doubts() && self.unlinked_reason.is_none();
         (is_unused && is_same && is_sound).then_some(self.shelf)
     }
 
-    pub fn commit_to(&mut self, seq: Seq) {
+    pub fn raise_committed_seq(&mut self, seq: Seq) {
         self.committed = self.committed.max(seq);
     }
 
     /// Prepares for a file with another history, which is committed up to `end`, to replace this one.
-    pub fn jump_to(&mut self, end: Seq) {
+    pub fn reset_for_other_history(&mut self, end: Seq) {
         self.committed = end;
-        self.checker.jumped(end);
+        self.checker.reset_to_seq(end);
     }
 
     /// The disk has truncated the file. All earlier appends were written before that, and nothing was appended since.
-    pub fn end_cut(&mut self) {
-        self.cutting = false;
+    pub fn finish_cut_back(&mut self) {
+        self.is_cutting = false;
         self.durable = self.shelf.tip();
     }
 
-    pub fn note_applied_epoch(&mut self, epoch: Epoch) {
+    pub fn set_applied_epoch(&mut self, epoch: Epoch) {
         self.applied_epoch = epoch;
     }
 
-    pub fn note_verified(&mut self, seq: Seq, now: Now) {
-        self.verified = (seq, now.wall_us);
+    pub fn set_verified_up_to(&mut self, seq: Seq, now: Now) {
+        self.last_verified = (seq, now.wall_us);
     }
 
-    pub fn note_free_bytes(&mut self, bytes: Option<u64>) {
-        self.free_bytes = bytes;
+    pub fn set_free_disk_bytes(&mut self, bytes: Option<u64>) {
+        self.free_disk_bytes = bytes;
     }
 
-    pub fn note_pack_limit(&mut self, bytes: u64) {
-        self.pack_limit_bytes = bytes;
+    pub fn set_file_bytes_max_for_pack(&mut self, bytes: u64) {
+        self.file_bytes_max_for_pack = bytes;
     }
 
-    pub fn note_dropped(&mut self, dead: Option<RoaringTreemap>) {
-        self.dropped = dead;
+    pub fn set_dead_oids(&mut self, dead: Option<RoaringTreemap>) {
+        self.dead_oids = dead;
     }
 
-    pub fn note_revived(&mut self, oids: Option<RoaringTreemap>) {
-        self.revived = oids;
+    pub fn set_revived_oids(&mut self, oids: Option<RoaringTreemap>) {
+        self.revived_oids = oids;
     }
 
     /// Whether a restore is about to give this oid back to its former object.
-    pub fn is_revived(&self, oid: Oid) -> bool {
-        self.revived.as_ref().is_some_and(|oids| oids.contains(oid.0))
+    pub fn is_oid_being_revived(&self, oid: Oid) -> bool {
+        self.revived_oids.as_ref().is_some_and(|oids| oids.contains(oid.0))
     }
 
     /// Notes why the current file has no name. With None it has its name again: returns what counts as durable now.
-    pub fn note_nameless(&mut self, why: Option<String>) -> Option<(Generation, Tip)> {
-        self.nameless = why;
-        self.held_nameless.take_if(|_| self.nameless.is_none())
+    pub fn set_unlinked_reason(&mut self, why: Option<String>) -> Option<(Generation, Tip)> {
+        self.unlinked_reason = why;
+        self.tip_synced_while_unlinked.take_if(|_| self.unlinked_reason.is_none())
     }
 
-    pub fn count_repair(&mut self, bytes: u64) {
-        self.repair_bytes += bytes;
+    pub fn count_repair_bytes(&mut self, bytes: u64) {
+        self.received_repair_bytes += bytes;
     }
 
-    pub fn count_fetched(&mut self, bytes: u64) {
+    pub fn count_fetched_bytes(&mut self, bytes: u64) {
         self.fetched_bytes += bytes;
     }
 
     pub fn check_commit(
         &mut self,
         request: &CommitRequest<'_>,
-        acknowledged: Seq,
-        restored: Seq,
-        pool: &OidPool,
+        acknowledged_seq: Seq,
+        last_restore_seq: Seq,
+        oid_pool: &OidPool,
     ) -> HandlerResult<CommitVerdict> {
-        let exists = &|oid| self.shelf.contains(oid);
-        let stored = &|oid| self.shelf.load(oid);
-        let dead = self.dropped.as_ref();
-        let revived = self.revived.as_ref();
-        let context = CommitContext { acknowledged, exists, pool, dead, stored, restored, revived };
-        Ok(self.checker.check(request, &context)?)
+        let object_exists = &|oid| self.shelf.contains(oid);
+        let read_committed_record = &|oid| self.shelf.load(oid);
+        let dead_oids = self.dead_oids.as_ref();
+        let revived_oids = self.revived_oids.as_ref();
+        let context = CommitContext {
+            acknowledged_seq,
+            object_exists,
+            oid_pool,
+            dead_oids,
+            read_committed_record,
+            last_restore_seq,
+            revived_oids,
+        };
+        Ok(self.checker.check_commit(request, &context)?)
     }
 
     /// Records that a commit was refused, so that no later copy of it is stored.
-    pub fn note_refused(&mut self, commit_id: CommitId) {
+    pub fn remember_refused_commit(&mut self, commit_id: CommitId) {
         self.checker.remember_conflict(commit_id);
     }
 
-    pub fn forget_incoming(&mut self) {
-        self.incoming = TransactionAssembler::default();
+    pub fn discard_incoming_pieces(&mut self) {
+        self.incoming_pieces = TransactionAssembler::default();
     }
 
     /// Bytes that were committed since the last pack.
-    pub fn tail_bytes(&self) -> u64 {
+    pub fn bytes_after_base(&self) -> u64 {
         self.shelf.tip().offset.saturating_sub(self.shelf.base_end())
     }
 
-    pub fn is_nameless(&self) -> bool {
-        self.nameless.is_some()
+    pub fn is_unlinked(&self) -> bool {
+        self.unlinked_reason.is_some()
     }
 
     /// Says that the current file has lost its name: for the status, and as a reason why another node should be master.
-    pub fn nameless_text(&self) -> Option<String> {
-        let why = self.nameless.as_ref()?;
+    pub fn unlinked_file_text(&self) -> Option<String> {
+        let why = self.unlinked_reason.as_ref()?;
         Some(format!("its data file was removed or replaced, and can't be put back: {why}"))
     }
 
-    pub fn position(&self) -> Position {
+    pub fn durable_position(&self) -> Position {
         Position { generation: self.generation(), base_hash: self.base_hash(), tip: self.durable }
     }
 }
 
 /// Makes `shelf` the current file: at once in memory, and on the disk before anything is appended to it.
-pub fn take_file(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
+pub fn make_file_current(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     let target = shelf.name().to_string();
     // Includes transactions that only this node has acknowledged (durability `local`).
     let visible = cx.file.committed.max(cx.file.shelf.indexed()).min(shelf.tip().seq);
@@ -260,24 +269,24 @@ pub fn take_file(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     cx.file.shelf.keep_reads(true);
     cx.file.durable = durable;
     cx.file.end_wait_for_space();
-    cx.disk(DiskTaskPurpose::Flip, DiskTask::Flip { target });
+    cx.queue_task(DiskTaskPurpose::Flip, DiskTask::Flip { target });
     // The disk does this after the flip and before any append. The sync marker of the old file does not apply to the
     // new one.
-    note_synced_at_once(cx);
-    cx.file.old.insert(old.generation(), old);
+    write_sync_marker_now(cx);
+    cx.file.old_shelves.insert(old.generation(), old);
 }
 
-pub fn assert_frontiers(cx: &Context) {
+pub fn assert_positions_within_file(cx: &Context) {
     let tip = cx.file.shelf.tip();
     assert!(
         cx.file.shelf.cut() <= tip.seq
             && cx.file.durable.seq <= tip.seq
             && cx.file.committed <= tip.seq
-            && cx.acknowledged.upto() <= tip.seq,
+            && cx.acknowledged_position.seq() <= tip.seq,
         "positions out of order: cut {} committed {} acknowledged {} durable {} tip {}",
         cx.file.shelf.cut(),
         cx.file.committed,
-        cx.acknowledged.upto(),
+        cx.acknowledged_position.seq(),
         cx.file.durable,
         tip
     );
@@ -300,10 +309,10 @@ impl LocalFile {
     }
 
     pub fn begin_cut(&mut self) {
-        self.cutting = true;
+        self.is_cutting = true;
     }
 
     pub fn next_mut(&mut self) -> Option<&mut NextGenerationFile> {
-        self.next.as_mut()
+        self.next_file.as_mut()
     }
 }

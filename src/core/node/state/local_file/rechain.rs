@@ -6,53 +6,56 @@ use serde::{Deserialize, Serialize};
 use crate::shelf::{self, ChainSoFar, ParsedTx, Shelf};
 use crate::types::{Chain, Tip};
 
-const READ_BYTES: u64 = 1 << 20;
+const READ_CHUNK_BYTES_MAX: u64 = 1 << 20;
 
 /// The state of re-chaining one long transaction. It is read and hashed in pieces, so that no step takes too long.
 #[derive(Serialize, Deserialize)]
 pub struct LongTransactionRechain {
     /// The end of the transaction before it in the current file, and its own length in bytes.
-    from: Tip,
-    len: usize,
+    preceding_tip: Tip,
+    total_bytes: usize,
     #[serde(serialize_with = "crate::replay_log::at_once")]
-    bytes: Vec<u8>,
+    read_buffer: Vec<u8>,
     /// The old chain proves that the right bytes were read. The new chain is for the next file.
-    old: ChainSoFar,
-    new: ChainSoFar,
+    old_chain: ChainSoFar,
+    new_chain: ChainSoFar,
 }
 
 impl LongTransactionRechain {
-    fn new(from: Tip, len: u64, onto: &Chain) -> LongTransactionRechain {
+    fn new(preceding_tip: Tip, len: u64, onto: &Chain) -> LongTransactionRechain {
         LongTransactionRechain {
-            from,
-            len: len as usize,
-            bytes: Vec::with_capacity(len as usize),
-            old: ChainSoFar::new(&from.chain, len),
-            new: ChainSoFar::new(onto, len),
+            preceding_tip,
+            total_bytes: len as usize,
+            read_buffer: Vec::with_capacity(len as usize),
+            old_chain: ChainSoFar::new(&preceding_tip.chain, len),
+            new_chain: ChainSoFar::new(onto, len),
         }
     }
 
-    pub fn done(&self) -> usize {
-        self.bytes.len()
+    pub fn read_byte_count(&self) -> usize {
+        self.read_buffer.len()
     }
 
     /// Reads and hashes the next piece. None if it cannot be read now.
     fn hash_next_piece(&mut self, shelf: &Shelf, bytes_max: u64) -> Option<()> {
-        let at = self.from.offset + self.bytes.len() as u64;
-        let more = shelf.read_part(at, bytes_max.min((self.len - self.bytes.len()) as u64)).ok()?;
-        self.bytes.extend_from_slice(&more);
-        self.old.go_on(&self.bytes);
-        self.new.go_on(&self.bytes);
+        let at = self.preceding_tip.offset + self.read_buffer.len() as u64;
+        let more = shelf
+            .read_part(at, bytes_max.min((self.total_bytes - self.read_buffer.len()) as u64))
+            .ok()?;
+        self.read_buffer.extend_from_slice(&more);
+        self.old_chain.hash_new_bytes(&self.read_buffer);
+        self.new_chain.hash_new_bytes(&self.read_buffer);
         Some(())
     }
 
     /// Returns the re-chained transaction, once all of it was read. None if the disk has returned wrong bytes.
     fn finish(mut self) -> Option<(ParsedTx, Bytes)> {
-        let proved = shelf::verify_made(self.old.finish(), &self.bytes).ok()?;
-        let chain = self.new.finish();
-        let end = self.len - Chain::LEN;
-        self.bytes[end..].copy_from_slice(&chain.0);
-        Some((ParsedTx { chain, ..proved }, self.bytes.into()))
+        let proved =
+            shelf::verify_with_computed_chain(self.old_chain.finish(), &self.read_buffer).ok()?;
+        let chain = self.new_chain.finish();
+        let end = self.total_bytes - Chain::LEN;
+        self.read_buffer[end..].copy_from_slice(&chain.0);
+        Some((ParsedTx { chain, ..proved }, self.read_buffer.into()))
     }
 }
 
@@ -68,7 +71,7 @@ pub fn rechain_onto(
     long_min: u64,
 ) -> Option<(Tip, u64, Bytes)> {
     if next.is_restored() && !mutant!(RestoreRechainsCommits) {
-        return give_up_onto(shelf, next, bytes_max);
+        return rechain_without_objects(shelf, next, bytes_max);
     }
     let begin = next.tip().offset;
     let mut blob = Vec::new();
@@ -79,12 +82,12 @@ pub fn rechain_onto(
         let len = end - from.offset;
         if len > long_min {
             return if blob.is_empty() {
-                rechain_long(shelf, next, long, (from, len), bytes_max.min(long_min))
+                rechain_long_transaction(shelf, next, long, (from, len), bytes_max.min(long_min))
             } else {
                 Some((next.tip(), begin, blob.into()))
             };
         }
-        let lacking = (bytes_max - blob.len() as u64).min(READ_BYTES).min(long_min);
+        let lacking = (bytes_max - blob.len() as u64).min(READ_CHUNK_BYTES_MAX).min(long_min);
         let Ok(data) = shelf.read_range(from.offset, lacking) else { break };
         let mut chain = from.chain;
         for tx in shelf::split_transactions(&data) {
@@ -102,7 +105,11 @@ pub fn rechain_onto(
 }
 
 /// Like `rechain_onto`, for the file of a restore, which discards these transactions: `next` gets them without objects.
-fn give_up_onto(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<(Tip, u64, Bytes)> {
+fn rechain_without_objects(
+    shelf: &Shelf,
+    next: &mut Shelf,
+    bytes_max: u64,
+) -> Option<(Tip, u64, Bytes)> {
     let begin = next.tip().offset;
     let mut blob = Vec::new();
     while (blob.len() as u64) < bytes_max
@@ -117,7 +124,7 @@ fn give_up_onto(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<(Tip,
 }
 
 /// Re-chains the next piece of a long transaction. Returns the whole transaction after the last piece.
-fn rechain_long(
+fn rechain_long_transaction(
     shelf: &Shelf,
     next: &mut Shelf,
     long: &mut Option<LongTransactionRechain>,
@@ -125,12 +132,12 @@ fn rechain_long(
     bytes_max: u64,
 ) -> Option<(Tip, u64, Bytes)> {
     // After it was cut back, the file may have another transaction at this place.
-    long.take_if(|tx| tx.from != from || tx.len as u64 != len);
+    long.take_if(|tx| tx.preceding_tip != from || tx.total_bytes as u64 != len);
     let pending =
         long.get_or_insert_with(|| LongTransactionRechain::new(from, len, &next.tip().chain));
     // If this fails, `long` keeps what was read. A caller that sees no progress knows that the file cannot be read.
     pending.hash_next_piece(shelf, bytes_max)?;
-    let (parsed, bytes) = long.take_if(|tx| tx.done() == tx.len)?.finish()?;
+    let (parsed, bytes) = long.take_if(|tx| tx.read_byte_count() == tx.total_bytes)?.finish()?;
     let begin = next.tip().offset;
     next.append(&parsed, bytes.clone());
     Some((next.tip(), begin, bytes))
@@ -209,10 +216,10 @@ mod tests {
         file.truncate(place).unwrap();
         let mut next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
         assert_eq!(go_on(&mut next, &mut long), Seq(1));
-        let done = long.as_ref().unwrap().done();
+        let done = long.as_ref().unwrap().read_byte_count();
         assert!(done > 20_000 && done <= 30_000, "{done} bytes");
         go_on(&mut next, &mut long);
-        assert_eq!(long.as_ref().unwrap().done(), done);
+        assert_eq!(long.as_ref().unwrap().read_byte_count(), done);
         file.write_at(0, &all).unwrap();
         assert_eq!(go_on(&mut next, &mut long), Seq(3));
     }

@@ -9,14 +9,14 @@ use super::LocalFile;
 use crate::control::Refusal;
 use crate::node::state::{Context, local_file, members};
 use crate::pack::BaseBlockHashes;
-use crate::shelf::{Shelf, blocks_of};
+use crate::shelf::{Shelf, blocks_covering};
 use crate::types::{Chain, Generation, Seq};
 
 /// A file that tools may copy.
 pub struct ServedFile {
     pub generation: Generation,
     pub name: String,
-    pub len: u64,
+    pub visible_bytes: u64,
 }
 
 impl ServedFile {
@@ -51,17 +51,26 @@ pub enum BlockListState {
 
 impl LocalFile {
     /// The last transaction that is committed and on this node's disk, and the offset of its end.
-    pub fn committed_end(&self) -> (Seq, u64) {
+    pub fn durable_committed_end(&self) -> (Seq, u64) {
         let seq = self.committed.min(self.durable.seq);
         let shelf = &self.shelf;
         (seq, shelf.end_of(seq).unwrap_or(shelf.base_end()))
     }
 
-    pub fn keep_list(&mut self, generation: Generation, base: Chain, blocks: Arc<BaseBlockHashes>) {
-        self.put_list(generation, base, BlockListState::Here(blocks));
+    pub fn store_block_hashes(
+        &mut self,
+        generation: Generation,
+        base: Chain,
+        blocks: Arc<BaseBlockHashes>,
+    ) {
+        self.set_block_list_state(generation, base, BlockListState::Here(blocks));
     }
 
-    pub fn list_here(&self, generation: Generation, base: Chain) -> Option<Arc<BaseBlockHashes>> {
+    pub fn block_hashes_of_base(
+        &self,
+        generation: Generation,
+        base: Chain,
+    ) -> Option<Arc<BaseBlockHashes>> {
         match self.lists.get(&generation) {
             Some((of, BlockListState::Here(blocks))) if *of == base => Some(blocks.clone()),
             _ => None,
@@ -69,41 +78,46 @@ impl LocalFile {
     }
 
     /// Removes the lists of files that are gone.
-    pub fn drop_lists_below(&mut self, generation: Generation) {
+    pub fn drop_block_lists_below(&mut self, generation: Generation) {
         self.lists.retain(|of, _| *of >= generation);
     }
 
-    pub fn put_list(&mut self, generation: Generation, base: Chain, listed: BlockListState) {
+    pub fn set_block_list_state(
+        &mut self,
+        generation: Generation,
+        base: Chain,
+        listed: BlockListState,
+    ) {
         self.lists.insert(generation, (base, listed));
     }
 
-    pub fn drop_list(&mut self, generation: Generation) {
+    pub fn drop_block_list(&mut self, generation: Generation) {
         self.lists.remove(&generation);
     }
 
-    pub fn keep_old(&mut self, generation: Generation, shelf: Shelf) {
-        self.old.insert(generation, shelf);
+    pub fn add_old_shelf(&mut self, generation: Generation, shelf: Shelf) {
+        self.old_shelves.insert(generation, shelf);
     }
 
     pub fn take_old(&mut self, generation: Generation) -> Option<Shelf> {
-        self.old.remove(&generation)
+        self.old_shelves.remove(&generation)
     }
 
-    pub fn close_old(&mut self, is_wanted: impl Fn(&str) -> bool) {
-        self.old.retain(|_, shelf| !is_wanted(shelf.name()));
+    pub fn close_old_shelves_if(&mut self, is_wanted: impl Fn(&str) -> bool) {
+        self.old_shelves.retain(|_, shelf| !is_wanted(shelf.name()));
     }
 }
 
-pub fn may_give(extent: VisibleExtent, cx: &Context) -> Result<(), Refusal> {
+pub fn check_tools_may_copy(extent: VisibleExtent, cx: &Context) -> Result<(), Refusal> {
     let shelf = &cx.file.shelf;
-    let recovers = cx.voter.recovering().is_some();
+    let recovers = cx.voter.unrecovered_loss().is_some();
     // A new disk, and one that has lost its file, begin with a blank file that is not the database.
     let is_placeholder = || (recovers || shelf.tip().seq == Seq(0)) && shelf.is_blank();
     let why = match extent {
         _ if members::is_witness(cx) => "is a witness, and has no data".to_owned(),
         VisibleExtent::Held if is_placeholder() => "has no data yet".to_owned(),
-        VisibleExtent::Committed if cx.voter.quarantined().is_some() => {
-            format!("is quarantined ({})", cx.voter.why_quarantined())
+        VisibleExtent::Committed if cx.voter.quarantine().is_some() => {
+            format!("is quarantined ({})", cx.voter.quarantine_reason())
         }
         VisibleExtent::Committed if recovers => {
             "has lost data, and is fetching it again".to_owned()
@@ -113,22 +127,26 @@ pub fn may_give(extent: VisibleExtent, cx: &Context) -> Result<(), Refusal> {
     Err(format!("{} {why}: ask another node", cx.setup.me.name).into())
 }
 
-pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option<&'a Shelf> {
+pub fn servable_file_with_base<'a>(
+    generation: u64,
+    base_hash: &[u8],
+    cx: &'a Context,
+) -> Option<&'a Shelf> {
     // A node that has lost data itself is no source for others.
-    if cx.voter.quarantined().is_some() || cx.voter.recovering().is_some() {
+    if cx.voter.quarantine().is_some() || cx.voter.unrecovered_loss().is_some() {
         return None;
     }
     let is_wanted = |shelf: &&Shelf| {
         shelf.generation().0 == generation && shelf.base_hash().0[..] == *base_hash
     };
     // Nodes that do not have the state of a restore fetch its base before the election.
-    let next = cx.file.next.as_ref().map(|next| &next.shelf).filter(|next| next.is_restored());
-    [&cx.file.shelf].into_iter().chain(cx.file.old.values()).chain(next).find(is_wanted)
+    let next = cx.file.next_file.as_ref().map(|next| &next.shelf).filter(|next| next.is_restored());
+    [&cx.file.shelf].into_iter().chain(cx.file.old_shelves.values()).chain(next).find(is_wanted)
 }
 
 /// Marks as suspect the blocks in which this node's own list of a base differs from the agreed list, which has just
 /// arrived.
-pub fn suspect_by_list(
+pub fn suspect_blocks_by_agreed_list(
     generation: Generation,
     base: Chain,
     agreed: &BaseBlockHashes,
@@ -139,6 +157,7 @@ pub fn suspect_by_list(
         _ => return,
     };
     for (from, to) in wrong {
-        blocks_of(from, to).for_each(|block| local_file::doubt(generation, block, cx));
+        blocks_covering(from, to)
+            .for_each(|block| local_file::mark_block_suspect(generation, block, cx));
     }
 }

@@ -15,13 +15,13 @@ use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, Now, Tip};
 
 /// A disk is slow if most sampled syncs take this long. The alert `PackmasterSlowDisk` has the same limit.
-const SLOW_MS: u64 = 100;
+const SLOW_SYNC_MS: u64 = 100;
 /// Older samples say nothing about the disk.
 const SAMPLE_AGE_MS_MAX: u64 = 60_000;
-/// On a slow disk, `note_synced` takes at most one of this many syncs.
-const SYNCS_PER_NOTE: u64 = 20;
-/// During an election, `note_synced` waits this long after the last note.
-const NOTE_IN_ELECTION_MS: u64 = 120_000;
+/// On a slow disk, `write_sync_marker_if_due` takes at most one of this many syncs.
+const SYNCS_PER_SYNC_MARKER: u64 = 20;
+/// During an election, `write_sync_marker_if_due` waits this long after the last note.
+const ELECTION_MARKER_INTERVAL_MS: u64 = 120_000;
 
 #[derive(Serialize, Deserialize)]
 pub enum DiskTaskPurpose {
@@ -79,107 +79,117 @@ impl DiskTaskPurpose {
 #[derive(Serialize, Deserialize)]
 pub struct LastSyncMarker {
     generation: Generation,
-    offset: u64,
-    at: Now,
+    synced_offset: u64,
+    written_at: Now,
 }
 
 #[derive(Serialize, Deserialize)]
 struct PendingDiskTask {
     purpose: DiskTaskPurpose,
-    since: Now,
-    bytes: u64,
+    queued_at: Now,
+    write_bytes: u64,
 }
 
 /// The disk tasks that have not ended, by number. A process never uses a number twice.
 #[derive(Default, Serialize, Deserialize)]
 pub struct PendingDiskTasks {
-    begun: u64,
+    last_task_id: u64,
     /// Unfinished tasks. The disk does them in this order.
-    under_way: BTreeMap<u64, PendingDiskTask>,
-    bytes: u64,
+    unfinished: BTreeMap<u64, PendingDiskTask>,
+    pending_write_bytes: u64,
     /// When the last task ended. The next task has waited for the disk until then.
-    ended: Now,
+    last_task_end_time: Now,
     /// How long some of the last syncs took, in milliseconds. They do not overlap, so one slow sync is in only one of
     /// them.
-    samples_ms: [u64; 5],
-    sampled: Now,
-    recent_sync: RecentDuration,
+    sync_samples_ms: [u64; 5],
+    last_sample_time: Now,
+    recent_sync_duration: RecentDuration,
 }
 
 impl PendingDiskTasks {
-    pub fn has(&self, is_wanted: impl Fn(&DiskTaskPurpose) -> bool) -> bool {
-        self.under_way.values().any(|task| is_wanted(&task.purpose))
+    pub fn has_purpose(&self, is_wanted: impl Fn(&DiskTaskPurpose) -> bool) -> bool {
+        self.unfinished.values().any(|task| is_wanted(&task.purpose))
     }
 
     /// How long the disk has been working on the oldest task, minus the time that a slow disk needs for all the bytes
     /// it was given.
     pub fn late_ms(&self, now: Now, bytes_per_s_min: u64) -> u64 {
-        let bytes_ms = self.bytes * 1000 / bytes_per_s_min.max(1);
-        let Some((_, oldest)) = self.under_way.first_key_value() else { return 0 };
-        let took_ms = now.since_ms(oldest.since).min(now.since_ms(self.ended));
+        let bytes_ms = self.pending_write_bytes * 1000 / bytes_per_s_min.max(1);
+        let Some((_, oldest)) = self.unfinished.first_key_value() else { return 0 };
+        let took_ms = now.since_ms(oldest.queued_at).min(now.since_ms(self.last_task_end_time));
         took_ms.saturating_sub(bytes_ms)
     }
 
     /// Registers a task that is given to the disk, and returns its number.
-    pub fn begin(&mut self, purpose: DiskTaskPurpose, work: &DiskTask, now: Now) -> u64 {
-        self.begun += 1;
+    pub fn register_task(&mut self, purpose: DiskTaskPurpose, work: &DiskTask, now: Now) -> u64 {
+        self.last_task_id += 1;
         let bytes = match work {
             DiskTask::Append { bytes, .. } => bytes.len() as u64,
             // Other tasks write little.
             _ => 0,
         };
-        self.bytes += bytes;
-        self.under_way.insert(self.begun, PendingDiskTask { purpose, since: now, bytes });
-        self.begun
+        self.pending_write_bytes += bytes;
+        self.unfinished.insert(
+            self.last_task_id,
+            PendingDiskTask { purpose, queued_at: now, write_bytes: bytes },
+        );
+        self.last_task_id
     }
 
     /// Ends a task, and returns why it was started; None if there is no such task.
-    pub fn end(&mut self, task: u64, now: Now, bytes_per_s_min: u64) -> Option<DiskTaskPurpose> {
-        let task = self.under_way.remove(&task)?;
-        self.ended = now;
-        let is_one_sync = task.bytes > 0 || matches!(task.purpose, DiskTaskPurpose::Promise { .. });
-        if is_one_sync && task.since.mono_us >= self.sampled.mono_us {
-            let bytes_ms = self.bytes * 1000 / bytes_per_s_min.max(1);
-            self.note_sync(now.since_ms(task.since).saturating_sub(bytes_ms), now);
+    pub fn finish_task(
+        &mut self,
+        task: u64,
+        now: Now,
+        bytes_per_s_min: u64,
+    ) -> Option<DiskTaskPurpose> {
+        let task = self.unfinished.remove(&task)?;
+        self.last_task_end_time = now;
+        let is_one_sync =
+            task.write_bytes > 0 || matches!(task.purpose, DiskTaskPurpose::Promise { .. });
+        if is_one_sync && task.queued_at.mono_us >= self.last_sample_time.mono_us {
+            let bytes_ms = self.pending_write_bytes * 1000 / bytes_per_s_min.max(1);
+            self.record_sync_duration(now.since_ms(task.queued_at).saturating_sub(bytes_ms), now);
         }
-        self.bytes -= task.bytes;
+        self.pending_write_bytes -= task.write_bytes;
         Some(task.purpose)
     }
 
     /// Records how long a sync has taken that ends now. The Raft log's syncs count too.
-    pub fn note_sync(&mut self, ms: u64, now: Now) {
-        self.samples_ms.rotate_right(1);
-        self.samples_ms[0] = ms;
-        self.sampled = now;
-        self.recent_sync.note(ms, now);
+    pub fn record_sync_duration(&mut self, ms: u64, now: Now) {
+        self.sync_samples_ms.rotate_right(1);
+        self.sync_samples_ms[0] = ms;
+        self.last_sample_time = now;
+        self.recent_sync_duration.record_measurement(ms, now);
     }
 
     pub fn sync_ms(&self, now: Now) -> u64 {
-        self.recent_sync.ms(now)
+        self.recent_sync_duration.current_ms(now)
     }
 
     /// The median time of recent syncs, if the disk is slow. Only the status uses it.
-    pub fn slow_ms(&self, now: Now) -> Option<u64> {
-        let mut samples = self.samples_ms;
+    pub fn median_sync_ms_if_slow(&self, now: Now) -> Option<u64> {
+        let mut samples = self.sync_samples_ms;
         samples.sort_unstable();
         let median = samples[samples.len() / 2];
-        (median >= SLOW_MS && now.since_ms(self.sampled) < SAMPLE_AGE_MS_MAX).then_some(median)
+        (median >= SLOW_SYNC_MS && now.since_ms(self.last_sample_time) < SAMPLE_AGE_MS_MAX)
+            .then_some(median)
     }
 }
 
 impl LocalFile {
     /// Appends a verified transaction to the current file in memory. `write_appended` then sends the bytes to the disk.
-    pub fn extend(&mut self, tx: &ParsedTx, bytes: Bytes) {
-        self.checker.appended(tx, &bytes, &|oid| self.shelf.contains(oid));
+    pub fn append_in_memory(&mut self, tx: &ParsedTx, bytes: Bytes) {
+        self.checker.on_transaction_appended(tx, &bytes, &|oid| self.shelf.contains(oid));
         self.shelf.append(tx, bytes);
-        milestones::reach(Milestone::Appended(tx.meta.commit_id, tx.meta.seq));
+        milestones::record_milestone(Milestone::Appended(tx.meta.commit_id, tx.meta.seq));
     }
 
     /// The disk has everything up to `tip` in the file of `generation`, which may not be the current one any more.
-    pub fn on_appended(&mut self, generation: Generation, tip: Tip) {
+    pub fn on_append_durable(&mut self, generation: Generation, tip: Tip) {
         if generation != self.shelf.generation() {
             // The bytes were written to the old file before the flip. The new file has its own copy.
-            if let Some(old) = self.old.get_mut(&generation) {
+            if let Some(old) = self.old_shelves.get_mut(&generation) {
                 old.written_to(tip.offset);
             }
             return;
@@ -187,25 +197,25 @@ impl LocalFile {
         if tip.seq > self.shelf.tip().seq {
             return; // It was cut back in the meantime.
         }
-        if self.is_nameless() {
+        if self.is_unlinked() {
             // Until the file has its name in the directory again, synced data does not count as durable.
-            self.held_nameless = Some((generation, tip));
+            self.tip_synced_while_unlinked = Some((generation, tip));
             return;
         }
         self.shelf.written_to(tip.offset);
         self.durable = tip;
-        milestones::reach(Milestone::Durable(tip.seq));
-        self.durable_is_new = true;
+        milestones::record_milestone(Milestone::Durable(tip.seq));
+        self.is_durable_event_due = true;
     }
 
-    pub fn on_next_appended(&mut self, generation: Generation, tip: Tip) {
-        match &mut self.next {
+    pub fn on_next_file_append_durable(&mut self, generation: Generation, tip: Tip) {
+        match &mut self.next_file {
             Some(next) if next.shelf.generation() == generation => {
                 next.shelf.written_to(tip.offset);
-                next.durable = tip;
+                next.durable_tip = tip;
             }
             // The file has become the current one in the meantime.
-            _ => self.on_appended(generation, tip),
+            _ => self.on_append_durable(generation, tip),
         }
     }
 }
@@ -216,53 +226,54 @@ pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
     assert_eq!(offset + bytes.len() as u64, tip.offset, "all that was appended is written");
     let purpose = DiskTaskPurpose::Append { generation: cx.file.shelf.generation(), tip };
     let file = cx.file.shelf.file();
-    cx.disk(purpose, DiskTask::Append { file, offset, bytes });
+    cx.queue_task(purpose, DiskTask::Append { file, offset, bytes });
 }
 
 /// Notes how far the file is synced, at most once per `NOTE_SYNCED_MS`. The next start need not write these bytes
 /// again (`storage::synced`). The disk's thread writes the note after the sync that it describes. The first note of
 /// a generation is written at once, since without one the whole file would be written again.
-pub fn note_synced(cx: &mut Context) {
+pub fn write_sync_marker_if_due(cx: &mut Context) {
     let generation = cx.file.shelf.generation();
     let offset = cx.file.durable.offset;
     // During an election, the note's sync would delay the commits that wait for the new master.
     let every_ms = if cx.control.is_electing() {
-        NOTE_IN_ELECTION_MS
+        ELECTION_MARKER_INTERVAL_MS
     } else {
-        NOTE_SYNCED_MS.max(SYNCS_PER_NOTE * cx.tasks.sync_ms(cx.now))
+        NOTE_SYNCED_MS.max(SYNCS_PER_SYNC_MARKER * cx.tasks.sync_ms(cx.now))
     };
     let is_enough = |noted: &LastSyncMarker| {
         noted.generation == generation
-            && (noted.offset == offset || cx.now.since_ms(noted.at) < every_ms)
+            && (noted.synced_offset == offset || cx.now.since_ms(noted.written_at) < every_ms)
     };
     // While the file is being cut back, the durable position is about to decrease.
-    if cx.file.synced_noted.as_ref().is_some_and(is_enough) || cx.file.cutting {
+    if cx.file.last_sync_marker.as_ref().is_some_and(is_enough) || cx.file.is_cutting {
         return;
     }
-    cx.file.synced_noted = Some(LastSyncMarker { generation, offset, at: cx.now });
+    cx.file.last_sync_marker =
+        Some(LastSyncMarker { generation, synced_offset: offset, written_at: cx.now });
     let work = DiskTask::NoteSynced { generation, offset };
-    cx.disk(DiskTaskPurpose::Housekeeping, work);
+    cx.queue_task(DiskTaskPurpose::Housekeeping, work);
 }
 
-pub fn note_synced_at_once(cx: &mut Context) {
-    cx.file.synced_noted = None;
-    note_synced(cx);
+pub fn write_sync_marker_now(cx: &mut Context) {
+    cx.file.last_sync_marker = None;
+    write_sync_marker_if_due(cx);
 }
 
 /// Notifies the handlers once of all appends that the disk has finished in this round.
-pub fn poll_durable(cx: &mut Context) {
-    if std::mem::take(&mut cx.file.durable_is_new) {
+pub fn emit_durable_event_if_due(cx: &mut Context) {
+    if std::mem::take(&mut cx.file.is_durable_event_due) {
         cx.emit(Event::Durable);
     }
 }
 
-pub fn remove(names: Vec<String>, cx: &mut Context) {
-    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names });
+pub fn remove_files(names: Vec<String>, cx: &mut Context) {
+    cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names });
 }
 
 /// How long the disk or the Raft log has been late with a task, if that is long enough to count as stuck.
-pub fn stuck_ms(cx: &Context) -> Option<u64> {
-    let log_ms = cx.raft.persist_since().map_or(0, |since| cx.now.since_ms(since));
+pub fn disk_stuck_ms(cx: &Context) -> Option<u64> {
+    let log_ms = cx.raft.pending_write_since().map_or(0, |since| cx.now.since_ms(since));
     let mut bytes_per_s_min = cx.setup.timing.disk_bytes_per_s_min;
     if mutant!(DiskStuckByClock) {
         bytes_per_s_min = u64::MAX;
@@ -273,12 +284,12 @@ pub fn stuck_ms(cx: &Context) -> Option<u64> {
 }
 
 /// Ends a task that the disk has finished or failed, and returns its purpose; None if the task is unknown.
-pub fn end_task(task: u64, cx: &mut Context) -> Option<DiskTaskPurpose> {
-    cx.tasks.end(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
+pub fn finish_disk_task(task: u64, cx: &mut Context) -> Option<DiskTaskPurpose> {
+    cx.tasks.finish_task(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
 }
 
-pub fn slow_disk_ms(cx: &Context) -> Option<u64> {
-    if cx.setup.timing.reports_times { cx.tasks.slow_ms(cx.now) } else { None }
+pub fn slow_sync_ms_to_report(cx: &Context) -> Option<u64> {
+    if cx.setup.timing.reports_times { cx.tasks.median_sync_ms_if_slow(cx.now) } else { None }
 }
 
 #[cfg(test)]
@@ -295,13 +306,13 @@ mod tests {
         let file = MemDisk::default().create("current").unwrap();
         let mut tasks = PendingDiskTasks::default();
         let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 4000].into() };
-        let task = tasks.begin(DiskTaskPurpose::Housekeeping, &append, at(0));
+        let task = tasks.register_task(DiskTaskPurpose::Housekeeping, &append, at(0));
         assert_eq!(tasks.late_ms(at(3000), 1000), 0);
         assert_eq!(tasks.late_ms(at(5000), 1000), 1000);
         // The time of the second task begins when the first one has ended.
         let short = DiskTask::Remove { names: Vec::new() };
-        tasks.begin(DiskTaskPurpose::Housekeeping, &short, at(100));
-        tasks.end(task, at(5000), 1000);
+        tasks.register_task(DiskTaskPurpose::Housekeeping, &short, at(100));
+        tasks.finish_task(task, at(5000), 1000);
         assert_eq!(tasks.late_ms(at(5000), 1000), 0);
         assert_eq!(tasks.late_ms(at(7000), 1000), 2000);
     }
@@ -313,14 +324,14 @@ mod tests {
         let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 10].into() };
         let mut tasks = PendingDiskTasks::default();
         let slow = [0, 1000, 2000].map(|ms| {
-            for task in
-                [(); 8].map(|()| tasks.begin(DiskTaskPurpose::Housekeeping, &append, at(ms)))
+            for task in [(); 8]
+                .map(|()| tasks.register_task(DiskTaskPurpose::Housekeeping, &append, at(ms)))
             {
-                tasks.end(task, at(ms + 300), 1 << 20);
+                tasks.finish_task(task, at(ms + 300), 1 << 20);
             }
-            tasks.slow_ms(at(ms + 300))
+            tasks.median_sync_ms_if_slow(at(ms + 300))
         });
         assert_eq!(slow, [None, None, Some(300)]);
-        assert_eq!(tasks.slow_ms(at(2300 + SAMPLE_AGE_MS_MAX)), None);
+        assert_eq!(tasks.median_sync_ms_if_slow(at(2300 + SAMPLE_AGE_MS_MAX)), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Long transactions in pieces: the master reads them, and other nodes collect them.
 //!
-//! A slave receives pieces by appends, and an elected master by a tail fetch. Both keep them in `LocalFile::incoming`,
+//! A slave receives pieces by appends, and an elected master by a tail fetch. Both keep them in `LocalFile::incoming_pieces`,
 //! through fences, elections and changes of their role, until their file ends at another place.
 
 use bytes::Bytes;
@@ -15,26 +15,27 @@ use crate::types::{Chain, Generation, Tip};
 
 /// A piece of a transaction, after the check of its format.
 pub struct TransactionPiece {
-    end: Tip,
+    transaction_end: Tip,
     pub offset: u64,
     pub data: Bytes,
 }
 
 impl TransactionPiece {
-    pub fn checked(piece: pb::Piece) -> Result<TransactionPiece, WireError> {
-        let end = wire::tip("end of a transaction in pieces", piece.end.as_ref())?;
-        Ok(TransactionPiece { end, offset: piece.offset, data: piece.data })
+    pub fn decode(piece: pb::Piece) -> Result<TransactionPiece, WireError> {
+        let transaction_end =
+            wire::decode_tip("end of a transaction in pieces", piece.end.as_ref())?;
+        Ok(TransactionPiece { transaction_end, offset: piece.offset, data: piece.data })
     }
 
     pub fn key(&self, generation: Generation, base_hash: Chain, prev: Tip) -> TransactionKey {
-        TransactionKey { generation, base_hash, prev, end: self.end }
+        TransactionKey { generation, base_hash, prev, end: self.transaction_end }
     }
 }
 
 impl LocalFile {
     /// Reads a piece of the transaction after `prev` from this node's file, and returns it with the transaction's end.
     /// The piece is not verified here; the receiver verifies the whole transaction.
-    pub fn read_piece(
+    pub fn read_transaction_piece(
         &self,
         prev: &Tip,
         offset: u64,
@@ -47,37 +48,43 @@ impl LocalFile {
             0 => Bytes::new(),
             _ => self.shelf.read_part(prev.offset + offset, bytes)?,
         };
-        Ok((end, pb::Piece { end: Some(wire::put_tip(&end)), offset, data }))
+        Ok((end, pb::Piece { end: Some(wire::encode_tip(&end)), offset, data }))
     }
 
     /// Keeps a piece from a master whose epoch has ended, if it belongs to the transaction that this node is receiving.
-    pub fn take_late_piece(
+    pub fn keep_piece_of_ended_epoch(
         &mut self,
         key: &TransactionKey,
         piece: &TransactionPiece,
     ) -> HandlerResult {
         let ours = (self.shelf.generation(), self.shelf.base_hash(), self.shelf.tip());
-        if ours == (key.generation, key.base_hash, key.prev) && self.incoming.is_free_for(key) {
-            self.incoming.take(key, piece.offset, &piece.data)?;
+        if ours == (key.generation, key.base_hash, key.prev)
+            && self.incoming_pieces.is_free_for(key)
+        {
+            self.incoming_pieces.add_piece(key, piece.offset, &piece.data)?;
         }
         Ok(())
     }
 
     /// The transaction after this node's tip, if it is arriving in pieces: its end, and how many bytes have arrived.
-    pub fn incoming_after_tip(&self) -> Option<(Tip, u64)> {
+    pub fn incoming_progress(&self) -> Option<(Tip, u64)> {
         let shelf = &self.shelf;
-        self.incoming.after(shelf.generation(), shelf.base_hash(), &shelf.tip())
+        self.incoming_pieces.progress_after_tip(shelf.generation(), shelf.base_hash(), &shelf.tip())
     }
 
-    pub fn incoming_told(&self) -> Option<pb::Incoming> {
-        let (end, bytes) = self.incoming_after_tip()?;
-        Some(pb::Incoming { end: Some(wire::put_tip(&end)), bytes })
+    pub fn encode_incoming_progress(&self) -> Option<pb::Incoming> {
+        let (end, bytes) = self.incoming_progress()?;
+        Some(pb::Incoming { end: Some(wire::encode_tip(&end)), bytes })
     }
 
     /// Drops pieces of a transaction that does not follow this file any more.
-    pub fn forget_stale_incoming(&mut self) {
+    pub fn discard_stale_pieces(&mut self) {
         let shelf = &self.shelf;
-        self.incoming.keep_after(shelf.generation(), shelf.base_hash(), &shelf.tip());
+        self.incoming_pieces.discard_unless_after(
+            shelf.generation(),
+            shelf.base_hash(),
+            &shelf.tip(),
+        );
     }
 }
 

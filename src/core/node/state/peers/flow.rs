@@ -13,45 +13,46 @@ use crate::replication::quorum::Durability;
 use crate::types::{NodeId, Now};
 
 /// A peer counts as heard if its last message is at most this many heartbeat intervals old.
-const HEARD_HEARTBEATS: u64 = 4;
+const HEARD_WITHIN_HEARTBEATS: u64 = 4;
 /// The interval of keepalives. It is independent of the configuration, which may differ between the ends of a link.
 const KEEPALIVE_EVERY_MS: u64 = 300;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct StallCheckResult {
-    at: Now,
-    keepalive: RetryTimer,
+    checked_at: Now,
+    keepalive_timer: RetryTimer,
     /// This node cannot serve, because data does not flow to or from the master. The master itself may be this node.
-    pub(super) is_cut_off: bool,
+    pub(super) is_cut_off_from_master: bool,
     /// The peers with which this node has a stalled link, by the report of either end.
-    pub(super) stalled: Vec<NodeId>,
+    pub(super) stalled_peers: Vec<NodeId>,
 }
 
 /// The state of the links, for this node's heartbeats. None if this node does not check links.
 pub fn flow_report(cx: &Context) -> Option<FlowReport> {
     let timing = &cx.setup.timing;
     let health = &cx.peers.health;
-    let is_heard =
-        |id| health.peer(id).is_some_and(|peer| cx.now.since_ms(peer.heard) < timing.silence_ms);
-    Some(cx.peers.flow.report(is_heard, StallTimeouts::of(timing)?, cx.now))
+    let is_heard = |id| {
+        health.peer(id).is_some_and(|peer| cx.now.since_ms(peer.last_heard) < timing.silence_ms)
+    };
+    Some(cx.peers.stall_detector.flow_report(is_heard, StallTimeouts::of(timing)?, cx.now))
 }
 
 /// Checks whether data flows on each link, and sends keepalives. To be called at every tick of Raft.
-pub fn check_flow(cx: &mut Context) {
+pub fn check_links_for_stalls(cx: &mut Context) {
     let Some((before, limits)) = flow_report(cx).zip(StallTimeouts::of(&cx.setup.timing)) else {
         return;
     };
-    observe(&before, limits, cx);
+    feed_stall_detector(&before, limits, cx);
     send_keepalives(cx);
     let own =
         Beat { flow: flow_report(cx), views: cx.peers.health.views(cx.now), ..Beat::default() };
-    update_stalled(&own, cx);
+    update_stalled_peers(&own, cx);
     if own.flow != Some(before) {
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
     }
 }
 
-fn others(cx: &Context) -> Vec<NodeId> {
+fn other_member_ids(cx: &Context) -> Vec<NodeId> {
     cx.control.members().map(|member| member.id).filter(|id| *id != cx.setup.id).collect()
 }
 
@@ -59,34 +60,39 @@ fn recent_heartbeat(id: NodeId, cx: &Context) -> Option<&Beat> {
     cx.peers.health.recent_heartbeat(id, cx.setup.timing.silence_ms, cx.now)
 }
 
-fn observe(own: &FlowReport, limits: StallTimeouts, cx: &mut Context) {
+fn feed_stall_detector(own: &FlowReport, limits: StallTimeouts, cx: &mut Context) {
     let now = cx.now;
     let timing = &cx.setup.timing;
     // Time in which this node itself has stalled does not count.
-    let elapsed_ms = now.since_ms(cx.peers.checked.at).min(2 * timing.raft_tick_ms);
-    cx.peers.checked.at = now;
-    let heard_ms = HEARD_HEARTBEATS * timing.beat_ms;
+    let elapsed_ms =
+        now.since_ms(cx.peers.last_stall_check.checked_at).min(2 * timing.raft_tick_ms);
+    cx.peers.last_stall_check.checked_at = now;
+    let heard_ms = HEARD_WITHIN_HEARTBEATS * timing.beat_ms;
     // No link is checked while this node takes no part, because the other nodes may ignore such a node, or a new one.
-    let peers = if voter::is_silent(cx) { Vec::new() } else { others(cx) };
-    cx.peers.flow.retain(|id| peers.contains(&id));
+    let peers = if voter::must_stay_silent(cx) { Vec::new() } else { other_member_ids(cx) };
+    cx.peers.stall_detector.retain_peers(|id| peers.contains(&id));
     let reports = peers.iter().filter_map(|id| recent_heartbeat(*id, cx)?.flow.as_ref());
-    let is_in_doubt =
+    let is_probing_needed =
         reports.chain([own]).any(|flow| flow.clients_wait || !flow.suspected.is_empty());
     for id in peers {
-        let peer = cx.peers.health.peer(id).filter(|peer| now.since_ms(peer.heard) < heard_ms);
+        let peer = cx.peers.health.peer(id).filter(|peer| now.since_ms(peer.last_heard) < heard_ms);
         let Some((beat, _)) = peer.and_then(|peer| peer.beat.as_ref()) else { continue };
         // A peer of 0.3.0 sends no keepalives, and neither does one that does not know this member yet.
         if beat.flow.is_none() || beat.views.iter().all(|view| view.node != cx.setup.id.0) {
             continue;
         }
-        let observed = LinkCheckInput { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
-        cx.peers.flow.advance(id, &observed, elapsed_ms, limits, now);
+        let observed = LinkCheckInput {
+            peer_boot: beat.boot,
+            expected_data: data_expected_from(id, beat, cx),
+            is_probing_needed,
+        };
+        cx.peers.stall_detector.advance_link_timers(id, &observed, elapsed_ms, limits, now);
     }
 }
 
 /// The data that this node awaits from this peer. Nothing if its own disk or the master's could explain a delay.
-fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
-    if cx.control.fencing().is_some() {
+fn data_expected_from(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
+    if cx.control.pending_election().is_some() {
         return DataExpectedFromMaster::AsBefore;
     }
     let tip = cx.file.tip().seq;
@@ -97,14 +103,14 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
     let is_ready = || {
         !members::is_witness(cx)
             && local_file::is_current_file(cx)
-            && !cx.file.cutting()
-            && !cx.file.awaits_space()
+            && !cx.file.is_cutting()
+            && !cx.file.is_waiting_for_space()
             && cx.file.durable().seq == tip
             && !is_damaged(beat.rot.as_deref())
-            && !is_damaged(local_file::rot_report(cx).as_ref())
+            && !is_damaged(local_file::corruption_report(cx).as_ref())
     };
     if is_behind && is_ready() {
-        let incoming_bytes = cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes);
+        let incoming_bytes = cx.file.incoming_progress().map_or(0, |(_, bytes)| bytes);
         DataExpectedFromMaster::DataAfter((tip, incoming_bytes))
     } else {
         DataExpectedFromMaster::Nothing
@@ -112,17 +118,17 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFromMaster {
 }
 
 fn send_keepalives(cx: &mut Context) {
-    let is_due = cx.peers.checked.keepalive.take(KEEPALIVE_EVERY_MS, cx.now);
-    for id in others(cx) {
-        if !super::is_heard(id, cx) && !mutant!(DeafPeerIgnored) {
+    let is_due = cx.peers.last_stall_check.keepalive_timer.take_if_due(KEEPALIVE_EVERY_MS, cx.now);
+    for id in other_member_ids(cx) {
+        if !super::is_peer_alive(id, cx) && !mutant!(DeafPeerIgnored) {
             continue;
         }
         // A peer of 0.3.0 would close the connection.
-        let Some(flow) = cx.peers.health.beat(id).and_then(|beat| beat.flow.as_ref()) else {
+        let Some(flow) = cx.peers.health.heartbeat(id).and_then(|beat| beat.flow.as_ref()) else {
             continue;
         };
         if flow.wants_probes.contains(&cx.setup.id.0)
-            && let Some(probe) = cx.peers.flow.take_probe(id, cx.now)
+            && let Some(probe) = cx.peers.stall_detector.take_due_probe(id, cx.now)
         {
             cx.send(id, Kind::Keepalive(probe));
         }
@@ -136,28 +142,30 @@ fn send_keepalives(cx: &mut Context) {
     }
 }
 
-fn update_stalled(own: &Beat, cx: &mut Context) {
+fn update_stalled_peers(own: &Beat, cx: &mut Context) {
     let me = cx.setup.id;
-    let beat = |id| if id == me { Some(own) } else { recent_heartbeat(id, cx) };
-    let links = MemberConnectivity { beat, silence_ms: cx.setup.timing.silence_ms };
-    let stalled = Vec::from_iter(others(cx).into_iter().filter(|id| links.is_stalled(me, *id)));
+    let heartbeat_of = |id| if id == me { Some(own) } else { recent_heartbeat(id, cx) };
+    let links = MemberConnectivity { heartbeat_of, silence_limit_ms: cx.setup.timing.silence_ms };
+    let stalled =
+        Vec::from_iter(other_member_ids(cx).into_iter().filter(|id| links.is_stalled(me, *id)));
     let is_local = cx.settings.durability == Durability::Local;
     let is_cut_off = cx.control.master().is_some_and(|(master, _)| {
-        stalled.contains(&master) || links.stop_master(master, &cx.control.voters(), is_local)
+        stalled.contains(&master) || links.blocks_master(master, &cx.control.voters(), is_local)
     });
-    for id in others(cx) {
-        let peer = || cx.control.name_of(id);
-        match (cx.peers.checked.stalled.contains(&id), stalled.contains(&id)) {
+    for id in other_member_ids(cx) {
+        let peer = || cx.control.member_name(id);
+        match (cx.peers.last_stall_check.stalled_peers.contains(&id), stalled.contains(&id)) {
             (false, true) => {
                 slog::warn!(cx.log, "data does not flow between this node and another, although heartbeats do. \
                 Check the MTU and the firewalls between them"; "peer" => peer())
             }
-            (true, false) if super::is_heard(id, cx) => {
+            (true, false) if super::is_peer_alive(id, cx) => {
                 slog::info!(cx.log, "data flows again"; "peer" => peer())
             }
             _ => {}
         }
     }
-    cx.peers.checked.is_cut_off = is_cut_off && !mutant!(StalledStaysInStep);
-    cx.peers.checked.stalled = if !mutant!(StalledStaysInStep) { stalled } else { Vec::new() };
+    cx.peers.last_stall_check.is_cut_off_from_master = is_cut_off && !mutant!(StalledStaysInStep);
+    cx.peers.last_stall_check.stalled_peers =
+        if !mutant!(StalledStaysInStep) { stalled } else { Vec::new() };
 }

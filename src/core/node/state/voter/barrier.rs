@@ -18,18 +18,21 @@ use crate::delays::PROPOSE_AGAIN_MS;
 use crate::node::state::{Context, PromiseRecoveryStage, consensus, local_file, members};
 use crate::storage::task::RECOVERING;
 
-pub fn poll_barrier(cx: &mut Context) {
+pub fn propose_barrier_if_promise_lost(cx: &mut Context) {
     // A witness has acknowledged no data, so it has none to recover.
-    if cx.voter.recovering.is_some() && cx.control.mastership().is_some() && members::is_witness(cx)
+    if cx.voter.unrecovered_loss.is_some()
+        && cx.control.mastership().is_some()
+        && members::is_witness(cx)
     {
-        cx.voter.recovering = None;
-        local_file::remove(vec![RECOVERING.into()], cx);
+        cx.voter.unrecovered_loss = None;
+        local_file::remove_files(vec![RECOVERING.into()], cx);
     }
-    let Some(PromiseRecoveryStage::Unknown { barrier_proposed }) = &mut cx.voter.lost_promise
+    let Some(PromiseRecoveryStage::Unknown { barrier_proposed }) = &mut cx.voter.promise_recovery
     else {
         return;
     };
-    if cx.voter.amnesia_check.is_some() || !barrier_proposed.take(PROPOSE_AGAIN_MS, cx.now) {
+    if cx.voter.rollback_check.is_some() || !barrier_proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now)
+    {
         return;
     }
     let barrier = Barrier { node: cx.setup.id.0, boot: cx.setup.boot.0 };

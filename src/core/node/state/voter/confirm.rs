@@ -7,10 +7,10 @@ use crate::replication::requests::RequestEnvelope;
 use crate::types::{Epoch, NodeId};
 
 /// Whether this node is certain that it has promised `epoch`, and no newer one.
-pub fn confirms(epoch: Epoch, cx: &Context) -> bool {
+pub fn may_confirm_epoch(epoch: Epoch, cx: &Context) -> bool {
     // A node that may have forgotten a newer promise must not confirm an older mastership.
     let proved = !cx.voter.is_unproved() || mutant!(UnprovedConfirms);
-    let sound = cx.voter.quarantined().is_none() || mutant!(SuspectConfirms);
+    let sound = cx.voter.quarantine().is_none() || mutant!(SuspectConfirms);
     // A late request of an earlier epoch must not be answered for this one. The master may be the same process,
     // whose rounds begin again with each epoch.
     let of_this_epoch = epoch == cx.voter.promised() || mutant!(ConfirmOfNewerEpoch);
@@ -20,11 +20,11 @@ pub fn confirms(epoch: Epoch, cx: &Context) -> bool {
 /// Sends a request to the master. A sync carries this node's confirmation if it can give one, and never a proxy's.
 pub fn ask_master(master: NodeId, mut request: RequestEnvelope, cx: &mut Context) {
     if let RequestToMaster::Sync | RequestToMaster::ConfirmedSync = request.ask {
-        request.ask = if confirms(request.epoch, cx) {
+        request.ask = if may_confirm_epoch(request.epoch, cx) {
             RequestToMaster::ConfirmedSync
         } else {
             RequestToMaster::Sync
         };
     }
-    cx.ask(master, request);
+    cx.send_request_to_master(master, request);
 }

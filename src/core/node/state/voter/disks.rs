@@ -16,14 +16,14 @@ use bytes::Bytes;
 use packmaster_proto::control::{Beat, PeerView, Replacements};
 use serde::{Deserialize, Serialize};
 
-use crate::delays::LEAD_FOR_STALE_MS;
+use crate::delays::LEADER_HANDOVER_AGAIN_MS;
 use crate::node::state::{Context, members, peers};
 use crate::types::NodeId;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct DiskReplacement {
-    replaces: [u8; 16],
-    uuid: [u8; 16],
+    old_uuid: [u8; 16],
+    new_uuid: [u8; 16],
 }
 
 /// Whether the sender of `beat` knows a disk of this node that was replaced after the sender's state.
@@ -36,11 +36,11 @@ pub(super) fn is_about_former_disk(beat: &Beat, view: &PeerView, cx: &Context) -
     if mutant!(ClaimLapsesByIndex) {
         return cx.raft.driver().applied() > beat.raft_applied;
     }
-    outdates(cx.control.replacements(), me, &view.disk_uuid, beat.raft_applied)
+    is_disk_replaced_since(cx.control.replacements(), me, &view.disk_uuid, beat.raft_applied)
 }
 
 /// Remembers `disk` if it has replaced the sender's `known` disk by a command that this node has not applied yet.
-pub fn note_newer_disk(
+pub fn record_replacement_disk(
     from: NodeId,
     known: [u8; 16],
     disk: [u8; 16],
@@ -53,35 +53,35 @@ pub fn note_newer_disk(
     }
     let applied = cx.raft.driver().applied();
     let is_newer = match &beat.replacements {
-        Some(theirs) => outdates(theirs, from, &known, applied),
+        Some(theirs) => is_disk_replaced_since(theirs, from, &known, applied),
         // Version 0.2.0 reports no replacements. A replaced disk never applies the command that replaces it, so such a
         // disk is ahead of this node only after a rollback.
         None => beat.raft_applied > applied && !cx.control.replacements().was_disk_of(from, &disk),
     };
     if is_newer && has_same_rescues(beat, cx) {
-        cx.voter.newer_disks.insert(from, DiskReplacement { replaces: known, uuid: disk });
-    } else if newer_disk(from, cx) == Some(disk) {
+        cx.voter.newer_disks.insert(from, DiskReplacement { old_uuid: known, new_uuid: disk });
+    } else if unapplied_replacement_disk(from, cx) == Some(disk) {
         cx.voter.newer_disks.remove(&from);
     }
 }
 
 /// The disk that has replaced the one in this node's state, by a command that this node has yet to apply.
-pub fn newer_disk(id: NodeId, cx: &Context) -> Option<[u8; 16]> {
+pub fn unapplied_replacement_disk(id: NodeId, cx: &Context) -> Option<[u8; 16]> {
     let newer = cx.voter.newer_disks.get(&id)?;
-    (cx.control.member(id)?.disk_uuid == Some(newer.replaces)).then_some(newer.uuid)
+    (cx.control.member(id)?.disk_uuid == Some(newer.old_uuid)).then_some(newer.new_uuid)
 }
 
 /// Adds to a view the uuid of the disk that it is about, or removes the view's claims if that disk was replaced.
-pub(super) fn bind_to_disk(view: &mut PeerView, cx: &Context) {
+pub(super) fn bind_view_to_disk(view: &mut PeerView, cx: &Context) {
     let id = NodeId(view.node);
-    if newer_disk(id, cx).is_some() {
+    if unapplied_replacement_disk(id, cx).is_some() {
         view.promised = 0;
         view.acked_epoch = 0;
         view.acked_seq = 0;
         return;
     }
     // A node of 0.2.0 believes any accuser. So this node first waits for what the member reports about its disk.
-    if peers::live_heartbeat(id, cx).is_some() || members::other_disk(id, cx).is_some() {
+    if peers::live_heartbeat(id, cx).is_some() || members::unexpected_disk_of(id, cx).is_some() {
         let disk = cx.control.member(id).and_then(|member| member.disk_uuid);
         view.disk_uuid = disk.map(|uuid| Bytes::copy_from_slice(&uuid)).unwrap_or_default();
     }
@@ -89,7 +89,7 @@ pub(super) fn bind_to_disk(view: &mut PeerView, cx: &Context) {
 
 /// Transfers Raft leadership to a voter whose disk a stale member knows. A member of 0.2.0 ignores a leader of which it
 /// knows only a former disk.
-pub(super) fn find_leader_for(stale: &Beat, cx: &mut Context) {
+pub(super) fn transfer_lead_for_stale_member(stale: &Beat, cx: &mut Context) {
     if stale.replacements.is_some() || stale.quarantined.is_some() || !cx.raft.driver().is_leader()
     {
         return;
@@ -102,10 +102,10 @@ pub(super) fn find_leader_for(stale: &Beat, cx: &mut Context) {
     let takes_part = |id| peers::live_heartbeat(id, cx).is_some_and(|beat| beat.takes_part);
     let leader = cx.control.raft_voters().into_iter().find(|id| is_known(*id) && takes_part(*id));
     if let Some(leader) = leader
-        && cx.voter.led_for_stale.take(LEAD_FOR_STALE_MS, cx.now)
+        && cx.voter.stale_member_transfer_timer.take_if_due(LEADER_HANDOVER_AGAIN_MS, cx.now)
     {
         slog::info!(cx.log, "a member does not know this node's disk yet, so another node is asked to lead Raft";
-            "to" => cx.control.name_of(leader));
+            "to" => cx.control.member_name(leader));
         cx.raft.driver_mut().transfer_leader(leader);
     }
 }
@@ -116,7 +116,12 @@ fn has_same_rescues(beat: &Beat, cx: &Context) -> bool {
     beat.rescues.iter().map(|id| &id[..]).eq(ours)
 }
 
-fn outdates(replacements: &Replacements, node: NodeId, disk: &[u8], applied: u64) -> bool {
+fn is_disk_replaced_since(
+    replacements: &Replacements,
+    node: NodeId,
+    disk: &[u8],
+    applied: u64,
+) -> bool {
     replacements.outdates(node, disk, applied) && !mutant!(StaleClaimBelieved)
 }
 

@@ -7,27 +7,27 @@
 use packmaster_proto::control::{FenceReport, Quarantine, QuarantineCause};
 
 use super::Voter;
-use crate::admin::advice::begin_anew;
+use crate::admin::advice::recreate_cluster_command;
 use crate::control::EPOCH_MAX;
 use crate::failover::election::VoterPositionReport;
 use crate::node::state::{Context, Event, HandlerResult, consensus, voter};
-use crate::plausible::{EPOCH_AHEAD_MAX, ImplausibleNumber, within};
+use crate::plausible::{EPOCH_AHEAD_MAX, ImplausibleNumber, not_far_ahead};
 use crate::replication::wire::{self, Position};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId};
 
 impl Voter {
     /// Why this node's report about its file does not count; None if it does.
-    pub fn told_quarantine(&self) -> Option<Quarantine> {
-        let unrestored = self.unrestored_at.map(|offset| {
+    pub fn quarantine_to_report(&self) -> Option<Quarantine> {
+        let unrestored = self.unrepairable_offset.map(|offset| {
             format!(
                 "its file is damaged after offset {offset}, and no node that answers has these bytes intact. Nothing \
                  is deleted: the rest of the file is in orphans/"
             )
         });
-        let (cause, why) = match (self.quarantined(), self.recovering) {
+        let (cause, why) = match (self.quarantine(), self.unrecovered_loss) {
             (Some(quarantined), _) => return Some(quarantined.clone()),
             (None, None) => return None,
-            (None, Some(_)) if self.awaits_epoch.is_some() => (
+            (None, Some(_)) if self.recovered_within_epoch.is_some() => (
                 QuarantineCause::AwaitsEpoch,
                 "recovering: its file has all lost data back. It counts again from the next epoch on, which the Raft \
                  leader starts within a minute",
@@ -47,19 +47,19 @@ impl Voter {
 /// after the greatest promise. So an epoch is accepted only if its fence is in this node's applied log, or if it is
 /// close to the epochs that this node knows. Otherwise the caller ignores the message, and the status names its
 /// sender.
-pub fn is_plausible_epoch(
+pub fn check_epoch_plausible(
     from: NodeId,
-    what: &'static str,
+    field: &'static str,
     epoch: Epoch,
     cx: &mut Context,
 ) -> bool {
     let ours = cx.voter.promised.max(cx.control.epoch());
     let ahead = if !mutant!(FarEpochBelieved) { EPOCH_AHEAD_MAX } else { EPOCH_MAX };
-    let near = within(what, epoch.0, ours.0, ahead);
+    let near = not_far_ahead(field, epoch.0, ours.0, ahead);
     if near.is_ok() && epoch.0 < EPOCH_MAX {
         return true;
     }
-    let number = ImplausibleNumber { what, theirs: epoch.0, ours: ours.0 };
+    let number = ImplausibleNumber { field, peer_value: epoch.0, own_value: ours.0 };
     consensus::report_implausible(from, &number.to_string(), cx);
     false
 }
@@ -67,17 +67,17 @@ pub fn is_plausible_epoch(
 /// For the only node of a cluster whose file is not the agreed one: why the node cannot continue, and which command
 /// creates a new cluster from this file. This is known only when the whole Raft log is applied, since a start
 /// replays past fences. In a cluster of several nodes, the others have the right file.
-pub fn other_file(cx: &Context) -> Option<String> {
+pub fn replaced_data_file_error(cx: &Context) -> Option<String> {
     let alone = cx.control.voters() == [cx.setup.id] && cx.raft.driver().is_up_to_date();
     let current = cx.control.generation()?;
-    let file = cx.file.position();
+    let file = cx.file.durable_position();
     let is_older = file.generation < current.number;
     // With a witness or a learner, the only voter has a blank file while it reconstructs its own.
-    let is_lost = cx.voter.recovering.is_some() && cx.file.shelf().is_placeholder();
+    let is_lost = cx.voter.unrecovered_loss.is_some() && cx.file.shelf().is_empty_placeholder();
     if !alone || is_older || is_lost || file.same_file(current.number, current.base_hash) {
         return None;
     }
-    let command = begin_anew(&cx.setup.process);
+    let command = recreate_cluster_command(&cx.setup.process);
     Some(format!(
         "its data file is not the one that it had (generation {} with base {}; the node's own is generation {} with \
          base {}): the file was packed, adopted or replaced while the node was stopped. To start again from this file, \
@@ -89,10 +89,10 @@ pub fn other_file(cx: &Context) -> Option<String> {
 /// While this node recovers: the greatest position that it can ever have acknowledged; None if that is unknown. It
 /// is also unknown if other nodes have heard of a greater one, since the file was then too short before the damage
 /// was found.
-pub fn bound(cx: &Context) -> Option<Position> {
-    let loss = cx.voter.recovering?;
+pub fn acknowledged_upper_bound(cx: &Context) -> Option<Position> {
+    let loss = cx.voter.unrecovered_loss?;
     let tip = loss.bound?;
-    if cx.voter.quarantined().is_some() || voter::is_remembered_beyond(loss.epoch, tip.seq, cx) {
+    if cx.voter.quarantine().is_some() || voter::is_remembered_beyond(loss.epoch, tip.seq, cx) {
         return None;
     }
     let generation = if loss.generation.0 == u64::MAX { Generation(0) } else { loss.generation };
@@ -106,11 +106,12 @@ fn agrees_with_heartbeat(from: NodeId, report: &VoterPositionReport, cx: &mut Co
     if cx.control.generation().is_some() || from == cx.setup.id {
         return true;
     }
-    let beat = cx.peers.health().beat(from).filter(|beat| beat.boot == report.boot.0);
+    let beat = cx.peers.health().heartbeat(from).filter(|beat| beat.boot == report.boot.0);
     let reported = beat.and_then(|beat| beat.position.as_ref()).map(|position| position.generation);
     let theirs = report.position.generation.0;
-    if let Some(ours) = reported.filter(|reported| *reported != theirs) {
-        let number = ImplausibleNumber { what: "generation of its file", theirs, ours };
+    if let Some(own_value) = reported.filter(|reported| *reported != theirs) {
+        let number =
+            ImplausibleNumber { field: "generation of its file", peer_value: theirs, own_value };
         consensus::report_implausible(from, &number.to_string(), cx);
     }
     reported == Some(theirs)
@@ -119,32 +120,33 @@ fn agrees_with_heartbeat(from: NodeId, report: &VoterPositionReport, cx: &mut Co
 /// A voter has reported its position to this node as the Raft leader.
 pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> HandlerResult {
     let text = |error: wire::WireError| format!("fence report: {error}");
-    let next = match report.next_generation {
+    let next_generation = match report.next_generation {
         0 => None,
         number => {
-            let base = wire::chain("next base hash", &report.next_base_hash).map_err(text)?;
+            let base =
+                wire::decode_chain("next base hash", &report.next_base_hash).map_err(text)?;
             Some((PackId(report.next_pack), Generation(number), base))
         }
     };
-    let bound = report.bound.as_ref().map(|bound| wire::position("bound", Some(bound)));
+    let bound = report.bound.as_ref().map(|bound| wire::decode_position("bound", Some(bound)));
     let report = VoterPositionReport {
         epoch: Epoch(report.epoch),
         boot: BootId(report.boot),
-        position: wire::position("position", report.position.as_ref()).map_err(text)?,
+        position: wire::decode_position("position", report.position.as_ref()).map_err(text)?,
         quarantined: report.quarantined,
-        next,
-        blank: report.blank,
+        next_generation,
+        is_file_blank: report.blank,
         may_be_master: report.may_be_master,
-        failing: report.failing,
-        bad_from: report.bad_from.checked_sub(1),
-        recovering: report.recovering,
-        bound: bound.transpose().map_err(text)?,
+        is_failing: report.failing,
+        first_damaged_offset: report.bad_from.checked_sub(1),
+        is_recovering: report.recovering,
+        ack_bound: bound.transpose().map_err(text)?,
     };
     if !agrees_with_heartbeat(from, &report, cx) {
         return Ok(());
     }
     cx.emit(Event::Reported(from, Box::new(report)));
-    cx.decide_soon();
+    cx.request_controller_run();
     Ok(())
 }
 

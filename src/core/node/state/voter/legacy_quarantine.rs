@@ -37,18 +37,18 @@ pub fn end_quarantine_if_disproved(cx: &mut Context) {
     }
     let counting = beats.iter().filter(|beat| beat.quarantined.is_none() && !beat.rejoins);
     let positions =
-        counting.filter_map(|beat| wire::position("position", beat.position.as_ref()).ok());
+        counting.filter_map(|beat| wire::decode_position("position", beat.position.as_ref()).ok());
     if let Some(greatest) = positions.max_by_key(|position| position.tip.order()) {
-        recover_up_to(greatest, cx);
+        begin_recovery_up_to(greatest, cx);
     }
     slog::warn!(
         cx.log,
         "the quarantine of this node ends: its disk has replaced another one, and no voter knows of anything that it \
          lacks"
     );
-    local_file::remove(vec![AMNESIAC.into()], cx);
-    voter::take_part(VotingEligibilityChange::Acquitted, cx);
-    cx.heartbeat_soon();
+    local_file::remove_files(vec![AMNESIAC.into()], cx);
+    voter::resume_taking_part(VotingEligibilityChange::Acquitted, cx);
+    cx.request_heartbeat();
 }
 
 /// The heartbeats of all other voters; None unless all answer. The only voter asks all other members.
@@ -62,8 +62,8 @@ fn heartbeats_of_voters(cx: &Context) -> Option<Vec<&Beat>> {
     voters.iter().map(beat).collect::<Option<Vec<_>>>().filter(|beats| !beats.is_empty())
 }
 
-fn recover_up_to(Position { generation, tip, .. }: Position, cx: &mut Context) {
-    let own = cx.voter.recovering.map_or(Some(cx.file.durable()), |loss| loss.bound);
+fn begin_recovery_up_to(Position { generation, tip, .. }: Position, cx: &mut Context) {
+    let own = cx.voter.unrecovered_loss.map_or(Some(cx.file.durable()), |loss| loss.bound);
     // If a loss without a bound is recorded, the node already waits for all data.
     if members::is_witness(cx) || own.is_none_or(|own| own.order() >= tip.order()) {
         return;

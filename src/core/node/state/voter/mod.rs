@@ -27,7 +27,7 @@ use crate::types::{BootId, Epoch, NodeId};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.
-pub const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a \
+pub const AMNESIA_REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a \
     Raft leader. If they have a leader and this node does not recover, move its data directory away, start the node \
     with an empty one, and admit it with `packmaster ctl member replace`. If they have no leader, see `packmaster ctl \
     status`";
@@ -36,117 +36,120 @@ pub const REMEDY: &str = "Leave this node running: it usually comes back by itse
 #[derive(Serialize, Deserialize)]
 pub struct Voter {
     /// The newest epoch that this node has promised: it accepts nothing from older epochs. A crash can undo everything
-    /// after `promise_durable`.
+    /// after `durable_promise`.
     promised: Epoch,
-    promise_durable: Epoch,
+    durable_promise: Epoch,
     /// The Raft leader that waits for this node's position in this epoch. It gets the report when the promise is
     /// durable.
-    fence_asked_by: Option<(Epoch, NodeId)>,
-    trust: OwnDiskTrust,
-    raft_log: RaftLogCondition,
+    leader_awaiting_report: Option<(Epoch, NodeId)>,
+    disk_trust: OwnDiskTrust,
+    raft_log_condition: RaftLogCondition,
     /// The disk has lost the promise. Until there is a new one, this node takes no part in replicating data. It does
     /// vote in Raft.
-    lost_promise: Option<PromiseRecoveryStage>,
+    promise_recovery: Option<PromiseRecoveryStage>,
     /// The rollback check that runs after a start. Until it has ended, this node takes no part, since the others may
     /// know of promises that are missing on this disk.
-    amnesia_check: Option<RollbackCheck>,
+    rollback_check: Option<RollbackCheck>,
     /// This disk has lost data that this node may have acknowledged. Until all of it is recovered, nothing that this
     /// node acknowledges counts.
-    recovering: Option<LossBound>,
+    unrecovered_loss: Option<LossBound>,
     /// While recovering: this node has everything that the master of this epoch has announced. Only a later epoch
     /// proves that nothing is missing.
-    awaits_epoch: Option<Epoch>,
+    recovered_within_epoch: Option<Epoch>,
     /// While recovering without a master: no node that answers has intact bytes for the damaged file at this offset.
-    unrestored_at: Option<u64>,
+    unrepairable_offset: Option<u64>,
     /// For each member that has lost its Raft log: the process whose `Rejoin` was applied here.
-    rejoined: BTreeMap<NodeId, BootId>,
-    rejoin_helped: BTreeMap<NodeId, RetryTimer>,
+    rejoined_boot_by_member: BTreeMap<NodeId, BootId>,
+    rejoin_help_timers: BTreeMap<NodeId, RetryTimer>,
     newer_disks: BTreeMap<NodeId, DiskReplacement>,
     /// When this node last gave up leading Raft, since a member did not know its disk.
-    led_for_stale: RetryTimer,
+    stale_member_transfer_timer: RetryTimer,
 }
 
 impl Voter {
     /// Creates the voter from the state found on the disk at startup.
     pub fn new(
         promised: Epoch,
-        trust: OwnDiskTrust,
-        raft_log: RaftLogCondition,
+        disk_trust: OwnDiskTrust,
+        raft_log_condition: RaftLogCondition,
         is_promise_lost: bool,
-        amnesia_check: Option<RollbackCheck>,
-        recovering: Option<LossBound>,
+        rollback_check: Option<RollbackCheck>,
+        unrecovered_loss: Option<LossBound>,
     ) -> Voter {
         let lost = PromiseRecoveryStage::Unknown { barrier_proposed: RetryTimer::default() };
         Voter {
             promised,
-            promise_durable: promised,
-            fence_asked_by: None,
-            trust,
-            raft_log,
-            lost_promise: is_promise_lost.then_some(lost),
-            amnesia_check,
-            recovering,
-            awaits_epoch: None,
-            unrestored_at: None,
-            rejoined: BTreeMap::new(),
-            rejoin_helped: BTreeMap::new(),
+            durable_promise: promised,
+            leader_awaiting_report: None,
+            disk_trust,
+            raft_log_condition,
+            promise_recovery: is_promise_lost.then_some(lost),
+            rollback_check,
+            unrecovered_loss,
+            recovered_within_epoch: None,
+            unrepairable_offset: None,
+            rejoined_boot_by_member: BTreeMap::new(),
+            rejoin_help_timers: BTreeMap::new(),
             newer_disks: BTreeMap::new(),
-            led_for_stale: RetryTimer::default(),
+            stale_member_transfer_timer: RetryTimer::default(),
         }
     }
 
-    getters!(copy promised: Epoch, promise_durable: Epoch, lost_promise: Option<PromiseRecoveryStage>);
-    getters!(copy recovering: Option<LossBound>, awaits_epoch: Option<Epoch>);
-    getters!(copy unrestored_at: Option<u64>);
+    getters!(copy promised: Epoch, durable_promise: Epoch, promise_recovery: Option<PromiseRecoveryStage>);
+    getters!(copy unrecovered_loss: Option<LossBound>, recovered_within_epoch: Option<Epoch>);
+    getters!(copy unrepairable_offset: Option<u64>);
 
-    pub fn promise(&mut self, epoch: Epoch) {
+    pub fn set_promised_epoch(&mut self, epoch: Epoch) {
         self.promised = epoch;
     }
 
-    pub fn report_later(&mut self, epoch: Epoch, leader: NodeId) {
-        self.fence_asked_by = Some((epoch, leader));
+    pub fn report_when_promise_durable(&mut self, epoch: Epoch, leader: NodeId) {
+        self.leader_awaiting_report = Some((epoch, leader));
     }
 
     /// Begins recovery: until all the lost data is back, nothing that this node acknowledges counts.
     pub fn begin_recovery(&mut self, loss: LossBound) {
-        self.recovering = Some(loss);
+        self.unrecovered_loss = Some(loss);
     }
 
     pub fn end_recovery(&mut self) {
-        self.recovering = None;
-        self.awaits_epoch = None;
+        self.unrecovered_loss = None;
+        self.recovered_within_epoch = None;
     }
 
     /// Sets the epoch that recovery awaits. Returns whether the value changed.
-    pub fn note_awaits_epoch(&mut self, epoch: Option<Epoch>) -> bool {
-        std::mem::replace(&mut self.awaits_epoch, epoch) != epoch
+    pub fn set_recovered_within_epoch(&mut self, epoch: Option<Epoch>) -> bool {
+        std::mem::replace(&mut self.recovered_within_epoch, epoch) != epoch
     }
 
     /// Sets the offset for which no node has intact bytes. Returns whether the value changed.
-    pub fn note_unrestored_at(&mut self, offset: Option<u64>) -> bool {
-        std::mem::replace(&mut self.unrestored_at, offset) != offset
+    pub fn set_unrepairable_offset(&mut self, offset: Option<u64>) -> bool {
+        std::mem::replace(&mut self.unrepairable_offset, offset) != offset
     }
 }
 
 /// Begins recovery, and has the disk record the loss for later processes.
 pub fn record_loss(loss: LossBound, cx: &mut Context) {
     cx.voter.begin_recovery(loss);
-    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
+    cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
 }
 
 /// The disk has the promise of `epoch`. Returns the Raft leader that waits for this node's position in that epoch.
 pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
-    cx.voter.promise_durable = epoch;
-    if matches!(cx.voter.lost_promise, Some(PromiseRecoveryStage::Written)) {
-        cx.voter.change(VotingEligibilityChange::PromiseReplaced);
+    cx.voter.durable_promise = epoch;
+    if matches!(cx.voter.promise_recovery, Some(PromiseRecoveryStage::Written)) {
+        cx.voter.change_eligibility(VotingEligibilityChange::PromiseReplaced);
         cx.emit(Event::TakesPart);
     }
-    cx.voter.fence_asked_by.take_if(|(requested, _)| *requested == epoch).map(|(_, leader)| leader)
+    cx.voter
+        .leader_awaiting_report
+        .take_if(|(requested, _)| *requested == epoch)
+        .map(|(_, leader)| leader)
 }
 
 /// Applies a change that removes one of the reasons why this node may not vote or acknowledge.
-fn take_part(change: VotingEligibilityChange, cx: &mut Context) {
-    cx.voter.change(change);
-    cx.raft.tick_now(cx.now);
+fn resume_taking_part(change: VotingEligibilityChange, cx: &mut Context) {
+    cx.voter.change_eligibility(change);
+    cx.raft.make_tick_due(cx.now);
     cx.emit(Event::TakesPart);
 }

@@ -13,7 +13,7 @@
 //!   waits until an administrator says that this one replaces it (`ctl member replace`).
 //!
 //! The configuration may be older than the cluster, and list only members that have lost their disks as well. So the
-//! node also waits briefly (`FOUND_AFTER_MS`), and forms no cluster if a member of an existing cluster connects.
+//! node also waits briefly (`CREATE_CLUSTER_AFTER_MS`), and forms no cluster if a member of an existing cluster connects.
 //!
 //! In the first case a majority must have stored its promise before any of them can become Raft leader, since no other
 //! member answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or
@@ -28,25 +28,27 @@ use crate::types::{Epoch, NodeId};
 
 /// Whether this node has never voted nor acknowledged anything in Raft, and no earlier process has either.
 pub fn is_blank_in_raft(cx: &Context) -> bool {
-    cx.raft.driver().is_blank() && cx.voter.raft_log != RaftLogCondition::Lost
+    cx.raft.driver().is_blank() && cx.voter.raft_log_condition != RaftLogCondition::Lost
 }
 
-pub fn poll_new_disk(cx: &mut Context) {
-    if !cx.voter.is_new() || cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Founded)) {
+pub fn found_cluster_if_all_are_new(cx: &mut Context) {
+    if !cx.voter.has_new_disk()
+        || cx.tasks.has_purpose(|purpose| matches!(purpose, DiskTaskPurpose::Founded))
+    {
         return;
     }
-    let is_early = cx.peers.listened_ms(cx.now) < cx.setup.found_after_ms;
-    if is_early || cx.voter.raft_log == RaftLogCondition::Newcomer {
+    let is_early = cx.peers.listening_duration_ms(cx.now) < cx.setup.found_after_ms;
+    if is_early || cx.voter.raft_log_condition == RaftLogCondition::Newcomer {
         return;
     }
     let others = cx.control.members().filter(|member| member.id != cx.setup.id);
     let founders = founders(cx);
     let is_blank = |id| {
-        let beat = cx.peers.health().beat(id);
+        let beat = cx.peers.health().heartbeat(id);
         beat.is_some_and(|beat| beat.raft_blank && beat.founders == founders)
     };
     if others.map(|member| member.id).all(is_blank) {
-        cx.disk(DiskTaskPurpose::Founded, DiskTask::Promise { epoch: Epoch(0) });
+        cx.queue_task(DiskTaskPurpose::Founded, DiskTask::Promise { epoch: Epoch(0) });
     }
 }
 
@@ -55,34 +57,34 @@ pub fn founders(cx: &Context) -> Vec<u64> {
 }
 
 /// For the status: why the cluster cannot be formed, if the members' configurations list different members.
-pub fn other_founders(cx: &Context) -> Option<String> {
+pub fn founder_mismatch_text(cx: &Context) -> Option<String> {
     let ours = founders(cx);
     let differs = |id: &NodeId| {
-        let beat = cx.peers.health().beat(*id);
+        let beat = cx.peers.health().heartbeat(*id);
         beat.is_some_and(|beat| beat.raft_blank && beat.founders != ours)
     };
     let other = cx.control.members().map(|member| member.id).find(differs)?;
-    let theirs = &cx.peers.health().beat(other)?.founders;
-    let name = cx.control.name_of(other);
+    let theirs = &cx.peers.health().heartbeat(other)?.founders;
+    let name = cx.control.member_name(other);
     Some(format!(
         "new: {name} lists the members {theirs:?}, and this node {ours:?}; correct the configurations"
     ))
 }
 
 /// The promise of epoch 0 is durable. This node takes part, unless a member of an existing cluster has connected since.
-pub fn on_founded(cx: &mut Context) {
-    if cx.voter.raft_log == RaftLogCondition::Newcomer {
+pub fn on_first_promise_durable(cx: &mut Context) {
+    if cx.voter.raft_log_condition == RaftLogCondition::Newcomer {
         // If the promise stayed, the next process would assume that the cluster has been formed.
-        return local_file::remove(vec![promise::NAME.into()], cx);
+        return local_file::remove_files(vec![promise::NAME.into()], cx);
     }
-    voter::take_part(VotingEligibilityChange::Founded, cx);
-    cx.heartbeat_soon();
+    voter::resume_taking_part(VotingEligibilityChange::Founded, cx);
+    cx.request_heartbeat();
 }
 
 /// Notes that a cluster exists already, so that a node with a new disk does not create a second one.
-pub fn on_cluster_found(name: &str, cx: &mut Context) {
-    if cx.voter.raft_log == RaftLogCondition::New {
-        cx.voter.change(VotingEligibilityChange::ClusterFound);
+pub fn on_existing_cluster_found(name: &str, cx: &mut Context) {
+    if cx.voter.raft_log_condition == RaftLogCondition::New {
+        cx.voter.change_eligibility(VotingEligibilityChange::ClusterFound);
         slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be \
             admitted"; "found" => name);
     }

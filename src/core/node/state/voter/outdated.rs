@@ -25,74 +25,74 @@ use crate::storage::task::{DiskTask, REJOINING};
 use crate::types::NodeId;
 
 /// Marks an outdated disk for a rejoin as soon as the other nodes can admit this node.
-pub fn poll_outdated(cx: &mut Context) {
+pub fn mark_outdated_disk_for_rejoin(cx: &mut Context) {
     let is_marker = |purpose: &DiskTaskPurpose| matches!(purpose, DiskTaskPurpose::Outdated);
-    if !cx.voter.is_amnesiac() || cx.tasks.has(is_marker) {
+    if !cx.voter.has_rollback_marker() || cx.tasks.has_purpose(is_marker) {
         return;
     }
-    if matches!(cx.voter.trust, OwnDiskTrust::Superseded(_)) || others_have_a_leader(cx) {
-        cx.disk(DiskTaskPurpose::Outdated, DiskTask::Create { name: REJOINING.into() });
+    if matches!(cx.voter.disk_trust, OwnDiskTrust::Superseded(_)) || others_have_a_leader(cx) {
+        cx.queue_task(DiskTaskPurpose::Outdated, DiskTask::Create { name: REJOINING.into() });
     } else {
         voter::end_quarantine_if_disproved(cx);
     }
 }
 
 /// Restarts the node, now that the marker file `REJOINING` is on the disk.
-pub fn on_outdated_marked(cx: &mut Context) {
-    let why = if matches!(cx.voter.trust, OwnDiskTrust::Superseded(_)) {
+pub fn restart_to_rejoin(cx: &mut Context) {
+    let why = if matches!(cx.voter.disk_trust, OwnDiskTrust::Superseded(_)) {
         "its cluster was replaced by a new one"
     } else {
         "its disk lacks what this node has reported to others"
     };
-    cx.start_again(&format!("{why}: it starts again with an empty Raft log"));
+    cx.exit_and_restart(&format!("{why}: it starts again with an empty Raft log"));
 }
 
 /// Handles a member's heartbeat that is ignored (`admit`). Either the member's disk is new, or it belongs to a cluster
 /// that an administrator created from its data because this cluster was lost. Then this node must not revive the old
 /// cluster. If the old cluster still works, the rescue was a mistake, and it continues until it needs a new Raft
 /// leader.
-pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
+pub fn on_successor_heartbeat(from: NodeId, beat: &Beat, cx: &mut Context) {
     // Without a leader, the successor cannot admit any node.
-    if !is_of_successor(beat, cx) || beat.raft_leader == 0 {
+    if !is_from_successor_cluster(beat, cx) || beat.raft_leader == 0 {
         return;
     }
     // A Raft leader does not prove that the old cluster works: nodes that have lost their data may still vote.
-    if members::present_leader(cx).is_some() && can_elect_without(from, cx) {
+    if members::live_raft_leader(cx).is_some() && can_elect_master_without(from, cx) {
         let what = "it belongs to a cluster that `packmaster ctl rescue` has created from this cluster's data. Clients \
             must use only one of the two clusters: stop the nodes of the other one";
-        return consensus::on_peer_odd(from, OddityKind::Stranger, what, cx);
+        return consensus::on_peer_oddity(from, OddityKind::Stranger, what, cx);
     }
-    let stands = cx.peers.claims_mut().make(from, PeerClaimKind::DiskForgotten, cx.now);
+    let stands = cx.peers.claims_mut().record_claim(from, PeerClaimKind::DiskForgotten, cx.now);
     // An earlier process may have exited between writing its two marker files.
     if !stands
-        || matches!(cx.voter.trust, OwnDiskTrust::Quarantined(_) | OwnDiskTrust::Superseded(_))
+        || matches!(cx.voter.disk_trust, OwnDiskTrust::Quarantined(_) | OwnDiskTrust::Superseded(_))
     {
         return;
     }
-    let name = cx.control.name_of(from);
-    let me = cx.control.name_of(cx.setup.id);
+    let name = cx.control.member_name(from);
+    let me = cx.control.member_name(cx.setup.id);
     let why = format!(
         "its cluster was replaced: {name} has created a new one with `packmaster ctl rescue`. This node keeps its \
          data. To admit it to the new cluster, run: packmaster ctl member replace {me}"
     );
     slog::crit!(cx.log, "this node belongs to a cluster that was replaced"; "why" => &why);
-    cx.voter.change(VotingEligibilityChange::GivenUp(why));
-    voter::mark_amnesiac(cx);
+    cx.voter.change_eligibility(VotingEligibilityChange::GivenUp(why));
+    voter::write_rollback_markers(cx);
 }
 
 /// Whether the heartbeat comes from a cluster that was created by a rescue from this node's cluster.
-pub fn is_of_successor(beat: &Beat, cx: &Context) -> bool {
+pub fn is_from_successor_cluster(beat: &Beat, cx: &Context) -> bool {
     is_successor(&beat.rescues, cx.control.rescues())
 }
 
 /// Whether enough other voters may still have their data to elect a master. Only a voter's own report rules it out.
-fn can_elect_without(gone: NodeId, cx: &Context) -> bool {
+fn can_elect_master_without(gone: NodeId, cx: &Context) -> bool {
     let voters = cx.control.voters();
     let has_data = |id: &&NodeId| {
         if **id == cx.setup.id {
-            cx.voter.recovering.is_none()
+            cx.voter.unrecovered_loss.is_none()
         } else {
-            cx.peers.health().beat(**id).is_none_or(|beat| beat.quarantined.is_none())
+            cx.peers.health().heartbeat(**id).is_none_or(|beat| beat.quarantined.is_none())
         }
     };
     let others = voters.iter().filter(|id| **id != gone);
@@ -100,20 +100,20 @@ fn can_elect_without(gone: NodeId, cx: &Context) -> bool {
 }
 
 /// Whether a cluster was created by a rescue from this node's cluster, and could admit this node.
-pub fn has_successor(cx: &Context) -> bool {
+pub fn has_live_successor_cluster(cx: &Context) -> bool {
     let mut beats = cx.control.members().filter_map(|member| peers::live_heartbeat(member.id, cx));
-    beats.any(|beat| is_of_successor(beat, cx) && beat.raft_leader != 0)
+    beats.any(|beat| is_from_successor_cluster(beat, cx) && beat.raft_leader != 0)
 }
 
 /// Moves a file whose history a rescue has discarded to `orphans/`, before anything can remove it as a leftover.
 /// It may be the only file that has the last transactions of that history.
-pub fn keep_given_up(name: String, cx: &mut Context) {
+pub fn orphan_file_discarded_by_rescue(name: String, cx: &mut Context) {
     if cx.control.rescues().is_empty() {
         return;
     }
-    cx.file.close_old(|old| old == name);
+    cx.file.close_old_shelves_if(|old| old == name);
     let to = format!("orphans/{name}-replaced-{}", cx.now.wall_us);
-    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Rename { from: name, to });
+    cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Rename { from: name, to });
 }
 
 fn others_have_a_leader(cx: &Context) -> bool {
@@ -123,7 +123,7 @@ fn others_have_a_leader(cx: &Context) -> bool {
         |id: &NodeId| peers::live_heartbeat(*id, cx).is_some_and(|beat| beat.raft_leader == id.0);
     let most = majority(voters.len());
     let silence_ms = cx.setup.timing.silence_ms;
-    let can_elect = cx.peers.health().elect_among(&others, most, silence_ms, cx.now);
+    let can_elect = cx.peers.health().can_elect_leader_among(&others, most, silence_ms, cx.now);
     can_elect && others.iter().any(leads) && !mutant!(AmnesiacTakesPart)
 }
 

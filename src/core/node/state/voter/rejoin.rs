@@ -18,9 +18,10 @@ use packmaster_proto::control::{Rejoin, Rejoined};
 
 use super::Voter;
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
-use crate::node::state::consensus::check_snapshot;
+use crate::node::state::consensus::check_snapshot_position;
 use crate::node::state::{
-    Context, DiskTaskPurpose, HandlerResult, VotingEligibilityChange, bad, consensus, peers, voter,
+    Context, DiskTaskPurpose, HandlerResult, VotingEligibilityChange, consensus, peers, refuse,
+    voter,
 };
 use crate::storage::task::{DiskTask, REJOINING};
 use crate::types::{BootId, NodeId};
@@ -31,13 +32,13 @@ impl Voter {
     /// Records an applied `Rejoin`. Every node does, since any node may be the leader when the state is to be sent.
     pub fn on_rejoin(&mut self, rejoin: &Rejoin) {
         let node = NodeId(rejoin.node);
-        self.rejoined.insert(node, BootId(rejoin.boot));
-        self.rejoin_helped.insert(node, RetryTimer::default());
+        self.rejoined_boot_by_member.insert(node, BootId(rejoin.boot));
+        self.rejoin_help_timers.insert(node, RetryTimer::default());
     }
 }
 
 /// Helps members that have lost their Raft log.
-pub fn poll_rejoins(cx: &mut Context) {
+pub fn help_rejoining_members(cx: &mut Context) {
     if !cx.raft.driver().is_leader() {
         return;
     }
@@ -47,15 +48,15 @@ pub fn poll_rejoins(cx: &mut Context) {
     };
     let waiting: Vec<_> = cx.control.members().filter_map(|member| rejoining(member.id)).collect();
     for (node, boot) in waiting {
-        let helped = cx.voter.rejoin_helped.entry(node).or_default();
-        if !helped.take(PROPOSE_AGAIN_MS, cx.now) {
+        let helped = cx.voter.rejoin_help_timers.entry(node).or_default();
+        if !helped.take_if_due(PROPOSE_AGAIN_MS, cx.now) {
             continue;
         }
-        if cx.voter.rejoined.get(&node) != Some(&boot) {
+        if cx.voter.rejoined_boot_by_member.get(&node) != Some(&boot) {
             consensus::propose(CommandKind::Rejoin(Rejoin { node: node.0, boot: boot.0 }), cx);
             continue;
         }
-        let snapshot = cx.raft.driver().snapshot_for(node, consensus::snapshot_of_control(cx));
+        let snapshot = cx.raft.driver().snapshot_for(node, consensus::encode_state_snapshot(cx));
         let rejoined = Rejoined { boot: boot.0, snapshot: Some(snapshot) };
         cx.send(node, Kind::Rejoined(rejoined));
     }
@@ -64,18 +65,18 @@ pub fn poll_rejoins(cx: &mut Context) {
 // ---- the node that has lost its log ----
 
 /// The Raft leader has sent the replicated state.
-pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> HandlerResult {
+pub fn on_rejoin_snapshot(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> HandlerResult {
     let snapshot = rejoined.snapshot.ok_or("a state without a snapshot")?;
     if snapshot.from != from.0 || snapshot.snapshot.is_none() {
-        return bad(format!("node {from} sent no state of its own"));
+        return refuse(format!("node {from} sent no state of its own"));
     }
     // A late snapshot was made for an earlier loss, and may be missing what was acknowledged since.
-    let is_late = !cx.voter.rejoins() || rejoined.boot != cx.setup.boot.0;
+    let is_late = !cx.voter.is_awaiting_raft_log() || rejoined.boot != cx.setup.boot.0;
     // A second state would replace the first one before that is durable, and so on.
     if is_late || cx.raft.driver().installing() {
         return Ok(());
     }
-    if let Err(number) = check_snapshot(&snapshot) {
+    if let Err(number) = check_snapshot_position(&snapshot) {
         consensus::report_implausible(from, &number.to_string(), cx);
         return Ok(());
     }
@@ -83,15 +84,18 @@ pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> Handle
 }
 
 /// The leader's state is durable here, so the marker file `REJOINING` can be removed.
-pub fn on_restored_after_loss(cx: &mut Context) {
-    if cx.voter.rejoins() {
-        cx.disk(DiskTaskPurpose::Rejoined, DiskTask::Remove { names: vec![REJOINING.into()] });
+pub fn remove_rejoining_marker(cx: &mut Context) {
+    if cx.voter.is_awaiting_raft_log() {
+        cx.queue_task(
+            DiskTaskPurpose::Rejoined,
+            DiskTask::Remove { names: vec![REJOINING.into()] },
+        );
     }
 }
 
 /// The marker file `REJOINING` is removed, so this node takes part again.
-pub fn on_rejoining_ended(cx: &mut Context) {
-    if cx.voter.is_new() {
+pub fn on_rejoining_marker_removed(cx: &mut Context) {
+    if cx.voter.has_new_disk() {
         slog::info!(cx.log, "this node was admitted, and has received the cluster's state")
     } else {
         slog::warn!(
@@ -100,6 +104,6 @@ pub fn on_rejoining_ended(cx: &mut Context) {
              node takes part again"
         )
     }
-    voter::take_part(VotingEligibilityChange::Rejoined, cx);
-    cx.heartbeat_soon();
+    voter::resume_taking_part(VotingEligibilityChange::Rejoined, cx);
+    cx.request_heartbeat();
 }

@@ -38,9 +38,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Voter;
 use crate::node::state::{
-    Context, DiskTaskPurpose, OwnDiskTrust, REMEDY, VotingEligibilityChange, consensus, voter,
+    AMNESIA_REMEDY, Context, DiskTaskPurpose, OwnDiskTrust, VotingEligibilityChange, consensus,
+    voter,
 };
-use crate::plausible::{EPOCH_AHEAD_MAX, PeerClaimKind, SEQ_AHEAD_MAX, within};
+use crate::plausible::{EPOCH_AHEAD_MAX, PeerClaimKind, SEQ_AHEAD_MAX, not_far_ahead};
 use crate::replication::quorum::majority;
 use crate::storage::task::{AMNESIAC, CONFIRMED, DiskTask};
 use crate::types::{Epoch, NodeId, Now, Seq};
@@ -48,17 +49,21 @@ use crate::types::{Epoch, NodeId, Now, Seq};
 /// The state of the rollback check on a node that has just started.
 #[derive(Serialize, Deserialize)]
 pub struct RollbackCheck {
-    since: Now,
+    started_at: Now,
     /// The last seq of the file at the start. What the node fetches later does not show that the disk remembers its
     /// acknowledgements.
-    had: Seq,
+    tip_seq_at_start: Seq,
     /// By member: how far it had applied the Raft log, according to its last heartbeat.
-    heard: BTreeMap<NodeId, u64>,
+    applied_index_by_member: BTreeMap<NodeId, u64>,
 }
 
 impl RollbackCheck {
-    pub fn new(now: Now, had: Seq) -> RollbackCheck {
-        RollbackCheck { since: now, had, heard: BTreeMap::new() }
+    pub fn new(now: Now, tip_seq_at_start: Seq) -> RollbackCheck {
+        RollbackCheck {
+            started_at: now,
+            tip_seq_at_start,
+            applied_index_by_member: BTreeMap::new(),
+        }
     }
 }
 
@@ -74,11 +79,13 @@ enum RollbackVerdict {
 impl Voter {
     /// Whether this node takes no part yet: the rollback check is running, or it has lost its promise or its Raft log.
     pub fn is_unproved(&self) -> bool {
-        self.is_checking() || self.lost_promise.is_some() || self.rejoins()
+        self.is_rollback_check_running()
+            || self.promise_recovery.is_some()
+            || self.is_awaiting_raft_log()
     }
 
-    fn is_checking(&self) -> bool {
-        self.amnesia_check.is_some() && !mutant!(AmnesiacTakesPart)
+    fn is_rollback_check_running(&self) -> bool {
+        self.rollback_check.is_some() && !mutant!(AmnesiacTakesPart)
     }
 }
 
@@ -86,16 +93,16 @@ impl Voter {
 pub fn is_accused(cx: &Context) -> bool {
     [PeerClaimKind::DiskForgotten, PeerClaimKind::Unsettled, PeerClaimKind::RaftLogForgotten]
         .iter()
-        .any(|claim| cx.peers.claims().is_made(*claim, cx.now))
+        .any(|claim| cx.peers.unproved_claims().is_claimed_by_any_peer(*claim, cx.now))
         && !mutant!(AmnesiacTakesPart)
         && !mutant!(AccusedTakesPart)
 }
 
 /// Whether this node must not send anything that counts: no vote, report, acknowledgement or confirmation.
-pub fn is_silent(cx: &Context) -> bool {
-    cx.voter.quarantined().is_some()
-        || cx.voter.rejoins()
-        || cx.voter.is_checking()
+pub fn must_stay_silent(cx: &Context) -> bool {
+    cx.voter.quarantine().is_some()
+        || cx.voter.is_awaiting_raft_log()
+        || cx.voter.is_rollback_check_running()
         || is_accused(cx)
 }
 
@@ -104,7 +111,7 @@ pub fn is_remembered_beyond(epoch: Epoch, durable: Seq, cx: &Context) -> bool {
     let me = cx.setup.id;
     let others = cx.control.members().filter(|member| member.id != me);
     let mut beats =
-        others.filter_map(|member| Some((member.id, cx.peers.health().beat(member.id)?)));
+        others.filter_map(|member| Some((member.id, cx.peers.health().heartbeat(member.id)?)));
     beats.any(|(id, beat)| {
         // A peer that has heard of a transaction also has it, unless it is a witness. Other claims are wrong.
         let is_credible = |seq| seq <= beat.written_seq || cx.control.is_witness(id);
@@ -115,37 +122,38 @@ pub fn is_remembered_beyond(epoch: Epoch, durable: Seq, cx: &Context) -> bool {
 }
 
 /// What this node knows of the others, from their messages and from the replicated state.
-pub fn views(cx: &Context) -> Vec<PeerView> {
+pub fn views_of_peers(cx: &Context) -> Vec<PeerView> {
     let mut views = cx.peers.health().views(cx.now);
     for view in &mut views {
         let id = NodeId(view.node);
         view.promised = view.promised.max(cx.control.promise_of(id).0);
-        voter::bind_to_disk(view, cx);
+        voter::bind_view_to_disk(view, cx);
     }
     views
 }
 
-pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
+pub fn check_disk_against_heartbeat(from: NodeId, beat: &Beat, cx: &mut Context) {
     let me = cx.setup.id.0;
     let view = beat.views.iter().find(|view| view.node == me).cloned();
     match view.map_or(RollbackVerdict::Fine, |view| check_peer_view(from, beat, &view, cx)) {
         RollbackVerdict::Fine => {
-            cx.peers.claims_mut().withdraw(from, PeerClaimKind::DiskForgotten);
-            cx.peers.claims_mut().withdraw(from, PeerClaimKind::Unsettled);
+            cx.peers.claims_mut().withdraw_claim(from, PeerClaimKind::DiskForgotten);
+            cx.peers.claims_mut().withdraw_claim(from, PeerClaimKind::Unsettled);
         }
         RollbackVerdict::Unsettled => {
-            cx.peers.claims_mut().make(from, PeerClaimKind::Unsettled, cx.now);
+            cx.peers.claims_mut().record_claim(from, PeerClaimKind::Unsettled, cx.now);
         }
         RollbackVerdict::Below(why) => {
-            cx.peers.claims_mut().withdraw(from, PeerClaimKind::Unsettled);
-            let stands = cx.peers.claims_mut().make(from, PeerClaimKind::DiskForgotten, cx.now);
+            cx.peers.claims_mut().withdraw_claim(from, PeerClaimKind::Unsettled);
+            let stands =
+                cx.peers.claims_mut().record_claim(from, PeerClaimKind::DiskForgotten, cx.now);
             if stands || mutant!(ViewBelieved) {
-                quarantine_amnesiac(&why, cx);
+                quarantine_for_rollback(&why, cx);
             }
         }
     }
-    if let Some(check) = &mut cx.voter.amnesia_check {
-        check.heard.insert(from, beat.raft_applied);
+    if let Some(check) = &mut cx.voter.rollback_check {
+        check.applied_index_by_member.insert(from, beat.raft_applied);
     }
 }
 
@@ -155,20 +163,20 @@ fn check_peer_view(
     view: &PeerView,
     cx: &mut Context,
 ) -> RollbackVerdict {
-    if cx.voter.lost_promise.is_some() {
+    if cx.voter.promise_recovery.is_some() {
         return RollbackVerdict::Fine; // this node knows that it has lost its promise
     }
-    let promised = cx.voter.promise_durable.0;
+    let promised = cx.voter.durable_promise.0;
     let fenced = cx.control.epoch().0;
-    let name = cx.control.name_of(from);
+    let name = cx.control.member_name(from);
     if !view.disk_uuid.is_empty() && view.disk_uuid[..] != cx.setup.disk_uuid {
         if voter::is_about_former_disk(beat, view, cx) {
-            voter::find_leader_for(beat, cx);
+            voter::transfer_lead_for_stale_member(beat, cx);
             return RollbackVerdict::Fine;
         }
         // Without a Raft log, this node cannot recognize an outdated view. The leader either sends the log or makes the
         // same claim.
-        if cx.voter.rejoins() && beat.raft_leader != from.0 {
+        if cx.voter.is_awaiting_raft_log() && beat.raft_leader != from.0 {
             return RollbackVerdict::Unsettled;
         }
         return RollbackVerdict::Below(format!("{name} knows another disk under its id"));
@@ -180,26 +188,28 @@ fn check_peer_view(
                 view.promised
             ));
         }
-        let far = within("epoch that we promised", view.promised, fenced, EPOCH_AHEAD_MAX);
+        let far = not_far_ahead("epoch that we promised", view.promised, fenced, EPOCH_AHEAD_MAX);
         if let Err(number) = far {
             consensus::report_implausible(from, &number.to_string(), cx);
         }
         return RollbackVerdict::Unsettled;
     }
-    let tip = cx.voter.amnesia_check.as_ref().map_or(cx.file.tip().seq, |check| check.had);
+    let tip =
+        cx.voter.rollback_check.as_ref().map_or(cx.file.tip().seq, |check| check.tip_seq_at_start);
     let below = view.acked_epoch == promised
         // This uses the written position instead of the durable one: at a flip, the new file can be a few writes
         // behind the old one, which has what was acknowledged.
         && view.acked_seq > tip.0
-        && (cx.voter.recovering.is_none() || mutant!(RecoveringAccused))
-        && !cx.file.cutting()
+        && (cx.voter.unrecovered_loss.is_none() || mutant!(RecoveringAccused))
+        && !cx.file.is_cutting()
         && !mutant!(LostAcknowledged);
     if !below {
         return RollbackVerdict::Fine;
     }
     // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
     if view.acked_seq > beat.written_seq && !cx.control.is_witness(from) && !mutant!(ViewBelieved) {
-        let near = within("seq that we had", view.acked_seq, beat.written_seq, SEQ_AHEAD_MAX);
+        let near =
+            not_far_ahead("seq that we had", view.acked_seq, beat.written_seq, SEQ_AHEAD_MAX);
         if let Err(number) = near {
             consensus::report_implausible(from, &number.to_string(), cx);
         }
@@ -212,64 +222,65 @@ fn check_peer_view(
 }
 
 /// Checks whether an election has counted a promise of this node that its disk lacks.
-pub fn check_elected_on_me(cx: &mut Context) {
+pub fn check_promise_against_elections(cx: &mut Context) {
     let counted = cx.control.promise_of(cx.setup.id);
-    if counted > cx.voter.promise_durable && cx.voter.lost_promise.is_none() {
+    if counted > cx.voter.durable_promise && cx.voter.promise_recovery.is_none() {
         let why = format!(
             "the election of epoch {counted} counted its promise; its disk has {}",
-            cx.voter.promise_durable
+            cx.voter.durable_promise
         );
-        quarantine_amnesiac(&why, cx);
+        quarantine_for_rollback(&why, cx);
     }
 }
 
 /// Quarantines this node because its disk is missing something that it promised or acknowledged. `why` says what.
-pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
-    let is_known = !matches!(cx.voter.trust, OwnDiskTrust::Sound | OwnDiskTrust::Suspected(_));
+pub fn quarantine_for_rollback(why: &str, cx: &mut Context) {
+    let is_known = !matches!(cx.voter.disk_trust, OwnDiskTrust::Sound | OwnDiskTrust::Suspected(_));
     if is_known || mutant!(AmnesiacTakesPart) {
         return;
     }
-    let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
-    cx.voter.change(VotingEligibilityChange::Forgot(text));
+    let text =
+        format!("this disk does not hold what this node has promised ({why}). {AMNESIA_REMEDY}");
+    cx.voter.change_eligibility(VotingEligibilityChange::Forgot(text));
     slog::warn!(cx.log, "this node has forgotten what it promised or acknowledged; it is quarantined"; "why" => why,
-        "what_to_do" => REMEDY);
-    mark_amnesiac(cx);
+        "what_to_do" => AMNESIA_REMEDY);
+    write_rollback_markers(cx);
 }
 
 /// Writes the marker files that tell the next process of the rollback. By then, the nodes that noticed the rollback may
 /// have restarted and forgotten it.
-pub fn mark_amnesiac(cx: &mut Context) {
+pub fn write_rollback_markers(cx: &mut Context) {
     for name in [CONFIRMED, AMNESIAC] {
-        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Create { name: name.into() });
+        cx.queue_task(DiskTaskPurpose::Housekeeping, DiskTask::Create { name: name.into() });
     }
-    cx.heartbeat_soon();
+    cx.request_heartbeat();
 }
 
-pub fn poll_rollback_check(cx: &mut Context) {
-    let Some(check) = &cx.voter.amnesia_check else { return };
-    let heard = |id: NodeId| id == cx.setup.id || check.heard.contains_key(&id);
+pub fn end_rollback_check_if_proved(cx: &mut Context) {
+    let Some(check) = &cx.voter.rollback_check else { return };
+    let heard = |id: NodeId| id == cx.setup.id || check.applied_index_by_member.contains_key(&id);
     let heard_all = cx.control.members().all(|member| heard(member.id)) || mutant!(ProvedUnheard);
     let applied = cx.raft.driver().applied();
-    let caught_up =
-        check.heard.values().all(|theirs| applied >= *theirs) || mutant!(ProvedWithoutLog);
+    let caught_up = check.applied_index_by_member.values().all(|theirs| applied >= *theirs)
+        || mutant!(ProvedWithoutLog);
     let known = heard_all && caught_up;
     let silence_ms = cx.setup.timing.silence_ms;
-    let waited = cx.now.since_ms(check.since) >= silence_ms;
+    let waited = cx.now.since_ms(check.started_at) >= silence_ms;
     // Learners cannot elect a leader. If they counted, two of three voters could wait for each other.
     let voters = cx.control.raft_voters();
     let most = majority(voters.len());
     let others: Vec<NodeId> =
-        check.heard.keys().copied().filter(|id| voters.contains(id)).collect();
+        check.applied_index_by_member.keys().copied().filter(|id| voters.contains(id)).collect();
     let mine = usize::from(voters.contains(&cx.setup.id));
     let majority_heard = others.len() + mine >= most || mutant!(ProvedByTimeAlone);
-    let is_needed =
-        !cx.peers.health().elect_among(&others, most, silence_ms, cx.now) || mutant!(LogNotAwaited);
+    let is_needed = !cx.peers.health().can_elect_leader_among(&others, most, silence_ms, cx.now)
+        || mutant!(LogNotAwaited);
     let waited_enough = waited && majority_heard && (caught_up || is_needed);
     if is_accused(cx) || !(known || waited_enough) {
         return;
     }
     slog::debug!(cx.log, "the amnesia check has ended; this node takes part"; "heard_all" => heard_all);
-    voter::take_part(VotingEligibilityChange::Checked, cx);
+    voter::resume_taking_part(VotingEligibilityChange::Checked, cx);
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Why a node may take no part, and all transitions between these states ([`Voter::change`]).
+//! Why a node may take no part, and all transitions between these states ([`Voter::change_eligibility`]).
 //!
 //! A disk can lose its Raft log, its promise and its data separately, and each is recovered in its own way and time.
 //! The rollback check runs meanwhile, and may show that the rest cannot be trusted. So these are separate states, not
@@ -72,64 +72,64 @@ pub enum VotingEligibilityChange {
 
 impl Voter {
     /// The only place where the standing changes after the start.
-    pub fn change(&mut self, change: VotingEligibilityChange) {
+    pub fn change_eligibility(&mut self, change: VotingEligibilityChange) {
         use VotingEligibilityChange as Change;
         let because = |cause: QuarantineCause, why| Quarantine { cause: cause.into(), why };
         let forgotten = |why| because(QuarantineCause::Forgotten, why);
         match change {
             Change::Contradicted(why) => {
-                let same_marks = match self.trust {
+                let same_marks = match self.disk_trust {
                     OwnDiskTrust::Sound | OwnDiskTrust::Quarantined(_) => OwnDiskTrust::Quarantined,
                     OwnDiskTrust::Suspected(_) => OwnDiskTrust::Suspected,
                     OwnDiskTrust::Amnesiac(_) => OwnDiskTrust::Amnesiac,
                     OwnDiskTrust::Superseded(_) => OwnDiskTrust::Superseded,
                 };
-                self.trust = same_marks(because(QuarantineCause::Contradicted, why));
+                self.disk_trust = same_marks(because(QuarantineCause::Contradicted, why));
             }
-            Change::Forgot(why) => self.trust = OwnDiskTrust::Amnesiac(forgotten(why)),
-            Change::GivenUp(why) => self.trust = OwnDiskTrust::Superseded(forgotten(why)),
-            Change::Acquitted => self.trust = OwnDiskTrust::Sound,
-            Change::Checked => self.amnesia_check = None,
-            Change::ClusterFound => self.raft_log = RaftLogCondition::Newcomer,
+            Change::Forgot(why) => self.disk_trust = OwnDiskTrust::Amnesiac(forgotten(why)),
+            Change::GivenUp(why) => self.disk_trust = OwnDiskTrust::Superseded(forgotten(why)),
+            Change::Acquitted => self.disk_trust = OwnDiskTrust::Sound,
+            Change::Checked => self.rollback_check = None,
+            Change::ClusterFound => self.raft_log_condition = RaftLogCondition::Newcomer,
             Change::Founded => {
-                self.raft_log = RaftLogCondition::Kept;
-                self.lost_promise = None;
-                self.amnesia_check = None;
+                self.raft_log_condition = RaftLogCondition::Kept;
+                self.promise_recovery = None;
+                self.rollback_check = None;
             }
-            Change::Rejoined => self.raft_log = RaftLogCondition::Kept,
-            Change::BarrierApplied => self.lost_promise = Some(PromiseRecoveryStage::Written),
-            Change::PromiseReplaced => self.lost_promise = None,
+            Change::Rejoined => self.raft_log_condition = RaftLogCondition::Kept,
+            Change::BarrierApplied => self.promise_recovery = Some(PromiseRecoveryStage::Written),
+            Change::PromiseReplaced => self.promise_recovery = None,
         }
     }
 
-    pub fn quarantined(&self) -> Option<&Quarantine> {
+    pub fn quarantine(&self) -> Option<&Quarantine> {
         use OwnDiskTrust::{Amnesiac, Quarantined, Sound, Superseded, Suspected};
-        match &self.trust {
+        match &self.disk_trust {
             Sound => None,
             Quarantined(why) | Suspected(why) | Amnesiac(why) | Superseded(why) => Some(why),
         }
     }
 
     /// The reason, for administrators. Empty if this node is not quarantined.
-    pub fn why_quarantined(&self) -> &str {
-        self.quarantined().map_or("", |quarantine| &quarantine.why)
+    pub fn quarantine_reason(&self) -> &str {
+        self.quarantine().map_or("", |quarantine| &quarantine.why)
     }
 
     /// Whether the disk should have the marker file `AMNESIAC`.
-    pub fn is_amnesiac(&self) -> bool {
-        !matches!(self.trust, OwnDiskTrust::Sound | OwnDiskTrust::Quarantined(_))
+    pub fn has_rollback_marker(&self) -> bool {
+        !matches!(self.disk_trust, OwnDiskTrust::Sound | OwnDiskTrust::Quarantined(_))
     }
 
     /// Whether the disk should also have the marker file `CONFIRMED`.
     pub fn is_rollback_confirmed(&self) -> bool {
-        matches!(self.trust, OwnDiskTrust::Amnesiac(_) | OwnDiskTrust::Superseded(_))
+        matches!(self.disk_trust, OwnDiskTrust::Amnesiac(_) | OwnDiskTrust::Superseded(_))
     }
 
-    pub fn rejoins(&self) -> bool {
-        self.raft_log != RaftLogCondition::Kept
+    pub fn is_awaiting_raft_log(&self) -> bool {
+        self.raft_log_condition != RaftLogCondition::Kept
     }
 
-    pub fn is_new(&self) -> bool {
-        matches!(self.raft_log, RaftLogCondition::New | RaftLogCondition::Newcomer)
+    pub fn has_new_disk(&self) -> bool {
+        matches!(self.raft_log_condition, RaftLogCondition::New | RaftLogCondition::Newcomer)
     }
 }

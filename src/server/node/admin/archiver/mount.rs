@@ -18,53 +18,53 @@ use crate::disk::private::parent;
 use crate::system::lock;
 
 /// How often a directory that is in use is checked. `ctl config set` waits for the checks of a new one.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
-const CHECK_UNUSED_EVERY: Duration = Duration::from_millis(400);
+const IN_USE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The result of one check.
 #[derive(Clone, Copy, Default)]
 pub(super) struct MountState {
     /// The archiver has written something, and this host does not see it.
-    pub is_unseen: bool,
-    pub directory: Option<ArchiveDirectory>,
+    pub is_archive_invisible_here: bool,
+    pub directory_access: Option<ArchiveDirectory>,
 }
 
 /// Checks the archive's directory regularly.
 #[derive(Default)]
 pub(super) struct MountCheck {
     /// A running check holds a clone, on its own thread since a network file system may hang.
-    state: Arc<Mutex<MountState>>,
-    began: Option<Instant>,
+    latest_result: Arc<Mutex<MountState>>,
+    last_check_start: Option<Instant>,
     /// Identifies the value of `archive.url` that is checked.
-    url_changed: u64,
+    url_setting_version: u64,
 }
 
 impl MountCheck {
     pub fn last_result(&self) -> MountState {
-        *lock(&self.state)
+        *lock(&self.latest_result)
     }
 
     /// Starts a check if one is due. `known` is the newest report about the archive.
-    pub fn begin_if_due(&mut self, orders: &ArchiveOrders, known: Option<&ArchiveReport>) {
+    pub fn start_check_if_due(&mut self, orders: &ArchiveOrders, known: Option<&ArchiveReport>) {
         let url_changed = orders.url_changed;
-        if self.url_changed != url_changed {
-            *self = MountCheck { url_changed, ..MountCheck::default() };
+        if self.url_setting_version != url_changed {
+            *self = MountCheck { url_setting_version: url_changed, ..MountCheck::default() };
         }
         let Some(path) = local_path(&orders.url).filter(|path| path.is_absolute()) else { return };
-        let every = match self.last_result().directory.map(|directory| directory.access()) {
-            Some(DirectoryAccess::InUse) => CHECK_EVERY,
-            _ => CHECK_UNUSED_EVERY,
+        let every = match self.last_result().directory_access.map(|directory| directory.access()) {
+            Some(DirectoryAccess::InUse) => IN_USE_CHECK_INTERVAL,
+            _ => UNUSED_CHECK_INTERVAL,
         };
-        let is_running = Arc::strong_count(&self.state) > 1;
-        if is_running || self.began.is_some_and(|at| at.elapsed() < every) {
+        let is_running = Arc::strong_count(&self.latest_result) > 1;
+        if is_running || self.last_check_start.is_some_and(|at| at.elapsed() < every) {
             return;
         }
-        self.began = Some(Instant::now());
+        self.last_check_start = Some(Instant::now());
         // A host may see the newest folder late, and the oldest one may just have been removed.
         let mut folders = known
             .map_or(Vec::new(), |known| vec![known.folder.clone(), known.oldest_folder.clone()]);
         folders.retain(|folder| !folder.is_empty());
-        let state = self.state.clone();
+        let state = self.latest_result.clone();
         let url = orders.url.clone();
         let _ = super::spawn("archive mount", move || {
             let seen =
@@ -72,22 +72,23 @@ impl MountCheck {
             let access = if service_hint::is_outside_sandbox(&url) {
                 DirectoryAccess::OutsideSandbox
             } else {
-                access_to(&path, seen.as_deref())
+                check_directory_access(&path, seen.as_deref())
             };
             let directory = ArchiveDirectory {
                 url_changed,
                 access: access.into(),
                 uid: rustix::process::geteuid().as_raw(),
-                is_service: service_hint::is_service(),
+                is_service: service_hint::runs_as_packmaster_service(),
             };
-            let is_unseen = !folders.is_empty() && seen.is_none();
-            *lock(&state) = MountState { is_unseen, directory: Some(directory) };
+            let is_archive_invisible_here = !folders.is_empty() && seen.is_none();
+            *lock(&state) =
+                MountState { is_archive_invisible_here, directory_access: Some(directory) };
         });
     }
 }
 
 /// `folder` is a folder of the archive that was found in `directory`.
-fn access_to(directory: &Path, folder: Option<&Path>) -> DirectoryAccess {
+fn check_directory_access(directory: &Path, folder: Option<&Path>) -> DirectoryAccess {
     let needed = Access::WRITE_OK | Access::EXEC_OK;
     let is_denied = |path: &Path, needed| access(path, needed) == Err(Errno::ACCESS);
     match access(directory, needed | Access::READ_OK) {

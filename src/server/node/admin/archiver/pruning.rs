@@ -16,7 +16,7 @@ use crate::system::lock;
 /// Old folders are removed at most this often.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 /// An attempt reads a whole folder. So a failed one is repeated only after this time, as long as uploads succeed.
-const RETRY_AFTER: Duration = Duration::from_secs(86_400);
+const FAILED_PRUNE_RETRY_PAUSE: Duration = Duration::from_secs(86_400);
 
 /// What the threads of one term share about pruning.
 #[derive(Default)]
@@ -29,12 +29,12 @@ pub(super) struct PruneState {
 
 #[derive(Clone, Copy)]
 struct PruneAttempt {
-    ended: Instant,
+    end_time: Instant,
     has_failed: bool,
 }
 
 impl PruneState {
-    pub fn allow(&self, is_allowed: bool) {
+    pub fn set_allowed(&self, is_allowed: bool) {
         self.is_allowed.store(is_allowed, Ordering::Relaxed);
     }
 
@@ -51,72 +51,77 @@ impl PruneState {
 
 /// The part of the upkeep that prunes.
 pub(super) struct Pruner<'a> {
-    term: &'a ArchiverAssignment,
-    is_reviewed: bool,
-    /// `InspectedListing::next_removal_us` of the last review.
-    next_removal_us: Option<u64>,
+    assignment: &'a ArchiverAssignment,
+    has_listed_archive: bool,
+    /// `InspectedListing::next_prunable_time_us` of the last review.
+    next_folder_removal_us: Option<u64>,
     /// The log has said that expired folders stay until the clock is confirmed.
-    waits_for_clock: bool,
+    has_logged_clock_wait: bool,
 }
 
 impl<'a> Pruner<'a> {
-    pub fn new(term: &'a ArchiverAssignment) -> Pruner<'a> {
-        Pruner { term, is_reviewed: false, next_removal_us: None, waits_for_clock: false }
+    pub fn new(assignment: &'a ArchiverAssignment) -> Pruner<'a> {
+        Pruner {
+            assignment,
+            has_listed_archive: false,
+            next_folder_removal_us: None,
+            has_logged_clock_wait: false,
+        }
     }
 
-    pub fn on_review(&mut self, review: &InspectedListing) {
-        self.is_reviewed = true;
-        self.next_removal_us = review.next_removal_us();
+    pub fn on_archive_listed(&mut self, review: &InspectedListing) {
+        self.has_listed_archive = true;
+        self.next_folder_removal_us = review.next_prunable_time_us();
     }
 
     /// Removes old folders if that is due. Returns whether it has tried.
     pub fn prune_if_due(&mut self, store: &Arc<dyn Store>) -> bool {
-        let term = self.term;
-        if !self.is_reviewed || !term.pruning.is_allowed.load(Ordering::Relaxed) {
+        let term = self.assignment;
+        if !self.has_listed_archive || !term.pruning.is_allowed.load(Ordering::Relaxed) {
             return false;
         }
-        let time = term.time();
+        let time = term.cluster_time_now();
         if !self.has_expired_folder_at(time.wall_us) {
-            term.health.note_prune_error(None);
+            term.health.set_prune_error(None);
             return false;
         }
-        if self.is_pausing() {
+        if self.is_last_attempt_too_recent() {
             return false;
         }
         if !self.has_expired_folder_at(time.ages_wall_us) {
-            if !self.waits_for_clock {
+            if !self.has_logged_clock_wait {
                 info!(term.log, "old folders of the archive stay until the time of the clock is confirmed";
-                    "confirmed_until" => words::time(time.ages_wall_us));
+                    "confirmed_until" => words::format_time(time.ages_wall_us));
             }
-            self.waits_for_clock = true;
+            self.has_logged_clock_wait = true;
             return false;
         }
-        self.waits_for_clock = false;
+        self.has_logged_clock_wait = false;
         self.prune(store, time.ages_wall_us.saturating_sub(term.settings.archive_keep_us));
         true
     }
 
     fn has_expired_folder_at(&self, now_us: u64) -> bool {
-        let keep_us = self.term.settings.archive_keep_us;
+        let keep_us = self.assignment.settings.archive_keep_us;
         let since_us = now_us.saturating_sub(keep_us);
-        keep_us > 0 && self.next_removal_us.is_some_and(|removal_us| removal_us <= since_us)
+        keep_us > 0 && self.next_folder_removal_us.is_some_and(|removal_us| removal_us <= since_us)
     }
 
-    fn is_pausing(&self) -> bool {
-        let term = self.term;
+    fn is_last_attempt_too_recent(&self) -> bool {
+        let term = self.assignment;
         let Some(attempt) = *lock(&term.pruning.last_attempt) else { return false };
         let pause = if !attempt.has_failed {
             PRUNE_EVERY
-        } else if term.health.report().error.is_empty() {
-            term.pause(RETRY_AFTER)
+        } else if term.health.current_report().error.is_empty() {
+            term.pause(FAILED_PRUNE_RETRY_PAUSE)
         } else {
             term.pause(PRUNE_EVERY)
         };
-        attempt.ended.elapsed() < pause.min(Duration::from_micros(term.settings.archive_keep_us))
+        attempt.end_time.elapsed() < pause.min(Duration::from_micros(term.settings.archive_keep_us))
     }
 
     fn prune(&self, store: &Arc<dyn Store>, since_us: u64) {
-        let term = self.term;
+        let term = self.assignment;
         term.pruning.is_running.store(true, Ordering::Relaxed);
         let pruned = archive::prune(store, since_us);
         term.pruning.is_running.store(false, Ordering::Relaxed);
@@ -127,13 +132,13 @@ impl<'a> Pruner<'a> {
             }
             Ok(None) => {}
             // The next archiver continues.
-            Err(_) if term.is_over.load(Ordering::Relaxed) => return,
+            Err(_) if term.has_ended.load(Ordering::Relaxed) => return,
             Err(error) => {
                 warn!(term.log, "old folders of the archive are not removed"; "why" => %error);
             }
         }
-        let attempt = PruneAttempt { ended: Instant::now(), has_failed: pruned.is_err() };
+        let attempt = PruneAttempt { end_time: Instant::now(), has_failed: pruned.is_err() };
         *lock(&term.pruning.last_attempt) = Some(attempt);
-        term.health.note_prune_error(pruned.err().map(|error| error.to_string()));
+        term.health.set_prune_error(pruned.err().map(|error| error.to_string()));
     }
 }

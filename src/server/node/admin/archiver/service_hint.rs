@@ -26,7 +26,7 @@ pub(super) fn for_archive(url: &str) -> Option<String> {
     })
 }
 
-pub(super) fn is_service() -> bool {
+pub(super) fn runs_as_packmaster_service() -> bool {
     std::env::var_os(ENVIRONMENT_FILE).is_some()
 }
 

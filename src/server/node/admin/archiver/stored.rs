@@ -11,40 +11,40 @@ use prost::Message;
 
 use crate::disk::private::{create_file, parent, sync_dir};
 
-const NAME: &str = "archive-state";
-const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+const REPORT_FILE_NAME: &str = "archive-state";
+const PROGRESS_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The file in the data directory that holds the newest report about the archive.
 pub(super) struct ArchiveReportFile {
     path: PathBuf,
     /// The last report that was written, or whose write was attempted.
-    last: ArchiveReport,
-    at: Instant,
+    last_written_report: ArchiveReport,
+    last_write_time: Instant,
 }
 
 impl ArchiveReportFile {
     /// Reads the stored report. A missing or damaged file gives None, which is tolerable: the other nodes have it too.
     pub fn read(directory: &Path) -> (ArchiveReportFile, Option<ArchiveReport>) {
-        let path = directory.join(NAME);
+        let path = directory.join(REPORT_FILE_NAME);
         let report = fs::read(&path).ok().and_then(|bytes| ArchiveReport::decode(&bytes[..]).ok());
-        let last = report.clone().unwrap_or_default();
-        (ArchiveReportFile { path, last, at: Instant::now() }, report)
+        let last_written_report = report.clone().unwrap_or_default();
+        (ArchiveReportFile { path, last_written_report, last_write_time: Instant::now() }, report)
     }
 
-    pub fn update(&mut self, report: &ArchiveReport) -> io::Result<()> {
+    pub fn save_if_due(&mut self, report: &ArchiveReport) -> io::Result<()> {
         let facts = |report: &ArchiveReport| {
             let texts = [&report.folder, &report.oldest_folder, &report.fault].map(String::clone);
             (report.url_changed, report.verified_wall_us, texts)
         };
-        let has_progressed =
-            (report.end, &report.verification) != (self.last.end, &self.last.verification);
-        let is_due = facts(report) != facts(&self.last)
-            || has_progressed && self.at.elapsed() >= PROGRESS_EVERY;
+        let has_progressed = (report.end, &report.verification)
+            != (self.last_written_report.end, &self.last_written_report.verification);
+        let is_due = facts(report) != facts(&self.last_written_report)
+            || has_progressed && self.last_write_time.elapsed() >= PROGRESS_SAVE_INTERVAL;
         if !is_due {
             return Ok(());
         }
-        self.last = report.clone();
-        self.at = Instant::now();
+        self.last_written_report = report.clone();
+        self.last_write_time = Instant::now();
         let new = self.path.with_extension("new");
         // A crash may have left the temporary file behind.
         let _ = fs::remove_file(&new);

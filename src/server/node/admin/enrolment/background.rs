@@ -20,7 +20,7 @@ use super::{
 };
 use crate::config::{OneOrMore, host_and_port};
 use crate::enrolment::ledger::EnrolmentLedger;
-use crate::enrolment::renewal::{self, FailureChangeLogger, REFRESH_EVERY};
+use crate::enrolment::renewal::{self, CERT_REFRESH_INTERVAL, FailureChangeLogger};
 use crate::enrolment::{EnrolmentError, Result};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::runtime::reactor::InputSender;
@@ -28,10 +28,10 @@ use crate::security::issuing::{CertificateFields, TrustBundle};
 use crate::system::lock;
 
 /// The pause between rounds of background work while the node is not ready yet.
-const SOON: Duration = Duration::from_millis(200);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// For this long a failed refresh is repeated without a warning: the node may not have heard from the others yet.
-const QUIET_AFTER_START: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const NO_WARNINGS_AFTER_START: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the periodic enrolment work until the future is dropped.
 pub(in crate::node) async fn run_background(
@@ -39,7 +39,7 @@ pub(in crate::node) async fn run_background(
     gateway: AdminGateway,
     to_core: InputSender,
 ) {
-    let note = this.blocking(|this| this.home.note()).await.unwrap_or_default();
+    let note = this.blocking(|this| this.directory.metadata()).await.unwrap_or_default();
     let mut joining = note.is_joining.then(JoinProgressBar::new);
     let mut pack_bytes = note.pack_bytes;
     let mut settings = note.settings;
@@ -48,36 +48,43 @@ pub(in crate::node) async fn run_background(
     let mut failures = FailureChangeLogger::default();
     let began = Instant::now();
     let mut refreshed = None::<(Instant, _)>;
-    failures.tell(this.blocking(|this| lock(&this.issuer).resume_storing_key()).await, &this.log);
+    failures.log_if_changed(
+        this.blocking(|this| lock(&this.issuer).resume_storing_ca_key()).await,
+        &this.log,
+    );
     loop {
-        if let Ok(report) = this.blocking(report).await
+        if let Ok(report) = this.blocking(build_enrolment_report).await
             && report != reported
         {
             warn_of_new_problems(&report, &reported, &this.log);
             to_core.put(Input::Enrolment(report.clone()));
             reported = report;
         }
-        let Some(status) =
-            status(&gateway).await.ok().filter(|status| status.own().is_some() && status.epoch > 0)
+        let Some(status) = status(&gateway)
+            .await
+            .ok()
+            .filter(|status| status.own_node().is_some() && status.epoch > 0)
         else {
             if joining.is_none() {
                 print_readiness(&mut console, None);
             }
-            sleep(SOON).await;
+            sleep(STARTUP_POLL_INTERVAL).await;
             continue;
         };
         if let Some(bar) = &joining
-            && bar.show(&status)
+            && bar.update_from_status(&status)
         {
             joining = None;
-            let noted = this.blocking(|this| this.home.change_note(|note| note.is_joining = false));
-            failures.tell(noted.await, &this.log);
+            let noted =
+                this.blocking(|this| this.directory.change_note(|note| note.is_joining = false));
+            failures.log_if_changed(noted.await, &this.log);
         }
-        if !settings.is_empty() && set_restored(&this, &gateway, &settings).await.is_ok() {
+        if !settings.is_empty() && apply_restored_settings(&this, &gateway, &settings).await.is_ok()
+        {
             settings.clear();
         }
         if let Some(bytes) = pack_bytes
-            && set_pack_bytes(&this, &gateway, bytes).await.is_ok()
+            && apply_pack_bytes_setting(&this, &gateway, bytes).await.is_ok()
         {
             pack_bytes = None;
         }
@@ -85,30 +92,31 @@ pub(in crate::node) async fn run_background(
             print_readiness(&mut console, Some(&status));
         }
         // A decision may have changed the members, and another member may have revoked a certificate.
-        let ledger = this.blocking(|this| EnrolmentLedger::read(&this.home)).await.ok();
+        let ledger = this.blocking(|this| EnrolmentLedger::read(&this.directory)).await.ok();
         let answering = others(&status).filter(|node| node.answering).count();
         let seen = (status.decisions, ledger, answering);
         let is_due = refreshed
             .as_ref()
-            .is_none_or(|(at, before)| at.elapsed() >= REFRESH_EVERY || *before != seen);
+            .is_none_or(|(at, before)| at.elapsed() >= CERT_REFRESH_INTERVAL || *before != seen);
         if is_due || reported.trusts_older {
             refreshed = Some((Instant::now(), seen));
             let is_member = joining.is_none();
             let to_core = to_core.clone();
-            let done = this.blocking(move |this| maintain(this, &status, is_member, &to_core));
+            let done = this
+                .blocking(move |this| maintain_cert_and_config(this, &status, is_member, &to_core));
             match done.await {
-                Err(_) if began.elapsed() < QUIET_AFTER_START => refreshed = None,
-                result => failures.tell(result, &this.log),
+                Err(_) if began.elapsed() < NO_WARNINGS_AFTER_START => refreshed = None,
+                result => failures.log_if_changed(result, &this.log),
             }
         }
-        sleep(if console.is_some() { SOON } else { LOOK_EVERY }).await;
+        sleep(if console.is_some() { STARTUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
 /// Drops the printer once it has printed that the node is ready.
 fn print_readiness(console: &mut Option<ReadinessPrinter>, status: Option<&Status>) {
     if let Some(printer) = console
-        && printer.show(status)
+        && printer.print_readiness(status)
     {
         *console = None;
     }
@@ -125,34 +133,34 @@ fn warn_of_new_problems(report: &EnrolmentReport, previous: &EnrolmentReport, lo
     }
 }
 
-fn report(this: &EnrolmentService) -> Result<EnrolmentReport> {
-    let bundle = TrustBundle::read(&this.home.tls())?;
-    let original = this.home.note()?.original;
+fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
+    let bundle = TrustBundle::read(&this.directory.tls())?;
+    let original = this.directory.metadata()?.original;
     let used = original.filter(|original| original.is_used());
     let issuer = lock(&this.issuer);
     let has_key = issuer.has_key();
-    let key_error = if has_key { None } else { issuer.key_error() };
-    let certificate = CertificateFields::read(&this.home.files().cert)?;
-    let mut clocks = lock(&this.clocks).clone();
+    let key_error = if has_key { None } else { issuer.ca_key_error() };
+    let certificate = CertificateFields::read(&this.directory.files().cert)?;
+    let mut clocks = lock(&this.member_clock_readings).clone();
     // An agreeing clock confirms an expiry, which the core may still know of after the renewal.
     clocks.retain(|reading| reading.ahead_s != 0 || !certificate.is_valid_now());
     let refused_caller =
-        lock(&this.refused_handshakes).persistent_caller(Instant::now().into_std());
+        lock(&this.refused_handshakes).persistently_failing_ip(Instant::now().into_std());
     Ok(EnrolmentReport {
         refused_caller: refused_caller.map(|caller| caller.to_string()).unwrap_or_default(),
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
         since_s: u64::try_from(bundle.newest().since).unwrap_or(0),
         has_key,
-        key_is_damaged: key_error.is_some() && !issuer.is_key_inaccessible(),
+        key_is_damaged: key_error.is_some() && !issuer.is_ca_key_inaccessible(),
         key_error: key_error.unwrap_or_default(),
         clocks,
-        is_certified: certificate.is_from(bundle.newest()),
-        trusts_older: bundle.has_older(),
+        is_certified: certificate.is_issued_by(bundle.newest()),
+        trusts_older: bundle.has_older_roots(),
         original_used: used.map_or_else(String::new, |used| used.path.display().to_string()),
     })
 }
 
-async fn set_restored(
+async fn apply_restored_settings(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     settings: &[(String, String)],
@@ -160,65 +168,74 @@ async fn set_restored(
     for (name, value) in settings.iter().cloned() {
         ask_core(gateway, "serve --restore", Verb::ConfigSet(ConfigSet { name, value })).await?;
     }
-    this.blocking(|this| this.home.change_note(|note| note.settings.clear())).await
+    this.blocking(|this| this.directory.change_note(|note| note.settings.clear())).await
 }
 
-async fn set_pack_bytes(
+async fn apply_pack_bytes_setting(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     bytes: u64,
 ) -> Result<()> {
     let set = ConfigSet { name: "pack.bytes".to_owned(), value: bytes.to_string() };
     ask_core(gateway, "serve --gcbytes", Verb::ConfigSet(set)).await?;
-    this.blocking(|this| this.home.change_note(|note| note.pack_bytes = None)).await
+    this.blocking(|this| this.directory.change_note(|note| note.pack_bytes = None)).await
 }
 
 /// Every step runs, even after an earlier one has failed. Returns the first failure.
-fn maintain(
+fn maintain_cert_and_config(
     this: &EnrolmentService,
     status: &Status,
     is_member: bool,
     to_core: &InputSender,
 ) -> Result<()> {
-    let reachable = stay_reachable(this, status, to_core);
+    let reachable = renew_cert_and_announce(this, status, to_core);
     if !is_member {
         return reachable;
     }
-    reachable.and(refresh(this, status)).and(list_members(this, status))
+    reachable.and(refresh_from_ca_holders(this, status)).and(save_members_to_config(this, status))
 }
 
 /// Gets a new certificate or announces a new address if that is needed. Stops this node if it was removed.
-fn stay_reachable(this: &EnrolmentService, status: &Status, to_core: &InputSender) -> Result<()> {
-    if lock(&this.issuer).renew_own()? {
-        renewal::use_files(&this.keys, true, &this.log)?;
+fn renew_cert_and_announce(
+    this: &EnrolmentService,
+    status: &Status,
+    to_core: &InputSender,
+) -> Result<()> {
+    if lock(&this.issuer).renew_own_cert_if_invalid()? {
+        renewal::use_files(&this.credentials, true, &this.log)?;
     }
-    let is_removed = recovery::ask(this, status);
+    let is_removed = recovery::renew_or_detect_removal(this, status);
     if let Ok(true) = is_removed {
-        this.home.mark_removed()?;
+        this.directory.mark_removed()?;
         to_core.put(Input::Stop);
     }
-    clocks::read_all(this, status);
-    moving::announce(this, status).and(is_removed.map(drop))
+    clocks::read_refusing_members_clocks(this, status);
+    moving::announce_own_address(this, status).and(is_removed.map(drop))
 }
 
 /// Refreshes from all holders of the CA key, so that each learns what the others have revoked.
-pub(super) fn refresh(this: &EnrolmentService, status: &Status) -> Result<()> {
-    let take =
-        |reply| renewal::use_files(&this.keys, renewal::take(&this.home, &reply)?, &this.log);
-    lock(&this.issuer).follow(status)?;
-    sharing::share(this, status, false)?;
+pub(super) fn refresh_from_ca_holders(this: &EnrolmentService, status: &Status) -> Result<()> {
+    let take = |reply| {
+        renewal::use_files(
+            &this.credentials,
+            renewal::store_refresh_reply(&this.directory, &reply)?,
+            &this.log,
+        )
+    };
+    lock(&this.issuer).sync_ledger_and_ca(status)?;
+    sharing::exchange_ledgers(this, status, false)?;
     let has_key = lock(&this.issuer).has_key();
     let others = Vec::from_iter(other_holders(status));
     if has_key {
         let issuer = lock(&this.issuer);
-        let own = CertificateFields::read(&this.home.files().cert)?;
-        let lists = TrustBundle::read(&this.home.tls())?.lists();
+        let own = CertificateFields::read(&this.directory.files().cert)?;
+        let lists = TrustBundle::read(&this.directory.tls())?.lists();
         take(issuer.refresh(&own, &lists, status)?)?;
     } else if others.is_empty() {
         return Err(EnrolmentError::NotNow("no reachable member has the CA key".to_owned()));
     }
     let ask = |node: &&NodeStatus| -> Result<()> {
-        let reply = renewal::ask(&this.home, &node.addresses.peer)?;
+        let reply = renewal::request_refresh(&this.directory, &node.addresses.peer)?;
         // Take the lock, since `ctl authority --replace` writes the same files.
         let _turn = lock(&this.issuer);
         if reply.is_elsewhere { Ok(()) } else { take(reply) }
@@ -228,12 +245,12 @@ pub(super) fn refresh(this: &EnrolmentService, status: &Status) -> Result<()> {
 
 /// Writes the other members into `join`. A node that lists only itself would create a new cluster if it lost its Raft
 /// log.
-fn list_members(this: &EnrolmentService, status: &Status) -> Result<()> {
+fn save_members_to_config(this: &EnrolmentService, status: &Status) -> Result<()> {
     let others = Vec::from_iter(others(status).map(|node| node.addresses.peer.clone()));
-    if others.is_empty() || !status.own().is_some_and(|own| own.in_step) {
+    if others.is_empty() || !status.own_node().is_some_and(|own| own.in_step) {
         return Ok(());
     }
-    let mut raw = this.home.read_node()?;
+    let mut raw = this.directory.read_node()?;
     if let Some(me) = raw.member.drain(..).find(|member| member.name == raw.node) {
         raw.advertise = host_and_port(&me.peer).map(|(host, _)| host.to_owned());
         raw.listen.durus.get_or_insert(OneOrMore(vec![me.durus]));
@@ -242,5 +259,5 @@ fn list_members(this: &EnrolmentService, status: &Status) -> Result<()> {
     }
     raw.join = Some(others);
     raw.import = None;
-    this.home.write_node(&raw)
+    this.directory.write_node(&raw)
 }

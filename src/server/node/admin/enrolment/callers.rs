@@ -14,9 +14,9 @@ use packmaster_proto::entry::{CaKey, Reply, node_request};
 use slog::info;
 
 use super::requests::carry_out_here;
-use super::{EnrolmentService, addresses, ask_core, moving, recovery, sharing, status};
+use super::{EnrolmentService, ask_core, member_peer_addresses, moving, recovery, sharing, status};
 use crate::enrolment::call::CallError;
-use crate::enrolment::ledger::{EnrolmentLedger, now_s};
+use crate::enrolment::ledger::{EnrolmentLedger, unix_time_s};
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
@@ -25,8 +25,8 @@ use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
 /// Callers without a certificate get their refusals one after the other, with this pause. A valid token does not wait.
-const REFUSE_EVERY: Duration = Duration::from_millis(200);
-const UNKNOWN: &str = "this request is not known, or is only for nodes";
+const ANONYMOUS_REFUSAL_DELAY: Duration = Duration::from_millis(200);
+const UNKNOWN_REQUEST_MESSAGE: &str = "this request is not known, or is only for nodes";
 
 /// The two kinds of message that the enrolment endpoint accepts.
 pub(in crate::node) enum EnrolmentMessage {
@@ -39,7 +39,7 @@ pub(in crate::node) enum EnrolmentMessage {
 pub(in crate::node) struct EnrolmentCaller<'a> {
     pub certificate: Option<CertificateFields>,
     pub address: IpAddr,
-    pub look_at: &'a (dyn Fn(NodeId, &str) + Sync),
+    pub try_member_address: &'a (dyn Fn(NodeId, &str) + Sync),
 }
 
 pub(in crate::node) async fn answer_caller(
@@ -49,13 +49,13 @@ pub(in crate::node) async fn answer_caller(
     caller: EnrolmentCaller<'_>,
 ) -> Reply {
     let is_stranger = caller.certificate.is_none();
-    let error = match answer(this, gateway, call, caller).await {
+    let error = match dispatch_request(this, gateway, call, caller).await {
         Ok(reply) => return reply,
         Err(error) => error,
     };
     if is_stranger {
-        let _turn = this.refusing.lock().await;
-        tokio::time::sleep(REFUSE_EVERY).await;
+        let _turn = this.refusal_delay_lock.lock().await;
+        tokio::time::sleep(ANONYMOUS_REFUSAL_DELAY).await;
     }
     match error {
         EnrolmentError::NotNow(refused) => Reply { refused, may_pass: true, ..Reply::default() },
@@ -70,11 +70,11 @@ pub(in crate::node) async fn answer_caller(
     }
 }
 
-async fn answer(
+async fn dispatch_request(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     call: EnrolmentMessage,
-    EnrolmentCaller { certificate, address, look_at }: EnrolmentCaller<'_>,
+    EnrolmentCaller { certificate, address, try_member_address }: EnrolmentCaller<'_>,
 ) -> Result<Reply> {
     if let EnrolmentMessage::Request(Kind::Redeem(redeem)) = call {
         // The core is not asked before the secret has been checked.
@@ -82,63 +82,70 @@ async fn answer(
         info!(this.log, "an invitation was used";
             "by" => %CertificateFields::parse(&reply.certificate)?.identity, "from" => %address);
         let status = status(gateway).await?;
-        let nodes = addresses(&status);
+        let nodes = member_peer_addresses(&status);
         // Another member must be able to revoke this certificate, also if this node is lost right afterwards.
-        this.blocking(move |this| sharing::share(this, &status, false)).await?;
+        this.blocking(move |this| sharing::exchange_ledgers(this, &status, false)).await?;
         return Ok(Reply { nodes, ..reply });
     }
     if let EnrolmentMessage::Node(node_request::Kind::ReadClock(_)) = call {
-        return Ok(Reply { now_s: now_s(), ..Reply::default() });
+        return Ok(Reply { now_s: unix_time_s(), ..Reply::default() });
     }
     if let EnrolmentMessage::Node(node_request::Kind::Recover(recover)) = call {
         let status = status(gateway).await?;
         let certificate = recover.certificate;
         return this.blocking(move |this| recovery::answer(this, &certificate, &status)).await;
     }
-    let Some(caller) =
-        certificate.filter(|caller| caller.identity.cluster == this.keys.get().identity.cluster)
+    let Some(caller) = certificate
+        .filter(|caller| caller.identity.cluster == this.credentials.get().identity.cluster)
     else {
         return refuse("this request needs a certificate of this cluster");
     };
     // A revoked certificate may not be on the revocation list yet, because signing that list needs the CA key.
-    let ledger = this.blocking(|this| EnrolmentLedger::read(&this.home)).await?;
-    if ledger.revoked.contains(&caller.serial) {
+    let ledger = this.blocking(|this| EnrolmentLedger::read(&this.directory)).await?;
+    if ledger.revoked.contains(&caller.serial_hex) {
         return refuse("this certificate was revoked");
     }
     let status = status(gateway).await?;
     let is_node = caller.identity.role == Role::Node;
     match call {
         EnrolmentMessage::Request(request) => {
-            answer_with_key(this, gateway, request, caller, status).await
+            answer_request_needing_ca(this, gateway, request, caller, status).await
         }
         EnrolmentMessage::Node(node_request::Kind::MergeLedger(json)) if is_node => {
             // A revocation is signed before the caller continues.
             this.blocking(move |this| {
                 let reply = sharing::merge(this, &json)?;
-                lock(&this.issuer).follow(&status).map(|()| reply)
+                lock(&this.issuer).sync_ledger_and_ca(&status).map(|()| reply)
             })
             .await
         }
         EnrolmentMessage::Node(node_request::Kind::CallBack(request)) if is_node => {
-            moving::call_back(this, gateway, (&caller, request), &status, look_at).await
+            moving::verify_announced_address(
+                this,
+                gateway,
+                (&caller, request),
+                &status,
+                try_member_address,
+            )
+            .await
         }
         EnrolmentMessage::Node(node_request::Kind::StoreCaKey(CaKey { key })) if is_node => {
-            this.blocking(move |this| lock(&this.issuer).store_key(&key)).await?;
+            this.blocking(move |this| lock(&this.issuer).store_received_ca_key(&key)).await?;
             info!(this.log, "this node has been given the CA key"; "by" => &caller.identity.name);
             Ok(Reply::default())
         }
-        _ => refuse(UNKNOWN),
+        _ => refuse(UNKNOWN_REQUEST_MESSAGE),
     }
 }
 
-async fn answer_with_key(
+async fn answer_request_needing_ca(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     request: Kind,
     caller: CertificateFields,
     status: Status,
 ) -> Result<Reply> {
-    let nodes = addresses(&status);
+    let nodes = member_peer_addresses(&status);
     let is_node = caller.identity.role == Role::Node;
     if !this.blocking(|this| Ok(lock(&this.issuer).has_key())).await? {
         return Ok(Reply { is_elsewhere: true, nodes, ..Reply::default() });
@@ -148,7 +155,7 @@ async fn answer_with_key(
             this.blocking(move |this| lock(&this.issuer).refresh(&caller, &refresh.lists, &status))
                 .await?
         }
-        Kind::Admit(_) if is_node => admit(this, gateway, caller).await?,
+        Kind::Admit(_) if is_node => add_invited_member(this, gateway, caller).await?,
         Kind::Order(order) if is_node => {
             match this.blocking(move |this| Ok(carry_out_here(this, &order, &status))).await? {
                 Ok(json) => Reply { json: json.to_string().into(), ..Reply::default() },
@@ -158,28 +165,28 @@ async fn answer_with_key(
                 Err(error) => return Err(error.into()),
             }
         }
-        _ => return refuse(UNKNOWN),
+        _ => return refuse(UNKNOWN_REQUEST_MESSAGE),
     };
     Ok(Reply { nodes, ..reply })
 }
 
-async fn admit(
+async fn add_invited_member(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     caller: CertificateFields,
 ) -> Result<Reply> {
     let invited = caller.clone();
     if let Some((role, asked_by)) =
-        this.blocking(move |this| lock(&this.issuer).awaited_role(&invited)).await?
+        this.blocking(move |this| lock(&this.issuer).pending_admission_role(&invited)).await?
     {
         let node = caller.identity.name.clone();
         let reason = "it was invited".to_owned();
         // The leader may still remember the address of an earlier attempt.
-        let peer = lock(&this.reached).get(&node).cloned().unwrap_or_default();
+        let peer = lock(&this.joining_node_addresses).get(&node).cloned().unwrap_or_default();
         let add = AddMember { node, peer, role: role_name(role), reason, ..AddMember::default() };
         ask_core(gateway, &asked_by, Verb::AddMember(add)).await?;
         let status = status(gateway).await?;
-        this.blocking(move |this| lock(&this.issuer).on_admitted(&caller, &status)).await?;
+        this.blocking(move |this| lock(&this.issuer).record_admission(&caller, &status)).await?;
     }
     Ok(Reply::default())
 }

@@ -8,37 +8,37 @@ use packmaster_core::admin::shell::printable;
 
 use crate::outln;
 
-const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
+const EXPLAIN_SLOW_START_AFTER: Duration = Duration::from_secs(5);
 
 /// Prints that the node is ready, or why it is not ready yet.
 pub(super) struct ReadinessPrinter {
-    began: Instant,
-    has_explained: bool,
+    start_time: Instant,
+    has_printed_not_ready: bool,
 }
 
 impl ReadinessPrinter {
     pub fn new() -> ReadinessPrinter {
-        ReadinessPrinter { began: Instant::now(), has_explained: false }
+        ReadinessPrinter { start_time: Instant::now(), has_printed_not_ready: false }
     }
 
     /// Prints what has changed. `status` is None until the node knows a master's epoch. Returns true once it is ready.
-    pub fn show(&mut self, status: Option<&Status>) -> bool {
-        if let Some(line) = status.and_then(ready_line) {
+    pub fn print_readiness(&mut self, status: Option<&Status>) -> bool {
+        if let Some(line) = status.and_then(ready_message) {
             outln!("`packmaster status` shows the cluster, and `packmaster ctl log` the log.");
             outln!("{}", printable(&line));
             return true;
         }
-        if !self.has_explained && self.began.elapsed() >= EXPLAIN_AFTER {
-            self.has_explained = true;
-            let why = printable(&obstacle(status));
+        if !self.has_printed_not_ready && self.start_time.elapsed() >= EXPLAIN_SLOW_START_AFTER {
+            self.has_printed_not_ready = true;
+            let why = printable(&why_not_ready(status));
             outln!("Not ready yet: {why}. `packmaster status` has the details.");
         }
         false
     }
 }
 
-fn ready_line(status: &Status) -> Option<String> {
-    let own = status.own()?;
+fn ready_message(status: &Status) -> Option<String> {
+    let own = status.own_node()?;
     let cluster = &status.cluster;
     match is_ready(status) {
         Ok(_) => Some(format!("Ready: {} serves {cluster} on {}.", own.name, own.addresses.durus)),
@@ -49,7 +49,7 @@ fn ready_line(status: &Status) -> Option<String> {
     }
 }
 
-fn obstacle(status: Option<&Status>) -> String {
+fn why_not_ready(status: Option<&Status>) -> String {
     let silent = status.iter().flat_map(|status| &status.nodes).filter(|node| !node.answering);
     let silent = Vec::from_iter(silent.map(|node| node.name.as_str()));
     if !silent.is_empty() {

@@ -11,32 +11,32 @@ use packmaster_proto::entry::{Admit, CallBack, node_request};
 use slog::{Logger, warn};
 
 use crate::config::Config;
-use crate::enrolment::call::{call, call_node};
+use crate::enrolment::call::{call, send_node_request};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::{EnrolmentError, Result};
 use crate::outln;
 use crate::security::entry;
 use crate::system::lock;
 
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Refusals are not reported for this long, since the first ones only mean that the cluster has not heard of this node.
-const QUIET: Duration = Duration::from_secs(4);
+const IGNORE_REFUSALS_FOR: Duration = Duration::from_secs(4);
 
 pub(in crate::node) fn is_joining(config: &Config) -> bool {
-    EnrolmentDirectory::of_node(config)
-        .is_some_and(|home| home.note().is_ok_and(|note| note.is_joining))
+    EnrolmentDirectory::from_node_config(config)
+        .is_some_and(|home| home.metadata().is_ok_and(|note| note.is_joining))
 }
 
 /// Why the members have not admitted this node, once that has lasted for a while.
-static NOT_ADMITTED: Mutex<Option<String>> = Mutex::new(None);
+static ADMISSION_REFUSAL_REASON: Mutex<Option<String>> = Mutex::new(None);
 
 pub(in crate::node) fn why_not_admitted() -> Option<String> {
-    lock(&NOT_ADMITTED).clone()
+    lock(&ADMISSION_REFUSAL_REASON).clone()
 }
 
 /// Asks for admission on a separate thread, until the node is a member.
 pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::io::Result<()> {
-    let Some(home) = EnrolmentDirectory::of_node(config) else { return Ok(()) };
+    let Some(home) = EnrolmentDirectory::from_node_config(config) else { return Ok(()) };
     if !is_joining(config) {
         return Ok(());
     }
@@ -44,30 +44,34 @@ pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::
     let peer = config.me().peer.clone();
     let keep_asking = move || {
         let began = Instant::now();
-        while let Err(error) = ask(&home, &peer) {
+        while let Err(error) = request_admission_once(&home, &peer) {
             let why = Some(error.to_string());
-            if began.elapsed() >= QUIET && why != why_not_admitted() {
+            if began.elapsed() >= IGNORE_REFUSALS_FOR && why != why_not_admitted() {
                 warn!(log, "this node cannot join yet"; "why" => %error);
-                *lock(&NOT_ADMITTED) = why;
+                *lock(&ADMISSION_REFUSAL_REASON) = why;
             }
-            std::thread::sleep(if began.elapsed() < QUIET { ASK_EVERY } else { ASK_EVERY * 5 });
+            std::thread::sleep(if began.elapsed() < IGNORE_REFUSALS_FOR {
+                ADMISSION_RETRY_INTERVAL
+            } else {
+                ADMISSION_RETRY_INTERVAL * 5
+            });
         }
-        *lock(&NOT_ADMITTED) = None;
+        *lock(&ADMISSION_REFUSAL_REASON) = None;
     };
     std::thread::Builder::new().name("joining".into()).spawn(keep_asking).map(drop)
 }
 
 /// Asks for admission after a member has connected back to `peer`: an unreachable member would count against the
 /// majority.
-fn ask(home: &EnrolmentDirectory, peer: &str) -> Result<()> {
-    let note = home.note()?;
-    let tls = entry::certified(&home.files().load()?);
+fn request_admission_once(home: &EnrolmentDirectory, peer: &str) -> Result<()> {
+    let note = home.metadata()?;
+    let tls = entry::certified_client_config(&home.files().load()?);
     let mut failure = None;
     for address in note.nodes.iter().filter(|address| note.is_joining && *address != peer) {
         let call_back = CallBack { peer: peer.to_owned(), is_joining: true };
         // A member that runs 0.3.0 refuses the call-back request. It is still asked for admission.
         if let Err(error @ EnrolmentError::NotNow(_)) =
-            call_node(address, &tls, None, node_request::Kind::CallBack(call_back))
+            send_node_request(address, &tls, None, node_request::Kind::CallBack(call_back))
                 .map_err(EnrolmentError::from)
         {
             failure.get_or_insert(error);
@@ -95,8 +99,8 @@ impl JoinProgressBar {
     }
 
     /// Updates the progress bar. Returns true when the node has its role.
-    pub fn show(&self, status: &Status) -> bool {
-        let Some(own) = status.own() else { return false };
+    pub fn update_from_status(&self, status: &Status) -> bool {
+        let Some(own) = status.own_node() else { return false };
         let master = status.master.as_ref().and_then(|name| status.node(name));
         let Some(master) = master else { return false };
         if own.has_its_role() {

@@ -18,8 +18,8 @@ use slog::warn;
 
 use super::{EnrolmentService, ask_core, others, refusing_members};
 use crate::config::host_and_port;
-use crate::enrolment::call::{call_node, reach};
-use crate::enrolment::issuer::member_of;
+use crate::enrolment::call::{check_node_reachable, send_node_request};
+use crate::enrolment::issuer::member_named_by_cert;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::security::entry;
@@ -27,32 +27,32 @@ use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
 /// Announces this node's address to the other members, if they may be looking for it elsewhere.
-pub(super) fn announce(this: &EnrolmentService, status: &Status) -> Result<()> {
-    let peer = this.own_peer(status);
+pub(super) fn announce_own_address(this: &EnrolmentService, status: &Status) -> Result<()> {
+    let peer = this.own_peer_address(status);
     let mut addresses = BTreeSet::new();
-    let Some(own) = status.own() else { return Ok(()) };
+    let Some(own) = status.own_node() else { return Ok(()) };
     if status.raft_leader.is_none() && own.addresses.peer != peer {
         addresses.extend(others(status).map(|node| node.addresses.peer.clone()));
         // The others may have moved too.
-        addresses.extend(lock(&this.announced).values().cloned());
-        let listed = this.home.read_node()?.join.into_iter().flatten();
+        addresses.extend(lock(&this.announced_member_addresses).values().cloned());
+        let listed = this.directory.read_node()?.join.into_iter().flatten();
         addresses.extend(listed.filter(|address| *address != peer));
     } else if own.in_step {
         // A member that refuses this node may have been off while this node moved. A stale copy of this node is never
         // in sync, so it does not get here.
         addresses.extend(refusing_members(status).map(|node| node.addresses.peer.clone()));
     }
-    let tls = entry::certified(&this.keys.get());
+    let tls = entry::certified_client_config(&this.credentials.get());
     for address in addresses {
         let request = Kind::CallBack(CallBack { peer: peer.clone(), is_joining: false });
         // A failure is ignored: the announcement is repeated as long as it is needed.
-        let _ = call_node(&address, &tls, None, request);
+        let _ = send_node_request(&address, &tls, None, request);
     }
     Ok(())
 }
 
 /// Connects back to the address that a node has announced. `look_at` makes the links try another address for a member.
-pub(super) async fn call_back(
+pub(super) async fn verify_announced_address(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     (caller, request): (&CertificateFields, CallBack),
@@ -67,7 +67,7 @@ pub(super) async fn call_back(
     let name = caller.identity.name.clone();
     let me = status.answered_by.clone();
     this.blocking(move |this| {
-        reach(&address, &entry::certified(&this.keys.get()), &name).map_err(|error| {
+        check_node_reachable(&address, &entry::certified_client_config(&this.credentials.get()), &name).map_err(|error| {
             EnrolmentError::NotNow(format!(
                 "{me} cannot connect to this host at {address} ({error}). Open that port in the firewall, or repeat \
                  the command with --advertise and an address at which {me} reaches this host"
@@ -76,14 +76,16 @@ pub(super) async fn call_back(
     })
     .await?;
     if is_joining {
-        lock(&this.reached).insert(caller.identity.name.clone(), peer.clone());
+        lock(&this.joining_node_addresses).insert(caller.identity.name.clone(), peer.clone());
     }
-    let Some(node) = member_of(status, caller).filter(|node| node.addresses.peer != peer) else {
+    let Some(node) =
+        member_named_by_cert(status, caller).filter(|node| node.addresses.peer != peer)
+    else {
         return Ok(Reply::default());
     };
     // A copy of a member's directory that has run beside the member must not take its place when that restarts.
     if node.answering && !is_joining {
-        lock(&this.copies).insert((node.id, peer.clone()));
+        lock(&this.duplicate_member_processes).insert((node.id, peer.clone()));
     }
     // The core knows of the copies that have connected without an announcement.
     if node.answering || this.is_copy(node.id, &peer) || node.copy_address.as_ref() == Some(&peer) {
@@ -95,7 +97,7 @@ pub(super) async fn call_back(
     }
     if status.raft_leader.is_none() {
         look_at(NodeId(node.id), &peer);
-        lock(&this.announced).insert(node.id, peer);
+        lock(&this.announced_member_addresses).insert(node.id, peer);
         return Ok(Reply::default());
     }
     let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });

@@ -12,19 +12,27 @@ use crate::system::lock;
 
 /// If this node's certificate is invalid or no member answers, asks the other members anonymously. Returns whether this
 /// node was removed.
-pub(super) fn ask(this: &EnrolmentService, status: &Status) -> Result<bool> {
-    let is_valid = CertificateFields::read(&this.home.files().cert)?.is_valid_now();
+pub(super) fn renew_or_detect_removal(this: &EnrolmentService, status: &Status) -> Result<bool> {
+    let is_valid = CertificateFields::read(&this.directory.files().cert)?.is_valid_now();
     if is_valid && others(status).any(|node| node.answering) {
         return Ok(false);
     }
     let mut refusal = None;
     for node in others(status) {
-        let reply = renewal::ask_anonymously(&this.home, &this.keys.get(), &node.addresses.peer);
+        let reply = renewal::request_anonymous_renewal(
+            &this.directory,
+            &this.credentials.get(),
+            &node.addresses.peer,
+        );
         match reply.map_err(EnrolmentError::from) {
             Ok(reply) if reply.is_removed => return Ok(true),
             Ok(reply) if !reply.certificate.is_empty() => {
                 let _turn = lock(&this.issuer);
-                renewal::use_files(&this.keys, renewal::take(&this.home, &reply)?, &this.log)?;
+                renewal::use_files(
+                    &this.credentials,
+                    renewal::store_refresh_reply(&this.directory, &reply)?,
+                    &this.log,
+                )?;
                 return Ok(false);
             }
             Err(error @ EnrolmentError::Refused(_)) if !is_valid => refusal = Some(error),
@@ -39,13 +47,13 @@ pub(super) fn answer(this: &EnrolmentService, certificate: &str, status: &Status
     let Ok(issued) = CertificateFields::parse(certificate) else {
         return refuse("this is no certificate");
     };
-    if EnrolmentLedger::read(&this.home)?.removed.contains(&issued.serial) {
+    if EnrolmentLedger::read(&this.directory)?.removed.contains(&issued.serial_hex) {
         return Ok(Reply { is_removed: true, ..Reply::default() });
     }
     let issuer = lock(&this.issuer);
     if issued.is_valid_now() || !issuer.has_key() {
         return Ok(Reply::default());
     }
-    let checked = CertificateFields::check_ignoring_time(certificate, &this.keys.get());
+    let checked = CertificateFields::check_ignoring_time(certificate, &this.credentials.get());
     issuer.renew_expired(&checked.or_else(|error| refuse(error.to_string()))?, status)
 }

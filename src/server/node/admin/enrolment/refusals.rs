@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 /// Handshakes must keep failing for this long. One command with the wrong certificate is not reported.
-const REPORTED_AFTER: Duration = Duration::from_secs(5);
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(15);
+const REPORT_AFTER_FAILING_FOR: Duration = Duration::from_secs(5);
+const FORGET_FAILURES_AFTER: Duration = Duration::from_secs(15);
 
 /// The latest series of failed handshakes.
 #[derive(Default)]
@@ -16,24 +16,24 @@ pub(super) struct RefusedHandshakes(Option<Series>);
 
 #[derive(Clone, Copy)]
 struct Series {
-    last_caller: IpAddr,
+    last_caller_ip: IpAddr,
     first: Instant,
     last: Instant,
 }
 
 impl RefusedHandshakes {
-    pub fn note(&mut self, caller: IpAddr, now: Instant) {
-        let first = self.current(now).map_or(now, |series| series.first);
-        self.0 = Some(Series { last_caller: caller, first, last: now });
+    pub fn record_failure(&mut self, caller: IpAddr, now: Instant) {
+        let first = self.ongoing_series(now).map_or(now, |series| series.first);
+        self.0 = Some(Series { last_caller_ip: caller, first, last: now });
     }
 
-    pub fn persistent_caller(&self, now: Instant) -> Option<IpAddr> {
-        let series = self.current(now)?;
-        (series.last - series.first >= REPORTED_AFTER).then_some(series.last_caller)
+    pub fn persistently_failing_ip(&self, now: Instant) -> Option<IpAddr> {
+        let series = self.ongoing_series(now)?;
+        (series.last - series.first >= REPORT_AFTER_FAILING_FOR).then_some(series.last_caller_ip)
     }
 
-    fn current(&self, now: Instant) -> Option<Series> {
-        self.0.filter(|series| now - series.last < FORGOTTEN_AFTER)
+    fn ongoing_series(&self, now: Instant) -> Option<Series> {
+        self.0.filter(|series| now - series.last < FORGET_FAILURES_AFTER)
     }
 }
 
@@ -47,12 +47,12 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut handshakes = RefusedHandshakes::default();
-        handshakes.note(caller, at(0));
-        assert_eq!(handshakes.persistent_caller(at(6)), None);
-        handshakes.note(caller, at(6));
-        assert_eq!(handshakes.persistent_caller(at(7)), Some(caller));
-        assert_eq!(handshakes.persistent_caller(at(21)), None);
-        handshakes.note(caller, at(22));
-        assert_eq!(handshakes.persistent_caller(at(22)), None);
+        handshakes.record_failure(caller, at(0));
+        assert_eq!(handshakes.persistently_failing_ip(at(6)), None);
+        handshakes.record_failure(caller, at(6));
+        assert_eq!(handshakes.persistently_failing_ip(at(7)), Some(caller));
+        assert_eq!(handshakes.persistently_failing_ip(at(21)), None);
+        handshakes.record_failure(caller, at(22));
+        assert_eq!(handshakes.persistently_failing_ip(at(22)), None);
     }
 }

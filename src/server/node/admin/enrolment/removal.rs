@@ -5,19 +5,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use packmaster_core::admin::authority::{KeyHandover, key_handover, running_holders};
+use packmaster_core::admin::authority::{KeyHandover, plan_ca_key_handover, running_holders};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::refusal;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, RemoveMember, TryAgain};
 use packmaster_proto::entry::Order;
 
-use super::requests::{carry_out_here, pass_on, status_when};
+use super::requests::{carry_out_here, forward_order_to_member, poll_status_until};
 use super::{EnrolmentService, clocks, status};
 use crate::enrolment::call::CallResult;
 use crate::node::admin::admin_gateway::AdminGateway;
 
-const REPORT_MAX: Duration = Duration::from_secs(3);
+const NEW_HOLDER_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Answers the removal of a member. None if the CA key is not at stake, so that the core answers alone.
 pub(in crate::node) async fn remove_member(
@@ -27,7 +27,7 @@ pub(in crate::node) async fn remove_member(
 ) -> Option<AdminReply> {
     let this = gateway.enrolment()?;
     let status = status(gateway).await.ok()?;
-    let handover = key_handover(&status, &remove.node, remove.force);
+    let handover = plan_ca_key_handover(&status, &remove.node, remove.force);
     if handover == KeyHandover::NotNeeded {
         return None;
     }
@@ -49,7 +49,7 @@ pub(in crate::node) async fn remove_member(
     }
     let asked_by = request.asked_by.clone();
     let order = Order { asked_by, copy_key_to: to.name.clone(), ..Order::default() };
-    if let Err(error) = copy_key(this, gateway, order, from, &status).await {
+    if let Err(error) = copy_ca_key_and_wait(this, gateway, order, from, &status).await {
         let why = format!(
             "{} is not removed, because its CA key cannot be copied to {}: {error}",
             from.name, to.name
@@ -63,20 +63,20 @@ pub(in crate::node) async fn remove_member(
 
 /// Refuses with the reason `why`, unless a wrong clock is the reason that the member does not answer.
 async fn refuse_removal(this: &Arc<EnrolmentService>, status: Status, why: String) -> AdminReply {
-    let clocks = this.blocking(move |this| clocks::check(this, &status)).await;
+    let clocks = this.blocking(move |this| clocks::check_clocks_agree(this, &status)).await;
     let why = clocks.err().map_or(why, |error| error.to_string());
     AdminReply { try_again: TryAgain::NoUse.into(), ..refusal(0, why) }
 }
 
 /// Has `holder` carry out the order to copy its key, and waits for the receiver's report.
-async fn copy_key(
+async fn copy_ca_key_and_wait(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     order: Order,
     holder: &NodeStatus,
     status: &Status,
 ) -> CallResult<()> {
-    let _turn = this.ordering.lock().await;
+    let _turn = this.admin_order_lock.lock().await;
     let receiver = order.copy_key_to.clone();
     let holder = holder.clone();
     let status = status.clone();
@@ -84,12 +84,12 @@ async fn copy_key(
         Ok(if holder.name == status.answered_by {
             carry_out_here(this, &order, &status)
         } else {
-            pass_on(this, &order, &holder)
+            forward_order_to_member(this, &order, &holder)
         })
     };
     this.blocking(copy).await??;
     let has_reported = |status: &Status| running_holders(status).any(|node| node.name == receiver);
     // If the report is late, the Raft leader refuses the removal for now, and `ctl` repeats it.
-    status_when(gateway, REPORT_MAX, has_reported).await?;
+    poll_status_until(gateway, NEW_HOLDER_REPORT_TIMEOUT, has_reported).await?;
     Ok(())
 }

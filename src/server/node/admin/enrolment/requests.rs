@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use packmaster_core::admin::authority::{lacks_ledger, removal_of_lost_holder, running_holders};
+use packmaster_core::admin::authority::{
+    lost_key_holder_commands, predates_ca_key_sharing, running_holders,
+};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::shell::printable;
 use packmaster_proto::admin::admin_request::Verb;
@@ -24,17 +26,17 @@ use super::{
     status,
 };
 use crate::config::host_and_port;
-use crate::enrolment::call::{CallError, CallResult, call, call_node};
-use crate::enrolment::ledger::{EnrolmentLedger, now_s};
+use crate::enrolment::call::{CallError, CallResult, call, send_node_request};
+use crate::enrolment::ledger::{EnrolmentLedger, unix_time_s};
 use crate::enrolment::{EnrolmentError, Result, address, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::security::entry;
 use crate::system::lock;
 
 /// How long an order waits for a master, since `invite` often follows `serve` or `service` at once.
-const START_MAX: Duration = Duration::from_secs(5);
+const WAIT_FOR_MASTER_MAX: Duration = Duration::from_secs(5);
 /// How long an order waits for a silent member that it needs. A busy host pauses its processes now and then.
-const PAUSE_MAX: Duration = Duration::from_secs(3);
+const WAIT_FOR_SILENT_MEMBER_MAX: Duration = Duration::from_secs(3);
 
 pub(in crate::node) async fn answer_administrator(
     gateway: &AdminGateway,
@@ -43,7 +45,7 @@ pub(in crate::node) async fn answer_administrator(
 ) -> AdminReply {
     let order = Order { asked_by: request.asked_by.clone(), ..order.clone() };
     let done = match gateway.enrolment() {
-        Some(this) => carry_out(this, gateway, order).await,
+        Some(this) => prepare_and_execute_order(this, gateway, order).await,
         None => refuse_order(
             "this node was configured by hand, and has no CA of its own: issue certificates with `packmaster cert` \
              (guides/by-hand.md). Invitations work only in clusters created with `packmaster serve`",
@@ -65,22 +67,24 @@ fn refuse_order<T>(why: impl Into<String>) -> CallResult<T> {
     Ok(refuse(why)?)
 }
 
-async fn carry_out(
+async fn prepare_and_execute_order(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     order: Order,
 ) -> CallResult<Value> {
-    let _turn = this.ordering.lock().await;
+    let _turn = this.admin_order_lock.lock().await;
     if let Some(Kind::Invite(invite)) = &order.kind {
-        become_reachable(this, gateway, &invite.advertise, &order.asked_by).await?;
+        move_peer_port_off_loopback(this, gateway, &invite.advertise, &order.asked_by).await?;
     }
     let needs_key = matches!(order.kind, Some(Kind::Invite(_))) || !order.copy_key_to.is_empty();
-    let is_ready = |status: &Status| !needs_key || !lacks_member(status, &order.copy_key_to);
-    let status = status_when(gateway, PAUSE_MAX, is_ready).await?;
-    this.blocking(move |this| Ok(route(this, &order, needs_key, &status))).await?
+    let is_ready =
+        |status: &Status| !needs_key || !is_needed_member_silent(status, &order.copy_key_to);
+    let status = poll_status_until(gateway, WAIT_FOR_SILENT_MEMBER_MAX, is_ready).await?;
+    this.blocking(move |this| Ok(execute_or_forward_order(this, &order, needs_key, &status)))
+        .await?
 }
 
-fn route(
+fn execute_or_forward_order(
     this: &EnrolmentService,
     order: &Order,
     needs_key: bool,
@@ -95,25 +99,24 @@ fn route(
         };
     }
     // A member of 0.3.0 knows fewer orders, and does not share its invitations.
-    match other_holders(status).min_by_key(|node| lacks_ledger(node)) {
-        Some(holder) if lacks_ledger(holder) && order.kind.is_none() => refuse_order(format!(
-            "{} has the CA key, and runs an older release: upgrade it first",
-            holder.name
-        )),
-        Some(holder) => pass_on(this, order, holder),
+    match other_holders(status).min_by_key(|node| predates_ca_key_sharing(node)) {
+        Some(holder) if predates_ca_key_sharing(holder) && order.kind.is_none() => refuse_order(
+            format!("{} has the CA key, and runs an older release: upgrade it first", holder.name),
+        ),
+        Some(holder) => forward_order_to_member(this, order, holder),
         None => {
-            check_key_access(this, status)?;
-            clocks::check(this, status)?;
-            Ok(no_holder(status)?)
+            check_ca_key_permissions(this, status)?;
+            clocks::check_clocks_agree(this, status)?;
+            Ok(refuse_without_ca_holder(status)?)
         }
     }
 }
 
 /// Fails if the CA key is not lost, but a running member cannot use it because of the owner or the mode of a file.
-fn check_key_access(this: &EnrolmentService, status: &Status) -> Result<()> {
+fn check_ca_key_permissions(this: &EnrolmentService, status: &Status) -> Result<()> {
     let issuer = lock(&this.issuer);
-    if let Some(why) = issuer.key_error()
-        && issuer.is_key_inaccessible()
+    if let Some(why) = issuer.ca_key_error()
+        && issuer.is_ca_key_inaccessible()
     {
         return refuse(format!(
             "{} cannot use its copy of the CA key: {why}. Correct the owner or the mode, and repeat this command",
@@ -138,17 +141,19 @@ pub(super) fn carry_out_here(
 ) -> CallResult<Value> {
     let log = &this.log;
     let asked_by = &order.asked_by;
-    let old_holders = || other_holders(status).filter(|node| lacks_ledger(node));
+    let old_holders = || other_holders(status).filter(|node| predates_ca_key_sharing(node));
     let json = match &order.kind {
         Some(Kind::Invite(invite)) => {
-            let invited = sharing::invite(this, invite, asked_by, status)?;
+            let invited = sharing::invite_with_unique_name(this, invite, asked_by, status)?;
             info!(log, "made an invitation"; "name" => &invited.name, "role" => &invited.role, "asked_by" => asked_by);
             serde_json::to_value(invited)
         }
         Some(Kind::List(_)) => {
-            sharing::share(this, status, true)?;
+            sharing::exchange_ledgers(this, status, true)?;
             let mut rows = lock(&this.issuer).list()?;
-            for row in old_holders().flat_map(|node| sharing::list_of(this, node)).flatten() {
+            for row in
+                old_holders().flat_map(|node| sharing::fetch_invitations_from(this, node)).flatten()
+            {
                 if !rows.iter().any(|own| own.name == row.name && own.expires == row.expires) {
                     rows.push(row);
                 }
@@ -156,29 +161,29 @@ pub(super) fn carry_out_here(
             serde_json::to_value(rows)
         }
         Some(Kind::Withdraw(name)) => {
-            sharing::share(this, status, true)?;
+            sharing::exchange_ledgers(this, status, true)?;
             let mut is_known = lock(&this.issuer).withdraw(name)?;
-            sharing::share(this, status, false)?;
+            sharing::exchange_ledgers(this, status, false)?;
             for node in old_holders() {
-                is_known |= pass_on(this, order, node)? == true;
+                is_known |= forward_order_to_member(this, order, node)? == true;
             }
             Ok(is_known.into())
         }
         Some(Kind::Replace(_)) => {
-            clocks::check(this, status)?;
+            clocks::check_clocks_agree(this, status)?;
             if !order.force && running_holders(status).next().is_none() {
-                check_key_access(this, status)?;
+                check_ca_key_permissions(this, status)?;
             }
             // Afterwards nobody fetches the old CA's revocation list. Its key may be lost, so this may fail.
-            sharing::share(this, status, true)?;
-            let _ = background::refresh(this, status);
-            let left_behind = lock(&this.issuer).replace(status, order.force)?;
-            this.keys.reload()?;
+            sharing::exchange_ledgers(this, status, true)?;
+            let _ = background::refresh_from_ca_holders(this, status);
+            let left_behind = lock(&this.issuer).begin_ca_replacement(status, order.force)?;
+            this.credentials.reload()?;
             info!(log, "created a new CA"; "asked_by" => asked_by);
             serde_json::to_value(left_behind)
         }
         None if !order.copy_key_to.is_empty() => {
-            copy_key(this, &order.copy_key_to, status)?;
+            send_ca_key_to_member(this, &order.copy_key_to, status)?;
             info!(log, "copied the CA key"; "to" => printable(&order.copy_key_to), "asked_by" => asked_by);
             Ok(Value::Null)
         }
@@ -192,7 +197,7 @@ pub(super) fn carry_out_here(
     Ok(json.expect("texts are always representable"))
 }
 
-fn copy_key(this: &EnrolmentService, name: &str, status: &Status) -> CallResult<()> {
+fn send_ca_key_to_member(this: &EnrolmentService, name: &str, status: &Status) -> CallResult<()> {
     let node = match status.node(name) {
         None => {
             return refuse_order(format!(
@@ -206,14 +211,14 @@ fn copy_key(this: &EnrolmentService, name: &str, status: &Status) -> CallResult<
         Some(node) if !node.raft_voter => {
             return refuse_order(format!("{name} is not a voter, and only voters get the CA key"));
         }
-        Some(node) if lacks_ledger(node) => {
+        Some(node) if predates_ca_key_sharing(node) => {
             return refuse_order(format!("{name} runs an older release: upgrade it first"));
         }
         Some(node) => node,
     };
-    let request = node_request::Kind::StoreCaKey(CaKey { key: lock(&this.issuer).key()? });
-    let tls = entry::certified(&this.keys.get());
-    let reply = call_node(&node.addresses.peer, &tls, Some(certified_name(node)), request);
+    let request = node_request::Kind::StoreCaKey(CaKey { key: lock(&this.issuer).ca_key_pem()? });
+    let tls = entry::certified_client_config(&this.credentials.get());
+    let reply = send_node_request(&node.addresses.peer, &tls, Some(certified_name(node)), request);
     reply.map(drop).map_err(|error| explain_failure(error, node, "packmaster ctl authority"))
 }
 
@@ -234,23 +239,25 @@ fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> 
              authority --copy-to NODE"
         ));
     }
-    sharing::share(this, status, true)?;
-    if !EnrolmentLedger::change(&this.home, |ledger| Ok(ledger.revoke(name, now_s())))? {
+    sharing::exchange_ledgers(this, status, true)?;
+    if !EnrolmentLedger::update_on_disk(&this.directory, |ledger| {
+        Ok(ledger.revoke_by_name(name, unix_time_s()))
+    })? {
         return refuse(format!(
             "no certificate or invitation has the name {name:?}: see `packmaster invite --list`"
         ));
     }
     // A failure is ignored: the background work repeats this until a member with the CA key answers.
-    let _ = background::refresh(this, status);
+    let _ = background::refresh_from_ca_holders(this, status);
     Ok(())
 }
 
-pub(super) fn pass_on(
+pub(super) fn forward_order_to_member(
     this: &EnrolmentService,
     order: &Order,
     node: &NodeStatus,
 ) -> CallResult<Value> {
-    let tls = entry::certified(&this.keys.get());
+    let tls = entry::certified_client_config(&this.credentials.get());
     let check =
         if order.kind.is_some() { "packmaster invite --list" } else { "packmaster ctl authority" };
     let (reply, _) = call(&node.addresses.peer, &tls, request::Kind::Order(order.clone()))
@@ -274,7 +281,7 @@ fn explain_failure(error: CallError, node: &NodeStatus, check: &str) -> CallErro
     }
 }
 
-fn no_holder(status: &Status) -> Result<Value> {
+fn refuse_without_ca_holder(status: &Status) -> Result<Value> {
     let holders = status.authority.as_ref().map_or(&[][..], |authority| &authority.holders);
     let silent = Vec::from_iter(others(status).filter(|node| !node.answering));
     let problem = match holders {
@@ -287,7 +294,7 @@ fn no_holder(status: &Status) -> Result<Value> {
     };
     let commands = match &silent[..] {
         [] => "packmaster ctl authority --replace".to_owned(),
-        [node] if status.master.is_some() => removal_of_lost_holder(&node.name),
+        [node] if status.master.is_some() => lost_key_holder_commands(&node.name),
         _ => "packmaster ctl authority --replace --force".to_owned(),
     };
     refuse(format!(
@@ -297,7 +304,7 @@ fn no_holder(status: &Status) -> Result<Value> {
 }
 
 /// Whether no holder of the CA key answers, or the member `copy_key_to` does not answer.
-fn lacks_member(status: &Status, copy_key_to: &str) -> bool {
+fn is_needed_member_silent(status: &Status, copy_key_to: &str) -> bool {
     let has_holder =
         status.authority.as_ref().is_some_and(|authority| !authority.holders.is_empty());
     (has_holder && running_holders(status).next().is_none())
@@ -305,7 +312,7 @@ fn lacks_member(status: &Status, copy_key_to: &str) -> bool {
 }
 
 /// The first status that `is_ready` accepts, or the status after `patience`.
-pub(super) async fn status_when(
+pub(super) async fn poll_status_until(
     gateway: &AdminGateway,
     patience: Duration,
     is_ready: impl Fn(&Status) -> bool,
@@ -328,7 +335,7 @@ fn host_to_advertise(advertise: &str, present: &str) -> Result<String> {
     if !present.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified()) {
         return Ok(present.to_owned());
     }
-    match address::reachable() {
+    match address::guess_reachable_ip() {
         Some(ip) => Ok(ip.to_string()),
         None => refuse(
             "this host has only a loopback address. To try several nodes on this host: packmaster invite \
@@ -338,17 +345,20 @@ fn host_to_advertise(advertise: &str, present: &str) -> Result<String> {
 }
 
 /// Moves the peer port of a single node from loopback to `advertise`, or to an address that it finds.
-async fn become_reachable(
+async fn move_peer_port_off_loopback(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     advertise: &str,
     asked_by: &str,
 ) -> Result<()> {
-    if advertise.is_empty() && !this.blocking(|this| Ok(this.home.note()?.is_private)).await? {
+    if advertise.is_empty()
+        && !this.blocking(|this| Ok(this.directory.metadata()?.is_private)).await?
+    {
         return Ok(());
     }
-    let status = status_when(gateway, START_MAX, |status| status.master.is_some()).await?;
-    let own = status.master.as_ref().and(status.own());
+    let status =
+        poll_status_until(gateway, WAIT_FOR_MASTER_MAX, |status| status.master.is_some()).await?;
+    let own = status.master.as_ref().and(status.own_node());
     let Some((name, (present, port))) =
         own.and_then(|own| Some((own.name.clone(), host_and_port(&own.addresses.peer)?)))
     else {
@@ -365,13 +375,13 @@ async fn become_reachable(
             ))
         };
     }
-    let peer = address::joined(&host, port);
-    let listen = address::listening(&host, port);
+    let peer = address::format_host_port(&host, port);
+    let listen = address::listen_address_for(&host, port);
     let has_moved = host != present;
-    this.is_private.store(false, Ordering::SeqCst);
+    this.is_loopback_only.store(false, Ordering::SeqCst);
     let (answer, moved) = oneshot::channel();
     // If the port has closed, the answer is dropped.
-    let _ = this.moves.0.send((listen.clone(), answer)).await;
+    let _ = this.peer_port_move_channel.0.send((listen.clone(), answer)).await;
     let moved = moved.await.unwrap_or_else(|_| Err(std::io::Error::other("the node is stopping")));
     moved.map_err(|error| {
         EnrolmentError::Refused(format!(
@@ -379,16 +389,16 @@ async fn become_reachable(
         ))
     })?;
     info!(this.log, "listening for nodes and ctl, with TLS only"; "listener" => &listen);
-    *lock(&this.moved_to) = Some(peer.clone());
+    *lock(&this.new_peer_address) = Some(peer.clone());
     let address = peer.clone();
     this.blocking(move |this| {
-        let mut raw = this.home.read_node()?;
+        let mut raw = this.directory.read_node()?;
         raw.listen.peer = Some(listen);
         match raw.member.first_mut() {
             Some(member) => member.peer = address,
             None => raw.advertise = Some(host),
         }
-        this.home.write_node(&raw)
+        this.directory.write_node(&raw)
     })
     .await?;
     if has_moved {
@@ -397,5 +407,5 @@ async fn become_reachable(
         let set = SetMember { node: name, dry_run: false, force: true, reason, change };
         ask_core(gateway, asked_by, Verb::SetMember(set)).await?;
     }
-    this.blocking(|this| this.home.change_note(|note| note.is_private = false)).await
+    this.blocking(|this| this.directory.change_note(|note| note.is_private = false)).await
 }

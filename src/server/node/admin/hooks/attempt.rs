@@ -16,7 +16,7 @@ use tokio::process::{Child, Command};
 use crate::config::{Hook, HookAction};
 use crate::telemetry::retry_after::retry_after;
 
-const OUTPUT_BYTES_MAX: usize = 1024;
+const STDERR_TAIL_BYTES_MAX: usize = 1024;
 
 /// Why an attempt failed. The texts go into the history, so they contain neither the URL nor the command.
 #[derive(Debug, thiserror::Error)]
@@ -53,9 +53,9 @@ pub(super) async fn run(
     let attempt = async {
         match &hook.action {
             HookAction::Run { program, arguments } => {
-                command(Command::new(program).args(arguments), &json, output).await
+                run_hook_command(Command::new(program).args(arguments), &json, output).await
             }
-            HookAction::Post(url) => post(url, json.to_string()).await,
+            HookAction::Post(url) => post_event_json(url, json.to_string()).await,
         }
     };
     let ended = tokio::time::timeout(hook.timeout, attempt).await;
@@ -74,7 +74,7 @@ impl Drop for ChildGuard {
     }
 }
 
-async fn command(
+async fn run_hook_command(
     command: &mut Command,
     event: &serde_json::Value,
     output: &mut Vec<u8>,
@@ -95,7 +95,7 @@ async fn command(
     drop(stdin);
     let reading = async {
         while let Ok(1..) = stderr.read_buf(output).await {
-            output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
+            output.drain(..output.len().saturating_sub(STDERR_TAIL_BYTES_MAX));
         }
     };
     // A process in the background may keep the pipe open after the command has ended.
@@ -109,7 +109,7 @@ async fn command(
     if status.success() { Ok(()) } else { Err(AttemptError::Exit(status)) }
 }
 
-async fn post(url: &Url, json: String) -> Result<(), AttemptError> {
+async fn post_event_json(url: &Url, json: String) -> Result<(), AttemptError> {
     // Fails if a provider is installed already.
     #[allow(deprecated, reason = "the same library as for archives and the peer port")]
     let _ = rustls::crypto::ring::default_provider().install_default();

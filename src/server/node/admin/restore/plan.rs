@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::{Context, Result, bail, ensure};
-use packmaster_core::admin::sentences::STATE_TOO_OLD;
+use packmaster_core::admin::sentences::STATE_TOO_OLD_PREFIX;
 use packmaster_core::admin::top::class_of;
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::replica::seal_of;
@@ -21,12 +21,12 @@ use crate::false_times;
 use crate::node::admin::files::{CommittedDataFiles, CoreClient, DataFile};
 
 /// Greatest number of commits that are listed, and of classes that are listed for each commit.
-const LISTED_MAX: usize = 1000;
-const CLASSES_MAX: usize = 4;
+const LISTED_COMMITS_MAX: usize = 1000;
+const CLASSES_PER_COMMIT_MAX: usize = 4;
 
 /// The requested state is older than the files. An archive or a backup may still have it.
 #[derive(Debug, thiserror::Error)]
-#[error("{STATE_TOO_OLD} {}{}", words::point(*.oldest), if *.has_gap { " without a gap" } else { "" })]
+#[error("{STATE_TOO_OLD_PREFIX} {}{}", words::point(*.oldest), if *.has_gap { " without a gap" } else { "" })]
 pub(super) struct StateTooOld {
     oldest: TransactionRef,
     has_gap: bool,
@@ -93,26 +93,26 @@ pub struct ListedCommit {
     pub is_given_up: bool,
 }
 
-pub(in crate::node::admin) fn make(
+pub(in crate::node::admin) fn compute_restore_preview(
     state: Option<State>,
     core_client: &CoreClient,
 ) -> Result<RestorePreview> {
-    let files = CommittedDataFiles::list(core_client, None)?;
+    let files = CommittedDataFiles::list_and_open(core_client, None)?;
     let mut plan = RestorePreview::default();
-    let current = &files.all[0];
+    let current = &files.files_newest_first[0];
     let (mut earlier, is_current) = match state.context("the request names no state")? {
         State::CommitsSinceWallUs(since_us) => {
-            let given_up = Some(commits(&files, Moment::Time(since_us))?);
+            let given_up = Some(summarize_commits_after(&files, Moment::Time(since_us))?);
             return Ok(RestorePreview { given_up, ..plan });
         }
         State::Upload(id) => {
             let file = core_client.disk.open(&upload_name(id))?;
-            (ObjectLocations::found_by(Scan::still(file)?, &mut |_, _| {})?, false)
+            (ObjectLocations::found_by(Scan::of_unchanging_file(file)?, &mut |_, _| {})?, false)
         }
-        State::AtSeq(seq) => find(&files, Moment::Seq(Seq(seq)), &mut plan)?,
-        State::AtWallUs(time_us) => find(&files, Moment::Time(time_us), &mut plan)?,
+        State::AtSeq(seq) => find_past_state(&files, Moment::Seq(Seq(seq)), &mut plan)?,
+        State::AtWallUs(time_us) => find_past_state(&files, Moment::Time(time_us), &mut plan)?,
     };
-    let has_root = earlier.place(Oid::ROOT).is_some();
+    let has_root = earlier.record_offset(Oid::ROOT).is_some();
     ensure!(has_root, "that state has no root object: the database was still empty");
     let last = LastTransaction::read(current.len, |offset, buf| current.file.read_at(offset, buf));
     plan.present_seq = last.ok().flatten().map_or(0, |last| last.seq.0);
@@ -122,9 +122,15 @@ pub(in crate::node::admin) fn make(
     for oid in &reached {
         plan.bytes += earlier.record(Oid(oid))?.map_or(0, <[u8]>::len) as u64;
     }
-    let compared = objects(current, current.len, None).and_then(|mut present| {
-        let is_same = compare(&mut earlier, &mut present, &reached, is_current, &mut plan.classes)?;
-        Ok(is_same && missing.iter().all(|(_, to)| present.place(*to).is_none()))
+    let compared = locate_objects_at(current, current.len, None).and_then(|mut present| {
+        let is_same = count_changes_by_class(
+            &mut earlier,
+            &mut present,
+            &reached,
+            is_current,
+            &mut plan.classes,
+        )?;
+        Ok(is_same && missing.iter().all(|(_, to)| present.record_offset(*to).is_none()))
     });
     // A restore needs nothing from the present state, and may be the remedy if that state is damaged.
     plan.is_present_state = matches!(compared, Ok(true));
@@ -133,7 +139,7 @@ pub(in crate::node::admin) fn make(
 }
 
 /// Counts the differences by class. Returns whether all `reached` objects of the earlier state are unchanged today.
-fn compare(
+fn count_changes_by_class(
     earlier: &mut ObjectLocations,
     present: &mut ObjectLocations,
     reached: &RoaringTreemap,
@@ -145,7 +151,7 @@ fn compare(
     oids.extend(present.oids().map(|oid| oid.0));
     let mut is_same = true;
     for oid in oids.iter().map(Oid) {
-        if is_current && earlier.place(oid) == present.place(oid) {
+        if is_current && earlier.record_offset(oid) == present.record_offset(oid) {
             continue;
         }
         let (record, count): (_, fn(&mut ObjectChangeCounts) -> &mut u64) =
@@ -166,30 +172,32 @@ fn class(record: &[u8]) -> String {
 }
 
 /// Finds the objects of a file at a point in time. Does not verify the chain, since the restore's build does.
-fn objects(file: &DataFile, end: u64, moment: Option<Moment>) -> Result<ObjectLocations> {
+fn locate_objects_at(file: &DataFile, end: u64, moment: Option<Moment>) -> Result<ObjectLocations> {
     let scan = Scan::up_to(file.file.clone(), end).believing().at_moment(moment);
     Ok(ObjectLocations::found_by(scan, &mut |_, _| {})?)
 }
 
 /// Returns the objects at a point in time, and whether they come from the current file.
-fn find(
+fn find_past_state(
     files: &CommittedDataFiles,
     moment: Moment,
     plan: &mut RestorePreview,
 ) -> Result<(ObjectLocations, bool)> {
     let mut later: Option<(&DataFile, TransactionRef)> = None;
-    for file in &files.all {
-        if let Some(first) = file.first_state()?.filter(|first| moment.is_before(first)) {
+    for file in &files.files_newest_first {
+        if let Some(first) = file.first_state_tx()?.filter(|first| moment.is_before(first)) {
             later = Some((file, TransactionRef { seq: first.seq.0, time_us: first.time_us }));
             continue;
         }
-        let Some((end, last_seq)) =
-            (if later.is_some() { files.committed(file)? } else { Some((file.len, Seq(0))) })
-        else {
+        let Some((end, last_seq)) = (if later.is_some() {
+            files.committed_end_of(file)?
+        } else {
+            Some((file.len, Seq(0)))
+        }) else {
             break;
         };
-        false_times::check(&file.file, end, Some(moment))?;
-        let earlier = objects(file, end, Some(moment))?;
+        false_times::check_times_trusted(&file.file, end, Some(moment))?;
+        let earlier = locate_objects_at(file, end, Some(moment))?;
         let (_, tip) = earlier.reached().sealed.context("the file has no seal")?;
         let last = TransactionRef { seq: tip.seq.0, time_us: earlier.reached().time_us };
         match (moment, later) {
@@ -212,12 +220,12 @@ fn find(
         let chain = tip.chain.to_string();
         plan.state = Some(PastStateId { generation: file.generation.0, base_hash, chain, last });
         // Later transactions may be damaged.
-        plan.given_up = commits(files, Moment::Seq(tip.seq)).ok();
+        plan.given_up = summarize_commits_after(files, Moment::Seq(tip.seq)).ok();
         return Ok((earlier, later.is_none()));
     }
     let oldest = later.map(|(_, first)| first).unwrap_or_default();
     let has_gap = later.is_some_and(|(file, _)| {
-        files.all.last().is_some_and(|last| last.generation < file.generation)
+        files.files_newest_first.last().is_some_and(|last| last.generation < file.generation)
     });
     Err(StateTooOld { oldest, has_gap }.into())
 }
@@ -226,22 +234,22 @@ fn find(
 pub struct EarlierRestoreSeqs(pub Vec<(Seq, Seq)>);
 
 impl EarlierRestoreSeqs {
-    fn of(files: &CommittedDataFiles) -> Result<EarlierRestoreSeqs> {
+    fn read_from_files(files: &CommittedDataFiles) -> Result<EarlierRestoreSeqs> {
         let mut restores = Vec::new();
-        for file in &files.all {
+        for file in &files.files_newest_first {
             let restored = seal_of(&file.file)?.and_then(|(_, seal, _)| seal.restored_seq());
-            restores.extend(file.first_state()?.map(|first| first.seq).zip(restored));
+            restores.extend(file.first_state_tx()?.map(|first| first.seq).zip(restored));
         }
         Ok(EarlierRestoreSeqs(restores))
     }
 
     /// Whether the present state does not descend from this commit. One restore may have undone another.
-    pub fn give_up(&self, seq: Seq) -> bool {
-        self.is_outside(Seq(u64::MAX), seq)
+    pub fn is_commit_discarded(&self, seq: Seq) -> bool {
+        self.is_not_in_history_of(Seq(u64::MAX), seq)
     }
 
     /// Whether the state after the commit `state` does not descend from the commit `seq`.
-    fn is_outside(&self, state: Seq, seq: Seq) -> bool {
+    fn is_not_in_history_of(&self, state: Seq, seq: Seq) -> bool {
         let mut newest = state;
         for (first, restored) in &self.0 {
             if (seq.next()..=newest).contains(first) {
@@ -253,19 +261,30 @@ impl EarlierRestoreSeqs {
 }
 
 /// The commits in this node's files that a restore to a seq would discard, or a list of the commits after a time.
-fn commits(files: &CommittedDataFiles, after: Moment) -> Result<CommitRangeSummary> {
+fn summarize_commits_after(
+    files: &CommittedDataFiles,
+    after: Moment,
+) -> Result<CommitRangeSummary> {
     let mut commits = CommitRangeSummary::default();
-    let restores = EarlierRestoreSeqs::of(files)?;
+    let restores = EarlierRestoreSeqs::read_from_files(files)?;
     let state = if let Moment::Seq(seq) = after { Some(seq) } else { None };
     // If an earlier restore discarded the target state, that state may also lack present commits with lower seqs.
-    let after =
-        if state.is_some_and(|seq| restores.give_up(seq)) { Moment::Seq(Seq(0)) } else { after };
-    let is_unaffected =
-        |seq| state.is_some_and(|state| restores.give_up(seq) || !restores.is_outside(state, seq));
-    for (nth, file) in files.all.iter().enumerate().rev() {
+    let after = if state.is_some_and(|seq| restores.is_commit_discarded(seq)) {
+        Moment::Seq(Seq(0))
+    } else {
+        after
+    };
+    let is_unaffected = |seq| {
+        state.is_some_and(|state| {
+            restores.is_commit_discarded(seq) || !restores.is_not_in_history_of(state, seq)
+        })
+    };
+    for (nth, file) in files.files_newest_first.iter().enumerate().rev() {
         let is_covered = nth > 0
-            && files.all[nth - 1].first_state()?.is_none_or(|first| !after.is_before(&first));
-        let end = if nth == 0 || is_covered { None } else { files.committed(file)? };
+            && files.files_newest_first[nth - 1]
+                .first_state_tx()?
+                .is_none_or(|first| !after.is_before(&first));
+        let end = if nth == 0 || is_covered { None } else { files.committed_end_of(file)? };
         let Some(end) = end.map(|(end, _)| end).or((nth == 0).then_some(file.len)) else {
             continue;
         };
@@ -285,14 +304,14 @@ fn commits(files: &CommittedDataFiles, after: Moment) -> Result<CommitRangeSumma
             if state.is_none() {
                 let classes: BTreeSet<String> =
                     records.iter().map(|record| class(record.record(bytes))).collect();
-                let classes = classes.into_iter().take(CLASSES_MAX).collect();
+                let classes = classes.into_iter().take(CLASSES_PER_COMMIT_MAX).collect();
                 commits.listed.push_back(ListedCommit {
                     at,
                     objects: records.len(),
                     classes,
-                    is_given_up: restores.give_up(meta.seq),
+                    is_given_up: restores.is_commit_discarded(meta.seq),
                 });
-                commits.listed.drain(..commits.listed.len().saturating_sub(LISTED_MAX));
+                commits.listed.drain(..commits.listed.len().saturating_sub(LISTED_COMMITS_MAX));
             }
         })?;
     }
@@ -309,7 +328,7 @@ mod tests {
             let restores = EarlierRestoreSeqs(
                 restores.iter().map(|(first, of)| (Seq(*first), Seq(*of))).collect(),
             );
-            Vec::from_iter((1..10).filter(|seq| restores.give_up(Seq(*seq))))
+            Vec::from_iter((1..10).filter(|seq| restores.is_commit_discarded(Seq(*seq))))
         };
         assert_eq!(given_up(&[(5, 2)]), [3, 4]);
         assert_eq!(given_up(&[(8, 4), (5, 2)]), [5, 6, 7]);

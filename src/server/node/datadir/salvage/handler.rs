@@ -11,16 +11,16 @@ use packmaster_core::node::io::Input;
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Salvage, SalvageDecision};
 
-use super::{decide, examine, rescue_of};
+use super::{decide, examine, rescue_and_id_of};
 use crate::runtime::reactor::InputSender;
 use crate::system::lock;
 
 /// An answer lists at most this many objects, so that it fits into a message.
-const OBJECTS_MAX: usize = 100_000;
+const REPORTED_OBJECTS_MAX: usize = 100_000;
 /// The results of this many examinations are kept, for administrators who ask at the same time.
-const RESULTS_MAX: usize = 4;
+const CACHED_RESULTS_MAX: usize = 4;
 /// The node stops this long after a decision, so that its reply can be sent first.
-const STOP_AFTER: Duration = Duration::from_millis(200);
+const STOP_DELAY_AFTER_DECISION: Duration = Duration::from_millis(200);
 
 /// The state of salvages in one core's lifetime.
 pub(in crate::node) struct SalvageHandler {
@@ -28,8 +28,8 @@ pub(in crate::node) struct SalvageHandler {
     disk_uuid: [u8; 16],
     to_core: InputSender,
     /// Each examination's number from ctl and its reply, newest last. Only the newest may be running, without a reply.
-    examinations: Mutex<VecDeque<(u64, Option<AdminReply>)>>,
-    is_decided: AtomicBool,
+    recent_examination_replies: Mutex<VecDeque<(u64, Option<AdminReply>)>>,
+    has_stored_decision: AtomicBool,
 }
 
 impl SalvageHandler {
@@ -38,14 +38,20 @@ impl SalvageHandler {
         disk_uuid: [u8; 16],
         to_core: InputSender,
     ) -> Arc<SalvageHandler> {
-        let examinations = Mutex::default();
-        let is_decided = AtomicBool::new(false);
-        Arc::new(SalvageHandler { disk, disk_uuid, to_core, examinations, is_decided })
+        let recent_examination_replies = Mutex::default();
+        let has_stored_decision = AtomicBool::new(false);
+        Arc::new(SalvageHandler {
+            disk,
+            disk_uuid,
+            to_core,
+            recent_examination_replies,
+            has_stored_decision,
+        })
     }
 
     /// Whether the node must start again when its core has ended.
-    pub fn is_decided(&self) -> bool {
-        self.is_decided.load(Ordering::SeqCst)
+    pub fn has_stored_decision(&self) -> bool {
+        self.has_stored_decision.load(Ordering::SeqCst)
     }
 
     pub async fn answer(
@@ -56,26 +62,26 @@ impl SalvageHandler {
         let reply = match &salvage.decision {
             Some(decision) => self.decide(decision.clone(), &request.asked_by).await,
             None if salvage.examination == 0 => done_reply(0, String::new(), Vec::new()),
-            None => self.examine(salvage.examination),
+            None => self.start_or_poll_examination(salvage.examination),
         };
         AdminReply { id: request.id, data: self.disk_uuid.to_vec().into(), ..reply }
     }
 
     /// Starts the examination, unless another one is running. The reply has no JSON until the examination has ended.
-    fn examine(self: &Arc<SalvageHandler>, number: u64) -> AdminReply {
-        let mut all = lock(&self.examinations);
+    fn start_or_poll_examination(self: &Arc<SalvageHandler>, number: u64) -> AdminReply {
+        let mut all = lock(&self.recent_examination_replies);
         if let Some((_, Some(reply))) = all.iter().find(|(other, _)| *other == number) {
             return reply.clone();
         }
         if all.back().is_none_or(|(_, reply)| reply.is_some()) {
-            if all.len() == RESULTS_MAX {
+            if all.len() == CACHED_RESULTS_MAX {
                 all.pop_front();
             }
             all.push_back((number, None));
             let handler = self.clone();
             tokio::task::spawn_blocking(move || {
-                let reply = handler.read_file();
-                if let Some((_, result)) = lock(&handler.examinations).back_mut() {
+                let reply = handler.examine_data_file();
+                if let Some((_, result)) = lock(&handler.recent_examination_replies).back_mut() {
                     *result = Some(reply);
                 }
             });
@@ -83,10 +89,10 @@ impl SalvageHandler {
         done_reply(0, String::new(), Vec::new())
     }
 
-    fn read_file(&self) -> AdminReply {
+    fn examine_data_file(&self) -> AdminReply {
         // The checksums in memory predate the damage. If saving them fails, as on a full disk, less can be verified.
         let _ = self.disk.save_tables(true);
-        match examine(&*self.disk, OBJECTS_MAX) {
+        match examine(&*self.disk, REPORTED_OBJECTS_MAX) {
             Ok(finding) => {
                 done_reply(0, String::new(), serde_json::to_vec(&finding).expect("plain data"))
             }
@@ -99,7 +105,7 @@ impl SalvageHandler {
         mut decision: SalvageDecision,
         asked_by: &str,
     ) -> AdminReply {
-        if rescue_of(&decision).is_none() {
+        if rescue_and_id_of(&decision).is_none() {
             return refusal(0, "the decision has no id: use the ctl of the node's version");
         }
         if let Some(rescue) = &mut decision.rescue {
@@ -109,18 +115,18 @@ impl SalvageHandler {
         let handler = self.clone();
         let store = move || {
             // The lock keeps two administrators from writing at once.
-            let _one = lock(&handler.examinations);
-            if handler.is_decided() {
+            let _one = lock(&handler.recent_examination_replies);
+            if handler.has_stored_decision() {
                 return Err(
                     "another salvage is being carried out: see `packmaster ctl status`".to_owned()
                 );
             }
             decide(&*handler.disk, &decision)
                 .map_err(|error| format!("cannot store the decision: {error}"))?;
-            handler.is_decided.store(true, Ordering::SeqCst);
+            handler.has_stored_decision.store(true, Ordering::SeqCst);
             let to_core = handler.to_core.clone();
             tokio::spawn(async move {
-                tokio::time::sleep(STOP_AFTER).await;
+                tokio::time::sleep(STOP_DELAY_AFTER_DECISION).await;
                 to_core.put(Input::Stop);
             });
             Ok(())

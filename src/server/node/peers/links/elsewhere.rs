@@ -17,82 +17,84 @@ use packmaster_proto::control::{Hello, Lane};
 use super::{OutboundLinkTask, PeerConnector};
 
 /// How long the agreed address must be silent before another is tried. A member that only restarts is back sooner.
-const ELSEWHERE_AFTER: Duration = Duration::from_secs(1);
+const TRY_OTHER_ADDRESS_AFTER: Duration = Duration::from_secs(1);
 
 /// The routes to a member.
 pub(super) struct MemberConnectors {
-    agreed: PeerConnector,
+    agreed_address_connector: PeerConnector,
     /// For a member that has moved: its address in this node's configuration, if that differs from the agreed one.
-    configured: Option<PeerConnector>,
+    alternative_connector: Option<PeerConnector>,
     /// The address that the member has announced, which has replaced the one in `alternative_connector`.
-    announced: Option<String>,
+    announced_address: Option<String>,
     /// Whether the member was found at the `alternative_connector` address. All lanes follow the control lane.
-    uses_configured_address: Arc<AtomicBool>,
-    silent: Option<Instant>,
+    uses_alternative_address: Arc<AtomicBool>,
+    unreachable_since: Option<Instant>,
 }
 
 impl MemberConnectors {
     pub(super) fn new(
         agreed: &str,
         configured: Option<&str>,
-        uses_configured_address: Arc<AtomicBool>,
+        uses_alternative_address: Arc<AtomicBool>,
     ) -> MemberConnectors {
         MemberConnectors {
-            agreed: PeerConnector::new(agreed),
-            configured: configured.map(PeerConnector::new),
-            announced: None,
-            uses_configured_address,
-            silent: None,
+            agreed_address_connector: PeerConnector::new(agreed),
+            alternative_connector: configured.map(PeerConnector::new),
+            announced_address: None,
+            uses_alternative_address,
+            unreachable_since: None,
         }
     }
 
-    pub(super) fn present(&self) -> &PeerConnector {
-        match &self.configured {
-            Some(configured) if self.uses_configured_address.load(Ordering::Acquire) => configured,
-            _ => &self.agreed,
+    pub(super) fn active_connector(&self) -> &PeerConnector {
+        match &self.alternative_connector {
+            Some(configured) if self.uses_alternative_address.load(Ordering::Acquire) => configured,
+            _ => &self.agreed_address_connector,
         }
     }
 
-    pub(super) fn is_open(&mut self) {
-        self.silent = None;
+    pub(super) fn on_connected(&mut self) {
+        self.unreachable_since = None;
     }
 }
 
 impl OutboundLinkTask {
     /// Looks for the member at its alternative address. Called after each failed attempt to connect.
-    pub(super) async fn look_elsewhere(&mut self) {
-        let announced = self.book.announced(self.peer.id);
-        if announced.is_some() && announced != self.routes.announced {
-            self.routes.configured = announced.as_deref().map(PeerConnector::new);
-            self.routes.announced = announced;
+    pub(super) async fn try_alternative_address(&mut self) {
+        let announced = self.address_book.announced_address(self.peer.id);
+        if announced.is_some() && announced != self.connectors.announced_address {
+            self.connectors.alternative_connector = announced.as_deref().map(PeerConnector::new);
+            self.connectors.announced_address = announced;
         }
-        let Some(configured) = &self.routes.configured else { return };
+        let Some(configured) = &self.connectors.alternative_connector else { return };
         if self.lane != Lane::Control {
             return;
         }
-        let was_configured = self.routes.uses_configured_address.swap(false, Ordering::AcqRel);
+        let was_configured = self.connectors.uses_alternative_address.swap(false, Ordering::AcqRel);
         if was_configured {
             return;
         }
-        if self.routes.silent.get_or_insert_with(Instant::now).elapsed() < ELSEWHERE_AFTER {
+        if self.connectors.unreachable_since.get_or_insert_with(Instant::now).elapsed()
+            < TRY_OTHER_ADDRESS_AFTER
+        {
             return;
         }
-        let hello = self.me.hello(Lane::Control);
+        let hello = self.own_identity.hello(Lane::Control);
         let answered = tokio::select! {
             answered = self.greet(configured, &hello) => answered,
             // The member has just connected to this node, so stop looking and dial it again.
-            () = self.gate.dial_now.notified() => {
-                self.gate.dial_now.notify_one();
+            () = self.shared_state.reconnect_now_signal.notified() => {
+                self.shared_state.reconnect_now_signal.notify_one();
                 return;
             }
-            () = self.stop.seen() => return,
+            () = self.shutdown.wait_for_shutdown() => return,
         };
-        self.routes.silent = None;
-        let address = self.routes.announced.as_ref().unwrap_or(&self.peer.peer);
+        self.connectors.unreachable_since = None;
+        let address = self.connectors.announced_address.as_ref().unwrap_or(&self.peer.peer);
         if answered.is_ok_and(|(_, answer)| knows_of_move(&answer, address)) {
-            self.tell("found at the address in the configuration", "");
-            self.routes.uses_configured_address.store(true, Ordering::Release);
-            self.gate.dial_now.notify_one();
+            self.log_link_event("found at the address in the configuration", "");
+            self.connectors.uses_alternative_address.store(true, Ordering::Release);
+            self.shared_state.reconnect_now_signal.notify_one();
         }
     }
 }

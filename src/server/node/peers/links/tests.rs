@@ -34,10 +34,21 @@ fn link(gate: &Arc<SharedLinkState>) -> (LinkSender, UnboundedReceiver<QueuedMes
         record_cache_bytes_max: 0,
         peer_queue_bytes_max: gate.queued_bytes_max,
     };
-    let limits = LimitHitCounters::new(&config, Logger::root(slog::Discard, slog::o!()));
-    let (round, round_era) = (BytesMut::new(), 0);
+    let limit_counters = LimitHitCounters::new(&config, Logger::root(slog::Discard, slog::o!()));
+    let (unflushed_frames, unflushed_queue_version) = (BytesMut::new(), 0);
     let (peer, lane, gate) = (NodeId(2), Lane::Control, gate.clone());
-    (LinkSender { queue, gate, peer, lane, limits, round, round_era }, queued)
+    (
+        LinkSender {
+            queue,
+            shared_state: gate,
+            peer,
+            lane,
+            limit_counters,
+            unflushed_frames,
+            unflushed_queue_version,
+        },
+        queued,
+    )
 }
 
 fn beat(failing: String) -> PeerMessage {
@@ -49,7 +60,7 @@ async fn an_idle_link_sends_pulses_without_the_core() {
     let (stream, mut other_end) = narrow().await;
     let line = Arc::new(Connection::new(MaybeTlsStream::Plain(stream)));
     let gate = Arc::new(SharedLinkState::new(1 << 20));
-    gate.pulses.store(true, Ordering::Release);
+    gate.sends_keepalives.store(true, Ordering::Release);
     let (_link, mut queued) = link(&gate);
     let mut frames = FrameReader::new(&mut other_end);
     let frame = tokio::select! {
@@ -69,14 +80,14 @@ async fn a_partly_sent_message_is_completed_whatever_its_era() {
     let line = Arc::new(Connection::new(MaybeTlsStream::Plain(stream)));
     let gate = Arc::new(SharedLinkState::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
-    *lock(&gate.line) = Some(line.clone());
-    link.send(beat("x".repeat(ROUND_BYTES - 1000)));
+    *lock(&gate.connection) = Some(line.clone());
+    link.send(beat("x".repeat(DIRECT_WRITE_BYTES_MAX - 1000)));
     link.flush();
     let left = gate.queued_bytes.load(Ordering::Acquire);
-    assert!(0 < left && left < ROUND_BYTES - 1000, "{left} bytes are left");
+    assert!(0 < left && left < DIRECT_WRITE_BYTES_MAX - 1000, "{left} bytes are left");
     link.send(beat("dropped".into()));
     link.flush();
-    gate.new_era();
+    gate.invalidate_queued_messages();
     link.send(beat("next".into()));
     link.flush();
     drop(link);
@@ -91,7 +102,7 @@ async fn a_partly_sent_message_is_completed_whatever_its_era() {
     };
     let both = timeout(SOON, async { tokio::join!(end, hears) });
     assert!(matches!(both.await.unwrap().0, LinkEnd::Finished));
-    assert_eq!(heard, [ROUND_BYTES - 1000, "next".len()]);
+    assert_eq!(heard, [DIRECT_WRITE_BYTES_MAX - 1000, "next".len()]);
 }
 
 /// The rest of a message is useless for any other connection.
@@ -100,12 +111,12 @@ async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
     let gate = Arc::new(SharedLinkState::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     let (lost, _its_end) = narrow().await;
-    *lock(&gate.line) = Some(Arc::new(Connection::new(MaybeTlsStream::Plain(lost))));
-    link.send(beat("x".repeat(ROUND_BYTES - 1000)));
+    *lock(&gate.connection) = Some(Arc::new(Connection::new(MaybeTlsStream::Plain(lost))));
+    link.send(beat("x".repeat(DIRECT_WRITE_BYTES_MAX - 1000)));
     link.flush();
     assert!(gate.queued_bytes.load(Ordering::Acquire) > 0);
-    *lock(&gate.line) = None;
-    gate.new_era();
+    *lock(&gate.connection) = None;
+    gate.invalidate_queued_messages();
     link.send(beat("next".into()));
     link.flush();
     drop(link);

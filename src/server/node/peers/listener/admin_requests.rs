@@ -14,16 +14,16 @@ use crate::net::frame::{self, ADMIN_BYTES_MAX, FrameError, FrameReader};
 use crate::node::clients::durus_listener::serve_administrator;
 use crate::security::Principal;
 
-const TOOL_IDLE: Duration = Duration::from_secs(120);
+const ADMIN_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Answers one request at a time. A tool must wait for each answer before it sends its next request.
-pub(in crate::node) async fn answer_admin(
+pub(in crate::node) async fn serve_admin_requests(
     port: &PeerPortContext,
     mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,
     principal: Principal,
 ) -> Result<(), ProtocolError> {
     // A tool that sends no request for this long is gone, or will connect again.
-    while let Ok(frame) = timeout(TOOL_IDLE, frames.next(ADMIN_BYTES_MAX)).await
+    while let Ok(frame) = timeout(ADMIN_IDLE_TIMEOUT, frames.next(ADMIN_BYTES_MAX)).await
         && let Some(frame) = frame?
     {
         let mut request: AdminRequest = frame::decode("admin request", frame)?;
@@ -31,7 +31,7 @@ pub(in crate::node) async fn answer_admin(
         make_printable(&mut request);
         let reply = match principal.refuse_in(&request, port.gateway.enrolment().is_some()) {
             None if let (AdminHandlerKind::Session, Some(durus)) =
-                (handler_of(&request), port.gateway.durus()) =>
+                (handler_of(&request), port.gateway.durus_client_state()) =>
             {
                 info!(port.log, "an administrator opens a session"; "asked_by" => &request.asked_by);
                 let reply = AdminReply { id: request.id, ..AdminReply::default() };

@@ -10,13 +10,13 @@ use packmaster_proto::control::{Hello, OddityKind};
 
 use super::PeerPortContext;
 use crate::config::host_and_port;
-use crate::node::peers::host_socket::identify_on_loopback;
+use crate::node::peers::host_socket::authenticate_loopback_user;
 use crate::node::peers::relay;
 use crate::security::{Identity, MaybeTlsStream, Principal, Role, TransportSecurity};
 
 /// Whom the certificate names; None if this node accepts connections without one. The error says why the connection is
 /// refused, and whether that is for the lack of TLS.
-pub(in crate::node) fn identify(
+pub(in crate::node) fn identity_from_certificate(
     guard: &TransportSecurity,
     cluster: &str,
     socket: &MaybeTlsStream,
@@ -40,7 +40,7 @@ pub(in crate::node) fn identify(
 
 /// The user of a member's host who is behind a connection, on a node created by `serve` or `join`. The error has the
 /// same form as that of `identity_from_certificate`.
-pub(super) async fn host_user(
+pub(super) async fn authenticate_host_user(
     port: &PeerPortContext,
     hello: &Hello,
     identity: Option<&Identity>,
@@ -49,7 +49,12 @@ pub(super) async fn host_user(
     match (identity, port.gateway.enrolment()) {
         (Some(identity), _) => Ok(relay::relayed_user(port, hello, identity)),
         (None, Some(enrolment)) => {
-            let user = identify_on_loopback(hello, ends, &enrolment.host_users, &port.me.cluster);
+            let user = authenticate_loopback_user(
+                hello,
+                ends,
+                &enrolment.local_user_roles,
+                &port.me.cluster,
+            );
             user.await.map(Some).map_err(|why| (why, false))
         }
         (None, None) => Ok(None),
@@ -58,7 +63,7 @@ pub(super) async fn host_user(
 
 /// The reason to refuse a connection in a member's name. None if its tokens show that it comes from the process at the
 /// member's address, or if the address book has no such member.
-pub(super) fn turned_away(
+pub(super) fn reason_to_reject_member(
     port: &PeerPortContext,
     (node, disk): (NodeId, [u8; 16]),
     hello: &Hello,
@@ -66,10 +71,10 @@ pub(super) fn turned_away(
     certified: bool,
 ) -> Option<String> {
     let check = port.me.tokens.check_hello(node, hello, Instant::now());
-    if check.news {
+    if check.has_new_token {
         port.bells.heard(node);
     }
-    if check.proved {
+    if check.is_address_verified {
         return None;
     }
     let member = port.book.find(node)?;
@@ -78,7 +83,7 @@ pub(super) fn turned_away(
     let moved = hello.member.as_ref().filter(|claimed| {
         hello.moved && claimed.id == node.0 && host_and_port(&claimed.peer).is_some()
     });
-    if check.stranger
+    if check.is_impostor
         && let Some(claimed) = moved
     {
         // A copy of the member's directory has its certificate too, and its first hello may come after the member
@@ -87,7 +92,7 @@ pub(super) fn turned_away(
             port.gateway.enrolment().is_some_and(|own| own.is_copy(node.0, &claimed.peer));
         let certified = certified && !is_copy;
         port.to_core.put(Input::Moved { node, disk, peer: claimed.peer.clone(), certified });
-    } else if check.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
+    } else if check.is_impostor && !hello.moved && !port.me.tokens.may_be_stale_dns(node, address) {
         let what = format!(
             "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, a \
              node of another cluster with the same name, or a node configured with another address",

@@ -17,9 +17,9 @@ use crate::runtime::reactor::{self, ReadStatus, SocketInputSource};
 use crate::security::{MaybeTlsStream, TlsRecordCodec};
 
 /// How often a partial message is reported. Well below the time after which the core suspects a link.
-const PARTIAL_EVERY: Duration = Duration::from_millis(300);
+const PARTIAL_REPORT_INTERVAL: Duration = Duration::from_millis(300);
 
-pub(super) async fn take_messages(
+pub(super) async fn feed_messages_to_core(
     port: &PeerPortContext,
     frames: FrameReader<MaybeTlsStream>,
     from: MessageSource,
@@ -43,13 +43,13 @@ pub(super) struct MessageSource {
 struct ReadHalf {
     stream: OwnedFd,
     /// The TLS state for decrypting; None without TLS.
-    opener: Option<TlsRecordCodec>,
-    from: MessageSource,
-    begun: BytesMut,
+    tls_decryptor: Option<TlsRecordCodec>,
+    message_source: MessageSource,
+    partial_frame: BytesMut,
     /// When that message began to arrive, or when it was last reported to the core.
-    partial_since: Option<Instant>,
+    last_partial_report_time: Option<Instant>,
     /// Reports the end of the connection to its task. None after that.
-    says_end: Option<EndSender>,
+    end_sender: Option<EndSender>,
 }
 
 type EndSender = oneshot::Sender<Result<(), ProtocolError>>;
@@ -57,19 +57,26 @@ type EndSender = oneshot::Sender<Result<(), ProtocolError>>;
 impl ReadHalf {
     fn new(
         frames: FrameReader<MaybeTlsStream>,
-        from: MessageSource,
+        message_source: MessageSource,
         says_end: EndSender,
     ) -> io::Result<ReadHalf> {
-        let (socket, mut begun) = frames.into_parts();
-        let (stream, opener) = socket.into_reader(&mut begun)?;
+        let (socket, mut partial_frame) = frames.into_parts();
+        let (stream, tls_decryptor) = socket.into_reader(&mut partial_frame)?;
         let stream = stream.into_std()?.into();
-        Ok(ReadHalf { stream, opener, from, begun, partial_since: None, says_end: Some(says_end) })
+        Ok(ReadHalf {
+            stream,
+            tls_decryptor,
+            message_source,
+            partial_frame,
+            last_partial_report_time: None,
+            end_sender: Some(says_end),
+        })
     }
 
-    fn take(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
-        let MessageSource { node, disk_uuid, lane } = self.from;
+    fn decode_complete_frames(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
+        let MessageSource { node, disk_uuid, lane } = self.message_source;
         while let FrameParseOutcome::Frame(frame) =
-            frame::take(&mut self.begun, frame::bytes_max(lane))?
+            frame::take(&mut self.partial_frame, frame::bytes_max(lane))?
         {
             let message: PeerMessage = frame::decode("peer message", frame)?;
             if message.kind.is_none() {
@@ -82,11 +89,11 @@ impl ReadHalf {
 
     /// Reports to the core from time to time that a long message is still arriving, so that the core does not mistake a
     /// slow connection for a stalled one.
-    fn report_partial(&mut self, out: &mut Vec<Input>) {
+    fn report_partial_message(&mut self, out: &mut Vec<Input>) {
         let now = Instant::now();
-        if now - *self.partial_since.get_or_insert(now) >= PARTIAL_EVERY {
-            self.partial_since = Some(now);
-            let MessageSource { node, disk_uuid, lane } = self.from;
+        if now - *self.last_partial_report_time.get_or_insert(now) >= PARTIAL_REPORT_INTERVAL {
+            self.last_partial_report_time = Some(now);
+            let MessageSource { node, disk_uuid, lane } = self.message_source;
             let keepalive =
                 Keepalive { lane: lane.into(), is_partial: true, ..Keepalive::default() };
             let message = PeerMessage { kind: Some(Kind::Keepalive(keepalive)) };
@@ -94,30 +101,30 @@ impl ReadHalf {
         }
     }
 
-    fn read(
+    fn read_and_decode_messages(
         &mut self,
         buf: &mut [u8],
         out: &mut Vec<Input>,
     ) -> Result<Option<usize>, ProtocolError> {
         let read = reactor::read(self.stream.as_fd(), buf).map_err(FrameError::Io)?;
         if let Some(len) = read {
-            match &mut self.opener {
-                None => self.begun.extend_from_slice(&buf[..len]),
+            match &mut self.tls_decryptor {
+                None => self.partial_frame.extend_from_slice(&buf[..len]),
                 Some(opener) => {
-                    opener.open(&buf[..len], &mut self.begun).map_err(FrameError::Io)?
+                    opener.open(&buf[..len], &mut self.partial_frame).map_err(FrameError::Io)?
                 }
             }
         }
         // Includes bytes that arrived together with the hello, or with the end of the TLS handshake.
         let before = out.len();
-        self.take(out)?;
+        self.decode_complete_frames(out)?;
         if out.len() > before {
-            self.partial_since = None;
+            self.last_partial_report_time = None;
         } else if read.is_some_and(|len| len > 0) {
-            self.report_partial(out);
+            self.report_partial_message(out);
         }
         if read == Some(0) {
-            frame::ended(&self.begun)?;
+            frame::check_no_partial_frame(&self.partial_frame)?;
         }
         Ok(read)
     }
@@ -129,14 +136,14 @@ impl SocketInputSource for ReadHalf {
     }
 
     fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus {
-        let end = match self.read(buf, out) {
+        let end = match self.read_and_decode_messages(buf, out) {
             Ok(None) => return ReadStatus::Enough,
             Ok(Some(0)) => Ok(()),
             Ok(Some(len)) if ending || len == buf.len() => return ReadStatus::More,
             Ok(Some(_)) => return ReadStatus::Enough,
             Err(error) => Err(error),
         };
-        if let Some(says_end) = self.says_end.take() {
+        if let Some(says_end) = self.end_sender.take() {
             // Fails if the connection was replaced.
             let _ = says_end.send(end);
         }

@@ -19,19 +19,22 @@ const CLIENT: ConnId = ConnId(1);
 /// A node that serves one client.
 fn serving() -> Core {
     let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
-    core.clients.serving = true;
+    core.clients.is_serving = true;
     opens(&mut core, CLIENT);
     core
 }
 
 fn opens(core: &mut Core, conn: ConnId) -> Vec<Action> {
-    core.clients.on_client(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
+    core.clients
+        .on_client_input(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
     asked_for(core)
 }
 
 fn client_says(core: &mut Core, conn: ConnId, bytes: &[u8]) -> Vec<Action> {
-    core.clients
-        .on_client(Input::ClientData { conn, bytes: Bytes::copy_from_slice(bytes) }, &mut core.cx);
+    core.clients.on_client_input(
+        Input::ClientData { conn, bytes: Bytes::copy_from_slice(bytes) },
+        &mut core.cx,
+    );
     asked_for(core)
 }
 
@@ -55,14 +58,14 @@ fn closed(out: &[Action]) -> Vec<ConnId> {
 /// Sends the requests that are due from `node`, which is node 2, to `master`, and delivers the answers.
 fn asks(node: &mut Core, ms: u64, master: &mut Core) -> Vec<Action> {
     node.cx.now = at(ms);
-    node.clients.send_open(master.cx.voter.promised(), NodeId(2), &mut node.cx);
+    node.clients.send_due_requests(master.cx.voter.promised(), NodeId(2), &mut node.cx);
     let due = asked_for(node);
     tells(node, ms, master, due)
 }
 
 fn registers(node: &mut Core, ms: u64, master: &mut Core) -> Vec<Action> {
     node.cx.now = at(ms);
-    node.clients.send_register(master.cx.voter.promised(), NodeId(2), &mut node.cx);
+    node.clients.send_registration(master.cx.voter.promised(), NodeId(2), &mut node.cx);
     let due = asked_for(node);
     tells(node, ms, master, due)
 }
@@ -82,8 +85,8 @@ fn tells(node: &mut Core, ms: u64, master: &mut Core, due: Vec<Action>) -> Vec<A
         for answer in kinds(says(master, at(ms), 2, kind)) {
             match answer {
                 Kind::ClientReply(reply) => {
-                    let reply = requests::reply(reply).unwrap();
-                    node.clients.on_client_reply(NodeId(2), reply, &mut node.cx);
+                    let reply = requests::decode_reply(reply).unwrap();
+                    node.clients.on_master_reply(NodeId(2), reply, &mut node.cx);
                 }
                 Kind::RegisterReply(reply) => {
                     node.clients.on_register_reply(NodeId(2), reply, &mut node.cx).unwrap();
@@ -102,10 +105,10 @@ fn tells(node: &mut Core, ms: u64, master: &mut Core, due: Vec<Action>) -> Vec<A
 fn oids_from_an_older_master_are_refused_after_registering_with_a_newer_one() {
     let now = Now { mono_us: 1, wall_us: 1 };
     let mut core = first_of_three(Arc::new(MemDisk::default()), now);
-    let DurusClientHandler { requests, sessions, .. } = &mut core.clients;
-    requests.add(61, RequestToMaster::NewOids { session: durus::BLOCK_SESSION, count: 16 });
+    let DurusClientHandler { master_requests: requests, sessions, .. } = &mut core.clients;
+    requests.add(61, RequestToMaster::NewOids { session: durus::BLOCK_SESSION_ID, count: 16 });
     requests.take_due(Epoch(4), true, 0, sessions, now);
-    requests.registers(Epoch(5), sessions, now);
+    requests.take_registration_due(Epoch(5), sessions, now);
     let boot = core.cx.setup.boot;
     let grant = |epoch| ReplyEnvelope {
         epoch: Epoch(epoch),
@@ -113,11 +116,11 @@ fn oids_from_an_older_master_are_refused_after_registering_with_a_newer_one() {
         id: 61,
         answer: MasterAnswer::Oids(vec![Oid(16360)]),
     };
-    core.clients.on_client_reply(NodeId(2), grant(4), &mut core.cx);
-    assert!(!core.clients.requests.is_empty(), "the new master is asked");
-    core.clients.send_open(Epoch(5), NodeId(2), &mut core.cx);
-    core.clients.on_client_reply(NodeId(2), grant(5), &mut core.cx);
-    assert!(core.clients.requests.is_empty());
+    core.clients.on_master_reply(NodeId(2), grant(4), &mut core.cx);
+    assert!(!core.clients.master_requests.is_empty(), "the new master is asked");
+    core.clients.send_due_requests(Epoch(5), NodeId(2), &mut core.cx);
+    core.clients.on_master_reply(NodeId(2), grant(5), &mut core.cx);
+    assert!(core.clients.master_requests.is_empty());
 }
 
 /// If the deadline is long past, the run loop concludes that the process was suspended, and waits for what has arrived
@@ -129,14 +132,15 @@ fn a_bulk_load_continues_at_once_and_its_deadline_is_not_in_the_past() {
     core.step(now, Input::Tick, &mut Vec::new());
     assert!(core.deadline() > now.mono_us);
     let conn = ConnId(1);
-    core.clients.serving = true;
-    core.clients.on_client(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
+    core.clients.is_serving = true;
+    core.clients
+        .on_client_input(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
     let oids = (0..300u64).flat_map(u64::to_be_bytes);
     let bulk = [&b"B"[..], &300u32.to_be_bytes()].concat().into_iter().chain(oids);
-    core.clients.on_client(Input::ClientData { conn, bytes: bulk.collect() }, &mut core.cx);
+    core.clients.on_client_input(Input::ClientData { conn, bytes: bulk.collect() }, &mut core.cx);
     for id in 1..=2 {
-        core.clients.with_view(&mut core.cx, |sessions, now, view, actions| {
-            sessions.synced(id, Seq(0), now, view, actions)
+        core.clients.call_sessions_with_view(&mut core.cx, |sessions, now, view, actions| {
+            sessions.on_sync_answer(id, Seq(0), now, view, actions)
         });
     }
     let mut out = asked_for(&mut core);
@@ -160,8 +164,11 @@ fn a_bulk_load_continues_at_once_and_its_deadline_is_not_in_the_past() {
 fn only_one_request_for_a_pack_is_open_at_a_time() {
     let mut core = serving();
     let asked = |core: &Core| -> Vec<u64> {
-        let packs =
-            core.clients.requests.iter().filter(|(_, ask)| matches!(ask, RequestToMaster::Pack));
+        let packs = core
+            .clients
+            .master_requests
+            .iter()
+            .filter(|(_, ask)| matches!(ask, RequestToMaster::Pack));
         packs.map(|(id, _)| id).collect()
     };
     let out = client_says(&mut core, CLIENT, b"PPP");
@@ -171,13 +178,13 @@ fn only_one_request_for_a_pack_is_open_at_a_time() {
     assert_eq!(sent(&client_says(&mut core, ConnId(2), b"P")), b"O");
     // This holds across masters, too.
     for epoch in [4, 5] {
-        core.clients.send_open(Epoch(epoch), NodeId(2), &mut core.cx);
+        core.clients.send_due_requests(Epoch(epoch), NodeId(2), &mut core.cx);
         client_says(&mut core, CLIENT, b"P");
         assert_eq!(asked(&core), [first]);
     }
     let boot = core.cx.setup.boot;
     let reply = ReplyEnvelope { epoch: Epoch(5), boot, id: first, answer: MasterAnswer::Done };
-    core.clients.on_client_reply(NodeId(2), reply, &mut core.cx);
+    core.clients.on_master_reply(NodeId(2), reply, &mut core.cx);
     assert!(asked(&core).is_empty());
     client_says(&mut core, CLIENT, b"P");
     assert!(matches!(asked(&core)[..], [next] if next > first));
@@ -193,16 +200,20 @@ fn a_request_for_oids_ends_with_its_session() {
     let mut second = open_master(4, at(0));
     says(&mut second, at(1), 2, nothing_is_held(4));
     asks(&mut node, 2, &mut second);
-    node.clients.on_client(Input::ClientClosed { conn: CLIENT }, &mut node.cx);
+    node.clients.on_client_input(Input::ClientClosed { conn: CLIENT }, &mut node.cx);
     asks(&mut node, 3, &mut second);
-    second.role.master().unwrap().use_block(Oid(0), Oid(100), &mut second.cx);
-    assert_eq!(second.role.master().unwrap().oids().owner(Oid::ROOT), None, "it has heard of it");
+    second.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut second.cx);
+    assert_eq!(
+        second.role.as_master_mut().unwrap().oids().session_holding(Oid::ROOT),
+        None,
+        "it has heard of it"
+    );
     let mut third = open_master(5, at(400));
     says(&mut third, at(400), 2, nothing_is_held(5));
-    third.role.master().unwrap().use_block(Oid(0), Oid(100), &mut third.cx);
+    third.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut third.cx);
     asks(&mut node, 401, &mut third);
-    assert_eq!(third.role.master().unwrap().oids().owner(Oid::ROOT), None);
-    let wanted = node.clients.requests.iter();
+    assert_eq!(third.role.as_master_mut().unwrap().oids().session_holding(Oid::ROOT), None);
+    let wanted = node.clients.master_requests.iter();
     assert_eq!(wanted.filter(|(_, ask)| matches!(ask, RequestToMaster::NewOids { .. })).count(), 0);
 }
 
@@ -222,11 +233,11 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
     make_open_master(&mut master, 5);
     let generation = own_generation(&node);
     elect_second(&mut node, 5, generation);
-    node.cx.voter.promise(Epoch(5));
+    node.cx.voter.set_promised_epoch(Epoch(5));
     assert_eq!(closed(&registers(&mut node, 10, &mut master)), []);
-    node.cx.file.note_applied_epoch(Epoch(5));
+    node.cx.file.set_applied_epoch(Epoch(5));
     assert_eq!(closed(&asks(&mut node, 11, &mut master)), []);
-    assert!(node.clients.requests.is_empty(), "it was found by its id");
+    assert!(node.clients.master_requests.is_empty(), "it was found by its id");
 }
 
 /// Regression: a slow line carried one commit once for each epoch, and once for each question that
@@ -235,15 +246,15 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
 fn a_large_commit_is_sent_again_only_if_its_last_copy_is_missing() {
     let (mut node, _) = with_unsent_commit();
     let is_commit = |ask: &RequestToMaster| matches!(ask, RequestToMaster::Commit(_));
-    let (id, _) = node.clients.requests.iter().find(|(_, ask)| is_commit(ask)).unwrap();
+    let (id, _) = node.clients.master_requests.iter().find(|(_, ask)| is_commit(ask)).unwrap();
     // Whether the whole commit is sent, after the master has said that this copy is missing.
     let mut sends = |epoch, ms, missing: Option<u32>| {
-        let DurusClientHandler { requests, sessions, .. } = &mut node.clients;
+        let DurusClientHandler { master_requests, sessions, .. } = &mut node.clients;
         if let Some(copy) = missing {
             let answer = MasterAnswer::SendRecords { copy };
-            requests.on_answer(Epoch(epoch), id, answer, sessions, &mut Vec::new());
+            master_requests.on_answer(Epoch(epoch), id, answer, sessions, &mut Vec::new());
         }
-        let due = requests.take_due(Epoch(epoch), true, 0, sessions, at(ms));
+        let due = master_requests.take_due(Epoch(epoch), true, 0, sessions, at(ms));
         due.iter().any(|(_, ask)| is_commit(ask))
     };
     assert_eq!([4, 5, 6].map(|epoch| sends(epoch, 5, None)), [true, false, false]);
@@ -258,18 +269,23 @@ fn with_unsent_commit() -> (Core, Core) {
     let mut node = serving();
     let mut master = open_master(4, at(0));
     says(&mut master, at(1), 2, nothing_is_held(4));
-    master.role.master().unwrap().use_block(Oid(0), Oid(100), &mut master.cx);
+    master.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut master.cx);
     client_says(&mut node, CLIENT, b"N");
     assert_eq!(sent(&asks(&mut node, 2, &mut master)), [0; 8]);
     client_says(&mut node, CLIENT, b"C");
     let mut out = Vec::new();
     for ms in [3, 4] {
         asks(&mut node, ms, &mut master);
-        let id =
-            node.clients.requests.iter().find(|(_, ask)| **ask == RequestToMaster::Sync).unwrap().0;
+        let id = node
+            .clients
+            .master_requests
+            .iter()
+            .find(|(_, ask)| **ask == RequestToMaster::Sync)
+            .unwrap()
+            .0;
         let (boot, answer) = (node.cx.setup.boot, MasterAnswer::Synced(Seq(0)));
         let reply = ReplyEnvelope { epoch: Epoch(4), boot, id, answer };
-        node.clients.on_client_reply(NodeId(2), reply, &mut node.cx);
+        node.clients.on_master_reply(NodeId(2), reply, &mut node.cx);
         out.append(&mut asked_for(&mut node));
     }
     assert_eq!(sent(&out), [0; 4], "nothing has changed");
@@ -286,7 +302,9 @@ fn with_unsent_commit() -> (Core, Core) {
 #[test]
 fn a_quarantined_node_rejects_new_clients() {
     let mut core = serving();
-    core.cx.voter.change(VotingEligibilityChange::Contradicted("its disk was rolled back".into()));
+    core.cx.voter.change_eligibility(VotingEligibilityChange::Contradicted(
+        "its disk was rolled back".into(),
+    ));
     assert_eq!(closed(&opens(&mut core, ConnId(2))), [ConnId(2)]);
     assert_eq!(sent(&client_says(&mut core, ConnId(2), b"P")), b"", "it is gone");
     assert_eq!(sent(&client_says(&mut core, CLIENT, b"P")), b"O");

@@ -51,7 +51,7 @@ fn base(agreed: bool) -> Base {
         base_hash: wire::put_chain(built.base_hash),
         cut_seq: cut.0,
         cut_chain: wire::put_chain(first.tip().chain),
-        block_root: wire::put_root(Some(blocks.root()).filter(|_| agreed)),
+        block_root: wire::encode_block_root(Some(blocks.root()).filter(|_| agreed)),
         ..Default::default()
     };
     Base { bytes, blocks, record }
@@ -71,7 +71,7 @@ fn state(base: &Base, before: &[control_pb::GenerationRecord]) -> State {
     let floor = pb::Position {
         generation: base.record.number,
         base_hash: base.record.base_hash.clone(),
-        tip: Some(wire::put_tip(&crate::types::Tip::default())),
+        tip: Some(wire::encode_tip(&crate::types::Tip::default())),
     };
     let elect = control_pb::Elect {
         epoch: 1,

@@ -4,7 +4,7 @@ use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
 use roaring::RoaringTreemap;
 
-use super::{MarkState, is_due, restore, settled};
+use super::{MarkState, is_proposal_due, restore, settled_seq};
 use crate::control::{AUTOMATIC, Pack, PackMarkResult};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::node::handlers::generations::GenerationHandler;
@@ -17,15 +17,15 @@ use crate::shelf;
 use crate::types::Generation;
 
 /// After this many extensions of the mark the pack is cancelled: clients relink objects faster than it can follow.
-const EXTENSIONS_MAX: u32 = 50;
+const MARK_EXTENSIONS_MAX: u32 = 50;
 
 /// If more transactions or bytes than this were appended after the mark, the mark is extended again before they are
 /// checked.
-const BEHIND_MAX: u64 = 2000;
-const BEHIND_BYTES_MAX: u64 = 4 << 20;
+const UNMARKED_TRANSACTIONS_MAX: u64 = 2000;
+const UNMARKED_BYTES_MAX: u64 = 4 << 20;
 
 /// The greatest number of bytes that the offset map uses for each object.
-const MAP_SLOT_BYTES: u64 = 8;
+const OFFSET_MAP_SLOT_BYTES: u64 = 8;
 
 impl GenerationHandler {
     pub(super) fn poll_mark(
@@ -34,88 +34,97 @@ impl GenerationHandler {
         master: Option<MastershipInfo>,
         cx: &mut Context,
     ) {
-        if !master.is_some_and(|master| master.open && master.epoch == pack.started_epoch) {
+        if !master.is_some_and(|master| master.is_open && master.epoch == pack.started_epoch) {
             return;
         }
-        match &self.pack.marking {
+        match &self.pack.mark_state {
             // Other nodes may have synced these transactions before this one.
-            MarkState::No if settled(cx) < self.pack.from => {}
+            MarkState::No if settled_seq(cx) < self.pack.must_include_seq => {}
             MarkState::No if cx.control.restoring().is_some() => {
-                self.begin_restore_mark(&restore::source(cx).unwrap_or_default(), cx);
+                self.begin_restore_mark(
+                    &restore::current_restore_source(cx).unwrap_or_default(),
+                    cx,
+                );
             }
-            MarkState::No if local_file::is_damage_open(cx) => {}
+            MarkState::No if local_file::is_damage_unassessed(cx) => {}
             MarkState::No
-                if local_file::bad_from(cx).is_some()
-                    && local_file::damage_map_at(settled(cx), cx).is_none() => {}
+                if local_file::first_suspect_offset(cx).is_some()
+                    && local_file::damage_map_at(settled_seq(cx), cx).is_none() => {}
             MarkState::No => {
-                let mark = MarkJob::new(cx.file.shelf().name().to_string(), settled(cx));
-                let mark = mark.skipping_damage(local_file::damage_map_at(settled(cx), cx));
+                let mark = MarkJob::new(cx.file.shelf().name().to_string(), settled_seq(cx));
+                let mark = mark.skipping_damage(local_file::damage_map_at(settled_seq(cx), cx));
                 let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-                slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
-                self.pack.begin(cx.now);
-                self.pack.marking = MarkState::Running { job, extensions: 0 };
-                cx.heartbeat_soon();
+                slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled_seq(cx).0);
+                self.pack.start_phase(cx.now);
+                self.pack.mark_state = MarkState::Running { job, extensions: 0 };
+                cx.request_heartbeat();
             }
-            MarkState::Failed { proposed } if is_due(*proposed, cx) => {
-                self.pack.marking = MarkState::No
+            MarkState::Failed { proposed } if is_proposal_due(*proposed, cx) => {
+                self.pack.mark_state = MarkState::No
             }
-            MarkState::Done { proposed, .. } if is_due(*proposed, cx) => self.propose_seal(cx),
+            MarkState::Done { proposed, .. } if is_proposal_due(*proposed, cx) => {
+                self.propose_seal(cx)
+            }
             _ => {}
         }
     }
 
-    pub fn on_mark_job(&mut self, done: JobDone, cx: &mut Context) {
-        let MarkState::Running { extensions, .. } = std::mem::take(&mut self.pack.marking) else {
+    pub fn on_mark_job_done(&mut self, done: JobDone, cx: &mut Context) {
+        let MarkState::Running { extensions, .. } = std::mem::take(&mut self.pack.mark_state)
+        else {
             return;
         };
-        cx.heartbeat_soon();
-        if let Some(source) = restore::source(cx) {
+        cx.request_heartbeat();
+        if let Some(source) = restore::current_restore_source(cx) {
             let marked =
                 if let Ok(JobOutcome::Marked(marked)) = done.result { Some(marked) } else { None };
             self.on_restore_marked(&source, marked.as_ref().map(|marked| &marked.kept), cx);
-            return cx.free(marked);
+            return cx.drop_on_other_thread(marked);
         }
         match done.result {
-            Ok(JobOutcome::Marked(marked)) => self.on_marked(marked, extensions, cx),
-            Err(error) if !done.damaged => {
-                self.pack.marking = MarkState::Failed { proposed: RetryTimer::since(cx.now) };
+            Ok(JobOutcome::Marked(marked)) => self.seal_or_extend_mark(marked, extensions, cx),
+            Err(error) if !done.has_hit_damaged_block => {
+                self.pack.mark_state = MarkState::Failed { proposed: RetryTimer::since(cx.now) };
                 let advice = match error {
                     JobError::Lost { .. } | JobError::TooDamaged { .. } => {
                         "; if no node and no backup can repair that, see `packmaster ctl salvage`"
                     }
                     _ => "",
                 };
-                self.cancel_pack(&format!("{error}{advice}"), cx);
+                self.propose_pack_cancel(&format!("{error}{advice}"), cx);
             }
             // The mark starts again when the file is repaired.
             _ => {}
         }
     }
 
-    fn on_marked(&mut self, mut marked: MarkResult, extensions: u32, cx: &mut Context) {
-        if is_near(&marked, cx) && (is_clean_after(&marked, cx) || mutant!(MarkNotRechecked)) {
+    fn seal_or_extend_mark(&mut self, mut marked: MarkResult, extensions: u32, cx: &mut Context) {
+        if is_mark_near_tip(&marked, cx)
+            && (tail_avoids_dead_objects(&marked, cx) || mutant!(MarkNotRechecked))
+        {
             slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0, "kept" => marked.kept.len(),
-                "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.began));
-            cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
+                "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.phase_started_at));
+            cx.file.set_dead_oids(Some(std::mem::take(&mut marked.dead)));
             let proposed = RetryTimer::since(cx.now);
-            let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
-            self.pack.marking = MarkState::Done { p: marked.p, f: marked.f, kept_bytes, proposed };
-            cx.free(marked);
+            let kept_bytes = marked.kept_bytes + OFFSET_MAP_SLOT_BYTES * marked.kept.len();
+            self.pack.mark_state =
+                MarkState::Done { p: marked.p, f: marked.f, kept_bytes, proposed };
+            cx.drop_on_other_thread(marked);
             self.propose_seal(cx);
-        } else if extensions >= EXTENSIONS_MAX {
-            cx.free(marked);
-            self.cancel_pack("clients change objects faster than the mark can follow", cx);
+        } else if extensions >= MARK_EXTENSIONS_MAX {
+            cx.drop_on_other_thread(marked);
+            self.propose_pack_cancel("clients change objects faster than the mark can follow", cx);
         } else {
-            let mark = MarkJob::extend(cx.file.shelf().name().to_string(), marked, settled(cx));
+            let mark = MarkJob::extend(cx.file.shelf().name().to_string(), marked, settled_seq(cx));
             let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-            self.pack.marking = MarkState::Running { job, extensions: extensions + 1 };
+            self.pack.mark_state = MarkState::Running { job, extensions: extensions + 1 };
         }
     }
 
     /// Whether the agreed seal was not made by this master. From the F of its own mark on, a master refuses commits
     /// that refer to dead objects. Another seal would drop objects that newer commits may refer to. So nothing may be
     /// built from it, however it came to be agreed.
-    pub(super) fn is_foreign(
+    pub(super) fn is_seal_from_other_master(
         &self,
         pack: &Pack,
         seal: &PackMarkResult,
@@ -125,29 +134,29 @@ impl GenerationHandler {
         if !is_master_of_pack || mutant!(LateSealBuilt) {
             return false;
         }
-        !matches!(&self.pack.marking, MarkState::Done { p, f, .. }
+        !matches!(&self.pack.mark_state, MarkState::Done { p, f, .. }
             if (*p, *f) == (seal.pack_seq, seal.cut_seq))
     }
 
-    pub(super) fn cancel_foreign(&mut self, seal: &PackMarkResult, cx: &mut Context) {
-        if !self.pack.foreign.take(PROPOSE_AGAIN_MS, cx.now) {
+    pub(super) fn cancel_pack_for_foreign_seal(&mut self, seal: &PackMarkResult, cx: &mut Context) {
+        if !self.pack.foreign_seal_cancel_timer.take_if_due(PROPOSE_AGAIN_MS, cx.now) {
             return;
         }
-        cx.heartbeat_soon();
+        cx.request_heartbeat();
         let why = format!(
             "the agreed seal (P {}, F {}) was not made by this master: objects that it would drop may be in use",
             seal.pack_seq, seal.cut_seq
         );
-        self.cancel_pack(&why, cx);
+        self.propose_pack_cancel(&why, cx);
     }
 
     pub(super) fn propose_seal(&mut self, cx: &mut Context) {
-        let Some((id, generation)) = self.pack.of else { return };
-        let MarkState::Done { p, f, kept_bytes, ref mut proposed } = self.pack.marking else {
+        let Some((id, generation)) = self.pack.pack_and_generation else { return };
+        let MarkState::Done { p, f, kept_bytes, ref mut proposed } = self.pack.mark_state else {
             return;
         };
         *proposed = RetryTimer::since(cx.now);
-        let dead_count = cx.file.dropped().map_or(0, RoaringTreemap::len);
+        let dead_count = cx.file.dead_oids().map_or(0, RoaringTreemap::len);
         let Ok(Some(cut)) = cx.file.shelf().tip_at(f) else { return };
         let seal = PackSeal {
             pack: id.0,
@@ -174,9 +183,9 @@ impl GenerationHandler {
         consensus::propose(CommandKind::PackSeal(seal), cx);
     }
 
-    fn cancel_pack(&mut self, why: &str, cx: &mut Context) {
+    fn propose_pack_cancel(&mut self, why: &str, cx: &mut Context) {
         slog::warn!(cx.log, "pack: cancelled"; "why" => why);
-        let Some((id, generation)) = self.pack.of else { return };
+        let Some((id, generation)) = self.pack.pack_and_generation else { return };
         let cancel = PackCancel {
             pack: id.0,
             generation: generation.0,
@@ -188,23 +197,23 @@ impl GenerationHandler {
 }
 
 /// Whether so little was appended after F that it can be read in one step.
-fn is_near(marked: &MarkResult, cx: &Context) -> bool {
+fn is_mark_near_tip(marked: &MarkResult, cx: &Context) -> bool {
     let tip = cx.file.tip();
     let f = marked.f;
     let bytes = cx.file.shelf().end_of(f).map_or(u64::MAX, |end| tip.offset - end);
     // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
-    let is_little = tip.seq.0 - f.0 <= BEHIND_MAX && bytes <= BEHIND_BYTES_MAX;
+    let is_little = tip.seq.0 - f.0 <= UNMARKED_TRANSACTIONS_MAX && bytes <= UNMARKED_BYTES_MAX;
     is_little || tip.seq <= f.next()
 }
 
 /// Whether nothing that was appended after F, committed or not, stores a dead object or refers to one.
-fn is_clean_after(marked: &MarkResult, cx: &Context) -> bool {
+fn tail_avoids_dead_objects(marked: &MarkResult, cx: &Context) -> bool {
     let Ok(Some(mut at)) = cx.file.shelf().tip_at(marked.f) else { return false };
     let end = cx.file.tip().offset;
     while at.offset < end {
         let Ok(data) = cx.file.shelf().read_range(at.offset, 1 << 20) else { return false };
         for tx in shelf::split_transactions(&data) {
-            let Some(tx) = tx.ok().filter(|tx| is_clean(tx, &marked.dead)) else {
+            let Some(tx) = tx.ok().filter(|tx| avoids_dead_objects(tx, &marked.dead)) else {
                 return false;
             };
             at.offset += tx.len() as u64;
@@ -213,7 +222,7 @@ fn is_clean_after(marked: &MarkResult, cx: &Context) -> bool {
     true
 }
 
-fn is_clean(tx: &[u8], dead: &RoaringTreemap) -> bool {
+fn avoids_dead_objects(tx: &[u8], dead: &RoaringTreemap) -> bool {
     let Ok(parsed) = shelf::parse(tx) else { return false };
     parsed.records.iter().all(|record| {
         !dead.contains(record.oid.0)

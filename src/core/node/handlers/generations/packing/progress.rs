@@ -14,52 +14,53 @@ use crate::replication::wire;
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub struct PackJobProgress {
     pub(super) permille: u32,
-    pub(super) moved: u64,
+    pub(super) processed_bytes: u64,
 }
 
-fn is_held_back(cx: &Context) -> bool {
-    cx.control.pack().is_some_and(|pack| pack.is_held_back(cx.setup.id))
+fn is_own_base_disputed(cx: &Context) -> bool {
+    cx.control.pack().is_some_and(|pack| pack.has_disputed_base(cx.setup.id))
 }
 
 impl GenerationHandler {
     /// The progress of the pack, for this node's heartbeats. None if there is no pack.
     pub fn pack_progress(&self, cx: &Context) -> Option<PackProgress> {
-        let (id, generation) = self.pack.of?;
-        let phase = match (&self.pack.marking, &self.pack.building) {
+        let (id, generation) = self.pack.pack_and_generation?;
+        let phase = match (&self.pack.mark_state, &self.pack.build_state) {
             (_, BuildState::Failed(why)) => PackObstacle::Failed(why).to_string(),
             (_, BuildState::Following { .. })
-                if cx.file.next_complete().is_some() || local_file::follows_in_batches(cx) =>
+                if cx.file.next_complete().is_some()
+                    || local_file::is_rechaining_in_batches(cx) =>
             {
                 "ready".into()
             }
             (_, BuildState::Following { .. }) => "rechain".into(),
             (_, BuildState::Making { base: NewBaseStage::Built { .. }, .. })
-                if is_held_back(cx) =>
+                if is_own_base_disputed(cx) =>
             {
                 "differs: another node has built another base, and a third must settle it".into()
             }
             (_, BuildState::Making { base: NewBaseStage::Building { .. }, .. }) => "build".into(),
             (_, BuildState::Making { .. }) => "verify".into(),
             (MarkState::Running { .. }, _) => "mark".into(),
-            _ if self.base_fetch.is_some() && self.pack.fetching.is_some() => "fetch".into(),
-            _ if let Some(why) = &self.pack.lacks_source => {
+            _ if self.base_fetch.is_some() && self.pack.fetched_restore.is_some() => "fetch".into(),
+            _ if let Some(why) = &self.pack.why_cannot_build_restore => {
                 PackObstacle::LacksState(why).to_string()
             }
             _ => "wait".into(),
         };
-        let (done, total) = self.pack_bytes(cx);
-        let permille = match &self.pack.building {
+        let (done, total) = self.pack_done_and_total_bytes(cx);
+        let permille = match &self.pack.build_state {
             _ if total > 0 => (u128::from(done) * 1000 / u128::from(total)) as u32,
             BuildState::Following { .. } => 1000,
             _ => 0,
         };
-        let ran_us = cx.now.mono_us.saturating_sub(self.pack.began.mono_us).max(1);
+        let ran_us = cx.now.mono_us.saturating_sub(self.pack.phase_started_at.mono_us).max(1);
         let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
-        let base_hash = match &self.pack.building {
+        let base_hash = match &self.pack.build_state {
             BuildState::Making { base: NewBaseStage::Built { built, .. }, .. } => {
                 Some(built.base_hash)
             }
-            _ => cx.file.next().map(|next| next.shelf.base_hash()),
+            _ => cx.file.next_file().map(|next| next.shelf.base_hash()),
         };
         Some(PackProgress {
             pack: id.0,
@@ -75,20 +76,20 @@ impl GenerationHandler {
     }
 
     /// The bytes that the present activity has processed, and its total. Both are 0 while the node waits.
-    fn pack_bytes(&self, cx: &Context) -> (u64, u64) {
-        if self.pack.fetching.is_some()
+    fn pack_done_and_total_bytes(&self, cx: &Context) -> (u64, u64) {
+        if self.pack.fetched_restore.is_some()
             && let Some(fetch) = self.rebase_stats.report(cx.now).now
         {
             return (fetch.done_bytes, fetch.total_bytes);
         }
-        if self.pack.jobs().next().is_some() {
-            let PackJobProgress { permille, moved } = self.pack.progress;
+        if self.pack.running_jobs().next().is_some() {
+            let PackJobProgress { permille, processed_bytes: moved } = self.pack.job_progress;
             let by_share = u128::from(moved) * 1000 / u128::from(permille.clamp(1, 1000));
-            let total = self.job_bytes(cx).unwrap_or(by_share as u64).max(moved);
+            let total = self.estimated_job_io_bytes(cx).unwrap_or(by_share as u64).max(moved);
             return (moved, if permille == 0 { 0 } else { total });
         }
-        let BuildState::Following { .. } = self.pack.building else { return (0, 0) };
-        let Some(next) = cx.file.next() else { return (0, 0) };
+        let BuildState::Following { .. } = self.pack.build_state else { return (0, 0) };
+        let Some(next) = cx.file.next_file() else { return (0, 0) };
         let done = next.shelf.tip().offset - next.shelf.base_end();
         let here = cx.file.shelf().end_of(next.shelf.tip().seq).unwrap_or(cx.file.tip().offset);
         (done, done + (cx.file.tip().offset - here))
@@ -97,15 +98,16 @@ impl GenerationHandler {
     /// About how many bytes the running job reads and writes. A mark reads the file, and then what is kept. A build
     /// does the same, reads what is kept again to copy it, writes the base, and reads it back. None if the number can
     /// only be estimated from the progress of the job.
-    fn job_bytes(&self, cx: &Context) -> Option<u64> {
+    fn estimated_job_io_bytes(&self, cx: &Context) -> Option<u64> {
         let file = cx.file.tip().offset;
-        match (&self.pack.marking, &self.pack.building) {
+        match (&self.pack.mark_state, &self.pack.build_state) {
             (_, BuildState::Making { base: NewBaseStage::Building { .. }, .. }) => {
-                let seal = cx.control.pack()?.seal.as_ref().filter(|seal| seal.file_bytes != 0)?;
+                let seal =
+                    cx.control.pack()?.mark_result.as_ref().filter(|seal| seal.file_bytes != 0)?;
                 Some(seal.file_bytes + 4 * seal.kept_bytes)
             }
             (MarkState::Running { .. }, BuildState::Waiting) => {
-                Some(2 * file - self.garbage_bytes(cx))
+                Some(2 * file - self.estimated_garbage_bytes(cx))
             }
             _ => None,
         }
@@ -113,31 +115,34 @@ impl GenerationHandler {
 
     /// Notes the garbage that the pack's mark has found and that the index does not know: unreachable objects. The
     /// amount stays valid for the generation, even if the pack is cancelled.
-    pub fn learn_garbage(&mut self, cx: &mut Context) {
+    pub fn record_garbage_from_seal(&mut self, cx: &mut Context) {
         let Some(pack) = cx.control.pack() else { return };
-        let Some(seal) = pack.seal.as_ref().filter(|seal| seal.file_bytes != 0) else { return };
-        if self.pack.sealed != Some(pack.id) && cx.file.generation() < pack.generation {
+        let Some(seal) = pack.mark_result.as_ref().filter(|seal| seal.file_bytes != 0) else {
+            return;
+        };
+        if self.pack.garbage_recorded_for != Some(pack.id) && cx.file.generation() < pack.generation
+        {
             let garbage = seal.file_bytes.saturating_sub(seal.kept_bytes);
             let dead = garbage.saturating_sub(cx.file.shelf().garbage_bytes());
-            self.dead_bytes = (cx.file.generation(), dead);
-            self.pack.sealed = Some(pack.id);
-            self.space.note_seal(seal, cx);
+            self.unreachable_bytes = (cx.file.generation(), dead);
+            self.pack.garbage_recorded_for = Some(pack.id);
+            self.space.adopt_mark_of_pack(seal, cx);
         }
     }
 
     /// Estimates how many bytes of the current file a pack would drop: replaced records and unreachable objects. Only a
     /// mark of this generation finds unreachable objects, and more may have become unreachable since. So their estimate
     /// is at least the bytes committed since the last pack, times the share of garbage that the last mark found.
-    pub fn garbage_bytes(&self, cx: &Context) -> u64 {
+    pub fn estimated_garbage_bytes(&self, cx: &Context) -> u64 {
         let likely_of = |bytes: u64| {
             (u128::from(bytes) * u128::from(cx.control.garbage_permille()) / 1000) as u64
         };
-        if let Some((garbage, appended)) = self.space.marked_garbage(cx) {
+        if let Some((garbage, appended)) = self.space.garbage_and_appended_bytes(cx) {
             return (garbage + likely_of(appended)).min(cx.file.tip().offset);
         }
-        let (generation, dead) = self.dead_bytes;
+        let (generation, dead) = self.unreachable_bytes;
         let dead = if generation == cx.file.generation() { dead } else { 0 };
-        let likely = likely_of(cx.file.tail_bytes());
+        let likely = likely_of(cx.file.bytes_after_base());
         (cx.file.shelf().garbage_bytes() + dead.max(likely)).min(cx.file.tip().offset)
     }
 }
@@ -169,23 +174,24 @@ mod tests {
         }
         let mut core = first_of_three(disk, NOW);
         let next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
-        let (durable, removed) = (next.tip(), Default::default());
-        core.cx.file.begin_next(NextGenerationFile {
-            durable,
+        let (durable_tip, removed) = (next.tip(), Default::default());
+        core.cx.file.set_next_file(NextGenerationFile {
+            durable_tip,
             ..NextGenerationFile::new(next, Some(removed), NOW)
         });
-        core.generations.pack.of = Some((PackId(7), Generation(2)));
-        core.generations.pack.building = BuildState::Following { proposed: RetryTimer::default() };
+        core.generations.pack.pack_and_generation = Some((PackId(7), Generation(2)));
+        core.generations.pack.build_state =
+            BuildState::Following { proposed: RetryTimer::default() };
         let told = |core: &Core| {
             let told = core.generations.pack_progress(&core.cx).unwrap();
             (told.phase, told.permille)
         };
         assert_eq!(told(&core), ("rechain".into(), 0));
-        let tail = core.cx.file.tail_bytes();
-        local_file::follow_next(tail * 3 / 10, &mut core.cx);
+        let tail = core.cx.file.bytes_after_base();
+        local_file::rechain_into_next_file(tail * 3 / 10, &mut core.cx);
         let (phase, permille) = told(&core);
         assert!(phase == "rechain" && (300..=400).contains(&permille), "{phase}: {permille}");
-        local_file::follow_next(u64::MAX, &mut core.cx);
+        local_file::rechain_into_next_file(u64::MAX, &mut core.cx);
         assert_eq!(told(&core), ("ready".into(), 1000));
     }
 }

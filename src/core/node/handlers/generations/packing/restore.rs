@@ -7,30 +7,34 @@
 use packmaster_proto::control::RestoreSource;
 use roaring::RoaringTreemap;
 
-use super::{BuildState, MarkState, propose_base, settled};
+use super::{BuildState, MarkState, propose_base, settled_seq};
 use crate::control::{GenerationRecord, Pack, PackMarkResult};
 use crate::delays::RetryTimer;
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::base_fetch::partial_name;
-use crate::node::handlers::generations::new_base::{NewBaseStage, source_file};
+use crate::node::handlers::generations::new_base::{NewBaseStage, restore_source_file};
 use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::state::{Context, GenerationJob, NextGenerationFile, jobs, local_file};
 use crate::pack::{Job, MarkJob};
 use crate::shelf::Shelf;
 use crate::types::{Generation, Seq};
 
-pub(super) fn source(cx: &Context) -> Option<RestoreSource> {
+pub(super) fn current_restore_source(cx: &Context) -> Option<RestoreSource> {
     cx.control.restoring()?.source.clone()
 }
 
 /// The oids in `kept` that are missing from a base after `generation`. None if one of these bases is not open.
-fn revived(kept: &RoaringTreemap, generation: Generation, cx: &Context) -> Option<RoaringTreemap> {
+fn revived_oids(
+    kept: &RoaringTreemap,
+    generation: Generation,
+    cx: &Context,
+) -> Option<RoaringTreemap> {
     let mut revived = RoaringTreemap::new();
     for later in (generation.0 + 1..=cx.file.generation().0).map(Generation) {
         let shelf = if later == cx.file.generation() {
             cx.file.shelf()
         } else {
-            cx.file.old().get(&later)?
+            cx.file.old_shelves().get(&later)?
         };
         let mut beyond = kept.clone();
         beyond.remove_range(..shelf.map_end().0);
@@ -47,14 +51,14 @@ impl GenerationHandler {
             return self.seal_restore(Some(RoaringTreemap::new()), cx);
         }
         let is_comparable = source.generation != 0 && !cx.control.has_reused_oids_since(generation);
-        let file = match source_file(source, cx) {
+        let file = match restore_source_file(source, cx) {
             Some(file) if is_comparable => file,
             _ => return self.seal_restore(None, cx),
         };
         let mark = MarkJob::new(file, Seq(source.seq));
         let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-        self.pack.begin(cx.now);
-        self.pack.marking = MarkState::Running { job, extensions: 0 };
+        self.pack.start_phase(cx.now);
+        self.pack.mark_state = MarkState::Running { job, extensions: 0 };
     }
 
     /// Seals the restore after its mark. `kept`: the objects of the earlier state; None if this node could not read it.
@@ -64,7 +68,7 @@ impl GenerationHandler {
         kept: Option<&RoaringTreemap>,
         cx: &mut Context,
     ) {
-        let revived = kept.and_then(|kept| revived(kept, Generation(source.generation), cx));
+        let revived = kept.and_then(|kept| revived_oids(kept, Generation(source.generation), cx));
         self.seal_restore(revived, cx);
     }
 
@@ -73,38 +77,38 @@ impl GenerationHandler {
         let unused = revived
             .filter(|revived| revived.is_empty() || revived.is_disjoint(&cx.file.shelf().oids()));
         self.pack.reuses_oids = unused.is_none();
-        cx.file.note_revived(unused);
-        let cut = settled(cx);
+        cx.file.set_revived_oids(unused);
+        let cut = settled_seq(cx);
         let proposed = RetryTimer::since(cx.now);
-        self.pack.marking = MarkState::Done { p: cut, f: cut, kept_bytes: 0, proposed };
+        self.pack.mark_state = MarkState::Done { p: cut, f: cut, kept_bytes: 0, proposed };
         self.propose_seal(cx);
     }
 
     /// Builds the base, or fetches it as soon as another node has it.
-    pub(super) fn start_restore(
+    pub(super) fn build_or_fetch_restore_base(
         &mut self,
         pack: &Pack,
         seal: &PackMarkResult,
         source: &RestoreSource,
         cx: &mut Context,
     ) {
-        if self.pack.lacks_source.is_none() {
-            match NewBaseStage::restore(source, pack.generation, seal.cut_seq, cx) {
+        if self.pack.why_cannot_build_restore.is_none() {
+            match NewBaseStage::start_restore_build(source, pack.generation, seal.cut_seq, cx) {
                 Some(base) => {
                     slog::info!(cx.log, "restore: building"; "generation" => pack.generation.0);
-                    self.pack.begin(cx.now);
-                    self.pack.building = BuildState::making(base);
+                    self.pack.start_phase(cx.now);
+                    self.pack.build_state = BuildState::making(base);
                 }
                 None => {
-                    self.pack.lacks_source =
+                    self.pack.why_cannot_build_restore =
                         Some("it has no file that contains the requested state".into())
                 }
             }
-            return cx.heartbeat_soon();
+            return cx.request_heartbeat();
         }
         if let Some(base_hash) = pack.base_hash
             && !pack.ready.is_empty()
-            && !self.is_moving()
+            && !self.is_rebasing_or_fetching()
         {
             let record = GenerationRecord {
                 number: pack.generation,
@@ -115,38 +119,39 @@ impl GenerationHandler {
                 since_wall_us: 0,
                 block_root: pack.block_root,
             };
-            self.pack.fetching = Some((record.number, base_hash));
-            self.fetch_base(record, cx);
+            self.pack.fetched_restore = Some((record.number, base_hash));
+            self.start_base_fetch(record, cx);
         }
     }
 
     /// Continues the pack with an open base that was fetched before its generation was elected.
-    pub fn on_fetched_early(&mut self, shelf: Shelf, cx: &mut Context) {
+    pub fn on_restore_base_fetched(&mut self, shelf: Shelf, cx: &mut Context) {
         let is_its_pack = |pack: &&Pack| {
             pack.base_hash == Some(shelf.base_hash()) && self.pack.id() == Some(pack.id)
         };
         let Some(pack) = cx.control.pack().filter(is_its_pack).cloned() else {
-            self.rebase_stats.give_up();
-            return local_file::remove(vec![shelf.name().to_owned()], cx);
+            self.rebase_stats.abandon_rebase();
+            return local_file::remove_files(vec![shelf.name().to_owned()], cx);
         };
         self.note_rebased(pack.generation, false, cx);
-        self.pack.mine = pack.agreed();
-        cx.file.begin_next(NextGenerationFile::new(shelf, None, cx.now));
-        self.pack.begin(cx.now);
-        self.pack.building = BuildState::Following { proposed: RetryTimer::default() };
+        self.pack.own_base = pack.agreed();
+        cx.file.set_next_file(NextGenerationFile::new(shelf, None, cx.now));
+        self.pack.start_phase(cx.now);
+        self.pack.build_state = BuildState::Following { proposed: RetryTimer::default() };
     }
 
     /// Reports a fetched base through Raft, since a node counts as ready only with a base that it has reported.
-    pub(super) fn report_fetched(&self, pack: &Pack, cx: &mut Context) {
-        let is_unreported = self.pack.fetching.is_some() && !pack.builds.contains_key(&cx.setup.id);
-        if is_unreported && let Some(own_base) = self.pack.mine {
+    pub(super) fn propose_fetched_base(&self, pack: &Pack, cx: &mut Context) {
+        let is_unreported =
+            self.pack.fetched_restore.is_some() && !pack.built_bases.contains_key(&cx.setup.id);
+        if is_unreported && let Some(own_base) = self.pack.own_base {
             propose_base(pack, own_base, cx);
         }
     }
 
     /// Ends the base fetch of a restore that has ended. If the generation was elected, the fetch continues as a rebase.
-    pub(super) fn end_early_fetch(&mut self, cx: &mut Context) {
-        let Some((generation, base_hash)) = self.pack.fetching else { return };
+    pub(super) fn end_restore_base_fetch(&mut self, cx: &mut Context) {
+        let Some((generation, base_hash)) = self.pack.fetched_restore else { return };
         let elected = cx.control.generation_record(generation);
         if elected.is_some_and(|record| record.base_hash == base_hash) {
             return;
@@ -155,7 +160,7 @@ impl GenerationHandler {
         if let Some(RebaseStage::Making { base, .. }) = self.rebase.take() {
             base.cancel(cx);
         }
-        self.rebase_stats.give_up();
-        local_file::remove(vec![partial_name(generation, base_hash)], cx);
+        self.rebase_stats.abandon_rebase();
+        local_file::remove_files(vec![partial_name(generation, base_hash)], cx);
     }
 }

@@ -42,18 +42,18 @@ fn re_chaining() -> Core {
     let name = file_name(Generation(2), built.base_hash);
     disk.rename("built", &name).unwrap();
     let shelf = Shelf::open(&*disk, &name).unwrap().shelf;
-    let (durable, removed) = (shelf.tip(), RoaringTreemap::new());
-    core.cx.file.begin_next(NextGenerationFile {
-        durable,
+    let (durable_tip, removed) = (shelf.tip(), RoaringTreemap::new());
+    core.cx.file.set_next_file(NextGenerationFile {
+        durable_tip,
         ..NextGenerationFile::new(shelf, Some(removed), at(0))
     });
-    core.generations.pack.of = Some((PackId(7), Generation(2)));
-    core.generations.pack.building = BuildState::Following { proposed: RetryTimer::default() };
+    core.generations.pack.pack_and_generation = Some((PackId(7), Generation(2)));
+    core.generations.pack.build_state = BuildState::Following { proposed: RetryTimer::default() };
     core
 }
 
 fn followed(core: &Core) -> u64 {
-    let next = &core.cx.file.next().unwrap().shelf;
+    let next = &core.cx.file.next_file().unwrap().shelf;
     next.tip().offset - next.base_end()
 }
 
@@ -62,7 +62,7 @@ fn followed(core: &Core) -> u64 {
 #[test]
 fn a_promise_re_chains_only_a_bounded_part_if_the_node_was_not_ready() {
     let mut core = re_chaining();
-    core.role.promise(Epoch(5), &mut core.cx);
+    core.role.promise_epoch(Epoch(5), &mut core.cx);
     let done = followed(&core);
     assert!((16 * STEP..20 * STEP).contains(&done), "{done} bytes");
     assert!(core.cx.file.next_complete().is_none());
@@ -72,16 +72,16 @@ fn a_promise_re_chains_only_a_bounded_part_if_the_node_was_not_ready() {
 #[test]
 fn a_late_rename_of_another_base_changes_nothing() {
     let mut core = re_chaining();
-    core.generations.on_base_named(99, &mut core.cx);
-    assert!(matches!(core.generations.pack.building, BuildState::Following { .. }));
+    core.generations.on_base_renamed(99, &mut core.cx);
+    assert!(matches!(core.generations.pack.build_state, BuildState::Following { .. }));
 }
 
 /// The switch began because enough nodes had reported that they are ready. So none of them may report otherwise.
 #[test]
 fn a_node_that_has_reported_ready_is_complete_when_it_promises() {
     let mut core = re_chaining();
-    core.cx.file.next_mut().unwrap().said_ready = true;
-    core.role.promise(Epoch(5), &mut core.cx);
+    core.cx.file.next_mut().unwrap().is_reported_ready = true;
+    core.role.promise_epoch(Epoch(5), &mut core.cx);
     assert!(core.cx.file.next_complete().is_some());
 }
 
@@ -89,37 +89,39 @@ fn a_node_that_has_reported_ready_is_complete_when_it_promises() {
 #[test]
 fn a_node_that_waits_for_the_others_follows_in_batches_until_it_promises() {
     let mut core = re_chaining();
-    let base_hash = core.cx.file.next().unwrap().shelf.base_hash();
+    let base_hash = core.cx.file.next_file().unwrap().shelf.base_hash();
     let first = own_generation(&core);
     elect_second(&mut core, 5, first);
     core.cx.setup.follow_bytes = 4096;
-    local_file::follow_next(u64::MAX, &mut core.cx);
-    core.cx.file.next_mut().unwrap().said_ready = true;
+    local_file::rechain_into_next_file(u64::MAX, &mut core.cx);
+    core.cx.file.next_mut().unwrap().is_reported_ready = true;
     let is_complete_at = |core: &mut Core, ms| {
         core.cx.now = at(ms);
-        local_file::poll_follow(&mut core.cx);
+        local_file::poll_rechain(&mut core.cx);
         core.cx.file.next_complete().is_some()
     };
     commit(core.cx.file.shelf_mut(), &[(0, b"not known as ready", &[])]);
     assert!(is_complete_at(&mut core, 0));
     ready_in_a_pack(&mut core, base_hash, [1, 3]);
     commit(core.cx.file.shelf_mut(), &[(0, b"waits", &[])]);
-    let batch_ms = crate::delays::FOLLOW_BATCH_US / 1000;
+    let batch_ms = crate::delays::RECHAIN_SYNC_EVERY_US / 1000;
     assert!(!is_complete_at(&mut core, batch_ms - 1));
     assert!(is_complete_at(&mut core, batch_ms));
     commit(core.cx.file.shelf_mut(), &[(0, &[7; 4096], &[])]);
     assert!(is_complete_at(&mut core, batch_ms), "a full batch");
     commit(core.cx.file.shelf_mut(), &[(0, b"the last one", &[])]);
     assert!(!is_complete_at(&mut core, batch_ms));
-    core.role.promise(Epoch(6), &mut core.cx);
-    assert!(core.cx.file.next_complete().is_some() && !local_file::follows_in_batches(&core.cx));
+    core.role.promise_epoch(Epoch(6), &mut core.cx);
+    assert!(
+        core.cx.file.next_complete().is_some() && !local_file::is_rechaining_in_batches(&core.cx)
+    );
 }
 
 /// Its file is as good as the others', only late. Once it was removed and built again.
 #[test]
 fn a_node_that_is_late_for_the_switch_continues_and_flips() {
     let mut core = re_chaining();
-    let base_hash = core.cx.file.next().unwrap().shelf.base_hash();
+    let base_hash = core.cx.file.next_file().unwrap().shelf.base_hash();
     let tip = core.cx.file.tip().seq;
     is_late(&mut core);
     let mut ms = 0;
@@ -130,7 +132,7 @@ fn a_node_that_is_late_for_the_switch_continues_and_flips() {
     }
     assert!(ms > 20, "at once");
     assert_eq!((core.cx.file.tip().seq, core.cx.file.base_hash()), (tip, base_hash));
-    assert!(local_file::is_current_file(&core.cx) && core.cx.file.next().is_none());
+    assert!(local_file::is_current_file(&core.cx) && core.cx.file.next_file().is_none());
 }
 
 /// Re-chaining could never finish: a rebase must decide what to do about a file that cannot be read.
@@ -145,17 +147,17 @@ fn a_late_node_that_cannot_read_its_own_file_rebases() {
         assert!(ms < 1000, "{} bytes in {ms} ms", followed(&core));
         ms += 2;
     }
-    assert!(core.cx.file.next().is_none());
+    assert!(core.cx.file.next_file().is_none());
 }
 
 /// The new generation is elected while this node lacks too much of it.
 fn is_late(core: &mut Core) {
-    let base_hash = core.cx.file.next().unwrap().shelf.base_hash();
+    let base_hash = core.cx.file.next_file().unwrap().shelf.base_hash();
     let first = own_generation(core);
     elect_second(core, 5, first);
-    core.adopt_phase(None);
+    core.act_on_election_phase(None);
     elected_in_the_new_generation(core, base_hash);
-    core.adopt_phase(Some(Epoch(5)));
+    core.act_on_election_phase(Some(Epoch(5)));
     core.generations.on_pack_changed(&mut core.cx);
     assert_eq!(core.cx.file.generation(), Generation(1));
     let out = asked_for(core);
@@ -195,7 +197,8 @@ fn ready_in_a_pack(core: &mut Core, base_hash: Chain, nodes: [u64; 2]) -> Genera
         core,
         CommandKind::PackStart(PackStart { generation, asked_by: "ann".into(), after: 0 }),
     );
-    core.generations.pack.of = core.cx.control.pack().map(|pack| (pack.id, pack.generation));
+    core.generations.pack.pack_and_generation =
+        core.cx.control.pack().map(|pack| (pack.id, pack.generation));
     let (pack_seq, cut_seq) = (1, 1);
     let seal = PackSeal { generation, pack_seq, cut_seq, cut_chain, ..PackSeal::default() };
     decide(core, CommandKind::PackSeal(seal));
@@ -222,34 +225,34 @@ fn a_pack_contains_everything_that_was_committed_when_it_was_requested() {
     core.cx.file.set_committed(written);
     let pack = Pack {
         id: PackId(1),
-        builds: Default::default(),
+        built_bases: Default::default(),
         generation: Generation(2),
         started_epoch: Epoch(5),
         started_wall_us: 1,
         asked_by: "a client".into(),
-        seal: None,
+        mark_result: None,
         base_hash: None,
         base_len: 0,
         block_root: None,
         ready: BTreeSet::new(),
         sealed_wall_us: 0,
-        based_wall_us: 0,
-        readied_wall_us: 0,
+        base_agreed_wall_us: 0,
+        last_node_ready_wall_us: 0,
     };
-    core.generations.pack.from = core.cx.file.committed();
+    core.generations.pack.must_include_seq = core.cx.file.committed();
     let marks = |core: &mut Core| {
-        core.generations.poll_mark(&pack, core.role.mastership(), &mut core.cx);
+        core.generations.poll_mark(&pack, core.role.mastership_info(), &mut core.cx);
         asked_for(core)
             .iter()
             .filter(|it| matches!(it, Action::Job { work: Job::Mark(_), .. }))
             .count()
     };
     assert_eq!(marks(&mut core), 0);
-    core.cx.file.end_cut();
+    core.cx.file.finish_cut_back();
     assert_eq!((marks(&mut core), marks(&mut core)), (1, 0));
     // After a failed mark the pack is cancelled once. The mark is repeated only when that must have been lost.
     let failed = JobError::NoRoot { p: written };
-    let job = core.generations.pack.jobs().next().unwrap();
+    let job = core.generations.pack.running_jobs().next().unwrap();
     core.on_job_done(job, Err(failed));
     assert_eq!(marks(&mut core), 0);
     core.cx.now = at(10_000);

@@ -92,7 +92,7 @@ fn a_failed_read_during_a_rebase_leaves_no_transactions_behind() {
     let rebase = |core: &mut Core, fails: bool| {
         let base = Shelf::open(&disk, "base.durus").unwrap().shelf;
         disk.fails.store(fails, Ordering::Relaxed);
-        core.generations.rebase_onto(base, record.clone(), None, &mut core.cx);
+        core.generations.rechain_tail_onto_base(base, record.clone(), None, &mut core.cx);
         asked_for(core);
         disk.fails.store(false, Ordering::Relaxed);
     };
@@ -151,12 +151,13 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
         ..Default::default()
     };
     elect_second(&mut core, 1, elected);
-    core.cx.voter.promise(Epoch(1));
+    core.cx.voter.set_promised_epoch(Epoch(1));
     core.clients.serve_at_once();
     let (conn, mut out) = (ConnId(1), Vec::new());
-    core.clients.on_client(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
+    core.clients
+        .on_client_input(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
     let base = Shelf::open(&disk, "base.durus").unwrap().shelf;
-    core.generations.rebase_onto(base, record, None, &mut core.cx);
+    core.generations.rechain_tail_onto_base(base, record, None, &mut core.cx);
     out.append(&mut asked_for(&mut core));
     assert_eq!(core.cx.file.generation(), Generation(1), "it takes more than one step");
     core.cx.file.set_committed(tip);
@@ -171,7 +172,7 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
     assert_eq!(core.cx.file.tip().seq, tip);
     let mut answer = |oid: u64| {
         let bytes = [&b"L"[..], &oid.to_be_bytes()].concat().into();
-        core.clients.on_client(Input::ClientData { conn, bytes }, &mut core.cx);
+        core.clients.on_client_input(Input::ClientData { conn, bytes }, &mut core.cx);
         let mut out = asked_for(&mut core);
         for _ in 0..100 {
             for action in std::mem::take(&mut out) {
@@ -212,12 +213,13 @@ fn a_base_is_opened_after_its_own_rename_and_not_after_an_earlier_one_to_the_sam
     };
     let name = file_name(record.number, record.base_hash);
     let work = DiskTask::Rename { from: building_name(1), to: name.clone() };
-    let of_the_pack = core.cx.disk(DiskTaskPurpose::BaseNamed, work);
-    local_file::remove(vec![name], &mut core.cx);
+    let of_the_pack = core.cx.queue_task(DiskTaskPurpose::BaseNamed, work);
+    local_file::remove_files(vec![name], &mut core.cx);
     let (base_hash, removed) = (record.base_hash, RoaringTreemap::new());
     let (generation, tip) = (record.number, Tip::default());
     let built = FinishedBase { generation, base_hash, base_len: 1, blocks: None, tip, removed };
-    let base = NewBaseStage::agreed(building_name(2), built, record.number, &mut core.cx);
+    let base =
+        NewBaseStage::rename_agreed_base(building_name(2), built, record.number, &mut core.cx);
     core.generations.rebase = Some(RebaseStage::Making { base, record });
     let is_rename = |action: &Action| match action {
         Action::Disk { task, work: DiskTask::Rename { .. } } => Some(*task),

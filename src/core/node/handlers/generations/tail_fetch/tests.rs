@@ -34,14 +34,17 @@ fn is_elected(core: &mut Core, epoch: u64, reason: Reason, floor: Tip) -> Vec<Ac
             base_hash: wire::put_chain(core.cx.file.base_hash()),
             ..GenerationRecord::default()
         }),
-        floor: Some(wire::put_position(&Position { tip: floor, ..core.cx.file.position() })),
+        floor: Some(wire::encode_position(&Position {
+            tip: floor,
+            ..core.cx.file.durable_position()
+        })),
         floor_holder: 2,
         reported: vec![1, 2],
         ..Elect::default()
     };
     decide(core, Command::Elect(elect));
-    core.adopt_phase(None);
-    core.role.master().unwrap().poll(core.generations.tail_fetch.is_some(), &mut core.cx);
+    core.act_on_election_phase(None);
+    core.role.as_master_mut().unwrap().poll(core.generations.tail_fetch.is_some(), &mut core.cx);
     asked_for(core)
 }
 
@@ -105,8 +108,8 @@ fn a_long_transaction_is_fetched_in_pieces() {
     let short_seq = own.seq.next().next();
     let short = shelf::build(&long.chain, &meta(short_seq), &[(crate::types::Oid(7), record(9))]);
     let theirs = [&long.bytes[..], &short.bytes[..]].concat();
-    let end = own.offset + theirs.len() as u64;
-    let floor = Tip { epoch: Epoch(1), seq: short_seq, offset: end, chain: short.chain };
+    let file_len = own.offset + theirs.len() as u64;
+    let floor = Tip { epoch: Epoch(1), seq: short_seq, offset: file_len, chain: short.chain };
     core.generations.start_tail_fetch(
         TailFetchGoal::Floor(floor),
         core.cx.file.generation(),
@@ -119,14 +122,14 @@ fn a_long_transaction_is_fetched_in_pieces() {
     let found = pb::ProbeReply {
         id,
         has_file: true,
-        r#match: Some(wire::put_tip(&own)),
-        next: Some(wire::put_tip(&Tip {
+        r#match: Some(wire::encode_tip(&own)),
+        next: Some(wire::encode_tip(&Tip {
             epoch: Epoch(1),
             seq: own.seq.next(),
             offset: own.offset + long.bytes.len() as u64,
             chain: long.chain,
         })),
-        file_len: end,
+        file_len,
         ..pb::ProbeReply::default()
     };
     let mut out = says(&mut core, NOW, 2, Kind::ProbeReply(found));

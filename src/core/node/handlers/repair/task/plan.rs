@@ -21,27 +21,31 @@ pub enum RepairDelayReason {
 
 impl RepairDelayReason {
     pub fn postpone(self, generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Context) {
-        local_file::put_off(generation, blocks, RepairBlocker::Soon(self.to_string()), cx);
+        local_file::postpone_repair(generation, blocks, RepairBlocker::Soon(self.to_string()), cx);
     }
 }
 
-pub(super) fn agreed_root(generation: Generation, base: Chain, cx: &Context) -> Option<BlockRoot> {
+pub(super) fn agreed_block_root(
+    generation: Generation,
+    base: Chain,
+    cx: &Context,
+) -> Option<BlockRoot> {
     let record = cx.control.generation_record(generation)?;
     if record.base_hash == base { record.block_root } else { None }
 }
 
 /// Plans a repair task: finds the hashes that cover these blocks, and all suspect blocks that those hashes cover.
-pub fn new_case(
+pub fn plan_repair_task(
     generation: Generation,
     mut starts: BTreeSet<u64>,
     cx: &mut Context,
 ) -> Result<RepairTask, RepairDelayReason> {
-    let id = cx.jobs.next_job();
+    let id = cx.jobs.allocate_job_id();
     let shelf = cx.file.shelf_of(generation).ok_or(RepairDelayReason::Closed)?;
-    let list = agreed_list(shelf, cx);
-    let bad = cx.damage.of(generation);
+    let list = agreed_block_hashes(shelf, cx);
+    let bad = cx.damage.suspect_offset_set(generation);
     let end = shelf.tip().offset;
-    let (proof, anchor) = loop {
+    let (proof, last_affected_tip) = loop {
         let mut all = bad.clone();
         all.extend(&starts);
         let from = starts.first().copied().unwrap_or(0);
@@ -71,7 +75,9 @@ pub fn new_case(
     };
     let is_current = generation == cx.file.generation();
     let on_disk = if is_current { cx.file.durable().offset } else { end };
-    if anchor.is_some_and(|tip| tip.offset > on_disk) || (is_current && cx.file.cutting()) {
+    if last_affected_tip.is_some_and(|tip| tip.offset > on_disk)
+        || (is_current && cx.file.is_cutting())
+    {
         return Err(RepairDelayReason::BeingWritten);
     }
     let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
@@ -79,21 +85,23 @@ pub fn new_case(
         id,
         generation,
         base_hash: shelf.base_hash(),
-        name: shelf.name().to_string(),
+        file_name: shelf.name().to_string(),
         file: shelf.file(),
-        proof,
-        blocks: blocks.collect(),
-        anchor,
-        got: BTreeMap::new(),
-        tried: BTreeMap::new(),
-        widened: false,
-        without_list: false,
+        hash_check_plan: proof,
+        block_lengths: blocks.collect(),
+        last_affected_tip,
+        fetched_blocks: BTreeMap::new(),
+        failed_peers: BTreeMap::new(),
+        covers_whole_hash_range: false,
+        is_block_list_unavailable: false,
         stage: RepairStage::Ours { job: 0 },
     })
 }
 
 /// The list of a base's blocks, if this node has it and its root hash is the agreed one.
-pub(super) fn agreed_list(shelf: &Shelf, cx: &Context) -> Option<Arc<BaseBlockHashes>> {
-    let root = agreed_root(shelf.generation(), shelf.base_hash(), cx)?;
-    cx.file.list_here(shelf.generation(), shelf.base_hash()).filter(|blocks| blocks.root() == root)
+pub(super) fn agreed_block_hashes(shelf: &Shelf, cx: &Context) -> Option<Arc<BaseBlockHashes>> {
+    let root = agreed_block_root(shelf.generation(), shelf.base_hash(), cx)?;
+    cx.file
+        .block_hashes_of_base(shelf.generation(), shelf.base_hash())
+        .filter(|blocks| blocks.root() == root)
 }

@@ -15,7 +15,7 @@ fn master_with_proxy() -> Core {
     let mut core = open_master(EPOCH, Now { mono_us: 1, wall_us: 1 });
     let proxy = Some(pb::Enrollment { incarnation: INCARNATION, ..Default::default() });
     let register = pb::Register { epoch: EPOCH, boot: PROXY, proxy, ..Default::default() };
-    core.role.master().unwrap().take_registration(NodeId(2), register, 1, &mut core.cx);
+    core.role.as_master_mut().unwrap().accept_registration(NodeId(2), register, 1, &mut core.cx);
     core
 }
 
@@ -33,7 +33,7 @@ fn only_the_registered_incarnation_of_a_proxy_gets_the_position_of_an_open_maste
     assert_eq!(ask(&mut core, EPOCH, PROXY, INCARNATION - 1), (true, false));
     assert_eq!(ask(&mut core, EPOCH, PROXY + 2, INCARNATION), (true, false));
     assert_eq!(ask(&mut core, EPOCH - 1, PROXY, INCARNATION), (false, false));
-    core.role.master().unwrap().open = false;
+    core.role.as_master_mut().unwrap().is_open = false;
     assert_eq!(ask(&mut core, EPOCH, PROXY, INCARNATION), (true, false));
 }
 
@@ -51,7 +51,7 @@ fn a_sync_carries_the_confirmation_of_the_node_and_not_the_claim_of_a_proxy() {
             ask,
         };
         voter::ask_master(NodeId(2), request, &mut core.cx);
-        let Some(Action::Send { message, .. }) = core.cx.out.pop() else {
+        let Some(Action::Send { message, .. }) = core.cx.actions.pop() else {
             panic!("nothing was sent")
         };
         let Some(Kind::ClientRequest(sent)) = message.kind else {

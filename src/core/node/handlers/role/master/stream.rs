@@ -12,14 +12,14 @@ use crate::shelf::{self, ShelfError};
 use crate::types::{NodeId, Tip};
 
 /// Bytes of transactions that are sent to one slave in one step. Its acknowledgements cause the next steps.
-const STEP_BYTES: u64 = 4 << 20;
+const SLAVE_BYTES_PER_STEP: u64 = 4 << 20;
 
 impl Master {
-    pub(super) fn stream(&mut self, cx: &mut Context) {
+    pub(super) fn send_appends_to_slaves(&mut self, cx: &mut Context) {
         let slaves: Vec<NodeId> = self.followers.keys().copied().collect();
         for id in slaves {
             let mut sent_bytes = 0;
-            while sent_bytes < STEP_BYTES
+            while sent_bytes < SLAVE_BYTES_PER_STEP
                 && let Some(plan) = self.plan_append(id, cx)
             {
                 match self.send_append(id, plan, cx) {
@@ -33,8 +33,14 @@ impl Master {
     fn plan_append(&mut self, id: NodeId, cx: &mut Context) -> Option<NextAppend> {
         let shelf = cx.file.shelf();
         // A slave sends its clients' commits again when it has applied the epoch start.
-        let awaited = cx.peers.awaited().get(&id).copied().max(self.start).unwrap_or_default();
-        self.followers.get_mut(&id)?.plan(
+        let awaited = cx
+            .peers
+            .awaited_seq_by_node()
+            .get(&id)
+            .copied()
+            .max(self.start_seq)
+            .unwrap_or_default();
+        self.followers.get_mut(&id)?.plan_next_append(
             cx.file.tip(),
             cx.file.committed(),
             awaited,
@@ -44,14 +50,14 @@ impl Master {
     }
 
     /// Whether the slave must learn of a new committed position. This is sent even if transactions cannot be.
-    fn must_announce_to(&self, id: NodeId, cx: &Context) -> bool {
+    fn must_announce_commit_to(&self, id: NodeId, cx: &Context) -> bool {
         self.followers.get(&id).is_some_and(|follower| {
-            follower.is_streaming() && follower.has_update(cx.file.committed())
+            follower.is_streaming() && follower.is_commit_unannounced(cx.file.committed())
         })
     }
 
     /// Whether the data of this append can be read without waiting for the disk.
-    fn may_read(
+    fn check_payload_cached(
         &mut self,
         id: NodeId,
         prev: &Tip,
@@ -63,7 +69,7 @@ impl Master {
             AppendPayload::Whole { bytes_max, .. } => (prev.offset, bytes_max),
             AppendPayload::Piece { offset, bytes } => (prev.offset + offset, bytes),
         };
-        self.missed.is_ready(id, from..from.saturating_add(bytes), cx)
+        self.catch_up_prefetcher.check_cached_or_prefetch(id, from..from.saturating_add(bytes), cx)
     }
 
     /// Sends the planned append to a slave. Returns how many bytes of transactions were sent.
@@ -72,50 +78,50 @@ impl Master {
         let Ok(Some(prev)) = cx.file.shelf().tip_at(plan.prev.seq.min(cx.file.tip().seq)) else {
             return 0;
         };
-        let sound = sound_bytes(prev.offset, cx);
+        let sound = undamaged_bytes_from(prev.offset, cx);
         let needed = match plan.payload {
             AppendPayload::Nothing | AppendPayload::Piece { bytes: 0, .. } => 0,
             _ => cx.file.shelf().end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
         };
-        let must_wait =
-            needed > sound || (needed > 0 && !self.may_read(id, &prev, plan.payload, cx));
+        let must_wait = needed > sound
+            || (needed > 0 && !self.check_payload_cached(id, &prev, plan.payload, cx));
         let payload = if must_wait { AppendPayload::Nothing } else { plan.payload };
-        if must_wait && !self.must_announce_to(id, cx) {
+        if must_wait && !self.must_announce_commit_to(id, cx) {
             return 0;
         }
         let (data, piece) = match read_payload(&prev, payload, sound, cx) {
             Ok(read) => read,
-            Err(error) if local_file::doubted(&error, cx) => return 0,
+            Err(error) if local_file::record_damage_from_error(&error, cx) => return 0,
             Err(error) => {
                 cx.exit(&format!("can't read transactions that the slaves lack: {error}"), true);
                 return 0;
             }
         };
-        let upto = if data.is_empty() { prev } else { last_tip(prev.offset, &data) };
+        let upto = if data.is_empty() { prev } else { last_transaction_end(prev.offset, &data) };
         let mut commit = cx.file.committed();
         if mutant!(LocalAnnounced) {
-            commit = commit.max(cx.acknowledged.upto());
+            commit = commit.max(cx.acknowledged_position.seq());
         }
         let commit = cx.file.shelf().tip_at(commit).ok().flatten().unwrap_or_default();
         let Some(follower) = self.followers.get_mut(&id) else { return 0 };
         let bytes = piece.as_ref().map_or(data.len(), |(_, piece)| piece.data.len()) as u64;
         match &piece {
             Some((end, piece)) => {
-                follower.sent_piece(*end, piece.offset, bytes, commit.seq, cx.now)
+                follower.on_piece_sent(*end, piece.offset, bytes, commit.seq, cx.now)
             }
-            None => follower.sent(upto, bytes, commit.seq, cx.now),
+            None => follower.on_append_sent(upto, bytes, commit.seq, cx.now),
         }
         let append = pb::Append {
             epoch: self.epoch.0,
             boot: cx.setup.boot.0,
             generation: cx.file.generation().0,
             base_hash: wire::put_chain(cx.file.base_hash()),
-            prev: Some(wire::put_tip(&prev)),
+            prev: Some(wire::encode_tip(&prev)),
             transactions: data,
             want_reply: plan.want_reply,
-            commit: Some(wire::put_tip(&commit)),
-            acknowledged_seq: cx.acknowledged.upto().0,
-            number: plan.number,
+            commit: Some(wire::encode_tip(&commit)),
+            acknowledged_seq: cx.acknowledged_position.seq().0,
+            number: plan.append_number,
             piece: piece.map(|(_, piece)| Box::new(piece)),
         };
         cx.send(id, Kind::Append(append));
@@ -141,7 +147,7 @@ fn read_payload(
             (read_back(prev.offset, bytes_max.min(sound), cx)?, None)
         }
         AppendPayload::Piece { offset, bytes } => {
-            (Bytes::new(), Some(cx.file.read_piece(prev, offset, bytes)?))
+            (Bytes::new(), Some(cx.file.read_transaction_piece(prev, offset, bytes)?))
         }
         AppendPayload::Whole { .. } | AppendPayload::Nothing => (Bytes::new(), None),
     })
@@ -149,8 +155,8 @@ fn read_payload(
 
 /// How many bytes of the file can be read from `from` on, as far as is known. Damaged blocks cannot be sent before
 /// they are repaired.
-fn sound_bytes(from: u64, cx: &Context) -> u64 {
-    match cx.damage.first_in(cx.file.generation(), from, u64::MAX) {
+fn undamaged_bytes_from(from: u64, cx: &Context) -> u64 {
+    match cx.damage.first_suspect_between(cx.file.generation(), from, u64::MAX) {
         // What is not on the disk yet is in memory.
         Some(block) if from < cx.file.durable().offset => block.saturating_sub(from),
         _ => u64::MAX,
@@ -174,7 +180,7 @@ fn read_back(offset: u64, bytes_max: u64, cx: &Context) -> Result<Bytes, ShelfEr
 }
 
 /// The end of the last transaction in `data`, which contains complete transactions and begins at `offset`.
-fn last_tip(offset: u64, data: &[u8]) -> Tip {
+fn last_transaction_end(offset: u64, data: &[u8]) -> Tip {
     let last = shelf::split_transactions(data).last().expect("not empty").expect("our own file");
     let begins = offset + (data.len() - last.len()) as u64;
     shelf::parse(last).expect("our own file").tip(begins)

@@ -8,7 +8,7 @@ use packmaster_proto::replication::client_reply::Answer;
 use packmaster_proto::replication::client_request::Ask;
 use roaring::RoaringTreemap;
 
-use super::known_ahead;
+use super::verify_uncommitted_position;
 use crate::delays::RetryTimer;
 use crate::durus::SessionHost;
 use crate::node::state::{DiskTaskPurpose, consensus};
@@ -35,7 +35,7 @@ fn transactions_that_a_client_was_told_in_advance_count_only_if_the_master_has_t
     commit(&mut shelf, &[(1, b"of the later epoch", &[])]);
     let (first, later) = (shelf.tip_at(Seq(1)).unwrap().unwrap().epoch, shelf.tip().epoch);
     let core = first_of(1, disk, Now { mono_us: 1, wall_us: 1 });
-    let ahead = |epoch, seq| known_ahead(epoch, Seq(seq), &core.cx).unwrap();
+    let ahead = |epoch, seq| verify_uncommitted_position(epoch, Seq(seq), &core.cx).unwrap();
     assert_eq!(ahead(first, 1), Some(Seq(1)));
     assert_eq!(ahead(later, 3), Some(Seq(3)));
     assert_eq!(ahead(Epoch(later.0 + 1), 3), None, "another history");
@@ -49,8 +49,8 @@ fn a_node_that_stops_for_lack_of_disk_space_tells_the_others_first() {
     let stops = |error| {
         let (mut core, mut out) = (open_master(7, at(1)), Vec::new());
         let work = DiskTask::Remove { names: Vec::new() };
-        let task = core.cx.disk(DiskTaskPurpose::Housekeeping, work);
-        core.cx.out.clear();
+        let task = core.cx.queue_task(DiskTaskPurpose::Housekeeping, work);
+        core.cx.actions.clear();
         core.step(at(1), Input::DiskDone { task, result: Err(error) }, &mut out);
         out
     };
@@ -116,22 +116,22 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
     says(&mut core, at(2), 2, asks(21, 1, oids(8)));
     says(&mut core, at(3), 2, registers(22));
     let mut out = says(&mut core, at(4), 2, asks(22, 1, oids(3)));
-    core.role.master().unwrap().use_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
     out.append(&mut asked_for(&mut core));
     assert_eq!(answered(&out), [(22, 1)]);
-    let owner = core.role.master().unwrap().oids.owner(Oid::ROOT).unwrap();
-    assert_eq!((owner.holder, owner.session), (SessionHost::Node(NodeId(2)), 3));
+    let owner = core.role.as_master_mut().unwrap().oids.session_holding(Oid::ROOT).unwrap();
+    assert_eq!((owner.host, owner.session), (SessionHost::Node(NodeId(2)), 3));
 }
 
 /// Regression: beside a client that never synced, each mastership after a pack took a new block.
 #[test]
 fn free_oids_are_used_beside_clients_that_have_not_synced() {
     let mut core = open_master(0, at(0));
-    let base = crate::durus::FileOidBounds { packed_below: Oid(100), ..Default::default() };
-    core.role.master().unwrap().oids = crate::durus::OidPool::new(base, Oid(100));
+    let base = crate::durus::FileOidBounds { packed_oids_end: Oid(100), ..Default::default() };
+    core.role.as_master_mut().unwrap().oids = crate::durus::OidPool::new(base, Oid(100));
     let generation = core.cx.file.generation().0;
     let cached = |oids: &[u64]| {
-        let oids = crate::replication::requests::put_oid_set(&oids.iter().collect());
+        let oids = crate::replication::requests::encode_oid_set(&oids.iter().collect());
         Some(pb::StillCached { generation, oids })
     };
     let told = pb::Register { boot: 11, told_generation: generation, ..Default::default() };
@@ -166,7 +166,7 @@ fn an_answer_goes_to_the_process_that_asked() {
     let mut core = open_master(0, at(0));
     says(&mut core, at(1), 2, registers(21));
     says(&mut core, at(2), 2, asks(21, 1, Ask::Sync(pb::Sync::default())));
-    core.role.master().unwrap().poll_confirm(&mut core.cx);
+    core.role.as_master_mut().unwrap().poll_confirm_round(&mut core.cx);
     says(&mut core, at(3), 2, registers(22));
     let confirm = pb::ConfirmReply { epoch: 0, boot: 11, round: 1 };
     let out = says(&mut core, at(4), 3, Message::ConfirmReply(confirm));
@@ -180,10 +180,10 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
     says(&mut core, at(1), 2, registers(21));
     let oids = Ask::NewOids(pb::NewOids { session: 3, count: 1 });
     says(&mut core, at(2), 2, asks(21, 1, oids));
-    core.role.master().unwrap().use_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
     let tip = core.cx.file.tip().seq;
     core.cx.now = at(10);
-    core.role.master().unwrap().hold_commits(NodeId(2), &mut core.cx);
+    core.role.as_master_mut().unwrap().hold_commits_for_handover(NodeId(2), &mut core.cx);
     let record = crate::shelf::testing::record(0, b"root", &[]);
     let commit = Ask::Commit(pb::Commit {
         commit_id: vec![7; 16].into(),
@@ -195,8 +195,8 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
     says(&mut core, at(11), 2, asks(21, 2, commit));
     let mut seq_at = |ms| {
         core.cx.now = at(ms);
-        core.role.master().unwrap().poll_held(&mut core.cx);
-        (core.cx.file.tip().seq, core.role.master().unwrap().handover_due_us())
+        core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
+        (core.cx.file.tip().seq, core.role.as_master_mut().unwrap().handover_hold_end_us())
     };
     let due = at(310).mono_us;
     assert_eq!(seq_at(309), (tip, Some(due)));
@@ -206,7 +206,7 @@ fn commits_held_for_a_hand_over_continue_after_a_timeout() {
 /// Delivers a message of node `from`, and checks delayed commits after it.
 fn hears(core: &mut Core, now: Now, from: u64, message: Message) -> Vec<Action> {
     let mut out = says(core, now, from, message);
-    core.role.master().unwrap().poll_held(&mut core.cx);
+    core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
     out.append(&mut asked_for(core));
     out
 }
@@ -217,7 +217,7 @@ fn two_sessions() -> Core {
     hears(&mut core, at(1), 2, registers(21));
     let oids = Ask::NewOids(pb::NewOids { session: 3, count: 2 });
     hears(&mut core, at(1), 2, asks(21, 1, oids));
-    core.role.master().unwrap().use_block(Oid(0), Oid(100), &mut core.cx);
+    core.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(1), 2, stores(2, 3, &[0, 1], base));
     core.cx.file.set_committed(base.next());
@@ -312,12 +312,15 @@ fn an_unused_turn_expires() {
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
     hears(&mut core, at(4), 2, turn(5, 5, None));
     assert_eq!(
-        (core.cx.file.tip().seq, core.role.master().unwrap().turns.due_us()),
+        (
+            core.cx.file.tip().seq,
+            core.role.as_master_mut().unwrap().turn_queue.next_change_due_us()
+        ),
         (base, Some(at(32).mono_us))
     );
     let mut tick = |ms| {
         core.cx.now = at(ms);
-        core.role.master().unwrap().poll_held(&mut core.cx);
+        core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
         (answers(asked_for(&mut core)), core.cx.file.tip().seq)
     };
     assert_eq!(tick(31), (vec![], base));
@@ -336,10 +339,10 @@ fn a_turn_lasts_as_long_as_requested_up_to_a_limit() {
         for ms in [3, 303, 603] {
             hears(&mut core, at(ms), 2, stores(4, 4, &[1], base));
         }
-        assert_eq!(core.role.master().unwrap().held.len(), 1);
+        assert_eq!(core.role.as_master_mut().unwrap().held_commits.len(), 1);
         let mut tip_at = |ms| {
             core.cx.now = at(ms);
-            core.role.master().unwrap().poll_held(&mut core.cx);
+            core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
             core.cx.file.tip().seq
         };
         assert_eq!([tip_at(1 + lasts_ms), tip_at(2 + lasts_ms)], [base, base.next()]);
@@ -382,11 +385,11 @@ fn a_commit_with_a_turn_that_was_delayed_for_another_reason_goes_first() {
     let base = core.cx.file.tip().seq;
     hears(&mut core, at(2), 2, long_turn(3, 3, Some(1), 5000));
     hears(&mut core, at(3), 2, stores(4, 4, &[1], base));
-    core.role.master().unwrap().hold_commits(NodeId(2), &mut core.cx);
+    core.role.as_master_mut().unwrap().hold_commits_for_handover(NodeId(2), &mut core.cx);
     hears(&mut core, at(4), 2, stores(5, 3, &[1], base));
     assert_eq!(core.cx.file.tip().seq, base);
-    core.role.master().unwrap().end_hold();
-    core.role.master().unwrap().poll_held(&mut core.cx);
+    core.role.as_master_mut().unwrap().end_handover_hold();
+    core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
     let [(4, Answer::Conflict(_))] = answers(asked_for(&mut core))[..] else { panic!() };
     assert_eq!(core.cx.file.tip().seq, base.next());
 }
@@ -403,7 +406,10 @@ fn delayed_commits_of_an_ended_process_are_dropped() {
     hears(&mut core, at(4), 2, registers(22));
     let over = asks(31, 2, Ask::Release(pb::Release { session: 1 }));
     hears(&mut core, at(5), 3, over);
-    assert_eq!((core.cx.file.tip().seq, core.role.master().unwrap().held.len()), (base, 0));
+    assert_eq!(
+        (core.cx.file.tip().seq, core.role.as_master_mut().unwrap().held_commits.len()),
+        (base, 0)
+    );
     // Its turn ends, too.
     let turn = |session| Ask::Reserve(pb::Reserve { session, ..pb::Reserve::default() });
     hears(&mut core, at(6), 2, asks(22, 1, turn(7)));
@@ -516,7 +522,10 @@ fn a_clients_pack_is_proposed_again_if_the_proposal_was_lost() {
     for (ms, proposed_ms) in [(2, 2), (301, 2), (302, 302)] {
         let out = says(&mut core, at(ms), 2, asks(21, ms, Ask::Pack(pb::Pack {})));
         assert_eq!(answered(&out), [(21, ms)]);
-        assert_eq!(core.role.master().unwrap().pack_asked, RetryTimer::since(at(proposed_ms)));
+        assert_eq!(
+            core.role.as_master_mut().unwrap().pack_proposal_timer,
+            RetryTimer::since(at(proposed_ms))
+        );
     }
 }
 
@@ -594,7 +603,7 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     }
     assert!(most.hashed_bytes <= piece + 1000 && most.copied_bytes <= piece + 1000, "{most:?}");
     // The other commit is checked after the large one, which has changed an object that its client may have read.
-    core.role.master().unwrap().poll_held(&mut core.cx);
+    core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
     out.append(&mut asked_for(&mut core));
     let [(6, Answer::Conflict(_))] = answers(out)[..] else { panic!() };
     assert_eq!(core.cx.file.tip().seq, base.seq.next());
@@ -619,7 +628,7 @@ fn no_turn_begins_while_a_large_commit_is_built() {
     assert_eq!(answers(hears(&mut core, at(2), 2, over)), [(7, Answer::Done(true))]);
     let mut out = Vec::new();
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut out));
-    core.role.master().unwrap().poll_held(&mut core.cx);
+    core.role.as_master_mut().unwrap().poll_held_commits_and_turns(&mut core.cx);
     out.append(&mut asked_for(&mut core));
     assert_eq!(core.cx.file.tip().seq, base.next());
     assert_eq!(answers(out), [(6, Answer::ReservedSeq(base.next().0))]);
@@ -634,7 +643,10 @@ fn a_large_commit_of_an_ended_process_is_not_stored() {
     hears(&mut core, at(2), 2, large);
     hears(&mut core, at(2), 2, registers(22));
     (0..5).for_each(|_| core.step(at(2), Input::Tick, &mut Vec::new()));
-    assert_eq!((core.cx.file.tip().seq, core.role.master().unwrap().is_preparing()), (base, false));
+    assert_eq!(
+        (core.cx.file.tip().seq, core.role.as_master_mut().unwrap().is_building_large_commit()),
+        (base, false)
+    );
 }
 
 /// A delayed registration of an ended process would release the oids that the sessions of the next process hold.
@@ -647,10 +659,16 @@ fn a_late_registration_of_an_ended_process_is_ignored() {
     says(&mut core, at(1), 2, beat(22));
     says(&mut core, at(2), 2, registers(22));
     says(&mut core, at(3), 2, registers(21));
-    assert_eq!(core.role.master().unwrap().registered[&SessionHost::Node(NodeId(2))].boot.0, 22);
+    assert_eq!(
+        core.role.as_master_mut().unwrap().registered[&SessionHost::Node(NodeId(2))].boot.0,
+        22
+    );
     says(&mut core, at(4), 2, beat(23));
     says(&mut core, at(5), 2, registers(23));
-    assert_eq!(core.role.master().unwrap().registered[&SessionHost::Node(NodeId(2))].boot.0, 23);
+    assert_eq!(
+        core.role.as_master_mut().unwrap().registered[&SessionHost::Node(NodeId(2))].boot.0,
+        23
+    );
 }
 
 /// The master remembers only a limited number of refused commits, so a late copy could otherwise be stored after its

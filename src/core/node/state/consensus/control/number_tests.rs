@@ -9,7 +9,7 @@ use packmaster_proto::control::{
 use prost::Message;
 
 use crate::control::{ApplyOutcome, COMMAND_LEVEL};
-use crate::node::router::heartbeat::full_heartbeat;
+use crate::node::router::heartbeat::heartbeat_with_report;
 use crate::node::state::consensus;
 use crate::node::testing::{carry_out, first_of_three, says};
 use crate::node::{Action, Core};
@@ -33,7 +33,7 @@ fn an_unknown_command_stops_the_node() {
         let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
         let applied = core.cx.control.applied();
         core.apply_command(applied + 1, &bytes);
-        let out = [core.cx.ends().expect("it stops")];
+        let out = [core.cx.take_exit_action().expect("it stops")];
         let exit = out.iter().find_map(|action| match action {
             Action::Exit { reason, failed: true } => Some(reason),
             _ => None,
@@ -50,7 +50,7 @@ fn an_unknown_command_stops_the_node() {
     }));
     let known = Command { kind, ..Command::default() };
     core.apply_command(1, &known.encode_to_vec());
-    assert!(core.cx.control.paused() && !core.cx.is_exited());
+    assert!(core.cx.control.paused() && !core.cx.has_exited());
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_command_is_proposed_only_if_all_members_know_its_level() {
     let fence = FenceCommand { epoch: 1, reason: Reason::Recover.into(), ..Default::default() };
     let fence = CommandKind::Fence(fence);
     let refusal = |core: &mut Core| {
-        consensus::propose_asked(Default::default(), fence.clone(), &mut core.cx)
+        consensus::propose_admin_command(Default::default(), fence.clone(), &mut core.cx)
             .unwrap_err()
             .to_string()
     };
@@ -100,7 +100,7 @@ fn a_snapshot_with_another_index_than_its_data_is_ignored() {
         })
     };
     assert!(!kept(&says(&mut core, NOW, 2, snapshot(1 << 61))));
-    assert!(full_heartbeat(&core).report().disbeliefs[0].what.contains("snapshot index"));
+    assert!(heartbeat_with_report(&core).report().disbeliefs[0].what.contains("snapshot index"));
     assert!(kept(&says(&mut core, NOW, 2, snapshot(40))), "this node's own log does not limit it");
 }
 
@@ -138,7 +138,7 @@ fn away() -> Core {
     let out = says(&mut core, NOW, 2, ask(AWAY_EPOCH));
     carry_out(&mut core, NOW, out);
     assert_eq!((core.cx.voter.promised(), core.cx.raft.driver.term()), (Epoch(0), 0));
-    assert!(!full_heartbeat(&core).report().disbeliefs.is_empty());
+    assert!(!heartbeat_with_report(&core).report().disbeliefs.is_empty());
     core
 }
 
@@ -152,9 +152,9 @@ fn has_come_back(core: &mut Core) {
         (core.cx.control.epoch(), core.cx.raft.driver.term()),
         (Epoch(AWAY_EPOCH), AWAY_TERM)
     );
-    assert_eq!(core.cx.voter.promise_durable(), Epoch(AWAY_EPOCH));
+    assert_eq!(core.cx.voter.durable_promise(), Epoch(AWAY_EPOCH));
     assert_eq!(
-        (core.cx.voter.why_quarantined(), core.cx.raft.driver.leader()),
+        (core.cx.voter.quarantine_reason(), core.cx.raft.driver.leader()),
         ("", Some(NodeId(2)))
     );
     for epoch in [AWAY_EPOCH, AWAY_EPOCH + 1] {

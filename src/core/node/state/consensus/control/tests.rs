@@ -101,7 +101,7 @@ fn a_node_that_may_not_campaign_is_not_woken_for_it() {
     let mut core = follower();
     refuses(&mut core, at(3), 2);
     answers(&mut core, at(4), raft(3, REQUEST_PRE_VOTE, 2));
-    core.cx.voter.change(VotingEligibilityChange::Contradicted(Default::default()));
+    core.cx.voter.change_eligibility(VotingEligibilityChange::Contradicted(Default::default()));
     for _ in 0..3 {
         core.step(at(100), Input::Tick, &mut Vec::new());
     }

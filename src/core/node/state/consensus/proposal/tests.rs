@@ -42,15 +42,15 @@ fn leader() -> Core {
 fn takes(core: &mut Core, from: u64, kind: Kind) -> bool {
     let command =
         Command { on_epoch: core.cx.control.epoch().0, kind: Some(kind), ..Command::default() };
-    core.cx.raft.proposed = false;
+    core.cx.raft.has_new_proposal = false;
     let _refused =
         consensus::on_propose(NodeId(from), Propose { command: Some(command) }, &mut core.cx);
-    core.cx.raft.proposed
+    core.cx.raft.has_new_proposal
 }
 
 /// What `ctl status` says about implausible values from this node.
 fn disbelieved(core: &Core, of: u64) -> String {
-    let of_node = core.cx.peers.disbelieved().iter().find(|(id, ..)| *id == NodeId(of));
+    let of_node = core.cx.peers.oddities().iter().find(|(id, ..)| *id == NodeId(of));
     of_node.map(|(.., it)| it.text.clone()).unwrap_or_default()
 }
 

@@ -57,11 +57,11 @@ impl Master {
             boot: 11 * self.node,
             generation: core.cx.file.shelf.generation().0,
             base_hash: wire::put_chain(core.cx.file.shelf.base_hash()),
-            prev: Some(wire::put_tip(prev)),
+            prev: Some(wire::encode_tip(prev)),
             want_reply: true,
-            commit: Some(wire::put_tip(&Tip::default())),
+            commit: Some(wire::encode_tip(&Tip::default())),
             number: self.number,
-            piece: Some(Box::new(pb::Piece { end: Some(wire::put_tip(end)), offset, data })),
+            piece: Some(Box::new(pb::Piece { end: Some(wire::encode_tip(end)), offset, data })),
             ..pb::Append::default()
         }
     }
@@ -125,7 +125,7 @@ fn pieces_of_one_epoch_are_continued_in_the_next_by_another_master() {
     let (replies, appended) = second.sends(&mut core, &prev, &end, 100, &whole[100..]);
     assert_eq!(appended, [whole]);
     let durable = replies.last().and_then(|reply| reply.durable.clone());
-    assert_eq!(durable, Some(wire::put_tip(&end)));
+    assert_eq!(durable, Some(wire::encode_tip(&end)));
 }
 
 /// The last piece arrived after the epoch had ended. The next master only has to name the transaction.
@@ -156,7 +156,10 @@ fn a_transaction_with_a_wrong_chain_is_dropped_and_the_answer_says_so() {
     let (replies, appended) = master.sends(&mut core, &prev, &end, 100, &damaged[100..]);
     assert!(appended.is_empty());
     let last = replies.last().expect("an answer");
-    assert_eq!((last.number, has(last), last.written.clone()), (2, 0, Some(wire::put_tip(&prev))));
+    assert_eq!(
+        (last.number, has(last), last.written.clone()),
+        (2, 0, Some(wire::encode_tip(&prev)))
+    );
     // A good transaction under a wrong chain, as only a faulty peer sends it.
     let forged = Tip { chain: Chain([7; 20]), ..end };
     let (_, appended) = master.sends(&mut core, &prev, &forged, 0, &whole);

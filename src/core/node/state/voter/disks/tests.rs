@@ -66,7 +66,7 @@ fn hears(core: &mut Core, beats: &[(u64, Beat)]) {
 
 fn is_believed(mut core: Core, beat: Beat) -> bool {
     hears(&mut core, &[(2, beat)]);
-    core.cx.voter.quarantined().is_some()
+    core.cx.voter.quarantine().is_some()
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_claim_lapses_only_by_a_later_replacement_of_its_disk() {
 fn a_node_without_its_raft_log_believes_only_the_leader_about_its_disk() {
     for (raft_leader, believed) in [(0, false), (2, true)] {
         let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
-        core.cx.voter.raft_log = RaftLogCondition::Lost;
+        core.cx.voter.raft_log_condition = RaftLogCondition::Lost;
         assert_eq!(is_believed(core, Beat { raft_leader, ..knows(9, 1) }), believed);
     }
 }
@@ -91,7 +91,7 @@ fn a_node_without_its_raft_log_believes_only_the_leader_about_its_disk() {
 fn a_state_of_the_previous_version_has_its_replacements_in_the_history() {
     let upgraded = || {
         let mut core = replaced();
-        let old = ControlState { replacements: None, ..core.cx.control.message() };
+        let old = ControlState { replacements: None, ..core.cx.control.to_protobuf() };
         core.cx.control = State::decode(&old.encode_to_vec()).unwrap();
         core
     };
@@ -117,13 +117,13 @@ fn a_node_with_an_old_state_listens_to_a_disk_that_has_replaced_the_known_one() 
         bind(&mut core, 2, if was_its_disk { 2 } else { 7 });
         replace(&mut core, 2, if was_its_disk { 2 } else { 7 }, 9);
         assert!(
-            voter::views(&core.cx)[0].disk_uuid.is_empty(),
+            voter::views_of_peers(&core.cx)[0].disk_uuid.is_empty(),
             "no claim before it has heard the node"
         );
         let beat = Beat { raft_applied: 60, replacements, ..Beat::default() };
         hears(&mut core, &[(2, beat.clone())]);
-        assert_eq!(core.cx.peers.health().beat(NodeId(2)).is_some(), listens, "{beat:?}");
-        assert_eq!(voter::views(&core.cx)[0].disk_uuid.is_empty(), listens, "{beat:?}");
+        assert_eq!(core.cx.peers.health().heartbeat(NodeId(2)).is_some(), listens, "{beat:?}");
+        assert_eq!(voter::views_of_peers(&core.cx)[0].disk_uuid.is_empty(), listens, "{beat:?}");
     }
 }
 
@@ -139,16 +139,16 @@ fn a_mark_of_the_previous_version_ends_when_all_voters_disprove_it() {
     let disk = marked(&[AMNESIAC]);
     let mut core = replaced_on(disk.clone());
     hears(&mut core, &[(2, knows(9, 0))]);
-    assert!(core.cx.voter.quarantined().is_some(), "node 3 may know more");
+    assert!(core.cx.voter.quarantine().is_some(), "node 3 may know more");
     hears(&mut core, &[(2, knows(9, 0)), (3, knows(1, 70))]);
-    assert!(core.cx.voter.quarantined().is_some(), "the Raft log is behind");
-    let mut more = core.cx.file.position();
+    assert!(core.cx.voter.quarantine().is_some(), "the Raft log is behind");
+    let mut more = core.cx.file.durable_position();
     more.tip.seq = Seq(5);
-    let position = Some(wire::put_position(&more));
+    let position = Some(wire::encode_position(&more));
     hears(&mut core, &[(2, knows(9, 0)), (3, Beat { position, written_seq: 5, ..knows(1, 0) })]);
-    assert!(core.cx.voter.quarantined().is_none() && !disk.exists(AMNESIAC).unwrap());
+    assert!(core.cx.voter.quarantine().is_none() && !disk.exists(AMNESIAC).unwrap());
     assert_eq!(
-        voter::bound(&core.cx).map(|bound| bound.tip),
+        voter::acknowledged_upper_bound(&core.cx).map(|bound| bound.tip),
         Some(more.tip),
         "it may have acknowledged that"
     );
@@ -164,6 +164,6 @@ fn a_mark_stays_if_it_is_confirmed_or_the_disk_has_replaced_none() {
     for mut core in [first_disk, replaced_on(marked(&[AMNESIAC, CONFIRMED])), replaced_on(accused)]
     {
         hears(&mut core, &content);
-        assert!(core.cx.voter.quarantined().is_some());
+        assert!(core.cx.voter.quarantine().is_some());
     }
 }

@@ -48,8 +48,8 @@ fn new_nodes_with_different_members_form_no_cluster() {
     let founders = vec![1, 3];
     let other = Beat { raft_blank: true, founders, ..Beat::default() };
     hears(&mut core, (3, Kind::Beat(Box::new(other))));
-    assert!(core.cx.voter.is_new() && !votes(&mut core));
-    let told = heartbeats::unsound_text(&core.cx).unwrap();
+    assert!(core.cx.voter.has_new_disk() && !votes(&mut core));
+    let told = heartbeats::node_problem_text(&core.cx).unwrap();
     assert!(told.contains("n3 lists the members [1, 3], and this node [1, 2, 3]"), "{told}");
 }
 
@@ -62,7 +62,7 @@ fn new_nodes_form_a_cluster_when_all_of_them_are_new() {
     hears(&mut core, beat(3, true));
     assert!(votes(&mut core));
     assert_eq!(promise::read(&*disk).unwrap(), Some(Epoch(0)));
-    assert!(!node(&disk, true).cx.voter.is_new(), "the next process remembers it");
+    assert!(!node(&disk, true).cx.voter.has_new_disk(), "the next process remembers it");
 }
 
 /// Members cannot connect while the node imports or opens its file.
@@ -74,7 +74,7 @@ fn the_time_of_a_slow_start_does_not_count_as_listening() {
         let (now, mut out) = (Now { mono_us: 1 + ms * 1000, wall_us: 1 }, Vec::new());
         core.step(now, Input::Tick, &mut out);
         carry_out(&mut core, now, out);
-        core.cx.voter.is_new()
+        core.cx.voter.has_new_disk()
     });
     assert_eq!(is_new, [true, true, false]);
 }
@@ -94,9 +94,9 @@ fn a_member_that_connects_while_the_first_promise_is_written_prevents_a_second_c
     let member = Member { id: 2, name: "n2".into(), ..Member::default() };
     core.step(later, Input::Newcomer { member, last_node: 3 }, &mut out);
     carry_out(&mut core, later, out);
-    assert!(core.cx.voter.is_new() && heartbeats::beat(&core.cx).rejoins);
+    assert!(core.cx.voter.has_new_disk() && heartbeats::base_heartbeat(&core.cx).rejoins);
     assert!(
-        start(setup(), NOW).expect("a good disk").0.cx.voter.is_new(),
+        start(setup(), NOW).expect("a good disk").0.cx.voter.has_new_disk(),
         "the next process is new as well"
     );
 }
@@ -113,8 +113,8 @@ fn a_new_node_beside_a_used_one_waits_however_many_are_new() {
         let mut out = Vec::new();
         core.step(now, Input::Tick, &mut out);
         carry_out(&mut core, now, out);
-        assert!(core.cx.voter.is_new() && voter::is_silent(&core.cx), "after {ms} ms");
+        assert!(core.cx.voter.has_new_disk() && voter::must_stay_silent(&core.cx), "after {ms} ms");
     }
     assert!(!votes(&mut core));
-    assert!(node(&disk, true).cx.voter.is_new());
+    assert!(node(&disk, true).cx.voter.has_new_disk());
 }

@@ -7,7 +7,7 @@ use packmaster_proto::control::{Beat, Member, MemberUp, RaftMessage};
 use crate::node::state::voter;
 use crate::node::testing::{carry_out, decide, first_of_three, says};
 use crate::node::{Action, Core};
-use crate::raft::HEARTBEAT;
+use crate::raft::HEARTBEAT_MESSAGE_TYPE;
 use crate::storage::mem::MemDisk;
 use crate::types::{NodeId, Now};
 
@@ -37,12 +37,12 @@ fn node_that_knows(disk_of_second: [u8; 16]) -> Core {
 /// Node 2 sends heartbeats for half a second. Returns whether node 1 starts again.
 fn hears_second(core: &mut Core, rescues: &[[u8; 16]]) -> bool {
     let rescues: Vec<_> = rescues.iter().map(|id| id.to_vec().into()).collect();
-    let before = core.cx.voter.quarantined().cloned();
+    let before = core.cx.voter.quarantine().cloned();
     (0..5).any(|nth| {
         let beat = Beat { raft_leader: 2, rescues: rescues.clone(), ..Beat::default() };
         let out = says(core, at(nth * 100), 2, Kind::Beat(Box::new(beat)));
         assert!(
-            nth > 0 || core.cx.voter.quarantined() == before.as_ref(),
+            nth > 0 || core.cx.voter.quarantine() == before.as_ref(),
             "a single message proves nothing"
         );
         let out = carry_out(core, at(nth * 100), out);
@@ -53,24 +53,29 @@ fn hears_second(core: &mut Core, rescues: &[[u8; 16]]) -> bool {
 #[test]
 fn a_node_whose_cluster_was_given_up_waits_to_be_let_in() {
     let mut core = node();
-    assert!(!hears_second(&mut core, &[]) && core.cx.voter.quarantined().is_none(), "a new disk");
+    assert!(!hears_second(&mut core, &[]) && core.cx.voter.quarantine().is_none(), "a new disk");
     assert!(hears_second(&mut core, &[[7; 16]]));
-    let why = core.cx.voter.why_quarantined();
+    let why = core.cx.voter.quarantine_reason();
     assert!(why.contains("n2 has created a new one") && why.contains("member replace n1"), "{why}");
 }
 
 #[test]
 fn a_disk_that_is_marked_as_outdated_already_follows_a_successor_too() {
     let mut core = node();
-    voter::quarantine_amnesiac("an earlier process has found that", &mut core.cx);
+    voter::quarantine_for_rollback("an earlier process has found that", &mut core.cx);
     assert!(hears_second(&mut core, &[[7; 16]]));
 }
 
 /// Like [`node`], with node 3 as its Raft leader.
 fn follower() -> Core {
     let mut core = node();
-    let heartbeat =
-        RaftMessage { msg_type: HEARTBEAT, from: 3, to: 1, term: 1, ..Default::default() };
+    let heartbeat = RaftMessage {
+        msg_type: HEARTBEAT_MESSAGE_TYPE,
+        from: 3,
+        to: 1,
+        term: 1,
+        ..Default::default()
+    };
     let out = says(&mut core, at(0), 3, Kind::Raft(heartbeat));
     carry_out(&mut core, at(0), out);
     core
@@ -87,8 +92,8 @@ fn a_leader_that_has_stepped_down_does_not_keep_its_cluster_alive() {
 #[test]
 fn a_cluster_that_works_is_not_given_up() {
     let mut core = follower();
-    assert!(!hears_second(&mut core, &[[7; 16]]) && core.cx.voter.quarantined().is_none());
-    let (node, _, told) = core.cx.peers.disbelieved().iter().next().expect("it is reported");
+    assert!(!hears_second(&mut core, &[[7; 16]]) && core.cx.voter.quarantine().is_none());
+    let (node, _, told) = core.cx.peers.oddities().iter().next().expect("it is reported");
     assert!(node.0 == 2 && told.text.contains("ctl rescue"), "{}", told.text);
 }
 
@@ -99,15 +104,21 @@ fn a_member_that_has_joined_the_successor_with_its_old_disk_is_ignored() {
     let (mut core, second) = (node_that_knows([2; 16]), NodeId(2));
     let beat = Beat { rescues: vec![vec![7; 16].into()], ..Beat::default() };
     says(&mut core, at(0), 2, Kind::Beat(Box::new(beat)));
-    let heartbeat =
-        RaftMessage { msg_type: HEARTBEAT, from: 2, to: 1, term: 1, ..Default::default() };
+    let heartbeat = RaftMessage {
+        msg_type: HEARTBEAT_MESSAGE_TYPE,
+        from: 2,
+        to: 1,
+        term: 1,
+        ..Default::default()
+    };
     says(&mut core, at(1), 2, Kind::Raft(heartbeat));
     assert!(
-        core.cx.peers.health().beat(second).is_none() && core.cx.raft.driver().leader().is_none()
+        core.cx.peers.health().heartbeat(second).is_none()
+            && core.cx.raft.driver().leader().is_none()
     );
     says(&mut core, at(2), 2, Kind::Beat(Box::default()));
     assert!(
-        core.cx.peers.health().beat(second).is_some(),
+        core.cx.peers.health().heartbeat(second).is_some(),
         "a single forged heartbeat does not last"
     );
 }

@@ -7,7 +7,7 @@ use packmaster_proto::control::{
 };
 use packmaster_proto::replication::{Append, CommonPoint, Confirm};
 
-use crate::node::router::heartbeat::full_heartbeat;
+use crate::node::router::heartbeat::heartbeat_with_report;
 use crate::node::state::voter;
 use crate::node::testing::says;
 use crate::node::{Action, Core, Input, testing};
@@ -76,7 +76,7 @@ fn after_a_start_a_node_promises_nothing_before_it_has_heard_the_others() {
     assert!(!promises(&says(&mut core, at(3), 2, fence(5)), 5), "node 3 may know more");
     says(&mut core, at(4), 3, beat(2, 0));
     assert!(promises(&says(&mut core, at(5), 2, fence(5)), 5));
-    assert!(core.cx.voter.quarantined().is_none());
+    assert!(core.cx.voter.quarantine().is_none());
 }
 
 #[test]
@@ -122,12 +122,16 @@ fn a_node_whose_disk_lacks_what_others_remember_is_quarantined() {
         let mut core = node(&disk);
         fenced(&mut core, 4);
         let mut out = says(&mut core, at(1), 2, beat(epoch, seq));
-        assert!(core.cx.voter.quarantined().is_none(), "one message proves nothing");
+        assert!(core.cx.voter.quarantine().is_none(), "one message proves nothing");
         out.extend(says(&mut core, at(2), 3, beat(3, 0)));
         assert!(core.cx.voter.is_unproved(), "and another peer's message clears nothing");
         out.extend(says(&mut core, at(101), 2, beat(epoch, seq)));
         out.extend(says(&mut core, at(202), 2, beat(epoch, seq)));
-        assert!(core.cx.voter.why_quarantined().contains(why), "{:?}", core.cx.voter.quarantined());
+        assert!(
+            core.cx.voter.quarantine_reason().contains(why),
+            "{:?}",
+            core.cx.voter.quarantine()
+        );
         let marks = out.iter().any(|action| {
             matches!(action, Action::Disk { work: DiskTask::Create { name }, .. } if name == AMNESIAC)
         });
@@ -135,7 +139,7 @@ fn a_node_whose_disk_lacks_what_others_remember_is_quarantined() {
     }
     let disk = Arc::new(MemDisk::default());
     crate::storage::Disk::create(&*disk, AMNESIAC).unwrap();
-    assert!(node(&disk).cx.voter.quarantined().is_some());
+    assert!(node(&disk).cx.voter.quarantine().is_some());
 }
 
 /// Regression: before the claim was accepted, the node fetched what it lacked of the last
@@ -153,9 +157,9 @@ fn transactions_fetched_after_the_start_do_not_refute_a_claim() {
     assert!(core.cx.voter.is_unproved());
     says(&mut core, at(202), 2, beat(3, 1));
     assert!(
-        core.cx.voter.why_quarantined().contains("had seq 1 of epoch 3"),
+        core.cx.voter.quarantine_reason().contains("had seq 1 of epoch 3"),
         "{}",
-        core.cx.voter.why_quarantined()
+        core.cx.voter.quarantine_reason()
     );
 }
 
@@ -189,7 +193,7 @@ fn an_accused_node_neither_confirms_nor_promises_until_the_claim_is_settled() {
     assert!(!confirms(&mut core, 10 + CLAIM_STALE_MS));
     assert!(confirms(&mut core, 11 + CLAIM_STALE_MS));
     assert!(promises(&says(&mut core, at(2000), 3, fence(5)), 5));
-    assert!(core.cx.voter.quarantined().is_none());
+    assert!(core.cx.voter.quarantine().is_none());
 }
 
 /// Regression: the same process was master of two epochs in a row. A late
@@ -248,10 +252,10 @@ fn a_forged_heartbeat_between_true_ones_does_not_quarantine_a_node() {
         for ms in 0..9 {
             says(&mut core, at(2000 + ms * 100), 2, beat(epoch, seq));
         }
-        let told = full_heartbeat(&core).report().disbeliefs.clone();
+        let told = heartbeat_with_report(&core).report().disbeliefs.clone();
         assert!(told[0].node == 2 && told[0].what.contains("ours"), "{told:?}");
     }
-    assert!(core.cx.voter.quarantined().is_none(), "{:?}", core.cx.voter.quarantined());
+    assert!(core.cx.voter.quarantine().is_none(), "{:?}", core.cx.voter.quarantine());
 }
 
 /// Regression: a heartbeat in the name of n2 contained a promise of an epoch that will
@@ -265,15 +269,19 @@ fn implausible_promises_of_a_peer_are_not_remembered() {
     };
     says(&mut core, at(1), 2, beat(1 << 60));
     says(&mut core, at(2), 2, beat(5));
-    assert_eq!(voter::views(&core.cx)[0].promised, 0);
+    assert_eq!(voter::views_of_peers(&core.cx)[0].promised, 0);
     says(&mut core, at(3), 2, beat(4));
-    assert_eq!(voter::views(&core.cx)[0].promised, 4);
+    assert_eq!(voter::views_of_peers(&core.cx)[0].promised, 4);
     // Epochs far ahead are ignored, so that later epochs are not derived from them.
     for promised in [1 << 61, (1 << 62) - 1, u64::MAX, 5 + (1 << 21)] {
         says(&mut core, at(4), 2, Kind::Beat(Box::new(Beat { promised, ..Beat::default() })));
-        assert_eq!(core.cx.peers.health().beat(NodeId(2)).unwrap().promised, 4);
+        assert_eq!(core.cx.peers.health().heartbeat(NodeId(2)).unwrap().promised, 4);
         assert!(!promises(&says(&mut core, at(5), 2, fence(promised)), promised));
-        assert!(full_heartbeat(&core).report().disbeliefs[0].what.contains(&promised.to_string()));
+        assert!(
+            heartbeat_with_report(&core).report().disbeliefs[0]
+                .what
+                .contains(&promised.to_string())
+        );
     }
     // An epoch in the replicated state is believed, however far ahead it is.
     fenced(&mut core, 200_000_000);
@@ -309,8 +317,8 @@ fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
         boot: 22,
         generation,
         base_hash: base_hash.clone(),
-        prev: Some(wire::put_tip(&blank)),
-        commit: Some(wire::put_tip(&blank)),
+        prev: Some(wire::encode_tip(&blank)),
+        commit: Some(wire::encode_tip(&blank)),
         transactions: [&first[..], &second[..]].concat().into(),
         ..Append::default()
     };
@@ -321,8 +329,8 @@ fn transactions_before_a_cut_are_durable_only_when_the_disk_confirms() {
         boot: 22,
         generation,
         base_hash,
-        point: Some(wire::put_tip(&point)),
-        newer_mismatch: Some(wire::put_tip(&tip)),
+        point: Some(wire::encode_tip(&point)),
+        newer_mismatch: Some(wire::encode_tip(&tip)),
     };
     out.extend(says(&mut core, at(2), 2, Kind::CommonPoint(common)));
     assert_eq!(core.cx.file.tip(), point, "it is cut");
@@ -357,14 +365,14 @@ fn a_node_whose_raft_log_contradicts_the_leader_reports_that_it_is_failing() {
         ..Default::default()
     };
     for nth in 0..3 {
-        assert_eq!(core.role.failing(&core.cx), None, "once or twice proves nothing");
+        assert_eq!(core.role.failure_reason(&core.cx), None, "once or twice proves nothing");
         says(&mut core, at(150 * nth), 2, Kind::Raft(other.clone()));
     }
     assert!(
-        core.role.failing(&core.cx).unwrap().contains("it learns of no decision"),
+        core.role.failure_reason(&core.cx).unwrap().contains("it learns of no decision"),
         "{:?}",
-        core.role.failing(&core.cx)
+        core.role.failure_reason(&core.cx)
     );
     core.cx.now = at(300 + CLAIM_STALE_MS + 1);
-    assert_eq!(core.role.failing(&core.cx), None, "the leader is another one now");
+    assert_eq!(core.role.failure_reason(&core.cx), None, "the leader is another one now");
 }

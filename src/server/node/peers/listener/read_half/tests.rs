@@ -133,8 +133,8 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
     for byte in slow.chunks(1) {
         tls.writer().write_all(byte).unwrap();
         write_once(&mut stream, &mut tls);
-        reactor.poll_inputs(PARTIAL_EVERY / 4, &mut inputs);
-        std::thread::sleep(PARTIAL_EVERY / 4);
+        reactor.poll_inputs(PARTIAL_REPORT_INTERVAL / 4, &mut inputs);
+        std::thread::sleep(PARTIAL_REPORT_INTERVAL / 4);
     }
     assert!(inputs.first().is_some_and(is_partial));
 
