@@ -163,6 +163,8 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
     drop(_proxy);
     hosts.check(writers, 1, &format!("--file={}", hosts.path(1, "site-stock.durus").display()));
     hosts.refuses(1, "packmaster join --data site-n2.packmaster", "`packmaster leave` has written");
+    // It must not look for another cluster on this host.
+    hosts.refuses(1, "packmaster leave other.durus --yes", "`packmaster leave` has written");
     let again = hosts
         .type_in(2, "timeout 60 packmaster node --config site-n3.packmaster/packmaster.toml 2>&1");
     assert!(
@@ -173,6 +175,15 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
     // A removed member lacks what came after its removal.
     hosts.refuses(0, "packmaster leave", "others may have newer commits");
     assert!(!fs::exists(hosts.path(0, "site-stock.durus")).unwrap());
+}
+
+#[test]
+fn join_moves_the_client_port_of_a_single_node() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, WRITE);
+    drop(hosts.serve());
+    let _node = hosts.start(0, "packmaster join --data site.packmaster --port 2980");
+    wait_for("the new port", || hosts.attempt(0, ": </dev/tcp/127.0.0.1/2980"));
 }
 
 #[test]

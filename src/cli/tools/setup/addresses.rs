@@ -54,22 +54,21 @@ impl AddressOptions<'_> {
             Some(advertised) if is_ip(listening_host, IpAddr::is_unspecified) => advertised,
             _ => listening_host.to_owned(),
         };
-        let (given_host, port) =
-            match self.peer_address.map(|peer| split("--peer", peer)).transpose()? {
-                // The first invitation moves a loopback port to the network. Repeating the command must not move it back.
-                Some((host, port)) if is_ip(host, IpAddr::is_loopback) || host == "localhost" => {
-                    (None, port)
-                }
-                Some((host, port)) => (Some(host), port),
-                None => (None, present_port),
-            };
+        let given_peer = self.peer_address.map(|peer| split("--peer", peer)).transpose()?;
+        let (given_host, port) = match given_peer {
+            // The first invitation moves a loopback port to the network. Repeating the command must not move it back.
+            Some((host, port)) if is_ip(host, IpAddr::is_loopback) || host == "localhost" => {
+                (None, port)
+            }
+            Some((host, port)) => (Some(host), port),
+            None => (None, present_port),
+        };
         let specific = given_host.filter(|host| !is_ip(host, IpAddr::is_unspecified));
         let host = self.advertised_host.or(specific).unwrap_or(&present_host);
-        raw.listen.peer =
-            Some(given_host.map_or_else(
-                || listen_address_for(host, port),
-                |given| format_host_port(given, port),
-            ));
+        raw.listen.peer = Some(match given_host {
+            Some(given) => format_host_port(given, port),
+            None => listen_address_for(host, port),
+        });
         match raw.member.first_mut() {
             Some(member) => member.peer = format_host_port(host, port),
             None => raw.advertise = Some(host.to_owned()),

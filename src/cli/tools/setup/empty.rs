@@ -65,8 +65,8 @@ pub(super) fn refuse_if_old_members_connect(port: u16, home: &EnrolmentDirectory
     bail!(
         "no empty database is created, because a member of an existing cluster seems to have run here: a node, proxy \
          or `ctl` at {caller} connects to port {port}. If {} was its data directory, mount its disk, or put it \
-         back.\n{LOST_DISK_ADVICE}\nTo start over with an empty database, stop the nodes and proxies of the old cluster, or \
-         choose another port with --port or --peer.",
+         back.\n{LOST_DISK_ADVICE}\nTo start over with an empty database, stop the nodes and proxies of the old \
+         cluster, or choose another port with --port or --peer.",
         home.path().display()
     )
 }

@@ -299,6 +299,9 @@ fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
 
 /// Chooses the addresses of a new node. Those of an existing one change only with an option.
 fn with_listen_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
+    if raw.join.is_none() && (args.host.is_some() || args.port.is_some()) {
+        change_client_address_of_first_node(&mut raw, args);
+    }
     let is_new = raw.join.is_some() && raw.listen.peer.is_none();
     if raw.join.is_some() && (is_new || args.host.is_some() || args.port.is_some()) {
         let present = raw.listen.durus.as_ref().and_then(|all| host_and_port(all.0.first()?));
@@ -329,4 +332,17 @@ fn with_listen_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
     }
     args.address_options().apply_to_config(&mut raw)?;
     Ok(raw)
+}
+
+/// Applies `--host` and `--port` to a node that `serve` has created. Its other ports stay.
+fn change_client_address_of_first_node(raw: &mut RawConfig, args: &Args) {
+    let Some(member) = raw.member.first_mut() else { return };
+    let listener = raw.listen.durus.as_ref().and_then(|all| all.0.first());
+    let present = host_and_port(listener.unwrap_or(&member.durus));
+    let (host, port) = present.unwrap_or((LOOPBACK, DURUS_PORT));
+    let address = format_host_port(args.host.as_deref().unwrap_or(host), args.port.unwrap_or(port));
+    if address != format_host_port(host, port) || present.is_none() {
+        member.durus.clone_from(&address);
+        raw.listen.durus = Some(OneOrMore(vec![address]));
+    }
 }

@@ -60,7 +60,10 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
-    args.data.iter().try_for_each(|data| refuse_if_left(&EnrolmentDirectory::new(data)?))?;
+    match &args.data {
+        Some(data) => refuse_if_left(&EnrolmentDirectory::new(data)?)?,
+        None => refuse_if_node_here_has_left()?,
+    }
     let home = here::choose_node_dir(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
     refuse_copied_node_directory(&home)?;
     let raw = home.read_node()?;
@@ -123,6 +126,17 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     print_cleanup_commands(&home, leftovers);
     Leftovers::delete_saved_file(&home);
     Ok(())
+}
+
+/// Without this check, a repeated command would search the host, and could end another cluster.
+fn refuse_if_node_here_has_left() -> Result<()> {
+    let entries = std::fs::read_dir(".").into_iter().flatten().flatten();
+    let paths = entries.map(|entry| entry.path()).chain([".".into()]);
+    let homes = Vec::from_iter(paths.filter_map(|path| EnrolmentDirectory::new(&path).ok()));
+    if homes.iter().any(|home| home.configuration().exists() && home.is_node()) {
+        return Ok(());
+    }
+    homes.iter().filter(|home| home.left().exists()).try_for_each(refuse_if_left)
 }
 
 fn refuse_copied_node_directory(home: &EnrolmentDirectory) -> Result<()> {

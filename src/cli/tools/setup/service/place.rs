@@ -45,8 +45,8 @@ pub(super) fn warn_if_installed_twice() {
     let is_tarball = std::env::current_exe().is_ok_and(|own| own == Path::new(TARBALL_BINARY_PATH));
     if is_tarball && Path::new(PACKAGE_BINARY_PATH).exists() {
         errln!(
-            "warning: the service runs {TARBALL_BINARY_PATH}, which upgrades of the package with {PACKAGE_BINARY_PATH} do not \
-             replace. To change to the package, see \"The tarball\" in guides/debian.md"
+            "warning: the service runs {TARBALL_BINARY_PATH}, which upgrades of the package with \
+             {PACKAGE_BINARY_PATH} do not replace. To change to the package, see \"The tarball\" in guides/debian.md"
         );
     }
 }
