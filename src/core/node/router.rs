@@ -30,7 +30,7 @@ use super::handlers::role::master::missed::is_prefetch_for_slave;
 use super::handlers::role::{Role, confirm};
 use super::handlers::scrub::ScrubScheduler;
 use super::handlers::{admin, copies, heartbeats};
-use crate::admin::dispatch::{AdminHandlerKind, handler_of};
+use crate::admin::dispatch::{AdminHandlerKind as Handler, handler_of};
 use crate::node::state::{
     Action, BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, IgnoreReason, Input,
     JobPurpose, LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, members, peers,
@@ -38,7 +38,7 @@ use crate::node::state::{
 };
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
-use crate::replication::requests;
+use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::storage::DiskError;
 use crate::storage::task::DiskTaskResult;
 use crate::types::{Generation, LinkId, NodeId, Now};
@@ -301,11 +301,8 @@ impl Core {
                 break;
             }
         }
-        self.proxies.poll(
-            self.clients.is_serving(),
-            self.clients.is_sampling_activity(),
-            &mut self.cx,
-        );
+        let is_serving = self.clients.is_serving();
+        self.proxies.poll(is_serving, self.clients.is_sampling_activity(), &mut self.cx);
         self.cx.file.discard_stale_pieces();
         self.with_master(Master::note_opening_progress);
         local_file::measure_disk_space_if_due(0, &mut self.cx);
@@ -376,42 +373,39 @@ impl Core {
 
     fn on_admin_request(&mut self, request: u64, message: AdminRequest) {
         let cx = &mut self.cx;
+        let id = message.id;
         let reply = match handler_of(&message) {
-            AdminHandlerKind::Scrub => admin::reply(
-                message.id,
-                self.scrub.on_verify_request(self.generations.is_rebasing(), cx),
-            ),
-            AdminHandlerKind::WayBack => {
-                admin::reply(message.id, Ok(way_back::release_pre_restore_files(cx)))
+            Handler::Scrub => {
+                admin::reply(id, self.scrub.on_verify_request(self.generations.is_rebasing(), cx))
             }
-            AdminHandlerKind::Archive => {
+            Handler::WayBack => admin::reply(id, Ok(way_back::release_pre_restore_files(cx))),
+            Handler::Archive => {
                 archive::answer(&message, cx).expect("the request is about the archive")
             }
-            AdminHandlerKind::Top { for_ms } => {
-                return self.clients.on_top_request(request, message.id, for_ms, cx);
-            }
-            AdminHandlerKind::Copies => {
+            Handler::Top { for_ms } => return self.clients.on_top_request(request, id, for_ms, cx),
+            Handler::Copies => {
                 let files = |extent, cx: &Context| self.generations.offered_files(extent, cx);
                 let handled = self.copy_server.on_copy_request(request, &message, &files, cx);
                 return handled.expect("the request is about files");
             }
-            AdminHandlerKind::AnyNode | AdminHandlerKind::Leader => {
+            Handler::AnyNode | Handler::Leader => {
                 let own = heartbeat_for_own_status(self);
                 return self.admin.on_admin(request, message, &own, &mut self.cx);
             }
-            AdminHandlerKind::Session
-            | AdminHandlerKind::Salvage
-            | AdminHandlerKind::RestorePlan
-            | AdminHandlerKind::Enrolment
-            | AdminHandlerKind::Telemetry
-            | AdminHandlerKind::Recorder => {
-                crate::admin::refusal(message.id, "this node cannot answer that request")
+            Handler::Session
+            | Handler::Salvage
+            | Handler::RestorePlan
+            | Handler::Enrolment
+            | Handler::Telemetry
+            | Handler::Recorder => {
+                crate::admin::refusal(id, "this node cannot answer that request")
             }
         };
         cx.answer_request(request, reply);
     }
 
     pub(super) fn on_disk_done(&mut self, task: u64, result: Result<DiskTaskResult, DiskError>) {
+        use DiskTaskPurpose as Purpose;
         let cx = &mut self.cx;
         let Some(purpose) = local_file::finish_disk_task(task, cx) else { return };
         let done = match result {
@@ -421,34 +415,30 @@ impl Core {
             Err(error) => return stop::on_disk_failed(&error, cx),
         };
         match purpose {
-            DiskTaskPurpose::Append { generation, tip } => {
-                cx.file.on_append_durable(generation, tip)
-            }
-            DiskTaskPurpose::AppendNext { generation, tip } => {
+            Purpose::Append { generation, tip } => cx.file.on_append_durable(generation, tip),
+            Purpose::AppendNext { generation, tip } => {
                 cx.file.on_next_file_append_durable(generation, tip)
             }
-            DiskTaskPurpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
-            DiskTaskPurpose::CutBack => cx.emit(Event::CutDone),
-            DiskTaskPurpose::Flip => cx.request_heartbeat(),
-            DiskTaskPurpose::BaseNamed => self.generations.on_base_renamed(task, cx),
-            DiskTaskPurpose::BaseFile { fetch } => {
-                self.generations.on_base_file_created(fetch, done, cx)
-            }
-            DiskTaskPurpose::BaseBlock { fetch, block } => {
+            Purpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
+            Purpose::CutBack => cx.emit(Event::CutDone),
+            Purpose::Flip => cx.request_heartbeat(),
+            Purpose::BaseNamed => self.generations.on_base_renamed(task, cx),
+            Purpose::BaseFile { fetch } => self.generations.on_base_file_created(fetch, done, cx),
+            Purpose::BaseBlock { fetch, block } => {
                 self.generations.on_block_written(fetch, block, cx)
             }
-            DiskTaskPurpose::Recovered => self.role.on_recovered(cx),
-            DiskTaskPurpose::Rejoined => voter::on_rejoining_marker_removed(cx),
-            DiskTaskPurpose::Founded => voter::on_first_promise_durable(cx),
-            DiskTaskPurpose::Outdated => voter::restart_to_rejoin(cx),
-            DiskTaskPurpose::Repair => self.repair.on_blocks_written(task, done, cx),
-            DiskTaskPurpose::Reconstruct => self.reconstruction.on_patches_written(task, done, cx),
-            DiskTaskPurpose::Names => {
+            Purpose::Recovered => self.role.on_recovered(cx),
+            Purpose::Rejoined => voter::on_rejoining_marker_removed(cx),
+            Purpose::Founded => voter::on_first_promise_durable(cx),
+            Purpose::Outdated => voter::restart_to_rejoin(cx),
+            Purpose::Repair => self.repair.on_blocks_written(task, done, cx),
+            Purpose::Reconstruct => self.reconstruction.on_patches_written(task, done, cx),
+            Purpose::Names => {
                 if let DiskTaskResult::Looked(looked) = done {
                     self.file_checker.on_checked(looked, cx);
                 }
             }
-            DiskTaskPurpose::Housekeeping => {}
+            Purpose::Housekeeping => {}
         }
     }
 
@@ -499,10 +489,10 @@ impl Core {
             Kind::AppendReply(reply) => {
                 self.route_to_master(|master, cx| master.on_append_reply(from, reply, cx))
             }
-            Kind::CommonPoint(common) => self
-                .role
-                .as_slave_mut()
-                .map_or(Ok(()), |slave| slave.on_common_point(from, common, cx)),
+            Kind::CommonPoint(common) => {
+                let slave = self.role.as_slave_mut();
+                slave.map_or(Ok(()), |slave| slave.on_common_point(from, common, cx))
+            }
             Kind::Probe(probe) => self.generations.on_probe(from, probe, cx),
             Kind::ProbeReply(reply) if copies::is_confirmation_id(reply.id) => {
                 self.copy_server.on_probe_reply(from, &reply);
@@ -531,11 +521,10 @@ impl Core {
                 self.proxies.on_register_reply(reply, cx)
             }
             Kind::RegisterReply(reply) => self.clients.on_register_reply(from, reply, cx),
-            Kind::ClientRequest(request) => {
-                requests::decode_request(request).map_err(BadMessage::from).and_then(|request| {
-                    self.route_to_master(|master, cx| master.on_client_request(from, request, cx))
-                })
-            }
+            Kind::ClientRequest(request) => match requests::decode_request(request) {
+                Ok(request) => self.route_client_request(from, request),
+                Err(error) => Err(error.into()),
+            },
             Kind::ClientReply(reply) => requests::decode_reply(reply)
                 .map(|reply| self.route_master_reply(from, reply))
                 .map_err(BadMessage::from),
@@ -543,7 +532,11 @@ impl Core {
         self.cx.log_if_message_refused(from, outcome);
     }
 
-    fn route_master_reply(&mut self, from: NodeId, reply: requests::ReplyEnvelope) {
+    fn route_client_request(&mut self, from: NodeId, request: RequestEnvelope) -> HandlerResult {
+        self.route_to_master(|master, cx| master.on_client_request(from, request, cx))
+    }
+
+    fn route_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope) {
         self.cx.peers.stall_detector_mut().on_master_answer();
         if reply.boot != self.cx.setup.boot {
             self.proxies.forward_master_reply(from, reply, &mut self.cx);
@@ -562,8 +555,7 @@ impl Core {
             match message {
                 LoopbackMessage::Message(message) => self.route_peer_message(me, message),
                 LoopbackMessage::Request(request) => {
-                    let done = self
-                        .route_to_master(|master, cx| master.on_client_request(me, request, cx));
+                    let done = self.route_client_request(me, request);
                     self.cx.log_if_message_refused(me, done);
                 }
                 LoopbackMessage::Reply(reply) => self.route_master_reply(me, reply),
@@ -593,11 +585,8 @@ impl Core {
     }
 
     fn send_heartbeats(&mut self) {
-        let beat = if self.heartbeats.is_report_due(&self.cx) {
-            heartbeat_with_report(self)
-        } else {
-            basic_heartbeat(self)
-        };
+        let is_report_due = self.heartbeats.is_report_due(&self.cx);
+        let beat = if is_report_due { heartbeat_with_report(self) } else { basic_heartbeat(self) };
         self.heartbeats.send_to_all_peers(&beat, &mut self.cx);
     }
 }

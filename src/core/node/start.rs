@@ -181,14 +181,8 @@ pub fn start_with(
         in_file(shelf.name(), checker.map_or_else(|| rebuild_commit_checker(&shelf), Ok))?;
     shelf.cache_records(setup.record_cache_bytes);
     slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %shelf.tip(), "promised" => promised.0);
-    let parts = StateFromDisk {
-        shelf,
-        checker,
-        raft,
-        control: State::new(votes.founding_members),
-        voter,
-        unreported_cut_tails,
-    };
+    let control = State::new(votes.founding_members);
+    let parts = StateFromDisk { shelf, checker, raft, control, voter, unreported_cut_tails };
     Ok((assemble_core(setup, parts, now, log)?, raft_log))
 }
 
@@ -227,20 +221,13 @@ fn open_data_file(
         Some(shelf) => shelf,
         None => data_file::open_current_file(disk, promised, log, now, others, was_used, hashing)?,
     };
+    let reopen = || {
+        // The names of orphan files contain the time, and must differ from those that the first open has used.
+        let now = Now { wall_us: now.wall_us + 1, ..now };
+        data_file::open_current_file(disk, promised, log, now, others, true, Box::new(Sha1::new()))
+    };
     let (shelf, reconstructed_tip) =
-        put_back::install_reconstructed_file(&**disk, shelf, log, || {
-            // The names of orphan files contain the time, and must differ from those that the first open has used.
-            let now = Now { wall_us: now.wall_us + 1, ..now };
-            data_file::open_current_file(
-                disk,
-                promised,
-                log,
-                now,
-                others,
-                true,
-                Box::new(Sha1::new()),
-            )
-        })?;
+        put_back::install_reconstructed_file(&**disk, shelf, log, reopen)?;
     Ok(OpenedDataFile { shelf, commit_checker, reconstructed_tip })
 }
 
@@ -317,11 +304,8 @@ fn assemble_core(
 /// Takes the file of a core that has exited, if the file is exactly as the start verified it and no job can still be
 /// using it. That is the case when a node finds at its start that its disk is an older copy.
 pub fn untouched_file(core: Core) -> Option<Shelf> {
-    if core.cx.jobs.has_never_started_a_job() {
-        core.cx.file.into_shelf_if_untouched()
-    } else {
-        None
-    }
+    let Context { jobs, file, .. } = core.cx;
+    if jobs.has_never_started_a_job() { file.into_shelf_if_untouched() } else { None }
 }
 
 /// Rewrites and syncs what may not be on the disk, so that the whole file counts as durable. `ended`: the sync marker
@@ -387,8 +371,7 @@ fn parse_configured_members(setup: &Setup) -> Result<Vec<Member>, StartError> {
             configured: None,
         })
     };
-    let mut members: Vec<Member> =
-        setup.members.iter().map(member).collect::<Result<_, StartError>>()?;
+    let mut members = setup.members.iter().map(member).collect::<Result<Vec<_>, StartError>>()?;
     members.sort_by_key(|member| member.id);
     Ok(members)
 }
@@ -412,12 +395,8 @@ fn rebuild_commit_checker(shelf: &Shelf) -> Result<CommitChecker, ShelfError> {
     while offset < tip.offset {
         let data = shelf.read_range(offset, 1 << 20)?;
         for tx in shelf::split_transactions(&data) {
-            let corrupt = |why: String| ShelfError::Corrupt {
-                name: shelf.name().into(),
-                offset,
-                seq: from.next(),
-                why,
-            };
+            let seq = from.next();
+            let corrupt = |why| ShelfError::Corrupt { name: shelf.name().into(), offset, seq, why };
             let tx = tx.map_err(|why| corrupt(why.to_string()))?;
             let parsed = shelf::parse(tx).map_err(|why| corrupt(why.to_string()))?;
             from = parsed.meta.seq;

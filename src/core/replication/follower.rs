@@ -32,7 +32,7 @@ const PROBE_RETRY_DOUBLINGS_MAX: u32 = 4;
 
 /// Whether the master still searches for the position where the slave's file matches, or streams from there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum ReplicationMode {
+enum Mode {
     Probing {
         /// When the last probe was sent, and how many were sent before it.
         last_probe: Option<(Now, u32)>,
@@ -95,7 +95,7 @@ struct PiecewiseSendProgress {
 /// What the master knows about one slave in its epoch.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FollowerProgress {
-    state: ReplicationMode,
+    state: Mode,
     /// Everything up to here is in the slave's file or on its way.
     sent: Tip,
     /// Progress of the transaction after `sent`.
@@ -111,6 +111,7 @@ pub struct FollowerProgress {
     commit_sent: Seq,
     /// When a greater committed position that nobody waits for is announced, in microseconds of the monotonic clock.
     announce_us: Option<u64>,
+    /// When the slave last acknowledged something, or sending resumed.
     progress: Now,
     moved: TransferredBytesCounter,
 }
@@ -119,7 +120,7 @@ impl FollowerProgress {
     /// A slave that probably has everything up to `guess`.
     pub fn new(guess: Tip, pacing: TransferSettings, now: Now) -> FollowerProgress {
         FollowerProgress {
-            state: ReplicationMode::Probing { last_probe: None, first: 1 },
+            state: Mode::Probing { last_probe: None, first: 1 },
             sent: guess,
             partial: None,
             finished: None,
@@ -141,7 +142,7 @@ impl FollowerProgress {
 
     /// Whether the slave has confirmed that it takes appends.
     pub fn is_streaming(&self) -> bool {
-        self.state == ReplicationMode::Streaming
+        self.state == Mode::Streaming
     }
 
     /// Whether the slave is being sent pieces. Then its replies must include what it has written.
@@ -163,21 +164,18 @@ impl FollowerProgress {
         end_of: impl FnOnce(Seq) -> Option<u64>,
         now: Now,
     ) -> Option<NextAppend> {
-        if self.is_streaming()
-            && !self.in_flight.is_empty()
-            && now.since_ms(self.progress) >= self.ack_timeout_ms()
-        {
+        let awaits_ack = self.is_streaming() && !self.in_flight.is_empty();
+        if awaits_ack && now.since_ms(self.progress) >= self.ack_timeout_ms() {
             self.restart_probing();
         }
         let prev = self.sent;
         let append_number = self.number + 1;
         match self.state {
-            ReplicationMode::Probing { last_probe: Some((at, tries)), .. }
-                if now.since_ms(at) < PROBE_RETRY_MS << tries =>
-            {
-                None
-            }
-            ReplicationMode::Probing { last_probe, .. } => {
+            Mode::Probing { last_probe, .. } => {
+                if last_probe.is_some_and(|(at, tries)| now.since_ms(at) < PROBE_RETRY_MS << tries)
+                {
+                    return None;
+                }
                 let next = (prev.seq < tip.seq).then(|| end_of(prev.seq.next())).flatten();
                 let bytes_max =
                     FIRST_PROBE_BYTES_MAX.min(self.window.unsplit_transaction_bytes_max());
@@ -191,7 +189,7 @@ impl FollowerProgress {
                 };
                 Some(NextAppend { prev, append_number, payload, want_reply: true })
             }
-            ReplicationMode::Streaming => {
+            Mode::Streaming => {
                 let room = self.window.size_bytes().saturating_sub(self.in_flight_bytes);
                 let behind = self.sent.seq < tip.seq && room > 0;
                 let payload = if behind {
@@ -235,15 +233,15 @@ impl FollowerProgress {
     pub fn on_append_sent(&mut self, upto: Tip, bytes: u64, committed: Seq, now: Now) {
         self.count_append(committed);
         match &mut self.state {
-            ReplicationMode::Probing { last_probe, .. } => {
+            Mode::Probing { last_probe, .. } => {
                 let tries = last_probe.map_or(0, |(_, tries)| tries + 1);
                 *last_probe = Some((now, tries.min(PROBE_RETRY_DOUBLINGS_MAX)));
             }
-            ReplicationMode::Streaming if bytes > 0 => {
+            Mode::Streaming if bytes > 0 => {
                 self.add_in_flight_append(upto.seq, bytes, false, now);
                 self.sent = upto;
             }
-            ReplicationMode::Streaming => {}
+            Mode::Streaming => {}
         }
     }
 
@@ -283,8 +281,8 @@ impl FollowerProgress {
     }
 
     pub fn on_ack(&mut self, ack: AppendAck, now: Now) {
-        self.moved
-            .record_position(ack.durable_tip.offset + ack.written_tip.offset + ack.partial_bytes);
+        let position = ack.durable_tip.offset + ack.written_tip.offset + ack.partial_bytes;
+        self.moved.record_position(position);
         // Ignores a number that was never used.
         let number = if ack.last_append_number > self.number { 0 } else { ack.last_append_number };
         if ack.durable_tip.seq > self.acked.seq {
@@ -293,9 +291,9 @@ impl FollowerProgress {
         }
         match self.state {
             // What was sent before the probe is still on its way, and the answer to the probe comes after it.
-            ReplicationMode::Probing { first, .. } if number < first => return,
-            ReplicationMode::Probing { .. } => self.begin_streaming(&ack, now),
-            ReplicationMode::Streaming => {}
+            Mode::Probing { first, .. } if number < first => return,
+            Mode::Probing { .. } => self.begin_streaming(&ack, now),
+            Mode::Streaming => {}
         }
         if ack.durable_tip.seq > self.sent.seq {
             self.sent = ack.durable_tip;
@@ -306,7 +304,7 @@ impl FollowerProgress {
     }
 
     fn begin_streaming(&mut self, ack: &AppendAck, now: Now) {
-        self.state = ReplicationMode::Streaming;
+        self.state = Mode::Streaming;
         self.sent = ack.written_tip;
         self.commit_sent = Seq(0);
         if ack.written_tip.seq > ack.durable_tip.seq {
@@ -365,17 +363,12 @@ impl FollowerProgress {
     /// Returns false, and changes nothing, if that probe is about to be sent or the refused append is older than the
     /// present probing.
     pub fn on_append_refused(&mut self, common: Tip, number: u64) -> bool {
-        match self.state {
-            ReplicationMode::Probing { last_probe: None, .. } if self.sent == common => {
-                return false;
-            }
-            // A late refusal of something that was sent before the stream broke.
-            ReplicationMode::Probing { first, .. } if number > 0 && number < first => return false,
-            _ => {}
-        }
         let last_probe = match self.state {
+            Mode::Probing { last_probe: None, .. } if self.sent == common => return false,
+            // A late refusal of something that was sent before the stream broke.
+            Mode::Probing { first, .. } if number > 0 && number < first => return false,
             // One probe is enough for all refusals.
-            ReplicationMode::Probing { last_probe, .. } if self.sent == common => last_probe,
+            Mode::Probing { last_probe, .. } if self.sent == common => last_probe,
             _ => None,
         };
         self.moved.reset_position();
@@ -392,7 +385,7 @@ impl FollowerProgress {
     /// network would get ever more messages.
     pub fn on_reconnected(&mut self, now: Now) {
         match self.state {
-            ReplicationMode::Probing { last_probe: Some((at, _)), .. }
+            Mode::Probing { last_probe: Some((at, _)), .. }
                 if now.since_ms(at) < PROBE_PAUSE_MS => {}
             _ => self.restart_probing(),
         }
@@ -406,10 +399,10 @@ impl FollowerProgress {
 
     fn probe_from(&mut self, from: Tip, last_probe: Option<(Now, u32)>) {
         let first = match (self.state, last_probe) {
-            (ReplicationMode::Probing { first, .. }, Some(_)) => first,
+            (Mode::Probing { first, .. }, Some(_)) => first,
             _ => self.number + 1,
         };
-        self.state = ReplicationMode::Probing { last_probe, first };
+        self.state = Mode::Probing { last_probe, first };
         self.sent = from;
         self.partial = None;
         self.finished = None;
@@ -423,14 +416,14 @@ impl FollowerProgress {
         (STALL_MS + 2 * self.window.last_ack_delay_ms() + on_its_way_ms).min(STALL_MS_MAX)
     }
 
-    /// The latest time to call `plan_next_append` again, in microseconds of the monotonic clock. None while streaming with nothing
-    /// in flight and nothing to announce.
+    /// The latest time to call `plan_next_append` again, in microseconds of the monotonic clock. None while streaming
+    /// with nothing in flight and nothing to announce.
     pub fn deadline_us(&self) -> Option<u64> {
         match self.state {
-            ReplicationMode::Probing { last_probe, .. } => Some(
+            Mode::Probing { last_probe, .. } => Some(
                 last_probe.map_or(0, |(at, tries)| at.mono_us + (PROBE_RETRY_MS << tries) * 1000),
             ),
-            ReplicationMode::Streaming => {
+            Mode::Streaming => {
                 let stalls_us = self.progress.mono_us + self.ack_timeout_ms() * 1000;
                 let stalls_us = (!self.in_flight.is_empty()).then_some(stalls_us);
                 stalls_us.into_iter().chain(self.announce_us).min()

@@ -114,7 +114,7 @@ impl QuorumAckTracker {
     /// The newest committed transaction, once this epoch has committed anything.
     pub fn committed_seq(&self) -> Option<Seq> {
         let needed = majority(self.acked.len()) - usize::from(mutant!(CommitBelowMajority));
-        self.newest_seq_held_by(needed).filter(|seq| self.is_of_current_epoch(*seq))
+        self.newest_seq_held_by(needed)
     }
 
     /// The newest transaction whose client may be told that it is stored. None before the epoch has committed its
@@ -124,9 +124,7 @@ impl QuorumAckTracker {
         match durability {
             Durability::Majority => Some(committed),
             Durability::All if mutant!(AllIsMajority) => Some(committed),
-            Durability::All => self
-                .newest_seq_held_by(self.acked.len())
-                .filter(|seq| self.is_of_current_epoch(*seq)),
+            Durability::All => self.newest_seq_held_by(self.acked.len()),
             Durability::Local => self.durable_seq_of(master).max(Some(committed)),
         }
     }
@@ -135,14 +133,12 @@ impl QuorumAckTracker {
         self.acked.iter().filter(move |(_, acked)| **acked < Some(seq)).map(|(voter, _)| *voter)
     }
 
+    /// None unless that transaction is of this epoch.
     fn newest_seq_held_by(&self, voters: usize) -> Option<Seq> {
         let mut acked: Vec<Option<Seq>> = self.acked.values().copied().collect();
         acked.sort_unstable();
-        acked.get(acked.len().checked_sub(voters)?).copied().flatten()
-    }
-
-    fn is_of_current_epoch(&self, seq: Seq) -> bool {
-        seq >= self.start || mutant!(CommitByCounting)
+        let seq = acked.get(acked.len().checked_sub(voters)?).copied().flatten()?;
+        (seq >= self.start || mutant!(CommitByCounting)).then_some(seq)
     }
 }
 

@@ -116,14 +116,13 @@ pub(crate) fn put_still_cached(cached: &RemovedOidsStillCached) -> pb::StillCach
 }
 
 pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<RemovedOidsStillCached, WireError> {
-    Ok(RemovedOidsStillCached {
-        generation: Generation(cached.generation),
-        oids: decode_oid_set(&cached.oids)?,
-    })
+    let oids = decode_oid_set(&cached.oids)?;
+    Ok(RemovedOidsStillCached { generation: Generation(cached.generation), oids })
 }
 
 pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError> {
-    let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
+    let pb::ClientRequest { epoch, boot, incarnation, id, ask } = request;
+    let ask = match ask.ok_or(WireError::Missing("the content of a request"))? {
         PbAsk::Sync(pb::Sync { sender_confirms: false }) => RequestToMaster::Sync,
         PbAsk::Sync(pb::Sync { sender_confirms: true }) => RequestToMaster::ConfirmedSync,
         PbAsk::Commit(commit) if commit.again => RequestToMaster::CommitAgain {
@@ -131,8 +130,8 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
             copy: commit.copy,
         },
         PbAsk::Commit(commit) => RequestToMaster::Commit(Arc::new(decode_commit(commit)?)),
-        PbAsk::NewOids(wanted) => {
-            RequestToMaster::NewOids { session: wanted.session, count: wanted.count }
+        PbAsk::NewOids(pb::NewOids { session, count }) => {
+            RequestToMaster::NewOids { session, count }
         }
         PbAsk::Reserve(turn) => RequestToMaster::Turn(decode_turn_request(&turn)?),
         PbAsk::Release(turn) => RequestToMaster::Release { session: turn.session },
@@ -144,13 +143,7 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
         }
         PbAsk::Told(seen) => RequestToMaster::PackSeen(Generation(seen.generation)),
     };
-    Ok(RequestEnvelope {
-        epoch: Epoch(request.epoch),
-        boot: BootId(request.boot),
-        incarnation: request.incarnation,
-        id: request.id,
-        ask,
-    })
+    Ok(RequestEnvelope { epoch: Epoch(epoch), boot: BootId(boot), incarnation, id, ask })
 }
 
 fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
@@ -197,13 +190,9 @@ pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
         MasterAnswer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
         MasterAnswer::Committed(seq) => PbAnswer::CommittedSeq(seq.0),
         MasterAnswer::Conflict { why, dead, changed_by } => {
+            let dead = numbers(dead);
             let changed_by = changed_by.0;
-            PbAnswer::Conflict(pb::Conflict {
-                why,
-                dead: numbers(dead),
-                changed_by,
-                no_space: false,
-            })
+            PbAnswer::Conflict(pb::Conflict { why, dead, changed_by, no_space: false })
         }
         MasterAnswer::NoSpace => {
             let why = "too few voters have disk space".to_owned();

@@ -58,10 +58,8 @@ impl FetchSourceHealth {
 
 impl BaseFetchSources {
     pub fn new(peers: impl IntoIterator<Item = NodeId>) -> BaseFetchSources {
-        BaseFetchSources {
-            peers: peers.into_iter().map(|id| (id, FetchSourceHealth::new())).collect(),
-            master: None,
-        }
+        let peers = peers.into_iter().map(|id| (id, FetchSourceHealth::new())).collect();
+        BaseFetchSources { peers, master: None }
     }
 
     /// Sets the node to ask last.
@@ -168,15 +166,21 @@ impl BaseFetchSources {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum BlockFetchState {
+enum BlockState {
     Missing,
-    Asked {
+    Requested {
         of: NodeId,
         at: Now,
     },
     /// Verified and being written.
     Writing,
     Have,
+}
+
+impl BlockState {
+    fn is_requested_from(self, peer: NodeId) -> bool {
+        matches!(self, BlockState::Requested { of, .. } if of == peer)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -187,11 +191,13 @@ pub struct BlockFetchRequest {
 }
 
 /// Which blocks are here, and which are requested.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct BlockFetchScheduler {
-    blocks: Vec<BlockFetchState>,
+    blocks: Vec<BlockState>,
     cursor: usize,
+    /// Blocks that must be requested again. They go before the one at `cursor`.
     again: BTreeSet<usize>,
+    /// By block: the sources that could not provide it.
     failed: BTreeMap<usize, BTreeSet<NodeId>>,
     under_way: BTreeSet<usize>,
     have: usize,
@@ -203,17 +209,9 @@ impl BlockFetchScheduler {
     /// `have`: for each block, whether it is already here.
     pub fn new(have: Vec<bool>, bytes_per_s_max: Option<u64>) -> BlockFetchScheduler {
         let count = have.iter().filter(|have| **have).count();
-        let block = |have| if have { BlockFetchState::Have } else { BlockFetchState::Missing };
-        BlockFetchScheduler {
-            blocks: have.into_iter().map(block).collect(),
-            cursor: 0,
-            again: BTreeSet::new(),
-            failed: BTreeMap::new(),
-            under_way: BTreeSet::new(),
-            have: count,
-            bytes_per_s_max,
-            next_at_us: 0,
-        }
+        let block = |have| if have { BlockState::Have } else { BlockState::Missing };
+        let blocks = have.into_iter().map(block).collect();
+        BlockFetchScheduler { blocks, have: count, bytes_per_s_max, ..Default::default() }
     }
 
     pub fn is_complete(&self) -> bool {
@@ -234,7 +232,7 @@ impl BlockFetchScheduler {
         let of = self.choose_source(block, sources, now)?;
         self.again.remove(&block);
         self.under_way.insert(block);
-        self.blocks[block] = BlockFetchState::Asked { of, at: now };
+        self.blocks[block] = BlockState::Requested { of, at: now };
         if let Some(max) = self.bytes_per_s_max {
             let from = self.next_at_us.max(now.mono_us.saturating_sub(100_000));
             self.next_at_us = from + len(block as u64) * 1_000_000 / max.max(1);
@@ -255,7 +253,7 @@ impl BlockFetchScheduler {
         if let Some(block) = self.again.first() {
             return Some(*block);
         }
-        while self.blocks.get(self.cursor).is_some_and(|block| *block != BlockFetchState::Missing) {
+        while self.blocks.get(self.cursor).is_some_and(|block| *block != BlockState::Missing) {
             self.cursor += 1;
         }
         Some(self.cursor).filter(|block| *block < self.blocks.len())
@@ -263,13 +261,8 @@ impl BlockFetchScheduler {
 
     /// The source with the fewest open requests that has not failed to provide this block, the master only if there is
     /// no other. If all have failed, all are tried again.
-    fn choose_source(
-        &mut self,
-        block: usize,
-        sources: &BaseFetchSources,
-        now: Now,
-    ) -> Option<NodeId> {
-        let usable = sources.usable_sources(now);
+    fn choose_source(&mut self, block: usize, from: &BaseFetchSources, now: Now) -> Option<NodeId> {
+        let usable = from.usable_sources(now);
         if let Some(failed) = self.failed.get(&block)
             && usable.iter().all(|id| failed.contains(id))
         {
@@ -278,14 +271,13 @@ impl BlockFetchScheduler {
         let failed = self.failed.get(&block);
         let able = |id: &NodeId| failed.is_none_or(|peers| !peers.contains(id));
         let able: Vec<NodeId> = usable.into_iter().filter(able).collect();
-        let free = able.iter().filter(|id| able.len() == 1 || Some(**id) != sources.master);
+        let free = able.iter().filter(|id| able.len() == 1 || Some(**id) != from.master);
         let (busy, of) = free.map(|id| (self.open_request_count(*id), *id)).min()?;
         (busy < REQUESTS_PER_SOURCE_MAX).then_some(of)
     }
 
     fn open_request_count(&self, peer: NodeId) -> usize {
-        let of = |block: &&usize| matches!(self.blocks[**block], BlockFetchState::Asked { of, .. } if of == peer);
-        self.under_way.iter().filter(of).count()
+        self.under_way.iter().filter(|block| self.blocks[**block].is_requested_from(peer)).count()
     }
 
     /// A source has sent this block. Returns whether it is still needed. A late answer is as good as any other.
@@ -298,7 +290,7 @@ impl BlockFetchScheduler {
     ) -> bool {
         sources.record_reply_time(from, now);
         let block = self.blocks.get(block as usize);
-        matches!(block, Some(BlockFetchState::Missing | BlockFetchState::Asked { .. }))
+        matches!(block, Some(BlockState::Missing | BlockState::Requested { .. }))
     }
 
     pub fn on_block_verified(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
@@ -308,13 +300,13 @@ impl BlockFetchScheduler {
         let block = block as usize;
         self.again.remove(&block);
         self.under_way.insert(block);
-        self.blocks[block] = BlockFetchState::Writing;
+        self.blocks[block] = BlockState::Writing;
     }
 
     pub fn on_block_written(&mut self, block: u64) {
         let block = block as usize;
         if self.under_way.remove(&block) {
-            self.blocks[block] = BlockFetchState::Have;
+            self.blocks[block] = BlockState::Have;
             self.failed.remove(&block);
             self.have += 1;
         }
@@ -340,20 +332,20 @@ impl BlockFetchScheduler {
     fn record_failed_source(&mut self, from: NodeId, block: u64) {
         let block = block as usize;
         self.failed.entry(block).or_default().insert(from);
-        if matches!(self.blocks[block], BlockFetchState::Asked { of, .. } if of == from) {
+        if self.blocks[block].is_requested_from(from) {
             self.requeue_block(block);
         }
     }
 
     fn requeue_block(&mut self, block: usize) {
-        self.blocks[block] = BlockFetchState::Missing;
+        self.blocks[block] = BlockState::Missing;
         self.under_way.remove(&block);
         self.again.insert(block);
     }
 
     /// Frees the requests to this peer for other sources. `failed` says that it could not provide the blocks.
     pub fn requeue_requests_to(&mut self, peer: NodeId, failed: bool) {
-        let is_requested = |block: &usize| matches!(self.blocks[*block], BlockFetchState::Asked { of, .. } if of == peer);
+        let is_requested = |block: &usize| self.blocks[*block].is_requested_from(peer);
         let requested: Vec<usize> = self.under_way.iter().copied().filter(is_requested).collect();
         for block in requested {
             self.requeue_block(block);
@@ -369,17 +361,13 @@ impl BlockFetchScheduler {
         sources: &mut BaseFetchSources,
         now: Now,
     ) -> Vec<NodeId> {
-        let silent = |block: &usize| match self.blocks[*block] {
-            BlockFetchState::Asked { of, at } if sources.has_timed_out(of, at, now) => {
-                Some((*block, of))
-            }
-            _ => None,
-        };
-        let expired: Vec<(usize, NodeId)> = self.under_way.iter().filter_map(silent).collect();
         let mut silent_peers = BTreeSet::new();
-        for (block, of) in expired {
-            self.record_failed_source(of, block as u64);
-            silent_peers.insert(of);
+        for block in self.under_way.clone() {
+            let BlockState::Requested { of, at } = self.blocks[block] else { continue };
+            if sources.has_timed_out(of, at, now) {
+                self.record_failed_source(of, block as u64);
+                silent_peers.insert(of);
+            }
         }
         silent_peers.iter().for_each(|peer| sources.double_reply_timeout(*peer));
         silent_peers.into_iter().collect()

@@ -58,7 +58,7 @@ pub struct PendingMasterRequests {
     /// The epoch whose master knows the sessions.
     registered: Option<Epoch>,
     register_sent: Option<(Epoch, Now)>,
-    fresh: bool,
+    may_have_unsent: bool,
     /// The last request for a pack. One at a time is enough for all clients.
     pack: Option<u64>,
 }
@@ -73,7 +73,7 @@ impl PendingMasterRequests {
         }
         self.open
             .insert(id, UnansweredRequest { ask, sent: None, copies: 0, is_questioned: false });
-        self.fresh = true;
+        self.may_have_unsent = true;
     }
 
     /// See [`SessionAction::Release`].
@@ -120,9 +120,8 @@ impl PendingMasterRequests {
         if self.register_sent.is_none_or(|(to, _)| to < epoch) {
             sessions.on_new_master();
         }
-        let waits = self
-            .register_sent
-            .is_some_and(|(to, at)| to == epoch && now.since_ms(at) < ASK_AGAIN_MS);
+        let is_recent = |(to, at)| to == epoch && now.since_ms(at) < ASK_AGAIN_MS;
+        let waits = self.register_sent.is_some_and(is_recent);
         if !waits {
             self.register_sent = Some((epoch, now));
         }
@@ -131,7 +130,7 @@ impl PendingMasterRequests {
 
     pub fn on_registered(&mut self, epoch: Epoch) {
         self.registered = Some(epoch);
-        self.fresh = true;
+        self.may_have_unsent = true;
     }
 
     pub fn forget_registration(&mut self) {
@@ -146,11 +145,11 @@ impl PendingMasterRequests {
     }
 
     pub fn mark_requests_due(&mut self) {
-        self.fresh = true;
+        self.may_have_unsent = true;
     }
 
     pub fn may_have_due_requests(&self, now: Now) -> bool {
-        self.fresh || self.resend_deadline_us().is_some_and(|due| due <= now.mono_us)
+        self.may_have_unsent || self.resend_deadline_us().is_some_and(|due| due <= now.mono_us)
     }
 
     /// The requests that this master has not received yet, or has not answered for too long. Commits that went to an
@@ -163,7 +162,7 @@ impl PendingMasterRequests {
         sessions: &Sessions,
         now: Now,
     ) -> Vec<(u64, RequestToMaster)> {
-        self.fresh = false;
+        self.may_have_unsent = false;
         let mut due = Vec::new();
         self.open.retain(|id, open| {
             let is_due = match open.sent {
@@ -209,7 +208,7 @@ impl PendingMasterRequests {
             MasterAnswer::SendRecords { copy } => {
                 if request.is_about_last_copy(copy) {
                     request.sent = None;
-                    self.fresh = true;
+                    self.may_have_unsent = true;
                 }
             }
             MasterAnswer::SendTouched => {

@@ -23,13 +23,13 @@ const FASTEST_ACK_PERIOD_MS: u64 = 10_000;
 pub struct SendWindow {
     pacing: TransferSettings,
     bytes: u64,
-    /// The fastest acknowledgement since `since`, and the fastest one in the period before.
+    /// The fastest acknowledgement since `period_start`, and the fastest one in the period before.
     fastest_ms: u64,
     fastest_before_ms: u64,
-    since: Now,
-    shrunk: Now,
-    last_ms: u64,
-    last: Now,
+    period_start: Now,
+    shrunk_at: Now,
+    last_ack_delay_ms: u64,
+    last_ack_at: Now,
 }
 
 impl SendWindow {
@@ -39,10 +39,10 @@ impl SendWindow {
             bytes: pacing.window_start,
             fastest_ms: u64::MAX,
             fastest_before_ms: u64::MAX,
-            since: now,
-            shrunk: now,
-            last_ms: 0,
-            last: now,
+            period_start: now,
+            shrunk_at: now,
+            last_ack_delay_ms: 0,
+            last_ack_at: now,
         }
     }
 
@@ -65,12 +65,12 @@ impl SendWindow {
 
     /// How long the last acknowledgement took, in milliseconds; 0: none yet.
     pub fn last_ack_delay_ms(&self) -> u64 {
-        self.last_ms
+        self.last_ack_delay_ms
     }
 
     /// Notes that sending resumes with nothing in flight. After a long pause, this resets a grown window.
     pub fn on_sending_resumed(&mut self, now: Now) {
-        if now.since_ms(self.last) >= RESET_AFTER_IDLE_MS {
+        if now.since_ms(self.last_ack_at) >= RESET_AFTER_IDLE_MS {
             self.bytes = self.bytes.min(self.pacing.window_start);
         }
     }
@@ -78,12 +78,12 @@ impl SendWindow {
     /// `bytes` of the `in_flight` ones were acknowledged. They were sent at `sent`.
     pub fn resize_on_ack(&mut self, bytes: u64, in_flight: u64, sent: Now, now: Now) {
         let took_ms = now.since_ms(sent);
-        self.last_ms = took_ms;
-        self.last = now;
-        if now.since_ms(self.since) >= FASTEST_ACK_PERIOD_MS {
+        self.last_ack_delay_ms = took_ms;
+        self.last_ack_at = now;
+        if now.since_ms(self.period_start) >= FASTEST_ACK_PERIOD_MS {
             self.fastest_before_ms = self.fastest_ms;
             self.fastest_ms = took_ms;
-            self.since = now;
+            self.period_start = now;
         }
         self.fastest_ms = self.fastest_ms.min(took_ms);
         let queued_ms = took_ms - self.fastest_ms.min(self.fastest_before_ms).min(took_ms);
@@ -92,11 +92,11 @@ impl SendWindow {
             if 2 * in_flight >= self.bytes {
                 self.bytes = (self.bytes + bytes).min(self.pacing.window_max);
             }
-        } else if queued_ms >= SHRINK_FROM_QUEUED_MS && now.since_ms(self.shrunk) >= took_ms {
+        } else if queued_ms >= SHRINK_FROM_QUEUED_MS && now.since_ms(self.shrunk_at) >= took_ms {
             // Everything that is acknowledged next was sent before this change, so the window shrinks only once for all
             // of it.
             self.bytes = (self.bytes / 2).max(self.pacing.window_min);
-            self.shrunk = now;
+            self.shrunk_at = now;
         }
     }
 }

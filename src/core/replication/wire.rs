@@ -47,12 +47,8 @@ pub(crate) fn decode_commit_id(bytes: &[u8]) -> Result<CommitId, WireError> {
 
 pub(crate) fn decode_tip(what: &'static str, tip: Option<&pb::Tip>) -> Result<Tip, WireError> {
     let tip = tip.ok_or(WireError::Missing(what))?;
-    Ok(Tip {
-        epoch: Epoch(tip.epoch),
-        seq: Seq(tip.seq),
-        offset: tip.offset,
-        chain: decode_chain(what, &tip.chain)?,
-    })
+    let chain = decode_chain(what, &tip.chain)?;
+    Ok(Tip { epoch: Epoch(tip.epoch), seq: Seq(tip.seq), offset: tip.offset, chain })
 }
 
 /// The end of a transaction that arrives in pieces, and how many of its bytes have arrived.

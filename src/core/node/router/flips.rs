@@ -31,14 +31,18 @@ impl Core {
     }
 
     /// Makes `shelf` the current file. `continues` is false if the old file had another history.
-    fn flip_to(&mut self, shelf: Shelf, durable: Tip, removed: RoaringTreemap, continues: bool) {
+    fn flip_to(
+        &mut self,
+        shelf: Shelf,
+        durable: Tip,
+        mut removed: RoaringTreemap,
+        continues: bool,
+    ) {
         let is_restored = shelf.is_restored();
         // A restore also removes the objects that were created after the restored state, which its build does not know.
-        let removed = if is_restored && continues {
-            self.cx.file.shelf().oids() - shelf.oids()
-        } else {
-            removed
-        };
+        if is_restored && continues {
+            removed = self.cx.file.shelf().oids() - shelf.oids();
+        }
         let continues = continues && (!is_restored || mutant!(RestoreNotToldToProxy));
         let generation = shelf.generation();
         slog::info!(self.cx.log, "changed to a new generation"; "generation" => generation.0,
@@ -56,13 +60,8 @@ impl Core {
 
     /// A node with an older generation changes to the base that it has built or fetched.
     pub(super) fn on_rebased(&mut self, rebased: RebasedFile) {
-        let RebasedFile {
-            shelf,
-            durable_tip,
-            removed_oids: removed,
-            is_built_locally,
-            continues_old_file: shares_cut,
-        } = rebased;
+        let RebasedFile { shelf, durable_tip, removed_oids, is_built_locally, .. } = rebased;
+        let shares_cut = rebased.continues_old_file;
         let end = shelf.tip().seq;
         let old = self.cx.file.shelf().name().to_owned();
         let is_given_up = !shares_cut && !self.cx.file.shelf().is_blank();
@@ -70,12 +69,12 @@ impl Core {
             // The sessions must learn what is committed before the new file shows it.
             self.apply_committed();
             // This node's clients must be notified of the objects that the pack has removed.
-            removed.unwrap_or_else(|| self.cx.file.shelf().oids() - shelf.oids())
+            removed_oids.unwrap_or_else(|| self.cx.file.shelf().oids() - shelf.oids())
         } else {
             self.clients.disconnect_clients_past_cut(self.cx.file.committed(), end, &mut self.cx);
             self.cx.file.reset_for_other_history(end);
             self.clients.on_history_replaced(end);
-            removed.unwrap_or_default()
+            removed_oids.unwrap_or_default()
         };
         self.flip_to(shelf, durable_tip, removed, shares_cut);
         if is_given_up {

@@ -33,11 +33,8 @@ impl Core {
                     return;
                 }
             }
-            consensus::persist_record_and_send(
-                polled.record_to_persist,
-                polled.messages,
-                &mut self.cx,
-            );
+            let record = polled.record_to_persist;
+            consensus::persist_record_and_send(record, polled.messages, &mut self.cx);
         }
         consensus::compact_raft_log_if_due(&mut self.cx);
         consensus::announce_own_member_data(&mut self.cx);
@@ -52,14 +49,11 @@ impl Core {
         match applied {
             ApplyOutcome::Changed => {
                 self.on_control_changed(&before);
+                let cx = &mut self.cx;
                 match &command.kind {
-                    Some(CommandKind::Barrier(barrier)) => {
-                        self.role.on_barrier(barrier, &mut self.cx)
-                    }
-                    Some(CommandKind::Rejoin(rejoin)) => self.cx.voter.on_rejoin(rejoin),
-                    Some(CommandKind::LossAccepted(accepted)) => {
-                        members::on_loss_accepted(accepted, &mut self.cx)
-                    }
+                    Some(CommandKind::Barrier(barrier)) => self.role.on_barrier(barrier, cx),
+                    Some(CommandKind::Rejoin(rejoin)) => cx.voter.on_rejoin(rejoin),
+                    Some(CommandKind::LossAccepted(loss)) => members::on_loss_accepted(loss, cx),
                     _ => {}
                 }
             }

@@ -90,11 +90,8 @@ fn try_open(disk: &dyn Disk, name: &str) -> Result<(OpenedShelf, CommitChecker),
         return Err(IndexRejection::Short);
     }
     // These bytes will be written again, with the rest of their first block.
-    check_range_readable(
-        &*shelf.file(),
-        noted - 1,
-        shelf.opened_by().map_or(0, |index| index.tip.offset),
-    )?;
+    let indexed_end = shelf.opened_by().map_or(0, |index| index.tip.offset);
+    check_range_readable(&*shelf.file(), noted - 1, indexed_end)?;
     let checker = rebuild_commit_checker(shelf)?;
     Ok((opened, checker))
 }

@@ -67,17 +67,14 @@ pub(super) fn open_current_file(
             acknowledges"; "missing" => what);
         return replace_with_blank_file(&**disk, promised, None, now);
     }
-    let name = match link {
-        Some(name) => name,
-        None => {
-            if !disk.exists(FIRST)? {
-                slog::info!(log, "the data directory is empty: creating an empty database"; "file" => FIRST);
-                in_file(FIRST, Shelf::create(&**disk, FIRST))?;
-            }
-            link_first_generation_file(&**disk)?;
-            FIRST.to_string()
+    if link.is_none() {
+        if !disk.exists(FIRST)? {
+            slog::info!(log, "the data directory is empty: creating an empty database"; "file" => FIRST);
+            in_file(FIRST, Shelf::create(&**disk, FIRST))?;
         }
-    };
+        link_first_generation_file(&**disk)?;
+    }
+    let name = link.unwrap_or_else(|| FIRST.to_string());
     finish_orphaning_damaged_file(&**disk, &name)?;
     let opened = Shelf::open_proved_by(&**disk, &name, hashing);
     if let Err(damage @ (ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. })) = &opened

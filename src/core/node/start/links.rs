@@ -67,17 +67,15 @@ fn have_equal_content(a: &dyn DiskFile, b: &dyn DiskFile) -> Result<bool, StartE
     if len != b.len()? {
         return Ok(false);
     }
-    let mut at = 0;
     let mut left = vec![0; COMPARE_CHUNK_BYTES];
     let mut right = vec![0; COMPARE_CHUNK_BYTES];
-    while at < len {
+    for at in (0..len).step_by(COMPARE_CHUNK_BYTES) {
         let piece = COMPARE_CHUNK_BYTES.min((len - at) as usize);
         a.read_at(at, &mut left[..piece])?;
         b.read_at(at, &mut right[..piece])?;
         if left[..piece] != right[..piece] {
             return Ok(false);
         }
-        at += piece as u64;
     }
     Ok(true)
 }

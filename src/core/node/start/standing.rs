@@ -11,8 +11,8 @@ use crate::storage::task::{AMNESIAC, CONFIRMED, RECOVERING};
 use crate::storage::{Disk, DiskError, promise};
 use crate::types::{Epoch, Now, Tip};
 
-const SINGLE_NODE_REMEDY: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the \
-    node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
+const SINGLE_NODE_REMEDY: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as \
+    they were when the node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
 
 /// Creates the voter, and records durably why it may not vote. `reconstructed` is the end of a reconstructed file.
 pub(super) fn create_voter(
@@ -24,14 +24,8 @@ pub(super) fn create_voter(
     now: Now,
     log: &slog::Logger,
 ) -> Result<Voter, StartError> {
-    let RecoveredVotingState {
-        raft_log_content: ref recovered,
-        missing_files: ref lost,
-        has_other_members: others,
-        is_new_disk,
-        must_rejoin,
-        ..
-    } = *votes;
+    let RecoveredVotingState { has_other_members: others, is_new_disk, must_rejoin, .. } = *votes;
+    let lost = &votes.missing_files;
     let is_promise_lost = lost.is_promise_lost && !mutant!(PromiseWithoutBarrier);
     let recovering = still_lost(disk, shelf, loss::read(disk, promised)?, reconstructed)?;
     put_back::remove_saved_reconstruction(disk)?;
@@ -51,7 +45,7 @@ pub(super) fn create_voter(
         promise::write(disk, Epoch(0))?;
     }
     // A disk that has never promised anything cannot have forgotten anything, and a single node has no others to ask.
-    let blank = recovered.fresh && promised == Epoch(0);
+    let blank = votes.raft_log_content.fresh && promised == Epoch(0);
     let rollback_check =
         ((!blank || must_rejoin) && others).then(|| RollbackCheck::new(now, shelf.tip().seq));
     let memory = match (is_new_disk, must_rejoin) {

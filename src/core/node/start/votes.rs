@@ -80,17 +80,15 @@ pub(super) fn open_raft_log(
     if let Some(repaired) = &recovered.repaired {
         slog::warn!(log, "the Raft log was repaired from its second copy"; "what" => repaired);
     }
-    Ok((
-        raft_log,
-        RecoveredVotingState {
-            raft_log_content: recovered,
-            founding_members,
-            missing_files: lost,
-            has_other_members: others,
-            is_new_disk,
-            must_rejoin: rejoins,
-        },
-    ))
+    let votes = RecoveredVotingState {
+        raft_log_content: recovered,
+        founding_members,
+        missing_files: lost,
+        has_other_members: others,
+        is_new_disk,
+        must_rejoin: rejoins,
+    };
+    Ok((raft_log, votes))
 }
 
 /// The epoch that this node has promised; 0 if there is none. Notes a damaged promise in `lost`.

@@ -207,10 +207,9 @@ impl Context {
 
     /// Drops the actions queued after `exit`, and returns the action that ends the process; None without an exit.
     pub fn take_exit_action(&mut self) -> Option<Action> {
-        let PendingExit { preceding_action_count, action } =
-            self.pending_work.pending_exit.take()?;
-        self.actions.truncate(preceding_action_count);
-        Some(action)
+        let exit = self.pending_work.pending_exit.take()?;
+        self.actions.truncate(exit.preceding_action_count);
+        Some(exit.action)
     }
 
     /// Passes a large value to the shell, which drops it on another thread, since freeing it takes long.

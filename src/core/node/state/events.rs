@@ -1,5 +1,5 @@
-//! Events, by which one handler of the core informs others. The router (`Core::deliver_events`) delivers them in the order
-//! in which they were emitted, before anything else happens.
+//! Events, by which one handler of the core informs others. The router (`Core::deliver_events`) delivers them in the
+//! order in which they were emitted, before anything else happens.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};

@@ -346,21 +346,14 @@ impl Input {
     }
 
     fn is_load_or_commit_traffic(&self) -> bool {
-        match self {
-            Input::ClientData { .. } | Input::DiskDone { result: Ok(_), .. } => true,
-            Input::Peer { message, .. } => matches!(
-                message.kind,
-                Some(
-                    Kind::Append(_)
-                        | Kind::AppendReply(_)
-                        | Kind::ClientRequest(_)
-                        | Kind::ClientReply(_)
-                        | Kind::Confirm(_)
-                        | Kind::ConfirmReply(_)
-                )
-            ),
-            _ => false,
-        }
+        let kind = match self {
+            Input::ClientData { .. } | Input::DiskDone { result: Ok(_), .. } => return true,
+            Input::Peer { message, .. } => &message.kind,
+            _ => return false,
+        };
+        matches!(kind, Some(Kind::Append(_) | Kind::AppendReply(_)))
+            || matches!(kind, Some(Kind::ClientRequest(_) | Kind::ClientReply(_)))
+            || matches!(kind, Some(Kind::Confirm(_) | Kind::ConfirmReply(_)))
     }
 }
 

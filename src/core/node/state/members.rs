@@ -39,9 +39,10 @@ pub struct UnconfirmedMembership {
     /// Nodes that ask to join, as they describe themselves, and when they last did.
     join_candidates: BTreeMap<NodeId, (MemberMessage, Now)>,
     /// Members that have reported another address than the cluster knows, and are not admitted at that address yet.
-    reported_new_addresses: BTreeMap<NodeId, ReportedMemberAddress>,
+    reported_new_addresses: BTreeMap<NodeId, ReportedAddress>,
     /// The address of a second process that ran while the member answered. Only an administrator can move it there.
     duplicate_process_addresses: BTreeMap<NodeId, String>,
+    /// Nodes that may be members which this node does not know yet. They are only used to connect.
     hints: BTreeMap<NodeId, MemberMessage>,
     has_sent_connect_action: bool,
 }
@@ -61,7 +62,7 @@ pub struct UnexpectedMemberDisk {
 
 /// An address that a member reports, and that the replicated state does not have.
 #[derive(Serialize, Deserialize)]
-pub struct ReportedMemberAddress {
+pub struct ReportedAddress {
     pub peer: String,
     /// The certificate of the process at this address proves that it is the member.
     pub is_proved_by_certificate: bool,
@@ -81,23 +82,15 @@ impl UnconfirmedMembership {
         }
     }
 
-    /// Notes a message that a member has sent from another disk than the cluster knows.
-    fn record_unexpected_disk(
-        &mut self,
-        from: NodeId,
-        uuid: [u8; 16],
-        message: PeerMessage,
-        now: Now,
-    ) {
-        if let Some(MessageKind::Beat(beat)) = message.kind {
-            let disk = UnexpectedMemberDisk {
-                uuid,
-                may_replace_known_disk: beat.rejoins,
-                has_formed_own_cluster: is_from_sole_member(&beat),
-                last_heartbeat_time: now,
-            };
-            self.unexpected_disks.insert(from, disk);
-        }
+    /// Notes a heartbeat that a member has sent from another disk than the cluster knows.
+    fn record_unexpected_disk(&mut self, from: NodeId, uuid: [u8; 16], beat: &Beat, now: Now) {
+        let disk = UnexpectedMemberDisk {
+            uuid,
+            may_replace_known_disk: beat.rejoins,
+            has_formed_own_cluster: is_from_sole_member(beat),
+            last_heartbeat_time: now,
+        };
+        self.unexpected_disks.insert(from, disk);
     }
 }
 
@@ -136,8 +129,8 @@ pub fn admit_peer_message(
     {
         if let Some(MessageKind::Beat(beat)) = &message.kind {
             voter::on_successor_heartbeat(from, beat, cx);
+            cx.members.record_unexpected_disk(from, from_disk, beat, cx.now);
         }
-        cx.members.record_unexpected_disk(from, from_disk, message, cx.now);
         return Err(if has_left { IgnoreReason::InSuccessor } else { IgnoreReason::OtherDisk });
     }
     peers::record_sign_of_life(from, &message, cx);
@@ -174,13 +167,7 @@ fn connect_to_members(cx: &mut Context) {
 
 /// A process at another address claims to be this member, and to have moved. This is not accepted while the member
 /// still answers at its known address.
-pub fn on_moved(
-    node: NodeId,
-    disk: [u8; 16],
-    peer: String,
-    is_proved_by_certificate: bool,
-    cx: &mut Context,
-) {
+pub fn on_moved(node: NodeId, disk: [u8; 16], peer: String, is_certified: bool, cx: &mut Context) {
     let Some(member) = cx.control.member(node) else { return };
     if peers::is_peer_alive(node, cx) {
         let what = format!(
@@ -190,21 +177,20 @@ pub fn on_moved(
         cx.members.duplicate_process_addresses.insert(node, peer);
         return consensus::on_peer_oddity(node, OddityKind::Stranger, &what, cx);
     }
-    if member.disk_uuid == Some(disk)
-        && cx.members.duplicate_process_addresses.get(&node) != Some(&peer)
-    {
-        cx.members.reported_new_addresses.insert(
-            node,
-            ReportedMemberAddress { peer, is_proved_by_certificate, last_report_time: cx.now },
-        );
+    let is_duplicate = cx.members.duplicate_process_addresses.get(&node) == Some(&peer);
+    if member.disk_uuid == Some(disk) && !is_duplicate {
+        let address = ReportedAddress {
+            peer,
+            is_proved_by_certificate: is_certified,
+            last_report_time: cx.now,
+        };
+        cx.members.reported_new_addresses.insert(node, address);
         cx.request_heartbeat();
     }
 }
 
 /// Members that have reported a new address and are not admitted there yet, with that address.
-pub fn members_at_new_addresses(
-    cx: &Context,
-) -> impl Iterator<Item = (&Member, &ReportedMemberAddress)> {
+pub fn members_at_new_addresses(cx: &Context) -> impl Iterator<Item = (&Member, &ReportedAddress)> {
     cx.members.reported_new_addresses.iter().filter_map(|(id, moved)| {
         let member = cx.control.member(*id)?;
         let is_new =
@@ -380,17 +366,16 @@ fn is_own_removal_stored_by_voters(cx: &Context) -> bool {
 
 pub fn exit_if_removed(cx: &mut Context) {
     let me = cx.setup.id;
-    let is_gone = cx.control.applied() > 0
-        && match cx.control.member(me) {
-            None => me <= cx.control.last_node(),
-            Some(_) => {
-                cx.control.is_leaving(me)
-                    && !cx.control.raft_voters().contains(&me)
-                    && !cx.control.voters().contains(&me)
-                    && (is_own_removal_stored_by_voters(cx) || mutant!(LeavesUnknown))
-            }
-        };
-    if is_gone && !cx.has_exited() {
+    let is_gone = match cx.control.member(me) {
+        None => me <= cx.control.last_node(),
+        Some(_) => {
+            cx.control.is_leaving(me)
+                && !cx.control.raft_voters().contains(&me)
+                && !cx.control.voters().contains(&me)
+                && (is_own_removal_stored_by_voters(cx) || mutant!(LeavesUnknown))
+        }
+    };
+    if is_gone && cx.control.applied() > 0 && !cx.has_exited() {
         cx.exit(REMOVED, false);
     }
 }

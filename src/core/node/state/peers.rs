@@ -180,7 +180,7 @@ pub fn check_master_answer(from: NodeId, answer: &MasterAnswer, cx: &mut Context
         }
         _ => Ok(()),
     };
-    number.map_err(|number| consensus::report_implausible(from, &number.to_string(), cx)).is_ok()
+    consensus::check_plausible(from, number, cx)
 }
 
 pub fn on_enrolment_report(report: EnrolmentReport, cx: &mut Context) {

@@ -20,10 +20,8 @@ pub struct PreRestoreReleaseRequest {
 pub fn released(cx: &Context) -> u64 {
     let beats = cx.control.members().filter_map(|member| cx.peers.health().heartbeat(member.id));
     let reported = beats.map(|beat| beat.report().released_restore);
-    way_back::newest_released_restore(
-        cx.control.finished_restores(),
-        reported.chain([cx.pre_restore_release.released_restore_generation]),
-    )
+    let own = cx.pre_restore_release.released_restore_generation;
+    way_back::newest_released_restore(cx.control.finished_restores(), reported.chain([own]))
 }
 
 pub fn kept_pre_restore_files(cx: &Context) -> Vec<PreRestoreFiles> {
@@ -35,12 +33,8 @@ pub fn kept_pre_restore_files(cx: &Context) -> Vec<PreRestoreFiles> {
         let since_wall_us = known.since_wall_us;
         Some(GenerationRecord { cut_seq: known.cut_seq.0, since_wall_us, ..Default::default() })
     };
-    way_back::pre_restore_files_to_keep(
-        cx.control.finished_restores(),
-        record,
-        released(cx),
-        cx.clock.wall_us_for_ages(),
-    )
+    let restores = cx.control.finished_restores();
+    way_back::pre_restore_files_to_keep(restores, record, released(cx), cx.clock.wall_us_for_ages())
 }
 
 /// Releases the pre-restore states that this node keeps. Returns the answer for the administrator.

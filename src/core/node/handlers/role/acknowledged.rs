@@ -65,9 +65,8 @@ impl Master {
         if self.has_unsettled_voters {
             return;
         }
-        let seq =
-            self.quorum.acknowledged_seq(cx.settings.durability, cx.setup.id).unwrap_or_default();
-        cx.acknowledged_position.advance_to(seq, cx.now);
+        let seq = self.quorum.acknowledged_seq(cx.settings.durability, cx.setup.id);
+        cx.acknowledged_position.advance_to(seq.unwrap_or_default(), cx.now);
         local_file::update_uncommitted_ack_times(cx);
         cx.emit(Event::Committed);
         self.answer_acknowledged_commits(cx);
@@ -76,9 +75,7 @@ impl Master {
 
 /// The newest transaction that may be acknowledged to the client behind this request.
 pub(super) fn acknowledged_seq_for(asker: &RequestKey, cx: &Context) -> Seq {
-    if !asker.is_from_client_of(cx.setup.id) && !mutant!(LocalToldElsewhere) {
-        cx.acknowledged_position.seq().min(cx.file.committed())
-    } else {
-        cx.acknowledged_position.seq()
-    }
+    let acknowledged = cx.acknowledged_position.seq();
+    let is_remote = !asker.is_from_client_of(cx.setup.id) && !mutant!(LocalToldElsewhere);
+    if is_remote { acknowledged.min(cx.file.committed()) } else { acknowledged }
 }

@@ -97,11 +97,8 @@ impl Master {
     pub(super) fn answer_syncs(&mut self, waiting: Vec<RequestKey>, cx: &mut Context) {
         for asker in waiting {
             // The answer covers every commit that clients of the asking node may already have seen.
-            let seq = if asker.is_from_client_of(cx.setup.id) {
-                self.visible_seq(cx)
-            } else {
-                cx.file.committed()
-            };
+            let is_local = asker.is_from_client_of(cx.setup.id);
+            let seq = if is_local { self.visible_seq(cx) } else { cx.file.committed() };
             send_answer(asker, MasterAnswer::Synced(seq), cx);
         }
     }

@@ -52,15 +52,18 @@ struct WaitingCommit {
 }
 
 impl CommitsWithoutSpace {
+    fn transaction_lengths(&self) -> impl Iterator<Item = u64> {
+        self.waiting.iter().map(|waiting| waiting.transaction_bytes)
+    }
+
     pub fn contains(&self, asker: &RequestKey) -> bool {
         self.waiting.iter().any(|waiting| waiting.request_key == *asker)
     }
 }
 
 fn transaction_bytes_max(commit: &ForwardedCommit) -> u64 {
-    commit.bytes()
-        + commit.records.len() as u64 * RECORD_OVERHEAD_BYTES
-        + TRANSACTION_OVERHEAD_BYTES
+    let overhead_of_records = commit.records.len() as u64 * RECORD_OVERHEAD_BYTES;
+    commit.bytes() + overhead_of_records + TRANSACTION_OVERHEAD_BYTES
 }
 
 fn voter_space_for(voter: NodeId, bytes: u64, cx: &Context) -> VoterSpace {
@@ -87,8 +90,7 @@ fn fits_on_own_disk(bytes: u64, cx: &Context) -> bool {
 impl Master {
     fn decide_space_admission(&self, bytes: u64, cx: &Context) -> Admission {
         let others = self.voters.iter().filter(|voter| **voter != cx.setup.id);
-        let others: Vec<VoterSpace> =
-            others.map(|voter| voter_space_for(*voter, bytes, cx)).collect();
+        let others: Vec<_> = others.map(|voter| voter_space_for(*voter, bytes, cx)).collect();
         let may_shrink = cx.control.may_shrink();
         let fits = fits_on_own_disk(bytes, cx);
         match commit_space::decide_admission(fits, &others, cx.settings.durability, may_shrink) {
@@ -117,11 +119,10 @@ impl Master {
     /// Whether a waiting commit must be checked again now, because it fits or has waited long enough.
     fn is_space_recheck_due(&self, waiting: &WaitingCommit, cx: &Context) -> bool {
         let waited_ms = cx.now.since_ms(waiting.waiting_since);
+        let election_wait_ms = SPACE_ELECTION_WAIT_MS.min(cx.setup.limits.wait_max_ms / 2);
         match self.decide_space_admission(waiting.transaction_bytes, cx) {
             Admission::Append => true,
-            Admission::Wait => {
-                waited_ms >= SPACE_ELECTION_WAIT_MS.min(cx.setup.limits.wait_max_ms / 2)
-            }
+            Admission::Wait => waited_ms >= election_wait_ms,
             Admission::Refuse => waited_ms >= NO_SPACE_REFUSAL_DELAY_MS,
         }
     }
@@ -149,13 +150,7 @@ impl Master {
     /// Whether this master, beside a witness, should continue without the slave. It does not if its own disk is nearly
     /// full: that would gain few commits, and no other node could serve reads after a failure.
     pub(super) fn is_blocked_by_full_slave(&self, slave: NodeId, cx: &Context) -> bool {
-        let bytes = self
-            .without_space
-            .waiting
-            .iter()
-            .map(|waiting| waiting.transaction_bytes)
-            .max()
-            .unwrap_or(0);
+        let bytes = self.without_space.transaction_lengths().max().unwrap_or(0);
         cx.file.has_disk_reserve()
             && voter_space_for(slave, bytes, cx) == VoterSpace::Short
             && fits_on_own_disk(bytes + FREE_BYTES_MIN, cx)
@@ -178,12 +173,9 @@ impl Master {
         cx: &Context,
     ) {
         let transaction_bytes = transaction_bytes_max(&commit);
-        self.without_space.waiting.push(WaitingCommit {
-            request_key,
-            commit,
-            transaction_bytes,
-            waiting_since: cx.now,
-        });
+        let waiting_since = cx.now;
+        let waiting = WaitingCommit { request_key, commit, transaction_bytes, waiting_since };
+        self.without_space.waiting.push(waiting);
     }
 
     /// Makes the refusal of a commit final, and reports it.
@@ -200,11 +192,9 @@ impl Master {
 
     /// Appends or refuses the commits that have waited for space.
     pub(super) fn poll_commits_without_space(&mut self, cx: &mut Context) {
-        while let Some(WaitingCommit { request_key, commit, .. }) = self.take_commit_to_recheck(cx)
-        {
-            if let Err(why) =
-                self.check_and_append(request_key, commit, None, WithoutSpace::Refuse, cx)
-            {
+        while let Some(due) = self.take_commit_to_recheck(cx) {
+            let WaitingCommit { request_key: asker, commit, .. } = due;
+            if let Err(why) = self.check_and_append(asker, commit, None, WithoutSpace::Refuse, cx) {
                 slog::warn!(cx.log, "can't check a commit that has waited for disk space"; "why" => why.reason());
             }
         }
@@ -227,13 +217,11 @@ impl Master {
 
     /// The length of a waiting commit that fits on enough other voters, but not on this master.
     fn bytes_for_other_master(&self, cx: &Context) -> Option<u64> {
-        let lengths = self.without_space.waiting.iter().map(|waiting| waiting.transaction_bytes);
-        lengths
-            .filter(|bytes| {
-                !fits_on_own_disk(*bytes, cx)
-                    && self.decide_space_admission(*bytes, cx) == Admission::Wait
-            })
-            .max()
+        let fits_only_elsewhere = |bytes: &u64| {
+            !fits_on_own_disk(*bytes, cx)
+                && self.decide_space_admission(*bytes, cx) == Admission::Wait
+        };
+        self.without_space.transaction_lengths().filter(fits_only_elsewhere).max()
     }
 }
 

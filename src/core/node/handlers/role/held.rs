@@ -34,12 +34,7 @@ fn send_still_waiting(asker: RequestKey, thread: Option<ClientThread>, cx: &mut 
 
 impl Master {
     /// A session asks for a turn. `poll_held_commits_and_turns` grants it.
-    pub(super) fn on_turn_request(
-        &mut self,
-        asker: RequestKey,
-        request: TurnRequest,
-        cx: &mut Context,
-    ) {
+    pub fn on_turn_request(&mut self, asker: RequestKey, request: TurnRequest, cx: &mut Context) {
         let TurnRequest { changes_after, thread, .. } = request;
         let max_ms = cx.setup.limits.turn_ms_max().min(cx.settings.turn_ms_max);
         let Some(hold_ms) = allowed_turn_ms(&request, max_ms) else {
@@ -47,10 +42,8 @@ impl Master {
         };
         let session = asker.session_key(request.session);
         let request = TurnRequest { hold_ms, ..request };
-        match self.turn_queue.enqueue_request(
-            QueuedTurn { reply_to: asker, request_id: asker.request_id, session, request },
-            cx.now,
-        ) {
+        let turn = QueuedTurn { reply_to: asker, request_id: asker.request_id, session, request };
+        match self.turn_queue.enqueue_request(turn, cx.now) {
             TurnStatus::Queued => {}
             TurnStatus::StillWaiting => send_still_waiting(asker, thread, cx),
             TurnStatus::MayContinue => send_turn_grant(asker, changes_after, cx),
@@ -91,12 +84,10 @@ impl Master {
 
     /// Whether the commit of this request is delayed, or is being built.
     pub fn is_commit_held(&self, asker: &RequestKey) -> bool {
+        let large_commit = self.large_commit_in_progress.as_ref();
         self.held_commits.iter().any(|(held, _)| held == asker)
             || self.without_space.contains(asker)
-            || self
-                .large_commit_in_progress
-                .as_ref()
-                .is_some_and(|large| large.request_key == *asker)
+            || large_commit.is_some_and(|large| large.request_key == *asker)
     }
 
     /// Answers clients that wait for the first root: with the committed seq if the root exists, or with 0 if the client
@@ -118,14 +109,9 @@ impl Master {
 
     /// When a handover or a turn ends, or the next client may create the root, in microseconds of the monotonic clock.
     pub fn waiting_clients_due_us(&self) -> Option<u64> {
-        [
-            self.handover_hold_end_us(),
-            self.turn_queue.next_change_due_us(),
-            self.root_creation_arbiter.next_grant_due_us(),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        let turn_us = self.turn_queue.next_change_due_us();
+        let root_us = self.root_creation_arbiter.next_grant_due_us();
+        [self.handover_hold_end_us(), turn_us, root_us].into_iter().flatten().min()
     }
 
     /// Checks the delayed commits. Then grants the next turn, whose client is told of all these commits.

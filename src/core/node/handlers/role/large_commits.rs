@@ -59,9 +59,8 @@ impl Master {
             return;
         }
         let Some(commit) = self.hold_or_return_commit(asker, commit, cx) else { return };
-        if let Err(why) =
-            self.check_and_append(asker, commit, Some(tx_builder), WithoutSpace::Wait, cx)
-        {
+        let done = self.check_and_append(asker, commit, Some(tx_builder), WithoutSpace::Wait, cx);
+        if let Err(why) = done {
             slog::warn!(cx.log, "can't check a large commit"; "why" => why.reason());
         }
     }

@@ -37,7 +37,7 @@ use crate::types::{CommitId, Epoch, NodeId, Now, Oid, Seq, Tip};
 struct ParsedAck {
     durable_tip: Tip,
     written_tip: Tip,
-    append_number: u64,
+    last_append_number: u64,
     /// The end of the transaction after `written_tip`, and how many bytes of it have arrived.
     partial_transaction: Option<(Tip, u64)>,
     is_recovering: bool,
@@ -243,10 +243,8 @@ impl Master {
     /// Whether the elected node can begin its epoch: it must have the agreed file, with everything up to the greatest
     /// reported position.
     fn check_ready_to_start_epoch(&self, is_fetching: bool, cx: &mut Context) -> bool {
-        if !local_file::is_current_file(cx)
-            || cx.file.is_cutting()
-            || cx.voter.quarantine().is_some()
-        {
+        let is_file_ready = local_file::is_current_file(cx) && !cx.file.is_cutting();
+        if !is_file_ready || cx.voter.quarantine().is_some() {
             return false;
         }
         if cx.file.tip().order() < self.floor.tip.order() && !mutant!(FloorNotFetched) {
@@ -337,16 +335,12 @@ impl Master {
             return self.on_mismatch(from, &points, (!reply.hello).then_some(reply.number), cx);
         }
         let written = reply.written.as_ref().map(|tip| wire::decode_tip("written", Some(tip)));
+        let incoming = reply.incoming.as_deref().map(wire::decode_incoming);
         let ack = ParsedAck {
             durable_tip,
             written_tip: written.transpose().map_err(text)?.unwrap_or(durable_tip),
-            append_number: reply.number,
-            partial_transaction: reply
-                .incoming
-                .as_deref()
-                .map(wire::decode_incoming)
-                .transpose()
-                .map_err(text)?,
+            last_append_number: reply.number,
+            partial_transaction: incoming.transpose().map_err(text)?,
             is_recovering: reply.recovering,
         };
         self.on_slave_ack(from, &ack, cx)
@@ -362,9 +356,8 @@ impl Master {
     ) -> HandlerResult {
         let found = find_newest_common_point(points, |tip| cx.file.shelf().has_tip(tip))?;
         let Some(found) = found else {
-            return refuse(format!(
-                "node {from} has no common point with this node, not even the seal"
-            ));
+            let why = format!("node {from} has no common point with this node, not even the seal");
+            return refuse(why);
         };
         let Some(newer_mismatch) = found.newer_mismatch else {
             if let Some(follower) = self.followers.get_mut(&from) {
@@ -388,9 +381,9 @@ impl Master {
     }
 
     fn on_slave_ack(&mut self, from: NodeId, ack: &ParsedAck, cx: &mut Context) -> HandlerResult {
-        let durable = ack.durable_tip;
+        let ParsedAck { durable_tip, last_append_number, .. } = *ack;
         let find = |tip| cx.file.shelf().has_tip(tip).map_err(|error| error.to_string());
-        if !find(&durable)? && !mutant!(AckBySeqOnly) {
+        if !find(&durable_tip)? && !mutant!(AckBySeqOnly) {
             // The slave has transactions of an earlier epoch that this node lacks. The next append will show it the
             // difference.
             return Ok(());
@@ -400,28 +393,21 @@ impl Master {
         let follower = self.followers.get(&from);
         let needs_position = follower
             .is_some_and(|follower| !follower.is_streaming() || follower.is_sending_pieces());
-        let written =
-            if needs_position && find(&ack.written_tip)? { ack.written_tip } else { durable };
+        let written_tip =
+            if needs_position && find(&ack.written_tip)? { ack.written_tip } else { durable_tip };
         let partial_bytes = match ack.partial_transaction {
-            Some((end, bytes)) if end.seq == written.seq.next() && find(&end)? => {
-                bytes.min(end.offset - written.offset)
+            Some((end, bytes)) if end.seq == written_tip.seq.next() && find(&end)? => {
+                bytes.min(end.offset - written_tip.offset)
             }
             _ => 0,
         };
         if let Some(follower) = self.followers.get_mut(&from) {
-            follower.on_ack(
-                AppendAck {
-                    durable_tip: durable,
-                    written_tip: written,
-                    last_append_number: ack.append_number,
-                    partial_bytes,
-                },
-                cx.now,
-            );
+            let ack = AppendAck { durable_tip, written_tip, last_append_number, partial_bytes };
+            follower.on_ack(ack, cx.now);
         }
         let counts = !ack.is_recovering || mutant!(RecoveringCounts);
-        if counts && self.quorum.record_ack(from, durable.seq) {
-            cx.peers.health_mut().on_acked(from, self.epoch.0, durable.seq.0);
+        if counts && self.quorum.record_ack(from, durable_tip.seq) {
+            cx.peers.health_mut().on_acked(from, self.epoch.0, durable_tip.seq.0);
             self.advance_committed_seq(cx);
         }
         Ok(())
@@ -433,9 +419,8 @@ impl Master {
     pub fn on_own_file_durable(&mut self, cx: &mut Context) {
         let seq = cx.file.durable().seq;
         assert_eq!(self.epoch, cx.voter.promised(), "a fenced master has no role");
-        if self.start_seq.is_some_and(|start| seq >= start)
-            && self.quorum.record_ack(cx.setup.id, seq)
-        {
+        let has_epoch_start = self.start_seq.is_some_and(|start| seq >= start);
+        if has_epoch_start && self.quorum.record_ack(cx.setup.id, seq) {
             self.advance_committed_seq(cx);
         }
     }

@@ -89,8 +89,8 @@ impl Role {
         if elected.master == me && is_this_process {
             if cx.voter.quarantine().is_none() {
                 let voters = elected.voters.clone();
-                let mut master =
-                    Master::new(me, epoch, voters, floor, elected.floor_holder, cx.now);
+                let holder = elected.floor_holder;
+                let mut master = Master::new(me, epoch, voters, floor, holder, cx.now);
                 master.has_unsettled_voters =
                     elected.voters != cx.control.voters() && !mutant!(OpenedNotAwaited);
                 *self = Role::Master(Box::new(master));

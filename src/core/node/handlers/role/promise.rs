@@ -30,10 +30,9 @@ impl Role {
     /// Reports this node's position if an election is in progress. This is also called after a rebase, which makes the
     /// position count.
     pub fn report_position_if_fenced(&mut self, cx: &mut Context) {
-        let fenced =
-            cx.control.pending_election().map(|fencing| fencing.epoch) == Some(cx.voter.promised());
-        if fenced
-            && cx.voter.durable_promise() == cx.voter.promised()
+        let promised = cx.voter.promised();
+        if cx.control.pending_election().is_some_and(|fencing| fencing.epoch == promised)
+            && cx.voter.durable_promise() == promised
             && let Some(leader) = cx.raft.driver().leader()
         {
             self.send_fence_report(leader, cx);
@@ -134,9 +133,8 @@ impl Role {
     /// A barrier was applied (`voter::barrier`).
     pub fn on_barrier(&mut self, barrier: &Barrier, cx: &mut Context) {
         let ours = (barrier.node, barrier.boot) == (cx.setup.id.0, cx.setup.boot.0);
-        if !ours
-            || !matches!(cx.voter.promise_recovery(), Some(PromiseRecoveryStage::Unknown { .. }))
-        {
+        let stage = cx.voter.promise_recovery();
+        if !ours || !matches!(stage, Some(PromiseRecoveryStage::Unknown { .. })) {
             return;
         }
         let epoch = cx.control.epoch();

@@ -75,9 +75,8 @@ impl Role {
         // A late registration of an ended process would release the oids that the next process's sessions hold. If the
         // registration of a restarted node overtakes its first heartbeat, it is also ignored, and the node repeats it.
         let is_of_peer = register.proxy.is_none() && from != cx.setup.id;
-        if is_of_peer
-            && cx.peers.health().heartbeat(from).is_some_and(|beat| beat.boot != register.boot)
-        {
+        let beat = cx.peers.health().heartbeat(from);
+        if is_of_peer && beat.is_some_and(|beat| beat.boot != register.boot) {
             return Ok(());
         }
         match self {
@@ -111,11 +110,8 @@ impl Master {
         let generation = shelf.generation().0;
         let tip = shelf.tip().seq.0;
         // The epoch start that begins a generation comes after every position of an earlier generation.
-        let is_beyond = if enrollment.generation < generation {
-            enrollment.seq >= tip
-        } else {
-            enrollment.seq > tip
-        };
+        let is_earlier = enrollment.generation < generation;
+        let is_beyond = if is_earlier { enrollment.seq >= tip } else { enrollment.seq > tip };
         if enrollment.generation > generation || enrollment.generation > 0 && is_beyond {
             return Some("it has seen transactions that the master does not have");
         }
@@ -251,11 +247,9 @@ impl Master {
         }
         let revived_oids_by_session =
             if knows_restore { revived_by_session(&pools, cx) } else { BTreeMap::new() };
-        revoked.extend(
-            revived_oids_by_session
-                .get(&BLOCK_SESSION_ID)
-                .map(|oids| (BLOCK_SESSION_ID, oids.clone())),
-        );
+        if let Some(oids) = revived_oids_by_session.get(&BLOCK_SESSION_ID) {
+            revoked.push((BLOCK_SESSION_ID, oids.clone()));
+        }
         // No client can know of a generation that the master does not have. Such a number counts as 0.
         let claimed = Generation(register.told_generation);
         let notified = if claimed <= shelf.generation() { claimed } else { Generation(0) };
@@ -327,10 +321,8 @@ impl Master {
         };
         let all_registered = hosts.iter().all(|id| self.registered.contains_key(id));
         let all_notified = hosts.iter().all(|id| self.registered.get(id).is_some_and(has_notified));
-        self.oids.set_usable_sources(
-            all_registered || mutant!(HolesTooEarly),
-            all_notified || mutant!(HolesTooEarly),
-        );
+        let holes_are_safe = all_notified || mutant!(HolesTooEarly);
+        self.oids.set_usable_sources(all_registered || mutant!(HolesTooEarly), holes_are_safe);
         let cached =
             self.registered.values().filter_map(|known| known.cached_removed_oids(generation));
         let cached = cached.cloned().reduce(|all, oids| all | oids);

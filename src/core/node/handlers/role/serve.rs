@@ -12,15 +12,16 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, RetryTimer};
 use crate::durus::{
     BLOCK_OIDS_MAX, CommitRequest, CommitVerdict, ForwardedCommit, MasterAnswer,
-    OidAllocationOutcome, RequestToMaster, SessionHost, SessionKey,
+    OidAllocationOutcome, RequestToMaster as Request, SessionHost, SessionKey,
 };
 use crate::milestones::{self, Milestone};
 use crate::node::handlers::role::acknowledged::acknowledged_seq_for;
 use crate::node::handlers::role::full_disks::WithoutSpace;
 use crate::node::handlers::role::large_commits::needs_several_steps;
 use crate::node::handlers::role::master::Master;
+use crate::node::state::consensus::NumberCheck;
 use crate::node::state::{Context, HandlerResult, consensus, members, peers};
-use crate::plausible::{ImplausibleNumber, SESSION_NUMBER_MAX, not_far_ahead};
+use crate::plausible::{SESSION_NUMBER_MAX, not_far_ahead};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::shelf::{TransactionKind, TxBuilder};
 use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
@@ -115,33 +116,21 @@ fn check_commit_numbers(asker: &RequestKey, commit: &ForwardedCommit, cx: &mut C
 }
 
 /// Returns whether the number is plausible. A proxy may be ahead of the master, and its node is not to blame.
-fn report_if_implausible(
-    asker: &RequestKey,
-    checked: Result<(), ImplausibleNumber>,
-    cx: &mut Context,
-) -> bool {
-    if let Err(number) = &checked
-        && asker.is_from_client_of(asker.reply_node)
-    {
-        consensus::report_implausible(asker.reply_node, &number.to_string(), cx);
+fn report_if_implausible(asker: &RequestKey, checked: NumberCheck, cx: &mut Context) -> bool {
+    if !asker.is_from_client_of(asker.reply_node) {
+        return checked.is_ok();
     }
-    checked.is_ok()
+    consensus::check_plausible(asker.reply_node, checked, cx)
 }
 
 impl Master {
     /// A node asks for the outcome of a commit, giving only its id. The commit may or may not have arrived.
-    fn on_commit_outcome_query(
-        &mut self,
-        asker: RequestKey,
-        commit_id: CommitId,
-        copy: u32,
-        cx: &mut Context,
-    ) {
+    fn on_outcome_query(&mut self, asker: RequestKey, id: CommitId, copy: u32, cx: &mut Context) {
         if self.repeat_earlier_refusal(&asker, cx) {
             return;
         }
         let acknowledged = acknowledged_seq_for(&asker, cx);
-        match cx.file.checker().seq_of_commit(commit_id) {
+        match cx.file.checker().seq_of_commit(id) {
             Some(seq) if seq <= acknowledged || mutant!(AgainIsTold) => {
                 send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
@@ -305,12 +294,12 @@ impl Master {
                 self.refuse_commit_for_space(&commit, cx);
                 MasterAnswer::NoSpace
             }
+            CommitVerdict::Accept if builder.is_none() && needs_several_steps(&commit, cx) => {
+                self.begin_large_commit(asker, commit, cx);
+                return Ok(());
+            }
             CommitVerdict::Accept => {
-                if builder.is_none() && needs_several_steps(&commit, cx) {
-                    self.begin_large_commit(asker, commit, cx)
-                } else {
-                    self.append_commit(asker, &request, builder, cx)
-                }
+                self.append_commit(asker, &request, builder, cx);
                 return Ok(());
             }
             CommitVerdict::InFlight(seq) => {
@@ -320,7 +309,8 @@ impl Master {
             CommitVerdict::AlreadyCommitted(seq) => MasterAnswer::Committed(seq),
             CommitVerdict::SendTouched => MasterAnswer::SendTouched,
             CommitVerdict::Conflict { why, dead, changed_by } => {
-                slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id, "node" => asker.reply_node.0, "why" => &why);
+                slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id,
+                    "node" => asker.reply_node.0, "why" => &why);
                 MasterAnswer::Conflict { why, dead, changed_by }
             }
             CommitVerdict::Refused(why) => MasterAnswer::Refused(why),
@@ -331,11 +321,8 @@ impl Master {
 
     /// Sends the answer to a commit. A refusal is remembered for repeated requests.
     fn answer_commit(&mut self, asker: RequestKey, answer: MasterAnswer, cx: &mut Context) {
-        let is_refusal = matches!(
-            answer,
-            MasterAnswer::Conflict { .. } | MasterAnswer::NoSpace | MasterAnswer::Refused(_)
-        );
-        if is_refusal {
+        use MasterAnswer::{Conflict, NoSpace, Refused};
+        if matches!(answer, Conflict { .. } | NoSpace | Refused(_)) {
             self.refused_commit_answers.insert(asker, answer.clone());
             while self.refused_commit_answers.len() > REMEMBERED_REFUSALS_MAX {
                 self.refused_commit_answers.pop_first();
@@ -391,56 +378,54 @@ impl Master {
             send_answer(asker, MasterAnswer::RegisterFirst, cx);
             return Ok(());
         }
-        match ask {
-            RequestToMaster::Commit(_) if self.is_commit_held(&asker) => {
-                self.answer_still_held(asker, cx)
-            }
-            RequestToMaster::Commit(commit) => {
+        self.serve(asker, ask, cx)
+    }
+
+    fn serve(&mut self, asker: RequestKey, request: Request, cx: &mut Context) -> HandlerResult {
+        let from = asker.reply_node;
+        match request {
+            Request::Commit(_) if self.is_commit_held(&asker) => self.answer_still_held(asker, cx),
+            Request::Commit(commit) => {
                 if check_commit_numbers(&asker, &commit, cx) {
                     return self.on_commit(asker, commit, cx);
                 }
             }
-            RequestToMaster::CommitAgain { commit_id, copy } => {
-                self.on_commit_outcome_query(asker, commit_id, copy, cx)
+            Request::CommitAgain { commit_id, copy } => {
+                self.on_outcome_query(asker, commit_id, copy, cx)
             }
-            RequestToMaster::NewOids { session, count } => {
+            Request::NewOids { session, count } => {
                 let count = count.min(BLOCK_OIDS_MAX);
                 self.grant_oids(OidRequest { request_key: asker, session, count }, cx);
             }
             // The request is its sender's confirmation of this epoch.
-            RequestToMaster::ConfirmedSync if self.confirm_rounds.is_majority_with(from) => {
+            Request::ConfirmedSync if self.confirm_rounds.is_majority_with(from) => {
                 self.answer_syncs(vec![asker], cx)
             }
-            RequestToMaster::Sync | RequestToMaster::ConfirmedSync => {
-                self.confirm_rounds.queue_read(asker)
-            }
-            RequestToMaster::Pack => {
+            Request::Sync | Request::ConfirmedSync => self.confirm_rounds.queue_read(asker),
+            Request::Pack => {
                 self.propose_pack(from, cx);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
-            RequestToMaster::PackSeen(generation) => {
+            Request::PackSeen(generation) => {
                 if check_reported_generation(&asker, generation, cx) {
                     self.on_clients_notified_of_pack(asker, generation, cx);
                 }
             }
-            RequestToMaster::StillCached(cached) => {
+            Request::StillCached(cached) => {
                 if check_reported_generation(&asker, cached.generation, cx) {
                     self.on_still_cached_report(asker, cached, cx);
                 }
             }
-            RequestToMaster::FirstRoot { session } => {
-                self.root_creation_arbiter.enqueue_request(
-                    asker,
-                    asker.session_key(session),
-                    cx.now,
-                );
+            Request::FirstRoot { session } => {
+                let session = asker.session_key(session);
+                self.root_creation_arbiter.enqueue_request(asker, session, cx.now);
             }
-            RequestToMaster::Turn(request) => self.on_turn_request(asker, request, cx),
-            RequestToMaster::Release { session } => {
+            Request::Turn(request) => self.on_turn_request(asker, request, cx),
+            Request::Release { session } => {
                 self.end_turn(&asker, session);
                 send_answer(asker, MasterAnswer::Done, cx);
             }
-            RequestToMaster::FreeSession { session } => {
+            Request::FreeSession { session } => {
                 let session = asker.session_key(session);
                 self.oids.free_session_oids(session);
                 self.root_creation_arbiter.forget_session(session);
@@ -454,9 +439,8 @@ impl Master {
     /// Proposes a pack for a client, which may ask repeatedly. The proposal is repeated only if the state has changed
     /// or the first one must have been lost.
     fn propose_pack(&mut self, from: NodeId, cx: &mut Context) {
-        if cx.control.pack().is_some()
-            || !self.pack_proposal_timer.take_if_due(ASK_AGAIN_MS, cx.now)
-        {
+        let is_packing = cx.control.pack().is_some();
+        if is_packing || !self.pack_proposal_timer.take_if_due(ASK_AGAIN_MS, cx.now) {
             return;
         }
         let generation = cx.file.generation().next().0;

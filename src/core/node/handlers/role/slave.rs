@@ -41,7 +41,7 @@ pub struct Slave {
 /// If wrong data arrives this often, the network is not the cause, and this node reports it to the master.
 const CORRUPT_APPENDS_TO_REPORT: u32 = 2;
 
-struct ParsedAppend {
+struct Append {
     epoch: Epoch,
     master_boot: BootId,
     generation: Generation,
@@ -55,8 +55,8 @@ struct ParsedAppend {
     piece: Option<TransactionPiece>,
 }
 
-fn parse_append(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
-    Ok(ParsedAppend {
+fn parse_append(append: pb::Append) -> Result<Append, wire::WireError> {
+    Ok(Append {
         epoch: Epoch(append.epoch),
         master_boot: BootId(append.boot),
         generation: Generation(append.generation),
@@ -72,7 +72,7 @@ fn parse_append(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
 }
 
 /// How a received transaction relates to this node's file: it extends the file, is in it already, or differs from it.
-enum ReceivedTransactionKind {
+enum Received {
     New(Bytes, Seq),
     Known(Seq),
     Fork,
@@ -104,9 +104,9 @@ impl Role {
         cx: &mut Context,
     ) -> HandlerResult {
         let append = parse_append(append).map_err(|error| format!("append: {error}"))?;
-        if !voter::check_epoch_plausible(from, "epoch of an append", append.epoch, cx)
-            || !may_accept_appends(cx)
-        {
+        let is_plausible =
+            voter::check_epoch_plausible(from, "epoch of an append", append.epoch, cx);
+        if !is_plausible || !may_accept_appends(cx) {
             return Ok(());
         }
         if append.epoch < cx.voter.promised() && !mutant!(AppendBelowPromise) {
@@ -120,12 +120,7 @@ impl Role {
     }
 
     /// Handles an append of an epoch that has ended. A piece of a long transaction is still useful.
-    fn on_stale_append(
-        &mut self,
-        from: NodeId,
-        append: ParsedAppend,
-        cx: &mut Context,
-    ) -> HandlerResult {
+    fn on_stale_append(&mut self, from: NodeId, append: Append, cx: &mut Context) -> HandlerResult {
         if let Some(piece) = &append.piece {
             let key = piece.key(append.generation, append.base_hash, append.prev);
             cx.file.keep_piece_of_ended_epoch(&key, piece)?;
@@ -144,7 +139,7 @@ impl Role {
     fn follow_sender_of_append(
         &mut self,
         from: NodeId,
-        append: &ParsedAppend,
+        append: &Append,
         cx: &mut Context,
     ) -> HandlerResult<Option<&mut Slave>> {
         match &*self {
@@ -159,17 +154,11 @@ impl Role {
         Ok(self.as_slave_mut().filter(|slave| slave.is_slave_of(from, append.master_boot)))
     }
 
-    pub fn become_slave_of(
-        &mut self,
-        epoch: Epoch,
-        master: NodeId,
-        master_boot: BootId,
-        cx: &mut Context,
-    ) {
+    pub fn become_slave_of(&mut self, epoch: Epoch, node: NodeId, boot: BootId, cx: &mut Context) {
         *self = Role::Slave(Slave {
             epoch,
-            master,
-            master_boot,
+            master: node,
+            master_boot: boot,
             has_matched_append: false,
             verified_seq: Seq(0),
             announced: Tip::default(),
@@ -205,7 +194,7 @@ impl Slave {
         self.master == master && self.master_boot == boot
     }
 
-    fn on_append(&mut self, append: &ParsedAppend, cx: &mut Context) -> HandlerResult {
+    fn on_append(&mut self, append: &Append, cx: &mut Context) -> HandlerResult {
         if (append.generation, append.base_hash) != (cx.file.generation(), cx.file.base_hash()) {
             refuse_append(self.master, append, cx);
             return Ok(());
@@ -231,24 +220,22 @@ impl Slave {
         }
     }
 
-    fn append_transactions(&mut self, append: &ParsedAppend, cx: &mut Context) -> HandlerResult {
+    fn append_transactions(&mut self, append: &Append, cx: &mut Context) -> HandlerResult {
         let old_tip = cx.file.tip();
         let mut appended = Vec::new();
         let mut comparison = Comparison::equal_up_to(append.prev.seq);
         let mut outcome = Ok(());
         for tx in shelf::split_transactions(&append.transactions) {
-            let received =
-                tx.map_err(|error| BadMessage::from(format!("append: {error}"))).and_then(|tx| {
-                    verify_and_append(append, append.transactions.slice_ref(tx), None, cx)
-                });
-            match received {
-                Ok(ReceivedTransactionKind::New(bytes, seq)) => {
+            let tx = tx.map_err(|error| BadMessage::from(format!("append: {error}")));
+            let bytes = tx.map(|tx| append.transactions.slice_ref(tx));
+            match bytes.and_then(|bytes| verify_and_append(append, bytes, None, cx)) {
+                Ok(Received::New(bytes, seq)) => {
                     appended.push(bytes);
                     comparison.equal_up_to = seq;
                 }
-                Ok(ReceivedTransactionKind::Known(seq)) => comparison.equal_up_to = seq,
-                Ok(ReceivedTransactionKind::NoSpace) => break,
-                Ok(ReceivedTransactionKind::Fork) => {
+                Ok(Received::Known(seq)) => comparison.equal_up_to = seq,
+                Ok(Received::NoSpace) => break,
+                Ok(Received::Fork) => {
                     refuse_append(self.master, append, cx);
                     comparison.is_forked = true;
                     break;
@@ -259,7 +246,7 @@ impl Slave {
                 }
             }
         }
-        self.count_corrupt_appends(&outcome, append, cx);
+        self.count_corrupt_appends(outcome.is_ok(), append, cx);
         // Appended transactions are in the file, even if something after them in the message was wrong.
         self.learn_positions(append, comparison, old_tip.seq, cx);
         if !appended.is_empty() {
@@ -273,7 +260,7 @@ impl Slave {
 
     fn receive_transaction_piece(
         &mut self,
-        append: &ParsedAppend,
+        append: &Append,
         piece: &TransactionPiece,
         cx: &mut Context,
     ) -> HandlerResult {
@@ -302,7 +289,7 @@ impl Slave {
             && append.prev == tip
         {
             let appended = append_assembled(append, &key.end, bytes, chain, cx);
-            self.count_corrupt_appends(&appended, append, cx);
+            self.count_corrupt_appends(appended.is_ok(), append, cx);
             outcome = appended.and(outcome);
         }
         let has_whole = append.prev.seq < tip.seq || cx.file.tip().seq > tip.seq;
@@ -316,7 +303,7 @@ impl Slave {
 
     /// Takes only the committed position from an append, while there is no space for transactions. The answer repeats
     /// the number of an earlier append, so the master does not resume its stream.
-    fn take_position(&mut self, append: &ParsedAppend, cx: &mut Context) -> HandlerResult {
+    fn take_position(&mut self, append: &Append, cx: &mut Context) -> HandlerResult {
         let tip = cx.file.tip().seq;
         if append.prev.seq <= tip && is_readable_in_file(&append.prev, cx)? {
             self.learn_positions(append, Comparison::equal_up_to(append.prev.seq), tip, cx);
@@ -337,20 +324,14 @@ impl Slave {
 
     /// If the same transaction is wrong twice, this node reports it to the master, whose disk may return other bytes
     /// than were written.
-    fn count_corrupt_appends(
-        &mut self,
-        outcome: &HandlerResult,
-        append: &ParsedAppend,
-        cx: &mut Context,
-    ) {
-        if outcome.is_ok() {
+    fn count_corrupt_appends(&mut self, is_intact: bool, append: &Append, cx: &mut Context) {
+        if is_intact {
             self.corrupt_append_streak = None;
             return;
         }
         let tip = cx.file.tip();
-        let times =
-            self.corrupt_append_streak.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times)
-                + 1;
+        let streak = self.corrupt_append_streak.filter(|(at, _)| *at == tip);
+        let times = streak.map_or(0, |(_, times)| times) + 1;
         self.corrupt_append_streak = Some((tip, times));
         if times >= CORRUPT_APPENDS_TO_REPORT {
             let mut reply =
@@ -365,7 +346,7 @@ impl Slave {
     /// node's file before the append.
     fn learn_positions(
         &mut self,
-        append: &ParsedAppend,
+        append: &Append,
         comparison: Comparison,
         old_tip: Seq,
         cx: &mut Context,
@@ -394,9 +375,9 @@ impl Slave {
         let has_chain = commit.seq <= tip && cx.file.shelf().has_tip(&commit).unwrap_or(false);
         // If the chain of the announced position is not in this file, only its seq is used: it says how much of the
         // verified part is committed. It must be plausible.
+        let near = not_far_ahead("commit position", commit.seq.0, equal_up_to.0, SEQ_AHEAD_MAX);
         if !has_chain
-            && let Err(number) =
-                not_far_ahead("commit position", commit.seq.0, equal_up_to.0, SEQ_AHEAD_MAX)
+            && let Err(number) = near
             && !mutant!(FarSeqBelieved)
         {
             return consensus::report_implausible(self.master, &number.to_string(), cx);
@@ -487,11 +468,11 @@ fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
 
 /// Verifies and appends one transaction. `known_chain`: its chain after this node's tip, if already computed.
 fn verify_and_append(
-    append: &ParsedAppend,
+    append: &Append,
     bytes: Bytes,
     known_chain: Option<Chain>,
     cx: &mut Context,
-) -> HandlerResult<ReceivedTransactionKind> {
+) -> HandlerResult<Received> {
     let tip = cx.file.tip();
     let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
     if seq <= tip.seq {
@@ -499,11 +480,7 @@ fn verify_and_append(
         let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
         let mine = cx.file.shelf().tip_at(seq)?;
         let is_same = mine.is_some_and(|tip| tip.chain == chain) || mutant!(ChainNotCompared);
-        return Ok(if is_same {
-            ReceivedTransactionKind::Known(seq)
-        } else {
-            ReceivedTransactionKind::Fork
-        });
+        return Ok(if is_same { Received::Known(seq) } else { Received::Fork });
     }
     let tx = match known_chain {
         Some(chain) => shelf::verify_with_computed_chain(chain, &bytes),
@@ -511,24 +488,24 @@ fn verify_and_append(
     };
     let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
     cx.file.shelf().check_next(&tx).map_err(|why| format!("append: {why}"))?;
-    if tx.meta.epoch > append.epoch {
-        return refuse(format!(
-            "append: seq {seq} is of epoch {}, which is later than the append's",
-            tx.meta.epoch
-        ));
+    let epoch = tx.meta.epoch;
+    if epoch > append.epoch {
+        let why =
+            format!("append: seq {seq} is of epoch {epoch}, which is later than the append's");
+        return refuse(why);
     }
     // An epoch start is tiny, and without it no master could serve reads.
     let is_epoch_start = matches!(tx.meta.kind, shelf::TransactionKind::EpochStart);
     if !is_epoch_start && !check_space_or_pause_appends(bytes.len() as u64, cx) {
-        return Ok(ReceivedTransactionKind::NoSpace);
+        return Ok(Received::NoSpace);
     }
     cx.file.append_in_memory(&tx, bytes.clone());
-    Ok(ReceivedTransactionKind::New(bytes, seq))
+    Ok(Received::New(bytes, seq))
 }
 
 /// Verifies and writes a transaction that has arrived in pieces. After an error the master sends all of it again.
 fn append_assembled(
-    append: &ParsedAppend,
+    append: &Append,
     end: &Tip,
     bytes: Bytes,
     chain: Chain,
@@ -539,17 +516,17 @@ fn append_assembled(
     let received = if bytes.ends_with(&end.chain.0) {
         verify_and_append(append, bytes, Some(chain), cx)?
     } else {
-        ReceivedTransactionKind::Fork
+        Received::Fork
     };
     match received {
-        ReceivedTransactionKind::New(bytes, _) => local_file::write_appended(offset, bytes, cx),
-        ReceivedTransactionKind::NoSpace => {}
+        Received::New(bytes, _) => local_file::write_appended(offset, bytes, cx),
+        Received::NoSpace => {}
         _ => return refuse(format!("the received pieces are not {end}")),
     }
     Ok(())
 }
 
-fn refuse_append(to: NodeId, append: &ParsedAppend, cx: &mut Context) {
+fn refuse_append(to: NodeId, append: &Append, cx: &mut Context) {
     let reply = unmatched_append_reply(append.master_boot, &cx.file.coarse_sample_tips(), cx);
     cx.send(to, Kind::AppendReply(pb::AppendReply { number: append.append_number, ..reply }));
 }

@@ -36,23 +36,14 @@ impl CampaignBackoff {
 
     /// Notes a new term without a leader. The wait doubles with each such term. It grows with this node's
     /// `rank` among the `voters`, so that two nodes do not split the votes again and again.
-    pub(super) fn begin_leaderless_term(
-        &mut self,
-        term: u64,
-        rank: usize,
-        voters: usize,
-        now: Now,
-    ) {
+    pub fn begin_leaderless_term(&mut self, term: u64, rank: usize, voters: usize, now: Now) {
         let failed = self.leaderless_terms;
         self.term = term;
         self.leaderless_terms = failed.saturating_add(1);
         self.has_yielded_in_term = false;
         let steps_ms = CAMPAIGN_STEP_MS * (voters + 1 + 2 * rank) as u64;
-        let wait_ms = if !mutant!(CampaignWithoutBackoff) {
-            steps_ms << failed.min(DOUBLINGS_MAX)
-        } else {
-            0
-        };
+        let doubled_ms = steps_ms << failed.min(DOUBLINGS_MAX);
+        let wait_ms = if !mutant!(CampaignWithoutBackoff) { doubled_ms } else { 0 };
         self.election = Some((now, wait_ms));
     }
 

@@ -23,6 +23,9 @@ use crate::raft::{Driver, DriverError, HEARTBEAT_MESSAGE_TYPE, RaftOutput, SYNCS
 use crate::storage::DiskError;
 use crate::types::NodeId;
 
+/// The result of checking a number that a peer has sent.
+pub type NumberCheck = Result<(), ImplausibleNumber>;
+
 /// Gives a peer's message to Raft, unless this node must not take part or the message is implausible.
 pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> HandlerResult {
     if message.from != from.0 {
@@ -36,11 +39,8 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
     if cx.voter.quarantine().is_some() || (silent && votes) {
         return Ok(());
     }
-    if let Err(number) = check_snapshot_position(&message) {
-        report_implausible(from, &number.to_string(), cx);
-        return Ok(());
-    }
-    if replaces_own_disk(&message, cx) {
+    let position = check_snapshot_position(&message);
+    if !check_plausible(from, position, cx) || replaces_own_disk(&message, cx) {
         return Ok(());
     }
     forget_dead_leader_on_vote(&message, cx);
@@ -126,6 +126,11 @@ pub fn report_implausible(from: NodeId, what: &str, cx: &mut Context) {
     }
 }
 
+/// Returns whether a peer's number has passed its check, and reports it if not.
+pub fn check_plausible(from: NodeId, check: NumberCheck, cx: &mut Context) -> bool {
+    check.map_err(|number| report_implausible(from, &number.to_string(), cx)).is_ok()
+}
+
 /// The shell has noticed something unusual about a peer. An empty `what` means that the condition has ended.
 pub fn on_peer_oddity(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context) {
     if what.is_empty() {
@@ -195,11 +200,11 @@ fn new_command(kind: CommandKind, cx: &Context) -> Command {
 /// On the leader: proposes a command for an administrator who waits for the result. After an error the command is
 /// not in the log and never will be.
 pub fn propose_admin_command(
-    asked: Asked,
+    origin: Asked,
     kind: CommandKind,
     cx: &mut Context,
 ) -> Result<(), Refusal> {
-    let command = Command { asked: Some(asked), ..new_command(kind, cx) };
+    let command = Command { asked: Some(origin), ..new_command(kind, cx) };
     propose_as_leader(&command, cx)
 }
 
@@ -226,14 +231,14 @@ pub fn check_members_know_command(command: &Command, cx: &Context) -> Result<(),
         }
     };
     let Some(member) = cx.control.member_lacking_level(command.level, known) else { return Ok(()) };
-    Err(format!(
+    let why = format!(
         "{} does not answer, or runs a version that does not know this command: see `packmaster ctl upgrade check`",
         member.name
-    )
-    .into())
+    );
+    Err(why.into())
 }
 
-/// On the leader: takes a command from any node. A request for a pack is checked first (`ControllerRunner::run_controller`).
+/// On the leader: takes a command from any node. `ControllerRunner` first checks a request for a pack.
 pub fn queue_or_propose_command(command: Command, cx: &mut Context) {
     match &command.kind {
         Some(CommandKind::PackStart(_)) => cx.raft.unchecked_pack_requests.push(command),
@@ -271,12 +276,11 @@ fn is_repeated_by(earlier: &Command, later: &Command) -> bool {
 
 /// The fence that is in this node's log, and will end the present epoch if Raft commits it.
 pub fn unapplied_fence(cx: &Context) -> Option<FenceCommand> {
-    unapplied_commands(cx).filter(|command| command.on_epoch == cx.control.epoch().0).find_map(
-        |command| match command.kind? {
-            CommandKind::Fence(fence) => Some(fence),
-            _ => None,
-        },
-    )
+    let epoch = cx.control.epoch().0;
+    unapplied_commands(cx).find_map(|command| match command.kind? {
+        CommandKind::Fence(fence) if command.on_epoch == epoch => Some(fence),
+        _ => None,
+    })
 }
 
 pub fn log_new_decisions(before: &State, cx: &Context) {
@@ -482,7 +486,7 @@ fn changes_members(command: &Command) -> bool {
 
 /// The data of a snapshot contains the Raft index and term at which it was taken. The message must name the same ones,
 /// because they become the end of this node's log. With wrong ones, no leader could ever continue this log.
-pub fn check_snapshot_position(message: &RaftMessage) -> Result<(), ImplausibleNumber> {
+pub fn check_snapshot_position(message: &RaftMessage) -> NumberCheck {
     let Some(snapshot) = &message.snapshot else { return Ok(()) };
     let place = SnapshotPlace::decode(&snapshot.data[..]).unwrap_or_default();
     if place == SnapshotPlace::default() || mutant!(FarIndexBelieved) {
@@ -492,12 +496,12 @@ pub fn check_snapshot_position(message: &RaftMessage) -> Result<(), ImplausibleN
         ("snapshot index", snapshot.index, place.raft_index),
         ("snapshot term", snapshot.term, place.raft_term),
     ];
-    match both.into_iter().find(|(_, theirs, ours)| theirs != ours) {
-        Some((field, theirs, ours)) => {
-            Err(ImplausibleNumber { field, peer_value: theirs, own_value: ours })
+    for (field, peer_value, own_value) in both {
+        if peer_value != own_value {
+            return Err(ImplausibleNumber { field, peer_value, own_value });
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
 #[cfg(test)]

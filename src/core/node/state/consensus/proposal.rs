@@ -8,7 +8,7 @@
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Command, RestoreSeal};
 
-use crate::node::state::{Context, HandlerResult, consensus, peers};
+use crate::node::state::{Context, HandlerResult, consensus, peers, refuse};
 use crate::plausible::{ImplausibleNumber, OID_AHEAD_MAX, SEQ_AHEAD_MAX, not_far_ahead};
 use crate::types::NodeId;
 
@@ -20,15 +20,13 @@ pub fn check_peer_proposal(
     cx: &mut Context,
 ) -> HandlerResult<bool> {
     let number = match command.kind.as_ref() {
-        None => return Err("a command of an unknown kind".into()),
+        None => return refuse("a command of an unknown kind"),
         Some(Kind::Fence(_) | Kind::Elect(_) | Kind::Opened(_) | Kind::Rejoin(_)) => {
-            return Err("only the Raft leader proposes fences, elections and openings".into());
+            return refuse("only the Raft leader proposes fences, elections and openings");
         }
-        Some(Kind::ArchiverNamed(_)) => {
-            return Err("only the Raft leader names the archiver".into());
-        }
+        Some(Kind::ArchiverNamed(_)) => return refuse("only the Raft leader names the archiver"),
         Some(Kind::MemberStep(_)) => {
-            return Err("only the Raft leader changes the members step by step".into());
+            return refuse("only the Raft leader changes the members step by step");
         }
         Some(
             Kind::Setting(_)
@@ -44,7 +42,7 @@ pub fn check_peer_proposal(
             | Kind::MemberSet(_)
             | Kind::RestoreStart(_),
         ) => {
-            return Err("only the Raft leader proposes what administrators request".into());
+            return refuse("only the Raft leader proposes what administrators request");
         }
         Some(Kind::MemberUp(up)) => {
             let node = up.member.as_ref().map_or(0, |member| member.id);
@@ -57,19 +55,15 @@ pub fn check_peer_proposal(
         Some(Kind::PackReady(ready)) => check_sender("node that is ready", ready.node, from),
         Some(Kind::TailLost(lost)) => check_sender("node that lost a tail", lost.node, from),
         Some(Kind::RestoreSeal(RestoreSeal { seal: None, .. })) => {
-            return Err("a restore's seal without a seal".into());
+            return refuse("a restore's seal without a seal");
         }
         Some(Kind::PackSeal(seal) | Kind::RestoreSeal(RestoreSeal { seal: Some(seal), .. })) => {
             if !check_sender_is_master(from, command, cx) {
                 return Ok(false);
             }
             // The state checks that P is not after F.
-            not_far_ahead(
-                "F of a seal",
-                seal.cut_seq,
-                peers::newest_known_seq(from, cx),
-                SEQ_AHEAD_MAX,
-            )
+            let known = peers::newest_known_seq(from, cx);
+            not_far_ahead("F of a seal", seal.cut_seq, known, SEQ_AHEAD_MAX)
         }
         Some(Kind::OidBlock(block)) => {
             if !check_sender_is_master(from, command, cx) {
@@ -84,10 +78,7 @@ pub fn check_peer_proposal(
         }
         Some(Kind::PackStart(_) | Kind::PackCancel(_)) => Ok(()),
     };
-    if let Err(number) = &number {
-        consensus::report_implausible(from, &number.to_string(), cx);
-    }
-    Ok(number.is_ok())
+    Ok(consensus::check_plausible(from, number, cx))
 }
 
 /// Whether the command, which only a master may send, comes from the elected master of this epoch. A master that
@@ -97,22 +88,16 @@ fn check_sender_is_master(from: NodeId, command: &Command, cx: &mut Context) -> 
     let master = cx.control.master().map(|(master, _)| master);
     let present = command.on_epoch == cx.control.epoch().0;
     if let Some(ours) = master.filter(|master| *master != from && present) {
-        let number = ImplausibleNumber {
-            field: "master of the epoch",
-            peer_value: from.0,
-            own_value: ours.0,
-        };
+        let field = "master of the epoch";
+        let number = ImplausibleNumber { field, peer_value: from.0, own_value: ours.0 };
         consensus::report_implausible(from, &number.to_string(), cx);
     }
     present && master == Some(from)
 }
 
 fn check_sender(field: &'static str, node: u64, from: NodeId) -> Result<(), ImplausibleNumber> {
-    if node == from.0 {
-        Ok(())
-    } else {
-        Err(ImplausibleNumber { field, peer_value: node, own_value: from.0 })
-    }
+    let number = ImplausibleNumber { field, peer_value: node, own_value: from.0 };
+    if node == from.0 { Ok(()) } else { Err(number) }
 }
 
 #[cfg(test)]

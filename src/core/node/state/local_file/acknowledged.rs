@@ -25,8 +25,8 @@ pub struct AcknowledgedPosition {
     /// The newest transaction that may be acknowledged to clients. It can only be above `committed` with durability
     /// `local`, on a node that is or was master.
     seq: Seq,
-    /// Acknowledged transactions above the committed position: the last one of each interval of `ACK_TIME_RESOLUTION_MS`, and
-    /// when it was acknowledged.
+    /// Acknowledged transactions above the committed position: the last one of each interval of
+    /// `ACK_TIME_RESOLUTION_MS`, and when it was acknowledged.
     uncommitted_ack_times: VecDeque<(Seq, Now)>,
     /// When `seq` last increased, or when the first commit began to wait for that.
     waiting_since: Now,

@@ -36,13 +36,9 @@ pub fn cut_file_back(point: Tip, whose: &str, cx: &mut Context) {
         return;
     }
     let generation = cx.file.shelf.generation();
-    let keep_as = format!(
-        "orphans/g{:08}-seq{}-{}-{}.orphan",
-        generation.0,
-        point.seq.next(),
-        tip.seq,
-        &tip.chain.to_string()[..8]
-    );
+    let first = point.seq.next();
+    let chain = &tip.chain.to_string()[..8];
+    let keep_as = format!("orphans/g{:08}-seq{first}-{}-{chain}.orphan", generation.0, tip.seq);
     let unreported = cx.unreported_cut_tails.unreported_count();
     let lost = local_file::record_lost_commits(point.seq, &keep_as, cx);
     let header = format!(

@@ -13,9 +13,7 @@ use crate::delays::{
 };
 use crate::durus::ReadError;
 use crate::node::state::{Context, DamageAssessment, Event, local_file, members};
-use crate::shelf::{
-    DamageReportingError, Shelf, ShelfError, blocks_covering, is_unreadable_index_error,
-};
+use crate::shelf::{DamageReportingError, Shelf, ShelfError, is_unreadable_index_error};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
@@ -159,16 +157,13 @@ impl DamagedBlockTable {
         let times = again.map_or(0, |(_, times)| *times);
         let pause_ms = (REPAIR_AGAIN_MS << times.min(7)).min(REPAIR_AGAIN_MS_MAX);
         let next_repair_us = now.mono_us + if times == 0 { 0 } else { 1000 * pause_ms };
-        let repair_blocker = RepairBlocker::New;
-        self.suspects.insert(
-            key,
-            SuspectBlock {
-                found_at: now,
-                next_repair_us,
-                retry_pause_ms: REPAIR_AGAIN_MS,
-                repair_blocker,
-            },
-        );
+        let suspect = SuspectBlock {
+            found_at: now,
+            next_repair_us,
+            retry_pause_ms: REPAIR_AGAIN_MS,
+            repair_blocker: RepairBlocker::New,
+        };
+        self.suspects.insert(key, suspect);
     }
 
     pub fn mark_blocks_intact(
@@ -189,11 +184,8 @@ impl DamagedBlockTable {
 
 impl LocalFile {
     pub fn shelf_of(&self, generation: Generation) -> Option<&Shelf> {
-        if generation == self.generation() {
-            Some(&self.shelf)
-        } else {
-            self.old_shelves.get(&generation)
-        }
+        let is_current = generation == self.generation();
+        if is_current { Some(&self.shelf) } else { self.old_shelves.get(&generation) }
     }
 
     fn shelves(&self) -> impl Iterator<Item = &Shelf> {
@@ -352,6 +344,7 @@ pub fn has_lasting_damage(ms: u64, cx: &Context) -> bool {
     })
 }
 
+/// Whether the current file has a damaged block that no peer could send.
 pub fn nobody_repairs(cx: &Context) -> bool {
     suspects_in_current_file(cx).any(SuspectBlock::is_beyond_repair)
 }
@@ -379,23 +372,17 @@ fn repair_blocker_text(why: &RepairBlocker, cx: &Context) -> String {
 }
 
 pub fn corruption_report(cx: &Context) -> Option<pb::Rot> {
-    let DamagedBlockTable {
-        suspects,
-        found_block_count,
-        repaired_block_count,
-        vouched_block_count,
-        ..
-    } = &cx.damage;
-    if *found_block_count == 0 {
+    let damage = &cx.damage;
+    if damage.found_block_count == 0 {
         return None;
     }
     let mut report = pb::Rot {
-        found_blocks: *found_block_count,
-        repaired_blocks: *repaired_block_count,
-        vouched_blocks: *vouched_block_count,
+        found_blocks: damage.found_block_count,
+        repaired_blocks: damage.repaired_block_count,
+        vouched_blocks: damage.vouched_block_count,
         bad: Vec::new(),
     };
-    for ((generation, offset), suspect) in suspects {
+    for ((generation, offset), suspect) in &damage.suspects {
         if let Some(last) = report.bad.last_mut().filter(|last| last.generation == generation.0) {
             last.blocks += 1;
             continue;
@@ -423,9 +410,6 @@ pub fn corruption_report(cx: &Context) -> Option<pb::Rot> {
 /// Marks the block after `tip` as suspect, because a slave reports that the data there has a wrong chain.
 pub fn mark_block_after_tip_suspect(tip: &Tip, cx: &mut Context) {
     if tip.offset < cx.file.durable.offset && cx.file.shelf.has_tip(tip).unwrap_or(false) {
-        let generation = cx.file.shelf.generation();
-        blocks_covering(tip.offset, tip.offset + 1)
-            .take(1)
-            .for_each(|block| mark_block_suspect(generation, block, cx));
+        mark_block_suspect(cx.file.generation(), tip.offset - tip.offset % CHECK_BLOCK, cx);
     }
 }

@@ -13,7 +13,7 @@ use crate::storage::task::DiskTask;
 use crate::types::{Chain, Generation, Now, Seq, Tip};
 
 /// Unless the next file lacks only what was just appended, it is re-chained in steps of this many bytes, with pauses of
-/// `RECHAIN_STEP_EVERY_US`, because the core's thread must also answer clients. (A step takes about 0.6 ms in every 2 ms.)
+/// `RECHAIN_STEP_EVERY_US`, because the core's thread must also answer clients: about 0.6 ms of work in every 2 ms.
 pub const FOLLOW_BYTES: u64 = 64 << 10;
 /// A promise or an election does this many steps at once (1 MiB) if this node has not reported yet that it is ready.
 /// The other nodes do not rely on the next file then, and re-chaining all of the rest could block the node for long.
@@ -51,21 +51,19 @@ impl NextGenerationFile {
 
     /// Progress: the last transaction, and how many bytes of the next one are done.
     fn rechain_progress(&self) -> (Seq, usize) {
-        (
-            self.shelf.tip().seq,
-            self.long_transaction_rechain
-                .as_ref()
-                .map_or(0, LongTransactionRechain::read_byte_count),
-        )
+        let long = self.long_transaction_rechain.as_ref();
+        (self.shelf.tip().seq, long.map_or(0, LongTransactionRechain::read_byte_count))
     }
 }
 
 impl LocalFile {
+    fn is_next_file_ready_and_moving(&self) -> bool {
+        self.next_file.as_ref().is_some_and(|next| next.is_reported_ready && !next.is_rechain_stuck)
+    }
+
     /// Whether the next file, which this node has reported as ready, will soon be complete again.
     pub fn is_next_file_catching_up(&self) -> bool {
-        let is_coming =
-            |next: &NextGenerationFile| next.is_reported_ready && !next.is_rechain_stuck;
-        self.next_file.as_ref().is_some_and(is_coming) && self.next_complete().is_none()
+        self.is_next_file_ready_and_moving() && self.next_complete().is_none()
     }
 
     /// Generation and base hash of the next file, if it has everything that the current file has.
@@ -125,7 +123,7 @@ pub fn rechain_due_us(cx: &Context) -> Option<u64> {
 /// Whether this node only waits for the others to build. Then its next file may lack the newest transactions, so that
 /// not every commit waits for the syncs of two files. A promise re-chains the rest (`rechain_at_once`).
 pub fn is_rechaining_in_batches(cx: &Context) -> bool {
-    cx.file.next_file.as_ref().is_some_and(|next| next.is_reported_ready && !next.is_rechain_stuck)
+    cx.file.is_next_file_ready_and_moving()
         && cx.control.pack().is_some_and(|pack| pack.ready.contains(&cx.setup.id))
         && cx.control.pending_election().is_none()
         && cx.voter.promised() <= cx.control.epoch()
@@ -144,13 +142,8 @@ pub fn rechain_into_next_file(bytes_max: u64, cx: &mut Context) {
     let Some(next) = &mut cx.file.next_file else { return };
     next.last_rechain_time = cx.now;
     let before = next.rechain_progress();
-    let done = rechain_onto(
-        &cx.file.shelf,
-        &mut next.shelf,
-        &mut next.long_transaction_rechain,
-        bytes_max,
-        long_min,
-    );
+    let long = &mut next.long_transaction_rechain;
+    let done = rechain_onto(&cx.file.shelf, &mut next.shelf, long, bytes_max, long_min);
     next.is_rechain_stuck =
         next.rechain_progress() == before && next.shelf.tip().seq < cx.file.shelf.tip().seq;
     let Some((tip, offset, bytes)) = done else { return };
@@ -163,8 +156,7 @@ pub fn rechain_into_next_file(bytes_max: u64, cx: &mut Context) {
 }
 
 pub fn next_is_elected(cx: &Context) -> bool {
-    let next =
-        cx.file.next_file.as_ref().map(|next| (next.shelf.generation(), next.shelf.base_hash()));
-    let current = cx.control.generation().map(|record| (record.number, record.base_hash));
-    next.is_some() && next == current
+    let Some(next) = &cx.file.next_file else { return false };
+    let elected = cx.control.generation().map(|record| (record.number, record.base_hash));
+    elected == Some((next.shelf.generation(), next.shelf.base_hash()))
 }

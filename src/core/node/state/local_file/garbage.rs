@@ -32,10 +32,8 @@ pub enum DamageRelevance {
 pub fn examination(cx: &Context) -> Option<&DamageAssessment> {
     let shelf = &cx.file.shelf;
     let examination = cx.damage.assessment.as_ref()?;
-    examination
-        .damage_map
-        .still_describes(shelf, cx.damage.suspect_offsets(shelf.generation()))
-        .then_some(examination)
+    let suspects = cx.damage.suspect_offsets(shelf.generation());
+    examination.damage_map.still_describes(shelf, suspects).then_some(examination)
 }
 
 /// The map for skipping all damage, if it is valid for a job that reads the state after this transaction.
@@ -58,11 +56,8 @@ pub fn is_damage_only_garbage(cx: &Context) -> bool {
 /// pack needs a master, and ends with an election.
 pub fn damage_offset_for_election(cx: &Context) -> Option<u64> {
     let is_packed = examination(cx).is_some() && cx.file.next_complete().is_some();
-    if is_damage_only_garbage(cx) || is_packed {
-        None
-    } else {
-        local_file::first_suspect_offset(cx)
-    }
+    let is_harmless = is_damage_only_garbage(cx) || is_packed;
+    if is_harmless { None } else { local_file::first_suspect_offset(cx) }
 }
 
 pub fn record_damage_relevance(finding: DamageRelevance, cx: &mut Context) {
@@ -88,14 +83,12 @@ pub fn record_damage_relevance(finding: DamageRelevance, cx: &mut Context) {
 
 /// For the heartbeat: what the damaged blocks of the current file hold, also as words to add to a sentence.
 pub(super) fn describe_damage_content(cx: &Context) -> (DamageContent, String) {
-    match examination(cx).map(|found| &found.relevance) {
-        None => (DamageContent::Repairing, String::new()),
-        Some(DamageRelevance::Pending) => {
+    let Some(found) = examination(cx) else { return (DamageContent::Repairing, String::new()) };
+    match &found.relevance {
+        DamageRelevance::Pending => {
             (DamageContent::Examining, "; the node examines whether it is garbage".into())
         }
-        Some(DamageRelevance::Garbage) => {
-            (DamageContent::Garbage, "; it holds only garbage".into())
-        }
-        Some(DamageRelevance::Needed(why)) => (DamageContent::Needed, format!("; {why}")),
+        DamageRelevance::Garbage => (DamageContent::Garbage, "; it holds only garbage".into()),
+        DamageRelevance::Needed(why) => (DamageContent::Needed, format!("; {why}")),
     }
 }

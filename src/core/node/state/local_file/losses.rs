@@ -36,7 +36,7 @@ pub struct UnreportedCutTails {
 }
 
 impl UnreportedCutTails {
-    /// `untold`: losses that earlier processes of this node have not reported.
+    /// `lost_tails`: losses that earlier processes of this node have not reported.
     pub fn new(lost_tails: Vec<TailLost>) -> UnreportedCutTails {
         UnreportedCutTails { lost_tails, report_timer: RetryTimer::default() }
     }
@@ -45,9 +45,9 @@ impl UnreportedCutTails {
         self.lost_tails.len()
     }
 
-    /// Drops all losses but the first `untold` ones, since the file was not cut back after all.
-    pub fn truncate(&mut self, untold: usize) {
-        self.lost_tails.truncate(untold);
+    /// Drops all losses but the first `count` ones, since the file was not cut back after all.
+    pub fn truncate(&mut self, count: usize) {
+        self.lost_tails.truncate(count);
     }
 }
 
@@ -98,17 +98,15 @@ pub fn report_lost_tails(cx: &mut Context) {
     let control = &cx.control;
     // This node's copy of the state may not have reached the end of that epoch yet.
     let is_over = |lost: &TailLost| control.epoch().0 > lost.epoch;
-    cx.unreported_cut_tails
-        .lost_tails
-        .retain(|lost| !is_over(lost) || control.may_be_lost(lost).is_ok());
-    let due = cx.unreported_cut_tails.report_timer.is_due(LOSS_AGAIN_MS, cx.now);
+    let unreported = &mut cx.unreported_cut_tails;
+    unreported.lost_tails.retain(|lost| !is_over(lost) || control.may_be_lost(lost).is_ok());
+    let due = unreported.report_timer.is_due(LOSS_AGAIN_MS, cx.now);
     if !due || cx.raft.driver().leader().is_none() {
         return;
     }
-    let judged: Vec<TailLost> =
-        cx.unreported_cut_tails.lost_tails.iter().filter(|lost| is_over(lost)).cloned().collect();
+    let judged = Vec::from_iter(unreported.lost_tails.iter().filter(|lost| is_over(lost)).cloned());
     if !judged.is_empty() {
-        cx.unreported_cut_tails.report_timer = RetryTimer::since(cx.now);
+        unreported.report_timer = RetryTimer::since(cx.now);
     }
     for lost in judged {
         consensus::propose(CommandKind::TailLost(lost), cx);
@@ -122,24 +120,18 @@ pub fn read_earlier_losses(disk: &dyn Disk, node: NodeId) -> Result<Vec<TailLost
     let mut names: Vec<String> = names.collect();
     names.sort();
     let newest = names.split_off(names.len().saturating_sub(ORPHANS_READ_MAX));
-    Ok(newest
-        .iter()
-        .flat_map(|name| read_orphan_losses(disk, name, node).unwrap_or_default())
-        .collect())
+    let losses_in = |name: &String| read_orphan_losses(disk, name, node).unwrap_or_default();
+    Ok(newest.iter().flat_map(losses_in).collect())
 }
 
-fn read_orphan_losses(
-    disk: &dyn Disk,
-    name: &str,
-    node: NodeId,
-) -> Result<Vec<TailLost>, DiskError> {
+fn read_orphan_losses(disk: &dyn Disk, name: &str, me: NodeId) -> Result<Vec<TailLost>, DiskError> {
     let file = disk.open(name)?;
     let mut head = vec![0; file.len()?.min(ORPHAN_HEADER_BYTES_MAX) as usize];
     file.read_at(0, &mut head)?;
     let text = String::from_utf8_lossy(&head);
     let header = text.split("\n\n").next().unwrap_or_default();
     let lines = header.lines().filter_map(|line| line.strip_prefix(LOST_COMMITS_LINE_PREFIX));
-    Ok(lines.filter_map(|line| parse_lost_tail_line(line, name, node)).collect())
+    Ok(lines.filter_map(|line| parse_lost_tail_line(line, name, me)).collect())
 }
 
 fn parse_lost_tail_line(line: &str, kept: &str, node: NodeId) -> Option<TailLost> {

@@ -277,18 +277,14 @@ pub fn make_file_current(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
 }
 
 pub fn assert_positions_within_file(cx: &Context) {
-    let tip = cx.file.shelf.tip();
+    let LocalFile { shelf, committed, durable, .. } = &cx.file;
+    let cut = shelf.cut();
+    let tip = shelf.tip();
+    let acknowledged = cx.acknowledged_position.seq();
     assert!(
-        cx.file.shelf.cut() <= tip.seq
-            && cx.file.durable.seq <= tip.seq
-            && cx.file.committed <= tip.seq
-            && cx.acknowledged_position.seq() <= tip.seq,
-        "positions out of order: cut {} committed {} acknowledged {} durable {} tip {}",
-        cx.file.shelf.cut(),
-        cx.file.committed,
-        cx.acknowledged_position.seq(),
-        cx.file.durable,
-        tip
+        [cut, durable.seq, *committed, acknowledged].iter().all(|seq| *seq <= tip.seq),
+        "positions out of order: cut {cut} committed {committed} acknowledged {acknowledged} durable {durable} \
+         tip {tip}"
     );
 }
 

@@ -8,6 +8,9 @@ use crate::types::{Chain, Tip};
 
 const READ_CHUNK_BYTES_MAX: u64 = 1 << 20;
 
+/// The new tip of the next file, the offset where the new bytes begin, and the bytes, which the caller must write.
+pub type Rechained = (Tip, u64, Bytes);
+
 /// The state of re-chaining one long transaction. It is read and hashed in pieces, so that no step takes too long.
 #[derive(Serialize, Deserialize)]
 pub struct LongTransactionRechain {
@@ -39,9 +42,8 @@ impl LongTransactionRechain {
     /// Reads and hashes the next piece. None if it cannot be read now.
     fn hash_next_piece(&mut self, shelf: &Shelf, bytes_max: u64) -> Option<()> {
         let at = self.preceding_tip.offset + self.read_buffer.len() as u64;
-        let more = shelf
-            .read_part(at, bytes_max.min((self.total_bytes - self.read_buffer.len()) as u64))
-            .ok()?;
+        let lacking = (self.total_bytes - self.read_buffer.len()) as u64;
+        let more = shelf.read_part(at, bytes_max.min(lacking)).ok()?;
         self.read_buffer.extend_from_slice(&more);
         self.old_chain.hash_new_bytes(&self.read_buffer);
         self.new_chain.hash_new_bytes(&self.read_buffer);
@@ -60,16 +62,15 @@ impl LongTransactionRechain {
 }
 
 /// Re-chains transactions that are missing from `next` and appends them to it, up to `bytes_max` bytes but at least one
-/// transaction. Each one is verified by its old chain first. Returns the new tip of `next`, the offset where the new
-/// bytes begin, and the bytes, which the caller must write. A transaction longer than `long_min` bytes takes several
-/// calls; `long` keeps its state.
+/// transaction. Each one is verified by its old chain first. A transaction longer than `long_min` bytes takes
+/// several calls; `long` keeps its state.
 pub fn rechain_onto(
     shelf: &Shelf,
     next: &mut Shelf,
     long: &mut Option<LongTransactionRechain>,
     bytes_max: u64,
     long_min: u64,
-) -> Option<(Tip, u64, Bytes)> {
+) -> Option<Rechained> {
     if next.is_restored() && !mutant!(RestoreRechainsCommits) {
         return rechain_without_objects(shelf, next, bytes_max);
     }
@@ -105,11 +106,7 @@ pub fn rechain_onto(
 }
 
 /// Like `rechain_onto`, for the file of a restore, which discards these transactions: `next` gets them without objects.
-fn rechain_without_objects(
-    shelf: &Shelf,
-    next: &mut Shelf,
-    bytes_max: u64,
-) -> Option<(Tip, u64, Bytes)> {
+fn rechain_without_objects(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<Rechained> {
     let begin = next.tip().offset;
     let mut blob = Vec::new();
     while (blob.len() as u64) < bytes_max
@@ -130,7 +127,7 @@ fn rechain_long_transaction(
     long: &mut Option<LongTransactionRechain>,
     (from, len): (Tip, u64),
     bytes_max: u64,
-) -> Option<(Tip, u64, Bytes)> {
+) -> Option<Rechained> {
     // After it was cut back, the file may have another transaction at this place.
     long.take_if(|tx| tx.preceding_tip != from || tx.total_bytes as u64 != len);
     let pending =

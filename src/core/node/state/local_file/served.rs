@@ -41,9 +41,9 @@ pub const FETCH_BYTES_MAX: u32 = 1 << 20;
 /// What this node has of the list of a base's block hashes.
 #[derive(Serialize, Deserialize)]
 pub enum BlockListState {
-    Counting {
-        job: u64,
-    },
+    /// This job computes the list.
+    Counting { job: u64 },
+    /// The agreed list.
     Here(Arc<BaseBlockHashes>),
     /// This node's own base does not have the agreed blocks.
     Damaged(BaseBlockHashes),
@@ -86,9 +86,9 @@ impl LocalFile {
         &mut self,
         generation: Generation,
         base: Chain,
-        listed: BlockListState,
+        state: BlockListState,
     ) {
-        self.lists.insert(generation, (base, listed));
+        self.lists.insert(generation, (base, state));
     }
 
     pub fn drop_block_list(&mut self, generation: Generation) {

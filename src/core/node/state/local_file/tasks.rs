@@ -26,30 +26,21 @@ const ELECTION_MARKER_INTERVAL_MS: u64 = 120_000;
 #[derive(Serialize, Deserialize)]
 pub enum DiskTaskPurpose {
     /// Transactions were appended to the current file, up to `tip`.
-    Append {
-        generation: Generation,
-        tip: Tip,
-    },
+    Append { generation: Generation, tip: Tip },
     /// Transactions were appended to the next generation's file, up to `tip`.
-    AppendNext {
-        generation: Generation,
-        tip: Tip,
-    },
-    Promise {
-        epoch: Epoch,
-    },
+    AppendNext { generation: Generation, tip: Tip },
+    /// The promise of this epoch is stored.
+    Promise { epoch: Epoch },
+    /// The current file is truncated, and its end is kept as an orphan.
     CutBack,
+    /// The link to the current file changes to the next generation's file.
     Flip,
     /// A built or fetched base gets its name.
     BaseNamed,
     /// The file for a base that is being fetched is created.
-    BaseFile {
-        fetch: u64,
-    },
-    BaseBlock {
-        fetch: u64,
-        block: u64,
-    },
+    BaseFile { fetch: u64 },
+    /// A fetched block is written to that file.
+    BaseBlock { fetch: u64, block: u64 },
     /// The marker file `recovering` is removed.
     Recovered,
     /// The marker file `rejoining` is removed.
@@ -123,27 +114,20 @@ impl PendingDiskTasks {
     /// Registers a task that is given to the disk, and returns its number.
     pub fn register_task(&mut self, purpose: DiskTaskPurpose, work: &DiskTask, now: Now) -> u64 {
         self.last_task_id += 1;
-        let bytes = match work {
+        let write_bytes = match work {
             DiskTask::Append { bytes, .. } => bytes.len() as u64,
             // Other tasks write little.
             _ => 0,
         };
-        self.pending_write_bytes += bytes;
-        self.unfinished.insert(
-            self.last_task_id,
-            PendingDiskTask { purpose, queued_at: now, write_bytes: bytes },
-        );
+        self.pending_write_bytes += write_bytes;
+        let task = PendingDiskTask { purpose, queued_at: now, write_bytes };
+        self.unfinished.insert(self.last_task_id, task);
         self.last_task_id
     }
 
     /// Ends a task, and returns why it was started; None if there is no such task.
-    pub fn finish_task(
-        &mut self,
-        task: u64,
-        now: Now,
-        bytes_per_s_min: u64,
-    ) -> Option<DiskTaskPurpose> {
-        let task = self.unfinished.remove(&task)?;
+    fn finish_task(&mut self, id: u64, now: Now, bytes_per_s_min: u64) -> Option<DiskTaskPurpose> {
+        let task = self.unfinished.remove(&id)?;
         self.last_task_end_time = now;
         let is_one_sync =
             task.write_bytes > 0 || matches!(task.purpose, DiskTaskPurpose::Promise { .. });

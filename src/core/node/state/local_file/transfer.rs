@@ -1,6 +1,6 @@
 //! Long transactions in pieces: the master reads them, and other nodes collect them.
 //!
-//! A slave receives pieces by appends, and an elected master by a tail fetch. Both keep them in `LocalFile::incoming_pieces`,
+//! A slave receives pieces by appends, and an elected master by a tail fetch. Both keep them in the `LocalFile`,
 //! through fences, elections and changes of their role, until their file ends at another place.
 
 use bytes::Bytes;
@@ -58,9 +58,8 @@ impl LocalFile {
         piece: &TransactionPiece,
     ) -> HandlerResult {
         let ours = (self.shelf.generation(), self.shelf.base_hash(), self.shelf.tip());
-        if ours == (key.generation, key.base_hash, key.prev)
-            && self.incoming_pieces.is_free_for(key)
-        {
+        let follows_tip = ours == (key.generation, key.base_hash, key.prev);
+        if follows_tip && self.incoming_pieces.is_free_for(key) {
             self.incoming_pieces.add_piece(key, piece.offset, &piece.data)?;
         }
         Ok(())
@@ -80,11 +79,8 @@ impl LocalFile {
     /// Drops pieces of a transaction that does not follow this file any more.
     pub fn discard_stale_pieces(&mut self) {
         let shelf = &self.shelf;
-        self.incoming_pieces.discard_unless_after(
-            shelf.generation(),
-            shelf.base_hash(),
-            &shelf.tip(),
-        );
+        let tip = shelf.tip();
+        self.incoming_pieces.discard_unless_after(shelf.generation(), shelf.base_hash(), &tip);
     }
 }
 

@@ -39,9 +39,8 @@ pub fn flow_report(cx: &Context) -> Option<FlowReport> {
 
 /// Checks whether data flows on each link, and sends keepalives. To be called at every tick of Raft.
 pub fn check_links_for_stalls(cx: &mut Context) {
-    let Some((before, limits)) = flow_report(cx).zip(StallTimeouts::of(&cx.setup.timing)) else {
-        return;
-    };
+    let Some(before) = flow_report(cx) else { return };
+    let Some(limits) = StallTimeouts::of(&cx.setup.timing) else { return };
     feed_stall_detector(&before, limits, cx);
     send_keepalives(cx);
     let own =
@@ -81,11 +80,8 @@ fn feed_stall_detector(own: &FlowReport, limits: StallTimeouts, cx: &mut Context
         if beat.flow.is_none() || beat.views.iter().all(|view| view.node != cx.setup.id.0) {
             continue;
         }
-        let observed = LinkCheckInput {
-            peer_boot: beat.boot,
-            expected_data: data_expected_from(id, beat, cx),
-            is_probing_needed,
-        };
+        let expected_data = data_expected_from(id, beat, cx);
+        let observed = LinkCheckInput { peer_boot: beat.boot, expected_data, is_probing_needed };
         cx.peers.stall_detector.advance_link_timers(id, &observed, elapsed_ms, limits, now);
     }
 }

@@ -20,19 +20,15 @@ use crate::storage::task::RECOVERING;
 
 pub fn propose_barrier_if_promise_lost(cx: &mut Context) {
     // A witness has acknowledged no data, so it has none to recover.
-    if cx.voter.unrecovered_loss.is_some()
-        && cx.control.mastership().is_some()
-        && members::is_witness(cx)
-    {
+    let is_recovering = cx.voter.unrecovered_loss.is_some();
+    if is_recovering && cx.control.mastership().is_some() && members::is_witness(cx) {
         cx.voter.unrecovered_loss = None;
         local_file::remove_files(vec![RECOVERING.into()], cx);
     }
-    let Some(PromiseRecoveryStage::Unknown { barrier_proposed }) = &mut cx.voter.promise_recovery
-    else {
-        return;
-    };
-    if cx.voter.rollback_check.is_some() || !barrier_proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now)
-    {
+    let is_checking = cx.voter.rollback_check.is_some();
+    let stage = &mut cx.voter.promise_recovery;
+    let Some(PromiseRecoveryStage::Unknown { barrier_proposed }) = stage else { return };
+    if is_checking || !barrier_proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now) {
         return;
     }
     let barrier = Barrier { node: cx.setup.id.0, boot: cx.setup.boot.0 };

@@ -20,11 +20,8 @@ pub fn may_confirm_epoch(epoch: Epoch, cx: &Context) -> bool {
 /// Sends a request to the master. A sync carries this node's confirmation if it can give one, and never a proxy's.
 pub fn ask_master(master: NodeId, mut request: RequestEnvelope, cx: &mut Context) {
     if let RequestToMaster::Sync | RequestToMaster::ConfirmedSync = request.ask {
-        request.ask = if may_confirm_epoch(request.epoch, cx) {
-            RequestToMaster::ConfirmedSync
-        } else {
-            RequestToMaster::Sync
-        };
+        let confirms = may_confirm_epoch(request.epoch, cx);
+        request.ask = if confirms { RequestToMaster::ConfirmedSync } else { RequestToMaster::Sync };
     }
     cx.send_request_to_master(master, request);
 }

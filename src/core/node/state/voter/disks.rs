@@ -116,13 +116,8 @@ fn has_same_rescues(beat: &Beat, cx: &Context) -> bool {
     beat.rescues.iter().map(|id| &id[..]).eq(ours)
 }
 
-fn is_disk_replaced_since(
-    replacements: &Replacements,
-    node: NodeId,
-    disk: &[u8],
-    applied: u64,
-) -> bool {
-    replacements.outdates(node, disk, applied) && !mutant!(StaleClaimBelieved)
+fn is_disk_replaced_since(known: &Replacements, node: NodeId, disk: &[u8], applied: u64) -> bool {
+    known.outdates(node, disk, applied) && !mutant!(StaleClaimBelieved)
 }
 
 #[cfg(test)]

@@ -18,26 +18,23 @@ use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId};
 impl Voter {
     /// Why this node's report about its file does not count; None if it does.
     pub fn quarantine_to_report(&self) -> Option<Quarantine> {
-        let unrestored = self.unrepairable_offset.map(|offset| {
-            format!(
+        if let Some(quarantined) = self.quarantine() {
+            return Some(quarantined.clone());
+        }
+        self.unrecovered_loss?;
+        let awaits_epoch = self.recovered_within_epoch.is_some();
+        let cause =
+            if awaits_epoch { QuarantineCause::AwaitsEpoch } else { QuarantineCause::Recovering };
+        let why = match self.unrepairable_offset {
+            _ if awaits_epoch => {
+                "recovering: its file has all lost data back. It counts again from the next epoch on, which the Raft \
+                 leader starts within a minute"
+            }
+            Some(offset) => &format!(
                 "its file is damaged after offset {offset}, and no node that answers has these bytes intact. Nothing \
                  is deleted: the rest of the file is in orphans/"
-            )
-        });
-        let (cause, why) = match (self.quarantine(), self.unrecovered_loss) {
-            (Some(quarantined), _) => return Some(quarantined.clone()),
-            (None, None) => return None,
-            (None, Some(_)) if self.recovered_within_epoch.is_some() => (
-                QuarantineCause::AwaitsEpoch,
-                "recovering: its file has all lost data back. It counts again from the next epoch on, which the Raft \
-                 leader starts within a minute",
             ),
-            (None, Some(_)) => (
-                QuarantineCause::Recovering,
-                unrestored.as_deref().unwrap_or(
-                    "recovering: its file was damaged or lost, and it is fetching the missing data",
-                ),
-            ),
+            None => "recovering: its file was damaged or lost, and it is fetching the missing data",
         };
         Some(Quarantine { cause: cause.into(), why: why.into() })
     }

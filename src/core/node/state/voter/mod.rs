@@ -27,10 +27,10 @@ use crate::types::{BootId, Epoch, NodeId};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.
-pub const AMNESIA_REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a \
-    Raft leader. If they have a leader and this node does not recover, move its data directory away, start the node \
-    with an empty one, and admit it with `packmaster ctl member replace`. If they have no leader, see `packmaster ctl \
-    status`";
+pub const AMNESIA_REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other \
+    nodes have a Raft leader. If they have a leader and this node does not recover, move its data directory away, \
+    start the node with an empty one, and admit it with `packmaster ctl member replace`. If they have no leader, see \
+    `packmaster ctl status`";
 
 /// What this node has promised, and the reasons why it may not vote or acknowledge at present.
 #[derive(Serialize, Deserialize)]
@@ -61,13 +61,13 @@ pub struct Voter {
     /// For each member that has lost its Raft log: the process whose `Rejoin` was applied here.
     rejoined_boot_by_member: BTreeMap<NodeId, BootId>,
     rejoin_help_timers: BTreeMap<NodeId, RetryTimer>,
+    /// Disks of members that were replaced by a command which this node has not applied yet (`disks`).
     newer_disks: BTreeMap<NodeId, DiskReplacement>,
     /// When this node last gave up leading Raft, since a member did not know its disk.
     stale_member_transfer_timer: RetryTimer,
 }
 
 impl Voter {
-    /// Creates the voter from the state found on the disk at startup.
     pub fn new(
         promised: Epoch,
         disk_trust: OwnDiskTrust,
@@ -141,10 +141,8 @@ pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
         cx.voter.change_eligibility(VotingEligibilityChange::PromiseReplaced);
         cx.emit(Event::TakesPart);
     }
-    cx.voter
-        .leader_awaiting_report
-        .take_if(|(requested, _)| *requested == epoch)
-        .map(|(_, leader)| leader)
+    let (_, leader) = cx.voter.leader_awaiting_report.take_if(|(awaited, _)| *awaited == epoch)?;
+    Some(leader)
 }
 
 /// Applies a change that removes one of the reasons why this node may not vote or acknowledge.

@@ -13,7 +13,8 @@
 //!   waits until an administrator says that this one replaces it (`ctl member replace`).
 //!
 //! The configuration may be older than the cluster, and list only members that have lost their disks as well. So the
-//! node also waits briefly (`CREATE_CLUSTER_AFTER_MS`), and forms no cluster if a member of an existing cluster connects.
+//! node also waits briefly (`CREATE_CLUSTER_AFTER_MS`), and forms no cluster if a member of an existing cluster
+//! connects.
 //!
 //! In the first case a majority must have stored its promise before any of them can become Raft leader, since no other
 //! member answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or
@@ -32,9 +33,8 @@ pub fn is_blank_in_raft(cx: &Context) -> bool {
 }
 
 pub fn found_cluster_if_all_are_new(cx: &mut Context) {
-    if !cx.voter.has_new_disk()
-        || cx.tasks.has_purpose(|purpose| matches!(purpose, DiskTaskPurpose::Founded))
-    {
+    let is_founding = |purpose: &DiskTaskPurpose| matches!(purpose, DiskTaskPurpose::Founded);
+    if !cx.voter.has_new_disk() || cx.tasks.has_purpose(is_founding) {
         return;
     }
     let is_early = cx.peers.listening_duration_ms(cx.now) < cx.setup.found_after_ms;

@@ -47,7 +47,7 @@ pub fn restart_to_rejoin(cx: &mut Context) {
     cx.exit_and_restart(&format!("{why}: it starts again with an empty Raft log"));
 }
 
-/// Handles a member's heartbeat that is ignored (`admit`). Either the member's disk is new, or it belongs to a cluster
+/// Handles a member's heartbeat that is ignored. Either the member's disk is new, or it belongs to a cluster
 /// that an administrator created from its data because this cluster was lost. Then this node must not revive the old
 /// cluster. If the old cluster still works, the rescue was a mistake, and it continues until it needs a new Raft
 /// leader.
@@ -64,9 +64,8 @@ pub fn on_successor_heartbeat(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
     let stands = cx.peers.claims_mut().record_claim(from, PeerClaimKind::DiskForgotten, cx.now);
     // An earlier process may have exited between writing its two marker files.
-    if !stands
-        || matches!(cx.voter.disk_trust, OwnDiskTrust::Quarantined(_) | OwnDiskTrust::Superseded(_))
-    {
+    let trust = &cx.voter.disk_trust;
+    if !stands || matches!(trust, OwnDiskTrust::Quarantined(_) | OwnDiskTrust::Superseded(_)) {
         return;
     }
     let name = cx.control.member_name(from);

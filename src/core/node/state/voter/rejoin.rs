@@ -76,8 +76,7 @@ pub fn on_rejoin_snapshot(from: NodeId, rejoined: Rejoined, cx: &mut Context) ->
     if is_late || cx.raft.driver().installing() {
         return Ok(());
     }
-    if let Err(number) = check_snapshot_position(&snapshot) {
-        consensus::report_implausible(from, &number.to_string(), cx);
+    if !consensus::check_plausible(from, check_snapshot_position(&snapshot), cx) {
         return Ok(());
     }
     Ok(cx.raft.driver_mut().step_claimed(&snapshot)?)
@@ -86,10 +85,8 @@ pub fn on_rejoin_snapshot(from: NodeId, rejoined: Rejoined, cx: &mut Context) ->
 /// The leader's state is durable here, so the marker file `REJOINING` can be removed.
 pub fn remove_rejoining_marker(cx: &mut Context) {
     if cx.voter.is_awaiting_raft_log() {
-        cx.queue_task(
-            DiskTaskPurpose::Rejoined,
-            DiskTask::Remove { names: vec![REJOINING.into()] },
-        );
+        let names = vec![REJOINING.into()];
+        cx.queue_task(DiskTaskPurpose::Rejoined, DiskTask::Remove { names });
     }
 }
 

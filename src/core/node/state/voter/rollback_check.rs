@@ -58,17 +58,13 @@ pub struct RollbackCheck {
 }
 
 impl RollbackCheck {
-    pub fn new(now: Now, tip_seq_at_start: Seq) -> RollbackCheck {
-        RollbackCheck {
-            started_at: now,
-            tip_seq_at_start,
-            applied_index_by_member: BTreeMap::new(),
-        }
+    pub fn new(started_at: Now, tip_seq_at_start: Seq) -> RollbackCheck {
+        RollbackCheck { started_at, tip_seq_at_start, applied_index_by_member: BTreeMap::new() }
     }
 }
 
 /// The result of comparing this node's disk with a peer's view of this node.
-enum RollbackVerdict {
+enum Verdict {
     Fine,
     /// This node must first apply more of the Raft log.
     Unsettled,
@@ -91,9 +87,9 @@ impl Voter {
 
 /// Whether another node claims that this node has forgotten something, and the claim is not settled.
 pub fn is_accused(cx: &Context) -> bool {
-    [PeerClaimKind::DiskForgotten, PeerClaimKind::Unsettled, PeerClaimKind::RaftLogForgotten]
-        .iter()
-        .any(|claim| cx.peers.unproved_claims().is_claimed_by_any_peer(*claim, cx.now))
+    use PeerClaimKind::{DiskForgotten, RaftLogForgotten, Unsettled};
+    let is_claimed = |claim| cx.peers.unproved_claims().is_claimed_by_any_peer(claim, cx.now);
+    [DiskForgotten, Unsettled, RaftLogForgotten].into_iter().any(is_claimed)
         && !mutant!(AmnesiacTakesPart)
         && !mutant!(AccusedTakesPart)
 }
@@ -135,18 +131,19 @@ pub fn views_of_peers(cx: &Context) -> Vec<PeerView> {
 pub fn check_disk_against_heartbeat(from: NodeId, beat: &Beat, cx: &mut Context) {
     let me = cx.setup.id.0;
     let view = beat.views.iter().find(|view| view.node == me).cloned();
-    match view.map_or(RollbackVerdict::Fine, |view| check_peer_view(from, beat, &view, cx)) {
-        RollbackVerdict::Fine => {
-            cx.peers.claims_mut().withdraw_claim(from, PeerClaimKind::DiskForgotten);
-            cx.peers.claims_mut().withdraw_claim(from, PeerClaimKind::Unsettled);
+    let verdict = view.map_or(Verdict::Fine, |view| check_peer_view(from, beat, &view, cx));
+    let claims = cx.peers.claims_mut();
+    match verdict {
+        Verdict::Fine => {
+            claims.withdraw_claim(from, PeerClaimKind::DiskForgotten);
+            claims.withdraw_claim(from, PeerClaimKind::Unsettled);
         }
-        RollbackVerdict::Unsettled => {
-            cx.peers.claims_mut().record_claim(from, PeerClaimKind::Unsettled, cx.now);
+        Verdict::Unsettled => {
+            claims.record_claim(from, PeerClaimKind::Unsettled, cx.now);
         }
-        RollbackVerdict::Below(why) => {
-            cx.peers.claims_mut().withdraw_claim(from, PeerClaimKind::Unsettled);
-            let stands =
-                cx.peers.claims_mut().record_claim(from, PeerClaimKind::DiskForgotten, cx.now);
+        Verdict::Below(why) => {
+            claims.withdraw_claim(from, PeerClaimKind::Unsettled);
+            let stands = claims.record_claim(from, PeerClaimKind::DiskForgotten, cx.now);
             if stands || mutant!(ViewBelieved) {
                 quarantine_for_rollback(&why, cx);
             }
@@ -157,14 +154,9 @@ pub fn check_disk_against_heartbeat(from: NodeId, beat: &Beat, cx: &mut Context)
     }
 }
 
-fn check_peer_view(
-    from: NodeId,
-    beat: &Beat,
-    view: &PeerView,
-    cx: &mut Context,
-) -> RollbackVerdict {
+fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context) -> Verdict {
     if cx.voter.promise_recovery.is_some() {
-        return RollbackVerdict::Fine; // this node knows that it has lost its promise
+        return Verdict::Fine; // this node knows that it has lost its promise
     }
     let promised = cx.voter.durable_promise.0;
     let fenced = cx.control.epoch().0;
@@ -172,27 +164,25 @@ fn check_peer_view(
     if !view.disk_uuid.is_empty() && view.disk_uuid[..] != cx.setup.disk_uuid {
         if voter::is_about_former_disk(beat, view, cx) {
             voter::transfer_lead_for_stale_member(beat, cx);
-            return RollbackVerdict::Fine;
+            return Verdict::Fine;
         }
         // Without a Raft log, this node cannot recognize an outdated view. The leader either sends the log or makes the
         // same claim.
         if cx.voter.is_awaiting_raft_log() && beat.raft_leader != from.0 {
-            return RollbackVerdict::Unsettled;
+            return Verdict::Unsettled;
         }
-        return RollbackVerdict::Below(format!("{name} knows another disk under its id"));
+        return Verdict::Below(format!("{name} knows another disk under its id"));
     }
     if view.promised > promised {
         if view.promised <= fenced || mutant!(ViewBelieved) {
-            return RollbackVerdict::Below(format!(
+            return Verdict::Below(format!(
                 "{name} has heard that it promised epoch {}; its disk has {promised}",
                 view.promised
             ));
         }
         let far = not_far_ahead("epoch that we promised", view.promised, fenced, EPOCH_AHEAD_MAX);
-        if let Err(number) = far {
-            consensus::report_implausible(from, &number.to_string(), cx);
-        }
-        return RollbackVerdict::Unsettled;
+        consensus::check_plausible(from, far, cx);
+        return Verdict::Unsettled;
     }
     let tip =
         cx.voter.rollback_check.as_ref().map_or(cx.file.tip().seq, |check| check.tip_seq_at_start);
@@ -204,18 +194,16 @@ fn check_peer_view(
         && !cx.file.is_cutting()
         && !mutant!(LostAcknowledged);
     if !below {
-        return RollbackVerdict::Fine;
+        return Verdict::Fine;
     }
     // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
     if view.acked_seq > beat.written_seq && !cx.control.is_witness(from) && !mutant!(ViewBelieved) {
         let near =
             not_far_ahead("seq that we had", view.acked_seq, beat.written_seq, SEQ_AHEAD_MAX);
-        if let Err(number) = near {
-            consensus::report_implausible(from, &number.to_string(), cx);
-        }
-        return RollbackVerdict::Fine;
+        consensus::check_plausible(from, near, cx);
+        return Verdict::Fine;
     }
-    RollbackVerdict::Below(format!(
+    Verdict::Below(format!(
         "{name} has heard that it had seq {} of epoch {promised}; its disk has {tip}",
         view.acked_seq
     ))
@@ -224,11 +212,10 @@ fn check_peer_view(
 /// Checks whether an election has counted a promise of this node that its disk lacks.
 pub fn check_promise_against_elections(cx: &mut Context) {
     let counted = cx.control.promise_of(cx.setup.id);
-    if counted > cx.voter.durable_promise && cx.voter.promise_recovery.is_none() {
-        let why = format!(
-            "the election of epoch {counted} counted its promise; its disk has {}",
-            cx.voter.durable_promise
-        );
+    let stored = cx.voter.durable_promise;
+    if counted > stored && cx.voter.promise_recovery.is_none() {
+        let why =
+            format!("the election of epoch {counted} counted its promise; its disk has {stored}");
         quarantine_for_rollback(&why, cx);
     }
 }

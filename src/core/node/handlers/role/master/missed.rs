@@ -18,7 +18,6 @@ const PREFETCH_BYTES: u64 = 4 << 20;
 #[derive(Default, Serialize, Deserialize)]
 pub struct CatchUpPrefetcher(BTreeMap<NodeId, SlavePrefetch>);
 
-/// The last prefetch for one slave. `from` is its offset in the file.
 #[derive(Serialize, Deserialize)]
 struct SlavePrefetch {
     start_offset: u64,

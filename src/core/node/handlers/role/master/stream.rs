@@ -1,5 +1,7 @@
 //! Sends each slave the transactions that it is missing, and the committed position.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
@@ -33,20 +35,11 @@ impl Master {
     fn plan_append(&mut self, id: NodeId, cx: &mut Context) -> Option<NextAppend> {
         let shelf = cx.file.shelf();
         // A slave sends its clients' commits again when it has applied the epoch start.
-        let awaited = cx
-            .peers
-            .awaited_seq_by_node()
-            .get(&id)
-            .copied()
-            .max(self.start_seq)
-            .unwrap_or_default();
-        self.followers.get_mut(&id)?.plan_next_append(
-            cx.file.tip(),
-            cx.file.committed(),
-            awaited,
-            |seq| shelf.end_of(seq),
-            cx.now,
-        )
+        let awaited = cx.peers.awaited_seq_by_node().get(&id).copied();
+        let awaited = awaited.max(self.start_seq).unwrap_or_default();
+        let end_of = |seq| shelf.end_of(seq);
+        let follower = self.followers.get_mut(&id)?;
+        follower.plan_next_append(cx.file.tip(), cx.file.committed(), awaited, end_of, cx.now)
     }
 
     /// Whether the slave must learn of a new committed position. This is sent even if transactions cannot be.
@@ -54,22 +47,6 @@ impl Master {
         self.followers.get(&id).is_some_and(|follower| {
             follower.is_streaming() && follower.is_commit_unannounced(cx.file.committed())
         })
-    }
-
-    /// Whether the data of this append can be read without waiting for the disk.
-    fn check_payload_cached(
-        &mut self,
-        id: NodeId,
-        prev: &Tip,
-        payload: AppendPayload,
-        cx: &mut Context,
-    ) -> bool {
-        let (from, bytes) = match payload {
-            AppendPayload::Nothing => return true,
-            AppendPayload::Whole { bytes_max, .. } => (prev.offset, bytes_max),
-            AppendPayload::Piece { offset, bytes } => (prev.offset + offset, bytes),
-        };
-        self.catch_up_prefetcher.check_cached_or_prefetch(id, from..from.saturating_add(bytes), cx)
     }
 
     /// Sends the planned append to a slave. Returns how many bytes of transactions were sent.
@@ -83,8 +60,9 @@ impl Master {
             AppendPayload::Nothing | AppendPayload::Piece { bytes: 0, .. } => 0,
             _ => cx.file.shelf().end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
         };
+        let range = file_range_of(plan.payload, &prev);
         let must_wait = needed > sound
-            || (needed > 0 && !self.check_payload_cached(id, &prev, plan.payload, cx));
+            || (needed > 0 && !self.catch_up_prefetcher.check_cached_or_prefetch(id, range, cx));
         let payload = if must_wait { AppendPayload::Nothing } else { plan.payload };
         if must_wait && !self.must_announce_commit_to(id, cx) {
             return 0;
@@ -127,6 +105,16 @@ impl Master {
         cx.send(id, Kind::Append(append));
         bytes
     }
+}
+
+/// The bytes of the file that are read, at most, for a payload after `prev`.
+fn file_range_of(payload: AppendPayload, prev: &Tip) -> Range<u64> {
+    let (from, bytes) = match payload {
+        AppendPayload::Nothing => (prev.offset, 0),
+        AppendPayload::Whole { bytes_max, .. } => (prev.offset, bytes_max),
+        AppendPayload::Piece { offset, bytes } => (prev.offset + offset, bytes),
+    };
+    from..from.saturating_add(bytes)
 }
 
 /// A piece of a long transaction, with the end of that transaction.
