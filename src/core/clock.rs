@@ -68,10 +68,9 @@ pub struct ClockJumpFilter {
 impl ClockJumpFilter {
     /// Creates the filter at a start. `last_known_us` is the newest time from before this process; 0 if there is none.
     pub fn at_process_start(now: Now, last_known_us: u64) -> ClockJumpFilter {
-        let limit = if last_known_us == 0 {
-            u64::MAX
-        } else {
-            last_known_us.saturating_add(START_GRACE_US)
+        let limit = match last_known_us {
+            0 => u64::MAX,
+            known_us => known_us.saturating_add(START_GRACE_US),
         };
         let believed = clock_offset_us(Now { wall_us: now.wall_us.min(limit), ..now });
         ClockJumpFilter { believed, jump: None, has_matched_clock: false }
@@ -126,11 +125,8 @@ impl ClusterClockEstimator {
     }
 
     pub fn on_peer_clock(&mut self, from: NodeId, wall_us: u64) {
-        if self
-            .others
-            .insert(from, (clock_offset_us(Now { wall_us, ..self.own }), self.own))
-            .is_none()
-        {
+        let offset_us = clock_offset_us(Now { wall_us, ..self.own });
+        if self.others.insert(from, (offset_us, self.own)).is_none() {
             self.last_comparison = None;
         }
     }

@@ -30,7 +30,10 @@ fn sources(path: &Path, found: &mut Vec<PathBuf>) {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let is_test = ["tests", "testing", "fixture", "test_disk", "mirror", "purity"]
             .contains(&name.as_str());
-        if path.extension().is_some_and(|it| it == "rs") && !is_test && !name.ends_with("_tests") {
+        if path.extension().is_some_and(|kind| kind == "rs")
+            && !is_test
+            && !name.ends_with("_tests")
+        {
             found.push(path.to_owned());
         }
         return;
@@ -92,11 +95,11 @@ fn node_files(folder: &str) -> Vec<NodeSourceFile> {
     files.into_iter().map(read).collect()
 }
 
-/// The lines in a folder of the node for which `is_it` is true. It also gets the path of their module.
-fn lines_in(folder: &str, is_it: impl Fn(&str, &[String]) -> bool) -> Vec<String> {
+/// The lines in a folder of the node for which `is_wanted` is true. It also gets the path of their module.
+fn lines_in(folder: &str, is_wanted: impl Fn(&str, &[String]) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     for NodeSourceFile { path, code } in node_files(folder) {
-        let lines = code.lines().map(str::trim).filter(|line| is_it(line, &path));
+        let lines = code.lines().map(str::trim).filter(|line| is_wanted(line, &path));
         found.extend(lines.map(|line| format!("{}: {line}", path.join("::"))));
     }
     found
@@ -107,8 +110,8 @@ const NO_LINES: [String; 0] = [];
 /// Only the router may use `Core`, because `Core` gives access to all handlers.
 #[test]
 fn only_the_router_uses_the_core() {
-    let takes_it = |line: &str| line.starts_with("impl Core ") || line.contains(": &mut Core");
-    assert_eq!(lines_in("", |line, path| takes_it(line) && path[0] != "router"), NO_LINES);
+    let takes_core = |line: &str| line.starts_with("impl Core ") || line.contains(": &mut Core");
+    assert_eq!(lines_in("", |line, path| takes_core(line) && path[0] != "router"), NO_LINES);
 }
 
 #[test]

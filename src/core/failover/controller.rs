@@ -207,15 +207,12 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) {
         for voter in view.state.voters() {
-            let counts =
-                self.position_reports.get(&voter).is_some_and(|report| report.counts(view.state));
-            if !counts
-                && self
-                    .fence_request_timers
-                    .entry(voter)
-                    .or_default()
-                    .take_if_due(FENCE_AGAIN_MS, view.now)
-            {
+            let report = self.position_reports.get(&voter);
+            if report.is_some_and(|report| report.counts(view.state)) {
+                continue;
+            }
+            let timer = self.fence_request_timers.entry(voter).or_default();
+            if timer.take_if_due(FENCE_AGAIN_MS, view.now) {
                 out.push(ControllerAction::AskFence { voter, epoch });
             }
         }
@@ -260,10 +257,8 @@ impl Controller {
             return;
         }
         // The administrator has chosen this node, so it gets as much time as an elected master gets to open.
-        let is_promoted =
-            |target: &NodeId| fence.reason == Reason::Promote && voters.contains(target);
-        if waited_ms < limit_ms && fence.target.iter().filter(|id| is_promoted(id)).any(is_expected)
-        {
+        let is_promoted = |id: &NodeId| fence.reason == Reason::Promote && voters.contains(id);
+        if waited_ms < limit_ms && fence.target.filter(is_promoted).iter().any(is_expected) {
             return;
         }
         let is_final = !is_any_awaited || waited_ms >= limit_ms;

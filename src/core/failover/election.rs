@@ -18,7 +18,7 @@
 //! * *Half of the voters are clean*: every majority contains one of them (`policy::quorums`, model `data_voters`).
 //!
 //! All require that a majority is clean or recovering, since no other node will acknowledge anything to the new
-//! master. If none of the facts holds, the election waits, and `blocked` says what is missing.
+//! master. If none of the facts holds, the election waits, and `ElectionOutcome::Blocked` says what is missing.
 
 use std::collections::BTreeMap;
 
@@ -113,8 +113,9 @@ pub fn decide_election(
         Some((next, half)) => (next, half, reports_needed(voters.len(), true)),
         None => (next, counted, majority(voters.len())),
     };
-    let proof = if counted.len() >= needed || (!counted.is_empty() && mutant!(FenceWithoutMajority))
-    {
+    let is_enough =
+        counted.len() >= needed || (!counted.is_empty() && mutant!(FenceWithoutMajority));
+    let proof = if is_enough {
         Some(QuorumProof::default())
     } else if is_final {
         damaged::prove_quorum_despite_damage(state, reports, &counted)
@@ -148,12 +149,10 @@ pub fn decide_election(
     });
     let Some(winner) = choose_winner(state, fence, &candidates, &greatest) else {
         // A node that is shutting down may become master after its restart.
-        let may_lead_later = |id: &NodeId| is_meant_to_lead(state, *id);
-        return if counted.keys().any(may_lead_later) {
-            ElectionOutcome::Wait
-        } else {
-            ElectionOutcome::Alarm("none of the voters that reported may be master".into())
-        };
+        if counted.keys().any(|id| is_meant_to_lead(state, *id)) {
+            return ElectionOutcome::Wait;
+        }
+        return ElectionOutcome::Alarm("none of the voters that reported may be master".into());
     };
     let generation =
         switch.or_else(|| state.generation().map(record_message)).expect("checked above");
@@ -306,16 +305,10 @@ fn decide_first_election(
         return ElectionOutcome::Wait;
     }
     let with_data: Vec<_> = counted.iter().filter(|(_, report)| !report.is_file_blank).collect();
-    let bases_differ = with_data
-        .windows(2)
-        .any(|pair| pair[0].1.position.base_hash != pair[1].1.position.base_hash);
-    if bases_differ {
-        let files: Vec<String> = with_data
-            .iter()
-            .map(|(id, report)| {
-                format!("{} has {}", state.member_name(**id), report.position.base_hash)
-            })
-            .collect();
+    let base_of = |id: &NodeId| counted[id].position.base_hash;
+    if with_data.windows(2).any(|pair| base_of(pair[0].0) != base_of(pair[1].0)) {
+        let describe = |id: &NodeId| format!("{} has {}", state.member_name(*id), base_of(id));
+        let files: Vec<String> = with_data.iter().map(|(id, _)| describe(id)).collect();
         return ElectionOutcome::Alarm(format!(
             "the nodes were started with different files ({}): keep one file, and empty the data directories of the \
              other nodes",
@@ -328,9 +321,8 @@ fn decide_first_election(
         .filter(|(id, report)| may_lead(state, **id, report))
         .max_by_key(|(id, report)| candidate_rank(state, **id, report));
     let Some((winner, report)) = best else {
-        return ElectionOutcome::Alarm(
-            "none of the nodes that have the first file may be master".into(),
-        );
+        let why = "none of the nodes that have the first file may be master";
+        return ElectionOutcome::Alarm(why.into());
     };
     let epoch = report.position.tip.epoch;
     if epoch >= fence.epoch && !mutant!(FirstEpochBelowFile) {
@@ -435,13 +427,10 @@ fn elect(
     floor: &Position,
     counted: &CountedReports<'_>,
 ) -> Elect {
-    let compared: Vec<String> = counted
-        .iter()
-        .map(|(id, report)| {
-            let tip = &report.position.tip;
-            format!("{} has seq {} of epoch {}", state.member_name(*id), tip.seq, tip.epoch)
-        })
-        .collect();
+    let compared = Vec::from_iter(counted.iter().map(|(id, report)| {
+        let tip = &report.position.tip;
+        format!("{} has seq {} of epoch {}", state.member_name(*id), tip.seq, tip.epoch)
+    }));
     Elect {
         epoch: fence.epoch.0,
         master: winner.0,

@@ -44,10 +44,8 @@ pub struct StallTimeouts {
 impl StallTimeouts {
     /// The limits for this timing; None if stall detection is off. A longer limit for silence also applies to a stall.
     pub fn of(timing: &Timing) -> Option<StallTimeouts> {
-        let stalled_ms = timing
-            .stall_ms?
-            .max(timing.silence_ms)
-            .max(10 * timing.beat_ms.max(timing.raft_tick_ms));
+        let tick_ms = timing.beat_ms.max(timing.raft_tick_ms);
+        let stalled_ms = timing.stall_ms?.max(timing.silence_ms).max(10 * tick_ms);
         Some(StallTimeouts { stalled_ms, suspected_after_ms: stalled_ms * 3 / 10 })
     }
 }
@@ -165,8 +163,8 @@ impl StallDetector {
             }
             (DataExpectedFromMaster::DataAfter(at), _) => Some((at, 0)),
         };
-        link.is_stalled = link.longest_wait_for_data_ms()
-            >= if link.is_stalled { limits.suspected_after_ms } else { limits.stalled_ms };
+        let limit_ms = if link.is_stalled { limits.suspected_after_ms } else { limits.stalled_ms };
+        link.is_stalled = link.longest_wait_for_data_ms() >= limit_ms;
     }
 
     pub fn retain_peers(&mut self, keep: impl Fn(NodeId) -> bool) {
@@ -206,15 +204,14 @@ impl StallDetector {
             let links = self.links.iter().filter(|(peer, link)| fits(link) && is_heard(**peer));
             links.map(|(peer, _)| peer.0).collect()
         };
+        let limit_ms = limits.suspected_after_ms;
+        let is_suspected = |link: &LinkStallState| link.longest_wait_for_data_ms() >= limit_ms;
+        let waiting_since = self.clients_waiting_since(now);
         FlowReport {
-            suspected: peers(&|link| link.longest_wait_for_data_ms() >= limits.suspected_after_ms),
-            stalled: peers(&|link| {
-                link.is_stalled && link.longest_wait_for_data_ms() >= limits.suspected_after_ms
-            }),
+            suspected: peers(&is_suspected),
+            stalled: peers(&|link| link.is_stalled && is_suspected(link)),
             wants_probes: peers(&|link| link.probe_ms.is_some()),
-            clients_wait: self
-                .clients_waiting_since(now)
-                .is_some_and(|since| now.since_ms(since) >= limits.suspected_after_ms),
+            clients_wait: waiting_since.is_some_and(|since| now.since_ms(since) >= limit_ms),
         }
     }
 }

@@ -101,12 +101,8 @@ impl PeerHealthTable {
 
     /// The newest heartbeat, if it is at most `age_ms` old and its process may still run.
     pub fn recent_heartbeat(&self, id: NodeId, age_ms: u64, now: Now) -> Option<&Beat> {
-        let (beat, at) = self
-            .peers
-            .get(&id)
-            .filter(|peer| peer.connection_refused_at.is_none())?
-            .beat
-            .as_ref()?;
+        let peer = self.peers.get(&id).filter(|peer| peer.connection_refused_at.is_none())?;
+        let (beat, at) = peer.beat.as_ref()?;
         (now.since_ms(*at) <= age_ms).then_some(beat)
     }
 
@@ -128,16 +124,15 @@ impl PeerHealthTable {
             if pulse.answers
                 && let Some(took_ms) = self.master_watch.on_probe_answered(id, now)
             {
-                peer.keepalive_timing
-                    .iter_mut()
-                    .for_each(|pulses| pulses.on_probe_answered(took_ms, now));
+                if let Some(pulses) = &mut peer.keepalive_timing {
+                    pulses.on_probe_answered(took_ms, now);
+                }
                 self.master_round_trip.record_measurement(took_ms, now);
             }
             return self.on_heard(id, now);
         }
-        peer.keepalive_timing
-            .get_or_insert_with(|| KeepaliveTiming::new(now))
-            .on_pulse(pulse.after_ms.into(), now);
+        let pulses = peer.keepalive_timing.get_or_insert_with(|| KeepaliveTiming::new(now));
+        pulses.on_pulse(pulse.after_ms.into(), now);
         peer.is_overdue = false;
         self.master_watch.on_sign_of_life(id, now);
     }
@@ -185,15 +180,10 @@ impl PeerHealthTable {
         self.own_timer_delays.record_delay(late_ms, now);
         let mut newly_overdue = Vec::new();
         for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.is_overdue) {
-            let exceeded = |pulses: &KeepaliveTiming| {
-                pulses.exceeded_silence_limit_ms(
-                    peer.last_heard,
-                    &self.own_timer_delays,
-                    timing,
-                    now,
-                )
-            };
-            if let Some(limit_ms) = peer.keepalive_timing.as_ref().and_then(exceeded) {
+            let Some(pulses) = &peer.keepalive_timing else { continue };
+            let own = &self.own_timer_delays;
+            let exceeded = pulses.exceeded_silence_limit_ms(peer.last_heard, own, timing, now);
+            if let Some(limit_ms) = exceeded {
                 peer.is_overdue = true;
                 newly_overdue.push((*id, limit_ms));
             }

@@ -61,33 +61,32 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) {
-        if let Some(fence) = self
-            .maintenance_timers
-            .scheduled(view, master)
-            .or_else(|| self.maintenance_timers.drained(view, master))
-        {
+        let timers = &mut self.maintenance_timers;
+        let planned = timers.scheduled(view, master);
+        if let Some(fence) = planned.or_else(|| timers.drained(view, master)) {
             self.propose_fence(view, FenceCommand { reason: Reason::Promote.into(), ..fence }, out);
         }
     }
 }
 
 impl MaintenanceTimers {
+    /// The fence with which a drained master hands over, if another node can take over now.
     fn drained(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<FenceCommand> {
         let by = view.state.maintenance().drained.get(&master.0)?;
-        let transfer_target = view
-            .best_in_sync(master, |id| view.is_in_service(id) && lacks_little(view, id, master))?;
+        let fits = |id| view.is_in_service(id) && lacks_little(view, id, master);
+        let target = view.best_in_sync(master, fits)?;
         // A new drain need not wait because of an earlier one.
         let drain = view.state.pause_changed();
-        self.drain_handover_limiter.try_permit_election(master, drain, DRAIN_AGAIN_MS, view).then(
-            || FenceCommand {
-                target: transfer_target.0,
-                asked_by: format!("{by} (drain)"),
-                why: format!("{} is drained", member_name(view, master)),
-                ..FenceCommand::default()
-            },
-        )
+        let limiter = &mut self.drain_handover_limiter;
+        limiter.try_permit_election(master, drain, DRAIN_AGAIN_MS, view).then(|| FenceCommand {
+            target: target.0,
+            asked_by: format!("{by} (drain)"),
+            why: format!("{} is drained", member_name(view, master)),
+            ..FenceCommand::default()
+        })
     }
 
+    /// The fence for the scheduled promote, if it is due and its target can take over now.
     fn scheduled(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<FenceCommand> {
         let promote = view.state.maintenance().promote.as_ref()?;
         let is_due = match promote.at_wall_us {
@@ -141,11 +140,9 @@ fn command_to_cancel_schedule(view: &ControllerView<'_>) -> Option<Kind> {
     let reason = if is_master && view.now.wall_us >= promote.at_wall_us {
         format!("{} is master already", member_name(view, target))
     } else if is_schedule_missed(promote, view.now) {
-        format!(
-            "{} could not take over within {} minutes of the scheduled time",
-            member_name(view, target),
-            SCHEDULE_MISSED_MS / 60_000
-        )
+        let name = member_name(view, target);
+        let minutes = SCHEDULE_MISSED_MS / 60_000;
+        format!("{name} could not take over within {minutes} minutes of the scheduled time")
     } else {
         return None;
     };

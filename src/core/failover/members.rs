@@ -102,14 +102,8 @@ impl Controller {
         if !is_raft_voter {
             return self.propose_member_step(view, id, MemberRole::RaftVoter, out);
         }
-        if state.may_shrink()
-            && !self.voter_readmission_limiter.try_permit_election(
-                id,
-                beat.boot,
-                VOTER_AGAIN_MS,
-                view,
-            )
-        {
+        let limiter = &mut self.voter_readmission_limiter;
+        if state.may_shrink() && !limiter.try_permit_election(id, beat.boot, VOTER_AGAIN_MS, view) {
             return;
         }
         let voters = state.voters().into_iter().chain([id]).collect();
@@ -127,15 +121,13 @@ impl Controller {
         let state = view.state;
         let id = member.id;
         if state.voters().contains(&id) {
-            let transfer_target =
+            let successor =
                 if id == master { view.best_in_sync(master, |_| true) } else { Some(master) };
-            let Some(transfer_target) = transfer_target else { return };
+            let Some(transfer_target) = successor else { return };
             let voters = state.voters().into_iter().filter(|voter| *voter != id).collect();
-            let why = if state.is_leaving(id) {
-                format!("{} leaves the cluster", member_name(view, id))
-            } else {
-                format!("{} becomes a learner", member_name(view, id))
-            };
+            let change =
+                if state.is_leaving(id) { "leaves the cluster" } else { "becomes a learner" };
+            let why = format!("{} {change}", member_name(view, id));
             self.fence_to_change_voters(view, voters, transfer_target, why, out);
         } else if id == view.me {
             // This node may have been elected Raft leader once more after it ceased to be a Raft voter.
@@ -146,11 +138,10 @@ impl Controller {
             self.propose_member_step(view, id, MemberRole::RaftLearner, out);
         } else if state.is_leaving(id) {
             // The node exits once it has learned that it is removed, and that the voters have stored this.
-            let knows =
-                view.heartbeat(id).is_none_or(|beat| beat.raft_applied >= state.members_changed());
+            let changed = state.members_changed();
+            let knows = view.heartbeat(id).is_none_or(|beat| beat.raft_applied >= changed);
             let beats = state.raft_voters().into_iter().filter_map(|id| view.live_heartbeat(id));
-            if knows && is_commit_index_stored(beats, state.members_changed()) || !view.is_alive(id)
-            {
+            if knows && is_commit_index_stored(beats, changed) || !view.is_alive(id) {
                 self.propose_member_step(view, id, MemberRole::NoMember, out);
             }
         }

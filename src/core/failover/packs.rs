@@ -88,9 +88,8 @@ impl ActivePackSchedule {
 
     /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
     fn makes_progress(&self, view: &ControllerView<'_>, node: NodeId) -> bool {
-        self.build_progress_by_node
-            .get(&node)
-            .is_none_or(|turn| view.now.since_ms(turn.last_progress_time) < view.straggler_ms())
+        let turn = self.build_progress_by_node.get(&node);
+        turn.is_none_or(|turn| view.now.since_ms(turn.last_progress_time) < view.straggler_ms())
     }
 }
 
@@ -101,18 +100,17 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) {
         let rested = view.state.rested();
-        if self.pack_scheduler.last_pack_end.is_none_or(|(known, _)| known != rested) {
-            self.pack_scheduler.last_pack_end = Some((rested, view.now));
+        let scheduler = &mut self.pack_scheduler;
+        if scheduler.last_pack_end.is_none_or(|(known, _)| known != rested) {
+            scheduler.last_pack_end = Some((rested, view.now));
         }
         // Another pack of the same generation may have begun since the last call. Nothing of the old one counts for it.
         let pack_id = view.state.pack().map(|pack| pack.id);
-        if self.pack_scheduler.active_pack.pack_id != pack_id {
-            self.pack_scheduler.active_pack =
-                ActivePackSchedule { pack_id, ..ActivePackSchedule::default() };
+        if scheduler.active_pack.pack_id != pack_id {
+            scheduler.active_pack = ActivePackSchedule { pack_id, ..ActivePackSchedule::default() };
         }
-        let since = self.pack_scheduler.removable_damage_since.unwrap_or(view.now);
-        self.pack_scheduler.removable_damage_since =
-            would_pack_remove_damage(view).then_some(since);
+        let since = scheduler.removable_damage_since.unwrap_or(view.now);
+        scheduler.removable_damage_since = would_pack_remove_damage(view).then_some(since);
         let Some(pack) = view.state.pack() else {
             if self.start_pack_if_space_is_low(view, out) {
                 return;
@@ -145,7 +143,7 @@ impl Controller {
         let why = why_too_many_builds_failed(view, pack)
             .or_else(|| why_no_base_is_trusted(view, pack))
             .or_else(|| why_restore_is_impossible(view, pack))
-            .or_else(|| self.no_transfer_target(view, pack))
+            .or_else(|| self.why_no_transfer_target(view, pack))
             .or_else(|| self.why_no_builder_is_left(view, pack));
         let Some(why) = why else { return false };
         let generation = pack.generation.0;
@@ -189,7 +187,7 @@ impl Controller {
 
     /// The reason to cancel a pack whose master has built another base than the others, when no node could take over
     /// for as long as the leader waits for slow nodes.
-    fn no_transfer_target(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
+    fn why_no_transfer_target(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let (master, _) = view.state.master()?;
         let running = &mut self.pack_scheduler.active_pack;
         if !pack.is_outvoted(master) || running.handover_target(view, pack).is_some() {
@@ -259,11 +257,8 @@ impl Controller {
         let generation = pack.generation;
         let mut why = format!("{ready} of {} nodes have generation {generation}", voters.len());
         if let Some(target) = transfer_target {
-            why += &format!(
-                "; {} hands over to {}",
-                member_name(view, master),
-                member_name(view, target)
-            );
+            let old_master = member_name(view, master);
+            why += &format!("; {old_master} hands over to {}", member_name(view, target));
         }
         let target = transfer_target.unwrap_or(master);
         self.start_election(view, Reason::GenerationSwitch, Some(target), AUTOMATIC, &why, out);
@@ -292,9 +287,8 @@ impl Controller {
             return;
         }
         let mut building = 0;
-        for slave in
-            voters.into_iter().filter(|id| *id != master && still_has_to_build(view, pack, *id))
-        {
+        let slaves = voters.into_iter().filter(|id| *id != master);
+        for slave in slaves.filter(|id| still_has_to_build(view, pack, *id)) {
             if building >= builders {
                 return;
             }
@@ -316,14 +310,12 @@ impl Controller {
         node: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let turn =
-            self.pack_scheduler.active_pack.build_progress_by_node.entry(node).or_insert_with(
-                || NodeBuildProgress {
-                    build_order_timer: RetryTimer::default(),
-                    phase_and_done_bytes: build_phase_and_bytes(view, pack, node),
-                    last_progress_time: view.now,
-                },
-            );
+        let turns = &mut self.pack_scheduler.active_pack.build_progress_by_node;
+        let turn = turns.entry(node).or_insert_with(|| NodeBuildProgress {
+            build_order_timer: RetryTimer::default(),
+            phase_and_done_bytes: build_phase_and_bytes(view, pack, node),
+            last_progress_time: view.now,
+        });
         if turn.build_order_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
             out.push(pack_turn(pack, node, None));
         }
@@ -347,6 +339,7 @@ impl Controller {
         }
     }
 
+    /// Begins an automatic pack if one is due, or reports once what prevents it.
     fn automatic_pack(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let settings = Settings::of(view.state);
         let Some(cause) = self.automatic_pack_cause(view, &settings) else {
@@ -357,10 +350,8 @@ impl Controller {
         let now = view.now.wall_us;
         let is_in_hours =
             settings.hours.contains_time(now) || self.needs_pack_to_remove_damage(view);
-        if !self.is_master_open_long_enough(view)
-            || !is_in_hours
-            || !self.is_pause_between_packs_over(view)
-        {
+        let is_rested = self.is_pause_between_packs_over(view);
+        if !self.is_master_open_long_enough(view) || !is_in_hours || !is_rested {
             return;
         }
         match preflight(view) {
@@ -395,9 +386,8 @@ impl Controller {
 
     /// Whether a pack is needed to remove damage. A node that has just returned gets a short time to repair it instead.
     fn needs_pack_to_remove_damage(&self, view: &ControllerView<'_>) -> bool {
-        self.pack_scheduler
-            .removable_damage_since
-            .is_some_and(|since| view.now.since_ms(since) >= view.timing.pack_again_ms)
+        let since = self.pack_scheduler.removable_damage_since;
+        since.is_some_and(|since| view.now.since_ms(since) >= view.timing.pack_again_ms)
     }
 
     fn is_master_open_long_enough(&self, view: &ControllerView<'_>) -> bool {
@@ -419,11 +409,8 @@ impl Controller {
     fn is_pause_between_packs_over(&self, view: &ControllerView<'_>) -> bool {
         let Some(rested_ms) = self.ms_since_last_pack(view) else { return false };
         let failed_ms = if view.state.rested().failed { view.timing.pack_failed_ms } else { 0 };
-        let distance_ms = if self.needs_pack_to_remove_damage(view) {
-            0
-        } else {
-            Settings::of(view.state).min_distance_ms
-        };
+        let is_urgent = self.needs_pack_to_remove_damage(view);
+        let distance_ms = if is_urgent { 0 } else { Settings::of(view.state).min_distance_ms };
         rested_ms >= distance_ms.max(failed_ms)
     }
 
@@ -492,13 +479,11 @@ fn why_too_many_builds_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<
     // A master whose base was outvoted hands over to a node with the right base.
     let by_master = failed.iter().any(|(id, _)| *id == master) && !pack.is_outvoted(master);
     let causes = failed.iter().map(|(id, why)| format!("{}: {why}", member_name(view, *id)));
-    (by_master || failed.len() >= majority(voters.len())).then(|| {
-        format!(
-            "{} of {} nodes could not build the new generation ({})",
-            failed.len(),
-            voters.len(),
-            causes.collect::<Vec<_>>().join("; ")
-        )
+    let count = failed.len();
+    let total = voters.len();
+    (by_master || count >= majority(total)).then(|| {
+        let causes = Vec::from_iter(causes).join("; ");
+        format!("{count} of {total} nodes could not build the new generation ({causes})")
     })
 }
 
@@ -561,6 +546,7 @@ fn still_has_to_build(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> boo
     !has_built && build_failure(view, pack, id).is_none() && view.is_alive(id)
 }
 
+/// Checks that a pack can begin now: the cluster's state, the voters and their disk space.
 pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
     check_cluster_allows_pack(view)?;
     check_no_second_voter_awaited(view)?;
@@ -593,10 +579,8 @@ fn check_cluster_allows_pack(view: &ControllerView<'_>) -> Result<(), Refusal> {
         .into());
     }
     if state.paused() {
-        return Err(
-            "elections are paused, and a pack needs an election to finish: run `packmaster ctl resume` first"
-                .into(),
-        );
+        let why = "elections are paused, and a pack needs an election to finish: run `packmaster ctl resume` first";
+        return Err(why.into());
     }
     Ok(())
 }
@@ -615,24 +599,20 @@ fn check_no_second_voter_awaited(view: &ControllerView<'_>) -> Result<(), Refusa
         && is_sound
         && let Some(Member { name, .. }) = state.members().find(is_awaited)
     {
-        return Err(format!(
-            "there is no second copy: wait until {name} counts as a voter, or remove it"
-        )
-        .into());
+        let why =
+            format!("there is no second copy: wait until {name} counts as a voter, or remove it");
+        return Err(why.into());
     }
     Ok(())
 }
 
 /// Checks that a majority is in sync, and can pack its files.
 fn check_majority_in_sync(view: &ControllerView<'_>) -> Result<(), Refusal> {
-    let voters = view.state.voters();
+    let total = view.state.voters().len();
     let healthy = view.count_voters_in_sync();
-    if healthy < majority(voters.len()) {
-        return Err(format!(
-            "{TOO_FEW_IN_SYNC}: only {healthy} of {}; `packmaster ctl status` shows why",
-            voters.len()
-        )
-        .into());
+    if healthy < majority(total) {
+        let why = format!("only {healthy} of {total}; `packmaster ctl status` shows why");
+        return Err(format!("{TOO_FEW_IN_SYNC}: {why}").into());
     }
     check_versions_skip_damage(view)
 }

@@ -33,10 +33,8 @@ struct HeartbeatStreak {
 
 impl PeerRestartTracker {
     pub fn on_heartbeat_arrived(&mut self, boot: u64, now: Now) {
-        let first_arrival = self
-            .latest_streak
-            .filter(|streak| streak.boot == boot)
-            .map_or(now, |streak| streak.first_arrival);
+        let streak = self.latest_streak.filter(|streak| streak.boot == boot);
+        let first_arrival = streak.map_or(now, |streak| streak.first_arrival);
         self.latest_streak = Some(HeartbeatStreak { boot, first_arrival, last_arrival: now });
     }
 

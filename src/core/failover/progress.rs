@@ -51,11 +51,8 @@ pub(super) struct OpeningProgress {
 
 impl OpeningProgress {
     pub(super) fn new(epoch: Epoch, now: Now) -> OpeningProgress {
-        OpeningProgress {
-            epoch,
-            elected_at: now,
-            last_progress: LastProgress { transferred_bytes: 0, time: now },
-        }
+        let last_progress = LastProgress { transferred_bytes: 0, time: now };
+        OpeningProgress { epoch, elected_at: now, last_progress }
     }
 
     /// Why another master must be elected; None if the elected master may continue.
@@ -99,9 +96,8 @@ impl OpeningProgress {
             return None;
         }
         let could_open = |id: &NodeId| {
-            let is_fit = view
-                .live_heartbeat(*id)
-                .is_some_and(|beat| is_fit_to_take_over(beat) && has_floor(beat));
+            let beat = view.live_heartbeat(*id);
+            let is_fit = beat.is_some_and(|beat| is_fit_to_take_over(beat) && has_floor(beat));
             *id != master && is_meant_to_lead(view.state, *id) && is_fit
         };
         view.state.voters().into_iter().find(could_open)
@@ -199,16 +195,14 @@ impl PendingPromotion {
                 return PromoteStep::Fence;
             }
         }
-        let there = distance.map_or(0, |distance| distance.received_end_offset);
-        let now = view.now;
+        let transferred_bytes = distance.map_or(0, |distance| distance.received_end_offset);
         let is_new = self.catch_up_progress.is_none();
-        let near = self
-            .catch_up_progress
-            .get_or_insert(LastProgress { transferred_bytes: there, time: now });
-        let patience_ms = view.phase_limit_ms(view.timing.promote_patience_ms);
-        let bytes_min =
-            view.timing.opening_bytes_per_s_min * view.timing.promote_patience_ms / 1000;
-        if !near.note_progress(there, bytes_min, patience_ms, now) {
+        let first = LastProgress { transferred_bytes, time: view.now };
+        let progress = self.catch_up_progress.get_or_insert(first);
+        let timing = view.timing;
+        let patience_ms = view.phase_limit_ms(timing.promote_patience_ms);
+        let bytes_min = timing.opening_bytes_per_s_min * timing.promote_patience_ms / 1000;
+        if !progress.note_progress(transferred_bytes, bytes_min, patience_ms, view.now) {
             let lacks_bytes = self.target_lag_bytes;
             let why = format!(
                 "{name} lacks {lacks_bytes} bytes of the master's file and has made no progress for {patience_ms} ms"

@@ -22,16 +22,12 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let epoch = view.state.epoch().0;
+        let limiter = &mut self.recovery_election_limiter;
         let mut due = None;
         for id in view.state.data_members().map(|member| member.id) {
             if let Some(beat) = view.live_heartbeat(id)
                 && beat.awaits_epoch == epoch
-                && self.recovery_election_limiter.try_permit_election(
-                    id,
-                    beat.boot,
-                    RECOVER_ELECTION_EVERY_MS,
-                    view,
-                )
+                && limiter.try_permit_election(id, beat.boot, RECOVER_ELECTION_EVERY_MS, view)
             {
                 due = Some(id);
                 break;

@@ -44,11 +44,8 @@ impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
     }
 
     pub fn worst_ms(&self) -> u64 {
-        if !mutant!(SilenceNeverWidens) {
-            self.worst_ms_by_period[0].max(self.worst_ms_by_period[1])
-        } else {
-            0
-        }
+        let [present, previous] = self.worst_ms_by_period;
+        if !mutant!(SilenceNeverWidens) { present.max(previous) } else { 0 }
     }
 }
 
@@ -97,9 +94,8 @@ impl KeepaliveTiming {
     }
 
     fn has_measured_long_enough(&self, timing: &Timing) -> bool {
-        timing
-            .silence_adapts_after_ms
-            .is_some_and(|calm_ms| self.last_pulse_time.since_ms(self.first_pulse_time) >= calm_ms)
+        let measured_ms = self.last_pulse_time.since_ms(self.first_pulse_time);
+        timing.silence_adapts_after_ms.is_some_and(|calm_ms| measured_ms >= calm_ms)
     }
 
     fn late_ms(&self, at: Now) -> u64 {

@@ -62,11 +62,8 @@ impl ClusterSpeed {
             return of_all;
         }
         voters.retain(|id| {
-            let speed = if *id == me {
-                Some(own)
-            } else {
-                health.heartbeat(*id).and_then(|beat| beat.speed)
-            };
+            let reported = health.heartbeat(*id).and_then(|beat| beat.speed);
+            let speed = if *id == me { Some(own) } else { reported };
             !state.is_witness(*id) && speed.is_none_or(|speed| speed.sync_ms < HANGING_SYNC_MS)
         });
         let of_data =

@@ -34,10 +34,8 @@ pub(super) struct StallFailoverState {
 
 impl StallFailoverState {
     fn record_master_health(&mut self, works: bool, epoch: Epoch, now: Now) {
-        let since = self
-            .master_healthy_since
-            .filter(|(of, _)| *of == epoch)
-            .map_or(now, |(_, since)| since);
+        let healthy = self.master_healthy_since.filter(|(of, _)| *of == epoch);
+        let since = healthy.map_or(now, |(_, since)| since);
         self.master_healthy_since = works.then_some((epoch, since));
         if works && now.since_ms(since) >= BACKOFF_RESET_AFTER_MS {
             self.unhelpful_elections = None;
@@ -46,13 +44,10 @@ impl StallFailoverState {
 
     /// Whether the leader may ask for an election now. Within one epoch it may ask again, since a proposal can be lost.
     fn try_permit_election(&mut self, epoch: Epoch, now: Now) -> bool {
+        let backoff_ms = |count: usize| BACKOFF_MS[count.min(BACKOFF_MS.len()) - 1];
         let before = match self.unhelpful_elections {
             Some((_, ended, _)) if ended == epoch => return true,
-            Some((count, _, at))
-                if now.since_ms(at) < BACKOFF_MS[count.min(BACKOFF_MS.len()) - 1] =>
-            {
-                return false;
-            }
+            Some((count, _, at)) if now.since_ms(at) < backoff_ms(count) => return false,
             elections => elections.map_or(0, |(count, ..)| count),
         };
         self.unhelpful_elections = Some((before + 1, epoch, now));
@@ -96,13 +91,11 @@ impl Controller {
         {
             return false;
         }
-        let stalled_peers =
-            view.state.raft_voters().into_iter().filter(|voter| links.is_stalled(master, *voter));
-        let stalled_peers =
-            Vec::from_iter(stalled_peers.map(|voter| member_name(view, voter))).join(" or ");
+        let stalled =
+            view.state.raft_voters().into_iter().filter(|id| links.is_stalled(master, *id));
+        let names = Vec::from_iter(stalled.map(|id| member_name(view, id))).join(" or ");
         let who = member_name(view, master);
-        let why =
-            format!("{who} sends heartbeats, but no data flows between it and {stalled_peers}");
+        let why = format!("{who} sends heartbeats, but no data flows between it and {names}");
         self.outage_start =
             Some(Now { mono_us: since.mono_us.saturating_sub(limits.stalled_ms * 1000), ..since });
         self.start_election(view, Reason::MasterSilent, None, AUTOMATIC, &why, out);
@@ -134,9 +127,8 @@ fn can_other_voter_take_over(view: &ControllerView<'_>, master: NodeId) -> bool 
         links.reached_by(id, &others(&voters)) >= needed
             && links.reached_by(id, &others(&quorum)) >= majority(quorum.len())
     };
-    others(&voters)
-        .into_iter()
-        .any(|id| can_lead(id) && (can_work(id) || mutant!(StallElectsInVain)))
+    let can_take_over = |id| can_lead(id) && (can_work(id) || mutant!(StallElectsInVain));
+    others(&voters).into_iter().any(can_take_over)
 }
 
 /// The voters whose reports this election does without: those that are cut off, if enough others are left.

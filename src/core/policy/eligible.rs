@@ -77,14 +77,13 @@ pub struct EligibilityFacts {
 
 impl EligibilityFacts {
     pub fn of_member(member: &Member, state: &State) -> EligibilityFacts {
+        let generation = state.generation();
         EligibilityFacts {
             role: member.role,
             is_settled_voter: state.voters().contains(&member.id),
             may_be_master: member.may_be_master,
             is_only_member: state.members().count() == 1,
-            agreed_file: state
-                .generation()
-                .map(|current| (current.number, Some(current.base_hash))),
+            agreed_file: generation.map(|current| (current.number, Some(current.base_hash))),
         }
     }
 }
@@ -270,10 +269,9 @@ impl CandidateRank {
         } else if winner.requested {
             format!("{winner_name} was asked for")
         } else if self.priority != winner.priority {
-            format!(
-                "same position, but {winner_name} has priority {} and it has {}",
-                winner.priority, self.priority
-            )
+            let theirs = winner.priority;
+            let own = self.priority;
+            format!("same position, but {winner_name} has priority {theirs} and it has {own}")
         } else if winner.is_master {
             format!("same position and priority, and {winner_name} is the present master")
         } else {

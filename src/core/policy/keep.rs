@@ -95,26 +95,20 @@ pub fn why_kept(
         let bytes_if_kept = bytes.saturating_add(file.bytes);
         is_full |= rules.settings.keep_bytes != 0 && bytes_if_kept > rules.settings.keep_bytes;
         let needs = |member: &&MemberGeneration| {
-            if is_full {
-                generations == 1
-                    && member.is_reachable
-                    && member.generation == Some(file.generation)
-            } else {
-                member.generation.is_none_or(|of| of <= file.generation)
+            if !is_full {
+                return member.generation.is_none_or(|of| of <= file.generation);
             }
+            generations == 1 && member.is_reachable && member.generation == Some(file.generation)
         };
         let needed_by: Vec<String> =
             rules.members.iter().filter(needs).map(|member| member.name.clone()).collect();
+        let is_young_at = |wall_us| rules.is_within_keep_age(file.generation, wall_us);
         why[nth] = match () {
             () if !needed_by.is_empty() => Some(KeepReason::Needed(needed_by)),
             () if is_full => None,
             () if generations <= rules.generations_to_keep() => Some(KeepReason::Number),
-            () if rules.is_within_keep_age(file.generation, rules.now_wall_us) => {
-                Some(KeepReason::Age)
-            }
-            () if rules.is_within_keep_age(file.generation, rules.wall_us_for_ages) => {
-                Some(KeepReason::Clock)
-            }
+            () if is_young_at(rules.now_wall_us) => Some(KeepReason::Age),
+            () if is_young_at(rules.wall_us_for_ages) => Some(KeepReason::Clock),
             () => None,
         };
         if why[nth].is_some() {

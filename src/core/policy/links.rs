@@ -12,17 +12,19 @@ pub struct MemberConnectivity<F> {
 }
 
 impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
+    fn flow_of(&self, node: NodeId) -> Option<&'a FlowReport> {
+        (self.heartbeat_of)(node)?.flow.as_ref()
+    }
+
     fn does_either_end_report(
         &self,
         one: NodeId,
         other: NodeId,
         list: fn(&FlowReport) -> &Vec<u64>,
     ) -> bool {
-        [(one, other), (other, one)].into_iter().any(|(by, of)| {
-            (self.heartbeat_of)(by)
-                .and_then(|beat| beat.flow.as_ref())
-                .is_some_and(|flow| list(flow).contains(&of.0))
-        })
+        let names =
+            |by, of: NodeId| self.flow_of(by).is_some_and(|flow| list(flow).contains(&of.0));
+        names(one, other) || names(other, one)
     }
 
     /// Whether heartbeats pass between the two nodes, but data does not, in one direction or in both.
@@ -64,9 +66,7 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
 
     /// Whether the master has left the requests of this node unanswered for a while.
     pub fn has_waiting_clients(&self, node: NodeId) -> bool {
-        (self.heartbeat_of)(node)
-            .and_then(|beat| beat.flow.as_ref())
-            .is_some_and(|flow| flow.clients_wait)
+        self.flow_of(node).is_some_and(|flow| flow.clients_wait)
     }
 
     /// Whether stalled links keep the master from serving. `is_local`: with durability `local` it acknowledges commits

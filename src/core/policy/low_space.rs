@@ -69,9 +69,8 @@ impl SpaceFacts {
     /// Whether a pack should begin now, if it helps.
     pub fn is_space_low(&self) -> bool {
         // During a pack, commits are written to both files.
-        let wanted = self
-            .pack_room_with_margin()
-            .saturating_add(self.growth_during_pack_bytes.saturating_mul(2));
+        let growth_bytes = self.growth_during_pack_bytes.saturating_mul(2);
+        let wanted = self.pack_room_with_margin().saturating_add(growth_bytes);
         // A pack at this time can still spare the files that others need.
         let is_last_chance_for_held =
             (needed_for_base(self.live_bytes)..wanted).contains(&self.spare_bytes);

@@ -21,10 +21,7 @@ pub(super) fn prove_quorum_despite_damage(
         return None;
     }
     if let Some(boot) = surviving_master_boot(state, counted) {
-        return Some(QuorumProof {
-            voters_counted_by_bound: Vec::new(),
-            surviving_master_boot: Some(boot),
-        });
+        return Some(QuorumProof { surviving_master_boot: Some(boot), ..QuorumProof::default() });
     }
     let mut bounds: Vec<(NodeId, Position)> = recovering_reports(reports, counted)
         .filter_map(|(id, report)| Some((id, acknowledged_bound_of(report)?)))
@@ -110,11 +107,8 @@ pub(super) fn why_election_is_blocked(
         ),
         None => format!("it is unknown whether anything after seq {after} is committed"),
     };
-    let voters = state.voters();
-    let each: Vec<String> = voters
-        .iter()
-        .map(|id| describe_voter_report(state, *id, reports.get(id), counted))
-        .collect();
+    let describe = |id| describe_voter_report(state, id, reports.get(&id), counted);
+    let each: Vec<String> = state.voters().into_iter().map(describe).collect();
     Some(format!(
         "{missing}: {}. Start every member: the nodes reconstruct damaged files from each other, if every byte is \
          intact on some node. Otherwise you need a backup, or `packmaster ctl salvage`. Data that a node has set aside \

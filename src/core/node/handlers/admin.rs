@@ -156,15 +156,13 @@ impl AdminRequestHandler {
             return cx.answer_request(request, refusal(message.id, why));
         }
         self.last_request_number += 1;
-        let seen_state = state_seen_by_request(&message, cx);
-        let forward_timer = RetryTimer::default();
         let open = PendingAdminRequest {
             reply_handle: request,
+            seen_state: state_seen_by_request(&message, cx),
             message,
-            seen_state,
             received_at: cx.now,
             submitted_in_term: None,
-            forward_timer,
+            forward_timer: RetryTimer::default(),
         };
         self.pending_requests.insert(self.last_request_number, open);
     }
@@ -178,21 +176,18 @@ impl AdminRequestHandler {
             let raft = cx.raft.driver();
             let newest_term = if !mutant!(GivenTwice) { raft.applied_term() } else { raft.term() };
             let may_submit = open.submitted_in_term.is_none_or(|term| newest_term > term);
+            let is_in_this_term = open.submitted_in_term == Some(raft.term());
+            let patience_ms = || LEADER_WAIT_MS + speed::time_for_ms(Steps::RAFT_ELECTION, cx);
             match raft.leader() {
                 _ if waited_ms >= REQUEST_FORGOTTEN_MS => {
                     self.pending_requests.remove(&number);
                 }
                 Some(leader) if may_submit => self.submit_to_leader(number, leader, own, cx),
                 Some(_) if mutant!(ForwardedOnce) => {}
-                Some(leader)
-                    if leader != cx.setup.id && open.submitted_in_term == Some(raft.term()) =>
-                {
+                Some(leader) if leader != cx.setup.id && is_in_this_term => {
                     open.forward_to_leader_if_due(number, leader, cx)
                 }
-                None if may_submit
-                    && waited_ms
-                        >= LEADER_WAIT_MS + speed::time_for_ms(Steps::RAFT_ELECTION, cx) =>
-                {
+                None if may_submit && waited_ms >= patience_ms() => {
                     let why = "the nodes have no Raft leader: fewer than a majority can reach each other. Start the \
                         missing nodes; `packmaster ctl status` lists them";
                     self.answer(number, Err(Rejection::retry_soon(why)), cx);
@@ -214,9 +209,8 @@ impl AdminRequestHandler {
             return open.forward_to_leader_if_due(number, leader, cx);
         }
         let message = open.message.clone();
-        if let Some(done) =
-            answer_as_leader(own_request_id(number, cx), message, &open.seen_state, own, cx)
-        {
+        let request_id = own_request_id(number, cx);
+        if let Some(done) = answer_as_leader(request_id, message, &open.seen_state, own, cx) {
             self.answer(number, done, cx);
         }
     }
@@ -300,11 +294,8 @@ impl AdminRequestHandler {
             }
             ApplyOutcome::Refused(refusal) => {
                 let Some(open) = self.pending_requests.get(&request_id.number) else { return };
-                let declined = Rejection::from_state_machine(
-                    refusal_with_remedy(refusal),
-                    &open.seen_state,
-                    cx,
-                );
+                let why = refusal_with_remedy(refusal);
+                let declined = Rejection::from_state_machine(why, &open.seen_state, cx);
                 self.answer(request_id.number, Err(declined), cx);
             }
         }
@@ -313,9 +304,8 @@ impl AdminRequestHandler {
     /// Answers the requests that were given to leaders with "outcome unknown": the leader's snapshot has replaced a
     /// part of the log, so this node cannot learn their results.
     pub fn on_raft_snapshot_installed(&mut self, cx: &mut Context) {
-        for (_, open) in
-            self.pending_requests.extract_if(.., |_, open| open.submitted_in_term.is_some())
-        {
+        let requests = &mut self.pending_requests;
+        for (_, open) in requests.extract_if(.., |_, open| open.submitted_in_term.is_some()) {
             let message =
                 "this node was too far behind to learn the result: see `packmaster ctl history`";
             let outcome = Outcome::Unknown.into();

@@ -18,11 +18,12 @@ use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::failover::speed::Steps;
+use crate::node::handlers::JobResult;
 use crate::node::state::{
     Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file, speed,
 };
 use crate::pack::blocks::ReadBlockJob;
-use crate::pack::{Job, JobError, JobOutcome};
+use crate::pack::{Job, JobOutcome};
 use crate::replication::requests::ReplyEnvelope;
 use crate::storage::DiskError;
 use crate::types::{NodeId, Now};
@@ -87,7 +88,7 @@ impl FileCopyServer {
         let id = message.id;
         let reply = match &message.verb {
             Some(Verb::ListFiles(ListFiles { orphans: true, .. })) => match list_orphan_files(cx) {
-                Ok(files) => AdminReply { files, ..done_reply(id, String::new(), Vec::new()) },
+                Ok(files) => AdminReply { files, ..empty_reply(id) },
                 Err(error) => refusal(id, error.to_string()),
             },
             Some(Verb::ListFiles(ListFiles { allow_stale: true, .. })) => {
@@ -95,13 +96,12 @@ impl FileCopyServer {
             }
             Some(Verb::ListFiles(_)) => match self.check_list_can_be_queued(cx) {
                 Ok(()) => {
-                    let list = PendingFileListRequest {
+                    self.pending_list_requests.push(PendingFileListRequest {
                         reply_handle: request,
                         request_id: id,
                         received_at: cx.now,
                         confirmation: None,
-                    };
-                    self.pending_list_requests.push(list);
+                    });
                     return Some(());
                 }
                 Err(why) => ask_elsewhere_reply(id, why.0),
@@ -116,9 +116,7 @@ impl FileCopyServer {
             },
             // These verbs are not needed for a node's files, and get an empty answer: the chains verify the files
             // without a hash, and tools poll for changes themselves.
-            Some(Verb::HashFile(_) | Verb::WaitFiles(_)) => {
-                done_reply(id, String::new(), Vec::new())
-            }
+            Some(Verb::HashFile(_) | Verb::WaitFiles(_)) => empty_reply(id),
             _ => return None,
         };
         cx.answer_request(request, reply);
@@ -138,11 +136,10 @@ impl FileCopyServer {
     pub fn poll_list_requests(&mut self, files: Files<'_>, cx: &mut Context) {
         let FileCopyServer { pending_list_requests, confirmations_started, .. } = self;
         pending_list_requests.retain_mut(|list| {
+            let limit_ms = CONFIRM_COPY_MS + speed::time_for_ms(Steps::ELECTION_OR_PACK_PHASE, cx);
             let reply = if list.poll_confirmation(confirmations_started, cx) {
                 file_list_reply(list.request_id, VisibleExtent::Committed, files, cx)
-            } else if cx.now.since_ms(list.received_at)
-                >= CONFIRM_COPY_MS + speed::time_for_ms(Steps::ELECTION_OR_PACK_PHASE, cx)
-            {
+            } else if cx.now.since_ms(list.received_at) >= limit_ms {
                 ask_elsewhere_reply(list.request_id, list.why_unconfirmed(cx))
             } else {
                 return true;
@@ -199,17 +196,10 @@ impl FileCopyServer {
         }
     }
 
-    pub fn on_read_job_done(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
+    pub fn on_read_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {
         let Some((request, id)) = self.requests_by_read_job.remove(&job) else { return };
         let reply = match result {
-            Ok(JobOutcome::Read(data)) => {
-                AdminReply { data, ..done_reply(id, String::new(), Vec::new()) }
-            }
+            Ok(JobOutcome::Read(data)) => AdminReply { data, ..empty_reply(id) },
             Ok(_) => ask_elsewhere_reply(id, "the read had another result".to_owned()),
             Err(error) => ask_elsewhere_reply(id, error.to_string()),
         };
@@ -242,6 +232,10 @@ impl PendingFileListRequest {
         };
         format!("{} {why}, so its data may be stale", cx.setup.me.name)
     }
+}
+
+fn empty_reply(id: u64) -> AdminReply {
+    done_reply(id, String::new(), Vec::new())
 }
 
 fn file_list_reply(id: u64, extent: VisibleExtent, files: Files<'_>, cx: &Context) -> AdminReply {

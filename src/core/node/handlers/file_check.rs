@@ -67,11 +67,8 @@ fn expected_files(cx: &Context) -> ExpectedFiles {
 
 impl FilePresenceChecker {
     pub(in crate::node) fn next_check_due_us(&self) -> u64 {
-        if self.is_checking_data_files || self.is_checking_raft_log {
-            u64::MAX
-        } else {
-            self.next_check_us
-        }
+        let is_checking = self.is_checking_data_files || self.is_checking_raft_log;
+        if is_checking { u64::MAX } else { self.next_check_us }
     }
 
     pub(in crate::node) fn poll_file_check(&mut self, cx: &mut Context) {

@@ -65,12 +65,8 @@ impl HeartbeatSender {
 
     /// Logs that a peer runs on an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
     pub fn log_unknown_disk(&mut self, from: NodeId, cx: &Context) {
-        if self
-            .unknown_disk_log_timers
-            .entry(from)
-            .or_default()
-            .take_if_due(COMPLAIN_EVERY_MS, cx.now)
-        {
+        let timer = self.unknown_disk_log_timers.entry(from).or_default();
+        if timer.take_if_due(COMPLAIN_EVERY_MS, cx.now) {
             slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If \
                 the old disk is gone for good, admit the new disk: packmaster ctl member replace"; "node" => from.0);
         }
@@ -183,9 +179,8 @@ impl HeartbeatSender {
     /// Whether the next heartbeat has a report for any peer: at once if there is news, and otherwise at intervals.
     pub fn is_report_due(&self, cx: &Context) -> bool {
         let due = |peer: &NodeId| {
-            self.report_times_by_peer
-                .get(peer)
-                .is_none_or(|timers| timers.report_timer.is_due(REPORT_EVERY_MS, cx.now))
+            let times = self.report_times_by_peer.get(peer);
+            times.is_none_or(|times| times.report_timer.is_due(REPORT_EVERY_MS, cx.now))
         };
         cx.is_heartbeat_requested() || other_members(cx).iter().any(due)
     }

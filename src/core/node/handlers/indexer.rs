@@ -106,9 +106,8 @@ impl Indexer {
     }
 
     fn adopt_written_index(&mut self, cx: &mut Context) {
-        if let Some(written) =
-            self.unadopted_index.take_if(|summary| cx.file.shelf().may_rely_on(summary))
-        {
+        let shelf = cx.file.shelf();
+        if let Some(written) = self.unadopted_index.take_if(|index| shelf.may_rely_on(index)) {
             let freed = cx.file.shelf_mut().rely_on(*written);
             cx.drop_on_other_thread(freed);
         }
@@ -151,9 +150,8 @@ impl Indexer {
         } else if let Some(reason) = scrub.exit_reason {
             cx.exit(reason, true);
         } else if scrub.has_unverified_prefix && cx.control.data_members().count() > 1 {
-            cx.exit_and_restart(
-                "damage in its file is not repaired, so the next start verifies all of it",
-            );
+            let why = "damage in its file is not repaired, so the next start verifies all of it";
+            cx.exit_and_restart(why);
         }
     }
 
@@ -189,9 +187,8 @@ impl Indexer {
     }
 
     pub(in crate::node) fn on_job_done(&mut self, done: JobDone, cx: &mut Context) {
-        if self.running_job.take_if(|job| *job == done.job_id).is_none()
-            || self.base_hash != cx.file.base_hash()
-        {
+        let is_own = self.running_job.take_if(|job| *job == done.job_id).is_some();
+        if !is_own || self.base_hash != cx.file.base_hash() {
             return;
         }
         match done.result {

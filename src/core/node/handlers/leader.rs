@@ -39,8 +39,8 @@ impl ControllerRunner {
             perform_controller_action(decision, cx);
         }
         if let Some(fence) = consensus::unapplied_fence(cx) {
-            for request in self.controller.request_promises_early(&fence, &consensus::view(own, cx))
-            {
+            let view = consensus::view(own, cx);
+            for request in self.controller.request_promises_early(&fence, &view) {
                 perform_controller_action(request, cx);
             }
         }

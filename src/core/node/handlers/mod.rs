@@ -24,3 +24,7 @@ pub(super) mod reconstruct;
 pub(super) mod repair;
 pub(super) mod role;
 pub(super) mod scrub;
+
+use crate::pack::{JobError, JobOutcome};
+
+type JobResult = Result<JobOutcome, JobError>;

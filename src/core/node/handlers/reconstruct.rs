@@ -24,16 +24,18 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{RECONSTRUCT_AFTER_MS, RECONSTRUCT_AGAIN_MS_MAX, REPAIR_PEER_TIMEOUT_MS};
+use crate::node::handlers::JobResult;
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, jobs, local_file, peers, refuse,
     voter,
 };
-use crate::pack::{Job, JobError, JobOutcome};
+use crate::pack::{Job, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::policy::eligible;
+use crate::shelf::reconstruct::ReconstructOutcome::{Merged, Saved, Sums};
 use crate::shelf::reconstruct::{
     COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, FilePatches, MergeOutcome, Patches, ReconstructJob,
-    ReconstructOutcome, ReconstructTarget,
+    ReconstructTarget,
 };
 use crate::storage::CHECK_BLOCK;
 use crate::storage::block_repair::{BlockPatch, RepairOutcome};
@@ -101,9 +103,8 @@ impl ReconstructionAttempt {
     }
 
     fn compare_end_offset(&self) -> u64 {
-        self.target_file
-            .end()
-            .min((self.compare_offset / COMPARED_BYTES_MAX + 1) * COMPARED_BYTES_MAX)
+        let part_end = (self.compare_offset / COMPARED_BYTES_MAX + 1) * COMPARED_BYTES_MAX;
+        self.target_file.end().min(part_end)
     }
 
     fn send_compare_request(&mut self, sums: Bytes, repeats: u32, cx: &mut Context) {
@@ -176,14 +177,12 @@ impl FileReconstructor {
         }
         let remaining_peers = running.iter().rev().map(|(id, _)| *id).collect();
         pause.peers_at_last_attempt = running;
-        let differing_blocks_by_peer = BTreeMap::new();
-        let stage = ReconstructionStage::Summing { job: 0 };
         self.attempt = Some(ReconstructionAttempt {
             target_file,
             remaining_peers,
             compare_offset: 0,
-            differing_blocks_by_peer,
-            stage,
+            differing_blocks_by_peer: BTreeMap::new(),
+            stage: ReconstructionStage::Summing { job: 0 },
         });
         self.continue_comparison(cx);
     }
@@ -248,10 +247,8 @@ impl FileReconstructor {
         let Some(attempt) = &mut self.attempt else { return };
         let damaged = attempt.target_file.clone();
         if !attempt.remaining_peers.is_empty() {
-            let job = start_job(
-                ReconstructJob::Sums(damaged, attempt.compare_offset..attempt.compare_end_offset()),
-                cx,
-            );
+            let range = attempt.compare_offset..attempt.compare_end_offset();
+            let job = start_job(ReconstructJob::Sums(damaged, range), cx);
             attempt.stage = ReconstructionStage::Summing { job };
             return;
         }
@@ -259,11 +256,9 @@ impl FileReconstructor {
             std::mem::take(&mut attempt.differing_blocks_by_peer).into_values().collect();
         let blocks = || copies.iter().flat_map(Patches::values);
         let checksum = blocks().fold(0, |sum, block| crc32c::crc32c_append(sum, block));
+        let failed_checksum = self.backoff.as_ref().and_then(|pause| pause.failed_merge_checksum);
         let is_useless = match damaged {
-            ReconstructTarget::Kept(_) => self
-                .backoff
-                .as_ref()
-                .is_some_and(|pause| pause.failed_merge_checksum == Some(checksum)),
+            ReconstructTarget::Kept(_) => failed_checksum == Some(checksum),
             ReconstructTarget::InUse { .. } => blocks().next().is_none(),
         };
         if is_useless {
@@ -295,9 +290,8 @@ impl FileReconstructor {
         };
         let ends_a_block = upto == until || (upto < until && upto.is_multiple_of(CHECK_BLOCK));
         if !ends_a_block || !reply.blocks.iter().all(fits) {
-            return refuse(format!(
-                "comparison: the answer is not about the bytes {offset} to {until}"
-            ));
+            let why = format!("comparison: the answer is not about the bytes {offset} to {until}");
+            return refuse(why);
         }
         let copy = attempt.differing_blocks_by_peer.entry(from).or_default();
         for block in reply.blocks {
@@ -317,28 +311,16 @@ impl FileReconstructor {
         Ok(())
     }
 
-    pub(in crate::node) fn on_job_done(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
-        let Some(attempt) =
-            self.attempt.as_mut().filter(|attempt| attempt.running_job() == Some(job))
-        else {
-            return self.send_compare_reply(job, result, cx);
-        };
+    pub(in crate::node) fn on_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {
+        let own = self.attempt.as_mut().filter(|attempt| attempt.running_job() == Some(job));
+        let Some(attempt) = own else { return self.send_compare_reply(job, result, cx) };
         match result {
-            Ok(JobOutcome::Restore(ReconstructOutcome::Sums(sums))) => {
-                attempt.send_compare_request(sums, 0, cx)
-            }
-            Ok(JobOutcome::Restore(ReconstructOutcome::Merged(MergeOutcome::Whole(restored)))) => {
-                self.on_merge_succeeded(restored, cx)
-            }
-            Ok(JobOutcome::Restore(ReconstructOutcome::Merged(MergeOutcome::Lacks(offset)))) => {
-                self.on_unrecoverable_offset(offset, cx)
-            }
-            Ok(JobOutcome::Restore(ReconstructOutcome::Saved(true))) => cx.exit_and_restart(
+            Ok(JobOutcome::Restore(Sums(sums))) => attempt.send_compare_request(sums, 0, cx),
+            Ok(JobOutcome::Restore(Merged(merged))) => match merged {
+                MergeOutcome::Whole(restored) => self.on_merge_succeeded(restored, cx),
+                MergeOutcome::Lacks(offset) => self.on_unrecoverable_offset(offset, cx),
+            },
+            Ok(JobOutcome::Restore(Saved(true))) => cx.exit_and_restart(
                 "its damaged file has been reconstructed, and is used from the next start",
             ),
             Ok(_) => self.fail_attempt(cx),
@@ -433,10 +415,11 @@ fn start_writing_patches(blocks: Patches, cx: &mut Context) -> Option<Reconstruc
     let offsets = blocks.keys().copied().collect();
     let name = shelf.name();
     let blocks = blocks.into_iter().collect();
+    let generation = shelf.generation();
     let patch = BlockPatch::for_running_node(
         shelf.file(),
         name,
-        shelf.generation(),
+        generation,
         shelf.base_hash(),
         blocks,
         now,

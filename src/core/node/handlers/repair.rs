@@ -68,11 +68,8 @@ impl BlockRepair {
     }
 
     fn start_due_task(&mut self, cx: &mut Context) {
-        let Some(((generation, block), due_us)) =
-            cx.damage.next_block_to_repair(cx.file.committed())
-        else {
-            return;
-        };
+        let next = cx.damage.next_block_to_repair(cx.file.committed());
+        let Some(((generation, block), due_us)) = next else { return };
         if due_us > cx.now.mono_us {
             return;
         }

@@ -171,15 +171,10 @@ impl ScrubScheduler {
     /// The state of the scrub, for this node's report.
     pub(in crate::node) fn status_report(&self, cx: &Context) -> Scrubbing {
         let running = self.running_pass.as_ref();
-        let unrepaired = if local_file::nobody_repairs(cx) {
-            self.damage_awaiting_repair.as_ref()
-        } else {
-            None
-        };
+        let awaiting_repair = self.damage_awaiting_repair.as_ref();
+        let unrepaired = if local_file::nobody_repairs(cx) { awaiting_repair } else { None };
         Scrubbing {
-            running: running.is_some()
-                || self.is_pass_requested
-                || self.damage_awaiting_repair.is_some(),
+            running: running.is_some() || self.is_pass_requested || awaiting_repair.is_some(),
             permille: running.map_or(0, |running| running.progress_permille),
             until_seq: running.map_or(0, |running| running.end_tip.seq.0),
             found: unrepaired.or(self.found_damage.as_ref()).cloned().unwrap_or_default(),
@@ -250,9 +245,8 @@ impl ScrubScheduler {
         cx: &mut Context,
     ) -> Result<String, Refusal> {
         if cx.voter.quarantine().is_some() {
-            return Err(
-                format!("this node is quarantined: {}", cx.voter.quarantine_reason()).into()
-            );
+            let why = cx.voter.quarantine_reason();
+            return Err(format!("this node is quarantined: {why}").into());
         }
         if members::is_witness(cx) {
             return Err("this node is a witness, and has no data to verify".into());

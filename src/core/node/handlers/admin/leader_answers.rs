@@ -37,9 +37,8 @@ pub(super) fn answer_as_leader(
         Some(Verb::RemoveMember(remove)) => plan_remove_member(&remove, asked_by, seen, own, cx),
         Some(Verb::SetMember(set)) => plan_set_member(&set, asked_by, seen, own, cx),
         Some(Verb::Promote(promote)) if !promote.accept_loss => {
-            return Some(
-                request_promotion(promote, asked_by, seen, own, cx).map_err(Rejection::from),
-            );
+            let done = request_promotion(promote, asked_by, seen, own, cx);
+            return Some(done.map_err(Rejection::from));
         }
         Some(Verb::Pack(pack)) => plan_pack_request(pack.verb(), asked_by, seen, own, cx),
         Some(Verb::Restore(restore)) => restore::plan_restore(restore, asked_by, seen, own, cx),

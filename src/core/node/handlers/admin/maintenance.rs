@@ -41,17 +41,17 @@ pub(super) fn plan_pause(
     if wanted != cx.control.paused().then_some(maintenance.pause_until_wall_us) {
         return Ok(AdminRequestPlan::For(Kind::Pause(pause)));
     }
-    Ok(AdminRequestPlan::Already(
-        match maintenance.paused.keys().next().map(|id| cx.control.member_name(NodeId(*id))) {
-            _ if set.paused => {
-                "automatic elections are paused already; `packmaster ctl resume` ends that".into()
-            }
-            None => "automatic elections are on already".into(),
-            Some(name) => format!(
-                "automatic elections are on already, but {name} is paused; `packmaster ctl resume {name}` ends that"
-            ),
-        },
-    ))
+    let paused_node = maintenance.paused.keys().next();
+    let text = match paused_node.map(|id| cx.control.member_name(NodeId(*id))) {
+        _ if set.paused => {
+            "automatic elections are paused already; `packmaster ctl resume` ends that".into()
+        }
+        None => "automatic elections are on already".into(),
+        Some(name) => format!(
+            "automatic elections are on already, but {name} is paused; `packmaster ctl resume {name}` ends that"
+        ),
+    };
+    Ok(AdminRequestPlan::Already(text))
 }
 
 pub(super) fn plan_drain(
@@ -84,12 +84,10 @@ pub(super) fn plan_scheduled_promote(
 ) -> Result<AdminRequestPlan, Refusal> {
     let SchedulePromote { node, at_wall_us, cancel, dry_run, reason } = promote;
     let id = member_named(&node, cx)?.id.0;
-    if cancel
-        && cx.control.maintenance().promote.as_ref().is_none_or(|promote| promote.target != id)
-    {
-        return Err(
-            format!("no promote of {node} is scheduled: see `packmaster ctl status`").into()
-        );
+    let scheduled = cx.control.maintenance().promote.as_ref();
+    if cancel && scheduled.is_none_or(|promote| promote.target != id) {
+        let why = format!("no promote of {node} is scheduled: see `packmaster ctl status`");
+        return Err(why.into());
     }
     if at_wall_us != 0 && cx.now.wall_us.saturating_sub(at_wall_us) > SCHEDULE_IN_PAST_US_MAX {
         let at = rfc3339_whole_seconds(at_wall_us);
@@ -102,11 +100,8 @@ pub(super) fn plan_scheduled_promote(
     let kind =
         Kind::PromoteSchedule(PromoteSchedule { target, at_wall_us, asked_by, reason, after });
     if dry_run {
-        dry_run_command(
-            kind,
-            format!("{node} would take over {}", schedule_time_text(at_wall_us)),
-            cx,
-        )
+        let effect = format!("{node} would take over {}", schedule_time_text(at_wall_us));
+        dry_run_command(kind, effect, cx)
     } else {
         Ok(AdminRequestPlan::For(kind))
     }
@@ -114,10 +109,8 @@ pub(super) fn plan_scheduled_promote(
 
 pub(super) fn pause_reply_text(pause: &Pause) -> String {
     if pause.paused {
-        format!(
-            "automatic elections are paused{}; `packmaster ctl resume` ends that",
-            pause_end_text(pause)
-        )
+        let until = pause_end_text(pause);
+        format!("automatic elections are paused{until}; `packmaster ctl resume` ends that")
     } else {
         "automatic elections are on".into()
     }

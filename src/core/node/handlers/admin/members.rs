@@ -44,10 +44,8 @@ pub(super) fn plan_replace_disk(
              request"
         )));
     }
-    let behind: Vec<String> = members::other_voters_out_of_sync(id, own, cx)
-        .into_iter()
-        .map(|id| cx.control.member_name(id))
-        .collect();
+    let behind = members::other_voters_out_of_sync(id, own, cx);
+    let behind = Vec::from_iter(behind.into_iter().map(|id| cx.control.member_name(id)));
     if cx.control.voters() == [id] {
         return Err(format!(
             "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the \
@@ -116,9 +114,8 @@ pub(super) fn plan_accept_loss(
         .into());
     }
     if seen.epoch != cx.control.epoch().0 {
-        return Err(
-            "there was an election since this request was made: see `packmaster ctl status`".into(),
-        );
+        let why = "there was an election since this request was made: see `packmaster ctl status`";
+        return Err(why.into());
     }
     let is_current = |beat: &&Beat| {
         let both = beat.position.as_ref().zip(cx.control.generation());
@@ -262,9 +259,8 @@ pub(super) fn plan_set_member(
     }
     let changes = cx.control.changes_of(id, &change)?;
     if changes.is_empty() {
-        return Ok(AdminRequestPlan::Already(format!(
-            "nothing to change: {name} already has these values"
-        )));
+        let text = format!("nothing to change: {name} already has these values");
+        return Ok(AdminRequestPlan::Already(text));
     }
     let steps_down = change.role.as_deref() == Some(Role::Learner.name())
         && (cx.control.voters().contains(&id) || cx.control.raft_voters().contains(&id));
@@ -319,11 +315,8 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
             voters
         });
         let may_shrink = state.may_shrink() && raft.iter().any(|id| state.is_witness(*id));
-        quorums::tolerated_failures(
-            VoterCounts::count(&raft, votes),
-            VoterCounts::count(&data, works),
-            may_shrink,
-        )
+        let raft = VoterCounts::count(&raft, votes);
+        quorums::tolerated_failures(raft, VoterCounts::count(&data, works), may_shrink)
     };
     // During an election, and until the next heartbeats, no voter is in sync. So those that vote are counted instead.
     let (when, works): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &in_step) {
@@ -380,8 +373,8 @@ fn plan_or_dry_run(
     dry_run_command(kind, effect, cx).map_err(|why| Rejection::from_state_machine(why, seen, cx))
 }
 
-const MEMBER_SET_FLAGS_HINT: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl \
-    member set --help`)";
+const MEMBER_SET_FLAGS_HINT: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http \
+    (`packmaster ctl member set --help`)";
 
 pub(super) fn member_set_reply_text(set: &MemberSet) -> String {
     if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {

@@ -65,11 +65,10 @@ impl<T: Into<Refusal>> From<T> for Rejection {
 
 /// Builds the reply. Only refusals of changes of the members are classified, so only these say whether to try again.
 pub(super) fn build_reply(request: &AdminRequest, done: Result<String, Rejection>) -> AdminReply {
+    use Verb::{AddMember, RemoveMember, ReplaceDisk, SetMember};
     let changes_members = matches!(
         request.verb,
-        Some(
-            Verb::AddMember(_) | Verb::SetMember(_) | Verb::RemoveMember(_) | Verb::ReplaceDisk(_)
-        )
+        Some(AddMember(_) | SetMember(_) | RemoveMember(_) | ReplaceDisk(_))
     );
     let try_again = match &done {
         Err(rejection) if changes_members => rejection.try_again,

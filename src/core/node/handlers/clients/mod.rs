@@ -49,9 +49,8 @@ impl DurusClientHandler {
     /// Makes transactions up to `visible` visible, and informs the sessions. Proxies may still read as of `kept`.
     pub fn make_visible_up_to(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
         let visible = if !mutant!(VisibleBeforeCommit) { visible } else { cx.file.tip().seq };
-        cx.file
-            .shelf_mut()
-            .keep_before(self.sessions.oldest_bulk_load_seq().into_iter().chain(kept).min());
+        let oldest_read = self.sessions.oldest_bulk_load_seq().into_iter().chain(kept).min();
+        cx.file.shelf_mut().keep_before(oldest_read);
         let applied = cx.file.shelf_mut().index_to(visible);
         if !self.is_serving && !self.is_holding() {
             return self.start_serving_if_committed(cx);
@@ -123,10 +122,8 @@ impl DurusClientHandler {
     /// When a client must be served or closed, in microseconds of the monotonic clock.
     pub fn next_client_deadline_us(&self, cx: &Context) -> Option<u64> {
         let queued = self.startup_queue.deadline_us(&cx.setup.limits);
-        [self.sessions.deadline(), self.has_queued_work().then_some(0), queued]
-            .into_iter()
-            .flatten()
-            .min()
+        let at_once = self.has_queued_work().then_some(0);
+        [self.sessions.deadline(), at_once, queued].into_iter().flatten().min()
     }
 
     /// When the next request to the master is due, in microseconds of the monotonic clock.

@@ -225,9 +225,9 @@ impl DurusClientHandler {
         // If an earlier master has left a commit in the history, it is found there and need not be sent again.
         let has_epoch_start = cx.file.applied_epoch() >= epoch || mutant!(CarriedSentAgain);
         let again_max = cx.setup.sent_again_bytes_max;
-        for (id, ask) in
-            self.master_requests.take_due(epoch, has_epoch_start, again_max, &self.sessions, cx.now)
-        {
+        let requests = &mut self.master_requests;
+        let due = requests.take_due(epoch, has_epoch_start, again_max, &self.sessions, cx.now);
+        for (id, ask) in due {
             let request = RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
             voter::ask_master(master, request, cx);
         }
@@ -237,9 +237,7 @@ impl DurusClientHandler {
     pub fn on_epoch_start_applied(&mut self) {
         self.master_requests.mark_requests_due();
     }
-}
 
-impl DurusClientHandler {
     // ---- from the sockets ----
 
     /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.

@@ -11,7 +11,7 @@ use crate::admin::top::{
     ActivityCounts, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX, TopClient, TopObject, class_of,
 };
 use crate::admin::{data_reply, refusal};
-use crate::durus::activity::ActivityCounters;
+use crate::durus::activity::{ActivityCounters, ClientCounts};
 use crate::milestones::{self, Milestone};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::Context;
@@ -91,19 +91,11 @@ impl DurusClientHandler {
             ..NodeActivityReport::default()
         };
         for (conn, client) in activity.counts_by_client {
-            let counts = ActivityCounts {
-                commits: client.commits,
-                conflicts: client.conflicts,
-                loads: client.loads,
-            };
+            let ClientCounts { commits, conflicts, loads, written_bytes, .. } = client;
+            let counts = ActivityCounts { commits, conflicts, loads };
             top.total += counts;
             // The shell knows the address.
-            top.clients.push(TopClient {
-                connection: conn.0,
-                from: None,
-                counts,
-                written_bytes: client.written_bytes,
-            });
+            top.clients.push(TopClient { connection: conn.0, from: None, counts, written_bytes });
         }
         for (row, clients) in run.proxy_rows.into_values() {
             top.connected += clients;
@@ -134,10 +126,8 @@ fn busiest_objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> 
     let mut listed = BTreeSet::new();
     let mut rows = Vec::new();
     let mut read_bytes = 0;
-    let hot = [conflicts, loads_by_oid, writes_by_oid]
-        .into_iter()
-        .flat_map(|tally| tally.most_frequent(ROWS_MAX));
-    for oid in hot {
+    let tallies = [conflicts, loads_by_oid, writes_by_oid];
+    for oid in tallies.into_iter().flat_map(|tally| tally.most_frequent(ROWS_MAX)) {
         if !listed.insert(oid) {
             continue;
         }
@@ -152,11 +142,8 @@ fn busiest_objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> 
             conflicts: conflicts.count_of(oid),
             loads: loads_by_oid.count_of(oid),
         };
-        rows.push(TopObject {
-            oid: oid.0,
-            class: record.and_then(|record| class_of(&record)),
-            counts,
-        });
+        let class = record.and_then(|record| class_of(&record));
+        rows.push(TopObject { oid: oid.0, class, counts });
     }
     rows
 }

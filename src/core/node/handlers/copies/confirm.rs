@@ -82,10 +82,8 @@ impl MasterConfirmation {
             cx.send(master, Kind::Probe(probe));
         } else {
             let ask = RequestToMaster::Sync;
-            cx.send_request_to_master(
-                master,
-                RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask },
-            );
+            let request = RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
+            cx.send_request_to_master(master, request);
         }
         false
     }

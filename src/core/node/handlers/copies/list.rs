@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use packmaster_proto::admin::{AdminReply, KnownBase, OfferedFile, Provenance, STALE_FILE};
 
-use crate::admin::done_reply;
+use super::empty_reply;
 use crate::control::GenerationRecord;
 use crate::node::state::{Context, ServedFile, VisibleExtent};
 use crate::replication::wire;
@@ -18,7 +18,7 @@ pub fn list_files_reply(
     AdminReply {
         files: files.iter().map(|file| describe_offered_file(file, extent, cx)).collect(),
         provenance: Some(provenance(extent == VisibleExtent::Committed, cx)),
-        ..done_reply(id, String::new(), Vec::new())
+        ..empty_reply(id)
     }
 }
 

@@ -22,12 +22,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
+use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::NewBaseStage;
 use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, HandlerResult, jobs, refuse};
 use crate::pack::blocks::{CheckCopyJob, CopyCheckResult, PartialHashList};
-use crate::pack::{BaseBlockHashes, Job, JobError, JobOutcome};
+use crate::pack::{BaseBlockHashes, Job, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::sources::{BaseFetchSources, BlockFetchScheduler};
 use crate::replication::wire;
@@ -138,11 +139,11 @@ impl GenerationHandler {
         remove_unneeded_partials(Some(&name), cx);
         self.rebase_stats.begin_rebase(RebaseMethod::Base, record.number, cx.now);
         let me = cx.setup.id;
+        let mut peers = Vec::from_iter(cx.control.data_members().map(|member| member.id));
+        peers.retain(|id| *id != me);
         let mut sources = match self.past_fetches.last_base_sources.take() {
             Some((base, sources)) if base == record.base_hash => sources,
-            _ => BaseFetchSources::new(
-                cx.control.data_members().map(|member| member.id).filter(|id| *id != me),
-            ),
+            _ => BaseFetchSources::new(peers),
         };
         sources.reset_for_new_attempt();
         let id = cx.jobs.allocate_job_id();
@@ -257,10 +258,8 @@ impl GenerationHandler {
         listing.pending_request = None;
         let usable = fetch.sources.usable_sources(now);
         let may_retry = |peer: &&NodeId| {
-            listing
-                .peers_to_retry_later
-                .get(peer)
-                .is_none_or(|at| now.since_ms(*at) >= LIST_AGAIN_MS)
+            let last_try = listing.peers_to_retry_later.get(peer);
+            last_try.is_none_or(|at| now.since_ms(*at) >= LIST_AGAIN_MS)
         };
         let sender = listing.partial_list.as_ref().map(|(peer, _)| *peer);
         let sender = usable.iter().filter(may_retry).find(|peer| Some(**peer) == sender);
@@ -318,6 +317,10 @@ impl GenerationHandler {
         cx.queue_task(DiskTaskPurpose::BaseFile { fetch: fetch.id }, DiskTask::Create { name });
     }
 
+    fn base_fetch_with_id(&mut self, id: u64) -> Option<&mut BaseFetch> {
+        self.base_fetch.as_mut().filter(|fetch| fetch.id == id)
+    }
+
     fn set_base_fetch_stage(&mut self, stage: BaseFetchStage) {
         if let Some(fetch) = &mut self.base_fetch {
             fetch.stage = stage;
@@ -334,16 +337,11 @@ impl GenerationHandler {
     // ---- blocks that are already on the disk ----
 
     pub fn is_partial_check_job(&self, job: u64) -> bool {
-        self.base_fetch.as_ref().is_some_and(
-            |fetch| matches!(&fetch.stage, BaseFetchStage::Checking { job: its, .. } if *its == job),
-        )
+        let stage = self.base_fetch.as_ref().map(|fetch| &fetch.stage);
+        matches!(stage, Some(BaseFetchStage::Checking { job: own, .. }) if *own == job)
     }
 
-    pub fn on_partial_base_checked(
-        &mut self,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
+    pub fn on_partial_base_checked(&mut self, result: JobResult, cx: &mut Context) {
         let Some(fetch) = &mut self.base_fetch else { return };
         let stage = std::mem::take(&mut fetch.stage);
         let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
@@ -362,9 +360,7 @@ impl GenerationHandler {
     }
 
     pub fn on_base_file_created(&mut self, id: u64, done: DiskTaskResult, cx: &mut Context) {
-        let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
-            return;
-        };
+        let Some(fetch) = self.base_fetch_with_id(id) else { return };
         let stage = std::mem::take(&mut fetch.stage);
         match (stage, done) {
             (BaseFetchStage::Creating(list), DiskTaskResult::Created(file)) => {
@@ -417,9 +413,8 @@ impl GenerationHandler {
         }
         let blocks = fetching.block_list.block_hashes.clone();
         let mut requests = Vec::new();
-        while let Some(request) =
-            fetching.scheduler.next(&fetch.sources, now, |block| blocks.len(block))
-        {
+        let block_len = |block| blocks.len(block);
+        while let Some(request) = fetching.scheduler.next(&fetch.sources, now, block_len) {
             if request.has_failed_elsewhere {
                 slog::info!(cx.log, "fetch: a block is asked of another peer";
                     "peer" => request.source.0, "block" => request.block_index);
@@ -436,11 +431,8 @@ impl GenerationHandler {
         for request in requests {
             let offset = blocks.offset(request.block_index);
             let len = blocks.len(request.block_index) as u32;
-            let base_hash = base_hash.clone();
-            cx.send(
-                request.source,
-                Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len }),
-            );
+            let fetch = pb::Fetch { id, generation, base_hash: base_hash.clone(), offset, len };
+            cx.send(request.source, Kind::Fetch(fetch));
         }
     }
 
@@ -494,9 +486,7 @@ impl GenerationHandler {
     }
 
     pub fn on_block_written(&mut self, id: u64, block: u64, cx: &mut Context) {
-        let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
-            return;
-        };
+        let Some(fetch) = self.base_fetch_with_id(id) else { return };
         let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
         fetching.scheduler.on_block_written(block);
         fetching.written_bytes += fetching.block_list.block_hashes.len(block);
@@ -505,10 +495,8 @@ impl GenerationHandler {
 
     /// Ends the fetch once the complete base is durable. Before it counts, it is read back and verified like any file.
     fn on_all_blocks_written(&mut self, cx: &mut Context) {
-        let Some(BaseFetch { stage: BaseFetchStage::Fetching(fetching), .. }) = &self.base_fetch
-        else {
-            return;
-        };
+        let Some(fetch) = &self.base_fetch else { return };
+        let BaseFetchStage::Fetching(fetching) = &fetch.stage else { return };
         let blocks = fetching.block_list.block_hashes.clone();
         let lister = fetching.block_list.sender;
         let Some(record) = self.stop_base_fetch() else { return };
@@ -551,9 +539,8 @@ impl GenerationHandler {
         if fetch.id != answer.id || listing.pending_request.is_none_or(|(peer, _)| peer != from) {
             return Ok(());
         }
-        if answer.first
-            != listing.partial_list.as_ref().map_or(0, |(_, parts)| parts.next_missing())
-        {
+        let expected = listing.partial_list.as_ref().map_or(0, |(_, parts)| parts.next_missing());
+        if answer.first != expected {
             return Ok(()); // a repeated answer
         }
         listing.pending_request = None;
@@ -568,13 +555,8 @@ impl GenerationHandler {
         match add_block_list_part(listing, from, &answer, block_bytes) {
             Ok(true) => {
                 let (_, parts) = listing.partial_list.take().expect("just taken into");
-                self.on_block_list_complete(
-                    FetchedBlockList {
-                        block_hashes: Arc::new(parts.into_complete_list()),
-                        sender: from,
-                    },
-                    cx,
-                );
+                let block_hashes = Arc::new(parts.into_complete_list());
+                self.on_block_list_complete(FetchedBlockList { block_hashes, sender: from }, cx);
             }
             Ok(false) => self.request_block_list(cx),
             Err(why) => {

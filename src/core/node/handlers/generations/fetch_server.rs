@@ -13,13 +13,14 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
+use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{
     BlockListState, Context, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
     VisibleExtent, jobs, local_file,
 };
 use crate::pack::blocks::{HashBlocksJob, ReadBlockJob};
-use crate::pack::{BaseBlockHashes, Job, JobError, JobOutcome};
+use crate::pack::{BaseBlockHashes, Job, JobOutcome};
 use crate::replication::{points, wire};
 use crate::shelf::Shelf;
 use crate::types::{Generation, NodeId, Seq, Tip};
@@ -167,14 +168,10 @@ impl GenerationHandler {
                     Some((_, BlockListState::Damaged(_))) => {}
                     None => {
                         list.counting = true;
-                        let work =
-                            Job::List(HashBlocksJob::new(name, base_len, cx.setup.block_bytes));
-                        let job = jobs::start_job(GenerationJob::Serve, work, cx);
-                        cx.file.set_block_list_state(
-                            generation,
-                            base,
-                            BlockListState::Counting { job },
-                        );
+                        let work = HashBlocksJob::new(name, base_len, cx.setup.block_bytes);
+                        let job = jobs::start_job(GenerationJob::Serve, Job::List(work), cx);
+                        let counting = BlockListState::Counting { job };
+                        cx.file.set_block_list_state(generation, base, counting);
                     }
                 }
             }
@@ -186,12 +183,7 @@ impl GenerationHandler {
         Ok(())
     }
 
-    pub fn on_serve_job_done(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
+    pub fn on_serve_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {
         if let Some((to, mut reply)) = self.fetch_server.replies_by_read_job.remove(&job) {
             match result {
                 Ok(JobOutcome::Read(bytes)) => {
@@ -243,9 +235,8 @@ impl GenerationHandler {
         let generation = cx.file.generation();
         let name = cx.file.shelf().name().to_owned();
         let mut files = vec![ServedFile { generation, name, visible_bytes: len }];
-        for (generation, name, len) in
-            self.old_files.iter_files().filter(|(old, ..)| *old < generation)
-        {
+        let older = self.old_files.iter_files().filter(|(old, ..)| *old < generation);
+        for (generation, name, len) in older {
             files.push(ServedFile { generation, name: name.to_owned(), visible_bytes: len });
         }
         files.sort_by_key(|file| std::cmp::Reverse(file.generation));

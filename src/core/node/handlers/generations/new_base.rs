@@ -14,6 +14,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
+use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::{building_name, file_name, find_generation_file};
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
@@ -269,7 +270,7 @@ impl BaseDefect {
 
 /// Returns the opened base, or an error if a different base was elected.
 fn check_opened_base(
-    result: Result<JobOutcome, JobError>,
+    result: JobResult,
     elected: Option<&GenerationRecord>,
 ) -> Result<Box<Shelf>, BaseDefect> {
     let JobOutcome::Opened(opened) = result? else { return Err(BaseDefect::NotOpened) };

@@ -53,10 +53,9 @@ impl OldFiles {
     }
 
     pub fn fill_node_report(&self, report: &mut NodeReport) {
-        let reported = self
-            .iter_files()
-            .map(|(generation, _, bytes)| OldFile { generation: generation.0, bytes });
-        report.old_files = reported.collect();
+        let reported =
+            |file: &RetainedFile| OldFile { generation: file.generation.0, bytes: file.bytes };
+        report.old_files = self.files.iter().map(reported).collect();
         report.evicted_generation = self.evicted_restore_generation.0;
         report.released_files.clone_from(&self.removed_for_space);
     }
@@ -71,18 +70,13 @@ impl OldFiles {
     /// Decides for each file whether it is kept, and how soon it is released.
     fn apply_retention_policy(&mut self, cx: &Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
-        let mut members: Vec<MemberGeneration> = others
-            .map(|member| {
-                let beat = cx.peers.health().heartbeat(member.id);
-                let position = beat.and_then(|beat| beat.position.as_ref());
-                let generation = position.map(|position| position.generation);
-                MemberGeneration {
-                    name: member.name.clone(),
-                    generation,
-                    is_reachable: peers::is_peer_alive(member.id, cx),
-                }
-            })
-            .collect();
+        let mut members = Vec::from_iter(others.map(|member| {
+            let beat = cx.peers.health().heartbeat(member.id);
+            let position = beat.and_then(|beat| beat.position.as_ref());
+            let generation = position.map(|position| position.generation);
+            let is_reachable = peers::is_peer_alive(member.id, cx);
+            MemberGeneration { name: member.name.clone(), generation, is_reachable }
+        }));
         let has_archive = !cx.settings.archive_url.is_empty() && !mutant!(UnarchivedRemoved);
         if has_archive {
             members.push(MemberGeneration::for_archive(archive::furthest_archive_report(cx)));
@@ -99,19 +93,15 @@ impl OldFiles {
             wall_us_for_ages: cx.clock.wall_us_for_ages(),
             pre_restore_files: &way_back::kept_pre_restore_files(cx),
         };
-        let sizes: Vec<OldGenerationSize> = self
-            .files
-            .iter()
-            .map(|file| OldGenerationSize { generation: file.generation.0, bytes: file.bytes })
-            .collect();
+        let size = |(generation, _, bytes): (Generation, _, _)| OldGenerationSize {
+            generation: generation.0,
+            bytes,
+        };
+        let sizes = Vec::from_iter(self.iter_files().map(size));
         let watches_space = cx.setup.timing.pack_gain_bytes_min.is_some();
+        let pre_restore = rules.pre_restore_files;
         for (file, why) in self.files.iter_mut().zip(why_kept(&sizes, &rules)) {
-            let class = retention_class_of(
-                file.generation.0,
-                why.as_ref(),
-                archive,
-                rules.pre_restore_files,
-            );
+            let class = retention_class_of(file.generation.0, why.as_ref(), archive, pre_restore);
             let is_releasable = watches_space || matches!(why, Some(KeepReason::Restore { .. }));
             file.is_kept = why.is_some();
             file.class = is_releasable.then_some(class);

@@ -177,6 +177,7 @@ impl GenerationHandler {
             other => return self.pack.build_state = other,
         };
         let was_building = matches!(base, NewBaseStage::Building { .. });
+        let is_restore = cx.control.restoring().is_some();
         self.pack.build_state = match step(base, cx) {
             BaseStepOutcome::Pending(base) => {
                 match &base {
@@ -194,14 +195,12 @@ impl GenerationHandler {
                 self.pack.start_phase(cx.now);
                 BuildState::Following { proposed: RetryTimer::default() }
             }
-            BaseStepOutcome::Damaged(error) if cx.control.restoring().is_some() => {
+            BaseStepOutcome::Damaged(error) if is_restore => {
                 self.pack.why_cannot_build_restore = Some(error.to_string());
                 BuildState::Waiting
             }
             BaseStepOutcome::Failed { why, .. }
-                if cx.control.restoring().is_some()
-                    && was_building
-                    && why.output_file_error().is_none() =>
+                if is_restore && was_building && why.output_file_error().is_none() =>
             {
                 if matches!(why, BaseDefect::Job(JobError::BuildsDiffer)) {
                     slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it"; "why" => %why);
@@ -213,8 +212,9 @@ impl GenerationHandler {
             }
             BaseStepOutcome::Damaged(_) => BuildState::Waiting,
             BaseStepOutcome::Failed { why, .. } => {
-                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why.text_for_operator());
-                BuildState::Failed(why.text_for_operator())
+                let why = why.text_for_operator();
+                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => &why);
+                BuildState::Failed(why)
             }
         };
     }
@@ -402,10 +402,8 @@ impl GenerationHandler {
         if self.pack.own_base.is_some() && pack.agreed() != self.pack.own_base {
             self.drop_own_base_if_outvoted(pack, cx);
         }
-        let is_stuck = cx
-            .file
-            .next_file()
-            .is_some_and(|next| next.is_rechain_stuck && !next.is_reported_ready);
+        let next = cx.file.next_file();
+        let is_stuck = next.is_some_and(|next| next.is_rechain_stuck && !next.is_reported_ready);
         if is_stuck && local_file::examination(cx).is_some() && !local_file::next_is_elected(cx) {
             return self.fail_build_for_damage(cx);
         }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
+use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
 use crate::node::handlers::generations::{GenerationHandler, find_generation_file};
@@ -20,7 +21,7 @@ use crate::node::state::{
     Context, DiskTaskPurpose, Event, GenerationJob, NextGenerationFile, RebasedFile, jobs,
     local_file, members, rechain_onto,
 };
-use crate::pack::{Job, JobError, JobOutcome};
+use crate::pack::{Job, JobOutcome};
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
@@ -63,10 +64,8 @@ fn has_rescue_rewound_cluster(cx: &Context) -> bool {
 fn preferred_fetch_source(cx: &Context) -> NodeId {
     let me = cx.setup.id;
     let elected = cx.control.mastership().map(|mastership| mastership.master);
-    elected
-        .filter(|id| *id != me)
-        .or_else(|| cx.control.data_members().map(|member| member.id).find(|id| *id != me))
-        .unwrap_or(me)
+    let any_other = || cx.control.data_members().map(|member| member.id).find(|id| *id != me);
+    elected.filter(|id| *id != me).or_else(any_other).unwrap_or(me)
 }
 
 impl GenerationHandler {
@@ -169,7 +168,7 @@ impl GenerationHandler {
         may_open
     }
 
-    pub fn on_old_file_opened(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
+    pub fn on_old_file_opened(&mut self, result: JobResult, cx: &mut Context) {
         let Some((_, generation, name)) = self.old_file_open_job.take() else { return };
         self.old_file_failed_to_open.take_if(|unopened| *unopened == name);
         match result {
@@ -272,20 +271,13 @@ impl GenerationHandler {
         record: &GenerationRecord,
         cx: &mut Context,
     ) -> Option<NewBaseStage> {
-        let restore = cx.control.restore_of(record.number);
+        let GenerationRecord { number, pack_seq, cut_seq, .. } = *record;
+        let restore = cx.control.restore_of(number);
         let Some(source) = restore.and_then(|restore| restore.source.clone()) else {
-            return Some(NewBaseStage::start_build(
-                record.number,
-                record.pack_seq,
-                record.cut_seq,
-                cx,
-            ));
+            return Some(NewBaseStage::start_build(number, pack_seq, cut_seq, cx));
         };
-        let is_first_try =
-            self.restore_build_tried_for.replace(record.number) != Some(record.number);
-        is_first_try.then(|| {
-            NewBaseStage::start_restore_build(&source, record.number, record.cut_seq, cx)
-        })?
+        let is_first_try = self.restore_build_tried_for.replace(number) != Some(number);
+        is_first_try.then(|| NewBaseStage::start_restore_build(&source, number, cut_seq, cx))?
     }
 
     /// Applies `step` to the rebase's new base, if there is one, and acts on the result.
@@ -371,10 +363,8 @@ impl GenerationHandler {
                 && !mutant!(TailLeftOut)
             {
                 let work = DiskTask::Append { file: base.file(), offset, bytes: blob };
-                cx.queue_task(
-                    DiskTaskPurpose::AppendNext { generation: base.generation(), tip },
-                    work,
-                );
+                let purpose = DiskTaskPurpose::AppendNext { generation: base.generation(), tip };
+                cx.queue_task(purpose, work);
             }
         } else {
             // This node's data was never part of the cluster's history: its file is blank, or has another history

@@ -157,10 +157,8 @@ impl RebaseStats {
         let rate = run.bytes_per_s(now);
         if rate > 0 {
             let mib = rate as f64 / f64::from(1 << 20);
-            text += &format!(
-                " at {mib:.1} MiB/s, {} s left",
-                run.estimated_remaining_ms(now).div_ceil(1000)
-            );
+            let left_s = run.estimated_remaining_ms(now).div_ceil(1000);
+            text += &format!(" at {mib:.1} MiB/s, {left_s} s left");
         }
         text
     }

@@ -214,10 +214,8 @@ impl SpaceWatch {
             facts.spare_bytes.saturating_add(facts.needed_old_file_bytes + facts.file_bytes);
         let since_pack = || {
             let current = cx.control.generation().filter(|record| record.number > Generation(1))?;
-            bytes_per_day(
-                cx.file.bytes_after_base(),
-                cx.now.wall_us.saturating_sub(current.since_wall_us),
-            )
+            let passed_us = cx.now.wall_us.saturating_sub(current.since_wall_us);
+            bytes_per_day(cx.file.bytes_after_base(), passed_us)
         };
         self.growth.measure_daily(usable, cx.now.wall_us).or_else(since_pack).unwrap_or(0)
     }
@@ -242,11 +240,9 @@ impl GenerationHandler {
         let Some(gain_bytes_min) = cx.setup.timing.pack_gain_bytes_min else { return };
         let generation = cx.file.generation();
         let file_bytes = cx.file.tip().offset;
-        let has_grown = self.space.growth.growth_since_update_bytes(generation, file_bytes)
-            >= gain_bytes_min / 8;
-        if !(has_grown || self.space.check_timer.is_due(LOW_SPACE_CHECK_EVERY_MS, cx.now))
-            || members::is_witness(cx)
-        {
+        let grown_bytes = self.space.growth.growth_since_update_bytes(generation, file_bytes);
+        let is_due = self.space.check_timer.is_due(LOW_SPACE_CHECK_EVERY_MS, cx.now);
+        if (grown_bytes < gain_bytes_min / 8 && !is_due) || members::is_witness(cx) {
             return;
         }
         self.space.check_timer = RetryTimer::since(cx.now);
@@ -257,10 +253,8 @@ impl GenerationHandler {
         let is_busy = cx.control.pack().is_some() || !local_file::is_current_file(cx);
         let is_changing =
             is_busy || !self.space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
-        if self.space.growth.recent_growth_bytes() >= gain_bytes_min / 8
-            || is_changing
-            || self.old_files.is_freeing_space()
-        {
+        let grows_fast = self.space.growth.recent_growth_bytes() >= gain_bytes_min / 8;
+        if grows_fast || is_changing || self.old_files.is_freeing_space() {
             cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
         }
         self.free_space_for_next_base(cx);

@@ -3,8 +3,8 @@
 //!
 //! The fetch asks one peer after the other whether it has the file, and finds the common point with it. Then it fetches
 //! what comes after that, in pieces that may end anywhere. Each transaction is verified by its chain before it is
-//! appended to this node's file. An incomplete transaction is kept in `LocalFile::incoming_pieces`, even after the end of the
-//! fetch and of its epoch.
+//! appended to this node's file. An incomplete transaction is kept in `LocalFile::incoming_pieces`, even after the end
+//! of the fetch and of its epoch.
 //!
 //! Only one request is outstanding at a time. It asks for about what the connection carries in a fraction of a second.
 //! If a peer does not answer, the next one is asked. A peer that was restarted must first open the file of an older
@@ -73,12 +73,14 @@ pub struct TailFetch {
     base_hash: Chain,
     source_peer: NodeId,
     failed_peers: Vec<NodeId>,
+    /// Since when the source has answered that it is still opening the file.
     opening: Option<Now>,
     stage: TailFetchStage,
     /// The length of the source's file in bytes, according to the source.
     source_file_bytes: u64,
     next_transaction: Option<TransactionKey>,
     request_bytes: u64,
+    /// How long the last answer took.
     took_ms: Option<u64>,
 }
 
@@ -129,7 +131,7 @@ fn keep_late_reply_data(
 }
 
 impl GenerationHandler {
-    /// Begins a tail fetch, replacing any that is in progress. `source` is asked first.
+    /// Begins a tail fetch, replacing any that is in progress. `source_peer` is asked first.
     pub fn start_tail_fetch(
         &mut self,
         goal: TailFetchGoal,
@@ -172,9 +174,8 @@ impl GenerationHandler {
     /// that were only on a lost disk cannot be fetched from any node.
     pub fn cancel_floor_fetch(&mut self) {
         let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, TailFetchGoal::Floor(_)));
-        if let Some(TailFetch {
-            id, source_peer, next_transaction: Some(next_transaction), ..
-        }) = ended
+        if let Some(TailFetch { id, source_peer, next_transaction, .. }) = ended
+            && let Some(next_transaction) = next_transaction
         {
             self.abandoned_tail_request =
                 Some(AbandonedFetchRequest { id, source_peer, next_transaction });
@@ -253,10 +254,9 @@ impl GenerationHandler {
             }
             TailFetchStage::Fetching { sent_at } => {
                 *sent_at = Some(now);
-                let received = fetch
-                    .next_transaction
-                    .as_ref()
-                    .map_or(0, |next| cx.file.incoming_pieces().received_byte_count(next));
+                let pieces = cx.file.incoming_pieces();
+                let received =
+                    fetch.next_transaction.map_or(0, |next| pieces.received_byte_count(&next));
                 let offset = tip.offset + received;
                 let len = fetch.request_bytes as u32;
                 Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len })
@@ -277,19 +277,15 @@ impl GenerationHandler {
         fetch.failed_peers.push(fetch.source_peer);
         let is_untried = |id: &NodeId| *id != cx.setup.id && !fetch.failed_peers.contains(id);
         let untried = cx.control.data_members().map(|member| member.id).find(is_untried);
-        match untried {
-            Some(next) => {
-                fetch.source_peer = next;
-                fetch.opening = None;
-                fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
-                self.send_tail_request(cx);
-            }
-            None => {
-                let goal = fetch.goal;
-                self.tail_fetch = None;
-                self.on_tail_fetch_failed(goal, cx);
-            }
-        }
+        let Some(next) = untried else {
+            let goal = fetch.goal;
+            self.tail_fetch = None;
+            return self.on_tail_fetch_failed(goal, cx);
+        };
+        fetch.source_peer = next;
+        fetch.opening = None;
+        fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
+        self.send_tail_request(cx);
     }
 
     /// The source does not have the file, or is still opening it.
@@ -314,9 +310,9 @@ impl GenerationHandler {
             self.on_block_received(from, reply.offset, reply.data, cx);
             return Ok(());
         }
-        if let Some(late) = self
-            .abandoned_tail_request
-            .take_if(|late| (late.id, late.source_peer) == (reply.id, from))
+        let abandoned = &mut self.abandoned_tail_request;
+        if let Some(late) =
+            abandoned.take_if(|late| late.id == reply.id && late.source_peer == from)
         {
             return keep_late_reply_data(&late.next_transaction, &reply, cx);
         }
@@ -398,8 +394,8 @@ impl GenerationHandler {
         until: Seq,
         cx: &mut Context,
     ) -> HandlerResult {
-        if data.len() > SHORT_APPEND_BYTES && !local_file::has_space_for_copy(data.len() as u64, cx)
-        {
+        let is_long = data.len() > SHORT_APPEND_BYTES;
+        if is_long && !local_file::has_space_for_copy(data.len() as u64, cx) {
             if let Some(fetch) = &mut self.tail_fetch {
                 fetch.stage = TailFetchStage::Resting { since: cx.now, ms: FREE_SPACE_EVERY_MS };
             }
@@ -453,10 +449,8 @@ impl GenerationHandler {
             return Ok(());
         }
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
-        if fetch.id != reply.id
-            || fetch.source_peer != from
-            || !matches!(fetch.stage, TailFetchStage::Probing { .. })
-        {
+        let is_probing = matches!(fetch.stage, TailFetchStage::Probing { .. });
+        if fetch.id != reply.id || fetch.source_peer != from || !is_probing {
             return Ok(());
         }
         fetch.source_file_bytes = reply.file_len;
@@ -466,15 +460,15 @@ impl GenerationHandler {
         }
         fetch.opening = None;
         let Some(point) = &reply.r#match else {
-            return refuse(format!(
-                "node {from} has this generation, but no common point with this node"
-            ));
+            let why =
+                format!("node {from} has this generation, but no common point with this node");
+            return refuse(why);
         };
         let point = wire::decode_tip("match", Some(point))?;
         if !cx.file.shelf().has_tip(&point)? {
-            return refuse(format!(
-                "node {from} names a common point that this node does not have: {point}"
-            ));
+            let why =
+                format!("node {from} names a common point that this node does not have: {point}");
+            return refuse(why);
         }
         let mismatch = match reply.newer_mismatch.as_ref() {
             None => Seq(0),
@@ -494,11 +488,8 @@ impl GenerationHandler {
             self.poll_tail_fetch(cx);
         } else if !cx.file.is_cutting() {
             fetch.stage = TailFetchStage::Writing;
-            local_file::cut_file_back(
-                point,
-                &format!("what node {from} has, at {}", cx.now.wall_us),
-                cx,
-            );
+            let why = format!("what node {from} has, at {}", cx.now.wall_us);
+            local_file::cut_file_back(point, &why, cx);
         }
         Ok(())
     }

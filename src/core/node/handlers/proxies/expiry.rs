@@ -77,10 +77,8 @@ impl DeadProxyDetector {
         let me = cx.setup.id;
         let master = peers::followed_master(cx).map(|(_, id)| id);
         let voters = cx.control.raft_voters();
-        let present = voters
-            .iter()
-            .filter(|id| **id == me || heard_peers(cx).any(|peer| peer == **id))
-            .count();
+        let is_present = |id: &&NodeId| **id == me || heard_peers(cx).any(|peer| peer == **id);
+        let present = voters.iter().filter(is_present).count();
         if master.is_none() || 2 * present <= voters.len() {
             return;
         }

@@ -115,10 +115,8 @@ impl ProxyFeedSender {
     }
 
     pub fn queue_load(&mut self, load: pb::Load) -> HandlerResult {
-        let is_full = self.queued_loads.len()
-            + self.loads_waiting_for_disk.len()
-            + self.long_records.pending_load_count()
-            >= LOADS_MAX;
+        let waiting = self.loads_waiting_for_disk.len() + self.long_records.pending_load_count();
+        let is_full = self.queued_loads.len() + waiting >= LOADS_MAX;
         if is_full || load.oids.len() > OIDS_PER_WORK_SHARE || load.seq > self.sent_seq.0 {
             return refuse("it asks for too many objects, or for a state that it was not told of");
         }
@@ -147,12 +145,9 @@ impl ProxyFeedSender {
             return false;
         }
         let lacks_chain = std::mem::take(&mut self.proxy_needs_chain);
-        if (self.sent_seq, self.generation) != end
-            || self.pending_gap_proved_from.is_some()
-            || lacks_chain
-        {
-            let next =
-                if self.pending_gap_proved_from.is_some() { None } else { self.next(flip, cx) };
+        let has_gap = self.pending_gap_proved_from.is_some();
+        if (self.sent_seq, self.generation) != end || has_gap || lacks_chain {
+            let next = if has_gap { None } else { self.next_changes(flip, cx) };
             let feed = next.unwrap_or_else(|| self.skip_to_newest_with_gap(cx));
             let acknowledged_seq = cx.acknowledged_position.seq().min(self.sent_seq).0;
             let chain =
@@ -162,9 +157,8 @@ impl ProxyFeedSender {
         if (self.sent_seq, self.generation) != end {
             return true;
         }
-        if self.sent_bytes - self.acknowledged_bytes >= LOADED_WINDOW_BYTES
-            || !cx.file.shelf().knows_state(self.sent_seq)
-        {
+        let is_window_full = self.sent_bytes - self.acknowledged_bytes >= LOADED_WINDOW_BYTES;
+        if is_window_full || !cx.file.shelf().knows_state(self.sent_seq) {
             return false;
         }
         if let Some(load) = self.queued_loads.pop_front() {
@@ -184,16 +178,13 @@ impl ProxyFeedSender {
                 self.sent_bytes += piece.data.len() as u64;
                 self.send(Kind::Piece(piece), cx);
             }
-            Some(NextRecordPart::End(LongRecord {
-                load,
-                generation,
-                as_of_seq: at,
-                unsent_data: rest,
-                sent_bytes: offset,
-            })) if generation == shelf.generation() && shelf.knows_state(at) => {
-                self.sent_bytes += rest.len() as u64;
+            Some(NextRecordPart::End(long))
+                if long.generation == shelf.generation() && shelf.knows_state(long.as_of_seq) =>
+            {
+                let LongRecord { load, as_of_seq: at, unsent_data, sent_bytes: offset, .. } = long;
+                self.sent_bytes += unsent_data.len() as u64;
                 let current = shelf.is_unchanged(Oid(load.oids[0]), at, self.sent_seq);
-                let objects = vec![pb::Version { record: rest, current }];
+                let objects = vec![pb::Version { record: unsent_data, current }];
                 let loaded =
                     pb::Loaded { id: load.id, seq: at.0, objects, offset, ..Default::default() };
                 self.send(Kind::Loaded(loaded), cx);
@@ -205,7 +196,11 @@ impl ProxyFeedSender {
     }
 
     /// The next message with changes. None if this node does not know what follows the proxy's position.
-    fn next(&mut self, flip: Option<&LastGenerationFlip>, cx: &Context) -> Option<pb::Feed> {
+    fn next_changes(
+        &mut self,
+        flip: Option<&LastGenerationFlip>,
+        cx: &Context,
+    ) -> Option<pb::Feed> {
         let mut feed = pb::Feed::default();
         let mut end = newest_seq_for_proxies(cx);
         if self.generation < cx.file.generation() {

@@ -168,14 +168,11 @@ impl FollowingProxy {
     }
 
     pub fn pass_register(&self, mut register: pb::Register, cx: &mut Context) -> HandlerResult {
-        let enrollment = match &mut register.proxy {
-            Some(enrollment)
-                if (register.boot, enrollment.incarnation)
-                    == (self.proxy_id.0, self.incarnation) =>
-            {
-                enrollment
-            }
-            _ => return refuse("it registers under the identity of another proxy"),
+        let is_own =
+            |incarnation| (register.boot, incarnation) == (self.proxy_id.0, self.incarnation);
+        let Some(enrollment) = register.proxy.as_mut().filter(|proxy| is_own(proxy.incarnation))
+        else {
+            return refuse("it registers under the identity of another proxy");
         };
         enrollment.leaves |= self.position_verdict == PositionVerdict::Lost;
         if let Some(claim) = self.unverified_claim() {

@@ -150,13 +150,9 @@ impl ConnectedProxies {
             (Kind::Request(request), Some(follower)) => return follower.pass_request(request, cx),
             _ => return refuse("it has sent a message that no proxy sends here"),
         }
-        if link.serve_follower(
-            state,
-            &mut self.verified_proxies,
-            self.flip.as_ref(),
-            &mut self.disk_reads_started,
-            cx,
-        ) {
+        let verified = &mut self.verified_proxies;
+        let reads = &mut self.disk_reads_started;
+        if link.serve_follower(state, verified, self.flip.as_ref(), reads, cx) {
             self.next_poll_us = 0;
         }
         Ok(())
@@ -269,13 +265,9 @@ impl ConnectedProxies {
             if state != before.0 || cx.now.mono_us >= link.pong_due_us {
                 link.send_pong(*id, 0, state, &self.data_members, cx);
             }
-            let has_more = link.serve_follower(
-                state,
-                &mut self.verified_proxies,
-                self.flip.as_ref(),
-                &mut self.disk_reads_started,
-                cx,
-            );
+            let verified = &mut self.verified_proxies;
+            let reads = &mut self.disk_reads_started;
+            let has_more = link.serve_follower(state, verified, self.flip.as_ref(), reads, cx);
             self.next_poll_us = self.next_poll_us.min(if has_more { 0 } else { link.pong_due_us });
             true
         });
@@ -294,10 +286,8 @@ impl ConnectedProxies {
     /// The names of proxies that belong to another cluster, but reach only this cluster.
     pub fn foreign_proxy_names(&self, cx: &Context) -> Vec<String> {
         let heard = self.links.values().filter(|link| link.is_recently_heard(cx));
-        heard
-            .filter_map(|link| link.foreign_proxy_name.clone())
-            .take(REPORTED_FOREIGN_PROXIES_MAX)
-            .collect()
+        let names = heard.filter_map(|link| link.foreign_proxy_name.clone());
+        names.take(REPORTED_FOREIGN_PROXIES_MAX).collect()
     }
 
     /// The proxies that tell this node that they cannot serve.

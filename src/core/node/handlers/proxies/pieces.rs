@@ -77,18 +77,14 @@ impl LongRecordSender {
 
     /// The next part to send, if any. `in_flight_bytes`: bytes of records whose arrival the proxy has not confirmed.
     pub fn next_part(&mut self, in_flight_bytes: u64) -> Option<NextRecordPart> {
-        let bytes = self
-            .piece_bytes
-            .filter(|bytes| in_flight_bytes < PIECES_IN_FLIGHT_MAX * *bytes as u64)?;
+        let has_room = |bytes: &usize| in_flight_bytes < PIECES_IN_FLIGHT_MAX * *bytes as u64;
+        let bytes = self.piece_bytes.filter(has_room)?;
         let long = self.buffered_records.front_mut()?;
         if long.unsent_data.len() <= bytes {
             return self.buffered_records.pop_front().map(NextRecordPart::End);
         }
-        let piece = pb::Piece {
-            id: long.load.id,
-            offset: long.sent_bytes,
-            data: long.unsent_data.split_to(bytes),
-        };
+        let data = long.unsent_data.split_to(bytes);
+        let piece = pb::Piece { id: long.load.id, offset: long.sent_bytes, data };
         long.sent_bytes += bytes as u64;
         Some(NextRecordPart::Piece(piece))
     }

@@ -72,9 +72,7 @@ impl ProxyClaimedPosition {
     fn has_different_commit_id(&self, shelf: &Shelf) -> bool {
         let Some(theirs) = self.commit_id else { return false };
         self.seq > shelf.cut()
-            && shelf
-                .meta_at(self.seq)
-                .is_ok_and(|ours| ours.is_some_and(|ours| ours.commit_id != theirs))
+            && matches!(shelf.meta_at(self.seq), Ok(Some(ours)) if ours.commit_id != theirs)
     }
 }
 

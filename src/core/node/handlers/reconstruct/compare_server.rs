@@ -10,8 +10,9 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use super::{FileReconstructor, start_job};
+use crate::node::handlers::JobResult;
 use crate::node::state::{Context, HandlerResult, jobs, refuse};
-use crate::pack::{JobError, JobOutcome};
+use crate::pack::JobOutcome;
 use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
 use crate::storage::CHECK_BLOCK;
 use crate::storage::set_aside::SetAsidePiece;
@@ -43,20 +44,15 @@ impl FileReconstructor {
         let fits = offset.is_multiple_of(CHECK_BLOCK)
             && len <= COMPARED_BYTES_MAX
             && sums.len() as u64 == 4 * len.div_ceil(CHECK_BLOCK);
-        let end = match offset.checked_add(len) {
-            Some(end) if fits => end,
-            _ => {
-                return refuse(format!(
-                    "comparison: {} bytes of checksums for {len} at {offset}",
-                    sums.len()
-                ));
-            }
+        let end = if fits { offset.checked_add(len) } else { None };
+        let Some(end) = end else {
+            let count = sums.len();
+            return refuse(format!("comparison: {count} bytes of checksums for {len} at {offset}"));
         };
         let layers = self.files_holding_generation(Generation(generation), cx);
         let job = start_job(ReconstructJob::Compare { layers, range: offset..end, sums }, cx);
-        if let Some(earlier) =
-            self.compare_server.jobs.insert(from, ComparisonJob { job, request_id: id })
-        {
+        let comparison = ComparisonJob { job, request_id: id };
+        if let Some(earlier) = self.compare_server.jobs.insert(from, comparison) {
             jobs::cancel_job(earlier.job, cx);
         }
         Ok(())
@@ -76,16 +72,9 @@ impl FileReconstructor {
         layers
     }
 
-    pub(super) fn send_compare_reply(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
+    pub(super) fn send_compare_reply(&mut self, job: u64, result: JobResult, cx: &mut Context) {
         let asker = self.compare_server.jobs.iter().find(|(_, comparison)| comparison.job == job);
-        let Some((to, id)) = asker.map(|(to, comparison)| (*to, comparison.request_id)) else {
-            return;
-        };
+        let Some((&to, &ComparisonJob { request_id: id, .. })) = asker else { return };
         self.compare_server.jobs.remove(&to);
         let mut reply = pb::CompareReply { id, ..Default::default() };
         if let Ok(JobOutcome::Restore(ReconstructOutcome::Compared(found))) = result {

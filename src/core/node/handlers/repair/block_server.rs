@@ -11,10 +11,11 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
+use crate::node::handlers::JobResult;
 use crate::node::handlers::repair::BlockRepair;
 use crate::node::state::{Context, HandlerResult, JobPurpose, jobs, local_file, refuse};
 use crate::pack::blocks::ReadBlockJob;
-use crate::pack::{Job, JobError, JobOutcome};
+use crate::pack::{Job, JobOutcome};
 use crate::replication::wire::{self, WireError};
 use crate::shelf::ShelfError;
 use crate::types::{NodeId, Seq, Tip};
@@ -95,15 +96,9 @@ impl BlockRepair {
         Ok(())
     }
 
-    pub fn on_blocks_read(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
-        let Some((to, mut reply)) = self.block_server.replies_by_read_job.remove(&job) else {
-            return;
-        };
+    pub fn on_blocks_read(&mut self, job: u64, result: JobResult, cx: &mut Context) {
+        let replies = &mut self.block_server.replies_by_read_job;
+        let Some((to, mut reply)) = replies.remove(&job) else { return };
         match result {
             Ok(JobOutcome::Read(bytes)) => reply.data = bytes,
             Ok(_) => reply.data = Bytes::new(),

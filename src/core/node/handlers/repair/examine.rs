@@ -16,7 +16,7 @@ use crate::node::state::{
 use crate::pack::{Job, JobError, JobOutcome, MarkJob};
 use crate::types::Seq;
 
-/// The progress of the check whether damaged blocks hold only garbage. Its result is in `Damage`.
+/// The progress of the check whether damaged blocks hold only garbage. Its result is in `DamagedBlockTable`.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct DamageExaminationProgress {
     /// The number of the running mark job, and the transaction as of which it marks.
@@ -80,10 +80,8 @@ impl BlockRepair {
                     matches!(error, JobError::Lost { .. }).then_some(seq);
                 // If the job has failed on further damage, there is no result yet: that damage may still be repaired.
                 if !done.has_hit_damaged_block {
-                    local_file::record_damage_relevance(
-                        DamageRelevance::Needed(error.to_string()),
-                        cx,
-                    );
+                    let relevance = DamageRelevance::Needed(error.to_string());
+                    local_file::record_damage_relevance(relevance, cx);
                 }
             }
         }

@@ -11,13 +11,14 @@ use serde::{Deserialize, Serialize};
 use super::block_server::REPAIR_REPLY_BYTES_MAX;
 use crate::delays::{LENDER_BUSY_MS, REPAIR_PEER_TIMEOUT_MS};
 use crate::failover::health::PeerLiveness;
+use crate::node::handlers::JobResult;
 use crate::node::handlers::repair::BlockRepair;
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, RepairBlocker, jobs, local_file,
     refuse,
 };
 use crate::pack::blocks::PartialHashList;
-use crate::pack::{BlockVerdict, BlockVerifier, HashCheckPlan, Job, JobError, JobOutcome};
+use crate::pack::{BlockVerdict, BlockVerifier, HashCheckPlan, Job, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::wire;
 use crate::shelf::blocks_covering;
@@ -100,6 +101,12 @@ struct PendingBlockRequest {
     is_resting: bool,
 }
 
+impl PendingBlockRequest {
+    fn new(peer: NodeId, offset: u64, len: u64, busy_replies: u32, sent_at: Now) -> Self {
+        PendingBlockRequest { peer, sent_at, offset, len, busy_replies, is_resting: false }
+    }
+}
+
 impl RepairTask {
     fn block_offsets(&self) -> BTreeSet<u64> {
         self.block_lengths.keys().copied().collect()
@@ -179,14 +186,7 @@ impl BlockRepair {
             return self.verify_fetched_blocks(peer, patches, cx);
         };
         let busy_replies = outstanding.as_ref().map_or(0, |request| request.busy_replies);
-        *outstanding = Some(PendingBlockRequest {
-            peer,
-            sent_at: now,
-            offset,
-            len,
-            busy_replies,
-            is_resting: false,
-        });
+        *outstanding = Some(PendingBlockRequest::new(peer, offset, len, busy_replies, now));
         let request = pb::RepairRequest {
             id: case.id,
             generation: case.generation.0,
@@ -227,15 +227,11 @@ impl BlockRepair {
             return self.postpone_task(RepairBlocker::Here(why), cx);
         }
         let Some(case) = &self.current_task else { return };
-        let RepairTask { file, file_name, generation, base_hash, .. } = case;
-        let patch = BlockPatch::for_running_node(
-            file.clone(),
-            file_name,
-            *generation,
-            *base_hash,
-            blocks,
-            cx.now.wall_us,
-        );
+        let RepairTask { generation, base_hash, ref file_name, .. } = *case;
+        let file = case.file.clone();
+        let now = cx.now.wall_us;
+        let patch =
+            BlockPatch::for_running_node(file, file_name, generation, base_hash, blocks, now);
         let task = cx.queue_task(DiskTaskPurpose::Repair, DiskTask::Mend(patch));
         self.set_task_stage(RepairStage::Writing { task, from });
     }
@@ -275,11 +271,8 @@ impl BlockRepair {
         match mended {
             RepairOutcome::Done => {
                 cx.damage.count_repaired_blocks(case.block_lengths.len() as u64);
-                self.finish_task_as_repaired(
-                    "written again; the damaged bytes are kept in orphans/",
-                    from,
-                    cx,
-                );
+                let how = "written again; the damaged bytes are kept in orphans/";
+                self.finish_task_as_repaired(how, from, cx);
             }
             RepairOutcome::Grown => {
                 self.postpone_task(RepairBlocker::Soon("the block has grown".into()), cx)
@@ -319,30 +312,19 @@ impl BlockRepair {
         let bytes: u64 = new.block_lengths.values().sum();
         if bytes > TASK_BYTES_MAX {
             let why = format!("{bytes} bytes in one piece are damaged, more than can be repaired");
-            local_file::postpone_repair(
-                old.generation,
-                &new.block_offsets(),
-                RepairBlocker::Here(why),
-                cx,
-            );
+            let blocks = new.block_offsets();
+            local_file::postpone_repair(old.generation, &blocks, RepairBlocker::Here(why), cx);
             return false;
         }
-        let RepairTask {
-            mut fetched_blocks,
-            failed_peers,
-            covers_whole_hash_range,
-            is_block_list_unavailable,
-            stage,
-            ..
-        } = old;
+        let mut fetched_blocks = old.fetched_blocks;
         // The received bytes of a block stay valid if its length is still the same.
         fetched_blocks.retain(|at, bytes| new.block_lengths.get(at) == Some(&(bytes.len() as u64)));
         self.current_task = Some(RepairTask {
             fetched_blocks,
-            failed_peers,
-            covers_whole_hash_range,
-            is_block_list_unavailable,
-            stage,
+            failed_peers: old.failed_peers,
+            covers_whole_hash_range: old.covers_whole_hash_range,
+            is_block_list_unavailable: old.is_block_list_unavailable,
+            stage: old.stage,
             ..new
         });
         true
@@ -352,29 +334,19 @@ impl BlockRepair {
 
     pub(super) fn verify_own_blocks(&mut self, cx: &mut Context) {
         if self.needs_block_hash_list(cx) {
-            let stage = RepairStage::Listing {
-                outstanding: None,
-                parts: None,
-                failed_peers: BTreeSet::new(),
-            };
+            let failed_peers = BTreeSet::new();
+            let stage = RepairStage::Listing { outstanding: None, parts: None, failed_peers };
             return self.set_task_stage(stage);
         }
         let Some(case) = &mut self.current_task else { return };
-        let verifier = BlockVerifier::of_ours(
-            case.file_name.clone(),
-            case.hash_check_plan.clone(),
-            case.block_lengths.clone(),
-        );
+        let plan = case.hash_check_plan.clone();
+        let lengths = case.block_lengths.clone();
+        let verifier = BlockVerifier::of_ours(case.file_name.clone(), plan, lengths);
         let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
         case.stage = RepairStage::Ours { job };
     }
 
-    pub fn on_verify_job_done(
-        &mut self,
-        job: u64,
-        result: Result<JobOutcome, JobError>,
-        cx: &mut Context,
-    ) {
+    pub fn on_verify_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {
         if !self.waits_for_job(job) {
             return; // its task has ended
         }
@@ -452,17 +424,13 @@ impl BlockRepair {
             RepairStage::Asking { from: Some(_), outstanding: None } => self.request_next_range(cx),
             RepairStage::Asking { from: None, outstanding: None } => match self.next_peer(cx) {
                 Some(peer) => {
-                    self.set_task_stage(RepairStage::Asking {
-                        from: Some(peer),
-                        outstanding: None,
-                    });
+                    let stage = RepairStage::Asking { from: Some(peer), outstanding: None };
+                    self.set_task_stage(stage);
                     self.request_next_range(cx);
                 }
                 None => {
-                    let refusals = self
-                        .current_task
-                        .as_mut()
-                        .map(|case| std::mem::take(&mut case.failed_peers));
+                    let task = self.current_task.as_mut();
+                    let refusals = task.map(|case| std::mem::take(&mut case.failed_peers));
                     self.postpone_task(RepairBlocker::Nobody(refusals.unwrap_or_default()), cx);
                 }
             },
@@ -482,9 +450,8 @@ impl BlockRepair {
             return Ok(());
         };
         // The answer is late, or was not asked for.
-        if (reply.id, reply.offset, from) != (case.id, request.offset, request.peer)
-            || request.is_resting
-        {
+        let is_answer = (reply.id, reply.offset, from) == (case.id, request.offset, request.peer);
+        if !is_answer || request.is_resting {
             return Ok(());
         }
         if reply.busy && request.busy_replies < BUSY_RETRIES_MAX {
@@ -494,14 +461,9 @@ impl BlockRepair {
             return Ok(());
         }
         if reply.data.is_empty() {
-            let why =
-                if reply.refused.is_empty() { "it sent nothing".into() } else { reply.refused };
-            let why = why
-                .chars()
-                .filter(|character| !character.is_control())
-                .take(PEER_REFUSAL_CHARS_MAX)
-                .collect();
-            self.skip_failed_peer(from, why, cx);
+            let why = if reply.refused.is_empty() { "it sent nothing" } else { &reply.refused };
+            let printable = why.chars().filter(|character| !character.is_control());
+            self.skip_failed_peer(from, printable.take(PEER_REFUSAL_CHARS_MAX).collect(), cx);
             return Ok(());
         }
         let PendingBlockRequest { offset, len, .. } = *request;
@@ -543,12 +505,8 @@ impl BlockRepair {
             }
             return;
         }
-        let all: BTreeSet<u64> = case
-            .hash_check_plan
-            .ranges()
-            .into_iter()
-            .flat_map(|(from, to)| blocks_covering(from, to))
-            .collect();
+        let ranges = case.hash_check_plan.ranges().into_iter();
+        let all: BTreeSet<u64> = ranges.flat_map(|(from, to)| blocks_covering(from, to)).collect();
         if !case.covers_whole_hash_range && all.len() > case.block_lengths.len() {
             // The checksums are right, but a hash is wrong. So everything that the hashes cover is requested.
             case.covers_whole_hash_range = true;

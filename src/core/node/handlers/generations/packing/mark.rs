@@ -41,10 +41,8 @@ impl GenerationHandler {
             // Other nodes may have synced these transactions before this one.
             MarkState::No if settled_seq(cx) < self.pack.must_include_seq => {}
             MarkState::No if cx.control.restoring().is_some() => {
-                self.begin_restore_mark(
-                    &restore::current_restore_source(cx).unwrap_or_default(),
-                    cx,
-                );
+                let source = restore::current_restore_source(cx).unwrap_or_default();
+                self.begin_restore_mark(&source, cx);
             }
             MarkState::No if local_file::is_damage_unassessed(cx) => {}
             MarkState::No
@@ -70,10 +68,8 @@ impl GenerationHandler {
     }
 
     pub fn on_mark_job_done(&mut self, done: JobDone, cx: &mut Context) {
-        let MarkState::Running { extensions, .. } = std::mem::take(&mut self.pack.mark_state)
-        else {
-            return;
-        };
+        let state = std::mem::take(&mut self.pack.mark_state);
+        let MarkState::Running { extensions, .. } = state else { return };
         cx.request_heartbeat();
         if let Some(source) = restore::current_restore_source(cx) {
             let marked =
@@ -186,12 +182,9 @@ impl GenerationHandler {
     fn propose_pack_cancel(&mut self, why: &str, cx: &mut Context) {
         slog::warn!(cx.log, "pack: cancelled"; "why" => why);
         let Some((id, generation)) = self.pack.pack_and_generation else { return };
-        let cancel = PackCancel {
-            pack: id.0,
-            generation: generation.0,
-            why: why.to_string(),
-            asked_by: AUTOMATIC.into(),
-        };
+        let why = why.to_string();
+        let asked_by = AUTOMATIC.into();
+        let cancel = PackCancel { pack: id.0, generation: generation.0, why, asked_by };
         consensus::propose(CommandKind::PackCancel(cancel), cx);
     }
 }

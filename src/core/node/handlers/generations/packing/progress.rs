@@ -25,14 +25,11 @@ impl GenerationHandler {
     /// The progress of the pack, for this node's heartbeats. None if there is no pack.
     pub fn pack_progress(&self, cx: &Context) -> Option<PackProgress> {
         let (id, generation) = self.pack.pack_and_generation?;
+        let is_ready =
+            || cx.file.next_complete().is_some() || local_file::is_rechaining_in_batches(cx);
         let phase = match (&self.pack.mark_state, &self.pack.build_state) {
             (_, BuildState::Failed(why)) => PackObstacle::Failed(why).to_string(),
-            (_, BuildState::Following { .. })
-                if cx.file.next_complete().is_some()
-                    || local_file::is_rechaining_in_batches(cx) =>
-            {
-                "ready".into()
-            }
+            (_, BuildState::Following { .. }) if is_ready() => "ready".into(),
             (_, BuildState::Following { .. }) => "rechain".into(),
             (_, BuildState::Making { base: NewBaseStage::Built { .. }, .. })
                 if is_own_base_disputed(cx) =>
@@ -117,11 +114,9 @@ impl GenerationHandler {
     /// amount stays valid for the generation, even if the pack is cancelled.
     pub fn record_garbage_from_seal(&mut self, cx: &mut Context) {
         let Some(pack) = cx.control.pack() else { return };
-        let Some(seal) = pack.mark_result.as_ref().filter(|seal| seal.file_bytes != 0) else {
-            return;
-        };
-        if self.pack.garbage_recorded_for != Some(pack.id) && cx.file.generation() < pack.generation
-        {
+        let Some(seal) = &pack.mark_result else { return };
+        let is_new = self.pack.garbage_recorded_for != Some(pack.id);
+        if is_new && seal.file_bytes != 0 && cx.file.generation() < pack.generation {
             let garbage = seal.file_bytes.saturating_sub(seal.kept_bytes);
             let dead = garbage.saturating_sub(cx.file.shelf().garbage_bytes());
             self.unreachable_bytes = (cx.file.generation(), dead);

@@ -31,11 +31,8 @@ fn revived_oids(
 ) -> Option<RoaringTreemap> {
     let mut revived = RoaringTreemap::new();
     for later in (generation.0 + 1..=cx.file.generation().0).map(Generation) {
-        let shelf = if later == cx.file.generation() {
-            cx.file.shelf()
-        } else {
-            cx.file.old_shelves().get(&later)?
-        };
+        let is_current = later == cx.file.generation();
+        let shelf = if is_current { cx.file.shelf() } else { cx.file.old_shelves().get(&later)? };
         let mut beyond = kept.clone();
         beyond.remove_range(..shelf.map_end().0);
         revived |= beyond | (kept & shelf.base_unused()?);

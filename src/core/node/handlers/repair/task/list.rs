@@ -58,14 +58,7 @@ impl BlockRepair {
             case.is_block_list_unavailable = true;
             return self.verify_own_blocks(cx);
         };
-        *outstanding = Some(PendingBlockRequest {
-            peer,
-            sent_at: now,
-            offset: 0,
-            len: 0,
-            busy_replies: busy,
-            is_resting: false,
-        });
+        *outstanding = Some(PendingBlockRequest::new(peer, 0, 0, busy, now));
         let request = pb::BlockListRequest {
             id: case.id,
             generation: case.generation.0,
@@ -91,11 +84,8 @@ impl BlockRepair {
             return true;
         };
         let next = parts.as_ref().map_or(0, PartialHashList::next_missing);
-        let Some(request) =
-            outstanding.as_mut().filter(|request| request.peer == from && !request.is_resting)
-        else {
-            return true;
-        };
+        let awaited = outstanding.as_mut().filter(|sent| sent.peer == from && !sent.is_resting);
+        let Some(request) = awaited else { return true };
         if answer.counting {
             request.busy_replies += 1;
             request.is_resting = true;

@@ -75,9 +75,8 @@ pub fn plan_repair_task(
     };
     let is_current = generation == cx.file.generation();
     let on_disk = if is_current { cx.file.durable().offset } else { end };
-    if last_affected_tip.is_some_and(|tip| tip.offset > on_disk)
-        || (is_current && cx.file.is_cutting())
-    {
+    let is_unwritten = last_affected_tip.is_some_and(|tip| tip.offset > on_disk);
+    if is_unwritten || (is_current && cx.file.is_cutting()) {
         return Err(RepairDelayReason::BeingWritten);
     }
     let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
@@ -101,7 +100,6 @@ pub fn plan_repair_task(
 /// The list of a base's blocks, if this node has it and its root hash is the agreed one.
 pub(super) fn agreed_block_hashes(shelf: &Shelf, cx: &Context) -> Option<Arc<BaseBlockHashes>> {
     let root = agreed_block_root(shelf.generation(), shelf.base_hash(), cx)?;
-    cx.file
-        .block_hashes_of_base(shelf.generation(), shelf.base_hash())
-        .filter(|blocks| blocks.root() == root)
+    let blocks = cx.file.block_hashes_of_base(shelf.generation(), shelf.base_hash());
+    blocks.filter(|blocks| blocks.root() == root)
 }
