@@ -20,13 +20,9 @@ use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
 impl State {
-    pub(super) fn on_loss_accepted(
-        &mut self,
-        at: u64,
-        accepted: &pb::LossAccepted,
-    ) -> CommandResult {
-        self.check_members_unchanged(accepted.after)?;
-        let node = NodeId(accepted.node);
+    pub(super) fn on_loss_accepted(&mut self, at: u64, loss: &pb::LossAccepted) -> CommandResult {
+        self.check_members_unchanged(loss.after)?;
+        let node = NodeId(loss.node);
         self.check_is_member(node)?;
         let name = self.member_name(node);
         let member = &self.members[&node];
@@ -42,13 +38,12 @@ impl State {
                 "{name} must be a voter that may be master, and must form a majority with the witnesses"
             ));
         }
-        let why =
-            with_reason(&format!("commits that {name} lacks are discarded"), &accepted.reason);
+        let why = with_reason(&format!("commits that {name} lacks are discarded"), &loss.reason);
         let fence = pb::FenceCommand {
             epoch: self.epoch.0 + 1,
             reason: pb::Reason::Promote.into(),
             target: node.0,
-            asked_by: accepted.asked_by.clone(),
+            asked_by: loss.asked_by.clone(),
             why: why.clone(),
             ..pb::FenceCommand::default()
         };
@@ -61,7 +56,7 @@ impl State {
         self.settled_voters = vec![node];
         self.clear_proxy_enrollments();
         self.last_member_change_index = self.applied_index;
-        self.add_history(at, DecisionKind::LossAccepted, Some(node), &accepted.asked_by, &why);
+        self.add_history(at, DecisionKind::LossAccepted, Some(node), &loss.asked_by, &why);
         Ok(())
     }
 }

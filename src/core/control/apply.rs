@@ -6,7 +6,7 @@ use packmaster_proto::control::command::Kind;
 use prost::Message;
 
 use super::DecisionKind;
-use super::codec::{decode_mastership, get_fencing};
+use super::codec::{decode_fence, decode_mastership};
 use super::levels::required_command_level;
 use super::packs::finished_pack_summary;
 use super::refusal::{CommandRefusal, Refusal, Remedy};
@@ -202,7 +202,7 @@ impl State {
     }
 
     pub(super) fn on_fence(&mut self, at: u64, fence: &pb::FenceCommand) -> CommandResult {
-        let mut fencing = get_fencing(fence)?;
+        let mut fencing = decode_fence(fence)?;
         fencing.why = truncate_text(&fencing.why);
         fencing.asked_by = truncate_text(&fencing.asked_by);
         let epoch = fencing.epoch;
@@ -221,11 +221,8 @@ impl State {
         let switch = fencing.reason == Reason::GenerationSwitch;
         let running = self.pack.as_ref().map_or(PackId(0), |pack| pack.id);
         refuse_if(switch && (running != fencing.switch_pack_id || running == PackId(0)), || {
-            format!(
-                "the switch is for pack {}, but {} is in progress",
-                fencing.switch_pack_id,
-                pack_id_text(running)
-            )
+            let named = fencing.switch_pack_id;
+            format!("the switch is for pack {named}, but {} is in progress", pack_id_text(running))
         })?;
         self.consume_scheduled_promote(fence.scheduled)?;
         self.packs_on_low_space_by_default |= bootstrap && fence.packs_on_low_space;
@@ -239,20 +236,15 @@ impl State {
     fn on_elect(&mut self, at: u64, elect: &pb::Elect) -> CommandResult {
         let mut mastership = decode_mastership(elect)?;
         mastership.why = truncate_text(&mastership.why);
-        let fenced =
-            self.pending_election.as_ref().is_some_and(|fencing| fencing.epoch == mastership.epoch);
-        refuse_if(!fenced, || format!("epoch {} is not being fenced", mastership.epoch))?;
+        let epoch = mastership.epoch;
+        let fenced = self.pending_election.as_ref().is_some_and(|fence| fence.epoch == epoch);
+        refuse_if(!fenced, || format!("epoch {epoch} is not being fenced"))?;
         self.check_elected_master(&mastership)?;
         self.check_enough_reports(&mastership, elect.lives)?;
         let switched = self.check_generation(&mastership.generation)?;
         let asked_by = self.pending_election.take().expect("just looked at").asked_by;
-        self.add_history(
-            at,
-            DecisionKind::Elect,
-            Some(mastership.master),
-            &asked_by,
-            &mastership.why,
-        );
+        let master = Some(mastership.master);
+        self.add_history(at, DecisionKind::Elect, master, &asked_by, &mastership.why);
         if switched {
             mastership.generation.since_wall_us = at;
             mastership.generation.block_root = self.pack.as_ref().and_then(|pack| pack.block_root);
@@ -442,20 +434,18 @@ impl State {
 
     fn on_setting_changed(&mut self, at: u64, setting: &pb::Setting) -> CommandResult {
         let pb::Setting { name, value, asked_by, after } = setting;
-        let fits = value.len()
-            <= if name == settings::ARCHIVE_RECIPIENT { KEYS_MAX } else { TEXT_BYTES_MAX };
-        refuse_if(!fits, || format!("a value of {} bytes is too long", value.len()))?;
+        let bytes_max = if name == settings::ARCHIVE_RECIPIENT { KEYS_MAX } else { TEXT_BYTES_MAX };
+        let len = value.len();
+        refuse_if(len > bytes_max, || format!("a value of {len} bytes is too long"))?;
         let value = settings::check(name, value)?;
         let is_dropped =
             |id: &NodeId| self.members[id].role == Role::Voter && !self.settled_voters.contains(id);
         let lacks_copies =
             self.may_shrink() && (!self.is_open() || self.raft_voters.iter().any(is_dropped));
-        if lacks_copies
-            && name == settings::DURABILITY
-            && value.as_deref() == Some(Durability::All.name())
-        {
-            return Remedy::WaitUntilHealthy
-                .refuse("commits would not wait for a voter that was dropped");
+        let is_all = value.as_deref() == Some(Durability::All.name());
+        if lacks_copies && name == settings::DURABILITY && is_all {
+            let reason = "commits would not wait for a voter that was dropped";
+            return Remedy::WaitUntilHealthy.refuse(reason);
         }
         let before = self.settings.get(name).cloned();
         refuse_if(value == before, || format!("{name} is {} already", setting_value_text(&value)))?;

@@ -3,7 +3,7 @@
 //! Naming an archiver only avoids duplicate work. A node that was replaced and does not know it yet continues to write,
 //! which is harmless: it has committed transactions only, and writers of the same history need no lock.
 
-use packmaster_proto::control as pb;
+use packmaster_proto::control::{Archiver, ArchiverNamed};
 
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, refuse_if};
@@ -23,18 +23,13 @@ impl State {
         self.archiver.index
     }
 
-    pub(super) fn on_archiver_named(
-        &mut self,
-        at: u64,
-        named: &pb::ArchiverNamed,
-    ) -> CommandResult {
+    pub(super) fn on_archiver_named(&mut self, at: u64, named: &ArchiverNamed) -> CommandResult {
         let node = NodeId(named.node);
         self.check_is_member(node)?;
         refuse_if(self.is_witness(node), || "a witness has nothing to archive".into())?;
-        refuse_if(named.after != self.archiver.index, || {
-            "another archiver was chosen in the meantime".into()
-        })?;
-        self.archiver = pb::Archiver { node: node.0, index: self.applied_index };
+        let is_late = named.after != self.archiver.index;
+        refuse_if(is_late, || "another archiver was chosen in the meantime".into())?;
+        self.archiver = Archiver { node: node.0, index: self.applied_index };
         self.add_history(at, DecisionKind::Archiver, Some(node), AUTOMATIC, &named.why);
         Ok(())
     }

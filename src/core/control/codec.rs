@@ -68,6 +68,7 @@ impl State {
     }
 
     pub(crate) fn to_protobuf(&self) -> pb::ControlState {
+        let restart = self.pack_to_restart.as_ref();
         pb::ControlState {
             format: STATE_FORMAT,
             members: self.members.values().map(encode_member).collect(),
@@ -88,12 +89,8 @@ impl State {
             history: self.history.iter().map(encode_history_entry).collect(),
             decisions: self.history_entry_count,
             fenced_wall_us: self.last_fence_wall_us,
-            pack_again: self
-                .pack_to_restart
-                .clone()
-                .map(|again| again.asked_by)
-                .unwrap_or_default(),
-            pack_again_id: self.pack_to_restart.as_ref().map_or(0, |again| again.id.0),
+            pack_again: restart.map(|pack| pack.asked_by.clone()).unwrap_or_default(),
+            pack_again_id: restart.map_or(0, |pack| pack.id.0),
             packs_changed: self.last_pack_change_index,
             pause_changed: self.last_maintenance_change_index,
             settings_changed: self.settings_changed.clone(),
@@ -144,17 +141,24 @@ impl Member {
 }
 
 fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
-    let members = state.members.iter().map(|member| Ok((NodeId(member.id), get_member(member)?)));
-    let generations = state.generations.iter().map(get_generation);
+    let members =
+        state.members.iter().map(|member| Ok((NodeId(member.id), decode_member(member)?)));
+    let generations = state.generations.iter().map(decode_generation);
     let promises = state.promises.iter().map(|(node, epoch)| (NodeId(*node), Epoch(*epoch)));
     let odd_builds = state.odd_builds.iter().map(decode_outvoted_build);
     let rescues = state.rescues.iter().map(|id| decode_uuid(id));
+    let alone_masters = state.alone.iter().map(|(epoch, node)| (Epoch(*epoch), NodeId(*node)));
+    let lost_tails = state.losses.iter().map(decode_lost_tail);
+    let restart_id = pack_id_or_legacy_id(state.pack_again_id, state.fenced_wall_us);
+    let restart = PackToRestart { id: restart_id, asked_by: state.pack_again };
+    let last_pack_end =
+        LastPackEnd { since_wall_us: state.rested_wall_us, failed: state.rested_failed };
     let has_replacements = state.replacements.is_some();
     let mut state = State {
         promises: promises.collect(),
         members: members.collect::<Result<_, InvalidField>>()?,
         epoch: Epoch(state.epoch),
-        pending_election: state.fencing.as_ref().map(get_fencing).transpose()?,
+        pending_election: state.fencing.as_ref().map(decode_fence).transpose()?,
         mastership: state.mastership.as_ref().map(decode_mastership).transpose()?,
         epoch_start_seq: state.opened.then_some(Seq(state.opened_seq)),
         generations: generations.collect::<Result<_, InvalidField>>()?,
@@ -168,32 +172,16 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
         history: state.history.into_iter().map(decode_history_entry).collect(),
         history_entry_count: state.decisions,
         last_fence_wall_us: state.fenced_wall_us,
-        pack_to_restart: Some(state.pack_again).filter(|by| !by.is_empty()).map(|asked_by| {
-            PackToRestart {
-                id: pack_id_or_legacy_id(state.pack_again_id, state.fenced_wall_us),
-                asked_by,
-            }
-        }),
+        pack_to_restart: Some(restart).filter(|pack| !pack.asked_by.is_empty()),
         last_pack_change_index: state.packs_changed,
         last_maintenance_change_index: state.pause_changed,
         settings_changed: state.settings_changed,
         outvoted_builds: odd_builds.collect::<Result<_, InvalidField>>()?,
         garbage_permille: state.garbage_permille.min(1000),
-        alone_masters: state
-            .alone
-            .iter()
-            .map(|(epoch, node)| (Epoch(*epoch), NodeId(*node)))
-            .collect(),
-        lost_tails: state
-            .losses
-            .iter()
-            .map(decode_lost_tail)
-            .collect::<Result<_, InvalidField>>()?,
+        alone_masters: alone_masters.collect(),
+        lost_tails: lost_tails.collect::<Result<_, InvalidField>>()?,
         lost_transactions: state.lost_transactions,
-        last_pack_end: LastPackEnd {
-            since_wall_us: state.rested_wall_us,
-            failed: state.rested_failed,
-        },
+        last_pack_end,
         applied_index: state.applied,
         settled_voters: state.settled_voters.iter().copied().map(NodeId).collect(),
         origin: state.origin[..].try_into().ok(),
@@ -208,6 +196,13 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
         archiver: state.archiver.unwrap_or_default(),
         rescue_ids: rescues.collect::<Result<_, _>>()?,
     };
+    complete_legacy_state(&mut state, has_replacements);
+    check_state_invariants(&state)?;
+    Ok(state)
+}
+
+/// Derives what older versions did not record.
+fn complete_legacy_state(state: &mut State, has_replacements: bool) {
     // In states written by older versions, all members were Raft voters.
     if state.raft_voters.is_empty() {
         state.raft_voters = state.members.keys().copied().collect();
@@ -223,8 +218,6 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
     }
     // States of older versions have only the promises of the newest election.
     state.record_election_promises();
-    check_state_invariants(&state)?;
-    Ok(state)
 }
 
 /// Refuses states that no sequence of commands can produce. Such a state could only come from a faulty leader, and
@@ -253,9 +246,8 @@ fn check_state_invariants(state: &State) -> Result<(), InvalidField> {
         let follows = current.is_some_and(|record| record.number.next() == pack.generation);
         must(follows, "the pack's generation does not follow the current one")?;
     }
-    let ids = [state.last_pack_change_index, state.last_maintenance_change_index]
-        .into_iter()
-        .chain(state.cancellable().map(|id| id.0));
+    let changes = [state.last_pack_change_index, state.last_maintenance_change_index];
+    let ids = changes.into_iter().chain(state.cancellable().map(|id| id.0));
     let bounded = ids.chain(state.settings_changed.values().copied()).all(|id| id < COUNTER_MAX);
     must(bounded, "the index of a pack or a change is impossibly large")?;
     let votes = state.raft_voters.iter().chain(&state.leaving_members).all(known);
@@ -337,7 +329,7 @@ fn encode_member(member: &Member) -> pb::Member {
     }
 }
 
-pub(super) fn get_member(member: &pb::Member) -> Result<Member, InvalidField> {
+pub(super) fn decode_member(member: &pb::Member) -> Result<Member, InvalidField> {
     let has_disk = !member.disk_uuid.is_empty();
     let disk_uuid = has_disk.then(|| decode_uuid(&member.disk_uuid)).transpose()?;
     let role = Role::of(member);
@@ -381,7 +373,7 @@ fn encode_pending_election(fencing: &PendingElection) -> pb::FenceCommand {
     }
 }
 
-pub(super) fn get_fencing(fence: &pb::FenceCommand) -> Result<PendingElection, InvalidField> {
+pub(super) fn decode_fence(fence: &pb::FenceCommand) -> Result<PendingElection, InvalidField> {
     let reason = Reason::try_from(fence.reason).ok().filter(|reason| *reason != Reason::None);
     Ok(PendingElection {
         epoch: Epoch(fence.epoch),
@@ -425,7 +417,7 @@ pub(super) fn decode_mastership(elect: &pb::Elect) -> Result<Mastership, Invalid
             .ok_or(InvalidField::Absurd("node 0 cannot be master"))?,
         boot: BootId(elect.boot),
         voters: voters.into_iter().collect(),
-        generation: get_generation(generation)?,
+        generation: decode_generation(generation)?,
         floor,
         floor_holder: decode_node_id(elect.floor_holder)
             .ok_or(InvalidField::Absurd("no node is named that has the floor"))?,
@@ -453,7 +445,7 @@ fn encode_generation_record(record: &GenerationRecord) -> pb::GenerationRecord {
     }
 }
 
-fn get_generation(record: &pb::GenerationRecord) -> Result<GenerationRecord, InvalidField> {
+fn decode_generation(record: &pb::GenerationRecord) -> Result<GenerationRecord, InvalidField> {
     let number = Generation(record.number);
     if number.0 == 0 {
         return Err(InvalidField::Absurd("generations are numbered from 1"));
@@ -487,13 +479,10 @@ fn encode_pack(pack: &Pack) -> pb::PackState {
         tail_bytes: seal.tail_bytes,
         pack: pack.id.0,
     });
+    let builds = pack.built_bases.iter().map(|(node, built)| encode_built_base(pack, *node, built));
     pb::PackState {
         id: pack.id.0,
-        builds: pack
-            .built_bases
-            .iter()
-            .map(|(node, built)| encode_built_base(pack, *node, built))
-            .collect(),
+        builds: builds.collect(),
         generation: pack.generation.0,
         started_epoch: pack.started_epoch.0,
         started_wall_us: pack.started_wall_us,

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use packmaster_proto::control as pb;
+use packmaster_proto::control::{self as pb, PromoteSchedule};
 
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, refuse_if, stale_change_reason, truncate_text};
@@ -92,9 +92,8 @@ impl State {
         self.check_is_member(node)?;
         self.check_plans_unchanged(drain.after)?;
         let name = self.member_name(node);
-        refuse_if(drain.drained == self.maintenance.is_drained(node), || {
-            format!("nothing to change: {name} is already in that state")
-        })?;
+        let is_same = drain.drained == self.maintenance.is_drained(node);
+        refuse_if(is_same, || format!("nothing to change: {name} is already in that state"))?;
         let (kind, why) = if drain.drained {
             let has_other = self.members.keys().any(|id| *id != node && self.is_promotable(*id));
             if !has_other {
@@ -115,23 +114,13 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn on_promote_schedule(
-        &mut self,
-        at: u64,
-        schedule: &pb::PromoteSchedule,
-    ) -> CommandResult {
-        let &pb::PromoteSchedule { target, at_wall_us, ref asked_by, ref reason, after } = schedule;
+    pub(super) fn on_promote_schedule(&mut self, at: u64, plan: &PromoteSchedule) -> CommandResult {
+        let &PromoteSchedule { target, at_wall_us, ref asked_by, ref reason, after } = plan;
         self.check_plans_unchanged(after)?;
         if target == 0 {
             let cancelled = self.maintenance.promote.take().ok_or("no promote is scheduled")?;
-            let node = NodeId(cancelled.target);
-            self.record_planned_work(
-                at,
-                DecisionKind::PromoteCancelled,
-                Some(node),
-                asked_by,
-                reason,
-            );
+            let node = Some(NodeId(cancelled.target));
+            self.record_planned_work(at, DecisionKind::PromoteCancelled, node, asked_by, reason);
             return Ok(());
         }
         if let Some(other) = &self.maintenance.promote {

@@ -176,9 +176,8 @@ impl State {
         let member =
             present.with_admin_change(set.change.as_ref().ok_or("no change was specified")?)?;
         let changes = present.describe_differences(&member);
-        refuse_if(changes.is_empty(), || {
-            format!("nothing to change: {name} already has these values")
-        })?;
+        let is_same = changes.is_empty();
+        refuse_if(is_same, || format!("nothing to change: {name} already has these values"))?;
         let is_new_role = member.role != present.role;
         refuse_if(is_new_role && self.leaving_members.contains(&node), || {
             format!("{name} is leaving the cluster, so its role cannot change")
@@ -187,9 +186,8 @@ impl State {
             format!("without {name} there would be no master: no other voter may be master")
         })?;
         for (new, old) in [(&member.peer, &present.peer), (&member.http, &present.http)] {
-            refuse_if(new != old && !is_host_and_port(new), || {
-                format!("{new:?} is not HOST:PORT, such as 10.0.0.1:3972")
-            })?;
+            let is_invalid = new != old && !is_host_and_port(new);
+            refuse_if(is_invalid, || format!("{new:?} is not HOST:PORT, such as 10.0.0.1:3972"))?;
         }
         if member.peer != present.peer
             && let Some(owner) = self.members.values().find(|other| other.peer == member.peer)
@@ -224,16 +222,13 @@ impl State {
 /// Checks the name of a member or a cluster.
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    refuse_if(name.chars().all(|c| c == '.') || name.len() > 64 || !name.chars().all(fits), || {
-        format!("{name:?} must be 1 to 64 letters, digits, '-', '_' or '.'")
-    })
+    let is_invalid = name.chars().all(|c| c == '.') || name.len() > 64 || !name.chars().all(fits);
+    refuse_if(is_invalid, || format!("{name:?} must be 1 to 64 letters, digits, '-', '_' or '.'"))
 }
 
 fn is_host_and_port(text: &str) -> bool {
-    let parts = text.rsplit_once(':');
-    parts.is_some_and(|(host, port)| {
-        !host.is_empty() && port.parse().is_ok_and(|port: u16| port > 0)
-    })
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    !host.is_empty() && port.parse().is_ok_and(|port: u16| port > 0)
 }
 
 /// Appends the administrator's reason, if there is one, to the text of a decision.

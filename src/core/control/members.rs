@@ -29,7 +29,7 @@ use sha1::{Digest, Sha1};
 
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, COUNTER_MAX, CommandResult, refuse_if, truncate_text};
-use super::codec::get_member;
+use super::codec::decode_member;
 use super::member_set::with_reason;
 use super::refusal::{Refusal, Remedy};
 use super::state::{Member, Role, State};
@@ -81,17 +81,13 @@ impl State {
     }
 
     /// Binds a new disk to the member. From now on, the old disk no longer counts.
-    pub(super) fn on_disk_replaced(
-        &mut self,
-        at: u64,
-        replaced: &pb::DiskReplaced,
-    ) -> CommandResult {
-        let node = NodeId(replaced.node);
+    pub(super) fn on_disk_replaced(&mut self, at: u64, disk: &pb::DiskReplaced) -> CommandResult {
+        let node = NodeId(disk.node);
         self.check_is_member(node)?;
         let parse =
             |uuid: &[u8]| <[u8; 16]>::try_from(uuid).map_err(|_| "a disk's uuid has 16 bytes");
-        let old_uuid = parse(&replaced.was)?;
-        let uuid = parse(&replaced.disk_uuid)?;
+        let old_uuid = parse(&disk.was)?;
+        let uuid = parse(&disk.disk_uuid)?;
         let name = self.member_name(node);
         let owner = self.members.values().find(|member| member.disk_uuid == Some(uuid));
         if let Some(owner) = owner {
@@ -104,8 +100,8 @@ impl State {
         }
         self.replace_disk(node, uuid);
         let why = format!("{name} has a new disk; its old disk no longer counts");
-        let why = with_reason(&why, &replaced.reason);
-        self.add_history(at, DecisionKind::DiskReplaced, Some(node), &replaced.asked_by, &why);
+        let why = with_reason(&why, &disk.reason);
+        self.add_history(at, DecisionKind::DiskReplaced, Some(node), &disk.asked_by, &why);
         Ok(())
     }
 
@@ -175,9 +171,8 @@ impl State {
         self.check_members_unchanged(step.after)?;
         let node = NodeId(step.node);
         self.check_is_member(node)?;
-        refuse_if(!self.is_open(), || {
-            "no master is serving: an election may be in progress".into()
-        })?;
+        let is_open = self.is_open();
+        refuse_if(!is_open, || "no master is serving: an election may be in progress".into())?;
         let name = self.member_name(node);
         let leaves = self.leaving_members.contains(&node);
         let is_voter = self.members[&node].role != Role::Learner;
@@ -210,7 +205,7 @@ impl State {
 }
 
 fn decode_clipped_member(member: Option<&pb::Member>) -> Result<Member, Refusal> {
-    let mut member = get_member(member.ok_or("no member is named")?)?;
+    let mut member = decode_member(member.ok_or("no member is named")?)?;
     for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
         *text = truncate_text(text);
     }

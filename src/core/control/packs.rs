@@ -130,10 +130,8 @@ impl State {
         self.check_is_member(node)?;
         let pack = self.checked_running_pack(base.pack, base.generation)?;
         refuse_if(pack.mark_result.is_none(), || "the pack is not sealed".into())?;
-        let previous = pack.built_bases.insert(node, built);
-        refuse_if(previous == Some(built), || {
-            format!("node {node} has already reported this base")
-        })?;
+        let is_repeated = pack.built_bases.insert(node, built) == Some(built);
+        refuse_if(is_repeated, || format!("node {node} has already reported this base"))?;
         if pack.base_hash.is_none() {
             pack.set_agreed_base(built, at);
             let asked_by = pack.asked_by.clone();

@@ -25,12 +25,10 @@ impl State {
     }
 
     pub(super) fn on_proxy_enrolled(&mut self, enrolled: &pb::ProxyEnrolled) -> CommandResult {
-        refuse_if(self.proxy_enrollments.contains_key(&enrolled.proxy), || {
-            "the proxy is enrolled already".into()
-        })?;
-        refuse_if(self.proxy_enrollments.len() >= PROXIES_MAX, || {
-            format!("there are {PROXIES_MAX} proxies already")
-        })?;
+        let is_enrolled = self.proxy_enrollments.contains_key(&enrolled.proxy);
+        refuse_if(is_enrolled, || "the proxy is enrolled already".into())?;
+        let is_full = self.proxy_enrollments.len() >= PROXIES_MAX;
+        refuse_if(is_full, || format!("there are {PROXIES_MAX} proxies already"))?;
         self.proxy_enrollments.insert(enrolled.proxy, self.applied_index);
         Ok(())
     }

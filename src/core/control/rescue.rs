@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::DecisionKind;
 use super::apply::truncate_text;
-use super::codec::{InvalidField, decode_uuid, get_member};
+use super::codec::{InvalidField, decode_member, decode_uuid};
 use super::state::{GenerationRecord, Mastership, Member, Role, State};
 use crate::replication::wire::{Position, encode_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
@@ -48,7 +48,7 @@ impl State {
     /// The state before the first command, with the members of a configuration.
     pub fn first(members: impl Iterator<Item = pb::Member>) -> Result<State, InvalidField> {
         let members: Result<Vec<Member>, InvalidField> =
-            members.map(|member| get_member(&member)).collect();
+            members.map(|member| decode_member(&member)).collect();
         Ok(State::new(members?))
     }
 

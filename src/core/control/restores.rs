@@ -5,7 +5,7 @@
 //! compares positions like any other. The restore takes effect exactly at that election. An election for any other
 //! reason cancels the restore permanently, since whoever has confirmed it may not want it later.
 
-use packmaster_proto::control as pb;
+use packmaster_proto::control::{self as pb, RestoreStart};
 
 use super::DecisionKind;
 use super::apply::{COUNTER_MAX, CommandResult, refuse_if, truncate_text};
@@ -39,11 +39,7 @@ impl State {
         self.restores.reused_in > generation.0
     }
 
-    pub(super) fn on_restore_start(
-        &mut self,
-        at: u64,
-        restore: &pb::RestoreStart,
-    ) -> CommandResult {
+    pub(super) fn on_restore_start(&mut self, at: u64, restore: &RestoreStart) -> CommandResult {
         let start_and_source = restore.start.as_ref().zip(restore.source.as_ref());
         let (start, source) = start_and_source.ok_or("the restore does not say what to restore")?;
         if source.generation != 0 {

@@ -55,19 +55,15 @@ pub enum SettingValueType {
 impl SettingValueType {
     fn allowed_values(&self) -> String {
         match self {
-            SettingValueType::Number { min, max } => format!("a number from {min} to {max}"),
-            SettingValueType::Bytes => "a number of bytes, such as 500MB or 20GiB".into(),
-            SettingValueType::Duration => {
-                "a time in whole seconds, such as 90s, 12h or 7days".into()
-            }
-            SettingValueType::Hours => "a range of hours, such as 22-5".into(),
-            SettingValueType::Choice(words) => words.join(" or "),
-            SettingValueType::Place => {
-                "s3://BUCKET/PREFIX without keys or options, or the absolute path of a \
-                            directory that all nodes reach"
-                    .into()
-            }
-            SettingValueType::Recipients => {
+            Self::Number { min, max } => format!("a number from {min} to {max}"),
+            Self::Bytes => "a number of bytes, such as 500MB or 20GiB".into(),
+            Self::Duration => "a time in whole seconds, such as 90s, 12h or 7days".into(),
+            Self::Hours => "a range of hours, such as 22-5".into(),
+            Self::Choice(words) => words.join(" or "),
+            Self::Place => "s3://BUCKET/PREFIX without keys or options, or the absolute path of a \
+                directory that all nodes reach"
+                .into(),
+            Self::Recipients => {
                 "public keys that begin with age1, as printed by `age-keygen -y FILE`".into()
             }
         }
@@ -161,7 +157,7 @@ settings! {
     "repair.replace_after", level 0, SettingValueType::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is admitted automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
-            |given| (SettingLookup { name: REPLACED_DISK_SETTING, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
+            |given| (given.other(REPLACED_DISK_SETTING).word() == AUTOMATIC).then(|| given.number() * 1000);
     DURABILITY, level 0, SettingValueType::Choice(&DURABILITIES), "", "majority",
         "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
@@ -222,6 +218,11 @@ impl SettingLookup<'_> {
         convert(self)
     }
 
+    /// Another setting among the same texts.
+    fn other(self, name: &'static str) -> Self {
+        SettingLookup { name, ..self }
+    }
+
     /// None if it is not set and has no default.
     fn value(self) -> Option<SettingValue> {
         let known = definition(self.name).expect("asked by a name of the table");
@@ -246,11 +247,8 @@ impl SettingLookup<'_> {
     }
 
     fn hours(self) -> HoursOfDay {
-        if let Some(SettingValue::Hours(hours)) = self.value() {
-            hours
-        } else {
-            HoursOfDay::default()
-        }
+        let Some(SettingValue::Hours(hours)) = self.value() else { return HoursOfDay::default() };
+        hours
     }
 }
 

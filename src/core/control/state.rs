@@ -205,12 +205,10 @@ pub struct BuiltBase {
 pub const VOTES_MIN: usize = 2;
 
 impl Pack {
+    /// The agreed base; None until a node has built one.
     pub fn agreed(&self) -> Option<BuiltBase> {
-        Some(BuiltBase {
-            base_hash: self.base_hash?,
-            block_root: self.block_root,
-            base_len: self.base_len,
-        })
+        let Pack { block_root, base_len, .. } = *self;
+        Some(BuiltBase { base_hash: self.base_hash?, block_root, base_len })
     }
 
     pub(super) fn set_agreed_base(&mut self, base: BuiltBase, wall_us: u64) {
@@ -220,6 +218,7 @@ impl Pack {
         self.base_agreed_wall_us = wall_us;
     }
 
+    /// How many nodes have built this base.
     pub fn votes(&self, base: &BuiltBase) -> usize {
         self.built_bases.values().filter(|built| *built == base).count()
     }
@@ -314,7 +313,7 @@ impl HistoryEntry {
     }
 }
 
-/// Transactions that a master acknowledged alone and that are lost (see `lost_tails`).
+/// Transactions that a master acknowledged alone and that are lost (see `losses`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LostTail {
     pub node: NodeId,
@@ -398,7 +397,7 @@ pub struct State {
     pub(super) origin: Option<[u8; 16]>,
     /// The ids of the rescues that led to this cluster, oldest first (see `rescue`).
     pub(super) rescue_ids: Vec<[u8; 16]>,
-    /// The former disks of the members (see `disk_replacements`).
+    /// The former disks of the members (see `replacements`).
     pub(super) disk_replacements: packmaster_proto::control::Replacements,
     pub(super) restores: packmaster_proto::control::Restores,
     pub(super) archiver: packmaster_proto::control::Archiver,

@@ -8,11 +8,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use bytes::Bytes;
 use packmaster_proto::proxy::{Counted, Durations, HotObject};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::session::CommitInFlight;
 use super::sessions::Sessions;
 use crate::types::{ConnId, Now, Oid};
 
@@ -135,16 +135,11 @@ impl ActivityCounters {
         client.was_commit_refused = true;
     }
 
-    pub(super) fn count_stored_commit(
-        &mut self,
-        conn: ConnId,
-        records: &[(Oid, Bytes)],
-        bytes: u64,
-    ) {
+    pub(super) fn count_stored_commit(&mut self, conn: ConnId, commit: &CommitInFlight) {
         let client = self.client_counts_mut(conn);
         client.commits += 1;
-        client.written_bytes += bytes;
-        self.writes_by_oid.add(records.iter().map(|(oid, _)| *oid));
+        client.written_bytes += commit.data_bytes;
+        self.writes_by_oid.add(commit.records.iter().map(|(oid, _)| *oid));
     }
 }
 
@@ -160,7 +155,7 @@ struct LatencyWindow {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct RecentCommitLatency {
     current_window: LatencyWindow,
-    before: LatencyWindow,
+    previous_window: LatencyWindow,
 }
 
 impl RecentCommitLatency {
@@ -169,24 +164,23 @@ impl RecentCommitLatency {
     }
 
     fn add_many(&mut self, commits: u32, sum_us: u64, now: Now) {
-        if self.current_window.commits == 0
-            || now.since_ms(self.current_window.first_commit_time) >= LATENCY_WINDOW_MS
-        {
-            self.before = self.current_window;
-            self.current_window =
-                LatencyWindow { first_commit_time: now, ..LatencyWindow::default() };
+        let window = &mut self.current_window;
+        if window.commits == 0 || now.since_ms(window.first_commit_time) >= LATENCY_WINDOW_MS {
+            self.previous_window = *window;
+            *window = LatencyWindow { first_commit_time: now, ..LatencyWindow::default() };
         }
-        self.current_window.last_commit_time = now;
-        self.current_window.sum_us = self.current_window.sum_us.saturating_add(sum_us);
-        self.current_window.commits = self.current_window.commits.saturating_add(commits.into());
+        window.last_commit_time = now;
+        window.sum_us = window.sum_us.saturating_add(sum_us);
+        window.commits = window.commits.saturating_add(commits.into());
     }
 
     /// The mean latency and the time of its last commit: of the last complete window if recent, else of the present
     /// one.
     fn mean_us(&self, now: Now) -> Option<(u64, Now)> {
-        let is_recent = self.before.commits > 0
-            && now.since_ms(self.before.last_commit_time) < LATENCY_WINDOW_MS;
-        let window = if is_recent { self.before } else { self.current_window };
+        let previous = self.previous_window;
+        let age_ms = now.since_ms(previous.last_commit_time);
+        let is_recent = previous.commits > 0 && age_ms < LATENCY_WINDOW_MS;
+        let window = if is_recent { previous } else { self.current_window };
         Some((window.sum_us.checked_div(window.commits)?, window.last_commit_time))
     }
 }
@@ -205,11 +199,10 @@ pub(super) struct RecentOutcomeCounts([PeriodOutcomeCounts; 2]);
 
 impl RecentOutcomeCounts {
     pub(super) fn current_period_mut(&mut self, now: Now) -> &mut PeriodOutcomeCounts {
-        let number = now.mono_us / OUTCOMES_PERIOD_US;
-        let period = &mut self.0[(number % 2) as usize];
-        if period.period_number != number {
-            *period =
-                PeriodOutcomeCounts { period_number: number, ..PeriodOutcomeCounts::default() };
+        let period_number = now.mono_us / OUTCOMES_PERIOD_US;
+        let period = &mut self.0[(period_number % 2) as usize];
+        if period.period_number != period_number {
+            *period = PeriodOutcomeCounts { period_number, ..PeriodOutcomeCounts::default() };
         }
         period
     }
@@ -234,9 +227,8 @@ impl Sessions {
             self.activity_counters.as_deref_mut()?;
         let short = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
         let tallies = [writes_by_oid, conflicts, loads].map(take);
-        let hot = BTreeSet::from_iter(
-            tallies.iter().flat_map(|tally| tally.most_frequent(COUNTED_OIDS_MAX / tallies.len())),
-        );
+        let each_max = COUNTED_OIDS_MAX / tallies.len();
+        let hot: BTreeSet<_> = tallies.iter().flat_map(|all| all.most_frequent(each_max)).collect();
         let objects = hot.into_iter().map(|oid| {
             let [commits, conflicts, loads] =
                 tallies.each_ref().map(|tally| short(tally.count_of(oid)));

@@ -10,7 +10,6 @@ use super::node::{CommittedStateView, SessionAction};
 use super::requests::MasterAnswer;
 use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::{CommittedSeqWaiter, Sessions};
-use super::snapshots::Snapshot;
 use super::wire;
 use crate::milestones::{self, DurusCommandKind, Milestone};
 use crate::types::{ConnId, Now, Oid, Seq};
@@ -155,8 +154,7 @@ impl Sessions {
             Some(WaitState::Visible(_, reading)) => {
                 if !session.has_synced {
                     session.has_synced = true;
-                    session.snapshot =
-                        Some(Snapshot { seq: self.change_log.last_seq(), taken_at: now });
+                    session.take_snapshot(&self.change_log, now);
                 }
                 session.held_at = None;
                 self.answer_from_visible_state(conn, reading, now, view, out)
@@ -167,7 +165,7 @@ impl Sessions {
                 self.commit_latency.add(session.waiting_since, now);
                 self.outcomes.current_period_mut(now).commits += 1;
                 if let Some(activity) = &mut self.activity_counters {
-                    activity.count_stored_commit(conn, &commit.records, commit.data_bytes);
+                    activity.count_stored_commit(conn, &commit);
                 }
                 self.send_commit_outcome(conn, commit, wire::OKAY, now, out);
                 self.close_if_revoked(conn, out);
@@ -201,12 +199,10 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let command =
-            DurusCommandKind::Commit(self.commit_id_of_request(commit.request_id), commit.seq);
-        milestones::record_milestone(Milestone::Answered(
-            command,
-            self.sessions[&conn].waiting_since,
-        ));
+        let commit_id = self.commit_id_of_request(commit.request_id);
+        let command = DurusCommandKind::Commit(commit_id, commit.seq);
+        let since = self.sessions[&conn].waiting_since;
+        milestones::record_milestone(Milestone::Answered(command, since));
         self.session_by_request_id.remove(&commit.request_id);
         self.pending_commit_bytes -= commit.data_bytes;
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");

@@ -70,10 +70,17 @@ struct TransactionAttempt {
     was_longest_starving: bool,
 }
 
+impl TransactionAttempt {
+    fn new(start_time: Now) -> TransactionAttempt {
+        TransactionAttempt { start_time, ..TransactionAttempt::default() }
+    }
+}
+
 /// The failures since the last stored commit.
 #[derive(Default, Serialize, Deserialize)]
 struct FailureStreak {
     failures: u32,
+    /// The time of the first failure.
     first: Now,
     last_failure_time: Now,
     syncs_since_failure: u32,
@@ -104,11 +111,8 @@ impl StarvationTracker {
 
     /// How long the turn must last.
     pub fn needed_turn_ms(&self) -> u64 {
-        if !mutant!(ReservationNeverGrows) {
-            self.next_turn_ms.max(RESERVATION_MS)
-        } else {
-            RESERVATION_MS
-        }
+        let needed_ms = self.next_turn_ms.max(RESERVATION_MS);
+        if !mutant!(ReservationNeverGrows) { needed_ms } else { RESERVATION_MS }
     }
 
     /// The objects that others must not change during the attempt; None: all. `touched`: what the client may have read.
@@ -125,7 +129,7 @@ impl StarvationTracker {
 
     /// The client has sent `S`.
     pub fn on_sync(&mut self, now: Now) {
-        self.present = TransactionAttempt { start_time: now, ..TransactionAttempt::default() };
+        self.present = TransactionAttempt::new(now);
         self.streak.syncs_since_failure += 1;
         if self.streak.syncs_since_failure > SYNCS_BETWEEN_ATTEMPTS_MAX {
             self.streak = FailureStreak::default();
@@ -156,15 +160,19 @@ impl StarvationTracker {
         self.present.has_turn && !self.present.has_sent_data && !self.is_last_commit_large
     }
 
-    /// Another session has got a turn, or its own thread has made the attempt fail. `was_longest_starving`: no session has starved
-    /// longer than this one.
-    pub fn on_overtaken(&mut self, is_oldest: bool) {
+    /// Records that another session has got a turn, or that the client's own thread has made the attempt fail.
+    pub fn on_overtaken(&mut self, was_longest_starving: bool) {
         self.present.is_overtaken = true;
-        self.present.was_longest_starving = is_oldest;
+        self.present.was_longest_starving = was_longest_starving;
     }
 
     /// Records that the client was told of changes, at a sync or in the answer to `C`.
-    pub fn on_told(&mut self, invalid: &RoaringTreemap, touched: &RoaringTreemap, commits: bool) {
+    pub fn on_invalidations_sent(
+        &mut self,
+        invalid: &RoaringTreemap,
+        touched: &RoaringTreemap,
+        commits: bool,
+    ) {
         if (commits || self.streak.failures > 0) && !invalid.is_disjoint(touched) {
             self.present.has_read_changed_objects = commits;
             self.streak.contested_oids |= invalid & touched;
@@ -207,11 +215,7 @@ impl StarvationTracker {
         if self.present.has_failed {
             return;
         }
-        let next = TransactionAttempt {
-            start_time: now,
-            has_failed: true,
-            ..TransactionAttempt::default()
-        };
+        let next = TransactionAttempt { has_failed: true, ..TransactionAttempt::new(now) };
         let TransactionAttempt { start_time, has_turn, is_overtaken, was_longest_starving, .. } =
             std::mem::replace(&mut self.present, next);
         if self.streak.failures == 0 {
@@ -250,16 +254,13 @@ impl StarvationTracker {
         } else {
             self.next_turn_ms / 2
         };
-        self.present = TransactionAttempt { start_time: now, ..TransactionAttempt::default() };
+        self.present = TransactionAttempt::new(now);
         self.streak = FailureStreak::default();
     }
 
     fn sufficient_turn_ms(&self, took_ms: u64, limits: &Limits) -> u64 {
-        let growth = if self.is_last_commit_large {
-            LARGE_COMMIT_TURN_GROWTH_MAX
-        } else {
-            TURN_GROWTH_FACTOR_MAX
-        };
+        let is_large = self.is_last_commit_large;
+        let growth = if is_large { LARGE_COMMIT_TURN_GROWTH_MAX } else { TURN_GROWTH_FACTOR_MAX };
         (2 * took_ms).min(growth * self.needed_turn_ms()).min(self.turn_ms_max(limits))
     }
 

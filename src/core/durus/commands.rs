@@ -13,7 +13,6 @@ use super::session::{
     CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
 use super::sessions::{CommittedSeqWaiter, Sessions, find_open_session};
-use super::snapshots::Snapshot;
 use super::waiting_notice::is_thread_marker;
 use super::wire::{self, Command};
 use crate::milestones::{self, ConflictCause, DurusCommandKind, Milestone};
@@ -38,9 +37,7 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else {
-            return;
-        };
+        let Some(session) = find_open_session(&mut self.sessions, conn) else { return };
         work::count_copied_bytes(bytes.len());
         if session.buffer.is_empty() {
             session.command_start_and_bytes = (now, 0);
@@ -62,7 +59,7 @@ impl Sessions {
         if let Err(reason) = session.check_memory_limit(0, &self.limits) {
             return self.close(conn, reason, out);
         }
-        self.bound_all(conn, out);
+        self.enforce_total_memory_limit(conn, out);
         self.run_buffered_commands(conn, now, view, out);
     }
 
@@ -87,18 +84,14 @@ impl Sessions {
     }
 
     fn end_work_share(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else {
-            return;
-        };
+        let Some(session) = find_open_session(&mut self.sessions, conn) else { return };
         session.work_budget_used = WorkBudgetUsed::default();
         if session.draining.is_none() && session.must_drain(&self.limits) {
             session.draining = Some(session.undelivered_bytes);
             out.push(SessionAction::Drain { conn });
         }
-        if session.is_waiting_for_work_share()
-            && session.draining.is_none()
-            && !session.is_queued_for_work
-        {
+        let is_runnable = session.is_waiting_for_work_share() && session.draining.is_none();
+        if is_runnable && !session.is_queued_for_work {
             session.is_queued_for_work = true;
             self.work_queue.push_back(conn);
         }
@@ -165,9 +158,8 @@ impl Sessions {
                 self.execute_command(conn, command, now, view, out).map(|()| true)
             }
             None => {
-                if session.buffer.is_empty()
-                    && session.buffer.capacity() > IDLE_INPUT_BUFFER_BYTES_MAX
-                {
+                let is_oversized = session.buffer.capacity() > IDLE_INPUT_BUFFER_BYTES_MAX;
+                if is_oversized && session.buffer.is_empty() {
                     session.buffer = BytesMut::new();
                 }
                 Ok(false)
@@ -273,10 +265,9 @@ impl Sessions {
         );
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.restart_input_timeout(now);
+        let has_read = !session.read_set.is_empty();
         match reading {
-            CommandAwaitingSeq::Load(Oid::ROOT)
-                if session.read_set.is_empty() && !view.has_root() =>
-            {
+            CommandAwaitingSeq::Load(Oid::ROOT) if !has_read && !view.has_root() => {
                 self.request_root_creation(conn, now, out);
             }
             CommandAwaitingSeq::Load(oid) => {
@@ -285,7 +276,7 @@ impl Sessions {
             CommandAwaitingSeq::FirstRoot => {
                 // The client has read nothing yet, so it need not be told of any change up to now.
                 session.invalid.start_at(last);
-                session.snapshot = Some(Snapshot { seq: last, taken_at: now });
+                session.take_snapshot(&self.change_log, now);
                 self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out)?;
             }
             CommandAwaitingSeq::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
@@ -320,9 +311,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let Some(conn) = self.work_queue.pop_front() else { return };
-        let Some(session) = find_open_session(&mut self.sessions, conn) else {
-            return;
-        };
+        let Some(session) = find_open_session(&mut self.sessions, conn) else { return };
         session.is_queued_for_work = false;
         self.run_work_share(conn, now, view, out);
     }
@@ -350,9 +339,7 @@ impl Sessions {
 
     /// Lets the session wait for its next share instead of the disk. False if the session is gone.
     fn end_prefetch_wait(&mut self, conn: ConnId) -> bool {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else {
-            return false;
-        };
+        let Some(session) = find_open_session(&mut self.sessions, conn) else { return false };
         session.wait_state = match session.wait_state.take() {
             Some(WaitState::Prefetch(bulk)) => Some(WaitState::Bulk(bulk)),
             other => unreachable!("session {conn} waited for the disk, now for {other:?}"),
@@ -376,7 +363,7 @@ impl Sessions {
         session.restart_input_timeout(now);
         let done = match session.wait_state.take() {
             Some(WaitState::Bulk(bulk)) => self.continue_bulk_load(conn, bulk, now, view, out),
-            Some(WaitState::Told(rest)) => {
+            Some(WaitState::Invalidations(rest)) => {
                 self.send_more_invalidations(conn, rest, now, out);
                 Ok(())
             }
@@ -388,7 +375,7 @@ impl Sessions {
 
     /// Suspends a command that needs data which is damaged on this node's disk.
     pub(super) fn wait_for_repair(&mut self, conn: ConnId, rest: CommandToRepeat, now: Now) {
-        self.set_wait_state(conn, WaitState::Mended(rest), now);
+        self.set_wait_state(conn, WaitState::Repair(rest), now);
         self.awaiting_repair.insert(conn);
     }
 
@@ -403,16 +390,16 @@ impl Sessions {
             let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
             let since = session.waiting_since;
             let done = match session.wait_state.take() {
-                Some(WaitState::Mended(CommandToRepeat::All(reading))) => {
+                Some(WaitState::Repair(CommandToRepeat::All(reading))) => {
                     self.answer_from_visible_state(conn, reading, now, view, out)
                 }
-                Some(WaitState::Mended(CommandToRepeat::Rest(bulk))) => {
+                Some(WaitState::Repair(CommandToRepeat::Rest(bulk))) => {
                     self.continue_bulk_load(conn, bulk, now, view, out)
                 }
                 other => unreachable!("session {conn} waited for a repair, now for {other:?}"),
             };
             if let Some(session) = self.sessions.get_mut(&conn)
-                && let Some(WaitState::Mended(_)) = session.wait_state
+                && let Some(WaitState::Repair(_)) = session.wait_state
             {
                 session.waiting_since = since;
             }
@@ -475,9 +462,8 @@ impl Sessions {
         let base = session.commit_base_seq.take().expect("C was answered");
         let known_uncommitted_tip = session.known_uncommitted_tip.take();
         let base = if !mutant!(BaseMoved) { base } else { self.change_log.last_seq() };
-        session
-            .contention
-            .on_commit_data(now.since_ms(session.commit_answered_time), view.is_only_node());
+        let after_ms = now.since_ms(session.commit_answered_time);
+        session.contention.on_commit_data(after_ms, view.is_only_node());
         let touches = std::mem::take(&mut session.has_read_uncommitted_oids);
         if data.is_empty() {
             if let Some(activity) = &mut self.activity_counters {
@@ -497,12 +483,11 @@ impl Sessions {
         }
         let records = Arc::new(wire::split_records(&data, &self.limits)?);
         let bytes = data.len() as u64;
-        if self.pending_commit_bytes + bytes > self.limits.commits_waiting_bytes_max {
-            let what = format!(
-                "{} bytes of commits are waiting, and {bytes} bytes more were sent",
-                self.pending_commit_bytes
-            );
-            let limit = self.limits.commits_waiting_bytes_max;
+        let pending = self.pending_commit_bytes;
+        let limit = self.limits.commits_waiting_bytes_max;
+        if pending + bytes > limit {
+            let what =
+                format!("{pending} bytes of commits are waiting, and {bytes} bytes more were sent");
             return Err(CloseReason::limit_exceeded("commits_waiting_bytes_max", limit, what));
         }
         for (oid, record) in records.iter() {
@@ -554,7 +539,7 @@ impl Sessions {
             unreachable!("session {conn} waits for a commit")
         };
         let touched = session.read_set_if_small(touched_bytes_max.max(commit.data_bytes as usize));
-        let ask = ForwardedCommit {
+        let forwarded = ForwardedCommit {
             commit_id: self.commit_id_of_request(commit.request_id),
             session: conn.0,
             base: commit.base_seq,
@@ -564,9 +549,7 @@ impl Sessions {
             claimed: Vec::new(),
             thread: session.thread,
         };
-        out.push(SessionAction::Ask {
-            id: commit.request_id,
-            ask: RequestToMaster::Commit(Arc::new(ask)),
-        });
+        let ask = RequestToMaster::Commit(Arc::new(forwarded));
+        out.push(SessionAction::Ask { id: commit.request_id, ask });
     }
 }

@@ -71,7 +71,7 @@ pub struct CommitContext<'a> {
 /// What to do with a commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommitVerdict {
-    /// Append it now, then call [`CommitChecker::on_transaction_appended`] and [`OidPool::stored_oids`].
+    /// Append it now, then call [`CommitChecker::on_transaction_appended`] and [`OidPool::mark_stored`].
     Accept,
     /// The commit is stored as this transaction, and may be acknowledged to its client.
     AlreadyCommitted(Seq),
@@ -126,14 +126,9 @@ pub struct CommitChecker {
 }
 
 impl CommitChecker {
-    /// A checker that knows no transaction up to `last`, and expects the following ones in [`CommitChecker::on_transaction_appended`].
-    pub fn new(last: Seq) -> CommitChecker {
-        CommitChecker {
-            changes_after: last,
-            ids_after: last,
-            last_seq: last,
-            ..CommitChecker::default()
-        }
+    /// A checker that knows no transaction up to `last_seq`, and must be given all later ones.
+    pub fn new(last_seq: Seq) -> CommitChecker {
+        CommitChecker { changes_after: last_seq, ids_after: last_seq, last_seq, ..Self::default() }
     }
 
     /// Records the next transaction of the chain, committed or not. `exists` may ignore objects that were created by
@@ -298,8 +293,8 @@ impl CommitChecker {
         }
         let base = request.base_seq;
         let last = self.last_seq;
-        if replay_log::record_or_replay(|| self.conflicted_commit_ids.contains(&request.commit_id))
-        {
+        let id = request.commit_id;
+        if replay_log::record_or_replay(|| self.conflicted_commit_ids.contains(&id)) {
             return Ok(conflict_verdict("an earlier copy of this request had a conflict", Seq(0)));
         }
         if base < self.ids_after {
@@ -317,11 +312,9 @@ impl CommitChecker {
             Err(why) => return Ok(CommitVerdict::Refused(why.to_string())),
         };
         if base < context.last_restore_seq && !mutant!(CommitOverRestore) {
-            milestones::record_conflict(request.commit_id, ConflictCause::Read);
-            return Ok(conflict_verdict(
-                "an earlier state was restored since its base",
-                context.last_restore_seq,
-            ));
+            milestones::record_conflict(id, ConflictCause::Read);
+            let why = "an earlier state was restored since its base";
+            return Ok(conflict_verdict(why, context.last_restore_seq));
         }
         if context.revived_oids.is_some_and(|revived| !revived.is_disjoint(&oids)) {
             let why = "it uses an oid that a restore gives back to its former object";
@@ -329,22 +322,22 @@ impl CommitChecker {
         }
         let gone = find_packed_away_oids(request, &oids, context)?;
         if !gone.is_empty() {
-            milestones::record_conflict(request.commit_id, ConflictCause::Packed);
+            milestones::record_conflict(id, ConflictCause::Packed);
             let why = format!("uses {} objects that a pack removed", gone.len());
             return Ok(CommitVerdict::Conflict { why, dead: gone, changed_by: Seq(0) });
         }
-        if let Some(verdict) =
-            replay_log::record_or_replay(|| self.check_changes_since_base(request, &oids))
-        {
+        let verdict =
+            replay_log::record_or_replay(|| self.check_changes_since_base(request, &oids));
+        if let Some(verdict) = verdict {
             return Ok(verdict);
         }
+        let CommitContext { oid_pool, object_exists, .. } = *context;
         for (oid, _) in request.records {
-            let why =
-                match context.oid_pool.ownership_of(request.session, *oid, context.object_exists) {
-                    OidOwnership::Existing | OidOwnership::Own | OidOwnership::Free => continue,
-                    OidOwnership::Foreign => format!("oid {oid} is held by another session"),
-                    OidOwnership::Surprise => format!("oid {oid} was never given out"),
-                };
+            let why = match oid_pool.ownership_of(request.session, *oid, object_exists) {
+                OidOwnership::Existing | OidOwnership::Own | OidOwnership::Free => continue,
+                OidOwnership::Foreign => format!("oid {oid} is held by another session"),
+                OidOwnership::Surprise => format!("oid {oid} was never given out"),
+            };
             return Ok(CommitVerdict::Refused(why));
         }
         Ok(CommitVerdict::Accept)
@@ -356,9 +349,7 @@ impl CommitChecker {
         request: &CommitRequest<'_>,
         writes: &RoaringTreemap,
     ) -> Option<CommitVerdict> {
-        let base = request
-            .known_uncommitted_seq
-            .map_or(request.base_seq, |ahead| ahead.max(request.base_seq));
+        let base = request.base_seq.max(request.known_uncommitted_seq.unwrap_or(Seq(0)));
         if base < self.changes_after {
             milestones::record_conflict(request.commit_id, ConflictCause::TooOld);
             let after = self.changes_after;
@@ -372,11 +363,8 @@ impl CommitChecker {
             let why = format!("may have used stateless oid {oid}, changed by {seq}, after {base}");
             return Some(conflict_verdict(&why, *seq));
         }
-        let from = if !mutant!(ChangesNotChecked) {
-            self.first_change_index_after(base)
-        } else {
-            self.changes.len()
-        };
+        let from = self.first_change_index_after(base);
+        let from = if !mutant!(ChangesNotChecked) { from } else { self.changes.len() };
         let may_have_read = |oid: Oid| {
             request.read_set.is_some_and(|read| read.contains(oid.0)) && !mutant!(ReadsNotChecked)
         };

@@ -13,7 +13,8 @@ use crate::types::Now;
 /// Bounds for the number of commits after which a session stops taking turns.
 const COMMITS_WITH_TURN_MIN: u32 = 8;
 const COMMITS_WITH_TURN_MAX: u32 = 512;
-/// The factor by which each refusal raises that number. It is halved after `COMMITS_WITH_TURN_MAX` commits without a turn.
+/// The factor by which each refusal raises that number. The number is halved after `COMMITS_WITH_TURN_MAX` commits
+/// without a turn.
 const TURN_COUNT_GROWTH_FACTOR: u32 = 4;
 /// A turn lasts this many times as long as the session's last commit, which has included a round trip to the master.
 const TURN_TO_COMMIT_TIME_RATIO: u64 = 2;

@@ -10,7 +10,7 @@ use super::node::SessionAction;
 use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use crate::delays::{COMMIT_TURN_WAIT_MS, CONTENTION_MS};
-use crate::types::{ConnId, Now};
+use crate::types::{ConnId, Now, Oid};
 
 /// A sync considers at most this many requests, and skips commits with more objects than this.
 const INSPECTED_REQUESTS_MAX: usize = 32;
@@ -28,8 +28,7 @@ pub(super) struct RecentWrites {
 #[derive(Serialize, Deserialize)]
 pub(super) struct DelayedSync {
     conn: ConnId,
-    /// The request id of that commit.
-    awaited_commit_request_id: u64,
+    commit_request_id: u64,
     /// The sync begins at this time anyway, in microseconds of the monotonic clock.
     pub due_us: u64,
 }
@@ -53,36 +52,36 @@ impl RecentWrites {
 impl Sessions {
     /// The commit with this request id, if it is neither refused nor visible here yet.
     fn undecided(&self, id: u64) -> Option<&CommitInFlight> {
-        match &self.sessions.get(self.session_by_request_id.get(&id)?)?.wait_state {
-            Some(WaitState::Commit(commit)) if commit.request_id == id => Some(commit),
-            _ => None,
-        }
-        .filter(|commit| commit.seq.is_none_or(|seq| seq > self.change_log.last_seq()))
+        let commit = self.awaited_commit(id).filter(|commit| commit.request_id == id)?;
+        commit.seq.is_none_or(|seq| seq > self.change_log.last_seq()).then_some(commit)
+    }
+
+    /// The commit that the session of this request waits for.
+    fn awaited_commit(&self, id: u64) -> Option<&CommitInFlight> {
+        let session = self.sessions.get(self.session_by_request_id.get(&id)?)?;
+        let Some(WaitState::Commit(commit)) = &session.wait_state else { return None };
+        Some(commit)
     }
 
     /// Whether this request is a commit whose transaction is visible, so that only its acknowledgement is missing.
     pub fn is_commit_stored(&self, id: u64) -> bool {
-        let waiting = self
-            .session_by_request_id
-            .get(&id)
-            .and_then(|conn| self.sessions.get(conn)?.wait_state.as_ref());
-        matches!(waiting, Some(WaitState::Commit(_))) && self.undecided(id).is_none()
+        self.awaited_commit(id).is_some() && self.undecided(id).is_none()
     }
 
     /// The request id of the newest undecided commit that changes an object which this session's client has in its
     /// cache, or has just dropped from it.
     fn newest_conflicting_commit(&self, conn: ConnId) -> Option<u64> {
         let session = &self.sessions[&conn];
+        let is_cached = |oid: Oid| {
+            let is_known = session.read_set.contains(oid.0)
+                || session.reported_uncommitted_oids.contains(oid.0);
+            // A refused commit leaves the client's own unused oids in `read_set`. Nobody else can change those.
+            is_known && !session.unused_oids.contains(oid)
+        };
         let is_rival = |commit: &&CommitInFlight| {
             let is_small = commit.records.len() <= AWAITED_COMMIT_OBJECTS_MAX
                 && commit.data_bytes < self.large_commit_threshold_bytes;
-            // A refused commit leaves the client's own unused oids in `read_set`. Nobody else can change those.
-            is_small
-                && commit.records.iter().any(|(oid, _)| {
-                    (session.read_set.contains(oid.0)
-                        || session.reported_uncommitted_oids.contains(oid.0))
-                        && !session.unused_oids.contains(*oid)
-                })
+            is_small && commit.records.iter().any(|(oid, _)| is_cached(*oid))
         };
         let newest = self.session_by_request_id.keys().rev().take(INSPECTED_REQUESTS_MAX);
         newest.filter_map(|id| self.undecided(*id)).find(is_rival).map(|commit| commit.request_id)
@@ -95,18 +94,17 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(awaited_commit_request_id) = self.newest_conflicting_commit(conn) else {
+        let Some(commit_request_id) = self.newest_conflicting_commit(conn) else {
             return self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out);
         };
         self.set_wait_state(conn, WaitState::Sync(CommandAwaitingSeq::Sync), now);
         let due_us = now.mono_us + COMMIT_TURN_WAIT_MS * 1000;
-        self.delayed_syncs.push(DelayedSync { conn, awaited_commit_request_id, due_us });
+        self.delayed_syncs.push(DelayedSync { conn, commit_request_id, due_us });
     }
 
     pub(super) fn resume_delayed_syncs(&mut self, now: Now, out: &mut Vec<SessionAction>) {
         for sync in std::mem::take(&mut self.delayed_syncs) {
-            if now.mono_us < sync.due_us && self.undecided(sync.awaited_commit_request_id).is_some()
-            {
+            if now.mono_us < sync.due_us && self.undecided(sync.commit_request_id).is_some() {
                 self.delayed_syncs.push(sync);
             } else {
                 self.request_committed_seq(CommittedSeqWaiter::Command(sync.conn), out);

@@ -74,9 +74,8 @@ impl<A: Copy + PartialEq> RootCreationArbiter<A> {
     pub fn grant_next_creator(&mut self, now: Now) -> Option<A> {
         let is_over = |since: Now| now.since_ms(since) >= FIRST_ROOT_WAIT_MS;
         let (asker, session, since) = *self.waiting_requests.front()?;
-        let is_free = self
-            .permitted_creator
-            .is_none_or(|(maker, granted)| maker == session || is_over(granted));
+        let creator = self.permitted_creator;
+        let is_free = creator.is_none_or(|(maker, granted)| maker == session || is_over(granted));
         if (!is_free || self.blocking_proxy().is_some()) && !is_over(since) {
             return None;
         }
@@ -94,12 +93,8 @@ impl<A: Copy + PartialEq> RootCreationArbiter<A> {
     /// none waits.
     pub fn next_grant_due_us(&self) -> Option<u64> {
         let (.., since) = self.waiting_requests.front()?;
-        let start_us = match self.permitted_creator {
-            Some((_, granted)) if self.blocking_proxy().is_none() => {
-                granted.mono_us.min(since.mono_us)
-            }
-            _ => since.mono_us,
-        };
+        let creator = if self.blocking_proxy().is_none() { self.permitted_creator } else { None };
+        let start_us = creator.map_or(since.mono_us, |(_, at)| at.mono_us.min(since.mono_us));
         Some(start_us + FIRST_ROOT_WAIT_MS * 1000)
     }
 }

@@ -12,9 +12,8 @@ use roaring::RoaringTreemap;
 use super::invalidations::IDLE_INVALID_SET_BYTES_MAX;
 use super::node::{SessionAction, UncommittedTail};
 use super::requests::RequestToMaster;
-use super::session::WaitState;
+use super::session::{Session, WaitState};
 use super::sessions::Sessions;
-use super::snapshots::Snapshot;
 use super::still_cached::RemovedOidCacheScan;
 use super::wire;
 use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
@@ -64,12 +63,9 @@ impl Sessions {
             self.change_log.advance_session_cursor(*conn, &mut session.invalid);
             // A commit in progress may store objects that are not in `read_set` yet.
             let takes_part = session.wait_state.is_some() || session.commit_base_seq.is_some();
-            self.change_log.shrink_idle_invalidations(
-                &mut session.invalid,
-                takes_part,
-                &session.read_set,
-                IDLE_INVALID_SET_BYTES_MAX,
-            );
+            let Session { invalid, read_set, .. } = session;
+            let bytes_max = IDLE_INVALID_SET_BYTES_MAX;
+            self.change_log.shrink_idle_invalidations(invalid, takes_part, read_set, bytes_max);
         }
     }
 
@@ -120,22 +116,19 @@ impl Sessions {
     ) {
         let at_once = self.invalidations_per_share();
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        let before = session.invalid.known_generation();
-        let unloaded = session.invalid.take_referenced_invalidations(
-            &self.change_log,
-            &session.read_set,
-            &mut session.referenced,
-        );
-        let mut changed = if session.invalid.is_everything_invalid() {
+        let log = &self.change_log;
+        let Session { invalid, read_set, referenced, unused_oids, .. } = session;
+        let before = invalid.known_generation();
+        let unloaded = invalid.take_referenced_invalidations(log, read_set, referenced);
+        let mut changed = if invalid.is_everything_invalid() {
             // The client's own unused oids are left out. Nobody else can have changed them, but a refused commit has
             // put them into `read_set`, and the client may be using them for a new object.
-            let read = &session.read_set - session.unused_oids.oids();
-            session.invalid.take_invalidations(conn, &self.change_log, &read)
+            invalid.take_invalidations(conn, log, &(&*read_set - unused_oids.oids()))
         } else {
-            session.invalid.take_invalidations(conn, &self.change_log, &session.read_set)
+            invalid.take_invalidations(conn, log, read_set)
         };
         if !unloaded.is_empty() {
-            changed |= unloaded - session.unused_oids.oids();
+            changed |= unloaded - unused_oids.oids();
         }
         session.reported_uncommitted_oids.clear();
         if let Some(ahead) = ahead {
@@ -144,7 +137,7 @@ impl Sessions {
             session.reported_uncommitted_oids = ahead.oids;
             session.known_uncommitted_tip = Some((ahead.epoch, ahead.seq));
         }
-        session.snapshot = Some(Snapshot { seq: self.change_log.last_seq(), taken_at: now });
+        session.take_snapshot(log, now);
         if !changed.is_disjoint(&session.read_set) {
             // Without its turn, this commit might have been refused.
             if session.commit_base_seq.is_some() && session.requested_turn.is_some() {
@@ -155,13 +148,14 @@ impl Sessions {
         if let Some(activity) = &mut self.activity_counters {
             activity.on_invalidations_sent(conn, &changed, &session.read_set);
         }
-        session.starvation.on_told(&changed, &session.read_set, session.commit_base_seq.is_some());
+        let commits = session.commit_base_seq.is_some();
+        session.starvation.on_invalidations_sent(&changed, &session.read_set, commits);
         session.on_invalidations_sent(&changed);
         let after = session.invalid.known_generation();
         let first = wire::invalid_oids(&mut changed, at_once);
         session.send(conn, first, out);
         if !changed.is_empty() {
-            session.wait_state = Some(WaitState::Told(changed));
+            session.wait_state = Some(WaitState::Invalidations(changed));
         }
         if before != after {
             self.decrement_generation_count(before);
@@ -188,7 +182,7 @@ impl Sessions {
         // If this answers `C`, the client has the complete answer only now.
         session.commit_answered_time = now;
         if !rest.is_empty() {
-            session.wait_state = Some(WaitState::Told(rest));
+            session.wait_state = Some(WaitState::Invalidations(rest));
         }
     }
 

@@ -40,7 +40,7 @@ pub(super) const IDLE_INVALID_SET_BYTES_MAX: u64 = 32 << 10;
 struct ChangeLogEntry {
     seq: Seq,
     /// The session of this node that made this commit.
-    committing_session: Option<ConnId>,
+    committer: Option<ConnId>,
     changed_oids: Arc<[Oid]>,
 }
 
@@ -95,18 +95,11 @@ impl ChangeLog {
     }
 
     pub fn restore(saved: SavedChangeLog) -> ChangeLog {
-        let SavedChangeLog {
-            last_visible_seq,
-            generation,
-            oids_dropped_by_idle_sessions,
-            pack_removals: removals,
-        } = saved;
-        let removals =
-            removals.into_iter().map(|(generation, oids)| PackRemovedOids { generation, oids });
+        let removed = |(generation, oids)| PackRemovedOids { generation, oids };
         ChangeLog {
-            oids_dropped_by_idle_sessions,
-            pack_removals: removals.collect(),
-            ..ChangeLog::new(last_visible_seq, generation)
+            oids_dropped_by_idle_sessions: saved.oids_dropped_by_idle_sessions,
+            pack_removals: saved.pack_removals.into_iter().map(removed).collect(),
+            ..ChangeLog::new(saved.last_visible_seq, saved.generation)
         }
     }
 
@@ -119,23 +112,13 @@ impl ChangeLog {
     }
 
     /// Adds one transaction. Without sessions, its oids are not kept.
-    pub fn push(
-        &mut self,
-        seq: Seq,
-        committing_session: Option<ConnId>,
-        oids: &[Oid],
-        has_sessions: bool,
-    ) {
+    pub fn push(&mut self, seq: Seq, committer: Option<ConnId>, oids: &[Oid], has_sessions: bool) {
         let last = self.last_visible_seq;
         assert!(seq == last.next(), "transaction {seq} became visible after {last}");
         self.last_visible_seq = seq;
         if has_sessions && !oids.is_empty() && !mutant!(InvalidationLost) {
             self.logged_oid_count += oids.len();
-            self.changes.push_back(ChangeLogEntry {
-                seq,
-                committing_session,
-                changed_oids: oids.into(),
-            });
+            self.changes.push_back(ChangeLogEntry { seq, committer, changed_oids: oids.into() });
         }
     }
 
@@ -162,17 +145,14 @@ impl ChangeLog {
         for change in &self.changes {
             changed_oids.extend(change.changed_oids.iter().map(|oid| oid.0));
         }
-        let first = first.seq;
-        let last_seq = self.last_visible_seq;
-        let round = ChangeLogTrimPass {
-            first_seq: first,
-            last_seq,
+        self.trim_pass = Some(ChangeLogTrimPass {
+            first_seq: first.seq,
+            last_seq: self.last_visible_seq,
             changed_oids,
             last_advanced_session: None,
             accumulated_work: 0,
             is_dropped_set_needed: false,
-        };
-        self.trim_pass = Some(round);
+        });
     }
 
     pub fn advance_session_cursor(&mut self, conn: ConnId, invalid: &mut SessionInvalidations) {
@@ -188,8 +168,8 @@ impl ChangeLog {
         self.trim_pass = Some(round);
     }
 
-    /// To be called after `advance_session_cursor`. If the session is idle (`takes_part` is false, and it has loaded nothing
-    /// since the last round), it keeps only what its client has `touched`, once its set is larger than `bytes_max`.
+    /// To be called after `advance_session_cursor`. If the session is idle (`takes_part` is false, and it has loaded
+    /// nothing since the last round), it keeps only what its client has `touched`, once its set exceeds `bytes_max`.
     pub fn shrink_idle_invalidations(
         &mut self,
         invalid: &mut SessionInvalidations,
@@ -300,17 +280,11 @@ impl SessionInvalidations {
     }
 
     pub fn restore(saved: SavedInvalidations, log: &ChangeLog) -> SessionInvalidations {
-        let SavedInvalidations {
-            invalid_oids,
-            known_generation,
-            has_dropped_idle_changes,
-            is_everything_invalid,
-        } = saved;
         SessionInvalidations {
-            invalid_oids,
-            known_generation,
-            has_dropped_idle_changes,
-            is_everything_invalid,
+            invalid_oids: saved.invalid_oids,
+            known_generation: saved.known_generation,
+            has_dropped_idle_changes: saved.has_dropped_idle_changes,
+            is_everything_invalid: saved.is_everything_invalid,
             ..SessionInvalidations::new(log)
         }
     }
@@ -378,7 +352,7 @@ impl SessionInvalidations {
         }
         let from = log.changes.partition_point(|change| change.seq <= self.log_read_up_to_seq);
         for change in log.changes.range(from..) {
-            if change.committing_session != Some(conn) {
+            if change.committer != Some(conn) {
                 self.invalid_oids.extend(change.changed_oids.iter().map(|oid| oid.0));
             }
         }

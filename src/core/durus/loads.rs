@@ -72,19 +72,16 @@ impl Sessions {
             let Session { invalid, read_set, .. } = session;
             let changed =
                 |oid: &Oid| invalid.check_load_is_invalid(conn, *oid, read_set, &self.change_log);
-            let invalid = match snapshot {
+            let invalid_oids = match snapshot {
                 Some(_) => RoaringTreemap::new(),
                 None => rest.filter(changed).map(|oid| oid.0).collect(),
             };
-            let as_of_seq = snapshot.unwrap_or(view.visible_seq());
-            let generation = self.change_log.generation();
-            let oids = oids.into_owned();
             let bulk = BulkLoadProgress {
-                oids,
+                oids: oids.into_owned(),
                 answered_count: done,
-                as_of_seq,
-                generation,
-                invalid_oids: invalid,
+                as_of_seq: snapshot.unwrap_or(view.visible_seq()),
+                generation: self.change_log.generation(),
+                invalid_oids,
                 optional_bytes,
             };
             if waits_for_disk {
@@ -149,15 +146,9 @@ impl Sessions {
             Ok(answers.append_record_if_found(session, oid, version))
         };
         self.unfinished_bulk_loads.remove(&(as_of, conn));
+        let first = bulk.answered_count;
         let optional_bytes = &mut bulk.optional_bytes;
-        match load_share(
-            session,
-            &bulk.oids,
-            bulk.answered_count,
-            optional_bytes,
-            &self.limits,
-            &mut find,
-        )? {
+        match load_share(session, &bulk.oids, first, optional_bytes, &self.limits, &mut find)? {
             LoadBatchOutcome::Answers(answers, done) => {
                 answers.send(conn, out);
                 bulk.answered_count = done;
@@ -267,9 +258,8 @@ impl LoadReplyBuffer {
 
     fn send(mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         self.end_piece();
-        out.extend(
-            self.finished_pieces.into_iter().map(|bytes| SessionAction::Send { conn, bytes }),
-        );
+        let pieces = self.finished_pieces.into_iter();
+        out.extend(pieces.map(|bytes| SessionAction::Send { conn, bytes }));
     }
 }
 

@@ -77,12 +77,13 @@ pub enum SessionAction {
         conn: ConnId,
         on: bool,
     },
-    /// Call [`Sessions::on_output_drained`](super::Sessions::drained) when the client has received all that was sent so far.
+    /// Call [`Sessions::on_output_drained`](super::Sessions::on_output_drained) when the client has received all that
+    /// was sent so far.
     Drain {
         conn: ConnId,
     },
     /// Read what loads of these objects need as of that seq, and then call
-    /// [`Sessions::on_prefetched`](super::Sessions::prefetched).
+    /// [`Sessions::on_prefetched`](super::Sessions::on_prefetched).
     Prefetch {
         conn: ConnId,
         oids: Vec<Oid>,
@@ -95,7 +96,7 @@ pub enum SessionAction {
         conn: ConnId,
     },
     /// Send this to the master, repeatedly until it is answered. The answer goes to
-    /// [`Sessions::on_master_answer`](super::Sessions::on_answer), unless the request needs none.
+    /// [`Sessions::on_master_answer`](super::Sessions::on_master_answer), unless the request needs none.
     Ask {
         id: u64,
         ask: RequestToMaster,
@@ -104,6 +105,7 @@ pub enum SessionAction {
     Release {
         id: u64,
         session: u64,
+        /// The id of the request for the turn.
         asked: u64,
     },
 }

@@ -142,7 +142,7 @@ pub struct OidPool {
     are_holes_usable: bool,
     /// Removed objects that clients may still have in their caches, if some client has not synced since the last pack.
     cached: Option<RoaringTreemap>,
-    /// The oids in `removed_oids_still_cached` that were skipped when they would have been given out.
+    /// The oids in `cached` that were skipped when they would have been given out.
     skipped_cached_oids: RoaringTreemap,
     bounds_at_epoch_start: OidBoundsAtEpochStart,
     /// Taken for a request that could not be granted completely. They are given out next.
@@ -152,25 +152,22 @@ pub struct OidPool {
 }
 
 impl OidPool {
-    /// A pool without blocks. Oids below `issued_oids_end` were given out before, or belong to a block that will be added.
-    pub fn new(base: FileOidBounds, issued_below: Oid) -> OidPool {
-        let holes = OidHoles::new(base.base_holes.clone().unwrap_or_default());
-        let earlier = UnusedOidRanges::new(&base, Oid(0), base.packed_oids_end.min(issued_below));
-        let leftovers_since_last_pack =
-            UnusedOidRanges::new(&base, base.packed_oids_end, issued_below);
-        let base_oids_end = base.base_oids_end;
-        let file_oids_end = base.file_oids_end.max(base.base_oids_end);
-        let bounds_at_epoch_start = OidBoundsAtEpochStart {
-            base_holes: base.base_holes,
-            base_oids_end,
-            file_oids_end,
-            issued_oids_end: issued_below,
-        };
+    /// A pool without blocks. Oids below `issued_end` were given out before, or belong to a block that will be added.
+    pub fn new(base: FileOidBounds, issued_end: Oid) -> OidPool {
         OidPool {
-            holes,
-            earlier,
-            leftovers_since_last_pack,
-            bounds_at_epoch_start,
+            holes: OidHoles::new(base.base_holes.clone().unwrap_or_default()),
+            earlier: UnusedOidRanges::new(&base, Oid(0), base.packed_oids_end.min(issued_end)),
+            leftovers_since_last_pack: UnusedOidRanges::new(
+                &base,
+                base.packed_oids_end,
+                issued_end,
+            ),
+            bounds_at_epoch_start: OidBoundsAtEpochStart {
+                base_holes: base.base_holes,
+                base_oids_end: base.base_oids_end,
+                file_oids_end: base.file_oids_end.max(base.base_oids_end),
+                issued_oids_end: issued_end,
+            },
             ..OidPool::default()
         }
     }
@@ -192,18 +189,15 @@ impl OidPool {
     /// Number of unused oids of earlier masterships, some of which sessions may hold. `soon`: include those that may
     /// not be given out yet.
     pub fn leftover_oid_count(&self, soon: bool) -> u64 {
+        let file_end = self.bounds_at_epoch_start.file_oids_end;
         let left = |usable: bool, ranges: &UnusedOidRanges| {
-            if usable || soon {
-                ranges.count_oids_above(self.bounds_at_epoch_start.file_oids_end)
-            } else {
-                0
-            }
+            if usable || soon { ranges.count_oids_above(file_end) } else { 0 }
         };
         left(self.are_all_hosts_registered, &self.leftovers_since_last_pack)
             + left(self.are_holes_usable, &self.earlier)
     }
 
-    /// Sets which sources may be used. `are_all_hosts_registered`: the oids of all sessions in the cluster are registered.
+    /// Sets which sources may be used. `is_everybody_known`: the oids of all sessions in the cluster are registered.
     /// `holes`: it is also known which removed objects their clients may still have.
     pub fn set_usable_sources(&mut self, is_everybody_known: bool, holes: bool) {
         self.are_all_hosts_registered = is_everybody_known;
@@ -284,26 +278,21 @@ impl OidPool {
 
     /// Forgets a node or proxy whose sessions have all ended, and frees their oids.
     pub fn unregister_host(&mut self, holder: SessionHost) {
-        for held in
-            self.holdings.remove(&holder).into_iter().flat_map(|node| node.held.into_values())
-        {
+        let Some(holdings) = self.holdings.remove(&holder) else { return };
+        for held in holdings.held.into_values() {
             self.return_to_pool(held.oids);
         }
     }
 
     /// Transfers to the session those of these oids that are in its proxy's block.
     pub fn claim_from_proxy_block(&mut self, key: SessionKey, oids: &[Oid]) {
-        if matches!(key.host, SessionHost::Node(_))
-            || key.session == BLOCK_SESSION_ID
-            || self.has_session_ended(key)
-        {
+        let is_of_proxy = matches!(key.host, SessionHost::Proxy(_));
+        if !is_of_proxy || key.session == BLOCK_SESSION_ID || self.has_session_ended(key) {
             return;
         }
         for oid in oids {
-            let block = self
-                .holdings
-                .get_mut(&key.host)
-                .and_then(|node| node.held.get_mut(&BLOCK_SESSION_ID));
+            let proxy = self.holdings.get_mut(&key.host);
+            let block = proxy.and_then(|proxy| proxy.held.get_mut(&BLOCK_SESSION_ID));
             if block.is_some_and(|block| block.oids.remove(oid.0)) {
                 self.assign_to_session(key, *oid);
             }
@@ -434,11 +423,10 @@ impl OidPool {
 
     fn take_leftover_oid(&mut self) -> Option<Oid> {
         let earlier = self.take_removed(|pool| pool.earlier.take_next_oid());
-        earlier.or_else(|| {
-            self.are_all_hosts_registered
-                .then(|| self.leftovers_since_last_pack.take_next_oid())
-                .flatten()
-        })
+        if earlier.is_some() || !self.are_all_hosts_registered {
+            return earlier;
+        }
+        self.leftovers_since_last_pack.take_next_oid()
     }
 
     fn is_oid_free(&self, oid: Oid, exists: ExistsFn<'_>) -> bool {

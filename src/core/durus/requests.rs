@@ -20,7 +20,7 @@ pub enum RequestToMaster {
     /// A `Sync` that also confirms the master's epoch, so the master need not ask this node for a confirmation.
     ConfirmedSync,
     /// Asks to store a commit. Answer: `Committed`, `Conflict`, `NoSpace`, `SendTouched` or `Refused`. After
-    /// `SendTouched`, the same commit is sent again with `read_set`.
+    /// `SendTouched`, the same commit is sent again with `touched`.
     Commit(Arc<ForwardedCommit>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
     /// `SendRecords`. `copy` says how often the whole commit was sent before.
@@ -73,7 +73,7 @@ pub struct TurnGrant {
     /// The master's newest transaction. The client must be told of all changes up to it before it sends its data.
     pub seq: Seq,
     /// The changes that the request has asked for. None if there are none or too many, or the master is older than
-    /// 0.5.0. The session then waits until `master_last_seq` is visible.
+    /// 0.5.0. The session then waits until `seq` is visible.
     pub tail: Option<UncommittedTail>,
 }
 

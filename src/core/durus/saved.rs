@@ -80,13 +80,14 @@ impl Sessions {
     /// transactions.
     pub fn save(&mut self) -> SavedSessions {
         assert!(self.can_be_saved(), "a session is inside a command");
+        let input = |session: &Session| {
+            let mut input = encode_command_to_repeat(session.wait_state.as_ref());
+            input.extend_from_slice(&session.buffer);
+            input
+        };
         let saved = |(conn, session): (&ConnId, &mut Session)| SavedSession {
             conn: *conn,
-            input_buffer: [
-                &encode_command_to_repeat(session.wait_state.as_ref())[..],
-                &session.buffer[..],
-            ]
-            .concat(),
+            input_buffer: input(session),
             commit_base_seq: session.commit_base_seq,
             invalidations: session.invalid.save(*conn, &self.change_log),
             read_set: session.read_set.clone(),
@@ -127,7 +128,8 @@ impl Sessions {
         }
     }
 
-    /// Loads saved sessions into a new `Sessions` with the same boot id. Each continues with [`Sessions::resume_restored_session`].
+    /// Loads saved sessions into a new `Sessions` with the same boot id. Each continues with
+    /// [`Sessions::resume_restored_session`].
     pub fn restore(&mut self, saved: SavedSessions) {
         self.change_log = ChangeLog::restore(saved.change_log);
         self.last_id = if !mutant!(CommitIdsBeginAgain) { saved.last_id } else { 0 };

@@ -69,17 +69,12 @@ pub(super) fn encode_command_to_repeat(waiting: Option<&WaitState>) -> Vec<u8> {
 impl Sessions {
     /// Whether each session waits only for its client or for the cluster. Other waits end by themselves.
     pub fn can_be_saved(&self) -> bool {
-        self.sessions.values().flat_map(|session| &session.wait_state).all(|waiting| {
-            matches!(
-                waiting,
-                WaitState::Sync(_)
-                    | WaitState::Visible(..)
-                    | WaitState::Turn { .. }
-                    | WaitState::FirstRoot { .. }
-                    | WaitState::Prefetch(_)
-                    | WaitState::NewOids { .. }
-                    | WaitState::Commit(_)
-            )
+        use WaitState::{Commit, FirstRoot, NewOids, Prefetch, Sync, Turn, Visible};
+        let mut waits = self.sessions.values().flat_map(|session| &session.wait_state);
+        waits.all(|waiting| match waiting {
+            Sync(_) | Visible(..) | Turn { .. } | FirstRoot { .. } => true,
+            Prefetch(_) | NewOids { .. } | Commit(_) => true,
+            _ => false,
         })
     }
 
@@ -110,17 +105,17 @@ impl Sessions {
         SavedWaitingCommands(waits.collect())
     }
 
-    /// Loads the saved waits after [`Sessions::restore`]. Their answers must not arrive before [`Sessions::resume_restored_session`].
+    /// Loads the saved waits after [`Sessions::restore`]. Their answers must not arrive before
+    /// [`Sessions::resume_restored_session`].
     pub fn restore_waits(&mut self, saved: SavedWaitingCommands, out: &mut Vec<SessionAction>) {
         let now = Now::default();
         for (conn, wait) in saved.0 {
             match wait {
                 SavedWaitingCommand::Load { oids, done, as_of, generation, invalid } => {
-                    let done = done as usize;
                     let optional_bytes = read_ahead::read_ahead_byte_limit(&oids);
                     let bulk = BulkLoadProgress {
                         oids,
-                        answered_count: done,
+                        answered_count: done as usize,
                         as_of_seq: as_of,
                         generation,
                         invalid_oids: invalid,
@@ -133,12 +128,11 @@ impl Sessions {
                 }
                 SavedWaitingCommand::Commit { id, base, records, closed } => {
                     let data_bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
-                    let records = Arc::new(records);
                     let commit = CommitInFlight {
                         request_id: id,
                         base_seq: base,
                         known_uncommitted_tip: None,
-                        records,
+                        records: Arc::new(records),
                         data_bytes,
                         seq: None,
                         has_master_answered: false,

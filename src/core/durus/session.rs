@@ -15,7 +15,7 @@ use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
 use super::snapshots::Snapshot;
 use super::stateless::is_stateless;
-use super::taking_turns::{AskedTurn, CommandAwaitingTurn};
+use super::taking_turns::{CommandAwaitingTurn, RequestedTurn};
 use super::unused::UnusedOids;
 use super::waiting_notice::ClientThread;
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
@@ -66,13 +66,13 @@ pub(super) enum WaitState {
     /// The next share of work, to continue a load.
     Bulk(BulkLoadProgress),
     /// The next share of work, to send the remaining invalid oids.
-    Told(RoaringTreemap),
+    Invalidations(RoaringTreemap),
     /// A read of the disk, to continue a load.
     Prefetch(BulkLoadProgress),
     /// The next share of work, to continue with the input buffer.
     Commands,
     /// The repair of damaged data.
-    Mended(CommandToRepeat),
+    Repair(CommandToRepeat),
     NewOids {
         id: u64,
         count: u32,
@@ -86,7 +86,7 @@ impl WaitState {
         match self {
             WaitState::Bulk(bulk)
             | WaitState::Prefetch(bulk)
-            | WaitState::Mended(CommandToRepeat::Rest(bulk)) => Some(bulk),
+            | WaitState::Repair(CommandToRepeat::Rest(bulk)) => Some(bulk),
             _ => None,
         }
     }
@@ -169,7 +169,7 @@ pub(super) struct Session {
     pub held_at: Option<Seq>,
     /// When the client's commit command (`C`) was answered.
     pub commit_answered_time: Now,
-    pub requested_turn: Option<AskedTurn>,
+    pub requested_turn: Option<RequestedTurn>,
     pub contention: Contention,
     /// The thread that uses the connection, if the client has named it.
     pub thread: Option<ClientThread>,
@@ -283,13 +283,18 @@ impl Session {
     pub fn on_own_commit(&mut self, conn: ConnId, log: &ChangeLog, now: Now) {
         self.invalid.record_own_commit(log.last_seq());
         // The client has dropped these objects and loaded nothing since, so it may load their present state.
-        let told_ahead = std::mem::take(&mut self.reported_uncommitted_oids);
-        if !told_ahead.is_empty() {
-            self.invalid.mark_valid(conn, &told_ahead, log);
+        let reported = std::mem::take(&mut self.reported_uncommitted_oids);
+        if !reported.is_empty() {
+            self.invalid.mark_valid(conn, &reported, log);
         }
         if !mutant!(SnapshotBeforeOwnCommit) {
-            self.snapshot = Some(Snapshot { seq: log.last_seq(), taken_at: now });
+            self.take_snapshot(log, now);
         }
+    }
+
+    /// Records that the client's cache belongs to the newest state of `log`.
+    pub fn take_snapshot(&mut self, log: &ChangeLog, now: Now) {
+        self.snapshot = Some(Snapshot { seq: log.last_seq(), taken_at: now });
     }
 
     /// All that the client may have read; None if it is longer than `bytes_max` when encoded.
@@ -304,10 +309,8 @@ impl Session {
 
     /// Whether the session only waits for its next share of work.
     pub fn is_waiting_for_work_share(&self) -> bool {
-        matches!(
-            self.wait_state,
-            Some(WaitState::Bulk(..) | WaitState::Told(_) | WaitState::Commands)
-        )
+        use WaitState::{Bulk, Commands, Invalidations};
+        matches!(self.wait_state, Some(Bulk(_) | Invalidations(_) | Commands))
     }
 
     /// Whether the session waits for this node: for its next share of work or for the disk.
@@ -361,11 +364,8 @@ impl Session {
     /// Since when the session has been waiting for the rest of the present command.
     pub fn awaiting_input_since(&self) -> Now {
         let (since, _) = self.command_start_and_bytes;
-        if !self.buffer.is_empty() && since.mono_us < self.last_activity_time.mono_us {
-            since
-        } else {
-            self.last_activity_time
-        }
+        let is_earlier = since.mono_us < self.last_activity_time.mono_us;
+        if is_earlier && !self.buffer.is_empty() { since } else { self.last_activity_time }
     }
 
     /// Updates this session's part of `all`, the memory of all sessions.

@@ -267,8 +267,8 @@ impl Sessions {
         !self.work_queue.is_empty()
     }
 
-    /// Whether [`Sessions::wake_waiters`] has something to do although nothing new is visible: a session has waited long enough
-    /// and continues without its turn, or without the transaction that it has waited for.
+    /// Whether [`Sessions::wake_waiters`] has something to do although nothing new is visible: a session has waited
+    /// long enough and continues without its turn, or without the transaction that it has waited for.
     pub fn needs_wake(&self) -> bool {
         self.awaiting_visible_seq.first().is_some_and(|(seq, _)| *seq == Seq(0))
     }
@@ -302,7 +302,7 @@ impl Sessions {
                 return self.enforce_minimum_input_rate(conn, now, out);
             }
             None => CloseReason::Stalled(silent_ms),
-            Some(WaitState::Mended(_)) => CloseReason::Damaged { waited_ms },
+            Some(WaitState::Repair(_)) => CloseReason::Damaged { waited_ms },
             Some(WaitState::Commit(_)) => unanswered("a commit"),
             Some(WaitState::NewOids { .. }) => unanswered("a request for oids"),
             Some(WaitState::Prefetch(_)) => unanswered("a read of this node's disk"),
@@ -401,7 +401,11 @@ impl Sessions {
 
     /// Recounts the memory of `conn`. If all sessions together then exceed `clients_bytes_max`, closes the session that
     /// uses the most.
-    pub(super) fn bound_all(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+    pub(super) fn enforce_total_memory_limit(
+        &mut self,
+        conn: ConnId,
+        out: &mut Vec<SessionAction>,
+    ) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         session.update_memory_total(&mut self.total_memory_bytes);
         if self.total_memory_bytes <= self.limits.clients_bytes_max {
@@ -409,29 +413,20 @@ impl Sessions {
         }
         let open = self.sessions.iter().filter(|(_, session)| !session.is_closed);
         // Of sessions with equal memory, the newest one is closed.
-        let Some((&largest, session)) =
-            open.max_by_key(|(_, session)| session.counted_memory_bytes)
-        else {
-            return;
-        };
+        let largest = open.max_by_key(|(_, session)| session.counted_memory_bytes);
+        let Some((&largest, session)) = largest else { return };
         let held = session.counted_memory_bytes;
-        let what = format!(
-            "{} bytes are used for all clients, most of them for this one: {held}",
-            self.total_memory_bytes
-        );
+        let total = self.total_memory_bytes;
+        let what =
+            format!("{total} bytes are used for all clients, most of them for this one: {held}");
         let limit = self.limits.clients_bytes_max;
         let reason = CloseReason::limit_exceeded("clients_bytes_max", limit, what);
         self.close(largest, reason, out);
     }
 
-    pub(super) fn close(
-        &mut self,
-        conn: ConnId,
-        reason: CloseReason,
-        out: &mut Vec<SessionAction>,
-    ) {
+    pub(super) fn close(&mut self, conn: ConnId, why: CloseReason, out: &mut Vec<SessionAction>) {
         if self.is_open(conn) {
-            out.push(SessionAction::Close { conn, reason });
+            out.push(SessionAction::Close { conn, reason: why });
             self.on_connection_closed(conn, out);
         }
     }
@@ -439,9 +434,7 @@ impl Sessions {
     /// Ends the session of a connection that the client or this node has closed. The session remains only if the
     /// outcome of its commit is not known.
     pub fn on_connection_closed(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else {
-            return;
-        };
+        let Some(session) = find_open_session(&mut self.sessions, conn) else { return };
         session.is_closed = true;
         session.buffer = BytesMut::new();
         let generation = session.invalid.known_generation();
@@ -460,16 +453,9 @@ impl Sessions {
                 self.session_by_request_id.remove(id);
             }
             Some(WaitState::Visible(seq, _)) => _ = self.awaiting_visible_seq.remove(&(*seq, conn)),
-            Some(WaitState::Mended(_)) => _ = self.awaiting_repair.remove(&conn),
-            Some(
-                WaitState::Sync(_)
-                | WaitState::Turn { .. }
-                | WaitState::Bulk(_)
-                | WaitState::Told(_)
-                | WaitState::Prefetch(_)
-                | WaitState::Commands,
-            )
-            | None => {}
+            Some(WaitState::Repair(_)) => _ = self.awaiting_repair.remove(&conn),
+            Some(WaitState::Sync(_) | WaitState::Turn { .. } | WaitState::Commands) | None => {}
+            Some(WaitState::Bulk(_) | WaitState::Prefetch(_) | WaitState::Invalidations(_)) => {}
         }
         if let Some(bulk) = session.wait_state.as_ref().and_then(WaitState::pending_bulk_load) {
             self.unfinished_bulk_loads.remove(&(bulk.as_of_seq, conn));

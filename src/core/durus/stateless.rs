@@ -32,9 +32,8 @@ pub(crate) fn is_stateless(record: &[u8]) -> bool {
     let Some(data) = shelf::record_data(record) else { return false };
     // Every load runs this, and for nearly all records the last two bytes decide without a function call.
     let last = data.last_chunk::<2>();
-    NONE_STATE_PICKLE_ENDINGS
-        .iter()
-        .any(|ending| ending.last_chunk() == last && data.ends_with(ending))
+    let mut endings = NONE_STATE_PICKLE_ENDINGS.iter();
+    endings.any(|ending| ending.last_chunk() == last && data.ends_with(ending))
 }
 
 #[cfg(test)]

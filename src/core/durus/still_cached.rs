@@ -40,9 +40,8 @@ pub(super) struct RemovedOidCacheScan {
 impl Sessions {
     /// The survey's result, for a registration. None if all clients were told of the last pack, or it is not known yet.
     pub fn removed_oids_still_cached(&self) -> Option<&RemovedOidsStillCached> {
-        self.removed_oids_still_cached
-            .as_ref()
-            .filter(|cached| cached.generation > self.generation_known_to_clients())
+        let cached = self.removed_oids_still_cached.as_ref();
+        cached.filter(|cached| cached.generation > self.generation_known_to_clients())
     }
 
     /// Surveys the next sessions. After the last session, the result is sent to the master.

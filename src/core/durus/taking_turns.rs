@@ -22,8 +22,7 @@ const TURNS_WAITED_MAX: u64 = 4;
 
 /// The turn that a session has asked for, until it ends.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct AskedTurn {
-    /// The id of the request.
+pub(super) struct RequestedTurn {
     pub request_id: u64,
     pub kind: TurnKind,
 }
@@ -155,7 +154,7 @@ impl Sessions {
         let wait_ms = wait_ms.min(self.limits.turn_ms_max());
         self.set_wait_state(conn, WaitState::Turn { then, wait_ms }, now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.requested_turn = Some(AskedTurn { request_id: id, kind: request.kind });
+        session.requested_turn = Some(RequestedTurn { request_id: id, kind: request.kind });
         out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request) });
     }
 
@@ -165,11 +164,10 @@ impl Sessions {
         for (conn, session) in &self.sessions {
             let left_ms =
                 COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_answered_time));
-            if let Some(AskedTurn { request_id: id, kind: TurnKind::Commit }) =
-                session.requested_turn
-                && session.commit_base_seq.is_some()
-                && left_ms > 0
-            {
+            let Some(RequestedTurn { request_id: id, kind }) = session.requested_turn else {
+                continue;
+            };
+            if kind == TurnKind::Commit && session.commit_base_seq.is_some() && left_ms > 0 {
                 self.session_by_request_id.insert(id, *conn);
                 let request = self.commit_turn_request(*conn, left_ms);
                 out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request) });
@@ -188,9 +186,8 @@ impl Sessions {
     ) {
         let Some(&conn) = self.session_by_request_id.get(&id) else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(turn) = session.requested_turn.filter(|turn| turn.request_id == id) else {
-            return;
-        };
+        let requested = session.requested_turn.filter(|turn| turn.request_id == id);
+        let Some(turn) = requested else { return };
         self.session_by_request_id.remove(&id);
         let Some(WaitState::Turn { then, .. }) = session.wait_state else { return };
         session.wait_state = None;
@@ -262,7 +259,7 @@ impl Sessions {
         }
     }
 
-    /// The turn did not come in time: the session syncs without it, or answers `C` at the next [`Sessions::wake_waiters`].
+    /// The turn did not come in time: the session syncs without it, or answers `C` at the next wake.
     pub(super) fn continue_without_turn(
         &mut self,
         conn: ConnId,
@@ -281,7 +278,7 @@ impl Sessions {
     }
 
     /// Forgets the session's turn, and returns it.
-    pub(super) fn remove_requested_turn(&mut self, conn: ConnId) -> Option<AskedTurn> {
+    pub(super) fn remove_requested_turn(&mut self, conn: ConnId) -> Option<RequestedTurn> {
         let turn =
             self.sessions.get_mut(&conn).expect("the session exists").requested_turn.take()?;
         self.session_by_request_id.remove(&turn.request_id);

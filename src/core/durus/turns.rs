@@ -70,9 +70,9 @@ impl<A> QueuedTurn<A> {
 
     fn protects_any_record(&self, records: &[(Oid, Bytes)], exists: ExistsFn<'_>) -> bool {
         let Some(objects) = &self.request.objects else { return true };
-        records
-            .iter()
-            .any(|(oid, record)| objects.contains(oid.0) || is_stateless(record) && exists(*oid))
+        let is_protected =
+            |oid: Oid, record| objects.contains(oid.0) || is_stateless(record) && exists(oid);
+        records.iter().any(|(oid, record)| is_protected(*oid, record))
     }
 }
 
@@ -156,11 +156,8 @@ impl<A> TurnQueue<A> {
 
     /// Like `end_turn_of_session`, but an attempt turn continues.
     pub fn end_commit_turn(&mut self, session: SessionKey, id: u64) {
-        self.retain(|known| {
-            known.session != session
-                || known.request_id > id
-                || known.request.kind == TurnKind::Attempt
-        });
+        let is_attempt = |known: &QueuedTurn<A>| known.request.kind == TurnKind::Attempt;
+        self.retain(|known| known.session != session || known.request_id > id || is_attempt(known));
     }
 
     /// Keeps only the turns and the requests for which `keep` returns true.

@@ -32,9 +32,8 @@ impl UnusedOids {
         [&self.all_oids, &self.in_last_refused_commit, &self.forgotten].map(Clone::clone)
     }
 
-    pub fn restore(
-        [all_oids, in_last_refused_commit, forgotten]: [RoaringTreemap; 3],
-    ) -> UnusedOids {
+    pub fn restore(saved: [RoaringTreemap; 3]) -> UnusedOids {
+        let [all_oids, in_last_refused_commit, forgotten] = saved;
         UnusedOids { all_oids, in_last_refused_commit, forgotten }
     }
 

@@ -46,10 +46,9 @@ impl UnusedOidRanges {
     /// The oids in `from..below` that are above the base's offset map.
     pub fn new(base: &FileOidBounds, from: Oid, below: Oid) -> UnusedOidRanges {
         let objects_end = base.file_oids_end.max(base.base_oids_end);
-        let all = [
-            (objects_end.max(from), below),
-            (base.base_oids_end.max(from), objects_end.min(below)),
-        ];
+        let above_objects = (objects_end.max(from), below);
+        let among_objects = (base.base_oids_end.max(from), objects_end.min(below));
+        let all = [above_objects, among_objects];
         UnusedOidRanges(all.into_iter().filter(|(from, below)| from < below).collect())
     }
 

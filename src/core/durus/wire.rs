@@ -72,7 +72,7 @@ pub fn take_command(
         b'V' => read_be_u32(body).map(|version| (Command::Version(version), 4)),
         b'N' => Some((Command::NewOids(1), 0)),
         b'M' => body.first().map(|count| (Command::NewOids(*count), 1)),
-        b'L' => be64(body).map(|oid| (Command::Load(Oid(oid)), 8)),
+        b'L' => read_be_u64(body).map(|oid| (Command::Load(Oid(oid)), 8)),
         b'B' => parse_bulk_load_oids(body, limits)?.map(|oids| {
             let len = 4 + 8 * oids.len();
             (Command::Bulk(oids), len)
@@ -96,9 +96,9 @@ fn parse_bulk_load_oids(body: &[u8], limits: &Limits) -> Result<Option<Vec<Oid>>
         let limit = limits.bulk_oids_max.into();
         return Err(CloseReason::limit_exceeded("bulk_oids_max", limit, what));
     }
-    Ok(body[4..]
-        .get(..8 * count as usize)
-        .map(|oids| oids.chunks_exact(8).map(|oid| Oid(be64(oid).expect("chunk of 8"))).collect()))
+    Ok(body[4..].get(..8 * count as usize).map(|oids| {
+        oids.chunks_exact(8).map(|oid| Oid(read_be_u64(oid).expect("chunk of 8"))).collect()
+    }))
 }
 
 /// Takes the data that a client sends after the answer to `C`: length:4 and that many bytes. None if it has not arrived
@@ -152,7 +152,11 @@ pub fn split_records(data: &Bytes, limits: &Limits) -> Result<Vec<(Oid, Bytes)>,
 fn split_record(data: &Bytes, at: usize) -> Result<(Oid, Bytes, usize), MalformedCommitError> {
     let header = at + 12;
     let len = read_be_u32(&data[at..]).ok_or(MalformedCommitError::Header(at))?;
-    let oid = data.get(at + 4..).and_then(be64).map(Oid).ok_or(MalformedCommitError::Header(at))?;
+    let oid = data
+        .get(at + 4..)
+        .and_then(read_be_u64)
+        .map(Oid)
+        .ok_or(MalformedCommitError::Header(at))?;
     let left = data.len() - at - 4;
     if len < 8 || len as usize > left {
         return Err(MalformedCommitError::Length { at, len, left });
@@ -211,7 +215,7 @@ fn read_be_u32(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.get(..4)?.try_into().ok()?))
 }
 
-fn be64(bytes: &[u8]) -> Option<u64> {
+fn read_be_u64(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.get(..8)?.try_into().ok()?))
 }
 

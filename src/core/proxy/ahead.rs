@@ -96,9 +96,8 @@ impl FetchAheadPlanner {
         if count < FETCH_AHEAD_RECORDS_MIN {
             return Vec::new();
         }
-        let candidates = self
-            .siblings_in_recent_parent(oid)
-            .unwrap_or_else(|| self.following_older_references(oid));
+        let recent = self.siblings_in_recent_parent(oid);
+        let candidates = recent.unwrap_or_else(|| self.following_older_references(oid));
         let siblings =
             Vec::from_iter(candidates.into_iter().filter(|oid| !is_cached(*oid)).take(count));
         self.budget -= siblings.len() as i64 * RECORD_COST;

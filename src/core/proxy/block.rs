@@ -75,13 +75,13 @@ impl ProxyOidPool {
         self.waiting.len()
     }
 
-    pub fn can_give(&self) -> bool {
+    pub fn can_serve_next(&self) -> bool {
         self.waiting.front().is_some_and(|(.., count)| self.free_oids.len() >= *count as usize)
     }
 
     /// Serves the oldest waiting request, if enough oids are free. Returns the request's id and the lent oids.
     pub fn serve_next_request(&mut self) -> Option<(u64, Vec<Oid>)> {
-        let (id, session, count) = self.can_give().then(|| self.waiting.pop_front())??;
+        let (id, session, count) = self.can_serve_next().then(|| self.waiting.pop_front())??;
         let oids: Vec<Oid> = self.free_oids.drain(..count as usize).collect();
         self.sessions.entry(session).or_default().lent.extend(oids.iter().map(|oid| oid.0));
         Some((id, oids))
@@ -100,9 +100,8 @@ impl ProxyOidPool {
         let take = |(session, borrower): (&u64, &mut SessionOidLoan)| {
             let mut held = &borrower.lent & &revived;
             borrower.lent -= &revived;
-            held.extend(
-                borrower.claim.1.iter().map(|oid| oid.0).filter(|oid| revived.contains(*oid)),
-            );
+            let claimed = borrower.claim.1.iter().map(|oid| oid.0);
+            held.extend(claimed.filter(|oid| revived.contains(*oid)));
             (!held.is_empty()).then(|| (*session, held.iter().map(Oid).collect()))
         };
         self.sessions.iter_mut().filter_map(take).collect()
@@ -124,15 +123,13 @@ impl ProxyOidPool {
     /// A request for the master, if a session waits for more oids than are free.
     pub fn refill(&mut self, new_id: impl FnOnce() -> u64) -> Option<(u64, RequestToMaster)> {
         let is_due =
-            !self.waiting.is_empty() && !self.can_give() && self.refill_request_id.is_none();
+            !self.waiting.is_empty() && !self.can_serve_next() && self.refill_request_id.is_none();
         if !is_due {
             return None;
         }
         let id = *self.refill_request_id.insert(new_id());
-        Some((
-            id,
-            RequestToMaster::NewOids { session: BLOCK_SESSION_ID, count: self.oids_per_refill },
-        ))
+        let count = self.oids_per_refill;
+        Some((id, RequestToMaster::NewOids { session: BLOCK_SESSION_ID, count }))
     }
 
     pub fn is_refill_request(&self, id: u64) -> bool {

@@ -86,9 +86,8 @@ impl ProxyRecordCache {
     }
 
     fn report_use_to_planner(&self, record: &[u8], was_ahead: bool) {
-        self.fetch_ahead_planner
-            .iter()
-            .for_each(|ahead| ahead.borrow_mut().on_record_first_used(record, was_ahead));
+        let Some(planner) = &self.fetch_ahead_planner else { return };
+        planner.borrow_mut().on_record_first_used(record, was_ahead);
     }
 
     pub fn insert_loaded_records(&mut self, arrived: &LoadAnswer) {
@@ -98,11 +97,10 @@ impl ProxyRecordCache {
                 ahead.get_mut().charge_for_fetched_record(record);
             }
             let current = *current || mutant!(CacheTakesReplaced);
-            if current
-                && !record.is_empty()
-                && entry_memory_bytes(record) <= self.bytes_max / CACHE_TO_RECORD_RATIO_MIN
-            {
-                self.used_bytes += entry_memory_bytes(record);
+            let bytes = entry_memory_bytes(record);
+            let fits = bytes <= self.bytes_max / CACHE_TO_RECORD_RATIO_MIN;
+            if current && fits && !record.is_empty() {
+                self.used_bytes += bytes;
                 // A copy, since the record is a part of the link's buffer and would keep all of it.
                 let before =
                     self.records.get_mut().put(*oid, (Bytes::copy_from_slice(record), is_ahead));

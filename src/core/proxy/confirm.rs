@@ -115,10 +115,8 @@ impl SyncConfirmer {
     /// Returns the answer to the sync if this reply completes it.
     pub fn on_reply(&mut self, link: LinkId, reply: ConfirmReply) -> Option<ReplyEnvelope> {
         self.late_links.remove(&link);
-        let round = self
-            .rounds
-            .get_mut(&reply.round)
-            .filter(|round| round.awaited_links.contains(&link))?;
+        let round = self.rounds.get_mut(&reply.round);
+        let round = round.filter(|round| round.awaited_links.contains(&link))?;
         round.stop_waiting_for(link);
         round.confirmed_by.extend(reply.voter);
         round.master_position = reply.master.or(round.master_position.take());
@@ -161,9 +159,8 @@ impl SyncConfirmer {
 
     /// Whether a round handles this request, so that the followed node has not received it and owes no answer.
     pub fn is_confirming_request(&self, id: u64) -> bool {
-        self.rounds
-            .values()
-            .any(|round| round.request.id == id && round.stage != SyncRoundStage::Forwarded)
+        let mut rounds = self.rounds.values();
+        rounds.any(|round| round.request.id == id && round.stage != SyncRoundStage::Forwarded)
     }
 }
 

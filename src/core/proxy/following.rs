@@ -70,13 +70,12 @@ impl Proxy {
                 self.on_load_reply(loaded)
             }
             Kind::Piece(piece) => {
-                let fits = self.enrollment.loads.on_record_piece(&piece);
-                if !fits {
+                if !self.enrollment.loads.on_record_piece(&piece) {
                     return Err(LinkError::Unexpected);
                 }
                 self.nodes.awaited_answers.on_loaded();
             }
-            Kind::RegisterReply(reply) if self.trial.is_some() => {
+            Kind::RegisterReply(reply) if self.reset_probe.is_some() => {
                 self.on_epoch_reset_probe_reply(&reply)
             }
             Kind::RegisterReply(reply) => self.on_register_reply(reply),
@@ -136,10 +135,8 @@ impl Proxy {
         let bytes = |(_, ask): (_, &RequestToMaster)| {
             if let RequestToMaster::Commit(commit) = ask { commit.bytes() } else { 0 }
         };
-        let forwarded = requests
-            .iter()
-            .map(|(id, _)| id)
-            .find(|id| !self.sync_confirmer.is_confirming_request(*id));
+        let is_forwarded = |id: &u64| !self.sync_confirmer.is_confirming_request(*id);
+        let forwarded = requests.iter().map(|(id, _)| id).find(is_forwarded);
         let pending = OutstandingProxyRequests {
             is_registered: self.nodes.epoch().is_some_and(|epoch| requests.is_registered(epoch)),
             oldest_request_and_load_ids: [forwarded, loads.oldest_load_id()],
@@ -176,7 +173,7 @@ impl Proxy {
 
     pub(super) fn start_new_incarnation(&mut self) {
         self.incarnation += 1;
-        self.trial = None;
+        self.reset_probe = None;
         self.enrollment.replies_ahead_of_feed.clear();
         self.enrollment.requests.mark_all_as_unsent();
         self.enrollment.loads.requeue_sent_loads();
@@ -218,7 +215,7 @@ impl Proxy {
             .retain_wanted_rounds(|id| self.enrollment.sessions.is_request_outstanding(id));
         // Without a node to send it to, the sync is repeated later like any request.
         let overdue = self.sync_confirmer.take_overdue_sync(self.now);
-        if self.trial.is_some() {
+        if self.reset_probe.is_some() {
             return;
         }
         let Some(link) = self.nodes.followed_link() else { return };
@@ -240,9 +237,8 @@ impl Proxy {
         } else if requests.may_have_due_requests(self.now) {
             let boot = *id;
             let incarnation = self.incarnation;
-            for (id, ask) in
-                requests.take_due(epoch, true, self.setup.sent_again_bytes_max, sessions, self.now)
-            {
+            let bytes_max = self.setup.sent_again_bytes_max;
+            for (id, ask) in requests.take_due(epoch, true, bytes_max, sessions, self.now) {
                 let request = RequestEnvelope { epoch, boot, incarnation, id, ask };
                 if request.ask != RequestToMaster::Sync || !self.start_sync_confirmation(&request) {
                     self.forward_to_master(link, request);
@@ -262,9 +258,8 @@ impl Proxy {
     fn start_sync_confirmation(&mut self, sync: &RequestEnvelope) -> bool {
         let candidates = self.nodes.sync_confirm_candidates(sync.epoch, self.now);
         let round_trip_us = candidates.first().map_or(0, |master| master.round_trip_us);
-        self.enrollment
-            .sessions
-            .set_concurrent_syncs_max(confirm::concurrent_rounds_max(round_trip_us));
+        let rounds_max = confirm::concurrent_rounds_max(round_trip_us);
+        self.enrollment.sessions.set_concurrent_syncs_max(rounds_max);
         let Some((round, links)) = self.sync_confirmer.begin(sync, candidates, self.now) else {
             return false;
         };
@@ -298,10 +293,8 @@ impl Proxy {
         let epoch = Epoch(reply.epoch);
         // The answer to a late copy of the first registration may name another enrollment.
         let index = self.enrollment.index;
-        if self.nodes.epoch() != Some(epoch)
-            || reply.boot != self.enrollment.id.0
-            || index != 0 && ![0, index].contains(&reply.enrolled)
-        {
+        let is_other = index != 0 && ![0, index].contains(&reply.enrolled);
+        if self.nodes.epoch() != Some(epoch) || reply.boot != self.enrollment.id.0 || is_other {
             return;
         }
         self.nodes.awaited_answers.on_answer();
@@ -326,9 +319,7 @@ impl Proxy {
         }
         slog::warn!(self.setup.log, "disconnecting all clients"; "why" => %CloseReason::ProxyForgotten,
             "clients" => self.enrollment.sessions.len());
-        self.with_view(None, |sessions, _, _, actions| {
-            sessions.end_all(&CloseReason::ProxyForgotten, actions)
-        });
+        self.end_all_sessions(&CloseReason::ProxyForgotten);
         self.enrollment = ProxyRegistration::new(self.enrollment.next_proxy_id(), &self.setup);
         if let Some(max_ms) = self.snapshot_age_ms_max {
             self.allow_snapshot_reads(max_ms);
@@ -404,9 +395,7 @@ impl Proxy {
                 sessions.on_objects_packed_away(generation, &removed, actions)
             });
         }
-        self.with_view(None, |sessions, now, view, actions| {
-            sessions.wake_waiters(now, view, actions)
-        });
+        self.with_view(None, |sessions, now, view, out| sessions.wake_waiters(now, view, out));
         let ProxyRegistration { replies_ahead_of_feed, sessions, .. } = &mut self.enrollment;
         let visible_seq = sessions.newest_visible_seq();
         let due: Vec<_> =

@@ -110,16 +110,13 @@ impl Proxy {
             RequestToMaster::Pack => Some((id, None)),
             _ => None,
         });
-        let learned_addresses = self.nodes.learned_addresses();
-        let waiting_commands = own.sessions.save_waiting_commands();
-        let notices = notices.collect();
         let extension = SavedProxyExtension {
             chain,
             commit_id,
             verified_from_seq: proved_from,
-            learned_addresses,
-            waiting_commands,
-            pending_notifications: notices,
+            learned_addresses: self.nodes.learned_addresses(),
+            waiting_commands: own.sessions.save_waiting_commands(),
+            pending_notifications: notices.collect(),
         };
         let (free_oids, lent_oids_by_session) = own.oid_pool.save();
         let (cluster_origin, epoch) = self.nodes.cluster_origin_and_epoch();
@@ -172,50 +169,38 @@ impl Proxy {
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
         let (saved, rest): (SavedProxy, _) =
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
-        let (
-            SavedProxyExtension {
-                chain,
-                commit_id,
-                verified_from_seq: proved_from,
-                learned_addresses,
-                waiting_commands,
-                pending_notifications,
-            },
-            rest,
-        ) = take_optional(rest)?;
+        let (extension, rest): (SavedProxyExtension, _) = take_optional(rest)?;
         let (references, rest): (SavedReferences, _) = take_optional(rest)?;
         let (threads, _): (SavedThreads, _) = take_optional(rest)?;
-        let SavedProxy { id, feed_seq: seq, generation, has_root, .. } = saved;
-        let mut proxy = Proxy::new(Setup { id, ..setup });
+        let mut proxy = Proxy::new(Setup { id: saved.id, ..setup });
         proxy.incarnation = saved.incarnation;
         proxy.inherited_client_input = saved.unread_client_input;
         if !saved.cluster_origin.is_empty() {
-            proxy.nodes.add_learned_nodes(learned_addresses);
+            proxy.nodes.add_learned_nodes(extension.learned_addresses);
         }
         proxy.nodes.set_cluster_origin_and_epoch(saved.cluster_origin, saved.epoch);
         let own = &mut proxy.enrollment;
-        let acknowledged_seq = Seq(0);
         let position = FeedPosition {
-            seq,
-            generation,
-            acknowledged_seq,
-            has_root,
-            chain,
-            commit_id,
-            proved_from,
+            seq: saved.feed_seq,
+            generation: saved.generation,
+            acknowledged_seq: Seq(0),
+            has_root: saved.has_root,
+            chain: extension.chain,
+            commit_id: extension.commit_id,
+            proved_from: extension.verified_from_seq,
         };
         own.index = saved.enrollment_index;
-        own.position = (generation > Generation(0)).then_some(position);
+        own.position = (saved.generation > Generation(0)).then_some(position);
         own.oid_pool.restore(saved.free_oids, saved.lent_oids_by_session);
         own.sessions.restore(saved.sessions);
         own.sessions.restore_references(references);
         own.sessions.restore_threads(threads);
-        for (id, ended) in pending_notifications {
+        for (id, ended) in extension.pending_notifications {
             let free_session = ended.map(|session| RequestToMaster::FreeSession { session });
             own.requests.add(id, free_session.unwrap_or(RequestToMaster::Pack));
         }
         proxy.with_view(None, |sessions, _, _, actions| {
-            sessions.restore_waits(waiting_commands, actions)
+            sessions.restore_waits(extension.waiting_commands, actions)
         });
         Ok(proxy)
     }

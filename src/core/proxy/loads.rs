@@ -46,13 +46,7 @@ pub struct PendingLoads {
 
 impl PendingLoads {
     pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq, includes_fetch_ahead: bool) {
-        self.push(PendingLoad {
-            conn,
-            oids,
-            as_of,
-            includes_fetch_ahead,
-            ..PendingLoad::default()
-        });
+        self.push(PendingLoad { conn, oids, as_of, includes_fetch_ahead, ..Default::default() });
     }
 
     /// Requests objects that a client only reads ahead. A node sends a long record only if it is the first of a load.
@@ -86,10 +80,8 @@ impl PendingLoads {
     pub fn on_record_piece(&mut self, piece: &pb::Piece) -> bool {
         self.received_bytes += piece.data.len() as u64;
         self.unacknowledged_pieces += 1;
-        let Some(PendingLoad { partial_first_record: begun, .. }) = self.sent.get_mut(&piece.id)
-        else {
-            return true;
-        };
+        let Some(load) = self.sent.get_mut(&piece.id) else { return true };
+        let begun = &mut load.partial_first_record;
         let follows = (piece.offset == 0 || piece.offset == begun.len() as u64)
             && piece.offset < TRANSACTION_BYTES_MOST;
         begun.truncate(piece.offset as usize);
@@ -130,15 +122,9 @@ impl PendingLoads {
         let sole_requested_oid =
             if wanted.includes_fetch_ahead { wanted.oids.first().copied() } else { None };
         let objects = wanted.oids.into_iter().zip(loaded.objects).collect();
-        Some((
-            wanted.conn,
-            LoadAnswer {
-                as_of_seq: Seq(loaded.seq),
-                objects,
-                unreadable_object,
-                sole_requested_oid,
-            },
-        ))
+        let as_of_seq = Seq(loaded.seq);
+        let answer = LoadAnswer { as_of_seq, objects, unreadable_object, sole_requested_oid };
+        Some((wanted.conn, answer))
     }
 
     pub fn requeue_postponed(&mut self) {

@@ -19,7 +19,7 @@
 //! epochs.
 //!
 //! Only syncs bypass the followed node: the proxy asks the master and other voters directly (`confirm`), or answers
-//! from its feed if its configuration allows that (`staleness_tracker`).
+//! from its feed if its configuration allows that (`local_reads`).
 //!
 //! Nothing here decides whether a commit is stored, and safety depends on no timeout.
 
@@ -92,7 +92,7 @@ pub struct Proxy {
     nodes: NodeSelector,
     incarnation: u64,
     enrollment: ProxyRegistration,
-    trial: Option<reset::EpochResetProbe>,
+    reset_probe: Option<reset::EpochResetProbe>,
     /// A node refuses this proxy because their clusters have different names.
     is_refused_by_other_cluster: bool,
     cache: ProxyRecordCache,
@@ -167,7 +167,7 @@ impl Proxy {
             nodes: NodeSelector::new(&setup.nodes, setup.id.0),
             incarnation: 0,
             enrollment: ProxyRegistration::new(setup.id.for_proxy(), &setup),
-            trial: None,
+            reset_probe: None,
             is_refused_by_other_cluster: false,
             cache: ProxyRecordCache::new(setup.cache_bytes_max, setup.fetches_ahead),
             sync_confirmer: SyncConfirmer::default(),
@@ -270,18 +270,12 @@ impl Proxy {
     /// When the proxy needs a `Tick`, in microseconds of the monotonic clock.
     pub fn deadline(&self) -> u64 {
         let sessions = &self.enrollment.sessions;
-        let at_once =
-            (sessions.has_queued_work() || sessions.needs_wake() || self.is_handover_due())
-                .then_some(0);
-        let due = [
-            at_once,
-            sessions.deadline(),
-            self.nodes.switch_due_us(),
-            self.nodes.watchdog_due_us(),
-            self.sync_confirmer.next_timeout_us(),
-        ]
-        .into_iter()
-        .flatten();
+        let has_work =
+            sessions.has_queued_work() || sessions.needs_wake() || self.is_handover_due();
+        let node_timers = [self.nodes.switch_due_us(), self.nodes.watchdog_due_us()];
+        let timers =
+            [has_work.then_some(0), sessions.deadline(), self.sync_confirmer.next_timeout_us()];
+        let due = timers.into_iter().chain(node_timers).flatten();
         due.fold(self.next_periodic_check_us, u64::min).max(self.now.mono_us)
     }
 
@@ -295,11 +289,8 @@ impl Proxy {
             self.nodes.switch_due_us().is_some_and(|due_us| self.now.mono_us >= due_us);
         if self.now.mono_us >= self.next_periodic_check_us || is_change_due {
             self.next_periodic_check_us = self.now.mono_us + LOAD_AGAIN_MS * 1000;
-            self.startup_queue.close_timed_out_clients(
-                &self.setup.limits,
-                self.now,
-                &mut self.actions,
-            );
+            let limits = &self.setup.limits;
+            self.startup_queue.close_timed_out_clients(limits, self.now, &mut self.actions);
             self.enrollment.loads.requeue_postponed();
             self.check_links_and_progress();
             self.disconnect_if_other_cluster();
@@ -313,38 +304,28 @@ impl Proxy {
     /// errors.
     fn disconnect_if_other_cluster(&mut self) {
         self.nodes.update_other_cluster_timer(self.is_refused_by_other_cluster, self.now);
-        if !self.nodes.reaches_only_other_cluster(self.now)
-            || !self.inherited_client_input.is_empty()
-        {
+        let is_stray = self.nodes.reaches_only_other_cluster(self.now);
+        if !is_stray || !self.inherited_client_input.is_empty() {
             return;
         }
-        self.with_view(None, |sessions, _, _, actions| {
-            sessions.end_all(&CloseReason::ProxyInOtherCluster, actions)
-        });
+        self.end_all_sessions(&CloseReason::ProxyInOtherCluster);
         self.startup_queue.take_inputs().for_each(|input| self.on_client_input(input));
     }
 
     fn on_client_input(&mut self, input: Input) {
         let Some(input) = self.intercept_handover_input(input) else { return };
-        if let Input::ClientOpened { conn, .. } = input
-            && self.nodes.reaches_only_other_cluster(self.now)
-        {
+        let is_stray = self.nodes.reaches_only_other_cluster(self.now);
+        if is_stray && let Input::ClientOpened { conn, .. } = input {
             let reason = CloseReason::ProxyInOtherCluster.to_string();
             return self.actions.push(Action::ClientClose { conn, reason, limit: None });
         }
-        if self.nodes.reaches_only_other_cluster(self.now) && self.enrollment.position.is_none() {
+        let has_position = self.enrollment.position.is_some();
+        if is_stray && !has_position {
             return;
         }
-        if self.enrollment.position.is_none()
-            || matches!(self.lifecycle, ProxyLifecycle::Leaving(_))
-        {
-            return self.startup_queue.enqueue(
-                input,
-                0,
-                &self.setup.limits,
-                self.now,
-                &mut self.actions,
-            );
+        if !has_position || matches!(self.lifecycle, ProxyLifecycle::Leaving(_)) {
+            let limits = &self.setup.limits;
+            return self.startup_queue.enqueue(input, 0, limits, self.now, &mut self.actions);
         }
         self.with_view(None, |sessions, now, view, actions| match input {
             Input::ClientOpened { conn, access } => {
@@ -375,6 +356,10 @@ impl Proxy {
         self.on_session_actions(actions);
     }
 
+    fn end_all_sessions(&mut self, reason: &CloseReason) {
+        self.with_view(None, |sessions, _, _, actions| sessions.end_all(reason, actions));
+    }
+
     fn on_session_actions(&mut self, actions: Vec<SessionAction>) {
         for action in actions {
             let ProxyRegistration { requests, loads, oid_pool, position, .. } =
@@ -392,10 +377,8 @@ impl Proxy {
                     if are_optional {
                         loads.add_read_ahead_load(conn, oids, as_of);
                     } else {
-                        oids.extend(
-                            only.into_iter()
-                                .flat_map(|oid| self.cache.oids_to_fetch_ahead_with(oid)),
-                        );
+                        let ahead = only.map(|oid| self.cache.oids_to_fetch_ahead_with(oid));
+                        oids.extend(ahead.unwrap_or_default());
                         loads.add(conn, oids, as_of, only.is_some());
                     }
                 }
@@ -431,7 +414,7 @@ impl Proxy {
         if let Some((id, ask)) = oid_pool.refill(|| sessions.next_request_id()) {
             requests.add(id, ask);
         }
-        if oid_pool.can_give() {
+        if oid_pool.can_serve_next() {
             self.next_periodic_check_us = 0;
         }
     }
@@ -452,23 +435,19 @@ impl Proxy {
                     });
                 }
                 if self.insists_on_leaving && over_ms >= Some(STOP_PATIENCE_MS) {
-                    self.with_view(None, |sessions, _, _, actions| {
-                        sessions.end_all(&CloseReason::ProxyStops, actions)
-                    });
+                    self.end_all_sessions(&CloseReason::ProxyStops);
                 }
                 let may_reach_master = self.nodes.is_followed_node_usable(self.now)
                     || self.insists_on_leaving && !self.nodes.open_links().is_empty();
-                if self.enrollment.index == 0
-                    || self.enrollment.sessions.is_empty() && !may_reach_master
-                {
+                let has_clients = !self.enrollment.sessions.is_empty();
+                if self.enrollment.index == 0 || !has_clients && !may_reach_master {
                     self.exit_with_reason("asked to stop");
-                } else if self.enrollment.sessions.is_empty() {
+                } else if !has_clients {
                     self.lifecycle = ProxyLifecycle::Leaving(self.now);
                     self.enrollment.requests = PendingMasterRequests::default();
                 } else if over_ms >= Some(STOP_PATIENCE_MS) {
-                    self.exit_with_reason(
-                        "asked to stop; some clients were still in the middle of a command",
-                    );
+                    let why = "asked to stop; some clients were still in the middle of a command";
+                    self.exit_with_reason(why);
                 }
             }
             ProxyLifecycle::Leaving(since) if self.now.since_ms(since) >= STOP_PATIENCE_MS => {

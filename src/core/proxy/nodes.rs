@@ -43,7 +43,7 @@ pub struct NodeSelector {
     followed: Option<usize>,
     /// The origin of the first node that was followed. Clients must never end up in another database.
     origin: Bytes,
-    /// `cluster_origin` was remembered from an earlier process, and no node has reported the same origin yet.
+    /// `origin` was remembered from an earlier process, and no node has reported the same origin yet.
     is_origin_unconfirmed: bool,
     /// When a configured node first answered while the proxy had not chosen its cluster yet.
     first_cluster_answer_time: Option<Now>,
@@ -128,7 +128,7 @@ pub struct OutstandingProxyRequests {
 #[derive(Default)]
 pub struct AwaitedAnswerTimes {
     answer_awaited_since: Option<Now>,
-    record: Option<Now>,
+    record_awaited_since: Option<Now>,
     awaited_feed_seq_since: Option<(Seq, Now)>,
     oldest_request_and_load_ids: [Option<u64>; 2],
     /// Changes of the node since the oldest request or load was answered.
@@ -147,7 +147,7 @@ impl AwaitedAnswerTimes {
     }
 
     pub fn on_loaded(&mut self) {
-        self.record = None;
+        self.record_awaited_since = None;
         self.no_progress_since[1] = None;
     }
 
@@ -162,7 +162,7 @@ impl AwaitedAnswerTimes {
         self.is_data_overdue
     }
 
-    fn check_starved(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) {
+    fn update_data_overdue(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) {
         let [request, load] = pending.oldest_request_and_load_ids;
         let request = if pending.is_oldest_commit_stored { None } else { request };
         let awaited = [request, load, (pending.feed_seq < newest).then_some(pending.feed_seq.0)];
@@ -172,45 +172,34 @@ impl AwaitedAnswerTimes {
         }
         let limit_ms =
             NO_DATA_TIMEOUT_MS + (pending.pending_commit_bytes >> 10) + self.reported_commit_ms;
-        self.is_data_overdue = self
-            .no_progress_since
-            .iter()
-            .flatten()
-            .any(|(_, since)| now.since_ms(*since) >= limit_ms);
+        let mut waits = self.no_progress_since.iter().flatten();
+        self.is_data_overdue = waits.any(|(_, since)| now.since_ms(*since) >= limit_ms);
     }
 
     pub fn reset_timers(&mut self) {
         self.answer_awaited_since = None;
-        self.record = None;
+        self.record_awaited_since = None;
         self.awaited_feed_seq_since = None;
     }
 
     fn is_stuck(&mut self, pending: &OutstandingProxyRequests, newest: Seq, now: Now) -> bool {
-        let before = std::mem::replace(
-            &mut self.oldest_request_and_load_ids,
-            pending.oldest_request_and_load_ids,
-        );
-        if before
-            .iter()
-            .zip(pending.oldest_request_and_load_ids)
-            .all(|(before, now)| now.is_none() || *before != now)
-        {
+        let oldest = pending.oldest_request_and_load_ids;
+        let before = std::mem::replace(&mut self.oldest_request_and_load_ids, oldest);
+        if before.iter().zip(oldest).all(|(before, now)| now.is_none() || *before != now) {
             self.fruitless_switch_count = 0;
         }
         self.large_commit_allowance_ms = pending.pending_commit_bytes / COMMIT_BYTES_PER_EXTRA_MS;
-        let [request, load] = pending.oldest_request_and_load_ids;
+        let [request, load] = oldest;
         let awaits_answer = request.is_some() || !pending.is_registered;
         self.answer_awaited_since = awaits_answer.then(|| self.answer_awaited_since.unwrap_or(now));
-        self.record = load.is_some().then(|| self.record.unwrap_or(now));
+        self.record_awaited_since =
+            load.is_some().then(|| self.record_awaited_since.unwrap_or(now));
         let mut owed = [self.awaited_feed_seq_since, Some((newest, now))].into_iter().flatten();
         self.awaited_feed_seq_since = owed.find(|(seq, _)| *seq > pending.feed_seq);
         let limit_ms = (NODE_STUCK_MS + self.large_commit_allowance_ms + self.reported_commit_ms)
             << self.fruitless_switch_count.min(STUCK_TIMEOUT_DOUBLINGS_MAX);
-        let waits = [
-            self.answer_awaited_since,
-            self.record,
-            self.awaited_feed_seq_since.map(|(_, since)| since),
-        ];
+        let feed_awaited_since = self.awaited_feed_seq_since.map(|(_, since)| since);
+        let waits = [self.answer_awaited_since, self.record_awaited_since, feed_awaited_since];
         waits.into_iter().flatten().any(|since| now.since_ms(since) >= limit_ms)
     }
 }
@@ -240,18 +229,15 @@ impl KnownNode {
 
 impl NodeSelector {
     pub fn new(addresses: &[String], tie_break_seed: u64) -> NodeSelector {
-        let all = addresses
-            .iter()
-            .map(|address| KnownNode { address: address.clone(), ..KnownNode::default() });
-        NodeSelector { known_nodes: all.collect(), tie_break_seed, ..NodeSelector::default() }
+        let node = |address: &String| KnownNode { address: address.clone(), ..Default::default() };
+        let known_nodes = addresses.iter().map(node).collect();
+        NodeSelector { known_nodes, tie_break_seed, ..NodeSelector::default() }
     }
 
     /// The origin, which is empty before the first contact, and the newest epoch.
     pub fn cluster_origin_and_epoch(&self) -> (Bytes, Epoch) {
-        (
-            if self.is_origin_unconfirmed { Bytes::new() } else { self.origin.clone() },
-            self.newest_epoch,
-        )
+        let origin = if self.is_origin_unconfirmed { Bytes::new() } else { self.origin.clone() };
+        (origin, self.newest_epoch)
     }
 
     pub fn set_cluster_origin_and_epoch(&mut self, origin: Bytes, epoch: Epoch) {
@@ -270,10 +256,9 @@ impl NodeSelector {
 
     /// The epoch of the followed node's master, if that has been older than the newest one for a while.
     pub fn poll_outdated_master_epoch(&mut self, now: Now) -> Option<Epoch> {
-        let followed = self.followed.map(|at| &self.known_nodes[at]);
-        let state = followed
-            .filter(|node| self.suitability(node, now) == NodeSuitability::NoMaster)
-            .map(KnownNode::state);
+        let lacks_master =
+            |node: &&KnownNode| self.suitability(node, now) == NodeSuitability::NoMaster;
+        let state = self.followed_node().filter(lacks_master).map(KnownNode::state);
         let older = state.filter(|state| state.hears_master).map(|state| Epoch(state.epoch));
         self.older_epoch_since = older.and(self.older_epoch_since.or(Some(now)));
         if now.since_ms(self.older_epoch_since?) >= OLDER_EPOCH_MS { older } else { None }
@@ -314,26 +299,30 @@ impl NodeSelector {
         if new.sent_us > 0 {
             self.watchdog.on_answer(link, now.mono_us.saturating_sub(new.sent_us) / 1000, now);
         }
-        let Some(KnownNode { link: Some(link), last_pong, reported_members, .. }) =
-            self.node_of_link_mut(link)
-        else {
-            return;
-        };
+        let Some(node) = self.node_of_link_mut(link) else { return };
+        let Some(link) = &mut node.link else { return };
         if !new.members.is_empty() {
-            *reported_members = std::mem::take(&mut new.members);
+            node.reported_members = std::mem::take(&mut new.members);
         }
         if new.sent_us > 0 {
             // The estimate of the round trip rises only slowly, so that a busy node is not taken for a distant one.
             let most = link.round_trip_us.map_or(u64::MAX, |last_us| last_us + last_us / 16 + 1);
             link.round_trip_us = Some(now.mono_us.saturating_sub(new.sent_us).min(most));
         }
-        *last_pong = new;
+        node.last_pong = new;
     }
 
     fn node_of_link_mut(&mut self, link: LinkId) -> Option<&mut KnownNode> {
-        self.known_nodes
-            .iter_mut()
-            .find(|node| node.link.as_ref().is_some_and(|open| open.id == link))
+        let mut nodes = self.known_nodes.iter_mut();
+        nodes.find(|node| node.link.as_ref().is_some_and(|open| open.id == link))
+    }
+
+    fn followed_node(&self) -> Option<&KnownNode> {
+        self.followed.map(|at| &self.known_nodes[at])
+    }
+
+    fn better_than(&self, limit: NodeSuitability, now: Now) -> impl Iterator<Item = &KnownNode> {
+        self.known_nodes.iter().filter(move |node| self.suitability(node, now) < limit)
     }
 
     pub fn open_links(&self) -> Vec<LinkId> {
@@ -346,21 +335,18 @@ impl NodeSelector {
     }
 
     pub fn followed_link(&self) -> Option<LinkId> {
-        Some(self.known_nodes[self.followed?].link.as_ref()?.id)
+        Some(self.followed_node()?.link.as_ref()?.id)
     }
 
     /// The epoch whose master can be asked through the followed node. Only `roll_back_to_epoch` lowers it.
     pub fn epoch(&self) -> Option<Epoch> {
-        Some(Epoch(self.known_nodes[self.followed?].state().epoch))
+        Some(Epoch(self.followed_node()?.state().epoch))
             .filter(|epoch| *epoch == self.newest_epoch && epoch.0 > 0)
     }
 
     /// The voters that say that they would confirm `epoch`: first the master, then the nearest ones.
     pub fn sync_confirm_candidates(&self, epoch: Epoch, now: Now) -> Vec<ConfirmCandidate> {
-        let working = self
-            .known_nodes
-            .iter()
-            .filter(|node| self.suitability(node, now) < NodeSuitability::Silent);
+        let working = self.better_than(NodeSuitability::Silent, now);
         let candidate = |node: &KnownNode| {
             let link = node.link.as_ref()?;
             let state = node.state();
@@ -379,19 +365,18 @@ impl NodeSelector {
 
     /// Whether the followed node asks for statistics of the clients' activity, on behalf of an administrator.
     pub fn wants_activity_statistics(&self) -> bool {
-        self.followed.is_some_and(|at| self.known_nodes[at].state().counts)
+        self.followed_node().is_some_and(|node| node.state().counts)
     }
 
     /// Whether the followed node says that it serves and hears the master.
     pub fn is_followed_node_usable(&self, now: Now) -> bool {
-        self.followed.is_some_and(|at| {
-            self.suitability(&self.known_nodes[at], now) < NodeSuitability::NoMaster
-        })
+        let suitability = self.followed_node().map(|node| self.suitability(node, now));
+        suitability.is_some_and(|suitability| suitability < NodeSuitability::NoMaster)
     }
 
     /// Whether the followed node says that its master hears no majority of the voters.
     pub fn lacks_majority(&self) -> bool {
-        self.followed.is_some_and(|at| self.known_nodes[at].last_pong.lacks_majority)
+        self.followed_node().is_some_and(|node| node.last_pong.lacks_majority)
     }
 
     fn suitability(&self, node: &KnownNode, now: Now) -> NodeSuitability {
@@ -423,23 +408,15 @@ impl NodeSelector {
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
     pub fn avoid_followed_if_stuck(&mut self, pending: &OutstandingProxyRequests, now: Now) {
-        let working = self
-            .known_nodes
-            .iter()
-            .filter(|node| self.suitability(node, now) < NodeSuitability::NoMaster);
+        let working = self.better_than(NodeSuitability::NoMaster, now);
         let newest = Seq(working.map(|node| node.last_pong.seq).max().unwrap_or(0));
         // A silent node counts too: its link may hang, but the transactions that it has announced still exist.
-        let announced = self
-            .known_nodes
-            .iter()
-            .filter(|node| self.suitability(node, now) < NodeSuitability::OtherCluster);
-        let announced = announced
-            .filter(|node| node.state().epoch == self.newest_epoch.0)
-            .map(|node| node.last_pong.seq)
-            .max();
-        let commit_ms = self.followed.map_or(0, |at| self.known_nodes[at].last_pong.commit_ms);
+        let ours = self.better_than(NodeSuitability::OtherCluster, now);
+        let current = ours.filter(|node| node.state().epoch == self.newest_epoch.0);
+        let announced = current.map(|node| node.last_pong.seq).max();
+        let commit_ms = self.followed_node().map_or(0, |node| node.last_pong.commit_ms);
         self.awaited_answers.reported_commit_ms = commit_ms.min(REPORTED_COMMIT_MS_MAX);
-        self.awaited_answers.check_starved(pending, Seq(announced.unwrap_or(0)), now);
+        self.awaited_answers.update_data_overdue(pending, Seq(announced.unwrap_or(0)), now);
         if !self.is_followed_node_usable(now) {
             self.awaited_answers.reset_timers();
         }
@@ -459,7 +436,7 @@ impl NodeSelector {
     /// `WatchAction::Ask`, the caller must ping that node. After any other action, it must call
     /// `choose_node_to_follow`.
     pub fn poll_watchdog(&mut self, clients_wait: bool, now: Now) -> Option<WatchAction> {
-        let sends_busy = self.followed.is_some_and(|at| self.known_nodes[at].last_pong.sends_busy);
+        let sends_busy = self.followed_node().is_some_and(|node| node.last_pong.sends_busy);
         // If the last change of the node has not helped, the quick check is off, and only the longer timeouts apply.
         let is_urgent = clients_wait && self.awaited_answers.fruitless_switch_count == 0;
         let watched = if sends_busy { self.followed_link() } else { None };
@@ -480,16 +457,10 @@ impl NodeSelector {
     /// Chooses the node to follow. Returns the node only if the proxy must follow another link from now on.
     pub fn choose_node_to_follow(&mut self, now: Now) -> Option<ChosenNode> {
         self.choose_cluster(now);
-        let ours = self
-            .known_nodes
-            .iter()
-            .filter(|node| self.suitability(node, now) < NodeSuitability::OtherCluster);
+        let ours = self.better_than(NodeSuitability::OtherCluster, now);
         self.newest_epoch =
             ours.map(|node| Epoch(node.state().epoch)).fold(self.newest_epoch, Epoch::max);
-        let fit = self
-            .known_nodes
-            .iter()
-            .filter(|node| self.suitability(node, now) == NodeSuitability::Fit);
+        let fit = self.better_than(NodeSuitability::Drained, now);
         let near_us =
             fit.filter_map(KnownNode::round_trip_us).min().map(|least_us| 2 * least_us + NEAR_US);
         let is_writing =
@@ -511,10 +482,9 @@ impl NodeSelector {
         let wanted = rank(best);
         let present = self.followed.map(rank);
         // A master that has missed a whole election is cut off from the others.
-        let is_replaced = self.followed.map(|at| &self.known_nodes[at]).is_some_and(|node| {
-            node.last_pong.sends_busy
-                && node.state().is_master
-                && node.state().epoch < self.newest_epoch.0
+        let is_replaced = self.followed_node().is_some_and(|node| {
+            let state = node.state();
+            node.last_pong.sends_busy && state.is_master && state.epoch < self.newest_epoch.0
         });
         let wait_ms = match present {
             _ if wanted.0 >= NodeSuitability::OtherCluster => {

@@ -24,33 +24,30 @@ impl Proxy {
     pub(super) fn poll_epoch_reset_probe(&mut self) {
         let older = self.nodes.poll_outdated_master_epoch(self.now);
         let older = if matches!(self.lifecycle, ProxyLifecycle::Leaving(_)) { None } else { older };
-        if self.trial.as_ref().is_some_and(|trial| Some(trial.probed_epoch) != older) {
+        if self.reset_probe.as_ref().is_some_and(|probe| Some(probe.probed_epoch) != older) {
             return self.start_new_incarnation();
         }
         let Some((probed_epoch, link)) = older.zip(self.nodes.followed_link()) else { return };
         let id = self.enrollment.next_proxy_id().0;
-        if self.trial.is_none() {
+        if self.reset_probe.is_none() {
             self.incarnation += 1;
             let follow = Follow { proxy: id, name: self.setup.name.clone(), ..Follow::default() };
             self.send(link, Kind::Follow(follow));
         }
-        let trial = self
-            .trial
-            .get_or_insert(EpochResetProbe { probed_epoch, resend_timer: RetryTimer::default() });
-        if trial.resend_timer.take_if_due(ASK_AGAIN_MS, self.now) {
+        let probe = EpochResetProbe { probed_epoch, resend_timer: RetryTimer::default() };
+        let probe = self.reset_probe.get_or_insert(probe);
+        if probe.resend_timer.take_if_due(ASK_AGAIN_MS, self.now) {
             self.register_without_sessions(link, probed_epoch, id, 0);
         }
     }
 
     pub(super) fn on_epoch_reset_probe_reply(&mut self, reply: &RegisterReply) {
-        let is_answer = |trial: &mut EpochResetProbe| {
-            (reply.epoch, reply.boot) == (trial.probed_epoch.0, self.enrollment.next_proxy_id().0)
+        let is_answer = |probe: &mut EpochResetProbe| {
+            (reply.epoch, reply.boot) == (probe.probed_epoch.0, self.enrollment.next_proxy_id().0)
                 && reply.enrolled != 0
         };
-        let Some(EpochResetProbe { probed_epoch: epoch, .. }) = self.trial.take_if(is_answer)
-        else {
-            return;
-        };
+        let Some(probe) = self.reset_probe.take_if(is_answer) else { return };
+        let epoch = probe.probed_epoch;
         slog::warn!(self.setup.log, "the cluster was put back to an earlier epoch"; "epoch" => epoch.0,
             "before" => self.nodes.cluster_origin_and_epoch().1.0);
         // Otherwise the cluster would wait for the old enrollment until it expires.

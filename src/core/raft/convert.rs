@@ -89,12 +89,8 @@ pub(crate) fn entry_from_raft(entry: &eraftpb::Entry) -> RaftEntry {
 }
 
 pub(crate) fn hard_state_to_raft(state: &RaftHardState) -> eraftpb::HardState {
-    eraftpb::HardState {
-        term: state.term,
-        vote: state.vote,
-        commit: state.commit,
-        ..Default::default()
-    }
+    let RaftHardState { term, vote, commit } = *state;
+    eraftpb::HardState { term, vote, commit, ..Default::default() }
 }
 
 pub(crate) fn hard_state_from_raft(state: &eraftpb::HardState) -> RaftHardState {
@@ -108,11 +104,8 @@ pub fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState 
         numbers.sort_unstable();
         numbers
     };
-    eraftpb::ConfState {
-        voters: numbers(voters),
-        learners: numbers(learners),
-        ..Default::default()
-    }
+    let voters = numbers(voters);
+    eraftpb::ConfState { voters, learners: numbers(learners), ..Default::default() }
 }
 
 /// The members of a snapshot; None if it has no voters, or was taken during a change in two steps, which packmaster
@@ -136,11 +129,8 @@ pub(crate) fn snapshot_to_raft(snapshot: &RaftSnapshot) -> eraftpb::Snapshot {
         term: snapshot.term,
         ..Default::default()
     };
-    eraftpb::Snapshot {
-        data: snapshot.data.clone(),
-        metadata: Some(metadata).into(),
-        ..Default::default()
-    }
+    let data = snapshot.data.clone();
+    eraftpb::Snapshot { data, metadata: Some(metadata).into(), ..Default::default() }
 }
 
 pub(crate) fn snapshot_from_raft(snapshot: &eraftpb::Snapshot) -> RaftSnapshot {
@@ -238,11 +228,10 @@ fn check_snapshot(snapshot: &RaftSnapshot, message: &RaftMessage) -> Result<(), 
     let has_receiver = |members: &eraftpb::ConfState| {
         members.voters.contains(&message.to) || members.learners.contains(&message.to)
     };
-    if members.as_ref().is_some_and(has_receiver) {
-        Ok(())
-    } else {
-        Err(MessageError::OtherMembers(members))
+    if !members.as_ref().is_some_and(has_receiver) {
+        return Err(MessageError::OtherMembers(members));
     }
+    Ok(())
 }
 
 /// Converts a message of raft-rs for sending. An empty snapshot is left out.

@@ -227,9 +227,8 @@ impl Driver {
             .chain(remove.map(|id| (*id, ConfChangeType::RemoveNode)));
         for (node_id, change_type) in changes.collect::<Vec<_>>() {
             let change = ConfChange { node_id, change_type, ..Default::default() };
-            self.raw_node
-                .apply_conf_change(&change)
-                .expect("one member, and at least one voter stays");
+            let applied = self.raw_node.apply_conf_change(&change);
+            applied.expect("one member, and at least one voter stays");
         }
         if self.is_leader() && !self.members.voters.contains(&self.id) {
             self.raw_node.raft.become_follower(self.raw_node.raft.term, 0);
@@ -257,11 +256,12 @@ impl Driver {
     /// Whether a leader's snapshot is in memory but not durable yet. raft-rs would panic if an election started now,
     /// because it would look for entries that the snapshot has replaced.
     pub fn installing(&self) -> bool {
-        let outstanding = self
-            .batch_being_written
-            .as_ref()
-            .is_some_and(|(_, batch)| batch.leader_snapshot_index != 0);
-        outstanding || self.next_batch.leader_snapshot_index != 0
+        self.unstored_batches().any(|batch| batch.leader_snapshot_index != 0)
+    }
+
+    /// The record that is being written, if there is one, and the next one.
+    fn unstored_batches(&self) -> impl Iterator<Item = &PersistBatch> {
+        self.batch_being_written.iter().map(|(_, batch)| batch).chain([&self.next_batch])
     }
 
     /// Takes a message from a peer. The caller has verified the sender.
@@ -439,9 +439,7 @@ impl Driver {
 
     /// Whether the commit index on the disk may be lower than what was applied.
     pub fn is_commit_unstored(&self) -> bool {
-        let mut batches =
-            self.batch_being_written.iter().map(|(_, batch)| batch).chain([&self.next_batch]);
-        batches.any(|batch| batch.record.hard_state.is_some())
+        self.unstored_batches().any(|batch| batch.record.hard_state.is_some())
     }
 
     /// Returns everything that may be done now. Empty if there is nothing new.
@@ -467,11 +465,8 @@ impl Driver {
             panic!("record {number} is durable, but none is at the disk");
         };
         assert_eq!(number, expected, "one record at a time");
-        self.on_readies_durable(
-            batch.last_ready_number,
-            batch.leader_snapshot_index,
-            batch.held_messages,
-        );
+        let PersistBatch { last_ready_number, leader_snapshot_index, held_messages, .. } = batch;
+        self.on_readies_durable(last_ready_number, leader_snapshot_index, held_messages);
         if !self.next_batch.must_sync_before_sending && self.next_batch.last_ready_number != 0 {
             // Readies that came in the meantime and need no record of their own.
             let ready = mem::take(&mut self.next_batch.last_ready_number);
@@ -536,11 +531,7 @@ impl Driver {
         }
         self.raw_node.advance_apply_to(self.applied_index);
 
-        let waits = self
-            .batch_being_written
-            .as_ref()
-            .is_some_and(|(_, batch)| batch.must_sync_before_sending);
-        let free = !waits && !self.next_batch.must_sync_before_sending;
+        let free = self.unstored_batches().all(|batch| !batch.must_sync_before_sending);
         if free || mutant!(RaftSendsEarly) {
             let held = mem::take(&mut self.next_batch.held_messages);
             self.next_batch.last_ready_number = 0;
@@ -613,9 +604,8 @@ fn may_send_before_durable(message: &Message) -> bool {
 
 /// Whether the sender wants to become leader.
 pub fn asks_for_vote(message: &RaftMessage) -> bool {
-    [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote]
-        .iter()
-        .any(|kind| *kind as u32 == message.msg_type)
+    let kinds = [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote];
+    kinds.iter().any(|kind| *kind as u32 == message.msg_type)
 }
 
 fn greatest_member_id(members: &ConfState) -> NodeId {

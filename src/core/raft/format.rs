@@ -104,9 +104,7 @@ fn record_at(file: &[u8], offset: usize, generation: u64) -> RecordAtOffset<'_> 
         return RecordAtOffset::Bad;
     }
     let length = u32_at(header, 0) as usize;
-    let Some(payload) = rest.get(..length) else {
-        return RecordAtOffset::Incomplete;
-    };
+    let Some(payload) = rest.get(..length) else { return RecordAtOffset::Incomplete };
     if crc32c::crc32c(payload) != u32_at(header, 20) {
         return RecordAtOffset::Bad;
     }
@@ -133,58 +131,48 @@ pub fn merge_log_copies<'a>(
     b: &'a [u8],
     generation: u64,
 ) -> Result<MergedLogRecords<'a>, UnreadableRecord> {
+    use RecordAtOffset::{Absent, Bad, Good};
     let mut contents = MergedLogRecords {
         payloads: Vec::new(),
         last_seq: 0,
         end_offset: FILE_HEADER_BYTES,
-        both_intact: true,
+        both_intact: [a, b].iter().all(|file| parse_header_generation(file) == Some(generation)),
     };
-    contents.both_intact =
-        [a, b].iter().all(|file| parse_header_generation(file) == Some(generation));
     loop {
         let wanted = |seq| {
             let next = contents.last_seq.checked_add(1);
             contents.payloads.is_empty() || Some(seq) == next
         };
         let pair = [a, b].map(|file| match record_at(file, contents.end_offset, generation) {
-            RecordAtOffset::Good { seq, .. } if !wanted(seq) => RecordAtOffset::Bad,
+            Good { seq, .. } if !wanted(seq) => Bad,
             at => at,
         });
-        contents.both_intact &= matches!(
-            pair,
-            [RecordAtOffset::Good { .. }, RecordAtOffset::Good { .. }]
-                | [RecordAtOffset::Absent, RecordAtOffset::Absent]
-        );
+        contents.both_intact &= matches!(pair, [Good { .. }, Good { .. }] | [Absent, Absent]);
         match pair {
-            [RecordAtOffset::Good { seq, payload, end }, _]
-            | [_, RecordAtOffset::Good { seq, payload, end }] => {
+            [Good { seq, payload, end }, _] | [_, Good { seq, payload, end }] => {
                 contents.payloads.push(payload);
                 contents.last_seq = seq;
                 contents.end_offset = end;
             }
-            [_, RecordAtOffset::Bad] => {
-                return Err(unreadable_record_error(&contents, "both copies are damaged here"));
-            }
+            [_, Bad] => return Err(contents.damage_at_end("both copies are damaged here")),
             [_, _] => break,
         }
     }
     if contents.payloads.is_empty() {
-        return Err(unreadable_record_error(
-            &contents,
-            "the first record is missing in both copies",
-        ));
+        return Err(contents.damage_at_end("the first record is missing in both copies"));
     }
     if [a, b].iter().any(|file| has_record_after_end(file, &contents, generation)) {
-        return Err(unreadable_record_error(
-            &contents,
-            "both copies are damaged here, and valid records follow",
-        ));
+        return Err(
+            contents.damage_at_end("both copies are damaged here, and valid records follow")
+        );
     }
     Ok(contents)
 }
 
-fn unreadable_record_error(contents: &MergedLogRecords<'_>, why: &'static str) -> UnreadableRecord {
-    UnreadableRecord { offset: contents.end_offset as u64, why }
+impl MergedLogRecords<'_> {
+    fn damage_at_end(&self, why: &'static str) -> UnreadableRecord {
+        UnreadableRecord { offset: self.end_offset as u64, why }
+    }
 }
 
 /// Whether a later record follows the end. Where a length is damaged, the next offset is unknown, so all offsets are

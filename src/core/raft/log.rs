@@ -32,8 +32,7 @@ const DAMAGED_FILE_NAMES: [&str; 2] = ["raft-a.lost", "raft-b.lost"];
 const REWRITE_ABOVE_BYTES: u64 = 1 << 20;
 /// A file is rewritten when it has grown by this factor since the last rewrite.
 const REWRITE_GROWTH_FACTOR: u64 = 4;
-/// Number of calls of `repair_files_if_needed` after which both copies are read back. With two calls per second this takes ten
-/// minutes.
+/// Both copies are read back after this many calls of `repair_files_if_needed`: ten minutes, at two calls per second.
 const FILE_CHECKS_PER_READ_BACK: u32 = 1200;
 
 /// Why the Raft log cannot be read or written.
@@ -190,12 +189,8 @@ impl RaftLog {
             RaftLog::from_files(disk, files, image.clone(), generation, contents.last_seq, end)
         } else {
             repaired = Some(describe_repair(&a, &b, &contents, left_over));
-            RaftLog::write_new_files(
-                disk,
-                image.clone(),
-                newest_header_generation + 1,
-                contents.last_seq + 1,
-            )?
+            let generation = newest_header_generation + 1;
+            RaftLog::write_new_files(disk, image.clone(), generation, contents.last_seq + 1)?
         };
         let LogImage { hard_state, snapshot, entries } = image;
         let entries = entries.into();
@@ -222,17 +217,17 @@ impl RaftLog {
     }
 
     /// Rewrites both copies if one of them has lost its name while this process runs, or if another file has that name;
-    /// returns true then. Every `FILE_CHECKS_PER_READ_BACK` calls it also reads them and rewrites them if either is damaged.
-    /// Otherwise the second copy could be damaged as well before the next start reads them. After an error, every later
-    /// append fails.
+    /// returns true then. Every `FILE_CHECKS_PER_READ_BACK` calls it also reads them and rewrites them if either is
+    /// damaged. Otherwise the second copy could be damaged as well before the next start reads them. After an error,
+    /// every later append fails.
     pub fn repair_files_if_needed(&mut self) -> Result<bool, RaftLogError> {
         if self.has_write_failed {
             return Ok(false);
         }
-        let named =
-            self.files.iter().zip(FILE_NAMES).try_fold(true, |all, (file, name)| {
-                Ok::<_, DiskError>(all && file.is_named(name)?)
-            })?;
+        let mut named = true;
+        for (file, name) in self.files.iter().zip(FILE_NAMES) {
+            named = named && file.is_named(name)?;
+        }
         self.file_check_count += 1;
         let is_read = self.file_check_count.is_multiple_of(FILE_CHECKS_PER_READ_BACK);
         if named && !(is_read && self.is_damaged()) {
@@ -404,10 +399,8 @@ fn describe_repair(
     let b = state(b);
     let records = contents.payloads.len();
     let end = contents.end_offset;
-    format!(
-        "{}: {a}, {}: {b}{unfinished}; {records} records to byte {end}",
-        FILE_NAMES[0], FILE_NAMES[1]
-    )
+    let [name_a, name_b] = FILE_NAMES;
+    format!("{name_a}: {a}, {name_b}: {b}{unfinished}; {records} records to byte {end}")
 }
 
 #[cfg(test)]

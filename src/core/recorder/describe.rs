@@ -49,11 +49,11 @@ fn append_checksum_input(output: &Action, to: &mut Vec<u8>) {
     match output {
         // Encoding the messages of commits a second time would cost too much.
         Action::Send { to: node, message } => match &message.kind {
-            Some(Kind::Append(append)) => data(
-                &[node.0, append.epoch, tip_seq(&append.prev), tip_seq(&append.commit)],
-                &append.transactions,
-                to,
-            ),
+            Some(Kind::Append(append)) => {
+                let numbers =
+                    [node.0, append.epoch, tip_seq(&append.prev), tip_seq(&append.commit)];
+                data(&numbers, &append.transactions, to)
+            }
             Some(Kind::AppendReply(reply)) => {
                 data(&[node.0, reply.epoch, tip_seq(&reply.durable), reply.matched.into()], &[], to)
             }
@@ -91,12 +91,8 @@ pub fn is_routine_input(input: &Input) -> bool {
 pub fn is_routine_action(action: &Action) -> bool {
     match action {
         Action::RaftPersist { record, .. } => record.entries.is_empty(),
-        Action::Disk { work, .. } => {
-            matches!(
-                work,
-                DiskTask::Append { .. } | DiskTask::NoteSynced { .. } | DiskTask::LookAtNames(_)
-            )
-        }
+        Action::Disk { work: DiskTask::Append { .. } | DiskTask::NoteSynced { .. }, .. } => true,
+        Action::Disk { work, .. } => matches!(work, DiskTask::LookAtNames(_)),
         Action::Exit { .. } | Action::StartAgain { .. } => false,
         _ => true,
     }
@@ -105,9 +101,7 @@ pub fn is_routine_action(action: &Action) -> bool {
 pub fn describe_input(input: &Input) -> String {
     match input {
         Input::Tick => "a timer is due".into(),
-        Input::Peer { from, message: received, .. } => {
-            format!("from node {from}: {}", message(received))
-        }
+        Input::Peer { from, message, .. } => format!("from node {from}: {}", peer_message(message)),
         Input::PeerUp { peer } => format!("connected to node {peer}"),
         Input::PeerDown { peer, refused: true } => {
             format!("the port of node {peer} refuses connections")
@@ -146,7 +140,7 @@ pub fn describe_input(input: &Input) -> String {
 
 pub fn describe_action(action: &Action) -> String {
     match action {
-        Action::Send { to, message: sent } => format!("to node {to}: {}", message(sent)),
+        Action::Send { to, message } => format!("to node {to}: {}", peer_message(message)),
         Action::Connect { members, .. } => format!("connect to {} members", members.len()),
         Action::ClientSend { conn, bytes } => format!("to client {conn}: {}", data(bytes)),
         Action::ClientRead { conn, on } => format!("read from client {conn}: {on}"),
@@ -200,7 +194,7 @@ pub fn task(work: &DiskTask) -> String {
     }
 }
 
-fn message(message: &PeerMessage) -> String {
+fn peer_message(message: &PeerMessage) -> String {
     match &message.kind {
         Some(Kind::Beat(heartbeat)) => {
             format!("heartbeat, epoch {}, seq {}", heartbeat.promised, heartbeat.written_seq)
@@ -241,12 +235,11 @@ fn tip_seq(tip: &Option<Tip>) -> u64 {
 }
 
 fn commands(entries: &[RaftEntry]) -> String {
-    let command =
-        |entry: &RaftEntry| Command::decode(&entry.data[..]).ok().and_then(|command| command.kind);
-    entries
-        .iter()
-        .map(|entry| format!(", {} at index {}", variant_name(&command(entry)), entry.index))
-        .collect()
+    let describe = |entry: &RaftEntry| {
+        let kind = Command::decode(&entry.data[..]).ok().and_then(|command| command.kind);
+        format!(", {} at index {}", variant_name(&kind), entry.index)
+    };
+    entries.iter().map(describe).collect()
 }
 
 /// The name of a variant, without its content.

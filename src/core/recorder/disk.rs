@@ -15,7 +15,7 @@ pub fn recorded(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
     Arc::new(RecordedHandle { name: String::new(), real_handle: Some(disk) })
 }
 
-/// A disk or a file whose answers are recorded. In a replay, `real` is None.
+/// A disk or a file whose answers are recorded. In a replay, `real_handle` is None.
 struct RecordedHandle<T: ?Sized> {
     name: String,
     real_handle: Option<Arc<T>>,
@@ -117,10 +117,8 @@ impl Serialize for dyn DiskFile {
 
 impl<'de> Deserialize<'de> for Box<dyn DiskFile> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Ok(Box::new(RecordedHandle::<dyn DiskFile> {
-            name: String::deserialize(from)?,
-            real_handle: None,
-        }))
+        let name = String::deserialize(from)?;
+        Ok(Box::new(RecordedHandle::<dyn DiskFile> { name, real_handle: None }))
     }
 }
 

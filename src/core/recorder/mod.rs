@@ -92,15 +92,10 @@ impl Recorder {
         out: &mut Vec<Action>,
     ) {
         self.step_count += 1;
-        let is_due = self
-            .open_segment
-            .as_ref()
-            .is_none_or(|segment| segment.bytes.len() >= self.bytes_max / 8);
-        if is_due
-            && self.bytes_max > 0
-            && now.mono_us >= self.next_segment_us
-            && core.can_be_recorded()
-        {
+        let open_len = self.open_segment.as_ref().map(|segment| segment.bytes.len());
+        let is_due = open_len.is_none_or(|len| len >= self.bytes_max / 8);
+        let may_begin = self.bytes_max > 0 && now.mono_us >= self.next_segment_us;
+        if is_due && may_begin && core.can_be_recorded() {
             self.begin_segment(core, now);
         }
         let Some(mut open) = self.open_segment.take() else {

@@ -134,7 +134,7 @@ impl Recording {
 fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription), ReplayError> {
     let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
     let (now, input, poll): (Now, Input, PollTiming) = replay_log::decode_next(&mut bytes)?;
-    let input_text = describe::describe_input(&input);
+    let text = describe::describe_input(&input);
     let is_routine = describe::is_routine_input(&input);
     let mut out = Vec::new();
     replay_log::start_replay(bytes);
@@ -154,10 +154,8 @@ fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription),
     let is_routine =
         is_routine && outcome == Outcome::Same && out.iter().all(describe::is_routine_action);
     let actions = out.iter().map(describe::describe_action).collect();
-    Ok((
-        outcome,
-        StepDescription { number: 0, now, gap: 0, input: input_text, actions, is_routine },
-    ))
+    let description = StepDescription { number: 0, now, gap: 0, input: text, actions, is_routine };
+    Ok((outcome, description))
 }
 
 fn take_frame(bytes: &mut Bytes) -> Result<Bytes, ReplayError> {

@@ -19,11 +19,8 @@ impl NodeSelector {
     pub fn add_learned_nodes(&mut self, addresses: impl IntoIterator<Item = String>) {
         for address in addresses.into_iter().take(LEARNED_NODES_MAX) {
             if self.known_nodes.iter().all(|node| node.address != address) {
-                self.known_nodes.push(KnownNode {
-                    address,
-                    is_learned: true,
-                    ..KnownNode::default()
-                });
+                let node = KnownNode { address, is_learned: true, ..KnownNode::default() };
+                self.known_nodes.push(node);
                 self.have_learned_nodes_changed = true;
             }
         }
@@ -40,11 +37,8 @@ impl NodeSelector {
 
     /// The addresses that are not in the configured list.
     pub fn learned_addresses(&self) -> Vec<String> {
-        self.known_nodes
-            .iter()
-            .filter(|node| node.is_learned)
-            .map(|node| node.address.clone())
-            .collect()
+        let learned = self.known_nodes.iter().filter(|node| node.is_learned);
+        learned.map(|node| node.address.clone()).collect()
     }
 
     /// The origin and `learned_addresses`, if that has changed since the last call.
@@ -55,20 +49,16 @@ impl NodeSelector {
 
     /// Takes the cluster that answers first, unless the remembered one answers soon.
     pub(super) fn choose_cluster(&mut self, now: Now) {
-        if self.is_origin_unconfirmed
-            && self.known_nodes.iter().any(|node| node.last_pong.origin == self.origin)
-        {
+        let is_ours = |node: &KnownNode| node.last_pong.origin == self.origin;
+        if self.is_origin_unconfirmed && self.known_nodes.iter().any(is_ours) {
             self.is_origin_unconfirmed = false;
         }
         if !self.is_origin_unconfirmed && !self.origin.is_empty() {
             return;
         }
-        let listed = self
-            .known_nodes
-            .iter()
-            .filter(|node| !node.is_learned)
-            .map(|node| &node.last_pong.origin);
-        let Some(origin) = listed.max().filter(|origin| !origin.is_empty()) else { return };
+        let listed = self.known_nodes.iter().filter(|node| !node.is_learned);
+        let origins = listed.map(|node| &node.last_pong.origin);
+        let Some(origin) = origins.max().filter(|origin| !origin.is_empty()) else { return };
         let since = *self.first_cluster_answer_time.get_or_insert(now);
         if !self.is_origin_unconfirmed || now.since_ms(since) >= REMEMBERED_CLUSTER_MS {
             self.origin = Bytes::copy_from_slice(origin);
@@ -82,7 +72,7 @@ impl NodeSelector {
         let is_ours = |node: &&KnownNode| {
             node.link.is_some() && !self.origin.is_empty() && node.last_pong.origin == self.origin
         };
-        let followed = self.followed.map(|at| &self.known_nodes[at]).filter(is_ours);
+        let followed = self.followed_node().filter(is_ours);
         let believed = followed
             .filter(|node| self.is_followed_node_usable(now) && !node.reported_members.is_empty());
         let (members, mut wanted): (Vec<_>, BTreeSet<String>) = match believed {
@@ -99,7 +89,7 @@ impl NodeSelector {
         let others = members.into_iter().filter(|member| !reached.contains(member.name.as_str()));
         wanted.extend(others.map(|member| member.peer.clone()));
 
-        let followed = self.followed.map(|at| self.known_nodes[at].address.clone());
+        let followed = self.followed_node().map(|node| node.address.clone());
         let is_gone = |node: &mut KnownNode| node.is_learned && !wanted.contains(&node.address);
         let gone: Vec<KnownNode> = self.known_nodes.extract_if(.., is_gone).collect();
         self.have_learned_nodes_changed |= !gone.is_empty();
@@ -112,7 +102,7 @@ impl NodeSelector {
         gone.into_iter().flat_map(|node| node.link).map(|link| link.id).collect()
     }
 
-    /// Updates `reaches_only_other_cluster`. `is_refused`: a node has refused the proxy because their clusters have different names.
+    /// Updates `reaches_only_other_cluster`. `is_refused`: a node has refused the proxy for its cluster's name.
     pub fn update_other_cluster_timer(&mut self, is_refused: bool, now: Now) {
         let best = self.known_nodes.iter().map(|node| self.suitability(node, now)).min();
         let meets_only_others = best == Some(NodeSuitability::OtherCluster)

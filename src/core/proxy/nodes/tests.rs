@@ -135,7 +135,7 @@ fn a_stored_commit_that_waits_for_every_voter_leaves_the_proxy_ready() {
             feed_seq: Seq(0),
         };
         for ms in [0, NO_DATA_TIMEOUT_MS] {
-            progress.check_starved(&pending, Seq(0), Now { mono_us: ms * 1000, wall_us: 0 });
+            progress.update_data_overdue(&pending, Seq(0), Now { mono_us: ms * 1000, wall_us: 0 });
         }
         assert_eq!(progress.is_data_overdue(), !is_oldest_commit_stored);
     }

@@ -26,12 +26,9 @@ impl Driver {
         }
         let asks_for_vote = super::asks_for_vote(message);
         if asks_for_vote && message.log_term >= message.term.max(1) {
-            let what = "term of its last entry";
-            let number = ImplausibleNumber {
-                field: what,
-                peer_value: message.log_term,
-                own_value: message.term,
-            };
+            let field = "term of its last entry";
+            let number =
+                ImplausibleNumber { field, peer_value: message.log_term, own_value: message.term };
             return Err(disbelieved(number));
         }
         if mutant!(FarIndexBelieved) {

@@ -71,14 +71,10 @@ impl RecordedFollowerProgress {
             in_flight_indexes.extend((left.count()..before).map(|_| index));
         }
         let state = PROGRESS_STATES.iter().position(|state| *state == progress.state);
+        let Progress { matched, next_idx, pending_snapshot, committed_index, .. } = *progress;
         RecordedFollowerProgress {
             state: state.expect("all are listed"),
-            progress_indexes: [
-                progress.matched,
-                progress.next_idx,
-                progress.pending_snapshot,
-                progress.committed_index,
-            ],
+            progress_indexes: [matched, next_idx, pending_snapshot, committed_index],
             paused: progress.paused,
             recent_active: progress.recent_active,
             in_flight_indexes,
@@ -86,12 +82,8 @@ impl RecordedFollowerProgress {
     }
 
     fn restore_into(self, progress: &mut Progress) -> Option<()> {
-        [
-            progress.matched,
-            progress.next_idx,
-            progress.pending_snapshot,
-            progress.committed_index,
-        ] = self.progress_indexes;
+        let Progress { matched, next_idx, pending_snapshot, committed_index, .. } = progress;
+        [*matched, *next_idx, *pending_snapshot, *committed_index] = self.progress_indexes;
         progress.state = *PROGRESS_STATES.get(self.state)?;
         progress.paused = self.paused;
         progress.recent_active = self.recent_active;
@@ -139,16 +131,7 @@ impl<'de> Deserialize<'de> for Driver {
 }
 
 fn restore_driver(saved: RecordedDriverState) -> Option<Driver> {
-    let RecordedDriverState {
-        id,
-        voters,
-        learners,
-        greatest_member_id,
-        last_record_number,
-        applied_index,
-        log,
-        ..
-    } = saved;
+    let RecordedDriverState { id, voters, learners, applied_index, log, .. } = saved;
     let members = raft::eraftpb::ConfState { voters, learners, ..Default::default() };
     let log = MemLog::new(
         convert::hard_state_to_raft(&log.hard_state?),
@@ -156,12 +139,8 @@ fn restore_driver(saved: RecordedDriverState) -> Option<Driver> {
         convert::snapshot_to_raft(&log.snapshot?),
         log.entries.iter().map(convert::entry_to_raft).collect(),
     );
-    let mut raw_node = RawNode::new(
-        &raft_config(id, applied_index, saved.election_ticks),
-        log,
-        &replay_log::no_log(),
-    )
-    .ok()?;
+    let config = raft_config(id, applied_index, saved.election_ticks);
+    let mut raw_node = RawNode::new(&config, log, &replay_log::no_log()).ok()?;
     let raft = &mut raw_node.raft;
     raft.state = *ROLES.get(saved.role)?;
     raft.leader_id = saved.leader;
@@ -174,11 +153,11 @@ fn restore_driver(saved: RecordedDriverState) -> Option<Driver> {
     let mut driver = Driver {
         id,
         members,
-        greatest_member_id,
+        greatest_member_id: saved.greatest_member_id,
         raw_node,
         next_batch: PersistBatch::default(),
         batch_being_written: None,
-        last_record_number,
+        last_record_number: saved.last_record_number,
         applied_index,
         out: RaftOutput::default(),
         defers_commit_index_write: false,
