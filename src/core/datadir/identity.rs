@@ -165,10 +165,9 @@ fn format_identity_file(cluster: &str, node: NodeId, known: DiskIdentity) -> Str
 
 /// The text in the copy; None if there is no copy or it is damaged.
 fn parse_checksummed_line(bytes: &[u8]) -> Option<String> {
-    let at = bytes
-        .windows(CHECKSUMMED_LINE_PREFIX.len())
-        .rposition(|there| there == CHECKSUMMED_LINE_PREFIX.as_bytes())?;
-    let copy = str::from_utf8(&bytes[at + CHECKSUMMED_LINE_PREFIX.len()..]).ok()?;
+    let prefix = CHECKSUMMED_LINE_PREFIX.as_bytes();
+    let at = bytes.windows(prefix.len()).rposition(|window| window == prefix)?;
+    let copy = str::from_utf8(&bytes[at + prefix.len()..]).ok()?;
     let (sum, text) = copy.strip_suffix('\n')?.split_once('\t')?;
     let text = text.replace('\t', "\n");
     (u32::from_str_radix(sum, 16).ok()? == crc32c::crc32c(text.as_bytes())).then_some(text)

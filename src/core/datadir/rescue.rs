@@ -178,9 +178,8 @@ pub fn carry_out(
     };
     let position =
         Position { generation: file.generation(), base_hash: file.base_hash(), tip: file.tip() };
-    let state = old
-        .rescued(me.node, &rescue, &position, generation, (index, me.wall_us))
-        .map_err(|error| RescueError::Refused(error.to_string()))?;
+    let rescued = old.rescued(me.node, &rescue, &position, generation, (index, me.wall_us));
+    let state = rescued.map_err(|error| RescueError::Refused(error.to_string()))?;
     write_raft_log(disk, &state, term, index)?;
     promise::write(&**disk, Epoch(rescue.epoch))?;
     let known = DiskIdentity { disk_uuid: id, born: false, mended: false };
@@ -203,9 +202,8 @@ fn move_old_cluster_aside(
     // A node removes files of later generations than its own, as leftovers of a pack.
     let own = generation_of(&rescue.file);
     let is_later = |name: &String| *name != rescue.file && generation_of(name) >= own;
-    let files =
-        disk.list()?.into_iter().filter(|name| generation_of(name).is_some() && is_later(name));
-    for name in files {
+    let data_files = disk.list()?.into_iter().filter(|name| generation_of(name).is_some());
+    for name in data_files.filter(is_later) {
         disk.rename(&name, &format!("{prefix}{name}"))?;
     }
     if disk.read_link(CURRENT)?.as_ref() == Some(&rescue.file) {
@@ -280,20 +278,14 @@ fn write_raft_log(
 ) -> Result<(), RescueError> {
     let (mut raft_log, _) = RaftLog::replace_lost_log(disk.clone(), false)?;
     let numbers = |ids: Vec<NodeId>| ids.into_iter().map(|id| id.0).collect();
-    let conf_state = pb::RaftConfState {
-        voters: numbers(state.raft_voters()),
-        learners: numbers(state.raft_learners()),
-        ..Default::default()
-    };
+    let voters = numbers(state.raft_voters());
+    let learners = numbers(state.raft_learners());
+    let conf_state = pb::RaftConfState { voters, learners, ..Default::default() };
     let place = pb::SnapshotPlace { raft_index: index, raft_term: term };
     let data = [state.encode(), place.encode_to_vec()].concat().into();
-    let snapshot = pb::RaftSnapshot { data, conf_state: Some(conf_state), index, term };
-    let hard_state = pb::RaftHardState { term, vote: 0, commit: index };
-    let record = pb::RaftRecord {
-        hard_state: Some(hard_state),
-        snapshot: Some(snapshot),
-        ..Default::default()
-    };
+    let snapshot = Some(pb::RaftSnapshot { data, conf_state: Some(conf_state), index, term });
+    let hard_state = Some(pb::RaftHardState { term, vote: 0, commit: index });
+    let record = pb::RaftRecord { hard_state, snapshot, ..Default::default() };
     Ok(raft_log.append(&record)?)
 }
 

@@ -27,7 +27,7 @@ pub(super) fn refusal_from_error(error: impl std::fmt::Display) -> RescueRefusal
 pub struct Survivor {
     /// Its directory or its address, as given.
     pub location: String,
-    /// The node's name, or `place` if the name is not known.
+    /// The node's name, or `location` if the name is not known.
     pub name: String,
     /// The last transaction up to which its data file verifies. None if there is no usable file.
     pub tip: Option<Tip>,
@@ -143,17 +143,14 @@ pub fn survivor_from_status(place: &str, status: &Status) -> Survivor {
         offset: own.offset,
         chain: Chain::default(),
     });
-    let has_no_votes = own
-        .filter(|own| own.has_no_votes)
-        .map(|_| "its disk is new, or has lost its Raft log".to_owned());
-    let troubles = own.and_then(|own| own.quarantined.clone()).into_iter().chain(has_no_votes);
+    let without_votes = own.filter(|own| own.has_no_votes);
+    let has_no_votes =
+        without_votes.map(|_| "its disk is new, or has lost its Raft log".to_owned());
+    let problems = own.and_then(|own| own.quarantined.clone()).into_iter().chain(has_no_votes);
     // A master that has lost its voters still reports that it is serving.
-    let in_step = cluster
-        .data_voters
-        .iter()
-        .filter(|name| status.node(name).is_some_and(|node| node.in_step));
-    let has_majority =
-        2 * in_step.count() > cluster.data_voters.len() && status.raft_leader.is_some();
+    let voters = &cluster.data_voters;
+    let in_step = voters.iter().filter(|name| status.node(name).is_some_and(|node| node.in_step));
+    let has_majority = 2 * in_step.count() > voters.len() && status.raft_leader.is_some();
     let works =
         status.phase == ElectionPhaseStatus::Open && status.master.is_some() && has_majority;
     Survivor {
@@ -163,7 +160,7 @@ pub fn survivor_from_status(place: &str, status: &Status) -> Survivor {
         generation: Generation(own.map_or(0, |own| own.generation)),
         tip_time: own.and_then(|own| own.tip_time.clone()),
         newest_known_epoch: Epoch(status.epoch),
-        problems: troubles.collect(),
+        problems: problems.collect(),
         orphan_files: Vec::new(),
         greatest_known_seq: Seq(0),
         cluster_knowledge: Some(cluster),
@@ -176,21 +173,21 @@ pub fn survivor_from_status(place: &str, status: &Status) -> Survivor {
 }
 
 fn read_stopped_node(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRefusal> {
-    let mut troubles = Vec::new();
+    let mut problems = Vec::new();
     let known = identity::read_cluster_and_node(disk)
         .map_err(|error| refusal_from_error(format!("{place}: {error}")))?;
     let (cluster_name, node) = known.unzip();
     if node.is_none() {
-        troubles.push("its identity is lost".to_owned());
+        problems.push("its identity is lost".to_owned());
     }
     let has_pending_rescue = rescue::read_decision(disk).map_err(refusal_from_error)?.is_some();
     let state = rescue::last_state(disk, "").map_err(refusal_from_error)?.map(|(state, ..)| state);
     if state.is_none() {
-        troubles.push("its Raft log is lost".to_owned());
+        problems.push("its Raft log is lost".to_owned());
     }
     let promised = promise::read_without_syncing(disk).map_err(refusal_from_error)?;
     if promised.is_none() {
-        troubles.push("its promise is lost".to_owned());
+        problems.push("its promise is lost".to_owned());
     }
     for (mark, what) in [
         (RECOVERING, "it had lost data that it had acknowledged"),
@@ -198,7 +195,7 @@ fn read_stopped_node(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRef
         (AMNESIAC, "its disk was an older copy"),
     ] {
         if disk.exists(mark).map_err(refusal_from_error)? {
-            troubles.push(what.to_owned());
+            problems.push(what.to_owned());
         }
     }
     let lost = loss::read(disk, promised.unwrap_or_default()).map_err(refusal_from_error)?;
@@ -211,7 +208,7 @@ fn read_stopped_node(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRef
     let (file, shelf) = open_best_data_file(disk, &mut of_file, &mut greatest_known_seq)?;
     // A witness has data only if an administrator has put a backup there.
     if !is_witness || shelf.is_some() {
-        troubles.append(&mut of_file);
+        problems.append(&mut of_file);
     }
     let tip = shelf.as_ref().map(Shelf::tip);
     let own = node.and_then(|node| state.as_ref()?.member(node));
@@ -227,7 +224,7 @@ fn read_stopped_node(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRef
         generation: files.shelf.as_ref().map_or(Generation(0), Shelf::generation),
         tip_time: files.shelf.as_ref().and_then(|shelf| rfc3339(shelf.last_time_us())),
         newest_known_epoch: epochs.into_iter().flatten().max().unwrap_or_default(),
-        problems: troubles,
+        problems,
         orphan_files: list_orphan_files(disk).map_err(refusal_from_error)?,
         greatest_known_seq,
         cluster_knowledge: files.last_cluster_state.as_ref().map(cluster_knowledge_from_state),
@@ -270,29 +267,28 @@ fn cluster_knowledge_from_state(state: &State) -> ClusterKnowledge {
 /// Opens the current data file or, if that is lost or has no objects, the other file with the newest tip.
 fn open_best_data_file(
     disk: &dyn Disk,
-    troubles: &mut Vec<String>,
+    problems: &mut Vec<String>,
     had: &mut Seq,
 ) -> Result<(String, Option<Shelf>), RescueRefusal> {
     let link = disk.read_link(CURRENT).map_err(refusal_from_error)?;
     let current = link.unwrap_or_else(|| CURRENT.to_owned());
     if disk.exists(&current).map_err(refusal_from_error)? {
-        match open_and_report_damage(disk, &current, troubles, had) {
+        match open_and_report_damage(disk, &current, problems, had) {
             Ok(shelf) if !shelf.is_blank() => return Ok((current, Some(shelf))),
-            Ok(_) => troubles.push(format!("{current} has no objects")),
+            Ok(_) => problems.push(format!("{current} has no objects")),
             Err(ShelfError::Io(error)) if error.is_permission_denied() => {
-                return Err(refusal_from_error(format!(
-                    "{error}. Run this command as a user who can read that file"
-                )));
+                let why = format!("{error}. Run this command as a user who can read that file");
+                return Err(RescueRefusal(why));
             }
-            Err(error) => troubles.push(format!("{current}: {error}")),
+            Err(error) => problems.push(format!("{current}: {error}")),
         }
     } else {
-        troubles.push(format!("{current} is missing"));
+        problems.push(format!("{current} is missing"));
     }
     let names = disk.list().map_err(refusal_from_error)?;
     let others = names.into_iter().filter(|name| *name != current && generation_of(name).is_some());
     let opened = others
-        .filter_map(|name| Some((open_and_report_damage(disk, &name, troubles, had).ok()?, name)));
+        .filter_map(|name| Some((open_and_report_damage(disk, &name, problems, had).ok()?, name)));
     let best = opened.max_by_key(|(shelf, _)| shelf.tip().order());
     Ok(best.map_or((current, None), |(shelf, name)| (name, Some(shelf))))
 }
@@ -300,13 +296,13 @@ fn open_best_data_file(
 fn open_and_report_damage(
     disk: &dyn Disk,
     name: &str,
-    troubles: &mut Vec<String>,
+    problems: &mut Vec<String>,
     had: &mut Seq,
 ) -> Result<Shelf, ShelfError> {
     let (OpenedShelf { shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
     // A transaction torn by a crash was never acknowledged.
     if let (Some(torn), Some(damage)) = (torn, damage) {
-        troubles.push(format!("{name} is damaged from byte {} on: {damage}", torn.offset));
+        problems.push(format!("{name} is damaged from byte {} on: {damage}", torn.offset));
         let end = shelf::end_tip(&*disk.open(name)?)?;
         *had = end.map_or(*had, |end| end.seq.max(*had));
     }

@@ -96,9 +96,8 @@ impl Survivors {
         for other in others() {
             let shelf = other.stopped_files().and_then(|directory| directory.shelf.as_ref());
             if let (Some(shelf), Some(own)) = (shelf, own) {
-                for lost in find_missing_transactions(own, shelf, &other.name)
-                    .map_err(refusal_from_error)?
-                {
+                let missing = find_missing_transactions(own, shelf, &other.name);
+                for lost in missing.map_err(refusal_from_error)? {
                     greatest = greatest.max(lost.meta.seq);
                     let is_known = transactions.iter().any(|known| known.meta == lost.meta);
                     if !is_known && lost.meta.kind == TransactionKind::Commit {
@@ -114,11 +113,8 @@ impl Survivors {
         let had = self.survivors.iter().map(|node| node.greatest_known_seq);
         let seqs = newer.map(|tip| tip.seq).chain(had).max().unwrap_or_default();
         let unavailable_tx_count = seqs.0.saturating_sub(greatest.0);
-        Ok(MissingData {
-            transactions,
-            unavailable_tx_count,
-            why_more_may_be_lost: self.why_more_may_be_lost(),
-        })
+        let why_more_may_be_lost = self.why_more_may_be_lost();
+        Ok(MissingData { transactions, unavailable_tx_count, why_more_may_be_lost })
     }
 
     /// Builds the decision to create a new cluster from `chosen`. New oids begin `oids_ahead` after the known oids.
@@ -129,16 +125,11 @@ impl Survivors {
         oids_ahead: u64,
     ) -> Result<Rescue, RescueRefusal> {
         let Some(StoppedNodeFiles { file, shelf: Some(shelf), .. }) = chosen.stopped_files() else {
-            return Err(refusal_from_error(format!(
-                "{} is not a directory with a usable data file",
-                chosen.location
-            )));
+            let why = format!("{} is not a directory with a usable data file", chosen.location);
+            return Err(RescueRefusal(why));
         };
-        let states = || {
-            self.survivors
-                .iter()
-                .filter_map(|other| other.stopped_files()?.last_cluster_state.as_ref())
-        };
+        let stopped = || self.survivors.iter().filter_map(Survivor::stopped_files);
+        let states = || stopped().filter_map(|files| files.last_cluster_state.as_ref());
         let epoch =
             self.survivors.iter().map(|other| other.newest_known_epoch).max().unwrap_or_default();
         let oids = states().map(State::oid_limit).chain([shelf.next_free()]).max();
@@ -269,9 +260,8 @@ impl MissingData {
             let more = if count == 0 { "" } else { "; there may be more" };
             let _ = write!(text, "{more}: {why}");
         }
-        for MissingTransaction { meta, objects, survivor_name: at } in
-            self.transactions.iter().take(LISTED_TRANSACTIONS_MAX)
-        {
+        let listed = self.transactions.iter().take(LISTED_TRANSACTIONS_MAX);
+        for MissingTransaction { meta, objects, survivor_name: at } in listed {
             let time = rfc3339(meta.time_us).unwrap_or_default();
             let seq = meta.seq;
             let id = meta.commit_id;
@@ -293,12 +283,13 @@ impl MissingData {
 
     /// Describes the loss as JSON, for scripts.
     pub fn to_json(&self) -> serde_json::Value {
-        let lost = |missing: &MissingTransaction| {
-            json!({"seq": missing.meta.seq.0, "epoch": missing.meta.epoch.0, "time": rfc3339(missing.meta.time_us),
-                "commit_id": missing.meta.commit_id.to_string(), "objects": missing.objects, "only_on": missing.survivor_name})
+        let lost = |MissingTransaction { meta, objects, survivor_name }: &MissingTransaction| {
+            json!({"seq": meta.seq.0, "epoch": meta.epoch.0, "time": rfc3339(meta.time_us),
+                "commit_id": meta.commit_id.to_string(), "objects": objects, "only_on": survivor_name})
         };
         let transactions: Vec<_> = self.transactions.iter().map(lost).collect();
-        json!({"accept_loss": self.figure_to_accept(), "transactions": transactions, "more": self.unavailable_tx_count, "may_be_more": self.why_more_may_be_lost})
+        json!({"accept_loss": self.figure_to_accept(), "transactions": transactions,
+            "more": self.unavailable_tx_count, "may_be_more": self.why_more_may_be_lost})
     }
 }
 
@@ -323,11 +314,8 @@ fn find_missing_transactions(
             let bytes = bytes.expect("a verified file");
             let parsed = parse(bytes).expect("a verified file");
             let objects = parsed.records.len();
-            lost.push(MissingTransaction {
-                meta: parsed.meta,
-                objects,
-                survivor_name: at.to_owned(),
-            });
+            let survivor_name = at.to_owned();
+            lost.push(MissingTransaction { meta: parsed.meta, objects, survivor_name });
             offset += bytes.len() as u64;
         }
     }

@@ -100,21 +100,17 @@ impl BaseBlockHashes {
 /// Computes the list of block hashes from consecutive bytes of a base.
 pub struct BlockHasher {
     block_bytes: u64,
+    /// Bytes hashed so far.
     done: u64,
-    current_block_hasher: Sha1,
-    finished_block_hashes: Vec<Hash>,
+    block_hasher: Sha1,
+    hashes: Vec<Hash>,
 }
 
 impl BlockHasher {
     /// Begins at the start of a base. Panics if `block_bytes` is 0.
     pub fn new(block_bytes: u64) -> BlockHasher {
         assert!(block_bytes > 0, "blocks without bytes");
-        BlockHasher {
-            block_bytes,
-            done: 0,
-            current_block_hasher: Sha1::new(),
-            finished_block_hashes: Vec::new(),
-        }
+        BlockHasher { block_bytes, done: 0, block_hasher: Sha1::new(), hashes: Vec::new() }
     }
 
     /// Hashes the next bytes, which need not end at a block's boundary.
@@ -122,10 +118,10 @@ impl BlockHasher {
         while !bytes.is_empty() {
             let room = self.block_bytes - self.done % self.block_bytes;
             let (now, later) = bytes.split_at(bytes.len().min(room as usize));
-            self.current_block_hasher.update(now);
+            self.block_hasher.update(now);
             self.done += now.len() as u64;
             if now.len() as u64 == room {
-                self.finished_block_hashes.push(self.current_block_hasher.finalize_reset().into());
+                self.hashes.push(self.block_hasher.finalize_reset().into());
             }
             bytes = later;
         }
@@ -134,9 +130,9 @@ impl BlockHasher {
     /// Ends the list. Remaining bytes become a short last block.
     pub fn finish(mut self) -> BaseBlockHashes {
         if !self.done.is_multiple_of(self.block_bytes) {
-            self.finished_block_hashes.push(self.current_block_hasher.finalize().into());
+            self.hashes.push(self.block_hasher.finalize().into());
         }
-        let BlockHasher { block_bytes, done, finished_block_hashes: hashes, .. } = self;
+        let BlockHasher { block_bytes, done, hashes, .. } = self;
         BaseBlockHashes { base_len: done, block_bytes, hashes }
     }
 }
@@ -189,7 +185,7 @@ impl PartialHashList {
         Ok(self.next_missing() == self.count)
     }
 
-    /// Returns the complete list. To be called when `take` has returned true.
+    /// Returns the complete list. To be called when `add_hashes` has returned true.
     pub fn into_complete_list(self) -> BaseBlockHashes {
         let PartialHashList { base_len, block_bytes, received_hashes: hashes, .. } = self;
         BaseBlockHashes { base_len, block_bytes, hashes }
@@ -244,7 +240,7 @@ pub struct CheckCopyJob {
 }
 
 impl CheckCopyJob {
-    /// Prepares to compare the file `name` with the hashes in `blocks`.
+    /// Prepares to compare the file with the expected hashes.
     pub fn new(file_name: String, expected_hashes: Arc<BaseBlockHashes>) -> CheckCopyJob {
         CheckCopyJob { file_name, expected_hashes, file: None, is_block_valid: Vec::new() }
     }
@@ -269,9 +265,8 @@ impl CheckCopyJob {
         }
         let done = self.is_block_valid.len() as u64;
         if done < blocks.count() {
-            return Ok(JobStepResult::More {
-                permille: scale_progress(0, 1000, done, blocks.count()),
-            });
+            let permille = scale_progress(0, 1000, done, blocks.count());
+            return Ok(JobStepResult::More { permille });
         }
         file.sync()?;
         let have = std::mem::take(&mut self.is_block_valid);

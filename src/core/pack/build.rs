@@ -31,7 +31,7 @@ const MAP_SLOTS_MAX: u64 = 1 << 32;
 const BASE_LENGTH_OFFSET: u64 = 8;
 const FIRST_RECORD_OFFSET: u64 = 16;
 
-/// The job that writes the base of `generation` at (P, F) into the file `to`.
+/// The job that writes the base of `generation` at (P, F) into the file `output_name`.
 pub struct BuildBaseJob {
     generation: Generation,
     output_name: String,
@@ -84,7 +84,7 @@ enum BuildStage {
 struct BaseReadBackHasher {
     file_hasher: Sha1,
     block_hasher: Option<BlockHasher>,
-    /// The value that `whole` must have, as computed by the second pass of a restore.
+    /// The value that `file_hasher` must have, as computed by the second pass of a restore.
     expected_hash: Option<Chain>,
 }
 
@@ -138,9 +138,8 @@ impl BuildBaseJob {
     }
 
     fn starting_with(stage: BuildStage, output_name: String) -> BuildBaseJob {
-        let generation = Generation(0);
         BuildBaseJob {
-            generation,
+            generation: Generation(0),
             output_name,
             hash_block_bytes: None,
             bytes_read_before_writing: 0,
@@ -163,8 +162,10 @@ impl BuildBaseJob {
             BuildStage::Mark(mark) => mark.bytes_read(),
             BuildStage::Walk(base, _)
             | BuildStage::Rest(base, _)
-            | BuildStage::Map { base, .. } => self.bytes_read_before_writing + base.moved(),
-            BuildStage::Hash { base, at, .. } => self.bytes_read_before_writing + base.moved() + at,
+            | BuildStage::Map { base, .. } => self.bytes_read_before_writing + base.io_bytes(),
+            BuildStage::Hash { base, at, .. } => {
+                self.bytes_read_before_writing + base.io_bytes() + at
+            }
         }
     }
 
@@ -256,13 +257,8 @@ impl BuildBaseJob {
                 let MarkResult { kept, dead, source_scan: history, .. } = marked;
                 let history = history.expect("this job has made the mark");
                 self.bytes_read_before_writing = mark.bytes_read();
-                self.begin_walk_from_root(BaseWriter::create(
-                    history,
-                    Some(kept),
-                    dead,
-                    disk,
-                    &self.output_name,
-                )?);
+                let base = BaseWriter::create(history, Some(kept), dead, disk, &self.output_name)?;
+                self.begin_walk_from_root(base);
                 Ok(500)
             }
             JobStepResult::More { permille } => {
@@ -366,11 +362,8 @@ impl BuildBaseJob {
             }
         }
         let reader = Reader::new(base.output.file.clone(), base.output.end());
-        let hash = BaseReadBackHasher {
-            file_hasher: Sha1::new(),
-            block_hasher: self.hash_block_bytes.map(BlockHasher::new),
-            expected_hash,
-        };
+        let block_hasher = self.hash_block_bytes.map(BlockHasher::new);
+        let hash = BaseReadBackHasher { file_hasher: Sha1::new(), block_hasher, expected_hash };
         self.stage = BuildStage::Hash { base, hash, reader, at: 0 };
         Ok(900)
     }
@@ -401,13 +394,7 @@ impl BuildBaseJob {
             return Err(JobError::BuildsDiffer);
         }
         let generation = self.has_seal.then_some(self.generation);
-        Ok(Ok(base.seal_and_sync(
-            before,
-            hash.block_hasher,
-            generation,
-            self.restore_params,
-            disk,
-        )?))
+        base.seal_and_sync(before, hash.block_hasher, generation, self.restore_params, disk).map(Ok)
     }
 }
 
@@ -419,18 +406,12 @@ impl BaseWriter {
         disk: &dyn Disk,
         to: &str,
     ) -> Result<BaseWriter, JobError> {
-        let mut out = PackOutputWriter::new(disk.create(to)?);
-        out.push(PREFIX)?;
-        out.push(&[0; 8])?;
+        let mut output = PackOutputWriter::new(disk.create(to)?);
+        output.push(PREFIX)?;
+        output.push(&[0; 8])?;
         let record_reader = history.record_reader();
-        Ok(BaseWriter {
-            history,
-            record_reader,
-            kept_oids,
-            removed_oids,
-            output: out,
-            index: OidMap::new(),
-        })
+        let index = OidMap::new();
+        Ok(BaseWriter { history, record_reader, kept_oids, removed_oids, output, index })
     }
 
     /// Begins the second pass. It shares the source's index with the first, but each read checks the record's oid.
@@ -456,7 +437,8 @@ impl BaseWriter {
         }
     }
 
-    fn moved(&self) -> u64 {
+    /// Bytes read and written so far.
+    fn io_bytes(&self) -> u64 {
         self.record_reader.bytes_read + self.output.output_file_bytes()
     }
 
@@ -476,12 +458,10 @@ impl BaseWriter {
         disk: &dyn Disk,
     ) -> Result<FinishedBase, JobError> {
         let (cut, time_us) = past.map_or(self.history.tip(), |past| (past.cut, past.time_us));
-        let mark = |past: RestoreBuildParams| {
-            TxMeta::restore_mark(past.state.map_or(Seq(0), |(seq, _)| seq))
-        };
+        let restored_seq = past.map(|past| past.state.map_or(Seq(0), |(seq, _)| seq));
         let mut chain = before;
         if let Some(generation) = generation {
-            let commit_id = past.map_or(CommitId::NONE, mark);
+            let commit_id = restored_seq.map_or(CommitId::NONE, TxMeta::restore_mark);
             let meta = TxMeta { commit_id, ..shelf::seal_meta(generation, cut, time_us) };
             let seal = shelf::build(&before, &meta, &[]);
             self.output.push(&seal.bytes)?;

@@ -11,7 +11,9 @@ use roaring::RoaringTreemap;
 
 use super::JobError;
 use super::walk::{IndexedRecordReader, ReachabilityWalk, for_each_record, index_record_offsets};
-use crate::shelf::{Moment, OffsetMap, OidMap, Scan, ScanResumePoint, ScanStepResult, refs};
+use crate::shelf::{
+    Moment, OffsetMap, OidMap, Scan, ScanItem, ScanResumePoint, ScanStepResult, refs,
+};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Oid;
 
@@ -52,9 +54,8 @@ impl ObjectLocations {
     ) -> Result<ObjectLocations, JobError> {
         let file = scan.file();
         let mut record_offsets = OidMap::new();
-        while let ScanStepResult::More = scan.step(READ_BYTES_PER_STEP, &mut |found| {
-            index_record_offsets(&mut record_offsets, &found)
-        })? {
+        let mut index = |found: ScanItem<'_>| index_record_offsets(&mut record_offsets, &found);
+        while let ScanStepResult::More = scan.step(READ_BYTES_PER_STEP, &mut index)? {
             progress(scan.position().0, scan.position().1);
         }
         let scan_end = scan.reached().unwrap_or_default();
@@ -179,9 +180,8 @@ struct ContiguousWriteBuffer<'a> {
 
 impl ContiguousWriteBuffer<'_> {
     fn push(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        if offset != self.start_offset + self.bytes.len() as u64
-            || self.bytes.len() >= WRITE_BUFFER_BYTES
-        {
+        let buffered_end = self.start_offset + self.bytes.len() as u64;
+        if offset != buffered_end || self.bytes.len() >= WRITE_BUFFER_BYTES {
             self.flush()?;
             self.start_offset = offset;
         }

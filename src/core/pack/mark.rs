@@ -70,7 +70,7 @@ enum MarkStage {
 impl MarkJob {
     /// A mark with P = F.
     pub fn new(file: String, p: Seq) -> MarkJob {
-        MarkJob::starting_with(file, p, p, MarkStage::Start)
+        MarkJob::between(file, p, p)
     }
 
     /// A mark at (P, F).
@@ -79,16 +79,11 @@ impl MarkJob {
         MarkJob::starting_with(file, p, f, MarkStage::Start)
     }
 
-    fn starting_with(
-        file_name: String,
-        root_walk_seq: Seq,
-        cut_seq: Seq,
-        stage: MarkStage,
-    ) -> MarkJob {
+    fn starting_with(file_name: String, p: Seq, f: Seq, stage: MarkStage) -> MarkJob {
         MarkJob {
             file_name,
-            root_walk_seq,
-            cut_seq,
+            root_walk_seq: p,
+            cut_seq: f,
             reached_bytes: 0,
             touched_bytes: 0,
             earlier_mark_read_bytes: 0,
@@ -111,11 +106,8 @@ impl MarkJob {
         let reached_bytes = marked.reachable_bytes;
         let earlier_mark_read_bytes = history.read_and_total_bytes().0;
         let stage = MarkStage::ReadOn(history, marked.reachable_oids);
-        MarkJob {
-            reached_bytes,
-            earlier_mark_read_bytes,
-            ..MarkJob::starting_with(file, marked.p, f, stage)
-        }
+        let job = MarkJob::starting_with(file, marked.p, f, stage);
+        MarkJob { reached_bytes, earlier_mark_read_bytes, ..job }
     }
 
     pub(super) fn bytes_read(&self) -> u64 {
@@ -125,21 +117,16 @@ impl MarkJob {
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let permille = match std::mem::replace(&mut self.stage, MarkStage::Over) {
             MarkStage::Start => {
+                let name = &self.file_name;
+                let until = self.root_walk_seq;
                 let history = match self.damage_map.take() {
-                    Some(damage_map) => IndexBuildingScan::skipping_damage(
-                        disk,
-                        &self.file_name,
-                        self.root_walk_seq,
-                        damage_map,
-                    )?,
-                    None => {
-                        IndexBuildingScan::new(disk, &self.file_name, Some(self.root_walk_seq))?
-                    }
+                    Some(map) => IndexBuildingScan::skipping_damage(disk, name, until, map)?,
+                    None => IndexBuildingScan::new(disk, name, Some(until))?,
                 };
                 self.stage = MarkStage::Read(Box::new(history));
                 0
             }
-            MarkStage::Read(history) => self.read(history)?,
+            MarkStage::Read(history) => self.read_up_to_root_walk(history)?,
             MarkStage::Reach(history, walk, records) => {
                 self.walk_from_root(history, walk, records)?
             }
@@ -155,7 +142,10 @@ impl MarkJob {
         Ok(JobStepResult::More { permille })
     }
 
-    fn read(&mut self, mut history: Box<IndexBuildingScan>) -> Result<u32, JobError> {
+    fn read_up_to_root_walk(
+        &mut self,
+        mut history: Box<IndexBuildingScan>,
+    ) -> Result<u32, JobError> {
         let reached = history.step()?;
         let (part, whole) = history.read_and_total_bytes();
         self.total_read_bytes = part;
@@ -230,17 +220,18 @@ impl MarkJob {
         let reachable_bytes = self.reached_bytes;
         let kept_bytes = reachable_bytes + self.touched_bytes;
         let MarkJob { root_walk_seq: p, cut_seq: f, .. } = *self;
-        let history = Some(history);
-        Ok(Some(MarkResult {
+        let source_scan = Some(history);
+        let marked = MarkResult {
             p,
             f,
             kept,
             dead,
             kept_bytes,
-            source_scan: history,
+            source_scan,
             reachable_oids,
             reachable_bytes,
-        }))
+        };
+        Ok(Some(marked))
     }
 
     fn update_read_bytes(&mut self, history: &IndexBuildingScan, records: &IndexedRecordReader) {

@@ -10,7 +10,8 @@ const IDLE_CREDIT_US_MAX: u64 = 200_000;
 pub struct JobRateLimiter {
     bytes_per_second: u64,
     since_us: u64,
-    bytes_at_window_start: u64,
+    /// Bytes that the job had read and written at `since_us`.
+    bytes_before: u64,
 }
 
 impl JobRateLimiter {
@@ -18,21 +19,18 @@ impl JobRateLimiter {
     /// per second, 0 for unlimited.
     pub fn wait_us(&mut self, now_us: u64, moved: u64, rate: u64) -> u64 {
         if rate != self.bytes_per_second {
-            *self = JobRateLimiter {
-                bytes_per_second: rate,
-                since_us: now_us,
-                bytes_at_window_start: moved,
-            };
+            *self =
+                JobRateLimiter { bytes_per_second: rate, since_us: now_us, bytes_before: moved };
         }
         if rate == 0 {
             return 0;
         }
-        let took_us = u128::from(moved.saturating_sub(self.bytes_at_window_start)) * 1_000_000
-            / u128::from(rate);
+        let took_us =
+            u128::from(moved.saturating_sub(self.bytes_before)) * 1_000_000 / u128::from(rate);
         let due_us = self.since_us.saturating_add(u64::try_from(took_us).unwrap_or(u64::MAX));
         if now_us > due_us.saturating_add(IDLE_CREDIT_US_MAX) {
             self.since_us = now_us - IDLE_CREDIT_US_MAX;
-            self.bytes_at_window_start = moved;
+            self.bytes_before = moved;
         }
         due_us.saturating_sub(now_us)
     }

@@ -97,29 +97,24 @@ impl DamageSkippingScan {
             let blocks = damage_map.blocks.len() as u64;
             return Err(JobError::TooDamaged { name, blocks });
         }
-        let mut blocks = BTreeMap::new();
+        let original_len = damage_map.file_len;
+        let mut damaged_block_bytes = BTreeMap::new();
         for block in &damage_map.blocks {
-            let len = CHECK_BLOCK.min(damage_map.file_len.saturating_sub(*block));
-            blocks.insert(*block, read_unchecked(&*file, *block, len as usize)?);
+            let len = CHECK_BLOCK.min(original_len.saturating_sub(*block));
+            damaged_block_bytes.insert(*block, read_unchecked(&*file, *block, len as usize)?);
         }
-        let file: Arc<dyn DiskFile> = Arc::new(ReadOnlyFileAdapter(DamageSnapshotFile {
-            file,
-            damaged_block_bytes: blocks,
-            original_len: damage_map.file_len,
-        }));
-        let stage =
-            DamageScanStage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base_tip.offset)));
+        let snapshot = DamageSnapshotFile { file, damaged_block_bytes, original_len };
+        let file: Arc<dyn DiskFile> = Arc::new(ReadOnlyFileAdapter(snapshot));
+        let scan = Scan::up_to(file.clone(), damage_map.base_tip.offset);
+        let stage = DamageScanStage::Base(Box::new(scan));
         let unverifiable_ranges = UnverifiableByteRanges::default();
         Ok(DamageSkippingScan { damage_map, file, stage, unverifiable_ranges, furthest_offset: 0 })
     }
 
     /// The scan that continues after the damage. Its file must only be read where nothing is lost.
     pub fn scan_after_damage(&self) -> Result<Scan, JobError> {
-        Ok(self.scan_from(
-            self.damage_map.tip_after_damage(),
-            self.damage_map.time_after_damage_us,
-            self.file.len()?,
-        ))
+        let tip = self.damage_map.tip_after_damage();
+        Ok(self.scan_from(tip, self.damage_map.time_after_damage_us, self.file.len()?))
     }
 
     pub fn position(&self) -> u64 {
@@ -210,11 +205,10 @@ impl DamageSkippingScan {
             index.insert(Oid(oid), at);
             at = (at + 8).saturating_add(len);
         }
-        Ok(if at < reader.end() {
-            DamageScanStage::BaseRecords { reader, at }
-        } else {
-            self.stage_before_gap(0)
-        })
+        if at < reader.end() {
+            return Ok(DamageScanStage::BaseRecords { reader, at });
+        }
+        Ok(self.stage_before_gap(0))
     }
 
     fn index_offset_map_block(
@@ -226,9 +220,8 @@ impl DamageSkippingScan {
             return Ok(self.stage_before_gap(0));
         };
         let slots = self.damage_map.offset_map.read_slot_block(&*self.file, block)?;
-        for (nth, oid) in
-            oids.enumerate().filter(|(_, oid)| self.damage_map.base_oids.contains(*oid))
-        {
+        let base_oids = &self.damage_map.base_oids;
+        for (nth, oid) in oids.enumerate().filter(|(_, oid)| base_oids.contains(*oid)) {
             index.insert(Oid(oid), slots.as_ref().map_or(LOST_RECORD_OFFSET, |slots| slots[nth]));
         }
         Ok(DamageScanStage::Map { block: block + 1 })
@@ -251,11 +244,10 @@ impl DamageSkippingScan {
         index: &mut OidMap,
     ) -> Result<DamageScanStage, JobError> {
         let DamagedTxRange { from, known_chains, .. } = &self.damage_map.damaged_tx_ranges[gap];
-        Ok(if self.step_scan_towards_chain(&mut scan, known_chains[from], index)? {
-            DamageScanStage::Gap { gap, valid: Vec::new() }
-        } else {
-            DamageScanStage::Stretch { gap, scan }
-        })
+        if self.step_scan_towards_chain(&mut scan, known_chains[from], index)? {
+            return Ok(DamageScanStage::Gap { gap, valid: Vec::new() });
+        }
+        Ok(DamageScanStage::Stretch { gap, scan })
     }
 
     fn verify_damaged_transactions(

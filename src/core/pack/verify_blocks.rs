@@ -134,10 +134,8 @@ impl BlockVerifier {
         plan: HashCheckPlan,
         doubtful: BTreeMap<u64, u64>,
     ) -> BlockVerifier {
-        BlockVerifier {
-            suspect_block_lengths: doubtful,
-            ..BlockVerifier::of_theirs(name, plan, BTreeMap::new())
-        }
+        let verifier = BlockVerifier::of_theirs(name, plan, BTreeMap::new());
+        BlockVerifier { suspect_block_lengths: doubtful, ..verifier }
     }
 
     /// Checks the file with these blocks in place of its own.
@@ -180,7 +178,7 @@ impl BlockVerifier {
         let until = self.total_read_bytes + STEP_BYTES;
         while self.total_read_bytes < until {
             let Some(item) = self.remaining_steps.front().cloned() else {
-                return Ok(self.done(&*file));
+                return Ok(self.finish_with_verdict(&*file));
             };
             match self.run_check_step(&item, &*file)? {
                 HashCheckOutcome::Part => {}
@@ -321,13 +319,10 @@ impl BlockVerifier {
         self.hashed_up_to_offset = None;
     }
 
-    fn done(&mut self, file: &dyn DiskFile) -> JobStepResult {
+    fn finish_with_verdict(&mut self, file: &dyn DiskFile) -> JobStepResult {
         let right = !self.has_hash_mismatch;
-        let mut verdict = BlockVerdict {
-            right,
-            rot: std::mem::take(&mut self.other_damaged_blocks),
-            ..BlockVerdict::default()
-        };
+        let rot = std::mem::take(&mut self.other_damaged_blocks);
+        let mut verdict = BlockVerdict { right, rot, ..BlockVerdict::default() };
         if right {
             // Only the suspect blocks get new checksums: the hashes may not cover other damaged blocks completely.
             for offset in self.suspect_block_lengths.keys() {

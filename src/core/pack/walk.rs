@@ -92,6 +92,7 @@ impl IndexBuildingScan {
         Ok(())
     }
 
+    /// The tip of what was read, and its time in microseconds since 1970.
     pub fn tip(&self) -> (Tip, u64) {
         (self.scan.sealed().map_or_else(Tip::default, |(_, tip)| tip), self.scan.time_us())
     }
@@ -197,16 +198,14 @@ struct CachedFileBlock {
 }
 
 impl IndexedRecordReader {
-    /// Creates a reader for the first `end` bytes of a file.
+    /// Creates a reader for the first `end_offset` bytes of a file.
     pub fn new(file: Arc<dyn DiskFile>, end_offset: u64) -> IndexedRecordReader {
-        let blocks = vec![CachedFileBlock::default(); CACHE_BLOCK_COUNT];
-        let unverifiable_ranges = UnverifiableByteRanges::default();
         IndexedRecordReader {
             file,
             end_offset,
-            blocks,
+            blocks: vec![CachedFileBlock::default(); CACHE_BLOCK_COUNT],
             long_record_buffer: Vec::new(),
-            unverifiable_ranges,
+            unverifiable_ranges: UnverifiableByteRanges::default(),
             bytes_read: 0,
         }
     }
@@ -218,13 +217,11 @@ impl IndexedRecordReader {
     /// The record of `oid` as it is in the file, from its length field on.
     pub fn raw(&mut self, oid: Oid, offset: u64) -> Result<&[u8], JobError> {
         self.check_not_damaged(oid, offset, 8)?;
-        let nth = if offset < self.end_offset {
-            Some(self.load_block_into_cache(offset / CACHE_BLOCK_BYTES)?)
-        } else {
-            None
-        };
+        if offset >= self.end_offset {
+            return Err(JobError::Changed { name: self.file.name().to_owned(), oid, offset });
+        }
+        let nth = self.load_block_into_cache(offset / CACHE_BLOCK_BYTES)?;
         let changed = || JobError::Changed { name: self.file.name().to_owned(), oid, offset };
-        let nth = nth.ok_or_else(changed)?;
         let room = self.end_offset - offset;
         let at = (offset % CACHE_BLOCK_BYTES) as usize;
         let len = match read_be_u64_at(&self.blocks[nth].bytes, at) {
@@ -328,7 +325,7 @@ impl ReachabilityWalk {
 #[derive(Default)]
 struct OidQueue {
     ascending_oids: VecDeque<u64>,
-    /// Numbers that arrived when `rising` contained a greater one.
+    /// Numbers that arrived when `ascending_oids` contained a greater one.
     out_of_order_oids: BinaryHeap<Reverse<u64>>,
 }
 

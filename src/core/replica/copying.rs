@@ -2,8 +2,8 @@
 //! the source.
 //!
 //! A scan reads it like any other file. So the bytes are verified in the same pass in which they are copied. New bytes
-//! are kept in memory until `write_copy_up_to` says that their transactions are complete, and are then written at once. Therefore
-//! the replica never contains a part of a transaction when another program opens it.
+//! are kept in memory until `write_copy_up_to` says that their transactions are complete, and are then
+//! written at once. Therefore the replica never contains a part of a transaction when another program opens it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -33,7 +33,7 @@ struct FileCopyProgress {
 }
 
 impl FileCopy {
-    /// `copy` contains the first `written` bytes of the source's file.
+    /// `local_file` contains the first `written` bytes of the source's file.
     pub fn new(
         source: &SharedSource,
         offered: &FileOffer,

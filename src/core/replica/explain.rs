@@ -72,12 +72,10 @@ pub(super) fn chained_tips(
     file: &Arc<dyn DiskFile>,
     reached: &ScanResumePoint,
 ) -> Result<Vec<Tip>, ReplicaError> {
-    match reached.chain() {
-        Some(_) => {
-            Ok(transaction_ends(file, reached)?.into_iter().filter_map(|end| end.tip).collect())
-        }
-        None => Ok(Vec::new()),
+    if reached.chain().is_none() {
+        return Ok(Vec::new());
     }
+    Ok(transaction_ends(file, reached)?.into_iter().filter_map(|end| end.tip).collect())
 }
 
 /// Finds what a replica has in common with a source file of which it is not a prefix.
@@ -96,8 +94,8 @@ pub(super) fn find_common_prefix(
         return Ok(CommonPrefix { replica_only_tx_count, ..CommonPrefix::default() });
     };
     let replica_has_all_of_source = !has_transaction_at(source, offer, last.offset)?;
-    let common = Some((last.offset, last.tip.map(|tip| tip.seq)));
-    Ok(CommonPrefix { last_common_end: common, replica_only_tx_count, replica_has_all_of_source })
+    let last_common_end = Some((last.offset, last.tip.map(|tip| tip.seq)));
+    Ok(CommonPrefix { last_common_end, replica_only_tx_count, replica_has_all_of_source })
 }
 
 /// The number of equal bytes at the beginning; None if the source cannot compute hashes. The first difference is found

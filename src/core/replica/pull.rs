@@ -43,13 +43,12 @@ pub(super) struct PullOutcome {
 
 impl PullOutcome {
     pub fn to_report(&self) -> Report {
-        let PullOutcome {
-            copied_tx_count: transactions,
-            fetched_bytes: moved,
-            incomplete_tail_bytes: unfinished,
-            ..
-        } = *self;
-        Report { transactions, moved, unfinished, ..Report::default() }
+        Report {
+            transactions: self.copied_tx_count,
+            moved: self.fetched_bytes,
+            unfinished: self.incomplete_tail_bytes,
+            ..Report::default()
+        }
     }
 
     /// Why the copy is not the state at this point in time; None if it is.
@@ -93,8 +92,8 @@ impl Replica {
             None => &offers[0],
         };
         let (mut state, pulled) = self.copy_to_partial_file(source, offer, until)?;
-        if let Some(why) =
-            until.and_then(|moment| pulled.why_moment_is_missing(moment, offer == &offers[0]))
+        let is_newest = offer == &offers[0];
+        if let Some(why) = until.and_then(|moment| pulled.why_moment_is_missing(moment, is_newest))
         {
             drop(state);
             self.discard_part()?;
@@ -130,10 +129,8 @@ impl Replica {
                     if pulled.resume_point.chain().is_none()
                         && !prefix_equals_source(source, offer, &file, written)? => {}
                 Ok(pulled) => {
-                    return Ok((
-                        ReplicaState::for_new_copy(file, pulled.resume_point, offer),
-                        pulled,
-                    ));
+                    let state = ReplicaState::for_new_copy(file, pulled.resume_point, offer);
+                    return Ok((state, pulled));
                 }
             }
         }
@@ -175,7 +172,7 @@ impl Replica {
         Ok(same.then_some(synced))
     }
 
-    /// Copies all complete transactions of `offer` after `written`. They are durable when this returns.
+    /// Copies all complete transactions of `offer` that `copy` lacks. They are durable when this returns.
     pub(super) fn copy_transactions(
         &mut self,
         source: &SharedSource,
@@ -259,10 +256,8 @@ impl Replica {
                 return Ok(name);
             }
         }
-        Err(ReplicaError::Refused(format!(
-            "there is no free name to keep the old {}",
-            self.file_name
-        )))
+        let why = format!("there is no free name to keep the old {}", self.file_name);
+        Err(ReplicaError::Refused(why))
     }
 }
 

@@ -83,11 +83,8 @@ impl MapShapeAndSeal {
         let mut at = self.map_layout.end() + 8 + SEAL_RECORD_LEN as u64;
         let mut last = seal;
         while seal.is_restore() && at + EMPTY_TX_BYTES as u64 <= len {
-            let mut bytes = vec![
-                0;
-                (len - at).min(FETCH_CHUNK_BYTES) as usize / EMPTY_TX_BYTES
-                    * EMPTY_TX_BYTES
-            ];
+            let tx_count = (len - at).min(FETCH_CHUNK_BYTES) as usize / EMPTY_TX_BYTES;
+            let mut bytes = vec![0; tx_count * EMPTY_TX_BYTES];
             read(at, &mut bytes)?;
             for tx in bytes.chunks(EMPTY_TX_BYTES).map_while(|bytes| parse(bytes).ok()) {
                 last = tx.meta;
@@ -98,11 +95,8 @@ impl MapShapeAndSeal {
             at += bytes.len() as u64;
         }
         // The restore takes effect with the next transaction.
-        Ok(Some(if seal.is_restore() {
-            TxMeta { seq: last.seq.next(), time_us: u64::MAX, ..last }
-        } else {
-            seal
-        }))
+        let next = || TxMeta { seq: last.seq.next(), time_us: u64::MAX, ..last };
+        Ok(Some(if seal.is_restore() { next() } else { seal }))
     }
 
     fn of(name: &str, len: u64, read: &mut ReadAt<'_>) -> Result<MapShapeAndSeal, ReplicaError> {
@@ -116,11 +110,8 @@ impl MapShapeAndSeal {
         };
         let head = bytes(0, 16)?;
         let start = announced_len(&head[8..]).unwrap_or(u64::MAX).saturating_add(8);
-        let map = if head.starts_with(PREFIX) {
-            OffsetMapLayout::parse(start, &bytes(start, MAP_HEAD)?)
-        } else {
-            None
-        };
+        let map_head = head.starts_with(PREFIX).then(|| bytes(start, MAP_HEAD)).transpose()?;
+        let map = map_head.and_then(|head| OffsetMapLayout::parse(start, &head));
         let Some(map) = map.filter(|map| map.end() <= len) else {
             let why = format!("{name} is not a Durus file, or its base is damaged");
             return Err(SourceError::Refused(why).into());
@@ -247,7 +238,7 @@ impl Replica {
         onto: &FileOffer,
         proof: &SameDatabaseEvidence,
     ) -> Result<RebasedFile, ReplicaError> {
-        let MapShapeAndSeal { map_layout: map, .. } = MapShapeAndSeal::read(source, onto)?;
+        let map = MapShapeAndSeal::read(source, onto)?.map_layout;
         let until = match proof {
             SameDatabaseEvidence::Seal(info) => Some(Moment::Seq(info.cut)),
             SameDatabaseEvidence::Objects => None,
@@ -290,19 +281,16 @@ impl Replica {
             }
             SameDatabaseEvidence::Objects => {
                 let new = FilePrefix::of(file.clone(), pulled.resume_point.end);
-                objects.lost_in(&new)?.map(|oid| {
-                    format!(
-                        "{} does not have object {oid} as it is in {}",
-                        onto.name, self.file_name
-                    )
+                let lost = objects.lost_in(&new)?;
+                let ours = &self.file_name;
+                lost.map(|oid| {
+                    format!("{} does not have object {oid} as it is in {ours}", onto.name)
                 })
             }
         };
-        let state = ReplicaState::for_new_copy(file, pulled.resume_point, onto);
-        let moved = moved + pulled.fetched_bytes;
         Ok(RebasedFile {
-            new_state: state,
-            fetched_bytes: moved,
+            new_state: ReplicaState::for_new_copy(file, pulled.resume_point, onto),
+            fetched_bytes: moved + pulled.fetched_bytes,
             incomplete_tail_bytes: pulled.incomplete_tail_bytes,
             unverified_reason,
         })

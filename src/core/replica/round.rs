@@ -95,7 +95,7 @@ pub fn part_name(replica: &str) -> String {
 }
 
 impl Replica {
-    /// Creates the handle of the replica `name`. `progress` is called with the bytes finished and the total.
+    /// Creates the handle of the replica `name`. `on_progress` is called with the bytes finished and the total.
     pub fn new(
         disk: Arc<dyn Disk>,
         name: &str,
@@ -117,7 +117,7 @@ impl Replica {
         }
     }
 
-    /// Calls `retire` with each file of the replica just before another one takes its name.
+    /// Calls `on_file_replaced` with each file of the replica just before another one takes its name.
     pub fn retiring_to(self, on_file_replaced: Box<dyn FnMut(ReplicaFile) + Send>) -> Replica {
         Replica { on_file_replaced, ..self }
     }
@@ -127,7 +127,7 @@ impl Replica {
         self.pending_remark.take()
     }
 
-    /// Uses `hashing` to compute the hashes of copied bytes, for example on another thread.
+    /// Uses `new_hasher` to compute the hashes of copied bytes, for example on another thread.
     pub fn hashed_by(self, new_hasher: fn() -> Box<dyn IncrementalSha1>) -> Replica {
         Replica { new_hasher, ..self }
     }
@@ -190,9 +190,8 @@ impl Replica {
                 state.make_durable()?;
             }
             state.matching_source_file = None;
-            return Ok(
-                self.finish_round(state, Report { way: UpdateMethod::Ahead, ..Report::default() })
-            );
+            let report = Report { way: UpdateMethod::Ahead, ..Report::default() };
+            return Ok(self.finish_round(state, report));
         }
         let mut report = Report::default();
         match self.follow_pack(source, offers, &state, &mut report) {
@@ -234,10 +233,8 @@ impl Replica {
         let tips = explain::chained_tips(&state.file, &state.verified_end)?;
         for (nth, offer) in offers.iter().enumerate() {
             if let Some(proof) = evidence_from_seal(source, offer, &tips)? {
-                return Ok((
-                    self.switch_to_packed_file(source, state, offer, &proof, report)?,
-                    nth,
-                ));
+                let new = self.switch_to_packed_file(source, state, offer, &proof, report)?;
+                return Ok((new, nth));
             }
         }
         // The oldest file first, so that an archive gets as many transactions as are left.
@@ -250,16 +247,8 @@ impl Replica {
                 return Ok((self.install_new_file(state, new, ancestry, report)?, nth));
             }
         }
-        Ok((
-            self.switch_to_packed_file(
-                source,
-                state,
-                &offers[0],
-                &SameDatabaseEvidence::Objects,
-                report,
-            )?,
-            0,
-        ))
+        let proof = SameDatabaseEvidence::Objects;
+        Ok((self.switch_to_packed_file(source, state, &offers[0], &proof, report)?, 0))
     }
 
     /// Updates a replica that is a prefix of `offers[nth]`. The files before that one in the list were created by later
@@ -380,12 +369,9 @@ impl Replica {
         Ok(new)
     }
 
-    pub(super) fn finish_round(&mut self, mut state: ReplicaState, report: Report) -> Report {
-        let report = Report {
-            len: state.verified_end.end,
-            newest: state.newest_seq_and_time_us(),
-            ..report
-        };
+    pub(super) fn finish_round(&mut self, mut state: ReplicaState, mut report: Report) -> Report {
+        report.len = state.verified_end.end;
+        report.newest = state.newest_seq_and_time_us();
         // Once is enough; the next rounds compare only the last bytes.
         self.options.verify_all = false;
         if state.maybe_changed {
@@ -411,25 +397,15 @@ impl Replica {
             return Ok(false);
         }
         let reads_all = self.options.verify_all;
-        let is_known = state.source_identity.as_ref() == Some(&offer.identity)
-            && !reads_all
-            && !state.maybe_changed;
+        let is_same_file = state.source_identity.as_ref() == Some(&offer.identity);
+        let is_known = is_same_file && !reads_all && !state.maybe_changed;
         let from = if is_known { end.saturating_sub(TAIL_BYTES) } else { 0 };
         let mut source = locked(source);
-        let theirs = if chain.is_some() && !reads_all {
-            None
-        } else {
-            source.hashes(offer.id, from..end, end)?
-        };
+        let needs_hashes = chain.is_none() || reads_all;
+        let theirs = if needs_hashes { source.hashes(offer.id, from..end, end)? } else { None };
         match (theirs, chain) {
-            (Some(theirs), _) => {
-                let ours = if is_known {
-                    tail_hash(&*state.file, end)?
-                } else {
-                    hash_file_prefix(&state.file, end)?
-                };
-                Ok(theirs == [ours])
-            }
+            (Some(theirs), _) if is_known => Ok(theirs == [tail_hash(&*state.file, end)?]),
+            (Some(theirs), _) => Ok(theirs == [hash_file_prefix(&state.file, end)?]),
             // The replica was verified by its chain, so these 20 bytes stand for everything before them.
             (None, Some(chain)) => {
                 let mut theirs = Chain::ZERO;

@@ -75,10 +75,8 @@ impl Replica {
         let is_sound = |state: &&ReplicaState| {
             state.damage.is_none() && (!state.maybe_changed || state.verified_end.chain().is_some())
         };
-        self.open_state
-            .as_ref()
-            .filter(is_sound)
-            .map(|state| state.to_replica_file(self.replacement_count))
+        let state = self.open_state.as_ref().filter(is_sound)?;
+        Some(state.to_replica_file(self.replacement_count))
     }
 
     #[doc(hidden)]
@@ -180,7 +178,7 @@ fn parse_note_origin(note: &ReplicaResumeNote) -> Option<Origin> {
 }
 
 impl ReplicaState {
-    /// The state of a new copy that is durable up to the end of `reached`.
+    /// The state of a new copy that is durable up to `verified_end`.
     pub fn for_new_copy(
         file: Arc<dyn DiskFile>,
         verified_end: ScanResumePoint,
@@ -210,12 +208,9 @@ impl ReplicaState {
 
     pub fn to_note(&self) -> Result<ReplicaResumeNote, DiskError> {
         let source = self.source_identity.as_deref().unwrap_or_default();
-        let mut note = ReplicaResumeNote::for_file(
-            &*self.file,
-            source,
-            self.verified_end.end,
-            Some(&self.verified_end),
-        )?;
+        let reached = &self.verified_end;
+        let mut note =
+            ReplicaResumeNote::for_file(&*self.file, source, reached.end, Some(reached))?;
         note.origin = self.origin.map(|origin| origin.to_string());
         note.archived = self.archived_object_name.clone();
         Ok(note)

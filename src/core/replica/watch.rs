@@ -67,12 +67,8 @@ impl ReplicaChangeDetector {
 
     /// The stamp for a note; None while the file may have been changed.
     pub fn trusted_stamp(&self) -> Option<String> {
-        if self.external_change_count == self.verified_change_count && !self.has_scrub_found_damage
-        {
-            self.own_stamp.clone()
-        } else {
-            None
-        }
+        let is_unchanged = self.external_change_count == self.verified_change_count;
+        if is_unchanged && !self.has_scrub_found_damage { self.own_stamp.clone() } else { None }
     }
 }
 

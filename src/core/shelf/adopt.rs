@@ -31,7 +31,7 @@ pub struct Adopted {
 
 /// Checks all of `name`, and appends a seal durably.
 ///
-/// Errors: `AlreadyChained` if there is nothing to adopt, `TornTail` if the file must be cut first (`cut_torn`),
+/// Errors: `AlreadyChained` if there is nothing to adopt, `Torn` if the file must be cut first (`cut_torn`),
 /// `Corrupt` and `NotShelf` if it cannot be adopted. After these errors nothing was written.
 pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
     let mut scan = Scan::new(disk.open(name)?, None)?;
@@ -66,7 +66,7 @@ impl VerifiedFile {
             end = scan_to_end(&mut loader, &mut AdoptionScanSummary::default())?;
         }
         Ok(VerifiedFile {
-            opened_shelf: loader.opened(end)?,
+            opened_shelf: loader.finish_opening(end)?,
             len_before_adoption,
             block_checksums: loader.scan_mut().kept_checksums().clone(),
         })
@@ -123,26 +123,17 @@ fn append_seal(
     end: ScanResult,
 ) -> Result<Adopted, ShelfError> {
     let file = scan.file();
-    let AdoptionScanSummary {
-        base_record_offsets,
-        first_duplicate_oid,
-        plain_transaction_count: plain_transactions,
-    } = summary;
     if let Some(TornTail { offset, len }) = end.torn {
         return Err(ShelfError::Torn { name: name.to_owned(), offset, len });
     }
     if scan.sealed().is_some() && end.foreign.is_none() {
         return Err(ShelfError::AlreadyChained { name: name.to_owned() });
     }
-    check_offset_map(&file, scan, &base_record_offsets, first_duplicate_oid)?;
+    check_offset_map(&file, scan, &summary)?;
     let (at, _) = scan.position();
     let Some(meta) = next_seal_meta(scan) else {
-        return Err(corruption_error(
-            name,
-            at,
-            Seq(0),
-            "no generation can follow the highest generation number",
-        ));
+        let why = "no generation can follow the highest generation number";
+        return Err(corruption_error(name, at, Seq(0), why));
     };
     let before = match scan.whole_hash() {
         Some(hash) => hash,
@@ -154,25 +145,22 @@ fn append_seal(
     let TransactionKind::Seal(info) = meta.kind else { unreachable!("seal_after makes seals") };
     let offset = at + seal.bytes.len() as u64;
     let tip = Tip { epoch: meta.epoch, seq: meta.seq, offset, chain: seal.chain };
-    Ok(Adopted {
-        generation: info.generation,
-        tip,
-        base_objects: scan.base_records_seen(),
-        plain_transactions,
-    })
+    let base_objects = scan.base_records_seen();
+    let plain_transactions = summary.plain_transaction_count;
+    Ok(Adopted { generation: info.generation, tip, base_objects, plain_transactions })
 }
 
 /// Compares the offset map with the records. Stock Durus finds the objects of the base only by the map.
 fn check_offset_map(
     file: &Arc<dyn DiskFile>,
     scan: &Scan,
-    base: &OidMap,
-    twice: Option<Oid>,
+    summary: &AdoptionScanSummary,
 ) -> Result<(), ShelfError> {
+    let base = &summary.base_record_offsets;
     let map = scan.map();
     let start = map.as_ref().map_or(0, |map| map.map_layout().start);
     let refuse = |why: &str| Err(corruption_error(file.name(), start, Seq(0), why));
-    if let Some(oid) = twice {
+    if let Some(oid) = summary.first_duplicate_oid {
         return refuse(&format!("the base holds oid {oid} twice"));
     }
     let Some(map) = map else { return refuse("there is no offset map") };
@@ -188,12 +176,11 @@ fn check_offset_map(
 /// The seal that follows the last verified transaction. In a first seal, all numbers are zero, except the generation.
 /// None if the last generation has the greatest number.
 fn next_seal_meta(scan: &Scan) -> Option<TxMeta> {
-    Some(match scan.sealed() {
-        Some((info, tip)) => {
-            seal_meta(Generation(info.generation.0.checked_add(1)?), tip, scan.time_us())
-        }
-        None => seal_meta(Generation(1), Tip::default(), scan.time_us()),
-    })
+    let (generation, cut) = match scan.sealed() {
+        Some((info, tip)) => (Generation(info.generation.0.checked_add(1)?), tip),
+        None => (Generation(1), Tip::default()),
+    };
+    Some(seal_meta(generation, cut, scan.time_us()))
 }
 
 /// The seal of `generation`, whose base was taken at `cut`.

@@ -12,7 +12,7 @@ const KEPT_OFFSETS_MAX: usize = 1_000_000;
 const DROPPED_PER_CALL_MAX: usize = 4096;
 
 /// The offsets of replaced versions of objects, for clients that still read an earlier state.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct EarlierVersions {
     oldest_readable_seq: Seq,
     /// By object and the transaction that replaced it: the object's offset before that. None: the offset is on the disk
@@ -23,11 +23,7 @@ pub(super) struct EarlierVersions {
 
 impl EarlierVersions {
     pub fn new(oldest_readable_seq: Seq) -> EarlierVersions {
-        EarlierVersions {
-            oldest_readable_seq,
-            replaced_offsets: BTreeMap::new(),
-            insertion_order: VecDeque::new(),
-        }
+        EarlierVersions { oldest_readable_seq, ..EarlierVersions::default() }
     }
 
     /// Notes that transaction `seq` has stored an object whose previous version was at `place`.

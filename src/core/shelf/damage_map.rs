@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::offset_map::OffsetMap;
 use super::store::Shelf;
 use super::{SealInfo, TransactionSpan};
-use crate::replay_log;
+use crate::replay_log::record_or_replay;
 use crate::storage::CHECK_BLOCK;
 use crate::types::{Chain, Oid, Seq, Tip};
 
@@ -31,9 +31,9 @@ pub(crate) struct DamageMap {
     pub base_oids: RoaringTreemap,
     /// The damaged parts after the base, ascending. They do not overlap.
     pub damaged_tx_ranges: Vec<DamagedTxRange>,
-    /// Time of `last`, in microseconds since 1970-01-01 UTC.
+    /// Time of `tip_after_damage`, in microseconds since 1970-01-01 UTC.
     pub time_after_damage_us: u64,
-    /// The records in the gaps, and in a damaged base, that are the newest of their objects at `valid_from_offset` or later.
+    /// The records in damaged parts that are the newest of their objects at `valid_from_offset` or later.
     pub damaged_record_offsets: Vec<(Oid, u64)>,
     /// Only states at this offset or later can be read.
     pub valid_from_offset: u64,
@@ -77,7 +77,7 @@ impl Shelf {
         let last = gaps.last().map_or(base, |gap| gap.end_tip);
         let index = self.index();
         let valid_from_offset =
-            last.offset.max(replay_log::record_or_replay(|| index.oldest_undoable_offset()));
+            last.offset.max(record_or_replay(|| index.oldest_undoable_offset()));
         if self.end_of(settled)? < valid_from_offset || self.indexed() < last.seq {
             return None;
         }
@@ -91,20 +91,18 @@ impl Shelf {
         let in_gaps = gaps.iter().map(|gap| gap.from..gap.end_tip.offset);
         let parts: Vec<Range<u64>> = in_base.into_iter().chain(in_gaps).collect();
         let base_oids = || if is_in_base { index.base.clone() } else { RoaringTreemap::new() };
+        let base_oids = record_or_replay(base_oids);
+        let damaged_records = record_or_replay(|| index.records_in_ranges(&parts));
         Some(DamageMap {
             blocks,
             file_len: self.tip().offset,
             seal: self.seal(),
             base_tip: base,
             offset_map: self.offset_map().clone(),
-            base_oids: replay_log::record_or_replay(base_oids),
+            base_oids,
             damaged_tx_ranges: gaps,
             time_after_damage_us,
-            damaged_record_offsets: self
-                .flag_unreadable_index_page(replay_log::record_or_replay(|| {
-                    index.records_in_ranges(&parts)
-                }))
-                .ok()?,
+            damaged_record_offsets: self.flag_unreadable_index_page(damaged_records).ok()?,
             valid_from_offset,
         })
     }
@@ -122,12 +120,12 @@ impl Shelf {
         for span in runs.iter().filter_map(|run| self.span(run.start, run.end, blocks)) {
             if gaps.last().is_none_or(|gap| gap.end_tip.offset < span.from) {
                 let known_chains = BTreeMap::from([(span.from, span.before)]);
-                let TransactionSpan { from, after, .. } = span;
+                let TransactionSpan { from, after: end_tip, .. } = span;
                 gaps.push(DamagedTxRange {
                     from,
                     tx_end_offsets: Vec::new(),
                     known_chains,
-                    end_tip: after,
+                    end_tip,
                 });
             }
             let gap = gaps.last_mut()?;
@@ -135,9 +133,8 @@ impl Shelf {
             let known = gap.tx_end_offsets.last().copied().unwrap_or(gap.from);
             for (seq, end) in (first..).zip(span.ends).filter(|(_, end)| *end > known) {
                 gap.tx_end_offsets.push(end);
-                gap.known_chains.extend(
-                    self.tip_if_chain_readable(Seq(seq), blocks).map(|tip| (end, tip.chain)),
-                );
+                let tip = self.tip_if_chain_readable(Seq(seq), blocks);
+                gap.known_chains.extend(tip.map(|tip| (end, tip.chain)));
                 gap.end_tip = span.after;
             }
         }

@@ -7,7 +7,7 @@
 //! record that is replaced by a later one (if its place is on the disk, its length is guessed from the new record), and
 //! the length field and chain record of each transaction. Epoch starts have no records and do not count; otherwise the
 //! elections of packs alone would make enough garbage for the next pack of a small file. Objects that nothing refers to
-//! are garbage, too. Only a mark finds them; `Generations::garbage_bytes` adds the result of the last one.
+//! are garbage, too. Only a mark finds them; `estimated_garbage_bytes` adds the result of the last one.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ fn entry_record_len(entry: u64) -> u64 {
 /// Finds the newest record of each object that was stored after the base, and counts the garbage.
 #[derive(Default)]
 pub(super) struct ObjectIndex {
-    /// An `entry` for each object that was stored after the base, except those whose place is in `saved`.
+    /// The offset and length for each object that was stored after the base, except those whose place is in `saved`.
     entries: OidMap,
     saved: Option<Arc<SavedRecordOffsets>>,
     /// While the index is being saved: the objects that were stored after the prefix that the saved index will cover.
@@ -62,21 +62,16 @@ pub(super) struct ObjectIndex {
 impl ObjectIndex {
     pub fn restored(saved: SavedRecordOffsets, base: RoaringTreemap, garbage: u64) -> ObjectIndex {
         let undo_log = IndexUndoLog::beginning_at(saved.covered_tip.offset);
-        ObjectIndex {
-            saved: Some(Arc::new(saved)),
-            base,
-            garbage,
-            undo_log,
-            ..ObjectIndex::default()
-        }
+        let saved = Some(Arc::new(saved));
+        ObjectIndex { saved, base, garbage, undo_log, ..ObjectIndex::default() }
     }
 
     pub fn saved_record_offsets(&self) -> Option<&Arc<SavedRecordOffsets>> {
         self.saved.as_ref()
     }
 
-    /// Prepares for the index being saved up to `end`. Returns false if `undo` does not reach back to `end`, so that
-    /// the objects stored since then are unknown.
+    /// Prepares for the index being saved up to `end`. Returns false if the undo log does not reach back to `end`, so
+    /// that the objects stored since then are unknown.
     pub fn prepare_for_save(&mut self, end: u64) -> bool {
         self.oids_newer_than_save =
             self.undo_log.can_undo_to(end).then(|| self.undo_log.oids_stored_since(end).collect());
@@ -118,9 +113,8 @@ impl ObjectIndex {
             self.garbage += TX_OVERHEAD_BYTES;
         }
         for record in records {
-            let before = self
-                .entries
-                .insert(record.oid, pack_offset_and_len(offset + record.offset, 8 + record.len));
+            let entry = pack_offset_and_len(offset + record.offset, 8 + record.len);
+            let before = self.entries.insert(record.oid, entry);
             self.undo_log.record_stored_object(record.oid, before);
             if let Some(newer) = &mut self.oids_newer_than_save {
                 newer.insert(record.oid.0);
@@ -221,6 +215,7 @@ impl ObjectIndex {
         self.entries.get(oid).map(entry_offset)
     }
 
+    /// The saved offsets, if they have this object.
     pub fn saved_with(&self, oid: Oid) -> Option<&SavedRecordOffsets> {
         self.saved.as_deref().filter(|saved| saved.oids.contains(oid.0))
     }

@@ -111,10 +111,8 @@ pub(super) fn write(
     disk.rename(UNFINISHED_INDEX_NAME, INDEX)?;
     disk.sync_dir()?;
     let places = SavedRecordOffsets { covered_tip: tip, oids, index_file, start, directory };
-    Ok(NewlySavedIndex {
-        saved: SavedIndexExtent { tip, bytes },
-        record_offsets: Some(Arc::new(places)),
-    })
+    let saved = SavedIndexExtent { tip, bytes };
+    Ok(NewlySavedIndex { saved, record_offsets: Some(Arc::new(places)) })
 }
 
 /// Returns the offset of the pages, their directory, and the length of the file.
@@ -179,22 +177,22 @@ pub(super) fn read(
     let mut from = ChecksummingReader::new(index_file.clone())?;
     from.read_array().filter(|magic| magic == MAGIC)?;
     let seal_record: [u8; SEAL_RECORD_LEN] = from.read_array()?;
-    let ends = from.list(u64::from_be_bytes)?;
-    let records = from.list(|record: [u8; CHAIN_RECORD_LEN]| record)?;
+    let ends = from.read_list(u64::from_be_bytes)?;
+    let records = from.read_list(|record: [u8; CHAIN_RECORD_LEN]| record)?;
     let end = *ends.last().filter(|end| **end <= end_max)?;
     let is_of_file = ending_at(&**file, ends[0]).ok() == Some(seal_record)
         && records.last().is_none_or(|last| ending_at(&**file, end).ok() == Some(*last));
     if !is_of_file && !mutant!(IndexOfOtherFile) {
         return None;
     }
-    let whole = from.list(u32::from_be_bytes)?;
+    let whole = from.read_list(u32::from_be_bytes)?;
     let block_checksums =
         BlockSums::from_parts(whole, u32::from_be_bytes(from.read_array()?), end)?;
-    let shape =
-        OffsetMapLayout { start: from.number()?, width: from.number()?, slots: from.number()? };
-    let map = OffsetMap::with_block_checksums(file, shape, from.list(u32::from_be_bytes)?);
-    let base_records = from.number()?;
-    let garbage = from.number()?;
+    let start = from.read_u64()?;
+    let shape = OffsetMapLayout { start, width: from.read_u64()?, slots: from.read_u64()? };
+    let map = OffsetMap::with_block_checksums(file, shape, from.read_list(u32::from_be_bytes)?);
+    let base_records = from.read_u64()?;
+    let garbage = from.read_u64()?;
     let used = read_oid_set(&mut from)?;
     let unused = read_oid_set(&mut from)?;
     let oids = read_oid_set(&mut from)?;
@@ -226,6 +224,6 @@ pub(super) fn read(
 }
 
 fn read_oid_set(from: &mut ChecksummingReader) -> Option<RoaringTreemap> {
-    let len = usize::try_from(from.number()?).ok()?;
+    let len = usize::try_from(from.read_u64()?).ok()?;
     RoaringTreemap::deserialize_from(from.read_bytes(len)?).ok()
 }

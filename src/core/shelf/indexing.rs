@@ -37,7 +37,7 @@ pub struct IndexWriter {
 }
 
 impl IndexWriter {
-    /// Prepares to index the file `name` up to `until`, a transaction that is on the disk and will never be cut off.
+    /// Prepares to index the file up to `target_tip`, a transaction that is on the disk and will never be cut off.
     pub fn new(data_file_name: String, target_tip: Tip) -> IndexWriter {
         IndexWriter { data_file_name, target_tip, loader_and_start_offset: None }
     }
@@ -77,16 +77,12 @@ impl IndexWriter {
 
 fn create_loader(disk: &dyn Disk, name: &str, end: u64) -> Result<ShelfLoader, ShelfError> {
     let file = disk.open(name)?;
-    Ok(match index_file::read(disk, &file, end) {
-        Some(prefix) => {
-            let scan = Scan::resume_from(file, end, &prefix.resume_point);
-            ShelfLoader::after_indexed_prefix(name, prefix, |sums| scan.keeping_checksums(sums))
-        }
-        None => ShelfLoader::from_scan(
-            name,
-            Scan::up_to(file, end).keeping_checksums(BlockSums::new(0)),
-        ),
-    })
+    let Some(prefix) = index_file::read(disk, &file, end) else {
+        let scan = Scan::up_to(file, end).keeping_checksums(BlockSums::new(0));
+        return Ok(ShelfLoader::from_scan(name, scan));
+    };
+    let scan = Scan::resume_from(file, end, &prefix.resume_point);
+    Ok(ShelfLoader::after_indexed_prefix(name, prefix, |sums| scan.keeping_checksums(sums)))
 }
 
 #[cfg(test)]

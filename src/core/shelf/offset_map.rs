@@ -124,8 +124,8 @@ impl MapBlockChecksummer {
 
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let (piece, rest) =
-                bytes.split_at(bytes.len().min(self.block_len - self.current_block_bytes));
+            let room = self.block_len - self.current_block_bytes;
+            let (piece, rest) = bytes.split_at(bytes.len().min(room));
             self.current_block_crc = crc::extend_checksum(self.current_block_crc, piece);
             self.current_block_bytes += piece.len();
             if self.current_block_bytes == self.block_len {
@@ -212,7 +212,7 @@ impl OffsetMap {
         OffsetMap { file: file.clone(), layout, block_checksums: sums.finish() }
     }
 
-    /// Like `proved`, with checksums that `sums` has returned.
+    /// Like `proved`, with checksums that `checksums` has returned.
     pub(super) fn with_block_checksums(
         file: &Arc<dyn DiskFile>,
         layout: OffsetMapLayout,
@@ -342,10 +342,9 @@ impl OffsetMap {
 
     /// The offsets of all objects of the base, ascending.
     pub fn places(&self) -> Result<Vec<(u64, Oid)>, DiskError> {
-        let start = self.layout.start;
         let mut places = Vec::new();
         self.for_each(|slot, value| {
-            if value < start {
+            if value < self.layout.start {
                 places.push((value, Oid(slot)));
             }
             true

@@ -27,8 +27,8 @@ const OBJECTS_PER_ARRAY_PAGE: u64 = 16;
 pub struct OidMap {
     /// The first pages, by their number.
     low_pages: Vec<OidMapPage>,
-    /// The pages beyond `near`, by their number.
-    high_oid_pages: BTreeMap<u64, OidMapPage>,
+    /// The pages beyond `low_pages`, by their number.
+    high_pages: BTreeMap<u64, OidMapPage>,
     /// The content of the full pages: offsets by the low byte of the oid; 0 for none.
     dense_pages: Vec<[u64; OIDS_PER_PAGE]>,
     free_dense_page_indexes: Vec<usize>,
@@ -40,7 +40,7 @@ pub struct OidMap {
 enum OidMapPage {
     /// The low byte of each oid and its offset, ascending.
     Few(Vec<(u8, u64)>),
-    /// The page's index in `arrays`.
+    /// The page's index in `dense_pages`.
     Full(usize),
 }
 
@@ -67,7 +67,7 @@ impl OidMap {
     /// The offset of this oid.
     pub fn get(&self, oid: Oid) -> Option<u64> {
         let number = oid.0 >> 8;
-        match self.low_pages.get(number as usize).or_else(|| self.high_oid_pages.get(&number))? {
+        match self.low_pages.get(number as usize).or_else(|| self.high_pages.get(&number))? {
             OidMapPage::Few(few) => {
                 let found = few.binary_search_by_key(&(oid.0 as u8), |(low, _)| *low).ok()?;
                 Some(few[found].1)
@@ -88,7 +88,7 @@ impl OidMap {
         assert!(offset != 0, "no record can be at offset 0: {oid:?}");
         let low = oid.0 as u8;
         let page =
-            get_or_insert_page(&mut self.low_pages, &mut self.high_oid_pages, self.len, oid.0 >> 8);
+            get_or_insert_page(&mut self.low_pages, &mut self.high_pages, self.len, oid.0 >> 8);
         if let OidMapPage::Few(few) = page
             && few.len() == SPARSE_PAGE_OBJECTS_MAX
         {
@@ -118,17 +118,15 @@ impl OidMap {
     /// All pages with their numbers, ascending.
     fn pages(&self) -> impl DoubleEndedIterator<Item = (u64, &OidMapPage)> {
         let near = self.low_pages.iter().enumerate().map(|(number, page)| (number as u64, page));
-        near.chain(self.high_oid_pages.iter().map(|(number, page)| (*number, page)))
+        near.chain(self.high_pages.iter().map(|(number, page)| (*number, page)))
     }
 
     /// Removes an oid. Returns its offset.
     pub fn remove(&mut self, oid: Oid) -> Option<u64> {
         let low = oid.0 as u8;
         let number = oid.0 >> 8;
-        let page = self
-            .low_pages
-            .get_mut(number as usize)
-            .or_else(|| self.high_oid_pages.get_mut(&number))?;
+        let low_page = self.low_pages.get_mut(number as usize);
+        let page = low_page.or_else(|| self.high_pages.get_mut(&number))?;
         let old = match page {
             OidMapPage::Few(few) => {
                 let found = few.binary_search_by_key(&low, |(low, _)| *low).ok()?;
@@ -137,21 +135,15 @@ impl OidMap {
             OidMapPage::Full(at) => std::mem::take(&mut self.dense_pages[*at][usize::from(low)]),
         };
         if let OidMapPage::Full(at) = *page
-            && self.dense_pages[at]
-                .iter()
-                .filter(|offset| **offset != 0)
-                .nth(SPARSE_PAGE_OBJECTS_MAX / 2)
-                .is_none()
+            && occupied_slots(&self.dense_pages[at]).nth(SPARSE_PAGE_OBJECTS_MAX / 2).is_none()
         {
             let slots = std::mem::replace(&mut self.dense_pages[at], [0; OIDS_PER_PAGE]);
-            *page = OidMapPage::Few(
-                (0..=u8::MAX).zip(slots).filter(|(_, offset)| *offset != 0).collect(),
-            );
+            *page = OidMapPage::Few(occupied_slots(&slots).collect());
             self.free_dense_page_indexes.push(at);
         }
         if matches!(page, OidMapPage::Few(few) if few.is_empty()) {
             *page = OidMapPage::EMPTY;
-            self.high_oid_pages.remove(&number);
+            self.high_pages.remove(&number);
         }
         self.len -= u64::from(old != 0);
         Some(old).filter(|old| *old != 0)
@@ -197,16 +189,18 @@ impl OidMap {
     /// The greatest oid.
     pub fn last(&self) -> Option<Oid> {
         self.pages().rev().find_map(|(high, page)| {
-            let low = match page {
-                OidMapPage::Few(few) => few.last().map(|(low, _)| u64::from(*low)),
-                OidMapPage::Full(at) => self.dense_pages[*at]
-                    .iter()
-                    .rposition(|offset| *offset != 0)
-                    .map(|low| low as u64),
+            let last = match page {
+                OidMapPage::Few(few) => few.last().copied(),
+                OidMapPage::Full(at) => occupied_slots(&self.dense_pages[*at]).next_back(),
             };
-            Some(Oid(high << 8 | low?))
+            last.map(|(low, _)| Oid(high << 8 | u64::from(low)))
         })
     }
+}
+
+/// The low byte and the offset of each oid in a full page, ascending.
+fn occupied_slots(page: &[u64; OIDS_PER_PAGE]) -> impl DoubleEndedIterator<Item = (u8, u64)> {
+    (0..=u8::MAX).zip(page.iter().copied()).filter(|(_, offset)| *offset != 0)
 }
 
 /// The page with this number in a map of `len` objects. It is added if necessary.
@@ -221,9 +215,8 @@ fn get_or_insert_page<'a>(
         if number >= ARRAY_PAGES_MIN + len / OBJECTS_PER_ARRAY_PAGE {
             return far.entry(number).or_insert(OidMapPage::EMPTY);
         }
-        near.extend(
-            (first_far..=number).map(|number| far.remove(&number).unwrap_or(OidMapPage::EMPTY)),
-        );
+        let take_far = |number| far.remove(&number).unwrap_or(OidMapPage::EMPTY);
+        near.extend((first_far..=number).map(take_far));
     }
     &mut near[number as usize]
 }
@@ -248,7 +241,7 @@ mod tests {
         }
         assert!(map.iter().eq(kept.map(|oid| (Oid(oid), oid + 1))));
         assert!(
-            map.high_oid_pages.len() == 1
+            map.high_pages.len() == 1
                 && map.pages().all(|(_, it)| matches!(it, OidMapPage::Few(_)))
         );
         // Other oids get the same arrays, and find nothing of the removed ones in them.
@@ -290,13 +283,10 @@ mod tests {
         let mut map = OidMap::new();
         let early = [30_000, 70_001, 1 << 40, u64::MAX];
         early.iter().for_each(|oid| assert_eq!(map.insert(Oid(*oid), 7), None));
-        assert_eq!((map.low_pages.len(), map.high_oid_pages.len()), (0, 4));
+        assert_eq!((map.low_pages.len(), map.high_pages.len()), (0, 4));
         let later = (0..20_000).chain([20_001, 70_000]);
         later.clone().for_each(|oid| assert_eq!(map.insert(Oid(oid), 9), None));
-        assert_eq!(
-            (map.low_pages.len(), map.high_oid_pages.len()),
-            (70_000 / OIDS_PER_PAGE + 1, 2)
-        );
+        assert_eq!((map.low_pages.len(), map.high_pages.len()), (70_000 / OIDS_PER_PAGE + 1, 2));
         early.iter().for_each(|oid| assert_eq!(map.get(Oid(*oid)), Some(7)));
         let all: std::collections::BTreeSet<u64> = later.chain(early).collect();
         assert!(map.oids().iter().eq(all.iter().copied()));

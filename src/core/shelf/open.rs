@@ -147,16 +147,12 @@ impl ShelfLoader {
 
     /// Creates a loader from a scan that is at the beginning of the file.
     pub(super) fn from_scan(name: &str, scan: Scan) -> ShelfLoader {
-        let name = name.to_owned();
-        let index = ObjectIndex::default();
-        let tx_ends = Vec::new();
-        let recent = RecentChains::new();
         ShelfLoader {
-            file_name: name,
+            file_name: name.to_owned(),
             scan,
-            index,
-            tx_ends,
-            recent,
+            index: ObjectIndex::default(),
+            tx_ends: Vec::new(),
+            recent: RecentChains::new(),
             seal: None,
             skipped_prefix: None,
         }
@@ -169,26 +165,14 @@ impl ShelfLoader {
         prefix: IndexFileContents,
         scan: impl FnOnce(BlockSums) -> Scan,
     ) -> ShelfLoader {
-        let IndexFileContents {
-            extent,
-            seal_record,
-            tx_end_offsets: ends,
-            recent_chain_records: recent,
-            block_checksums,
-            base_summary,
-            object_index: index,
-            ..
-        } = prefix;
-        let name = name.to_owned();
-        let skipped_prefix = Some((extent, base_summary));
         ShelfLoader {
-            file_name: name,
-            scan: scan(block_checksums),
-            index,
-            tx_ends: ends,
-            recent,
-            seal: Some(seal_record),
-            skipped_prefix,
+            file_name: name.to_owned(),
+            scan: scan(prefix.block_checksums),
+            index: prefix.object_index,
+            tx_ends: prefix.tx_end_offsets,
+            recent: prefix.recent_chain_records,
+            seal: Some(prefix.seal_record),
+            skipped_prefix: Some((prefix.extent, prefix.base_summary)),
         }
     }
 
@@ -227,7 +211,7 @@ impl ShelfLoader {
 
     /// Reads about `budget` bytes more. Must not be called again after `Some` or an error.
     pub fn step(&mut self, budget: u64) -> Result<Option<OpenedShelf>, ShelfError> {
-        self.step_scan(budget, |_| {})?.map(|end| self.opened(end)).transpose()
+        self.step_scan(budget, |_| {})?.map(|end| self.finish_opening(end)).transpose()
     }
 
     /// The first half of `step`, which also shows to `visit` what the scan finds.
@@ -263,7 +247,7 @@ impl ShelfLoader {
     }
 
     /// The second half of `step`, which builds the result when the scan has ended.
-    pub(super) fn opened(&mut self, end: ScanResult) -> Result<OpenedShelf, ShelfError> {
+    pub(super) fn finish_opening(&mut self, end: ScanResult) -> Result<OpenedShelf, ShelfError> {
         if let Some(offset) = end.foreign {
             return Err(ShelfError::ForeignTail { name: self.file_name.clone(), offset });
         }
@@ -314,10 +298,7 @@ impl ShelfLoader {
         let map = self.scan.map().expect("the map precedes the seal");
         // Read now, in a job or at the start, because a new master needs it while its clients wait.
         let unused_oids = map.unused().ok();
-        BaseSummary {
-            map,
-            record_count: self.scan.base_records_seen().max(self.index.base.len()),
-            unused_oids,
-        }
+        let record_count = self.scan.base_records_seen().max(self.index.base.len());
+        BaseSummary { map, record_count, unused_oids }
     }
 }

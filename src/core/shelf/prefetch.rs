@@ -2,10 +2,10 @@
 //!
 //! A step of the core never waits for the disk: a load of data that is not in memory fails with `DiskError::NotCached`.
 //! Then `Shelf::prefetch` collects what is known about the places of the objects, and another thread runs the
-//! [`UncachedReadRequest`]. When it is done, `Shelf::give` passes the result to the loads of one step. They look the
-//! objects up again, and use a prefetched record only if it is at the place where the object is now. So changes in the
-//! meantime do no harm: objects that have moved are read or prefetched like others. Results from before a cut, or from
-//! another file, are dropped.
+//! [`UncachedReadRequest`]. When it is done, `Shelf::add_prefetched` passes the result to the loads of one step. They
+//! look the objects up again, and use a prefetched record only if it is at the place where the object is now. So
+//! changes in the meantime do no harm: objects that have moved are read or prefetched like others. Results from before
+//! a cut, or from another file, are dropped.
 //!
 //! A failed read is passed on as its error, so that the loading client gets it even if the data are in memory by then.
 
@@ -58,19 +58,14 @@ impl UncachedReadRequest {
     /// Reads everything, and waits for the disk. `turn` is called before each read, and may wait. It returns how many
     /// reads the disk may have at a time. More reads at a time finish sooner, but delay the sync of a commit.
     pub fn run(self, turn: impl Fn() -> usize) -> UncachedReadResult {
-        let mut read = UncachedReadResult {
-            file_version_token: self.file_version_token.clone(),
-            ..UncachedReadResult::default()
-        };
-        if !self.page_cache_warm_range.is_empty() {
+        let file_version_token = self.file_version_token.clone();
+        let mut read = UncachedReadResult { file_version_token, ..UncachedReadResult::default() };
+        let to_warm = &self.page_cache_warm_range;
+        if !to_warm.is_empty() {
             turn();
             // An error is ignored here: the read that needs the bytes will get the same error.
-            let mut bytes = vec![
-                0;
-                (self.page_cache_warm_range.end - self.page_cache_warm_range.start)
-                    as usize
-            ];
-            let _ = self.file.read_unchecked(self.page_cache_warm_range.start, &mut bytes);
+            let mut bytes = vec![0; (to_warm.end - to_warm.start) as usize];
+            let _ = self.file.read_unchecked(to_warm.start, &mut bytes);
         }
         let unknown = self.wanted_objects.iter().filter(|(_, place)| place.is_none());
         let unknown: Vec<Oid> = unknown.map(|(oid, _)| *oid).collect();
@@ -122,18 +117,10 @@ impl UncachedReadRequest {
         oid: Oid,
         offset: u64,
     ) -> Result<Bytes, ShelfError> {
-        let UncachedReadRequest { file_name: name, written_end_offset, last_indexed_seq, .. } =
-            self;
-        let place = RecordLocation {
-            name,
-            oid,
-            offset,
-            limit: *written_end_offset,
-            last_indexed_seq: *last_indexed_seq,
-        };
+        let UncachedReadRequest { written_end_offset: limit, last_indexed_seq, .. } = *self;
+        let place = RecordLocation { name: &self.file_name, oid, offset, limit, last_indexed_seq };
         place.read_record(|len| {
-            let read =
-                reads.read(&*self.file, offset, len, *written_end_offset, MayWaitForDisk::Yes);
+            let read = reads.read(&*self.file, offset, len, limit, MayWaitForDisk::Yes);
             Ok(read.expect("reads are kept")?)
         })
     }
@@ -190,11 +177,10 @@ impl RecordLocation<'_> {
         let is_consistent = read_be_u64_at(&bytes, 0) == Some(len)
             && read_be_u64_at(&record, 0) == Some(oid.0)
             && refs(&record).is_ok();
-        if is_consistent {
-            Ok(record)
-        } else {
-            wrong(&format!("the record of oid {oid} contradicts itself"))
+        if !is_consistent {
+            return wrong(&format!("the record of oid {oid} contradicts itself"));
         }
+        Ok(record)
     }
 }
 

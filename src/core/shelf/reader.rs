@@ -16,15 +16,15 @@ const RETAINED_BUFFER_BYTES_MAX: usize = 8 << 20;
 pub struct Reader {
     file: Arc<dyn DiskFile>,
     end_offset: u64,
-    /// The first `filled` bytes are those of the file from `start_offset` on. The rest is kept, so that it is not zeroed
-    /// again.
+    /// The first `filled` bytes are those of the file from `start_offset` on. The rest is kept, so that it is not
+    /// zeroed again.
     buf: Vec<u8>,
     filled: usize,
     start_offset: u64,
 }
 
 impl Reader {
-    /// Reads `file` up to `end`, which must not be after the end of the file.
+    /// Reads `file` up to `end_offset`, which must not be after the end of the file.
     pub fn new(file: Arc<dyn DiskFile>, end_offset: u64) -> Reader {
         Reader { file, end_offset, buf: Vec::new(), filled: 0, start_offset: 0 }
     }
@@ -63,9 +63,8 @@ impl Reader {
         // Ends on a block boundary: in a checked file, a read that ends inside a block needs further reads.
         let end = (offset + len.max(kept + READ_CHUNK_BYTES) as u64).next_multiple_of(CHECK_BLOCK);
         let total = (end.min(self.end_offset) - offset) as usize;
-        if self.buf.len() < total
-            || (self.buf.len() > RETAINED_BUFFER_BYTES_MAX && len < READ_CHUNK_BYTES)
-        {
+        let is_oversized = self.buf.len() > RETAINED_BUFFER_BYTES_MAX && len < READ_CHUNK_BYTES;
+        if self.buf.len() < total || is_oversized {
             self.buf.resize(total, 0);
             self.buf.shrink_to(total.max(RETAINED_BUFFER_BYTES_MAX));
         }

@@ -124,9 +124,10 @@ impl ReconstructJob {
     /// Does a part of the work. Must not be called again after `Some` or an error.
     pub fn step(&mut self, disk: &dyn Disk) -> Result<Option<ReconstructOutcome>, ShelfError> {
         Ok(match self {
-            ReconstructJob::Sums(damaged, range) => Some(ReconstructOutcome::Sums(
-                compare::block_checksums(&*image::open_damaged_file(disk, damaged)?, range)?,
-            )),
+            ReconstructJob::Sums(damaged, range) => {
+                let file = image::open_damaged_file(disk, damaged)?;
+                Some(ReconstructOutcome::Sums(compare::block_checksums(&*file, range)?))
+            }
             ReconstructJob::Compare { layers, range, sums } => {
                 let copy = image::join_layers(disk, layers, None)?;
                 Some(ReconstructOutcome::Compared(compare::differences(&*copy, range, sums)?))

@@ -41,17 +41,14 @@ impl RecordCache {
     /// An empty cache for at most `bytes_max` bytes of records. Its index needs some bytes more for each.
     pub fn new(bytes_max: usize) -> RecordCache {
         let buffer_bytes = 1 << (bytes_max / BUFFERS_MIN).clamp(1, BUFFER_BYTES_MAX).ilog2();
-        RecordCache {
-            buffer_bytes,
-            buffers_max: bytes_max / buffer_bytes,
-            ..RecordCache::default()
-        }
+        let buffers_max = bytes_max / buffer_bytes;
+        RecordCache { buffer_bytes, buffers_max, ..RecordCache::default() }
     }
 
     pub fn get(&self, oid: Oid) -> Option<&[u8]> {
         let place = self.record_positions.get(oid)?;
-        let buffer = &self.buffers
-            [((place >> self.buffer_bytes.ilog2()) - self.dropped_buffer_count) as usize];
+        let nth_buffer = (place >> self.buffer_bytes.ilog2()) - self.dropped_buffer_count;
+        let buffer = &self.buffers[nth_buffer as usize];
         Some(record_at(buffer, place as usize & (self.buffer_bytes - 1)))
     }
 

@@ -152,7 +152,7 @@ fn find_transaction_repair(
     Ok(None)
 }
 
-/// The transaction at `at`, with the bits `turned` of its length flipped. None if the file is too short for it.
+/// The transaction at `at`, with the bits `flipped` of its length flipped. None if the file is too short for it.
 fn transaction_at(
     file: &Arc<dyn DiskFile>,
     at: u64,
@@ -341,11 +341,10 @@ fn rewrite_earlier_repairs(
         let header = text.split("\n\n").next().unwrap_or_default();
         for line in header.lines().filter_map(|line| line.strip_prefix(BLOCK_LINE)) {
             let mut numbers = line.split(' ').map_while(|number| number.parse::<u64>().ok());
-            if let (Some(at), Some(len)) = (numbers.next(), numbers.next()) {
-                let end = file.len()?.min(at.saturating_add(len));
-                if at < end {
-                    file.write_at(at, &read_unchecked(file, at, (end - at) as usize)?)?;
-                }
+            let Some((at, len)) = numbers.next().zip(numbers.next()) else { continue };
+            let end = file.len()?.min(at.saturating_add(len));
+            if at < end {
+                file.write_at(at, &read_unchecked(file, at, (end - at) as usize)?)?;
             }
         }
     }

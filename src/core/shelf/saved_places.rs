@@ -1,8 +1,8 @@
 //! The object offsets in the saved index. They stay on the disk, so memory does not grow with the number of objects.
 //!
-//! They are in pages of `PAGE_BYTES` bytes, ascending by oid. A page has runs of consecutive oids, and then zeros. A run is
-//! the number of its objects (2 bytes), the first oid (8), and the offset of each record (8). Memory has the set of all
-//! these oids, and the first oid and the checksum of each page.
+//! They are in pages of `PAGE_BYTES` bytes, ascending by oid. A page has runs of consecutive oids, and then zeros. A
+//! run is the number of its objects (2 bytes), the first oid (8), and the offset of each record (8). Memory has the set
+//! of all these oids, and the first oid and the checksum of each page.
 
 use std::io;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ impl SavedRecordOffsets {
         offset.map(u64::from_be_bytes).ok_or_else(|| index_read_error(&"an object is missing"))
     }
 
-    /// Tells the disk that `get` will be called soon.
+    /// Tells the disk that `record_offset` will be called soon.
     pub(super) fn hint_read_ahead(&self, oid: Oid) {
         self.index_file
             .will_read(self.page_file_offset(self.page_number_of(oid)), PAGE_BYTES as u64);
@@ -119,7 +119,7 @@ fn parse_oid_runs(page: &Page) -> impl Iterator<Item = (u64, &[[u8; 8]])> {
     })
 }
 
-/// Fills pages, and passes each to `full`.
+/// Fills pages, and passes each to `on_page_full`.
 pub(super) struct OffsetPageWriter<F> {
     on_page_full: F,
     page: Page,

@@ -12,6 +12,7 @@ use super::ShelfError;
 use super::moment::Moment;
 use super::offset_map::{MapBlockChecksummer, OffsetMap, OffsetMapLayout};
 use super::reader::{READ_CHUNK_BYTES, Reader, hash_and_checksum_prefix};
+use super::store::corruption_error;
 use super::transaction::{
     CHAIN_RECORD_LEN, SEAL_RECORD_LEN, SealInfo, TransactionKind, TxError, TxMeta,
     TxRecordLocation, check_chain, parse_chain_record, parse_into, parse_plain_into,
@@ -154,7 +155,7 @@ pub struct Scan {
     base_end_offset: u64,
     base_record_count: u64,
     offset_map_state: Option<(OffsetMapLayout, MapBlockChecksummer)>,
-    /// The hash of all bytes before `at`; None after a seal, or if no seal is expected.
+    /// The hash of all bytes before `offset`; None after a seal, or if no seal is expected.
     prefix_hasher: Option<Box<dyn IncrementalSha1>>,
     checksum_mode: ChecksumMode,
     /// The base is not read, and the chain of its seal is not checked: the caller verifies them.
@@ -207,7 +208,7 @@ impl Scan {
         }
     }
 
-    /// Stops before the first chained transaction that is later than `moment`.
+    /// Stops before the first chained transaction that is later than `stop_at_moment`.
     pub fn at_moment(self, stop_at_moment: Option<Moment>) -> Scan {
         Scan { stop_at_moment, ..self }
     }
@@ -255,7 +256,7 @@ impl Scan {
         Scan { checksum_mode, block_checksums: BlockSums::new(self.offset), ..self }
     }
 
-    /// Adds the checksums of verified blocks to `sums`, which end where the scan begins.
+    /// Adds the checksums of verified blocks to `block_checksums`, which end where the scan begins.
     pub(super) fn keeping_checksums(self, block_checksums: BlockSums) -> Scan {
         Scan { checksum_mode: ChecksumMode::Kept, block_checksums, ..self }
     }
@@ -429,13 +430,11 @@ impl Scan {
         }
     }
 
-    /// Whether `stop_after_seq` is reached. Unchained transactions after that seq belong to it if a later seal has the same
-    /// seq.
+    /// Whether `stop_after_seq` is reached. Unchained transactions after that seq belong to it if a later seal has
+    /// the same seq.
     fn has_reached_stop_seq(&mut self) -> Result<bool, ShelfError> {
-        let is_reached = self
-            .stop_after_seq
-            .zip(self.last_seal_and_tip)
-            .is_some_and(|(seq, (_, tip))| tip.seq >= seq);
+        let last_seq = self.last_seal_and_tip.map(|(_, tip)| tip.seq);
+        let is_reached = self.stop_after_seq.zip(last_seq).is_some_and(|(stop, last)| last >= stop);
         if !is_reached || self.first_unchained_offset.is_some() {
             return Ok(false);
         }
@@ -452,7 +451,7 @@ impl Scan {
         Ok(parsed.is_ok_and(|(meta, ..)| moment.is_before(&meta)))
     }
 
-    /// Length of the transaction at `at`; None if it is not complete.
+    /// Length of the transaction at `offset`; None if it is not complete.
     fn next_transaction_len(&mut self) -> Result<Option<usize>, ShelfError> {
         let rest = self.reader.end() - self.offset;
         if rest < 8 {
@@ -482,7 +481,8 @@ impl Scan {
                 let tip = Tip { epoch: meta.epoch, seq: meta.seq, offset: end, chain };
                 let end = match meta.kind {
                     TransactionKind::Seal(info) => {
-                        self.accept_seal(info, meta, tip, visit).map(|()| None)?
+                        self.accept_seal(info, meta, tip, visit)?;
+                        None
                     }
                     _ => self.accept_chained_transaction(meta, tip, visit)?,
                 };
@@ -566,27 +566,22 @@ impl Scan {
             return Err(self.corrupt("a chained transaction without a seal before it"));
         };
         let bytes = self.reader.bytes(offset, (tip.offset - offset) as usize)?;
-        let chained = if self.trusts_all_chains {
-            Ok(())
-        } else {
-            check_chain(&last.chain, bytes, &tip.chain)
-        };
-        if let Err(why) = chained {
+        if !self.trusts_all_chains
+            && let Err(why) = check_chain(&last.chain, bytes, &tip.chain)
+        {
             // If the last sectors are missing, the end of the chain itself may be zeros.
-            return if self.are_last_sectors_missing(tip.offset)? {
-                self.end(Some(offset)).map(Some)
-            } else {
-                Err(self.corrupt(&why.to_string()))
-            };
+            if self.are_last_sectors_missing(tip.offset)? {
+                return self.end(Some(offset)).map(Some);
+            }
+            return Err(self.corrupt(&why.to_string()));
         }
         if Some(tip.seq.0) != last.seq.0.checked_add(1) {
             let why = format!("seq {} follows seq {}", tip.seq, last.seq);
             return Err(self.corrupt(&why));
         }
         if tip.epoch < last.epoch || meta.time_us < self.newest_tx_time_us {
-            return Err(
-                self.corrupt("its epoch or time is lower than that of the previous transaction")
-            );
+            let why = "its epoch or time is lower than that of the previous transaction";
+            return Err(self.corrupt(why));
         }
         if self.checksum_mode != ChecksumMode::Off {
             self.block_checksums.push(bytes);
@@ -614,19 +609,10 @@ impl Scan {
         Ok(())
     }
 
-    fn file_name(&self) -> String {
-        self.file.name().to_owned()
-    }
-
     /// An error for damage at the present position.
     pub fn corrupt(&self, why: &str) -> ShelfError {
         let seq = Seq(self.last_seal_and_tip.map_or(0, |(_, tip)| tip.seq.0.saturating_add(1)));
-        ShelfError::Corrupt {
-            name: self.file_name(),
-            offset: self.offset,
-            seq,
-            why: why.to_owned(),
-        }
+        corruption_error(self.file.name(), self.offset, seq, why)
     }
 }
 

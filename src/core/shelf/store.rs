@@ -28,7 +28,7 @@ use super::transaction::{
     self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, read_be_u64_at,
 };
 use super::{ShelfError, TxRecordLocation};
-use crate::replay_log;
+use crate::replay_log::record_or_replay;
 use crate::storage::DiskFile;
 use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
 
@@ -59,7 +59,8 @@ pub enum TxOrderViolation {
     Time { time_us: u64, seq: Seq, after: u64 },
 }
 
-/// An open data file with its index. `ends`, `index` and `records` are large, so reads of them go through `replay_log`.
+/// An open data file with its index. `tx_ends`, `index` and `record_cache` are large, so they are read through
+/// `replay_log`.
 #[derive(Serialize, Deserialize)]
 pub struct Shelf {
     name: String,
@@ -72,7 +73,7 @@ pub struct Shelf {
     /// Oids below the end of the offset map that the base does not use; None if the map could not be read.
     unused_base_oids: Option<RoaringTreemap>,
     /// The end of each chained transaction, beginning with the seal. The transaction of seq `cut + i` ends at
-    /// `ends[i]`.
+    /// `tx_ends[i]`.
     #[serde(skip)]
     tx_ends: Vec<u64>,
     tip: Tip,
@@ -159,22 +160,13 @@ pub struct VisibleTx {
 
 impl Shelf {
     pub(super) fn from_parts(parts: LoadedShelfParts) -> Shelf {
-        let LoadedShelfParts {
-            file_name: name,
-            file,
-            offset_map: map,
-            seal,
-            seal_meta,
-            base_hash,
-            ..
-        } = parts;
         Shelf {
-            name,
-            file,
-            base_offset_map: map,
-            seal,
-            seal_meta,
-            base_hash,
+            name: parts.file_name,
+            file: parts.file,
+            base_offset_map: parts.offset_map,
+            seal: parts.seal,
+            seal_meta: parts.seal_meta,
+            base_hash: parts.base_hash,
             base_record_count: parts.base_record_count,
             unused_base_oids: parts.unused_base_oids,
             tx_ends: parts.tx_end_offsets,
@@ -246,7 +238,7 @@ impl Shelf {
 
     /// Offset of the end of the seal, where the first transaction after it begins.
     pub fn base_end(&self) -> u64 {
-        replay_log::record_or_replay(|| self.tx_ends[0])
+        record_or_replay(|| self.tx_ends[0])
     }
 
     /// The end of the newest transaction that was appended.
@@ -256,7 +248,7 @@ impl Shelf {
 
     /// Approximate number of visible bytes that a pack would drop, as far as the records show (see `index`).
     pub fn garbage_bytes(&self) -> u64 {
-        replay_log::record_or_replay(|| self.index.garbage)
+        record_or_replay(|| self.index.garbage)
     }
 
     /// The newest transaction that loads see.
@@ -272,7 +264,7 @@ impl Shelf {
     /// Whether the file contains no object at all, visible or not.
     pub fn is_blank(&self) -> bool {
         self.base_record_count == 0
-            && replay_log::record_or_replay(|| self.index.max_oid_after_base().is_none())
+            && record_or_replay(|| self.index.max_oid_after_base().is_none())
             && self.unindexed_transactions.iter().all(|tx| tx.records.is_empty())
     }
 
@@ -287,7 +279,7 @@ impl Shelf {
 
     /// The tip after the transaction that ends at `offset`; None if none does. The seal counts, too.
     pub fn tip_ending_at(&self, offset: u64) -> Result<Option<Tip>, ShelfError> {
-        match replay_log::record_or_replay(|| self.tx_ends.binary_search(&offset)) {
+        match record_or_replay(|| self.tx_ends.binary_search(&offset)) {
             Ok(nth) => self.tip_at(Seq(self.seal.cut.0 + nth as u64)),
             Err(_) => Ok(None),
         }
@@ -300,10 +292,7 @@ impl Shelf {
 
     /// Whether this file contains exactly this transaction, at the same place and with the same history.
     pub fn has_tip(&self, tip: &Tip) -> Result<bool, ShelfError> {
-        match self.end_of(tip.seq) {
-            Some(offset) if offset == tip.offset => Ok(self.tip_at(tip.seq)? == Some(*tip)),
-            _ => Ok(false),
-        }
+        Ok(self.end_of(tip.seq) == Some(tip.offset) && self.tip_at(tip.seq)? == Some(*tip))
     }
 
     #[doc(hidden)]
@@ -314,7 +303,7 @@ impl Shelf {
     /// The offset at which the transaction of this seq ends; None if it is not between the seal and the tip.
     pub fn end_of(&self, seq: Seq) -> Option<u64> {
         let nth = seq.0.checked_sub(self.seal.cut.0)?;
-        replay_log::record_or_replay(|| self.tx_ends.get(usize::try_from(nth).ok()?).copied())
+        record_or_replay(|| self.tx_ends.get(usize::try_from(nth).ok()?).copied())
     }
 
     fn read_chain_record(&self, seq: Seq) -> Result<Option<(u64, TxMeta, Chain)>, ShelfError> {
@@ -322,11 +311,8 @@ impl Shelf {
         if seq == self.seal.cut {
             return Ok(Some((end, self.seal_meta, self.base_hash)));
         }
-        let known = self.tip.seq.0.checked_sub(seq.0).and_then(|back| {
-            let nth =
-                self.recent_chain_records.len().checked_sub(usize::try_from(back).ok()? + 1)?;
-            self.recent_chain_records.get(nth)
-        });
+        let back = self.tip.seq.0.checked_sub(seq.0).and_then(|back| usize::try_from(back).ok());
+        let known = back.and_then(|back| self.recent_chain_records.iter().nth_back(back));
         if let Some((meta, chain)) = known {
             return Ok(Some((end, *meta, *chain)));
         }
@@ -421,18 +407,14 @@ impl Shelf {
     /// Whole transactions from `offset` on, where one must begin: at least one, and as many as fit into `max_len`
     /// bytes. Empty at the tip.
     pub fn read_range(&self, offset: u64, max_len: u64) -> Result<Bytes, ShelfError> {
-        let Ok(first) = replay_log::record_or_replay(|| self.tx_ends.binary_search(&offset)) else {
+        let Ok(first) = record_or_replay(|| self.tx_ends.binary_search(&offset)) else {
             return Err(ShelfError::NotBoundary { name: self.name.clone(), offset });
         };
-        let fitting = replay_log::record_or_replay(|| {
-            self.tx_ends[first..].partition_point(|end| *end - offset <= max_len)
-        });
-        let last = (first + fitting.max(2) - 1)
-            .min(replay_log::record_or_replay(|| self.tx_ends.len()) - 1);
-        self.read_bytes_with_read_ahead(
-            offset,
-            replay_log::record_or_replay(|| self.tx_ends[last]) - offset,
-        )
+        let fits = |end: &u64| *end - offset <= max_len;
+        let fitting = record_or_replay(|| self.tx_ends[first..].partition_point(fits));
+        let last = (first + fitting.max(2) - 1).min(record_or_replay(|| self.tx_ends.len()) - 1);
+        let end = record_or_replay(|| self.tx_ends[last]);
+        self.read_bytes_with_read_ahead(offset, end - offset)
     }
 
     /// Bytes from any offset after the base, without checking for whole transactions, up to the tip.
@@ -443,8 +425,8 @@ impl Shelf {
         self.read_bytes_with_read_ahead(offset, len_max.min(self.tip.offset - offset))
     }
 
-    /// Like `bytes`, but also asks the disk to read the same amount ahead, because the caller will probably continue at
-    /// the end of this range.
+    /// Like `read_bytes`, but also asks the disk to read the same amount ahead, because the caller will probably
+    /// continue at the end of this range.
     fn read_bytes_with_read_ahead(&self, offset: u64, len: u64) -> Result<Bytes, ShelfError> {
         let bytes = self.read_bytes(offset, len)?;
         let end = offset + len;
@@ -462,23 +444,21 @@ impl Shelf {
 
     /// Whether a transaction begins at `offset` and is at most `len_max` bytes long.
     pub fn has_short(&self, offset: u64, len_max: u64) -> bool {
-        let first = replay_log::record_or_replay(|| self.tx_ends.binary_search(&offset));
-        let end = first.ok().and_then(|first| {
-            replay_log::record_or_replay(|| self.tx_ends.get(first + 1).copied())
-        });
+        let first = record_or_replay(|| self.tx_ends.binary_search(&offset));
+        let end =
+            first.ok().and_then(|first| record_or_replay(|| self.tx_ends.get(first + 1).copied()));
         end.is_some_and(|end| end - offset <= len_max)
     }
 
     /// Keeps what `load_before` needs to read every state from `oldest` on, or from the present state on if earlier
     /// ones were not kept. With None, only the newest state is kept.
     pub fn keep_before(&mut self, oldest: Option<Seq>) {
-        if let Some(oldest) = oldest {
-            self.earlier_versions
-                .get_or_insert_with(|| EarlierVersions::new(self.last_visible_seq))
-                .forget_states_before(oldest);
-        } else {
+        let Some(oldest) = oldest else {
             self.earlier_versions = None;
-        }
+            return;
+        };
+        let new = || EarlierVersions::new(self.last_visible_seq);
+        self.earlier_versions.get_or_insert_with(new).forget_states_before(oldest);
     }
 
     /// Makes all transactions up to `seq` visible to loads, and returns them.
@@ -488,15 +468,14 @@ impl Shelf {
         while let Some(tx) = self.unindexed_transactions.pop_front_if(|tx| tx.meta.seq <= seq) {
             for record in &tx.records {
                 if let Some(before) = &mut self.earlier_versions {
-                    let offset =
-                        replay_log::record_or_replay(|| self.index.offset_in_memory(record.oid));
+                    let offset = record_or_replay(|| self.index.offset_in_memory(record.oid));
                     before.record_replaced_offset(record.oid, tx.meta.seq, offset);
                 }
                 if !mutant!(ReplacedRecordKept) {
                     self.record_cache.get_mut().remove(record.oid);
                 }
             }
-            replay_log::record_or_replay(|| self.index.add_transaction(tx.offset, &tx.records));
+            record_or_replay(|| self.index.add_transaction(tx.offset, &tx.records));
             let stored_oids = tx.records.iter().map(|record| record.oid).collect();
             self.last_visible_seq = tx.meta.seq;
             applied.push(VisibleTx { seq: tx.meta.seq, meta: tx.meta, stored_oids });
@@ -513,8 +492,7 @@ impl Shelf {
         let time_us = self.meta_at(seq)?.map_or(0, |meta| meta.time_us);
         // All reads come first, so that nothing has changed after an error.
         let cuts_visible = self.last_visible_seq > seq;
-        let must_rebuild =
-            cuts_visible && !replay_log::record_or_replay(|| self.index.can_undo_to(tip.offset));
+        let must_rebuild = cuts_visible && !record_or_replay(|| self.index.can_undo_to(tip.offset));
         let index = if must_rebuild { Some(self.rebuild_index_up_to(tip.offset)?) } else { None };
         self.file_version_token = Arc::default();
         self.tx_ends.truncate((seq.0 - self.seal.cut.0) as usize + 1);
@@ -534,7 +512,7 @@ impl Shelf {
                 self.index = index;
                 self.has_unreadable_index_page.set(false);
             } else {
-                replay_log::record_or_replay(|| self.index.undo_transactions_from(tip.offset));
+                record_or_replay(|| self.index.undo_transactions_from(tip.offset));
             }
             self.last_visible_seq = seq;
             self.earlier_versions = None;
@@ -568,11 +546,8 @@ impl Shelf {
                 done += tx.len() as u64;
             }
             if done == 0 {
-                return Err(self.record_corruption(
-                    at,
-                    self.tip.seq,
-                    "no transaction where one should be",
-                ));
+                let why = "no transaction where one should be";
+                return Err(self.record_corruption(at, self.tip.seq, why));
             }
             at += done;
         }
@@ -585,17 +560,15 @@ impl Shelf {
 
     /// The oids of all objects, visible or not.
     pub fn oids(&self) -> RoaringTreemap {
-        let mut oids = replay_log::record_or_replay(|| self.index.all_oids());
+        let mut oids = record_or_replay(|| self.index.all_oids());
         oids.extend(self.unindexed_oids().map(|oid| oid.0));
         oids
     }
 
     /// The first oid above all that the file uses or has a slot for.
     pub fn next_free(&self) -> Oid {
-        let used = self
-            .unindexed_oids()
-            .chain(replay_log::record_or_replay(|| self.index.max_oid_after_base()))
-            .max();
+        let greatest_indexed = record_or_replay(|| self.index.max_oid_after_base());
+        let used = self.unindexed_oids().chain(greatest_indexed).max();
         let above = used.map_or(0, |oid| oid.0.saturating_add(1));
         Oid(above.max(self.base_offset_map.len()))
     }
@@ -617,10 +590,8 @@ impl Shelf {
         let mut holes =
             self.suspect_blocks.record_damage_from_result(self.base_offset_map.holes())?;
         let used: RoaringTreemap = self.unindexed_oids().map(|oid| oid.0).collect();
-        holes.retain(|oid| {
-            !replay_log::record_or_replay(|| self.index.is_stored_after_base(*oid))
-                && !used.contains(oid.0)
-        });
+        let is_indexed = |oid| record_or_replay(|| self.index.is_stored_after_base(oid));
+        holes.retain(|oid| !is_indexed(*oid) && !used.contains(oid.0));
         Ok(holes)
     }
 

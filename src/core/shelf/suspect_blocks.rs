@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::ShelfError;
 use super::store::Shelf;
 use super::transaction::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN};
-use crate::replay_log;
+use crate::replay_log::record_or_replay;
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Chain, Seq, Tip};
 
@@ -155,8 +155,7 @@ impl Shelf {
         let nth = |seq: Seq| (seq.0 - cut.0) as usize;
         let ends = self.transaction_ends();
         // Index 0 is that of the seal.
-        let mut before =
-            replay_log::record_or_replay(|| ends.partition_point(|end| *end <= from)) - 1;
+        let mut before = record_or_replay(|| ends.partition_point(|end| *end <= from)) - 1;
         let known = |nth: usize| self.tip_if_chain_readable(Seq(cut.0 + nth as u64), bad);
         let first = loop {
             match known(before) {
@@ -164,23 +163,22 @@ impl Shelf {
                 None => before -= 1, // ends at the seal, which is in memory
             }
         };
-        let mut last = replay_log::record_or_replay(|| ends.partition_point(|end| *end < to));
+        let mut last = record_or_replay(|| ends.partition_point(|end| *end < to));
         let after = loop {
             match known(last) {
                 Some(tip) => break tip,
                 None => last += 1, // ends at the tip, which is in memory
             }
         };
-        let ends = replay_log::record_or_replay(|| ends[before + 1..=nth(after.seq)].to_vec());
+        let ends = record_or_replay(|| ends[before + 1..=nth(after.seq)].to_vec());
         Some(TransactionSpan { from: first.offset, before: first.chain, ends, after })
     }
 
     /// The newest transaction that ends at `offset` or before and whose chain can be read.
     pub fn sound_before(&self, offset: u64, bad: &BTreeSet<u64>) -> Option<Tip> {
         let cut = self.cut();
-        let below = replay_log::record_or_replay(|| {
-            self.transaction_ends().partition_point(|end| *end <= offset)
-        });
+        let ends = self.transaction_ends();
+        let below = record_or_replay(|| ends.partition_point(|end| *end <= offset));
         (0..below).rev().find_map(|nth| self.tip_if_chain_readable(Seq(cut.0 + nth as u64), bad))
     }
 

@@ -217,11 +217,10 @@ impl TxBuilder {
         let body: usize = records.iter().map(|(_, record)| 16 + record.len()).sum();
         let mut bytes = Vec::with_capacity(8 + body + tail);
         bytes.extend_from_slice(&((body + tail) as u64).to_be_bytes());
-        let chain_hasher = ChainSoFar::new(prev, (8 + body + tail) as u64);
         TxBuilder {
             previous_chain: *prev,
             bytes,
-            chain_hasher,
+            chain_hasher: ChainSoFar::new(prev, (8 + body + tail) as u64),
             next_record_and_offset: (0, 0),
             chain_record_len: tail,
         }
@@ -359,11 +358,10 @@ pub fn verify(prev: &Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
 /// Like `verify`, with a chain that was computed while the pieces arrived (`ChainSoFar`).
 pub fn verify_with_computed_chain(made: Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
     let tx = parse(bytes)?;
-    if tx.chain == made {
-        Ok(tx)
-    } else {
-        Err(TxError::WrongChain { expected: made, found: tx.chain })
+    if tx.chain != made {
+        return Err(TxError::WrongChain { expected: made, found: tx.chain });
     }
+    Ok(tx)
 }
 
 /// Copies the complete transaction `tx` and recomputes its chain so that it follows `prev`.
@@ -457,9 +455,8 @@ pub fn parse_plain_into(bytes: &[u8], records: &mut Vec<TxRecordLocation>) -> Re
         let record = at.record(tx);
         check_record(at.oid, record).map_err(|why| TxError::Record { oid: at.oid, why })?;
         if record[12..].starts_with(&PREAMBLE) {
-            return Err(TxError::ChainRecord(
-                "the preamble of a chain record under an ordinary oid",
-            ));
+            let why = "the preamble of a chain record under an ordinary oid";
+            return Err(TxError::ChainRecord(why));
         }
     }
     Ok(tx.len() as u64)
@@ -533,9 +530,8 @@ pub fn parse_chain_record(bytes: &[u8]) -> Result<(TxMeta, Chain), TxError> {
         return Err(bad("another preamble: the file uses the reserved oid for an object"));
     }
     if rest.take_array::<2>() != Some(META_FORMAT_VERSION.to_be_bytes()) {
-        return Err(bad(
-            "another format version; if a newer packmaster wrote the file, use that version",
-        ));
+        let why = "another format version; if a newer packmaster wrote the file, use that version";
+        return Err(bad(why));
     }
     let meta = parse_meta(&mut rest).ok_or(bad("unknown kind, or too short for its kind"))?;
     let chain = Chain::from_slice(rest.0).ok_or(bad("too long or too short"))?;

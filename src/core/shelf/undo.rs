@@ -46,7 +46,7 @@ impl IndexUndoLog {
         self.previous_offsets.push_back((oid, place));
     }
 
-    /// Completes the entry for the transaction at `offset`, after all its records were passed to `record_stored_object`.
+    /// Completes the entry for the transaction at `offset`, after its records were passed to `record_stored_object`.
     pub fn record_transaction(&mut self, offset: u64, records: usize, garbage_before: u64) {
         self.transactions.push_back(TxUndoEntry { offset, records, garbage_before });
         while self.transactions.len() > 1
@@ -67,11 +67,8 @@ impl IndexUndoLog {
 
     pub fn oids_stored_since(&self, offset: u64) -> impl Iterator<Item = u64> + '_ {
         let since = self.transactions.iter().rev().take_while(|tx| tx.offset >= offset);
-        self.previous_offsets
-            .iter()
-            .rev()
-            .take(since.map(|tx| tx.records).sum())
-            .map(|(oid, _)| oid.0)
+        let records = since.map(|tx| tx.records).sum();
+        self.previous_offsets.iter().rev().take(records).map(|(oid, _)| oid.0)
     }
 
     pub fn can_undo_to(&self, offset: u64) -> bool {

@@ -23,7 +23,7 @@ pub struct VerifySummary {
 }
 
 impl FileChainVerifier {
-    /// `until` is a transaction of the file `name` that is on the disk and will never be cut off.
+    /// `target_tip` is a transaction of the file that is on the disk and will never be cut off.
     pub fn new(file_name: String, target_tip: Tip) -> FileChainVerifier {
         FileChainVerifier { file_name, target_tip, scan: None }
     }
@@ -39,7 +39,7 @@ impl FileChainVerifier {
     }
 
     /// Reads about `budget` bytes more. Must not be called again after `Some` or an error. `ShelfError::Corrupt` if the
-    /// file has changed since `until` was appended.
+    /// file has changed since `target_tip` was appended.
     pub fn step(
         &mut self,
         disk: &dyn Disk,
@@ -51,14 +51,14 @@ impl FileChainVerifier {
                 self.scan.insert(Scan::up_to(disk.open(&self.file_name)?, self.target_tip.offset))
             }
         };
-        match scan.step(budget, &mut |_: ScanItem<'_>| {})? {
-            ScanStepResult::More => Ok(None),
-            ScanStepResult::Stopped | ScanStepResult::End(_) => match scan.sealed() {
-                Some((seal, verified_tip)) if verified_tip == self.target_tip => {
-                    Ok(Some(VerifySummary { generation: seal.generation, verified_tip }))
-                }
-                _ => Err(scan.corrupt("the transaction that was there has changed")),
-            },
+        if let ScanStepResult::More = scan.step(budget, &mut |_: ScanItem<'_>| {})? {
+            return Ok(None);
+        }
+        match scan.sealed() {
+            Some((seal, verified_tip)) if verified_tip == self.target_tip => {
+                Ok(Some(VerifySummary { generation: seal.generation, verified_tip }))
+            }
+            _ => Err(scan.corrupt("the transaction that was there has changed")),
         }
     }
 }

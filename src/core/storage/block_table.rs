@@ -26,7 +26,7 @@ pub struct BlockSums {
 }
 
 impl BlockSums {
-    /// Creates an empty set of checksums for bytes that will begin at offset `start`.
+    /// Creates an empty set of checksums for bytes that will begin at `start_offset`.
     pub fn new(start_offset: u64) -> BlockSums {
         BlockSums { start_offset, end: start_offset, finished_sums: Vec::new(), open_sum: 0 }
     }
@@ -38,7 +38,8 @@ impl BlockSums {
         sums
     }
 
-    /// The checksums of a file's first `end` bytes, from what `whole_and_partial_checksums` has returned. None if their number is wrong.
+    /// The checksums of a file's first `end` bytes, from what `whole_and_partial_checksums` has returned.
+    /// None if their number is wrong.
     pub(crate) fn from_parts(whole: Vec<u32>, rest: u32, end: u64) -> Option<BlockSums> {
         let fits = whole.len() as u64 == end / CHECK_BLOCK;
         fits.then_some(BlockSums { start_offset: 0, end, finished_sums: whole, open_sum: rest })
@@ -131,6 +132,7 @@ impl PartialBlockChecksum {
 pub(super) struct BlockChecksumTable {
     /// Checksums by block. Undefined for blocks that are not completely known.
     block_checksums: Vec<u32>,
+    /// One bit for each block: whether it is completely known.
     whole: Vec<u64>,
     /// Pieces of all other blocks, by offset. No piece crosses the end of a block.
     partial_sums: BTreeMap<u64, PartialBlockChecksum>,
@@ -231,9 +233,8 @@ impl BlockChecksumTable {
             if stays {
                 continue;
             }
-            let rests: Vec<PartialBlockChecksum> =
-                known.iter().flat_map(|piece| parts_outside_range(piece, from..to)).collect();
-            self.forget_range(from..to, &rests);
+            let rests = known.iter().flat_map(|piece| parts_outside_range(piece, from..to));
+            self.forget_range(from..to, &Vec::from_iter(rests));
             self.insert(PartialBlockChecksum { start: from, end: to, sum: Some(sum) });
         }
     }
@@ -295,10 +296,8 @@ pub(super) fn parts_outside_range(
 ) -> impl Iterator<Item = PartialBlockChecksum> + use<> {
     let before = piece.start..piece.end.min(range.start);
     let after = piece.start.max(range.end)..piece.end;
-    [before, after]
-        .into_iter()
-        .filter(|part| !part.is_empty())
-        .map(PartialBlockChecksum::without_checksum)
+    let parts = [before, after].into_iter().filter(|part| !part.is_empty());
+    parts.map(PartialBlockChecksum::without_checksum)
 }
 
 #[cfg(test)]

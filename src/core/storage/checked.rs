@@ -89,11 +89,7 @@ impl CheckedDisk {
     /// their number.
     pub fn save_tables(&self, all: bool) -> Result<u64, DiskError> {
         let _one = self.table_save_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let tables: Vec<(String, Arc<FileChecksumState>)> = self
-            .lock_checksum_tables()
-            .iter()
-            .map(|(name, table)| (name.clone(), table.clone()))
-            .collect();
+        let tables = self.lock_checksum_tables().clone();
         let mut saved = 0;
         for (name, table) in tables {
             saved += u64::from(table.save(&*self.disk, &name, all)?);

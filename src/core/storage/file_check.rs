@@ -79,6 +79,19 @@ impl FileCheckFindings {
             Err(error) => self.failed.push(error.to_string()),
         }
     }
+
+    fn create_if_missing(
+        &mut self,
+        disk: &dyn Disk,
+        name: &str,
+        make: impl FnOnce() -> Result<(), DiskError>,
+    ) {
+        match disk.exists(name) {
+            Ok(true) => {}
+            Ok(false) => self.record_outcome(name, make().map(|()| true)),
+            Err(error) => self.record_outcome(name, Err(error)),
+        }
+    }
 }
 
 /// Checks all names and re-creates missing ones. Must be called by the thread that writes data files.
@@ -92,21 +105,17 @@ pub fn restore_missing_files(disk: &dyn Disk, expected: &ExpectedFiles) -> FileC
     }
     // A link to a missing file would look like a lost file.
     if findings.nameless.is_none() {
-        findings
-            .record_outcome(CURRENT, restore_current_link(under, &expected.name, &expected.aside));
+        let restored = restore_current_link(under, &expected.name, &expected.aside);
+        findings.record_outcome(CURRENT, restored);
     }
     if let Some(promised) = expected.promised {
         findings.record_outcome(promise::NAME, promise::rewrite_if_lost(disk, promised));
     }
     if let Some(loss) = expected.loss {
-        findings.record_outcome(
-            RECOVERING,
-            create_if_missing(disk, RECOVERING, || loss::write(disk, loss)),
-        );
+        findings.create_if_missing(disk, RECOVERING, || loss::write(disk, loss));
     }
     for mark in &expected.marks {
-        findings
-            .record_outcome(mark, create_if_missing(disk, mark, || whole::write(disk, mark, &[])));
+        findings.create_if_missing(disk, mark, || whole::write(disk, mark, &[]));
     }
     if expected.marks.contains(&reserve::FILE_NAME) {
         findings.record_outcome(reserve::FILE_NAME, reserve::refill(disk).map(|()| false));
@@ -115,13 +124,10 @@ pub fn restore_missing_files(disk: &dyn Disk, expected: &ExpectedFiles) -> FileC
         && findings.nameless.is_none()
     {
         let note = || synced::write(disk, generation, offset).and_then(|()| disk.sync_dir());
-        findings.record_outcome(synced::SYNCED, create_if_missing(disk, synced::SYNCED, note));
+        findings.create_if_missing(disk, synced::SYNCED, note);
     }
     for (name, content) in expected.kept.iter() {
-        findings.record_outcome(
-            name,
-            create_if_missing(disk, name, || whole::write(disk, name, content)),
-        );
+        findings.create_if_missing(disk, name, || whole::write(disk, name, content));
     }
     findings
 }
@@ -137,17 +143,6 @@ pub fn remove_unfinished_copies(disk: &dyn Disk, aside: &str) -> Result<(), Disk
         }
     }
     Ok(())
-}
-
-fn create_if_missing(
-    disk: &dyn Disk,
-    name: &str,
-    make: impl FnOnce() -> Result<(), DiskError>,
-) -> Result<bool, DiskError> {
-    if disk.exists(name)? {
-        return Ok(false);
-    }
-    make().map(|()| true)
 }
 
 /// Re-creates the file under `name` from its handle if it has lost that name. Returns whether it was re-created.
@@ -184,11 +179,8 @@ fn ensure_space_for_copy(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), 
     if disk.free_bytes().unwrap_or(u64::MAX) >= bytes {
         return Ok(());
     }
-    Err(DiskError::Io {
-        verb: "write",
-        name: copy.into(),
-        source: std::io::ErrorKind::StorageFull.into(),
-    })
+    let source = std::io::ErrorKind::StorageFull.into();
+    Err(DiskError::Io { verb: "write", name: copy.into(), source })
 }
 
 /// Copies the file and compares the copy. The content is durable when this returns, but not the name.

@@ -162,13 +162,9 @@ impl DiskFile for MemFile {
         let bytes = self.bytes();
         let bytes = lock(&bytes);
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..));
-        match rest.and_then(|rest| rest.get(..buf.len())) {
-            Some(found) => buf.copy_from_slice(found),
-            None => {
-                let wanted = buf.len() as u64;
-                return Err(DiskError::Short { name: self.name.clone(), offset, wanted });
-            }
-        }
+        let wanted = buf.len() as u64;
+        let short = || DiskError::Short { name: self.name.clone(), offset, wanted };
+        buf.copy_from_slice(rest.and_then(|rest| rest.get(..buf.len())).ok_or_else(short)?);
         Ok(())
     }
 

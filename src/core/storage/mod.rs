@@ -132,13 +132,8 @@ const VERB_SKIPPED_AFTER_FAILURE: &str = "sync or write after a failure";
 impl DiskError {
     /// Whether a sync has failed. After that, it is not known what is on the medium.
     pub fn is_failed_sync(&self) -> bool {
-        matches!(
-            self,
-            DiskError::Io {
-                verb: SYNC_FILE_VERB | SYNC_DIRECTORY_VERB | VERB_SKIPPED_AFTER_FAILURE,
-                ..
-            }
-        )
+        let DiskError::Io { verb, .. } = self else { return false };
+        [SYNC_FILE_VERB, SYNC_DIRECTORY_VERB, VERB_SKIPPED_AFTER_FAILURE].contains(verb)
     }
 
     /// Whether this user lacks a permission, so that the error says nothing about the file's content.

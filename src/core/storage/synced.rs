@@ -72,15 +72,12 @@ pub fn write(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(),
     let is_further =
         |before: SyncedPosition| before.generation == generation && before.offset > offset;
     // An earlier record with a greater offset belongs to another file of this generation, and must not survive.
-    let slots = if read(disk)?.is_some_and(is_further) {
-        SlotsToOverwrite::Both
-    } else {
-        SlotsToOverwrite::One
-    };
+    let was_further = read(disk)?.is_some_and(is_further);
+    let slots = if was_further { SlotsToOverwrite::Both } else { SlotsToOverwrite::One };
     write_record(disk, SyncedPosition { generation, offset, clean: false }, slots)
 }
 
-/// Like `write`, for a start: overwrites both slots, so that earlier records no longer count.
+/// Like `write`, for a start or a cut: overwrites both slots, so that earlier records no longer count.
 pub fn begin(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(), DiskError> {
     write_record(disk, SyncedPosition { generation, offset, clean: false }, SlotsToOverwrite::Both)
 }
@@ -89,11 +86,7 @@ pub fn begin(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(),
 pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
     match read(disk)? {
         _ if mutant!(NoteOutlivesCut) => Ok(()),
-        Some(note) if note.offset > offset => write_record(
-            disk,
-            SyncedPosition { offset, clean: false, ..note },
-            SlotsToOverwrite::Both,
-        ),
+        Some(note) if note.offset > offset => begin(disk, note.generation, offset),
         Some(_) => Ok(()),
         // The record is unreadable now, but may be readable later.
         None if disk.exists(SYNCED)? => forget(disk),
@@ -107,19 +100,14 @@ pub fn record_clean_exit(
     generation: Generation,
     len: u64,
 ) -> Result<(), DiskError> {
-    write_record(
-        disk,
-        SyncedPosition { generation, offset: len, clean: true },
-        SlotsToOverwrite::One,
-    )
+    let position = SyncedPosition { generation, offset: len, clean: true };
+    write_record(disk, position, SlotsToOverwrite::One)
 }
 
 /// Clears the previous process's record of a clean exit, because this process is about to write.
 pub fn clear_clean_exit(disk: &dyn Disk) -> Result<(), DiskError> {
     match read(disk)? {
-        Some(note) if note.clean => {
-            write_record(disk, SyncedPosition { clean: false, ..note }, SlotsToOverwrite::Both)
-        }
+        Some(note) if note.clean => begin(disk, note.generation, note.offset),
         _ => Ok(()),
     }
 }
@@ -145,19 +133,13 @@ fn read_newest_record(disk: &dyn Disk) -> Result<Option<NewestSyncedRecord>, Dis
         return Ok(None);
     };
     if bytes.len() <= LEGACY_FILE_BYTES {
-        return Ok(decode_legacy_record(&bytes).map(|position| NewestSyncedRecord {
-            slot: 0,
-            sequence_number: 0,
-            position,
-        }));
+        let record = |position| NewestSyncedRecord { slot: 0, sequence_number: 0, position };
+        return Ok(decode_legacy_record(&bytes).map(record));
     }
     let slots = bytes.chunks(SLOT_LEN).enumerate();
     let whole = slots.filter_map(|(slot, bytes)| {
-        decode_slot(bytes).map(|(sequence_number, position)| NewestSyncedRecord {
-            slot,
-            sequence_number,
-            position,
-        })
+        let (sequence_number, position) = decode_slot(bytes)?;
+        Some(NewestSyncedRecord { slot, sequence_number, position })
     });
     Ok(whole.max_by_key(|newest| newest.sequence_number))
 }

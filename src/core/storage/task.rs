@@ -171,7 +171,7 @@ impl DiskTaskExecutor {
                 continue;
             }
             if let DiskTask::Append { file, offset, bytes } = task {
-                let (numbers, bytes) = join((number, bytes), &file, offset, &mut tasks);
+                let (numbers, bytes) = join_appends((number, bytes), &file, offset, &mut tasks);
                 match write_append_using_reserve(disk, &*file, offset, &bytes) {
                     Ok(()) => written.extend(numbers.iter().map(|number| (*number, file.clone()))),
                     Err(error) => {
@@ -179,10 +179,9 @@ impl DiskTaskExecutor {
                         *broken = Some(why.clone());
                         sync_appended_files(&mut written, &mut results, broken);
                         results.push((number, Err(error)));
-                        let others = numbers[1..].iter();
-                        results.extend(
-                            others.map(|number| (*number, Err(skipped_after_failure_error(&why)))),
-                        );
+                        for other in &numbers[1..] {
+                            results.push((*other, Err(skipped_after_failure_error(&why))));
+                        }
                     }
                 }
                 continue;
@@ -213,9 +212,8 @@ fn write_append_using_reserve(
 ) -> Result<(), DiskError> {
     let kept_bytes =
         if bytes.len() <= SHORT_APPEND_BYTES { 0 } else { reserve::ELECTION_BYTES / 2 };
-    let Err(error) =
-        reserve::retry_with_reserve_down_to(disk, kept_bytes, || file.write_at(offset, bytes))
-    else {
+    let write = || file.write_at(offset, bytes);
+    let Err(error) = reserve::retry_with_reserve_down_to(disk, kept_bytes, write) else {
         return Ok(());
     };
     // The free space does not show that a quota is used up.
@@ -229,7 +227,7 @@ fn write_append_using_reserve(
 }
 
 /// Joins consecutive appends to one file, so that they are written at once. Returns their numbers and all bytes.
-fn join(
+fn join_appends(
     first: (u64, Bytes),
     file: &Arc<dyn DiskFile>,
     offset: u64,
@@ -239,13 +237,10 @@ fn join(
     let mut numbers = vec![number];
     let mut len = bytes.len();
     let mut parts = vec![bytes];
-    let fits = |(_, task): &(u64, DiskTask), len: usize| match task {
-        DiskTask::Append { file: other, offset: at, bytes } => {
-            Arc::ptr_eq(file, other)
-                && *at == offset + len as u64
-                && len + bytes.len() <= JOINED_WRITE_BYTES_MAX
-        }
-        _ => false,
+    let fits = |(_, task): &(u64, DiskTask), len: usize| {
+        let DiskTask::Append { file: other, offset: at, bytes } = task else { return false };
+        let is_adjacent = Arc::ptr_eq(file, other) && *at == offset + len as u64;
+        is_adjacent && len + bytes.len() <= JOINED_WRITE_BYTES_MAX
     };
     while let Some((number, DiskTask::Append { bytes, .. })) = tasks.next_if(|task| fits(task, len))
     {
@@ -253,10 +248,8 @@ fn join(
         len += bytes.len();
         parts.push(bytes);
     }
-    match parts.len() {
-        1 => (numbers, parts.remove(0)),
-        _ => (numbers, parts.concat().into()),
-    }
+    let bytes = if parts.len() == 1 { parts.remove(0) } else { parts.concat().into() };
+    (numbers, bytes)
 }
 
 /// Syncs each written file once, and then reports the appends as done.
@@ -286,11 +279,8 @@ fn sync_appended_files(
 }
 
 fn skipped_after_failure_error(why: &str) -> DiskError {
-    DiskError::Io {
-        verb: super::VERB_SKIPPED_AFTER_FAILURE,
-        name: "data file".into(),
-        source: std::io::Error::other(why.to_string()),
-    }
+    let source = std::io::Error::other(why.to_string());
+    DiskError::Io { verb: super::VERB_SKIPPED_AFTER_FAILURE, name: "data file".into(), source }
 }
 
 fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskResult, DiskError> {

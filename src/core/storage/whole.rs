@@ -94,10 +94,9 @@ pub(crate) mod testing {
             let left = self.left.load(Ordering::Relaxed);
             self.left.store(left.saturating_sub(1), Ordering::Relaxed);
             if left == 1 {
-                self.disk
-                    .list()?
-                    .iter()
-                    .for_each(|name| self.disk.remove(name).expect("it is there"));
+                for name in self.disk.list()? {
+                    self.disk.remove(&name).expect("it is there");
+                }
             }
             Ok(())
         }

@@ -63,50 +63,44 @@ impl ChecksummingWriter {
 }
 
 /// Reads what `ChecksummingWriter` has written. Every method returns None if the file ends too soon or cannot be read.
-/// Nothing that is returned is checked before `finish`.
+/// Nothing that is returned is checked before `verify_checksum_at_end`.
 pub(super) struct ChecksummingReader {
     file: Arc<dyn DiskFile>,
     checksum_offset: u64,
     /// The file was read and summed up to this offset.
     read_offset: u64,
     buf: Vec<u8>,
-    consumed_buffer_bytes: usize,
+    /// Bytes of `buf` that were returned already.
+    consumed: usize,
     sum: u32,
 }
 
 impl ChecksummingReader {
     pub fn new(file: Arc<dyn DiskFile>) -> Option<ChecksummingReader> {
         let checksum_offset = file.len().ok()?.checked_sub(4)?;
-        Some(ChecksummingReader {
-            file,
-            checksum_offset,
-            read_offset: 0,
-            buf: Vec::new(),
-            consumed_buffer_bytes: 0,
-            sum: 0,
-        })
+        let buf = Vec::new();
+        Some(ChecksummingReader { file, checksum_offset, read_offset: 0, buf, consumed: 0, sum: 0 })
     }
 
     pub fn position(&self) -> u64 {
-        self.checksum_offset - self.left()
+        self.checksum_offset - self.bytes_left()
     }
 
-    fn left(&self) -> u64 {
-        self.checksum_offset - self.read_offset
-            + (self.buf.len() - self.consumed_buffer_bytes) as u64
+    fn bytes_left(&self) -> u64 {
+        self.checksum_offset - self.read_offset + (self.buf.len() - self.consumed) as u64
     }
 
     pub fn read_bytes(&mut self, len: usize) -> Option<&[u8]> {
-        let have = self.buf.len() - self.consumed_buffer_bytes;
+        let have = self.buf.len() - self.consumed;
         if have < len {
-            if self.left() < len as u64 {
+            if self.bytes_left() < len as u64 {
                 return None;
             }
             let more = (self.checksum_offset - self.read_offset)
                 .min((len - have).max(IO_CHUNK_BYTES) as u64) as usize;
-            self.buf.copy_within(self.consumed_buffer_bytes.., 0);
+            self.buf.copy_within(self.consumed.., 0);
             self.buf.resize(have + more, 0);
-            self.consumed_buffer_bytes = 0;
+            self.consumed = 0;
             if self.file.read_at(self.read_offset, &mut self.buf[have..]).is_err() {
                 self.buf.truncate(have);
                 return None;
@@ -114,20 +108,24 @@ impl ChecksummingReader {
             self.sum = crc::extend_checksum(self.sum, &self.buf[have..]);
             self.read_offset += more as u64;
         }
-        self.consumed_buffer_bytes += len;
-        Some(&self.buf[self.consumed_buffer_bytes - len..self.consumed_buffer_bytes])
+        self.consumed += len;
+        Some(&self.buf[self.consumed - len..self.consumed])
     }
 
     pub fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.read_bytes(N)?.try_into().ok()
     }
 
-    pub fn number(&mut self) -> Option<u64> {
+    pub fn read_u64(&mut self) -> Option<u64> {
         self.read_array().map(u64::from_be_bytes)
     }
 
-    pub fn list<T, const N: usize>(&mut self, decode: impl Fn([u8; N]) -> T) -> Option<Vec<T>> {
-        let count = self.number().filter(|count| *count <= self.left() / N as u64)? as usize;
+    pub fn read_list<T, const N: usize>(
+        &mut self,
+        decode: impl Fn([u8; N]) -> T,
+    ) -> Option<Vec<T>> {
+        let count =
+            self.read_u64().filter(|count| *count <= self.bytes_left() / N as u64)? as usize;
         let mut items = Vec::with_capacity(count);
         while items.len() < count {
             let bytes = self.read_bytes((count - items.len()).min(IO_CHUNK_BYTES / N) * N)?;
@@ -140,7 +138,7 @@ impl ChecksummingReader {
     pub fn verify_checksum_at_end(self) -> Option<u64> {
         let mut sum = [0; 4];
         self.file.read_at(self.checksum_offset, &mut sum).ok()?;
-        (self.left() == 0 && u32::from_be_bytes(sum) == self.sum)
+        (self.bytes_left() == 0 && u32::from_be_bytes(sum) == self.sum)
             .then_some(self.checksum_offset + 4)
     }
 }

@@ -41,17 +41,14 @@ pub(super) fn join_layers(
             Err(DiskError::Missing { .. }) => continue,
             file => file?,
         };
-        opened.push(FileRangeLayer {
-            start_offset: *offset,
-            end_offset: offset.saturating_add(file.len()?),
-            file,
-        });
+        let end_offset = offset.saturating_add(file.len()?);
+        opened.push(FileRangeLayer { start_offset: *offset, end_offset, file });
     }
     let end = end.or(opened.iter().map(|layer| layer.end_offset).max()).unwrap_or(0);
     Ok(Arc::new(ReadOnlyFileAdapter(LayeredFile { layers: opened, file_len: end })))
 }
 
-/// `file` with those bytes of `patches` that are at or after `from`.
+/// `file` with those bytes of `patches` that are at or after `patched_from_offset`.
 pub(super) fn patched_view(
     file: Arc<dyn DiskFile>,
     patches: Arc<Patches>,
@@ -65,7 +62,7 @@ pub(super) fn read_block(file: &dyn DiskFile, offset: u64) -> Result<Vec<u8>, Di
     read_unchecked(file, offset, file.len()?.saturating_sub(offset).min(CHECK_BLOCK) as usize)
 }
 
-/// A file that provides the bytes `from..to` of a `LayeredFile`.
+/// A file that provides the bytes `start_offset..end_offset` of a `LayeredFile`.
 struct FileRangeLayer {
     start_offset: u64,
     end_offset: u64,
@@ -105,7 +102,7 @@ impl ReadableFile for LayeredFile {
     }
 }
 
-/// A view of a file in which the patches replace its bytes, from offset `from` on.
+/// A view of a file in which the patches replace its bytes, from `patched_from_offset` on.
 struct PatchedFile {
     file: Arc<dyn DiskFile>,
     patches: Arc<Patches>,

@@ -36,7 +36,7 @@ pub struct DamagedFileMerge {
     target: ReconstructTarget,
     unpatched_file: Arc<dyn DiskFile>,
     differing_blocks_per_copy: Vec<Arc<Patches>>,
-    /// Whole blocks, which are right up to `verified`.
+    /// Whole blocks, which are right up to `verified_up_to`.
     accepted_patches: Arc<Patches>,
     /// The end of the last verified unit.
     verified_up_to: Option<ScanResumePoint>,
@@ -106,12 +106,9 @@ impl DamagedFileMerge {
         };
         let remaining_strategies =
             mixtures::strategies_in_order(self.differing_blocks_per_copy.len(), flips);
-        let is_torn = is_torn && may_be_torn;
-        self.search = CorrectBytesSearch {
-            remaining_strategies,
-            may_be_torn_tail: is_torn,
-            ..CorrectBytesSearch::default()
-        };
+        let may_be_torn_tail = is_torn && may_be_torn;
+        self.search =
+            CorrectBytesSearch { remaining_strategies, may_be_torn_tail, ..Default::default() };
         self.scan = None;
         Ok(None)
     }
@@ -139,11 +136,8 @@ impl DamagedFileMerge {
                 let Some(mixture) = self.next_candidate_patches()? else {
                     return self.end_failed_search();
                 };
-                let file = image::patched_view(
-                    self.patched_file(),
-                    mixture.clone(),
-                    self.next_unit_offset(),
-                );
+                let at = self.next_unit_offset();
+                let file = image::patched_view(self.patched_file(), mixture.clone(), at);
                 (mixture, self.scan_from_verified_end(file), 1)
             }
         };
@@ -174,6 +168,7 @@ impl DamagedFileMerge {
         let tries = (READ_BYTES_PER_STRATEGY_MAX / bytes)
             .clamp(TRIES_PER_STRATEGY_MIN, TRIES_PER_STRATEGY_MAX) as usize;
         let search = &mut self.search;
+        let diffs = &self.differing_blocks_per_copy;
         while search.untried_candidates.is_empty() {
             // The previous unit was not verifiably the file's own either. In such a destroyed region, mixing is
             // useless.
@@ -183,26 +178,14 @@ impl DamagedFileMerge {
             let mixed = match search.remaining_strategies.pop_front() {
                 None => break,
                 Some(RepairCandidateStrategy::Whole) => {
-                    search
-                        .untried_candidates
-                        .extend(self.differing_blocks_per_copy.iter().cloned());
+                    search.untried_candidates.extend(diffs.iter().cloned());
                     continue;
                 }
                 Some(RepairCandidateStrategy::Majority) => {
-                    vec![mixtures::patches_by_majority_vote(
-                        &*file,
-                        &self.differing_blocks_per_copy,
-                        at,
-                    )?]
+                    vec![mixtures::patches_by_majority_vote(&*file, diffs, at)?]
                 }
                 Some(RepairCandidateStrategy::Spots { copies, grain }) => {
-                    mixtures::combine_differing_spots(
-                        &*file,
-                        &self.differing_blocks_per_copy[copies],
-                        at,
-                        grain,
-                        tries,
-                    )?
+                    mixtures::combine_differing_spots(&*file, &diffs[copies], at, grain, tries)?
                 }
                 Some(RepairCandidateStrategy::FlippedBit) => {
                     let Some(before) = &before else { continue };

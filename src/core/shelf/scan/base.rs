@@ -13,7 +13,7 @@ impl Scan {
         if self.reader.end() < FIRST_RECORD_OFFSET || self.reader.bytes(0, 8)? != PREFIX {
             let head = self.reader.end().min(PREFIX.len() as u64) as usize;
             let what = describe_non_shelf_file(self.reader.bytes(0, head)?);
-            return Err(ShelfError::NotShelf { name: self.file_name(), what });
+            return Err(ShelfError::NotShelf { name: self.file.name().to_owned(), what });
         }
         let len = read_be_u64_at(self.reader.bytes(0, head)?, 8).unwrap_or_default();
         self.base_end_offset = FIRST_RECORD_OFFSET.saturating_add(len);
@@ -51,7 +51,7 @@ impl Scan {
         if at > self.offset {
             self.hash_and_advance_to(at)?
         } else {
-            self.base_record(visit)?
+            self.read_one_base_record(visit)?
         }
         if self.offset == self.base_end_offset {
             self.phase = ScanPhase::Map;
@@ -60,7 +60,10 @@ impl Scan {
     }
 
     /// Reads one record of any length, or says what is wrong with it.
-    fn base_record(&mut self, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<(), ShelfError> {
+    fn read_one_base_record(
+        &mut self,
+        visit: &mut dyn FnMut(ScanItem<'_>),
+    ) -> Result<(), ShelfError> {
         let offset = self.offset;
         let room = self.base_end_offset - self.offset;
         let head = self.reader.bytes(offset, room.min(RECORD_HEAD as u64) as usize)?;

@@ -43,8 +43,8 @@ pub struct ScanResult {
 }
 
 impl Scan {
-    /// Decides whether the file is torn or corrupt at `at`, where an invalid transaction begins. `end` is the end of
-    /// that transaction, or None if it would lie beyond the end of the file.
+    /// Decides whether the file is torn or corrupt at `offset`, where an invalid transaction begins. `end` is the end
+    /// of that transaction, or None if it would lie beyond the end of the file.
     pub(super) fn classify_end(
         &mut self,
         end: Option<u64>,
@@ -58,19 +58,18 @@ impl Scan {
         // Stock Durus writes a length of 0, then the records, and the length last. So an empty transaction before
         // invalid data is one that stock Durus did not finish.
         let is_torn = match end {
-            Some(end) => {
-                self.trailing_empty_tx_offset.is_some() || self.are_last_sectors_missing(end)?
+            Some(end) if self.trailing_empty_tx_offset.is_none() => {
+                self.are_last_sectors_missing(end)?
             }
-            None => true,
+            _ => true,
         };
-        if is_torn {
-            self.end(Some(self.trailing_empty_tx_offset.unwrap_or(self.offset)))
-        } else {
-            Err(self.corrupt(why))
+        if !is_torn {
+            return Err(self.corrupt(why));
         }
+        self.end(Some(self.trailing_empty_tx_offset.unwrap_or(self.offset)))
     }
 
-    /// Whether the last sectors of the transaction from `at` to `end` are missing: only zeros follow from the start of
+    /// Whether the last sectors of the transaction that ends at `end` are missing: only zeros follow from the start of
     /// a sector to the end of the file, and no complete chain record precedes them, so the length is not at fault.
     pub(super) fn are_last_sectors_missing(&self, end: u64) -> Result<bool, DiskError> {
         let zeros = trailing_zeros(&self.file, self.offset, self.reader.end())?;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Shelf;
-use crate::replay_log;
+use crate::replay_log::{self, record_or_replay};
 use crate::shelf::ShelfError;
+use crate::shelf::before::EarlierVersions;
 use crate::shelf::prefetch::{RecordLocation, UncachedReadRequest, UncachedReadResult};
 use crate::shelf::record_cache::RecordCache;
 use crate::shelf::step_reads::MayWaitForDisk;
@@ -60,11 +61,7 @@ impl Shelf {
         if seq == self.last_visible_seq {
             return self.load_cached(oid).map(Some);
         }
-        let Some(before) =
-            self.earlier_versions.as_ref().filter(|before| before.can_read_state_at(seq))
-        else {
-            return Ok(None);
-        };
+        let Some(before) = self.versions_readable_at(seq) else { return Ok(None) };
         let offset = match before.offset_as_of(oid, seq) {
             Some(Some(offset)) => Some(offset),
             Some(None) => self.offset_on_disk(oid, MayWaitForDisk::No)?,
@@ -76,18 +73,17 @@ impl Shelf {
     /// Whether `load_before` knows the state after this transaction.
     pub fn knows_state(&self, seq: Seq) -> bool {
         seq == self.last_visible_seq
-            || seq < self.last_visible_seq
-                && self
-                    .earlier_versions
-                    .as_ref()
-                    .is_some_and(|before| before.can_read_state_at(seq))
+            || (seq < self.last_visible_seq && self.versions_readable_at(seq).is_some())
+    }
+
+    fn versions_readable_at(&self, seq: Seq) -> Option<&EarlierVersions> {
+        self.earlier_versions.as_ref().filter(|before| before.can_read_state_at(seq))
     }
 
     /// Whether the object is the same after both transactions. Both states must be known.
     pub fn is_unchanged(&self, oid: Oid, from: Seq, to: Seq) -> bool {
-        self.earlier_versions
-            .as_ref()
-            .is_none_or(|before| before.offset_as_of(oid, from) == before.offset_as_of(oid, to))
+        let Some(before) = &self.earlier_versions else { return true };
+        before.offset_as_of(oid, from) == before.offset_as_of(oid, to)
     }
 
     fn load_at(&self, oid: Oid, offset: u64, wait: MayWaitForDisk) -> Result<Bytes, ShelfError> {
@@ -98,13 +94,8 @@ impl Shelf {
             Some(first) if offset < first.offset => first.offset,
             _ => self.tip.offset,
         };
-        let place = RecordLocation {
-            name: &self.name,
-            oid,
-            offset,
-            limit,
-            last_indexed_seq: self.last_visible_seq,
-        };
+        let last_indexed_seq = self.last_visible_seq;
+        let place = RecordLocation { name: &self.name, oid, offset, limit, last_indexed_seq };
         let read = |len| self.read_bytes_for_load(offset, len, limit, wait);
         self.suspect_blocks.record_damage_from_result(place.read_record(read))
     }
@@ -128,13 +119,14 @@ impl Shelf {
     /// Prepares a request for the disk reads that loads of these objects would need, as of transaction `seq` if that
     /// state is known. Another thread executes the request.
     pub fn prefetch(&self, oids: &[Oid], seq: Seq) -> UncachedReadRequest {
-        let before = self.earlier_versions.as_ref().filter(|before| before.can_read_state_at(seq));
+        let before = self.versions_readable_at(seq);
         let place = |oid| match before.and_then(|before| before.offset_as_of(oid, seq)) {
             Some(place) => place,
-            None => replay_log::record_or_replay(|| self.index.offset_in_memory(oid)),
+            None => record_or_replay(|| self.index.offset_in_memory(oid)),
         };
         let written_end_offset = self.written_end_offset();
         let wanted = oids.iter().map(|oid| (*oid, place(*oid)));
+        let in_file = wanted.filter(|(_, at)| at.is_none_or(|at| at < written_end_offset));
         UncachedReadRequest {
             file_name: self.name.clone(),
             file: self.file.clone(),
@@ -144,9 +136,7 @@ impl Shelf {
             file_version_token: self.file_version_token.clone(),
             written_end_offset,
             last_indexed_seq: self.last_visible_seq,
-            wanted_objects: wanted
-                .filter(|(_, at)| at.is_none_or(|at| at < written_end_offset))
-                .collect(),
+            wanted_objects: in_file.collect(),
         }
     }
 
@@ -170,9 +160,8 @@ impl Shelf {
     /// Provides prefetched data for the loads of this step. Ignored if it belongs to another file, or if this one was
     /// cut back since, because the bytes at the same offsets may be different.
     pub fn add_prefetched(&self, prefetched: UncachedReadResult) {
-        if replay_log::record_or_replay(|| {
-            Arc::ptr_eq(&prefetched.file_version_token, &self.file_version_token)
-        }) {
+        let token = &prefetched.file_version_token;
+        if record_or_replay(|| Arc::ptr_eq(token, &self.file_version_token)) {
             self.step_read_cache.add_prefetched(prefetched);
         }
     }
@@ -190,11 +179,11 @@ impl Shelf {
 
     /// Whether there is such an object as of `indexed`. Does not need the disk.
     pub fn contains(&self, oid: Oid) -> bool {
-        replay_log::record_or_replay(|| self.index.contains(oid))
+        record_or_replay(|| self.index.contains(oid))
     }
 
     fn record_offset(&self, oid: Oid, wait: MayWaitForDisk) -> Result<Option<u64>, ShelfError> {
-        match replay_log::record_or_replay(|| self.index.offset_in_memory(oid)) {
+        match record_or_replay(|| self.index.offset_in_memory(oid)) {
             Some(offset) => Ok(Some(offset)),
             None => self.offset_on_disk(oid, wait),
         }
@@ -203,11 +192,8 @@ impl Shelf {
     /// The offset of the object's record according to the saved index, or else to the base's offset map.
     fn offset_on_disk(&self, oid: Oid, wait: MayWaitForDisk) -> Result<Option<u64>, ShelfError> {
         let prefetched = self.step_read_cache.take_prefetched_offset(oid);
-        let saved = || {
-            replay_log::record_or_replay(|| {
-                Some(self.index.saved_with(oid)?.record_offset(oid, wait).map(Some))
-            })
-        };
+        let read_saved = || Some(self.index.saved_with(oid)?.record_offset(oid, wait).map(Some));
+        let saved = || record_or_replay(read_saved);
         let place = prefetched.or_else(saved).unwrap_or_else(|| match wait {
             MayWaitForDisk::Yes => self.base_offset_map.get(oid),
             MayWaitForDisk::No => self.base_offset_map.get_cached(oid),

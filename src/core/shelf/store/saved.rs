@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Shelf;
-use crate::replay_log;
+use crate::replay_log::record_or_replay;
 use crate::shelf::{NewlySavedIndex, OidMap, is_unreadable_index_error};
 use crate::storage::DiskError;
 use crate::types::Tip;
@@ -12,12 +12,12 @@ impl Shelf {
     /// Announces that a job will save the index up to `until`. Returns false if the objects stored since `until` are
     /// unknown, so that `rely_on` could not use the result.
     pub fn expect_index(&mut self, until: &Tip) -> bool {
-        replay_log::record_or_replay(|| self.index.prepare_for_save(until.offset))
+        record_or_replay(|| self.index.prepare_for_save(until.offset))
     }
 
     /// Cancels `expect_index`: the job has ended without a result.
     pub fn expect_no_index(&mut self) {
-        replay_log::record_or_replay(|| self.index.cancel_pending_save());
+        record_or_replay(|| self.index.cancel_pending_save());
     }
 
     /// Whether `index` may be adopted: no client still reads an older state, whose record offsets `index` does not
@@ -35,10 +35,9 @@ impl Shelf {
         let mut freed = None;
         let mut is_used = false;
         if self.has_tip(&index.saved.tip).unwrap_or(false) {
-            is_used = replay_log::record_or_replay(|| {
-                freed = index
-                    .record_offsets
-                    .and_then(|places| self.index.switch_to_saved_offsets(places));
+            is_used = record_or_replay(|| {
+                let offsets = index.record_offsets;
+                freed = offsets.and_then(|offsets| self.index.switch_to_saved_offsets(offsets));
                 freed.is_some()
             });
         }
@@ -52,12 +51,8 @@ impl Shelf {
 
     /// The end of the saved index in use, if a part of it could not be read. Some loads fail until it is saved again.
     pub fn lost_index(&self) -> Option<Tip> {
-        let end = || {
-            replay_log::record_or_replay(|| {
-                self.index.saved_record_offsets().map(|saved| saved.covered_tip)
-            })
-        };
-        self.has_unreadable_index_page.get().then(end).flatten()
+        let end = || self.index.saved_record_offsets().map(|saved| saved.covered_tip);
+        if self.has_unreadable_index_page.get() { record_or_replay(end) } else { None }
     }
 
     pub(in crate::shelf) fn flag_unreadable_index_page<T>(

@@ -100,22 +100,21 @@ impl CheckedFile {
         scratch: &mut ReadScratchBuffers,
     ) -> Result<ReadOutcome, DiskError> {
         let end = offset + buf.len() as u64;
-        let Some((first, last)) = scratch.expected_sums.first().zip(scratch.expected_sums.last())
-        else {
+        let ReadScratchBuffers { expected_sums, bytes } = scratch;
+        let Some((first, last)) = expected_sums.first().zip(expected_sums.last()) else {
             return self.read_inner_file(source, offset, buf).map(|()| ReadOutcome::Good);
         };
         let span = first.start.min(offset)..last.end.max(end);
-        let bytes = &mut scratch.bytes;
         if span == (offset..end) {
             self.read_inner_file(source, offset, buf)?;
-            return Ok(find_checksum_mismatch(&scratch.expected_sums, &[(offset, buf)]));
+            return Ok(find_checksum_mismatch(expected_sums, &[(offset, buf)]));
         }
         let before = (offset - span.start) as usize;
         if span.end - span.start <= SINGLE_READ_BYTES_MAX {
             bytes.resize((span.end - span.start) as usize, 0);
             self.read_inner_file(source, span.start, bytes)?;
             buf.copy_from_slice(&bytes[before..before + buf.len()]);
-            return Ok(find_checksum_mismatch(&scratch.expected_sums, &[(span.start, bytes)]));
+            return Ok(find_checksum_mismatch(expected_sums, &[(span.start, bytes)]));
         }
         bytes.resize(before + (span.end - end) as usize, 0);
         self.read_inner_file(source, offset, buf)?;
@@ -126,10 +125,7 @@ impl CheckedFile {
         if !tail.is_empty() {
             self.read_inner_file(source, end, tail)?;
         }
-        Ok(find_checksum_mismatch(
-            &scratch.expected_sums,
-            &[(span.start, head), (offset, buf), (end, tail)],
-        ))
+        Ok(find_checksum_mismatch(expected_sums, &[(span.start, head), (offset, buf), (end, tail)]))
     }
 
     /// Copies the entries of the table, and then reads.
@@ -142,9 +138,8 @@ impl CheckedFile {
     ) -> Result<ReadOutcome, DiskError> {
         scratch.expected_sums.clear();
         let end = offset.saturating_add(buf.len() as u64);
-        self.checksum_state
-            .read_lock_table()
-            .collect_checksums_in_range(offset..end, &mut scratch.expected_sums);
+        let expected = &mut scratch.expected_sums;
+        self.checksum_state.read_lock_table().collect_checksums_in_range(offset..end, expected);
         self.read_and_verify_pieces(source, offset, buf, scratch)
     }
 
@@ -164,12 +159,10 @@ impl CheckedFile {
             }
             Ok(ReadOutcome::Bad(piece)) => piece.block_start(),
             Err(DiskError::Short { name, .. }) => {
-                match self.first_block_beyond_file_end(scratch)? {
-                    Some(block) => block,
-                    None => {
-                        return Err(DiskError::Short { name, offset, wanted: buf.len() as u64 });
-                    }
-                }
+                let len = self.inner_file.len()?;
+                let missing = scratch.expected_sums.iter().find(|piece| piece.end > len);
+                let wanted = buf.len() as u64;
+                missing.ok_or(DiskError::Short { name, offset, wanted })?.block_start()
             }
             Err(error) => return Err(error),
         };
@@ -184,18 +177,6 @@ impl CheckedFile {
                 block.fill(0);
             }
         }
-    }
-
-    fn first_block_beyond_file_end(
-        &self,
-        scratch: &ReadScratchBuffers,
-    ) -> Result<Option<u64>, DiskError> {
-        let len = self.inner_file.len()?;
-        Ok(scratch
-            .expected_sums
-            .iter()
-            .find(|piece| piece.end > len)
-            .map(PartialBlockChecksum::block_start))
     }
 
     /// The remaining parts of pieces that `range` touches, with their checksums. `new` are the bytes that will be
@@ -213,8 +194,7 @@ impl CheckedFile {
         range: Range<u64>,
         new: &[u8],
     ) -> Vec<PartialBlockChecksum> {
-        let mut rests: Vec<PartialBlockChecksum> =
-            parts_outside_range(piece, range.clone()).collect();
+        let mut rests: Vec<_> = parts_outside_range(piece, range.clone()).collect();
         let mut bytes = vec![0; (piece.end - piece.start) as usize];
         // Two attempts, because the first read may be misdirected and return the data of another offset.
         for _ in 0..2 {
@@ -264,15 +244,11 @@ fn slice_at_file_range(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
 /// `parts` are the consecutive bytes that were read, each part with its offset.
 fn find_checksum_mismatch(known: &[PartialBlockChecksum], parts: &[(u64, &[u8])]) -> ReadOutcome {
     let sum = |piece: &PartialBlockChecksum| {
-        parts
-            .iter()
-            .map(|(at, bytes)| slice_at_file_range(bytes, *at, piece.range()))
-            .fold(0, crc::extend_checksum)
+        let slices = parts.iter().map(|(at, bytes)| slice_at_file_range(bytes, *at, piece.range()));
+        slices.fold(0, crc::extend_checksum)
     };
-    match known.iter().find(|piece| piece.sum != Some(sum(piece))) {
-        Some(piece) => ReadOutcome::Bad(*piece),
-        None => ReadOutcome::Good,
-    }
+    let mismatch = known.iter().find(|piece| piece.sum != Some(sum(piece)));
+    mismatch.map_or(ReadOutcome::Good, |piece| ReadOutcome::Bad(*piece))
 }
 
 impl DiskFile for CheckedFile {
@@ -403,12 +379,10 @@ impl DiskFile for CheckedFile {
                 let mut spoilt = Vec::new();
                 blocks.collect_checksums_in_range(range.clone(), &mut spoilt);
                 let spoilt = spoilt.iter().map(|piece| {
-                    PartialBlockChecksum::without_checksum(
-                        piece.start.max(range.start)..piece.end.min(range.end),
-                    )
+                    let overlap = piece.start.max(range.start)..piece.end.min(range.end);
+                    PartialBlockChecksum::without_checksum(overlap)
                 });
-                let remaining: Vec<PartialBlockChecksum> =
-                    rests.into_iter().chain(spoilt).collect();
+                let remaining: Vec<_> = rests.into_iter().chain(spoilt).collect();
                 blocks.forget_range(range, &remaining);
             }
         }

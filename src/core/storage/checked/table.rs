@@ -71,20 +71,15 @@ impl FileChecksumState {
 
     /// Saves the table if it has changed enough; with `all`, if it has changed at all. True if it was saved.
     pub fn save(&self, disk: &dyn Disk, name: &str, all: bool) -> Result<bool, DiskError> {
-        let SavedTableExtent {
-            file_identity: Some(of),
-            base_block_count,
-            saved_block_count: saved,
-            overwrite_count_at_save: as_of,
-        } = *self.lock_saved_extent()
-        else {
-            return Ok(false);
-        };
+        let extent = *self.lock_saved_extent();
+        let Some(of) = extent.file_identity else { return Ok(false) };
+        let saved = extent.saved_block_count;
+        let as_of = extent.overwrite_count_at_save;
         let changes = self.overwrite_count.load(Ordering::Acquire);
         let blocks = self.synced_offset.load(Ordering::Acquire) / CHECK_BLOCK;
         let is_new = (blocks, changes) != (saved, as_of);
         let grown = blocks.saturating_sub(saved);
-        let has_base = (saved..blocks).contains(&base_block_count.saturating_sub(1));
+        let has_base = (saved..blocks).contains(&extent.base_block_count.saturating_sub(1));
         let is_much = has_base || grown >= SAVE_BLOCKS.max(saved / 8) || changes != as_of;
         if !is_new || !(is_much || all) {
             return Ok(false);
