@@ -65,8 +65,7 @@ impl DurusClient {
         set_socket_timeout(&socket, Timeout::Recv, Some(RESPONSE_TIMEOUT))?;
         set_socket_timeout(&socket, Timeout::Send, Some(RESPONSE_TIMEOUT))?;
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, Socket::from(socket));
-        let mut client =
-            DurusClient { stream, last_loaded_record: Vec::new(), is_packmaster_node: false };
+        let mut client = DurusClient::new(stream);
         // If a client waits for the answer to its greeting, the server treats it as a stock client, which stops reading
         // a bulk load at the first missing object. So the first command is sent together with the greeting.
         client.write_and_flush(&[b"V", &DURUS_PROTOCOL_VERSION[..], b"S"].concat())?;
@@ -89,17 +88,18 @@ impl DurusClient {
 impl DurusClient<Stream> {
     /// Begins a transaction on an administrator's connection from `Client::open_durus_session`.
     pub fn from_admin_session(stream: Stream) -> io::Result<Self> {
-        let mut client = DurusClient {
-            stream: BufReader::new(stream),
-            last_loaded_record: Vec::new(),
-            is_packmaster_node: true,
-        };
+        let mut client = DurusClient::new(BufReader::new(stream));
+        client.is_packmaster_node = true;
         client.sync()?;
         Ok(client)
     }
 }
 
 impl<S: Read + Write> DurusClient<S> {
+    fn new(stream: BufReader<S>) -> Self {
+        DurusClient { stream, last_loaded_record: Vec::new(), is_packmaster_node: false }
+    }
+
     fn write_and_flush(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.get_mut().write_all(bytes)?;
         self.stream.get_mut().flush()

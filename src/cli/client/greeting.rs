@@ -18,6 +18,7 @@ use packmaster_server::security::{Credentials, Stream};
 use packmaster_server::sudo;
 use packmaster_server::system::lock;
 
+use self::GreetingError::{Failed, Starting, TurnedAway, Unreachable};
 use super::frame::{ConnectionError, receive, send};
 use super::{Client, is_unix_socket, other_port, time_until};
 
@@ -45,11 +46,7 @@ pub(crate) enum GreetingError {
 impl GreetingError {
     fn from_refusal(refusal: &Hello) -> GreetingError {
         let why = shell::printable(&refusal.refused);
-        if refusal.is_starting {
-            GreetingError::Starting(why)
-        } else {
-            GreetingError::TurnedAway(why)
-        }
+        if refusal.is_starting { Starting(why) } else { TurnedAway(why) }
     }
 }
 
@@ -107,13 +104,10 @@ impl<'a> GreetingRace<'a> {
             if self.under_way.is_empty() {
                 return None;
             }
-            let patience = if self.ungreeted_nodes.is_empty() {
-                GREETING_TIMEOUT * 2
-            } else {
-                NEXT_GREETING_DELAY
-            };
+            let is_last = self.ungreeted_nodes.is_empty();
+            let patience = if is_last { GREETING_TIMEOUT * 2 } else { NEXT_GREETING_DELAY };
             let Ok((node, greeted)) = self.result_receiver.recv_timeout(patience) else {
-                if self.ungreeted_nodes.is_empty() {
+                if is_last {
                     return None;
                 }
                 continue;
@@ -126,11 +120,11 @@ impl<'a> GreetingRace<'a> {
                     lock(&self.client.slow_nodes).extend(overtaken);
                     return Some((node, stream));
                 }
-                Err(GreetingError::TurnedAway(why)) => {
+                Err(TurnedAway(why)) => {
                     self.first_refusal.get_or_insert((node, why));
                 }
                 Err(error) => {
-                    self.has_met_starting_node |= matches!(error, GreetingError::Starting(_));
+                    self.has_met_starting_node |= matches!(error, Starting(_));
                     troubles.push(format!("{node}: {error}"));
                 }
             }
@@ -146,16 +140,15 @@ pub(crate) fn greet(
 ) -> Result<(Stream, Hello), GreetingError> {
     if is_unix_socket(node) {
         let stream = connect_local_socket(node, time_until(deadline).min(GREETING_TIMEOUT));
-        let mut stream = stream.map_err(|error| GreetingError::Unreachable(error.to_string()))?;
+        let mut stream = stream.map_err(|error| Unreachable(error.to_string()))?;
         return match exchange_hellos(&mut stream) {
             Ok(accepted) if accepted.refused.is_empty() => Ok((stream, accepted)),
             Ok(refused) => Err(GreetingError::from_refusal(&refused)),
-            Err(error) => Err(GreetingError::Failed(error.to_string())),
+            Err(error) => Err(Failed(error.to_string())),
         };
     }
-    let addresses = node.to_socket_addrs();
-    let addresses: Vec<_> =
-        addresses.map_err(|error| GreetingError::Unreachable(error.to_string()))?.collect();
+    let addresses = node.to_socket_addrs().map_err(|why| Unreachable(why.to_string()))?;
+    let addresses = Vec::from_iter(addresses);
     let mut why = "the name has no address".to_owned();
     let mut has_timed_out = false;
     // An address that does not answer leaves time for the others.
@@ -170,33 +163,29 @@ pub(crate) fn greet(
             }
         };
         let greeted = credentials.connect(node, stream).map_err(ConnectionError::from);
-        match greeted
-            .and_then(|mut stream| exchange_hellos(&mut stream).map(|theirs| (stream, theirs)))
-        {
-            Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
-            Ok((_, refused)) => return Err(GreetingError::from_refusal(&refused)),
+        match greeted.and_then(|mut stream| Ok((exchange_hellos(&mut stream)?, stream))) {
+            Ok((accepted, stream)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
+            Ok((refused, _)) => return Err(GreetingError::from_refusal(&refused)),
             // The node may have another address.
             Err(ConnectionError::TimedOut) => has_timed_out = true,
-            Err(ConnectionError::Version(why)) => {
-                return Err(GreetingError::Failed(why.to_string()));
-            }
+            Err(ConnectionError::Version(why)) => return Err(Failed(why.to_string())),
             Err(why) => {
                 let why = other_port::explain_wrong_port(node, &address, other_port::PROBE_TIMEOUT)
                     .unwrap_or_else(|| why.to_string());
-                return Err(GreetingError::Failed(why));
+                return Err(Failed(why));
             }
         }
     }
     if has_timed_out {
-        return Err(GreetingError::Failed(ConnectionError::TimedOut.to_string()));
+        return Err(Failed(ConnectionError::TimedOut.to_string()));
     }
-    Err(GreetingError::Unreachable(why))
+    Err(Unreachable(why))
 }
 
 /// A connection to the member at `node`, relayed by the local node at `socket`. `None` if that node does not relay.
 pub(super) fn connect_through_relay(socket: &str, node: &str, deadline: Instant) -> Option<Stream> {
-    let mut stream =
-        connect_local_socket(socket, time_until(deadline).min(GREETING_TIMEOUT)).ok()?;
+    let patience = time_until(deadline).min(GREETING_TIMEOUT);
+    let mut stream = connect_local_socket(socket, patience).ok()?;
     let answer = exchange_hellos_with_relay(&mut stream, node).ok()?;
     (answer.relay_to == node).then_some(stream)
 }
@@ -237,12 +226,8 @@ fn exchange_hellos_with_relay(
     stream: &mut (impl Read + Write),
     relay_to: &str,
 ) -> Result<Hello, ConnectionError> {
-    let ours = Hello {
-        node: 0,
-        lane: Lane::Control.into(),
-        relay_to: relay_to.to_owned(),
-        ..versions::hello()
-    };
+    let lane = Lane::Control.into();
+    let ours = Hello { node: 0, lane, relay_to: relay_to.to_owned(), ..versions::hello() };
     send(stream, &ours)?;
     let theirs: Hello = receive(stream)?;
     versions::negotiate(&theirs)?;

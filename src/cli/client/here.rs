@@ -62,14 +62,13 @@ pub(crate) fn node_dirs(fits: impl Fn(&EnrolmentDirectory) -> bool) -> Vec<Enrol
     }
     if found.is_empty() {
         let packaged = PACKAGED_DIRECTORIES.map(|path| EnrolmentDirectory::new(Path::new(path)));
-        found.extend(
-            packaged.into_iter().flatten().filter(|home| home.has_metadata() && fits(home)),
-        );
+        let homes = packaged.into_iter().flatten();
+        found.extend(homes.filter(|home| home.has_metadata() && fits(home)));
     }
     found
 }
 
-/// The directory that was `given`, or else the only result of `homes`. Error messages suggest `option` to name one.
+/// The directory that was `given`, or else the only one of `node_dirs`. Errors suggest `option` to name one.
 pub(crate) fn choose_node_dir(
     given: Option<&Path>,
     fits: impl Fn(&EnrolmentDirectory) -> bool,
@@ -92,7 +91,7 @@ pub(crate) fn choose_node_dir(
     require_single_directory(&node_dirs(is_home), option)
 }
 
-/// Fails if this host has a service whose directory this user may not read, and which `homes` therefore leaves out.
+/// Fails if this host has a service whose directory this user may not read, and which `node_dirs` therefore omits.
 pub(crate) fn check_service_dirs_readable() -> Result<()> {
     Ok(units::installed().iter().try_for_each(|unit| unit.node_dir.check_access())?)
 }

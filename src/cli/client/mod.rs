@@ -38,6 +38,9 @@ use packmaster_server::system::lock;
 use packmaster_server::telemetry::parse_status;
 use serde::de::DeserializeOwned;
 
+use self::RequestFailure::{NotSent, Unanswered};
+use self::StatusRequestError::{Absent, Running};
+
 /// When one node has sent its status, the others have this much more time to send theirs.
 const OTHER_STATUSES_TIMEOUT: Duration = Duration::from_millis(500);
 /// A node that greets but does not send its status within this time is skipped.
@@ -59,7 +62,7 @@ pub struct Client {
     /// Who sends the requests, for nodes without TLS. Other nodes take the name from the certificate.
     asked_by: String,
     credentials: Credentials,
-    /// The socket of a node on this host, which may relay requests to `nodes`.
+    /// The socket of a node on this host, which may relay requests to `node_addresses`.
     relay_socket: Option<String>,
     /// Nodes that answered the greeting later than a node that was greeted after them.
     slow_nodes: Arc<Mutex<BTreeSet<String>>>,
@@ -78,14 +81,14 @@ pub(super) enum StatusRequestError {
 
 /// At which point a request to one node failed.
 enum RequestFailure {
-    /// The request was not sent, so another node can be asked.
-    Before(String),
-    /// The request was sent, but no answer came.
-    After(String),
+    /// Another node can be asked.
+    NotSent(String),
+    /// The node may have received the request.
+    Unanswered(String),
 }
 
 impl Client {
-    /// `nodes` are peer addresses, HOST:PORT. `timeout` is for one request with all its attempts.
+    /// `node_addresses` are peer addresses, HOST:PORT. `timeout` is for one request with all its attempts.
     pub fn new(node_addresses: Vec<String>, timeout: Duration) -> Client {
         Client {
             node_addresses,
@@ -109,10 +112,8 @@ impl Client {
 
     /// A client that only asks this node.
     pub fn only(&self, node: &str) -> Client {
-        let socket = self
-            .relay_socket
-            .as_ref()
-            .or(self.node_addresses.iter().find(|given| is_unix_socket(given)));
+        let given_socket = self.node_addresses.iter().find(|given| is_unix_socket(given));
+        let socket = self.relay_socket.as_ref().or(given_socket);
         let relay_socket = if is_unix_socket(node) { None } else { socket.cloned() };
         Client { node_addresses: vec![node.to_owned()], relay_socket, ..self.clone() }
     }
@@ -207,17 +208,13 @@ impl Client {
     pub(super) fn status_of_node(&self, node: &str) -> Result<Status, StatusRequestError> {
         let deadline = Instant::now() + self.timeout;
         let stream = self.greet(node, deadline).map_err(|error| match error {
-            GreetingError::Unreachable(why) => StatusRequestError::Absent(why),
-            other => StatusRequestError::Running(other.to_string()),
+            GreetingError::Unreachable(why) => Absent(why),
+            other => Running(other.to_string()),
         })?;
         let reply = self.ask_one(stream, Verb::Status(admin::Status {}), false, deadline);
-        let reply =
-            reply.map_err(|(RequestFailure::Before(why) | RequestFailure::After(why))| {
-                StatusRequestError::Running(why)
-            })?;
-        let status = require_success(reply)
-            .and_then(|reply| parse_status(&reply.json).map_err(not_understood));
-        status.map_err(|failure| StatusRequestError::Running(failure.to_string()))
+        let reply = reply.map_err(|(NotSent(why) | Unanswered(why))| Running(why))?;
+        let reply = require_success(reply).map_err(|failure| Running(failure.to_string()))?;
+        parse_status(&reply.json).map_err(|error| Running(not_understood(error).to_string()))
     }
 
     /// All decisions that are kept; or with a `number` other than 0, those of the epoch of that decision.
@@ -300,15 +297,15 @@ impl Client {
                     }
                     return Ok(reply);
                 }
-                Err(RequestFailure::After(why)) if is_change => {
+                Err(Unanswered(why)) if is_change => {
                     return Err(unknown_outcome(&format!("{node}: {why}")));
                 }
-                Err(RequestFailure::After(why)) => {
+                Err(Unanswered(why)) => {
                     lock(&self.slow_nodes).insert(node.clone());
                     has_met_silent_node = true;
                     troubles.push(format!("{node}: {why}"));
                 }
-                Err(RequestFailure::Before(why)) => troubles.push(format!("{node}: {why}")),
+                Err(NotSent(why)) => troubles.push(format!("{node}: {why}")),
             }
         }
         if let Some(reply) = redirection {
@@ -326,9 +323,8 @@ impl Client {
         }
         self.has_met_starting_node.store(race.has_met_starting_node, Ordering::Relaxed);
         if race.has_met_starting_node {
-            return Err(Failure::Unreachable(format!(
-                "no node is up yet ({causes})\nAsk again in a moment."
-            )));
+            let why = format!("no node is up yet ({causes})\nAsk again in a moment.");
+            return Err(Failure::Unreachable(why));
         }
         Err(Failure::Unreachable(format!(
             "no node could be reached ({causes})\nCheck that a node is running, and give the peer addresses with \
@@ -345,18 +341,13 @@ impl Client {
         };
         let Some(node) = self.node_addresses.iter().find(serves) else {
             self.status()?;
-            return Err(refused(
-                "none of these nodes has data and is in sync: see `packmaster ctl status`",
-            ));
+            let why = "none of these nodes has data and is in sync: see `packmaster ctl status`";
+            return Err(refused(why));
         };
         let lost = |why: &dyn std::fmt::Display| Failure::Unreachable(format!("{node}: {why}"));
         let mut stream =
             self.greet(node, Instant::now() + self.timeout).map_err(|error| lost(&error))?;
-        let request = AdminRequest {
-            id: 1,
-            asked_by: self.asked_by.clone(),
-            verb: Some(Verb::OpenSession(admin::OpenSession {})),
-        };
+        let request = self.new_request(Verb::OpenSession(admin::OpenSession {}));
         stream.set_read_timeout(self.timeout).map_err(|error| lost(&error))?;
         send(&mut stream, &request).map_err(|error| lost(&error))?;
         require_success(receive(&mut stream).map_err(|error| lost(&error))?)?;
@@ -368,6 +359,10 @@ impl Client {
         &self.node_addresses
     }
 
+    fn new_request(&self, verb: Verb) -> AdminRequest {
+        AdminRequest { id: 1, asked_by: self.asked_by.clone(), verb: Some(verb) }
+    }
+
     fn ask_one(
         &self,
         mut stream: Stream,
@@ -375,23 +370,17 @@ impl Client {
         is_change: bool,
         deadline: Instant,
     ) -> Result<AdminReply, RequestFailure> {
-        let request = AdminRequest { id: 1, asked_by: self.asked_by.clone(), verb: Some(verb) };
-        let patience = if is_change {
-            time_until(deadline)
-        } else {
-            time_until(deadline).min(READ_REQUEST_TIMEOUT)
-        };
-        let limits = stream.set_read_timeout(patience);
-        limits.map_err(|error| RequestFailure::Before(error.to_string()))?;
+        let request = self.new_request(verb);
+        let time_left = time_until(deadline);
+        let patience = if is_change { time_left } else { time_left.min(READ_REQUEST_TIMEOUT) };
+        stream.set_read_timeout(patience).map_err(|error| NotSent(error.to_string()))?;
         // From here on the node may have received the request.
-        send(&mut stream, &request).map_err(|error| RequestFailure::After(error.to_string()))?;
-        let reply: AdminReply =
-            receive(&mut stream).map_err(|error| RequestFailure::After(error.to_string()))?;
-        if reply.id == request.id {
-            Ok(reply)
-        } else {
-            Err(RequestFailure::After(format!("answered request {} instead", reply.id)))
+        send(&mut stream, &request).map_err(|error| Unanswered(error.to_string()))?;
+        let reply: AdminReply = receive(&mut stream).map_err(|why| Unanswered(why.to_string()))?;
+        if reply.id != request.id {
+            return Err(Unanswered(format!("answered request {} instead", reply.id)));
         }
+        Ok(reply)
     }
 }
 

@@ -44,11 +44,10 @@ impl LocalNodeCandidate {
     }
 
     fn is_in_cluster_of(&self, other: &LocalNodeCandidate) -> bool {
+        let is_origin_of_other = |origin| Some(origin) == other.fetch_cluster_origin();
         self.socket_address == other.socket_address
             || other.directory.as_ref().is_some_and(|home| self.has_same_ca_as(home))
-            || self
-                .fetch_cluster_origin()
-                .is_some_and(|origin| Some(origin) == other.fetch_cluster_origin())
+            || self.fetch_cluster_origin().is_some_and(is_origin_of_other)
     }
 }
 
@@ -68,11 +67,8 @@ fn canonical_path(path: &Path) -> PathBuf {
 }
 
 fn running_candidates() -> Vec<LocalNodeCandidate> {
-    Vec::from_iter(
-        findable::list_nodes()
-            .into_iter()
-            .map(|node| LocalNodeCandidate::from_socket(node.address)),
-    )
+    let addresses = findable::list_nodes().into_iter().map(|node| node.address);
+    addresses.map(LocalNodeCandidate::from_socket).collect()
 }
 
 /// The candidates for node directories: those in the working directory, those into which one of its files was imported,
@@ -82,9 +78,7 @@ fn nearby_directories() -> Vec<PathBuf> {
     let entries = std::fs::read_dir(&here).into_iter().flatten().flatten();
     let inside = entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_file()));
     let all = inside.map(|entry| entry.path()).chain(directories_marked_in(&here));
-    Vec::from_iter(
-        all.map(|path| canonical_path(&path)).chain(here.ancestors().map(Path::to_owned)),
-    )
+    all.map(|path| canonical_path(&path)).chain(here.ancestors().map(Path::to_owned)).collect()
 }
 
 /// The sockets of the nodes of the working directory; empty if it has none. It is an error if they belong to several
@@ -92,18 +86,15 @@ fn nearby_directories() -> Vec<PathBuf> {
 pub(crate) fn sockets_of_working_directory() -> Result<Vec<String>> {
     let directories = nearby_directories();
     let is_here = |node: &LocalNodeCandidate| {
-        node.directory
-            .as_ref()
-            .is_some_and(|home| directories.iter().any(|path| path == home.path()))
+        node.directory.as_ref().is_some_and(|home| directories.iter().any(|dir| dir == home.path()))
     };
     let (near, far): (Vec<_>, Vec<_>) = running_candidates().into_iter().partition(is_here);
     if !near.is_empty() {
         return sockets_if_one_cluster(near);
     }
     let homes = directories.iter().filter_map(|path| EnrolmentDirectory::new(path).ok());
-    let mut stopped = Vec::from_iter(
-        homes.filter(|home| home.configuration().exists() && home.has_metadata() && home.is_node()),
-    );
+    let mut stopped = Vec::from_iter(homes.filter(|home| home.configuration().exists()));
+    stopped.retain(|home| home.has_metadata() && home.is_node());
     stopped.sort_by(|one, other| one.path().cmp(other.path()));
     stopped.dedup_by(|one, other| one.path() == other.path());
     let is_fellow =
@@ -170,16 +161,13 @@ pub(crate) fn describe_stopped_services() -> Vec<String> {
             process::find_pid_using(home).is_none()
         }
     };
-    let mut sentences = Vec::from_iter(
-        homes.iter().filter(|home| !is_already_reported(home)).filter(is_silent).map(why_silent),
-    );
+    let unreported = homes.iter().filter(|home| !is_already_reported(home));
+    let mut sentences = Vec::from_iter(unreported.filter(is_silent).map(why_silent));
     for unit in units::installed().iter().filter(|unit| !unit.node_dir.has_metadata()) {
         // This user may not read the unit's directory, or the directory is missing.
         let is_stopped = unit.state().is_ok_and(|state| !state.is_running);
-        sentences.extend(
-            unit.missing_directory_message()
-                .or_else(|| is_stopped.then(|| why_silent(&unit.node_dir))),
-        );
+        let missing = unit.missing_directory_message();
+        sentences.extend(missing.or_else(|| is_stopped.then(|| why_silent(&unit.node_dir))));
     }
     sentences
 }

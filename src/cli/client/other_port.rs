@@ -15,12 +15,11 @@ const HTTP_TO_PEER_PORT_OFFSET: i32 = -1000;
 /// What listens at `address`, if it is another port of a node. `node` is the address as the user wrote it. Called when
 /// the answer was not that of a peer port.
 pub fn explain_wrong_port(node: &str, address: &SocketAddr, patience: Duration) -> Option<String> {
+    let probe = |question: &[u8]| probe_port(address, question, patience);
     // A Durus server answers with its protocol version.
-    let (what, distance) = if probe_port(address, b"V\0\0\0\x01", patience)?.starts_with(&[0, 0, 0])
-    {
+    let (what, distance) = if probe(b"V\0\0\0\x01")?.starts_with(&[0, 0, 0]) {
         ("Durus clients", DURUS_TO_PEER_PORT_OFFSET)
-    } else if probe_port(address, b"GET /health HTTP/1.0\r\n\r\n", patience)?.starts_with(b"HTTP/")
-    {
+    } else if probe(b"GET /health HTTP/1.0\r\n\r\n")?.starts_with(b"HTTP/") {
         ("status pages (HTTP)", HTTP_TO_PEER_PORT_OFFSET)
     } else {
         return None;

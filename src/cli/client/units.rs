@@ -65,11 +65,9 @@ fn read_units_in(directory: &Path, user: Option<String>) -> Vec<SystemdUnit> {
 /// The system's units, and those of the user who runs this command.
 pub(crate) fn installed() -> Vec<SystemdUnit> {
     let mut all = read_units_in(Path::new(SYSTEM_UNITS), None);
-    all.extend(
-        user_unit_directory()
-            .iter()
-            .flat_map(|own| read_units_in(own, Some(user_name(geteuid().as_raw())))),
-    );
+    if let Some(own) = user_unit_directory() {
+        all.extend(read_units_in(&own, Some(user_name(geteuid().as_raw()))));
+    }
     all
 }
 
@@ -113,7 +111,6 @@ impl SystemdUnit {
         self.file.ends_with(DROP_IN)
     }
 
-    /// Whether the unit belongs to another user's instance of systemd.
     pub fn belongs_to_other_user(&self) -> bool {
         self.user.as_ref().is_some_and(|user| *user != user_name(geteuid().as_raw()))
     }
@@ -126,11 +123,8 @@ impl SystemdUnit {
     /// The `systemctl` command line for `verb`, as the user would have to run it.
     pub fn systemctl_command_line(&self, verb: &str) -> String {
         let prefix = match (&self.user, self.other_owner_account()) {
-            (_, Some(user)) => {
-                format!(
-                    "runuser -u {} -- env XDG_RUNTIME_DIR=/run/user/{} systemctl --user",
-                    user.name, user.uid
-                )
+            (_, Some(Account { name, uid, .. })) => {
+                format!("runuser -u {name} -- env XDG_RUNTIME_DIR=/run/user/{uid} systemctl --user")
             }
             (Some(_), None) => "systemctl --user".to_owned(),
             (None, _) if geteuid().is_root() || verb == "status" => "systemctl".to_owned(),

@@ -21,7 +21,7 @@ const DIRECTORY_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const OTHER_NODES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// As root, creates a missing directory for the user of this host's node, who often may not write to the mount above
-/// it. If that fails, `report` says what to do.
+/// it. If that fails, `warn_if_nodes_cannot_use` says what to do.
 pub(super) fn create_owned_by_node_user(client: &Client, directory: &Path) {
     if !rustix::process::geteuid().is_root() || directory.symlink_metadata().is_ok() {
         return;

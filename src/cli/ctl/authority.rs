@@ -87,8 +87,9 @@ fn replace_ca(client: &Client, force: bool) -> Result<Replacement, Failure> {
             }
             Err(_) => {}
         }
-        if authority.changing && left_behind.is_empty() && step(&authority) != printed_step {
-            printed_step = step(&authority);
+        if authority.changing && left_behind.is_empty() && describe_step(&authority) != printed_step
+        {
+            printed_step = describe_step(&authority);
             step_began = Instant::now();
             errln!("{printed_step}");
         }
@@ -98,9 +99,8 @@ fn replace_ca(client: &Client, force: bool) -> Result<Replacement, Failure> {
 }
 
 fn fetch_open_invitations(client: &Client) -> Result<Vec<InvitationRow>, Failure> {
-    let mut all: Vec<InvitationRow> =
-        serde_json::from_value(send_order_of_kind(client, Kind::List(List {}))?)
-            .map_err(not_understood)?;
+    let json = send_order_of_kind(client, Kind::List(List {}))?;
+    let mut all: Vec<InvitationRow> = serde_json::from_value(json).map_err(not_understood)?;
     all.retain(|invitation| invitation.state == "open");
     Ok(all)
 }
@@ -156,7 +156,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         several => format!("{} have its key", several.join(", ")),
     };
     let change = if authority.changing && next.is_empty() {
-        format!("\nit is replacing an older CA: {}", step(&authority))
+        format!("\nit is replacing an older CA: {}", describe_step(&authority))
     } else {
         String::new()
     };
@@ -177,14 +177,12 @@ fn fetch_authority_status(client: &Client) -> Result<AuthorityStatus, Failure> {
     })
 }
 
-fn step(authority: &AuthorityStatus) -> String {
+fn describe_step(authority: &AuthorityStatus) -> String {
     match (&authority.not_trusting[..], &authority.not_certified[..]) {
         ([], []) => "step 3 of 3: all nodes drop the old CA".to_owned(),
         ([], names) => {
             format!("step 2 of 3: waiting for the new certificate of {}", names.join(", "))
         }
-        (names, _) => {
-            format!("step 1 of 3: waiting for {} to trust the new CA", names.join(", "))
-        }
+        (names, _) => format!("step 1 of 3: waiting for {} to trust the new CA", names.join(", ")),
     }
 }

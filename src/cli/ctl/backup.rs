@@ -120,8 +120,9 @@ pub(super) fn run(
 fn write_backup(client: &Client, args: &Args, output: OutputFormat) -> Result<CtlOutput, Failure> {
     let dest = &args.dest;
     let transfer = BackupTransfer::new(client, args.state);
+    let rotates = args.retention.has_any_keep_option();
     if dest == Path::new(STDOUT_DESTINATION) {
-        if args.retention.has_any_keep_option() {
+        if rotates {
             return Err(refused("--keep needs a directory, and - is standard output"));
         }
         let answer = back_up_to_stdout(&transfer)?;
@@ -135,13 +136,9 @@ fn write_backup(client: &Client, args: &Args, output: OutputFormat) -> Result<Ct
     if dest.is_dir() {
         return back_up_to_directory(client, &transfer, dest, args.retention);
     }
-    if args.retention.has_any_keep_option() || names_directory(dest) {
+    if rotates || names_directory(dest) {
         let dir = dest.to_string_lossy();
-        let needs = if args.retention.has_any_keep_option() {
-            "--keep needs a directory, and "
-        } else {
-            ""
-        };
+        let needs = if rotates { "--keep needs a directory, and " } else { "" };
         return Err(refused(format!(
             "{needs}{dir} is not a directory: mount it, or create it first with mkdir -m 700 {}",
             quoted(&dir)
@@ -180,14 +177,11 @@ fn back_up_to_directory(
     let before = rotation::list_file_names(dir)?;
     let mut cleared = Vec::new();
     let (part, copied) = transfer.copy_to_new_writer(|plan: &TransferPlan| {
+        let origin = plan.provenance.origin;
         if plan.provenance.confirmed {
-            cleared.extend(rotation::clear_unfinished(dir, &before, plan.provenance.origin));
+            cleared.extend(rotation::clear_unfinished(dir, &before, origin));
         }
-        PartialBackupFile::create_with_dated_name(
-            dir,
-            plan.provenance.origin,
-            BackupFreshness::from_plan(plan),
-        )
+        PartialBackupFile::create_with_dated_name(dir, origin, BackupFreshness::from_plan(plan))
     })?;
     let file = part.sync_and_rename()?;
     let mut answer = backup_output(&file.to_string_lossy(), &copied);
@@ -285,26 +279,14 @@ fn stale_warning(copied: &VerifiedCopy) -> Option<String> {
 impl CtlOutput {
     fn add_rotation_result(&mut self, rotated: &rotation::RotationResult) {
         self.add_file_list("removed", "removed", &rotated.removed_backups);
-        self.add_file_list(
-            "unproved",
-            "left alone, since nothing proves them to be earlier states of this database",
-            &rotated.kept_as_unverified,
-        );
-        self.add_file_list(
-            "discarded",
-            "left alone, since they have commits that a restore has discarded",
-            &rotated.kept_for_discarded_commits,
-        );
-        self.add_file_list(
-            "misdated",
-            "left alone, since a wrong clock has dated them",
-            &rotated.kept_as_misdated,
-        );
-        self.add_file_list(
-            "incomplete",
-            "left alone, since they are unreadable or incomplete",
-            &rotated.kept_as_incomplete,
-        );
+        let label = "left alone, since nothing proves them to be earlier states of this database";
+        self.add_file_list("unproved", label, &rotated.kept_as_unverified);
+        let label = "left alone, since they have commits that a restore has discarded";
+        self.add_file_list("discarded", label, &rotated.kept_for_discarded_commits);
+        let label = "left alone, since a wrong clock has dated them";
+        self.add_file_list("misdated", label, &rotated.kept_as_misdated);
+        let label = "left alone, since they are unreadable or incomplete";
+        self.add_file_list("incomplete", label, &rotated.kept_as_incomplete);
     }
 
     /// Adds names of files as a field of the JSON, and as a line of the text if there are any.

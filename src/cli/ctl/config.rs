@@ -41,17 +41,14 @@ Examples: packmaster ctl config set pack.garbage_share 50
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
     match verb {
         Verb::Show => show_settings(client),
+        Verb::Set { name, value } if name == ARCHIVE_URL => set_archive_url(client, value),
         Verb::Set { name, value } => {
             if name == ARCHIVE_RECIPIENT {
                 // The nodes check only the format of a key.
                 let keys = check_setting(name, value).map_err(refused)?.unwrap_or_default();
                 ArchiveEncryptionKeys::for_recipients(&keys).map_err(refused)?;
             }
-            if name == ARCHIVE_URL {
-                set_archive_url(client, value)
-            } else {
-                set(client, name, value)
-            }
+            set(client, name, value)
         }
     }
 }
@@ -113,7 +110,7 @@ fn settings_table(listing: &ConfigListing, width: u16) -> Table {
 mod tests {
     use std::time::Duration;
 
-    use packmaster_core::admin::config::show as told;
+    use packmaster_core::admin::config::show;
     use packmaster_core::admin::data_reply;
     use packmaster_proto::control::ControlState;
 
@@ -122,7 +119,7 @@ mod tests {
 
     #[test]
     fn help_texts_are_wrapped() {
-        let text = settings_table(&told("c", &ControlState::default(), 1), WIDTH).to_string();
+        let text = settings_table(&show("c", &ControlState::default(), 1), WIDTH).to_string();
         let longest = text.lines().map(|line| line.chars().count()).max();
         assert!(longest <= Some(WIDTH.into()), "{longest:?}: {text}");
         assert!(text.contains("1h (default)"), "{text}");
@@ -133,7 +130,7 @@ mod tests {
         let node = FakeNode::start(|request| {
             Some(match request.verb.unwrap() {
                 Ask::ConfigShow(_) => {
-                    data_reply(request.id, &told("c", &ControlState::default(), 1))
+                    data_reply(request.id, &show("c", &ControlState::default(), 1))
                 }
                 Ask::ConfigSet(set) => {
                     FakeNode::done(request.id, &format!("{} is {:?}", set.name, set.value))

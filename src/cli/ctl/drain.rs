@@ -31,11 +31,8 @@ pub struct Args {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let name = &args.member;
-    let reply = client.change(Verb::Drain(Drain {
-        node: name.clone(),
-        undo: args.undo,
-        reason: args.reason.clone(),
-    }))?;
+    let drain = Drain { node: name.clone(), undo: args.undo, reason: args.reason.clone() };
+    let reply = client.change(Verb::Drain(drain))?;
     if args.undo {
         return Ok(success_output(reply));
     }
@@ -64,9 +61,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
 /// The command's answer once the node is drained. `None` while it has clients, or no other node is master.
 fn output_if_drained(status: &Status, name: &String) -> Option<CtlOutput> {
     let master = status.master.as_ref().filter(|master| *master != name)?;
-    let node = status
-        .node(name)
-        .filter(|node| node.clients == 0 && status.maintenance.drained.contains(name))?;
+    let is_marked = status.maintenance.drained.contains(name);
+    let node = status.node(name).filter(|node| is_marked && node.clients == 0)?;
     let can_stop = status.survives_failures > 0 || !node.raft_voter;
     let stopping = match can_stop {
         _ if !node.answering => "It is not answering at present.",

@@ -89,11 +89,8 @@ fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
         let time = rfc3339(at.time_us).unwrap_or_default();
         rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes,
             "given_up": is_given_up}));
-        text += &format!(
-            "\n{:>10}  {time:24}  {objects:>7}  {}",
-            at.seq,
-            printable(&Vec::from_iter(classes).join(" "))
-        );
+        let classes = printable(&Vec::from_iter(classes).join(" "));
+        text += &format!("\n{:>10}  {time:24}  {objects:>7}  {classes}", at.seq);
         if is_given_up {
             text += "  (discarded by a restore)";
         }
@@ -106,7 +103,7 @@ fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
     Ok(CtlOutput { text, json: json!({"commits": rows, "left_out": left_out}), exit_code: 0 })
 }
 
-/// Prints `new`, and then all decisions after the number `known`.
+/// Prints `new`, and then all decisions after `last_number`.
 fn print_new_decisions(
     client: &Client,
     mut new: Vec<Decision>,
@@ -119,28 +116,25 @@ fn print_new_decisions(
     loop {
         for decision in new.drain(..) {
             last_number = last_number.max(decision.number);
+            let Decision { number, time, .. } = &decision;
+            let time = time.as_deref().unwrap_or("?");
             try_print_line(&match output {
                 OutputFormat::Json => serde_json::to_string(&decision)?,
-                OutputFormat::Table => format!(
-                    "{:>5}  {:24}  {}",
-                    decision.number,
-                    decision.time.as_deref().unwrap_or("?"),
-                    decision_summary(&decision)
-                ),
+                OutputFormat::Table => {
+                    format!("{number:>5}  {time:24}  {}", decision_summary(&decision))
+                }
             })?;
         }
         std::thread::sleep(FOLLOW_POLL_INTERVAL);
         nodes.rotate_left(1);
-        let answer = Client::new(nodes.clone(), client.timeout())
-            .with(client.credentials().clone())
-            .history(0);
+        let rotated = Client::new(nodes.clone(), client.timeout());
+        let answer = rotated.with(client.credentials().clone()).history(0);
         let was_lost = std::mem::replace(&mut is_lost, answer.is_err());
         match answer {
             Ok(history) => {
                 warn_if_decisions_dropped(&history, last_number);
-                new.extend(
-                    history.decisions.into_iter().filter(|decision| decision.number > last_number),
-                );
+                new = history.decisions;
+                new.retain(|decision| decision.number > last_number);
             }
             Err(failure) if !was_lost => errln!("packmaster ctl: {failure}\nStill following."),
             Err(_) => {}
@@ -149,10 +143,9 @@ fn print_new_decisions(
 }
 
 fn warn_if_decisions_dropped(history: &History, last_number: u64) {
-    if let Some(oldest) =
-        history.decisions.first().filter(|decision| decision.number > last_number + 1)
-    {
-        errln!("decisions {} to {} are no longer kept", last_number + 1, oldest.number - 1);
+    let next = last_number + 1;
+    if let Some(oldest) = history.decisions.first().filter(|oldest| oldest.number > next) {
+        errln!("decisions {next} to {} are no longer kept", oldest.number - 1);
     }
 }
 

@@ -120,16 +120,10 @@ fn create_log_readers(client: &Client, args: &Args) -> Result<Vec<NodeLogReader>
         let [room, level, trace] =
             [&args.room, &args.level, &args.trace].map(|option| option.clone().unwrap_or_default());
         let for_seconds = args.lasts.as_secs().try_into().unwrap_or(u32::MAX);
-        NodeLogReader {
-            node_name: name.to_owned(),
-            client,
-            level_to_set: args.level.clone().map(|level| SetLogLevel {
-                room: room.clone(),
-                level,
-                for_seconds,
-            }),
-            next_request: ReadLog { lines: args.lines, room, level, trace, ..ReadLog::default() },
-        }
+        let set_level = |level| SetLogLevel { room: room.clone(), level, for_seconds };
+        let level_to_set = args.level.clone().map(set_level);
+        let next_request = ReadLog { lines: args.lines, room, level, trace, ..ReadLog::default() };
+        NodeLogReader { node_name: name.to_owned(), client, level_to_set, next_request }
     };
     let status = match client.status() {
         Ok(status) => status,
@@ -145,10 +139,8 @@ fn create_log_readers(client: &Client, args: &Args) -> Result<Vec<NodeLogReader>
         Some(name) => super::verify::select_target_nodes(&status, Some(name))?,
     };
     // The given address may be the socket on this host, which needs no certificate.
-    Ok(rows
-        .into_iter()
-        .map(|row| source(&row.name, client_for_member(client, &status, row)))
-        .collect())
+    let readers = rows.iter().map(|row| source(&row.name, client_for_member(client, &status, row)));
+    Ok(readers.collect())
 }
 
 impl NodeLogReader {

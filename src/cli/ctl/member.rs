@@ -233,12 +233,10 @@ fn remove_member(
     let reply = request(client, Request::RemoveMember(remove), false)?;
     let mut answer =
         wait_if_wanted(client, common, reply, "is no longer a member", |row| row.is_none())?;
-    if !dry_run
-        && let Some(text) =
-            revocation::revoke(client, &common.node, &before, certificate, !keep_certificate)
-    {
-        answer.text += &format!("\n{text}");
-        answer.json["certificate"] = text.into();
+    if !dry_run {
+        let outcome =
+            revocation::revoke(client, &common.node, &before, certificate, !keep_certificate);
+        add_revocation_outcome(&mut answer, outcome);
     }
     Ok(answer)
 }
@@ -249,10 +247,8 @@ fn copy_ca_key_for_old_release(
     status: &Status,
     remove: &admin::RemoveMember,
 ) -> Result<(), Failure> {
-    if !status
-        .own_node()
-        .is_some_and(|own| predates_ca_key_sharing(own) || own.version.starts_with("0.4."))
-    {
+    let is_old = |own: &NodeStatus| predates_ca_key_sharing(own) || own.version.starts_with("0.4.");
+    if !status.own_node().is_some_and(is_old) {
         return Ok(());
     }
     match plan_ca_key_handover(status, &remove.node, remove.force) {
@@ -291,13 +287,17 @@ fn replace_member_disk(
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
     let mut answer =
         wait_if_wanted(client, common, reply, "is in sync on its new disk", has_settled)?;
-    if !dry_run
-        && let Some(text) = revocation::revoke_old_disk(client, &common.node, &before, certificate)
-    {
-        answer.text += &format!("\n{text}");
-        answer.json["certificate"] = text.into();
+    if !dry_run {
+        let outcome = revocation::revoke_old_disk(client, &common.node, &before, certificate);
+        add_revocation_outcome(&mut answer, outcome);
     }
     Ok(answer)
+}
+
+fn add_revocation_outcome(answer: &mut CtlOutput, outcome: Option<String>) {
+    let Some(text) = outcome else { return };
+    answer.text += &format!("\n{text}");
+    answer.json["certificate"] = text.into();
 }
 
 fn change_member(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> {
@@ -391,13 +391,9 @@ fn progress_line(row: &NodeStatus, status: &Status) -> String {
         (_, Some(_)) => "; changes of the voters wait for the end of the pack",
         _ => "",
     };
-    format!(
-        "{} ({}): {}, {} transactions behind{waits}",
-        row.name,
-        row.role,
-        row.state_in_words(),
-        row.lag.transactions
-    )
+    let NodeStatus { name, role, lag, .. } = row;
+    let state = row.state_in_words();
+    format!("{name} ({role}): {state}, {} transactions behind{waits}", lag.transactions)
 }
 
 fn list_members(client: &Client) -> Result<CtlOutput, Failure> {

@@ -178,7 +178,7 @@ struct CtlOutput {
     text: String,
     /// The output for scripts.
     json: serde_json::Value,
-    /// The exit status. Other than 0 only for commands that report something by it.
+    /// Other than 0 only for commands that report something by it.
     exit_code: u8,
 }
 

@@ -15,7 +15,7 @@ use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceE
 use packmaster_core::shelf::{TransactionKind, parse, split_transactions};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb as Ask;
-use packmaster_proto::admin::{ListFiles, OfferedFile, ReadFile, STALE_FILE};
+use packmaster_proto::admin::{ListFiles, ReadFile, STALE_FILE};
 use serde_json::json;
 
 use super::CtlOutput;
@@ -81,19 +81,13 @@ fn fetch_all_orphans(client: &Client) -> Result<(Vec<OrphanFileOnNode>, Vec<Stri
         let address = &row.addresses.peer;
         let own = client.only(address);
         match own.look(Ask::ListFiles(ListFiles { orphans: true, ..ListFiles::default() })) {
-            Ok(reply) => {
-                for OfferedFile { name, len, .. } in reply.files {
-                    let node_name = row.name.clone();
-                    let address = address.clone();
-                    orphans.push(OrphanFileOnNode {
-                        node_name,
-                        node_address: address,
-                        file_path: name,
-                        length_bytes: len,
-                        header: None,
-                    });
-                }
-            }
+            Ok(reply) => orphans.extend(reply.files.into_iter().map(|file| OrphanFileOnNode {
+                node_name: row.name.clone(),
+                node_address: address.clone(),
+                file_path: file.name,
+                length_bytes: file.len,
+                header: None,
+            })),
             Err(failure) => troubles.push(format!("{}: {failure}", row.name)),
         }
     }
@@ -121,11 +115,8 @@ impl OrphanFileOnNode {
     fn transactions(&self, client: &Client, cut: &OrphanFileHeader) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
         while cut.header_bytes + (bytes.len() as u64) < self.length_bytes {
-            bytes.extend(self.fetch_bytes(
-                client,
-                cut.header_bytes + bytes.len() as u64,
-                READ_REQUEST_BYTES,
-            )?);
+            let offset = cut.header_bytes + bytes.len() as u64;
+            bytes.extend(self.fetch_bytes(client, offset, READ_REQUEST_BYTES)?);
         }
         Ok(bytes)
     }
@@ -174,13 +165,8 @@ fn list_orphans(client: &Client) -> Result<CtlOutput, Failure> {
     for orphan in &orphans {
         let name = orphan.file_name().to_owned();
         let kept = time(orphan).unwrap_or_default();
-        table.add_row([
-            orphan.node_name.clone(),
-            name,
-            orphan.length_bytes.to_string(),
-            kept,
-            orphan.describe_content(),
-        ]);
+        let bytes = orphan.length_bytes.to_string();
+        table.add_row([orphan.node_name.clone(), name, bytes, kept, orphan.describe_content()]);
     }
     let mut text = if orphans.is_empty() {
         "no orphans: no node has cut off or replaced any data".to_owned()
@@ -204,11 +190,9 @@ fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHead
     let wanted = name.strip_prefix(ORPHANS_DIRECTORY).unwrap_or(name);
     let (orphans, troubles) = fetch_all_orphans(client)?;
     let Some(orphan) = orphans.into_iter().find(|orphan| orphan.file_name() == wanted) else {
-        let unreachable =
-            troubles.into_iter().map(|trouble| format!("\n{trouble}")).collect::<String>();
-        return Err(Failure::Refused(format!(
-            "no node has {wanted}; next: packmaster ctl orphans list{unreachable}"
-        )));
+        let unreachable = String::from_iter(troubles.iter().map(|trouble| format!("\n{trouble}")));
+        let why = format!("no node has {wanted}; next: packmaster ctl orphans list{unreachable}");
+        return Err(refused(why));
     };
     let mut orphan = orphan.with_header(client)?;
     match orphan.header.take() {
@@ -241,10 +225,9 @@ fn show_orphan_transactions(client: &Client, name: &str) -> Result<CtlOutput, Fa
             TransactionKind::Seal(_) => "a seal",
             TransactionKind::Commit => "a commit of",
         };
+        let records = tx.records.iter().map(|at| (at.oid.0, at.record(bytes)));
         let objects = Vec::from_iter(
-            tx.records
-                .iter()
-                .map(|at| (at.oid.0, class_name(at.record(bytes)).unwrap_or_default())),
+            records.map(|(oid, record)| (oid, class_name(record).unwrap_or_default())),
         );
         let time = rfc3339(tx.meta.time_us).unwrap_or_default();
         let named: Vec<String> =
@@ -303,27 +286,17 @@ struct OrphanedTailSource {
 }
 
 impl OrphanedTailSource {
-    fn new(
-        client: &Client,
-        address: &str,
-        cut: &OrphanFileHeader,
-        tail: &[u8],
-    ) -> Result<OrphanedTailSource> {
-        let mut node = RemoteSource::connect_to_node(address, client.credentials())?;
+    fn new(client: &Client, address: &str, cut: &OrphanFileHeader, tail: &[u8]) -> Result<Self> {
+        let mut remote_source = RemoteSource::connect_to_node(address, client.credentials())?;
         // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
-        node.set_allow_stale(true);
-        let files = node.files()?;
+        remote_source.set_allow_stale(true);
+        let files = remote_source.files()?;
         let fits = |file: &FileOffer| {
             u64::from(file.id & !STALE_FILE) == cut.generation && file.len >= cut.after.1
         };
         let why = format!("does not have generation {} up to the cut", cut.generation);
         let file = files.into_iter().find(fits).ok_or(SourceError::Refused(why))?;
-        Ok(OrphanedTailSource {
-            remote_source: node,
-            file,
-            cut_offset: cut.after.1,
-            tail: tail.to_vec(),
-        })
+        Ok(OrphanedTailSource { remote_source, file, cut_offset: cut.after.1, tail: tail.to_vec() })
     }
 }
 

@@ -77,16 +77,14 @@ struct PackProgressWatcher {
 
 impl PackProgressWatcher {
     fn new(initial_status: Status) -> PackProgressWatcher {
-        let progress_bar = ProgressBar::new_spinner().with_style(bar_style("{msg}"));
-        let newest_decision_number = initial_status.decisions;
         let now = Instant::now();
         PackProgressWatcher {
+            newest_decision_number: initial_status.decisions,
             initial_status,
-            newest_decision_number,
             last_report_time: now,
             last_printed_text: String::new(),
             last_line_time: now,
-            progress_bar,
+            progress_bar: ProgressBar::new_spinner().with_style(bar_style("{msg}")),
         }
     }
 
@@ -168,10 +166,8 @@ impl PackProgressWatcher {
     fn fetch_cancel_reason(&self, client: &Client) -> Option<String> {
         let history = client.history(0).ok()?;
         let since = self.initial_status.decisions;
-        let newest_first = history.decisions.into_iter().rev();
-        let cancel = newest_first
-            .filter(|decision| decision.number > since)
-            .find(|decision| decision.is_pack_cancel())?;
+        let mut decisions = history.decisions.iter();
+        let cancel = decisions.rfind(|entry| entry.number > since && entry.is_pack_cancel())?;
         let (ended, start) = if cancel.asked_by == AUTOMATIC {
             ("has failed", "Fix the cause, and start")
         } else {

@@ -66,24 +66,22 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     while last_progress.elapsed() < client.timeout() {
         // An immediate status request would arrive in the middle of the election, and prolong it.
         std::thread::sleep(POLL_INTERVAL);
-        if let Ok(now) = client.status() {
-            if let Some(answer) = output_if_promote_ended(client, args, &before, &now)? {
-                return Ok(answer);
-            }
-            if let Some(promote) = find_own_promote(args, &before, &now) {
-                last_progress = Instant::now();
-                if !has_printed_notice {
-                    has_printed_notice = true;
-                    let lacks = match promote.lacks_bytes {
-                        0 => "is not in sync yet".to_owned(),
-                        bytes => format!("lacks {bytes} bytes of the master's file"),
-                    };
-                    errln!(
-                        "{} {lacks} and catches up first; the present master continues until then",
-                        args.node
-                    );
-                }
-            }
+        let Ok(now) = client.status() else { continue };
+        if let Some(answer) = output_if_promote_ended(client, args, &before, &now)? {
+            return Ok(answer);
+        }
+        let Some(promote) = find_own_promote(args, &before, &now) else { continue };
+        last_progress = Instant::now();
+        if !has_printed_notice {
+            has_printed_notice = true;
+            let lacks = match promote.lacks_bytes {
+                0 => "is not in sync yet".to_owned(),
+                bytes => format!("lacks {bytes} bytes of the master's file"),
+            };
+            let target = &args.node;
+            errln!(
+                "{target} {lacks} and catches up first; the present master continues until then"
+            );
         }
     }
     Err(unknown_outcome(&format!("{} was asked to take over, but is not master yet.", args.node)))
@@ -106,24 +104,21 @@ fn output_if_promote_ended(
     before: &Status,
     now: &Status,
 ) -> Result<Option<CtlOutput>, Failure> {
+    let target = &args.node;
     let new_master = if now.epoch > before.epoch { now.master.as_deref() } else { None };
     let Some(master) = new_master else {
-        let called_off =
-            find_own_promote(args, before, now).and_then(|promote| promote.called_off.as_ref());
-        return match called_off {
-            None => Ok(None),
-            Some(why) => Err(Failure::Refused(format!(
-                "the promote was cancelled: {why}. The master continues, and nothing is lost. See the progress of {} \
-                 with `packmaster ctl status`, and try again.",
-                args.node
-            ))),
-        };
-    };
-    if master != args.node {
+        let promote = find_own_promote(args, before, now);
+        let Some(PromoteStatus { called_off: Some(why), .. }) = promote else { return Ok(None) };
         return Err(Failure::Refused(format!(
-            "{master} is master (epoch {}), not {}. Nothing is lost. See the reason with `packmaster ctl history`, \
-             and try again.",
-            now.epoch, args.node
+            "the promote was cancelled: {why}. The master continues, and nothing is lost. See the progress of \
+             {target} with `packmaster ctl status`, and try again."
+        )));
+    };
+    if master != target {
+        return Err(Failure::Refused(format!(
+            "{master} is master (epoch {}), not {target}. Nothing is lost. See the reason with `packmaster ctl \
+             history`, and try again.",
+            now.epoch
         )));
     }
     let waited_ms = fetch_client_wait_ms(client, now.epoch);

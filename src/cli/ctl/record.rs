@@ -34,16 +34,13 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
     let node = require_member(&status, args.node.as_ref().unwrap_or(&status.answered_by))?;
     let recording = fetch_recording(&client_for_member(client, &status, node))?;
-    let path =
-        args.to.clone().unwrap_or_else(|| format!("{}.rec", node.name.replace('/', "_")).into());
+    let name = &node.name;
+    let path = args.to.clone().unwrap_or_else(|| format!("{}.rec", name.replace('/', "_")).into());
     create_private_file(&path)?.write_all(&recording).map_err(refused)?;
     let file = path.to_string_lossy();
     let bytes = recording.len();
-    let text = format!(
-        "Saved {bytes} bytes of {}. To read them: packmaster replay {}",
-        node.name,
-        quoted(&file)
-    );
+    let replay = format!("packmaster replay {}", quoted(&file));
+    let text = format!("Saved {bytes} bytes of {name}. To read them: {replay}");
     let json = serde_json::json!({"outcome": "done", "file": file, "bytes": bytes});
     Ok(CtlOutput { text, json, exit_code: 0 })
 }

@@ -9,7 +9,7 @@ mod search;
 
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::survivor::{StoppedNodeFiles, Survivor, SurvivorRunState};
+use packmaster_core::datadir::survivor::{Survivor, SurvivorRunState};
 use packmaster_core::datadir::survivors::{MissingData, RescueConsent, SKIPPED_OIDS, Survivors};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
@@ -60,11 +60,8 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
         Verb::Show { places } => show_survivors(&SearchResult::find_survivors(client, places)?),
         Verb::Apply { dir, others, accept_loss } => {
             let places: Vec<String> = [dir].into_iter().chain(others).cloned().collect();
-            write_rescue_decision(
-                client,
-                &SearchResult::find_survivors(client, &places)?.surviving_nodes,
-                accept_loss.as_deref(),
-            )
+            let found = SearchResult::find_survivors(client, &places)?;
+            write_rescue_decision(client, &found.surviving_nodes, accept_loss.as_deref())
         }
     }
 }
@@ -75,7 +72,7 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
     if !found.unreachable_members.is_empty() {
         text += &format!("\nno answer from {}", found.unreachable_members.join(", "));
     }
-    for SilentNode { name, status_error: why, .. } in &found.unread {
+    for SilentNode { name, status_error: why, .. } in &found.silent_nodes {
         text += &format!("\n{name} is running, but cannot be asked: {why}");
     }
     let mut loss = serde_json::Value::Null;
@@ -119,8 +116,8 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
     }
     let survivors: Vec<_> = remains.survivors.iter().map(survivor_json).collect();
     let json = json!({
-        "survivors": survivors, "missing": found.unreachable_members, "best": best.map(|survivor| &survivor.name), "loss": loss,
-        "next": next
+        "survivors": survivors, "missing": found.unreachable_members,
+        "best": best.map(|survivor| &survivor.name), "loss": loss, "next": next
     });
     Ok(CtlOutput { text, json, exit_code: 0 })
 }
@@ -128,12 +125,10 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
 /// A line for each orphan file with transactions after `seq`.
 fn describe_orphans_after(remains: &Survivors, seq: Seq) -> String {
     let mut text = String::new();
-    for survivor in &remains.survivors {
-        for (name, to) in survivor.orphan_files.iter().filter(|(_, to)| *to > seq) {
-            text += &format!(
-                "\n{} has transactions up to seq {to} in {name}, which were cut off",
-                survivor.name
-            );
+    for Survivor { name, orphan_files, .. } in &remains.survivors {
+        for (file, to) in orphan_files.iter().filter(|(_, to)| *to > seq) {
+            text +=
+                &format!("\n{name} has transactions up to seq {to} in {file}, which were cut off");
         }
     }
     text
@@ -151,11 +146,8 @@ fn apply_command_line(remains: &Survivors, chosen: &Survivor, loss: &MissingData
     let others =
         stopped.map(|survivor| &survivor.location).filter(|place| **place != chosen.location);
     let places: Vec<String> = [&dir].into_iter().chain(others).map(|place| quoted(place)).collect();
-    format!(
-        "packmaster ctl rescue apply {} --accept-loss {}",
-        places.join(" "),
-        loss.figure_to_accept()
-    )
+    let figure = loss.figure_to_accept();
+    format!("packmaster ctl rescue apply {} --accept-loss {figure}", places.join(" "))
 }
 
 fn survivors_table(remains: &Survivors) -> String {
@@ -190,8 +182,8 @@ fn survivor_json(survivor: &Survivor) -> serde_json::Value {
     let orphans: Vec<_> = survivor.orphan_files.iter().map(orphan).collect();
     json!({
         "name": survivor.name, "place": survivor.location, "running": survivor.stopped_files().is_none(),
-        "generation": survivor.generation.0,
-        "epoch": survivor.tip.map(|tip| tip.epoch.0), "seq": survivor.tip.map(|tip| tip.seq.0), "time": survivor.tip_time,
+        "generation": survivor.generation.0, "epoch": survivor.tip.map(|tip| tip.epoch.0),
+        "seq": survivor.tip.map(|tip| tip.seq.0), "time": survivor.tip_time,
         "verified_bytes": survivor.tip.map(|tip| tip.offset), "troubles": survivor.problems, "orphans": orphans
     })
 }
@@ -202,33 +194,26 @@ fn write_rescue_decision(
     accepted: Option<&str>,
 ) -> Result<CtlOutput, Failure> {
     let chosen = &remains.survivors[0];
-    let Some(StoppedNodeFiles { shelf, last_cluster_state, has_pending_rescue, .. }) =
-        chosen.stopped_files()
-    else {
-        return Err(Failure::Refused(format!(
-            "{} is a running node: stop it, and give its data directory, on its own host",
-            chosen.location
+    let place = &chosen.location;
+    let Some(files) = chosen.stopped_files() else {
+        return Err(refused(format!(
+            "{place} is a running node: stop it, and give its data directory, on its own host"
         )));
     };
-    if *has_pending_rescue {
-        return Err(Failure::Refused(format!(
-            "{} was chosen before: start its node, which creates the new cluster",
-            chosen.location
-        )));
+    if files.has_pending_rescue {
+        let why =
+            format!("{place} was chosen before: start its node, which creates the new cluster");
+        return Err(refused(why));
     }
     remains.check_old_cluster_is_down()?;
     if chosen.is_removed() {
-        return Err(Failure::Refused(format!(
-            "the node in {} was removed from its cluster, so it lacks all later commits. {REMOVED_NODE_ADVICE}",
-            chosen.location
+        return Err(refused(format!(
+            "the node in {place} was removed from its cluster, so it lacks all later commits. {REMOVED_NODE_ADVICE}"
         )));
     }
-    let Some(shelf) = shelf else {
-        return Err(Failure::Refused(format!(
-            "{} has no usable data file: {}",
-            chosen.location,
-            chosen.problems.join("; ")
-        )));
+    let Some(shelf) = &files.shelf else {
+        let problems = chosen.problems.join("; ");
+        return Err(refused(format!("{place} has no usable data file: {problems}")));
     };
     let loss = remains.loss_if_chosen(chosen, shelf.tip())?;
     let accepted_loss = loss.figure_to_accept();
@@ -247,7 +232,7 @@ fn write_rescue_decision(
     rescue::write_decision(&PosixDisk::new(&chosen.location), &decision).map_err(refused)?;
     // Without a Raft log, the new cluster may not know the old members, and cannot tell them that it has replaced
     // theirs.
-    let disks = match last_cluster_state {
+    let disks = match files.last_cluster_state {
         Some(_) => "with whatever disks they have",
         None => "with EMPTY data directories, since their old ones could continue the old cluster",
     };

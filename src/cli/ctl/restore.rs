@@ -81,14 +81,11 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let dry_run = Restore { source: Some(Default::default()), dry_run: true, release: false };
     client.look(Verb::Restore(dry_run))?;
     args.at.refuse_if_clocks_disagree(client)?;
+    let in_cluster = |state| PreparedRestore::from_cluster_state(client, state);
     let mut planned = match (&args.from, args.at.moment()) {
         (Some(from), _) => plan_from_file_or_archive(client, from, args, &interrupt)?,
-        (None, Some(Moment::Seq(seq))) => {
-            PreparedRestore::from_cluster_state(client, State::AtSeq(seq.0))?
-        }
-        (None, Some(Moment::Time(time_us))) => {
-            PreparedRestore::from_cluster_state(client, State::AtWallUs(time_us))?
-        }
+        (None, Some(Moment::Seq(seq))) => in_cluster(State::AtSeq(seq.0))?,
+        (None, Some(Moment::Time(time_us))) => in_cluster(State::AtWallUs(time_us))?,
         (None, None) => unreachable!("the parser requires a state"),
     };
     let status = client.status()?;
@@ -96,10 +93,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut json = planned.preview_json();
     json["dry_run"] = args.dry_run.into();
     if planned.has_no_effect() {
-        let text = format!(
-            "nothing to restore: the present state is the same as {}",
-            planned.state_description()
-        );
+        let state = planned.state_description();
+        let text = format!("nothing to restore: the present state is the same as {state}");
         json["generation"] = status.generation.map(|current| current.number).into();
         json["message"] = text.clone().into();
         return Ok(CtlOutput { text, json, exit_code: 0 });
@@ -113,10 +108,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
     let last_decision = client.status()?.decisions;
     interrupt.lock_pending_cleanup().command_prints_outcome = true;
-    client.change(Verb::Restore(Restore {
-        source: Some(planned.to_restore_source()),
-        ..Restore::default()
-    }))?;
+    let restore = Restore { source: Some(planned.to_restore_source()), ..Restore::default() };
+    client.change(Verb::Restore(restore))?;
     let (text, generation) = wait_for_restore_end(client, last_decision, &interrupt)
         .map_err(|failure| planned.add_damage_advice(failure))?;
     json["generation"] = generation.into();
@@ -163,7 +156,7 @@ fn prompt_for_confirmation() -> Result<(), Failure> {
     if is_yes { Ok(()) } else { Err(refused("nothing was restored")) }
 }
 
-/// Waits for the end of the first restore after decision `known`. Returns what the history says, and the generation.
+/// Waits for the end of the first restore after `last_decision`. Returns what the history says, and the generation.
 fn wait_for_restore_end(
     client: &Client,
     last_decision: u64,
@@ -182,9 +175,8 @@ fn wait_for_restore_end(
                 let has_opened = new.any(|decision| decision.is_opened());
                 match end {
                     Some(end) if end.kind() == DecisionKind::RestoreCancelled && is_cancelling => {
-                        return Err(refused(
-                            "the restore is cancelled, and the state is unchanged",
-                        ));
+                        let why = "the restore is cancelled, and the state is unchanged";
+                        return Err(refused(why));
                     }
                     Some(end) if end.kind() == DecisionKind::RestoreCancelled => {
                         return Err(refused(format!("the state is unchanged: {}", end.why)));
@@ -221,11 +213,8 @@ fn wait_for_restore_end(
             Err(failure) => errln!("packmaster ctl: {failure}"),
         }
         if master_last_seen.elapsed() >= client.timeout() {
-            return Err(Failure::Unknown(
-                "the cluster has no master; `packmaster ctl history` will show whether the \
-                state was restored"
-                    .into(),
-            ));
+            let why = "the cluster has no master; `packmaster ctl history` will show whether the state was restored";
+            return Err(Failure::Unknown(why.into()));
         }
         std::thread::sleep(POLL_INTERVAL / 5);
     }

@@ -95,12 +95,8 @@ fn salvage_running_cluster(client: &Client, args: &Args) -> Result<CtlOutput, Fa
         return Ok(answer);
     }
     let findings = members.reachable.iter().filter_map(|member| member.report.as_ref());
-    let decision = build_salvage_decision(
-        client,
-        (chosen.id, &chosen.name),
-        &listing.figure,
-        findings.collect(),
-    )?;
+    let source = (chosen.id, chosen.name.as_str());
+    let decision = build_salvage_decision(client, source, &listing.figure, findings.collect())?;
     errln!("{}\nThe nodes restart, and {} salvages its file.", listing.text, chosen.name);
     members.send_decision_and_wait(&chosen, &decision)?;
     let mut text = format!(
@@ -108,11 +104,8 @@ fn salvage_running_cluster(client: &Client, args: &Args) -> Result<CtlOutput, Fa
          in orphans/.",
         chosen.name, listing.figure
     );
-    for name in members.unreachable_names() {
-        text += &format!(
-            "\nnext: packmaster ctl member replace {}  # when it runs again",
-            quoted(name)
-        );
+    for name in members.unreachable_names().into_iter().map(quoted) {
+        text += &format!("\nnext: packmaster ctl member replace {name}  # when it runs again");
     }
     Ok(listing.success_output(text))
 }
@@ -131,7 +124,7 @@ fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOu
     // A lock that is created here would belong to the wrong user.
     let lock = Path::new(dir).join("lock").exists().then(|| PosixDisk::new(dir).lock());
     let _lock = lock.transpose().map_err(|error| {
-        Failure::Refused(format!(
+        refused(format!(
             "{error}. While the node runs, leave the directory out: packmaster ctl salvage"
         ))
     })?;
@@ -168,11 +161,8 @@ fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOu
         "{}\nStart {name}: it salvages its file, and keeps the damaged one in orphans/.",
         listing.text
     );
-    for other in others {
-        text += &format!(
-            "\nnext: packmaster ctl member replace {}  # when both run",
-            quoted(&other.name)
-        );
+    for name in others.iter().map(|other| quoted(&other.name)) {
+        text += &format!("\nnext: packmaster ctl member replace {name}  # when both run");
     }
     Ok(listing.success_output(text))
 }
@@ -201,20 +191,17 @@ impl MembersByReachability {
     /// Chooses the master, which has every acknowledged commit; or else the most advanced node that loses least.
     fn choose_salvage_source(&self) -> Result<&ReachableMember, Failure> {
         // After an interrupted salvage, a master that the others have left still reports itself as master.
-        let is_resumed = self
-            .with_data()
-            .any(|member| member.damage_report().is_aside && !member.knows_cluster());
+        let mut members = self.with_data();
+        let is_resumed =
+            members.any(|member| member.damage_report().is_aside && !member.knows_cluster());
         let rank = |member: &&ReachableMember| {
             let report = member.damage_report();
             let lost = (report.affected, report.may_be_affected, !report.damage.is_empty());
             let end = (report.epoch, report.seq);
             (member.is_master && !is_resumed, end, member.knows_cluster(), std::cmp::Reverse(lost))
         };
-        self.with_data().max_by_key(rank).ok_or_else(|| {
-            Failure::Refused(
-                "no node with data answers: start one, or give its data directory".into(),
-            )
-        })
+        let nobody = || refused("no node with data answers: start one, or give its data directory");
+        self.with_data().max_by_key(rank).ok_or_else(nobody)
     }
 
     /// Whether each damaged place of `chosen` is undamaged in the file of another node.
@@ -227,9 +214,9 @@ impl MembersByReachability {
                 && theirs.bytes >= place.to
                 && !theirs.damage.iter().any(overlaps)
         };
-        ours.damage
-            .iter()
-            .all(|place| self.with_data().any(|other| has(other.damage_report(), place)))
+        let is_intact_elsewhere =
+            |place| self.with_data().any(|other| has(other.damage_report(), place));
+        ours.damage.iter().all(is_intact_elsewhere)
     }
 }
 
@@ -252,9 +239,7 @@ impl SalvageLossPreview {
         let command = command.replace(" --dry-run", "");
         match &args.accept_loss {
             Some(typed) if *typed == self.figure => Ok(None),
-            Some(_) => {
-                Err(Failure::Refused(format!("{}\nTo accept that, run: {command}", self.text)))
-            }
+            Some(_) => Err(refused(format!("{}\nTo accept that, run: {command}", self.text))),
             None if self.is_lossless && !args.dry_run => Ok(None),
             None => {
                 let text = format!(

@@ -36,9 +36,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         header.set_size(content.len() as u64);
         header.set_mode(0o600);
         header.set_mtime(wall_us() / 1_000_000);
-        archive
-            .append_data(&mut header, format!("packmaster-support/{name}"), content)
-            .map_err(refused)
+        let path = format!("packmaster-support/{name}");
+        archive.append_data(&mut header, path, content).map_err(refused)
     };
     // The nodes are asked in parallel, so that their recordings cover the same time.
     let parts: Vec<Vec<Part>> = std::thread::scope(|scope| {

@@ -70,9 +70,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         }
     });
     if tops.is_empty() {
-        return Err(Failure::Unreachable(
-            "no node has reported counts: see `packmaster ctl status`".into(),
-        ));
+        let why = "no node has reported counts: see `packmaster ctl status`";
+        return Err(Failure::Unreachable(why.into()));
     }
     let objects = sum_object_counts(&tops);
     let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects,
@@ -135,13 +134,9 @@ fn render_counts_table(
     // A long class name is wrapped at its dots.
     table.column_iter_mut().skip(4).for_each(|column| _ = column.set_delimiter('.'));
     for (first, ActivityCounts { commits, conflicts, loads }, last) in rows {
-        table.add_row([
-            printable(&first),
-            commits.to_string(),
-            conflicts.to_string(),
-            loads.to_string(),
-            printable(&last),
-        ]);
+        let [commits, conflicts, loads] =
+            [commits, conflicts, loads].map(|count| count.to_string());
+        table.add_row([printable(&first), commits, conflicts, loads, printable(&last)]);
     }
     if table.is_empty() { String::new() } else { format!("\n\n{}", table.trim_fmt()) }
 }

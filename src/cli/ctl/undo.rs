@@ -1,7 +1,7 @@
 //! `ctl undo`: reverts one transaction with a new one, which stores the earlier versions of its objects.
 //!
-//! `search` finds those versions in a node's files. The new transaction is that of an ordinary client (`commit`),
-//! which has loaded the objects first. So a commit or a pack in between is a conflict, as for any client.
+//! `search` finds those versions in a node's files. The new transaction is that of an ordinary client, which has loaded
+//! the objects first. So a commit or a pack in between is a conflict, as for any client.
 
 mod btree;
 mod search;
@@ -56,9 +56,8 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
     }
     // Objects that the session has loaded keep their oids. Before the loads, a pack may have freed an oid for reuse.
     if client.status()?.generation.is_none_or(|now| now.number != undo.newest_generation) {
-        return Err(refused(
-            "nothing was changed, since a pack has finished meanwhile: repeat the command",
-        ));
+        let why = "nothing was changed, since a pack has finished meanwhile: repeat the command";
+        return Err(refused(why));
     }
     let later = undo.later_transactions.len();
     if later > 0 {
@@ -133,11 +132,8 @@ fn commit_earlier_versions(
     if changed.into_iter().map(Oid).any(matters) {
         return Err(conflict());
     }
-    let records = Vec::from_iter(
-        undo.objects
-            .iter()
-            .filter_map(|(oid, object)| Some((oid.0, object.record_before.as_deref()?))),
-    );
+    let earlier = undo.objects.iter().map(|(oid, object)| (oid.0, &object.record_before));
+    let records = Vec::from_iter(earlier.filter_map(|(oid, record)| Some((oid, record.as_ref()?))));
     let data = encode_commit_data(&records)
         .map_err(|_| refused("the earlier versions are too large for one transaction"))?;
     match session.finish_commit(&data) {

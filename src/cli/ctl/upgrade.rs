@@ -14,8 +14,8 @@ use serde::Serialize;
 use super::{CtlOutput, POLL_INTERVAL};
 use crate::client::{Client, Failure};
 
-const PACK_IN_PROGRESS_MESSAGE: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack \
-    --wait";
+const PACK_IN_PROGRESS_MESSAGE: &str = "A pack is in progress, and an election would cancel it. \
+    To wait for its end: packmaster ctl pack --wait";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -41,12 +41,11 @@ struct UpgradeCheckReport {
     nodes: Vec<NodeVersionRow>,
 }
 
-/// One node and its version in the JSON output.
 #[derive(Debug, Serialize)]
 struct NodeVersionRow {
     name: String,
     role: String,
-    /// The node's version. `None` if the node has not been heard from.
+    /// `None` if the node has not been heard from.
     version: Option<String>,
 }
 
@@ -110,7 +109,7 @@ fn incompatibility_reason(node: &NodeStatus, program: &str) -> Option<String> {
     let name = &node.name;
     let version = printable(&node.version);
     if version.is_empty() {
-        // A node whose version is unknown is reported by `trouble`.
+        // A node whose version is unknown is reported by `health_obstacle`.
         return None;
     }
     let Some(formats) = node.formats else {

@@ -142,12 +142,9 @@ fn outcome_if_finished(node: &NodeVerifyProgress, status: &Status) -> Option<Out
         return None;
     }
     let verified = row.verified.as_ref()?;
-    let mut text = format!(
-        "verified up to seq {} of generation {} at {}",
-        verified.seq,
-        row.generation,
-        at.unwrap_or_default()
-    );
+    let seq = verified.seq;
+    let at = at.unwrap_or_default();
+    let mut text = format!("verified up to seq {seq} of generation {} at {at}", row.generation);
     if let blocks @ 1.. = row.rot.repaired_blocks {
         text +=
             &format!("; damaged blocks repaired since the node started: {blocks}. Check its disk");
@@ -215,7 +212,7 @@ mod tests {
 
     /// A node that expects one request. After two status requests it reports `found`, or that its file is verified.
     fn node(found: &'static str) -> FakeNode {
-        let (mut told, mut asked) = (0, false);
+        let (mut statuses, mut asked) = (0, false);
         let port = Arc::new(AtomicU64::new(0));
         let known = port.clone();
         let node = FakeNode::start(move |request| match request.verb.unwrap() {
@@ -224,8 +221,8 @@ mod tests {
                 Some(FakeNode::done(request.id, "reads and proves"))
             }
             Verb::Status(_) => {
-                told += u64::from(asked);
-                let done = told > 2;
+                statuses += u64::from(asked);
+                let done = statuses > 2;
                 let address = format!("127.0.0.1:{}", known.load(Ordering::Relaxed));
                 let scrub = Scrubbing {
                     running: asked && !done,

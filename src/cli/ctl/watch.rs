@@ -81,9 +81,8 @@ fn forward_sigterm_as_event(sender: SyncSender<WatchEvent>) -> io::Result<()> {
 fn poll_cluster(client: &Client, sender: &SyncSender<WatchEvent>) -> Option<()> {
     let mut known = 0;
     loop {
-        let (news, decisions) = match super::status::fetch_status(client).map(|(status, _)| status)
-        {
-            Ok(status @ Status { decisions, .. }) => {
+        let (news, decisions) = match super::status::fetch_status(client) {
+            Ok((status @ Status { decisions, .. }, _)) => {
                 (WatchEvent::Status(Box::new(status), Instant::now()), decisions)
             }
             Err(failure) => (WatchEvent::Failed(failure.to_string()), known),

@@ -97,9 +97,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         ))
     })?;
     let mut forecast = simulate_scenario(&mut world, &live, &args.event).map_err(refused)?;
-    forecast
-        .assumed
-        .push(format!("a sync takes {:?}, and a round trip {:?}", args.sync, args.round_trip));
+    let Args { sync, round_trip, .. } = args;
+    forecast.assumed.push(format!("a sync takes {sync:?}, and a round trip {round_trip:?}"));
     forecast.assumed.push("a tiny database, and no time for computing".into());
     forecast.assumed.extend(absent);
     let json = serde_json::to_value(&forecast).expect("a forecast is always representable");
@@ -112,11 +111,8 @@ fn mirror_live_cluster(
     live: &Status,
     settings: &ConfigListing,
 ) -> anyhow::Result<Vec<String>> {
-    let (master, leader) = live
-        .master
-        .clone()
-        .zip(live.raft_leader.as_ref())
-        .context("the cluster has no master or no Raft leader")?;
+    let leaders = live.master.clone().zip(live.raft_leader.as_ref());
+    let (master, leader) = leaders.context("the cluster has no master or no Raft leader")?;
     let at = world.node_index(&master);
     world.run_until_healthy(world.node_index(leader))?;
     if world.node_status(at)?.master != live.master {
@@ -141,11 +137,11 @@ fn mirror_live_cluster(
             ends.contains(name) && live.master.as_ref().is_some_and(|master| ends.contains(master))
         })
     };
-    for node in
-        live.nodes.iter().filter(|node| !node.answering || (!node.in_step && !is_cut(&node.name)))
-    {
-        world.kill_node(world.node_index(&node.name));
-        assumed.push(format!("{} stays away ({})", node.name, node.state_in_words()));
+    for node in &live.nodes {
+        if !node.answering || (!node.in_step && !is_cut(&node.name)) {
+            world.kill_node(world.node_index(&node.name));
+            assumed.push(format!("{} stays away ({})", node.name, node.state_in_words()));
+        }
     }
     for [one, other] in &live.broken_links {
         world.cut_link(world.node_index(one), world.node_index(other));
@@ -204,26 +200,21 @@ fn simulate_scenario(
         serde_json::from_slice(&world.request(at, Verb::History(admin::History::default()))?.json)?;
     let new = history.decisions.iter().filter(|decision| decision.number > before.decisions);
     let master = after.master.clone().filter(|name| world.is_running(world.node_index(name)));
-    at_risk.push(
-        match master
-            .as_ref()
-            .map(|name| world.count_lost_commits(world.node_index(name)))
-            .transpose()?
-        {
-            None => "without a master, no commit is discarded".into(),
-            Some(0) if !live.has_durability(Durability::Local) => {
-                "no acknowledged commit is lost".into()
-            }
-            Some(lost) => format!(
-                "{lost} acknowledged commits of the simulated clients are lost; durability is {}",
-                live.durability
-            ),
-        },
-    );
+    let lost = master.as_ref().map(|name| world.count_lost_commits(world.node_index(name)));
+    let durability = &live.durability;
+    at_risk.push(match lost.transpose()? {
+        None => "without a master, no commit is discarded".into(),
+        Some(0) if !live.has_durability(Durability::Local) => {
+            "no acknowledged commit is lost".into()
+        }
+        Some(lost) => format!(
+            "{lost} acknowledged commits of the simulated clients are lost; durability is {durability}"
+        ),
+    });
     let clients = world.client_observations();
     if clients.iter().all(|client| client.still_waiting || client.disconnected) {
-        at_risk
-            .insert(0, "no commit is accepted until nodes return or an administrator acts".into());
+        let risk = "no commit is accepted until nodes return or an administrator acts";
+        at_risk.insert(0, risk.into());
     }
     Ok(Forecast {
         simulation: true,

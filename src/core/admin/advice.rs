@@ -4,7 +4,7 @@
 //! matches this enum exhaustively. The commands contain values that nodes report about themselves. These are quoted,
 //! and control characters are removed, since anyone who can send as a node could put anything into them.
 
-use packmaster_proto::control::Process;
+use packmaster_proto::control::{Member, Process};
 
 use super::model::{NodePackProgress, Status, Verdict};
 use super::view::ClusterView;
@@ -193,8 +193,8 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     authority::add_own_ca_advice(view, status, &mut all_advice);
     all_advice.extend(advise_higher_priority_master(view, status));
     for newcomer in view.newcomers.iter().filter(|newcomer| !was_removed(view, &newcomer.name)) {
-        all_advice
-            .push(Advice::AddMember { name: newcomer.name.clone(), peer: newcomer.peer.clone() });
+        let Member { name, peer, .. } = newcomer.clone();
+        all_advice.push(Advice::AddMember { name, peer });
     }
     all_advice
 }

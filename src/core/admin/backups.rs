@@ -69,19 +69,18 @@ pub(super) fn backup_status(view: &ClusterView) -> Backups {
             report.verified_wall_us = 0;
         }
         let archiver = view.state.archiver.and_then(|archiver| view.member(NodeId(archiver.node)));
+        let every_ms = Settings::from_texts(&view.state.settings).archive_every_ms;
+        let errors = [&report.error, &report.read_error, &report.prune_error];
         ArchiveStatus {
             url: url.clone(),
             node: archiver.map(|member| member.name.clone()),
-            every_seconds: Settings::from_texts(&view.state.settings).archive_every_ms as f64
-                / 1000.0,
+            every_seconds: every_ms as f64 / 1000.0,
             seq: report.seq,
             behind_seconds: ago(report.current_wall_us),
             reaches_back_to: rfc3339(report.first_wall_us),
             verified: rfc3339(report.verified_wall_us),
             verified_seconds_ago: ago(report.verified_wall_us),
-            error: [&report.error, &report.read_error, &report.prune_error]
-                .into_iter()
-                .find_map(|error| non_empty(error)),
+            error: errors.into_iter().find_map(|error| non_empty(error)),
             fault: non_empty(&report.fault),
             gap: non_empty(&report.gap),
         }

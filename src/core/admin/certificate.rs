@@ -51,10 +51,8 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
     } else if days_left < 0 {
         // Nodes do not check the dates of the CAs that they trust.
         let effect = if limited_by.is_some() { "may refuse" } else { "refuse" };
-        wrong.push(format!(
-            "{}, so the other nodes {effect} new connections",
-            expiry_text(days_left, limited_by.as_deref())
-        ));
+        let expiry = expiry_text(days_left, limited_by.as_deref());
+        wrong.push(format!("{expiry}, so the other nodes {effect} new connections"));
     }
     if let Some(why) = &unused {
         wrong.push(format!("cannot be replaced by the changed files ({why})"));

@@ -141,12 +141,8 @@ impl EventDetector {
         let event = |kind, node, state, text| event(status, kind, node, state, text, now);
         let of_role =
             event(EventKind::Role, Some(me), role, format!("the role of {me} is now: {role}"));
-        events.extend(self.if_changed(
-            of_role,
-            "",
-            if own.is_some() { 0 } else { STATE_DEBOUNCE_MS },
-            now,
-        ));
+        let settle_ms = if own.is_some() { 0 } else { STATE_DEBOUNCE_MS };
+        events.extend(self.if_changed(of_role, "", settle_ms, now));
         for node in status.nodes.iter().filter(|node| node.answering) {
             let (state, text) = match &node.quarantined {
                 Some(why) => ("quarantined", format!("{} is quarantined: {why}", node.name)),
@@ -177,11 +173,8 @@ impl EventDetector {
                 is_reported_to_hooks: false,
                 differs_since: None,
             };
-            self.watched_problems
-                .entry(key.clone())
-                .or_insert_with(new)
-                .problem
-                .clone_from(problem);
+            let watched = self.watched_problems.entry(key.clone()).or_insert_with(new);
+            watched.problem.clone_from(problem);
         }
         // A node that is cut off cannot see the problems of the others, which does not end them.
         let is_informed = status.verdict != Verdict::Unavailable;
@@ -204,10 +197,8 @@ impl EventDetector {
     /// Returns the event if its state has differed from the reported one for `settle_ms`. `first` is the initial state.
     fn if_changed(&mut self, event: Event, first: &str, settle_ms: u64, now: Now) -> Option<Event> {
         let first = || LastReportedState { state: first.to_owned(), unreported_change_since: None };
-        let reported = self
-            .last_reported_states
-            .entry((event.event, event.node.clone()))
-            .or_insert_with(first);
+        let key = (event.event, event.node.clone());
+        let reported = self.last_reported_states.entry(key).or_insert_with(first);
         let differs = reported.state != event.state;
         if differs && now.since_ms(*reported.unreported_change_since.get_or_insert(now)) < settle_ms
         {
@@ -225,6 +216,8 @@ impl EventDetector {
     ) -> Option<Event> {
         let Decision { number, what, why, node, time, epoch, .. } = decision;
         self.last_decision_number = *number;
+        let follows_election =
+            self.last_serving_master.is_some() || self.skip_decisions_before_us.is_none();
         let (kind, state) = match decision.kind() {
             DecisionKind::Opened if self.last_serving_master != *node => {
                 self.last_serving_master.clone_from(node);
@@ -232,12 +225,7 @@ impl EventDetector {
             }
             DecisionKind::PackStart | DecisionKind::RestoreStart => (EventKind::Pack, "started"),
             // The first generation is recorded before the first master serves, and is not the result of a pack.
-            DecisionKind::Generation
-                if self.last_serving_master.is_some()
-                    || self.skip_decisions_before_us.is_none() =>
-            {
-                (EventKind::Pack, "done")
-            }
+            DecisionKind::Generation if follows_election => (EventKind::Pack, "done"),
             DecisionKind::PackCancel
             | DecisionKind::PackInterrupted
             | DecisionKind::RestoreCancelled => (EventKind::Pack, "cancelled"),

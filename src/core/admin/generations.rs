@@ -127,9 +127,8 @@ fn released_generation_row(file: &ReleasedFile) -> ReleasedGeneration {
 pub fn files_kept_for_lagging_members(view: &ClusterView) -> Option<RetainedFiles> {
     let needed = |member: &Member| {
         let beat = view.fresh_beat(NodeId(member.id))?;
-        let settings = Settings::from_texts(&view.state.settings);
-        let free = keep_reasons(view, beat, &settings, &[]);
-        let held = keep_reasons(view, beat, &settings, &other_members_generations(view, member));
+        let free = keep_reasons(view, beat, &[]);
+        let held = keep_reasons(view, beat, &other_members_generations(view, member));
         let only_needed = old_generation_sizes(beat).into_iter().zip(held.iter().zip(free));
         let bytes: Vec<u64> = only_needed
             .filter(|(_, (held, free))| held.is_some() && free.is_none())
@@ -144,10 +143,9 @@ pub fn files_kept_for_lagging_members(view: &ClusterView) -> Option<RetainedFile
 
 /// The members for which an answering node keeps a file.
 fn members_needing_old_files(view: &ClusterView) -> Vec<String> {
-    let settings = Settings::from_texts(&view.state.settings);
     let reasons = |member: &Member| {
         let beat = view.fresh_beat(NodeId(member.id))?;
-        Some(keep_reasons(view, beat, &settings, &other_members_generations(view, member)))
+        Some(keep_reasons(view, beat, &other_members_generations(view, member)))
     };
     let reasons: Vec<KeepReason> =
         view.data_members().filter_map(reasons).flatten().flatten().collect();
@@ -187,13 +185,12 @@ fn old_generation_sizes(beat: &Beat) -> Vec<OldGenerationSize> {
 fn keep_reasons(
     view: &ClusterView,
     beat: &Beat,
-    settings: &Settings,
     members: &[MemberGeneration],
 ) -> Vec<Option<KeepReason>> {
     let since: BTreeMap<u64, u64> =
         view.state.generations.iter().map(|record| (record.number, record.since_wall_us)).collect();
     let rules = RetentionInputs {
-        settings,
+        settings: &Settings::from_texts(&view.state.settings),
         keep_generations: beat.report().keep_generations,
         members,
         generation_start_wall_us: &since,
@@ -205,15 +202,15 @@ fn keep_reasons(
 }
 
 fn files_of_node(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<GenerationFile> {
-    let settings = Settings::from_texts(&view.state.settings);
-    let reasons = keep_reasons(view, beat, &settings, &other_members_generations(view, member));
+    let reasons = keep_reasons(view, beat, &other_members_generations(view, member));
     let mut files = Vec::new();
     for (file, reason) in old_generation_sizes(beat).into_iter().zip(reasons) {
         let why = reason.map_or("about to be removed".to_owned(), keep_reason_text);
-        files.push(kept(view, file.generation, file.bytes, why));
+        files.push(generation_file(view, file.generation, file.bytes, why));
     }
     if let Some(position) = &beat.position {
-        files.push(kept(view, position.generation, beat.file_bytes, "current".to_owned()));
+        let why = "current".to_owned();
+        files.push(generation_file(view, position.generation, beat.file_bytes, why));
     }
     files
 }
@@ -231,7 +228,7 @@ fn keep_reason_text(why: KeepReason) -> String {
     }
 }
 
-fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> GenerationFile {
+fn generation_file(view: &ClusterView, number: u64, bytes: u64, why: String) -> GenerationFile {
     let record = view.state.generations.iter().find(|record| record.number == number);
     GenerationFile {
         number,
@@ -278,12 +275,14 @@ mod tests {
 
     #[test]
     fn each_node_lists_its_generations_and_the_reasons() {
-        let told = generations(&view());
-        let of = &told.nodes[1].generations;
+        let listing = generations(&view());
+        let of = &listing.nodes[1].generations;
         let why: Vec<&str> = of.iter().map(|kept| kept.why.as_str()).collect();
         assert_eq!(why, ["about to be removed", "by number (keep.generations)", "current"]);
         assert_eq!((of[1].number, of[1].bytes, of[1].cut_seq), (2, 200, Some(20)));
-        assert!(told.held_back_by.is_empty() && files_kept_for_lagging_members(&view()).is_none());
+        assert!(
+            listing.held_back_by.is_empty() && files_kept_for_lagging_members(&view()).is_none()
+        );
     }
 
     #[test]
@@ -301,9 +300,9 @@ mod tests {
         let mut late = view();
         let beat = &mut late.heard.get_mut(&NodeId(3)).unwrap().beat;
         beat.position.as_mut().unwrap().generation = 1;
-        let told = generations(&late);
-        assert_eq!(told.nodes[0].generations[0].why, "needed by n3");
-        assert_eq!(told.held_back_by, ["n3"]);
+        let listing = generations(&late);
+        assert_eq!(listing.nodes[0].generations[0].why, "needed by n3");
+        assert_eq!(listing.held_back_by, ["n3"]);
         // One of the two would be kept anyway.
         let by = vec!["n3".to_owned()];
         assert_eq!(
@@ -324,9 +323,9 @@ mod tests {
         let mut view = view();
         view.heard.remove(&NodeId(3));
         view.state.settings.insert("keep.bytes".into(), "250".into());
-        let told = generations(&view);
+        let listing = generations(&view);
         let why: Vec<&str> =
-            told.nodes[0].generations.iter().map(|kept| kept.why.as_str()).collect();
+            listing.nodes[0].generations.iter().map(|kept| kept.why.as_str()).collect();
         assert_eq!(why, ["about to be removed", "needed by n3", "current"]);
         assert_eq!(files_kept_for_lagging_members(&view), None, "that file would be kept anyway");
         view.state.settings.insert("keep.bytes".into(), "1".into());

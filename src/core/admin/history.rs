@@ -154,20 +154,20 @@ mod tests {
 
     #[test]
     fn the_history_has_names_and_waiting_times() {
-        let told = history("c", &state(), 0).unwrap();
-        assert_eq!(told.decisions.len(), 4);
-        assert_eq!(told.decisions[0].node, None);
-        assert_eq!(told.decisions[2].node.as_deref(), Some("n2"));
-        assert_eq!(told.decisions[2].clients_waited_ms, Some(81.5));
-        assert_eq!(told.decisions[0].clients_waited_ms, None);
-        assert_eq!(told.decisions[3].node.as_deref(), Some("9"), "a member that is gone");
-        assert!(told.decisions[2].is_opened() && told.decisions[3].is_pack_cancel());
+        let listing = history("c", &state(), 0).unwrap();
+        assert_eq!(listing.decisions.len(), 4);
+        assert_eq!(listing.decisions[0].node, None);
+        assert_eq!(listing.decisions[2].node.as_deref(), Some("n2"));
+        assert_eq!(listing.decisions[2].clients_waited_ms, Some(81.5));
+        assert_eq!(listing.decisions[0].clients_waited_ms, None);
+        assert_eq!(listing.decisions[3].node.as_deref(), Some("9"), "a member that is gone");
+        assert!(listing.decisions[2].is_opened() && listing.decisions[3].is_pack_cancel());
     }
 
     #[test]
     fn a_number_selects_its_epoch() {
-        let told = history("c", &state(), 8).unwrap();
-        let numbers: Vec<u64> = told.decisions.iter().map(|decision| decision.number).collect();
+        let listing = history("c", &state(), 8).unwrap();
+        let numbers: Vec<u64> = listing.decisions.iter().map(|decision| decision.number).collect();
         assert_eq!(numbers, [8, 9, 10]);
     }
 

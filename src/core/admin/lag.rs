@@ -40,9 +40,8 @@ fn oldest_missing_commit_us(view: &ClusterView, node: NodeId, beat: &Beat) -> Op
     let exact = reported.map(|lacking| (lacking.seq, lacking.wall_us)).max();
     // Nodes of 0.2.0 report only their newest transaction. The node lacks that one too, so its lag is at least that.
     let tips = view.heard.values().filter(|heard| reported_tip(&heard.beat).seq >= next);
-    let newer = tips
-        .map(|heard| heard.beat.report().tip_wall_us)
-        .filter(|time_us| *time_us > beat.report().tip_wall_us);
+    let times_us = tips.map(|heard| heard.beat.report().tip_wall_us);
+    let newer = times_us.filter(|time_us| *time_us > beat.report().tip_wall_us);
     exact.map(|(_, time_us)| time_us).or(newer.min())
 }
 

@@ -76,13 +76,8 @@ pub fn data_reply(id: u64, data: &impl serde::Serialize) -> AdminReply {
 
 /// The answer to a request that succeeded. `json` is its data, or empty.
 pub fn done_reply(id: u64, message: String, json: Vec<u8>) -> AdminReply {
-    AdminReply {
-        id,
-        outcome: Outcome::Done.into(),
-        message,
-        json: json.into(),
-        ..AdminReply::default()
-    }
+    let outcome = Outcome::Done.into();
+    AdminReply { id, outcome, message, json: json.into(), ..AdminReply::default() }
 }
 
 /// The answer to a request that failed, with the reason and the remedy.

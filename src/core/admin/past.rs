@@ -17,10 +17,6 @@ pub(super) fn pre_restore_files_to_keep(view: &ClusterView, beat: &Beat) -> Vec<
     let record =
         |number| view.state.generations.iter().find(|known| known.number == number).cloned();
     let released = way_back::newest_released_restore(restores, reported);
-    way_back::pre_restore_files_to_keep(
-        restores,
-        record,
-        released,
-        trusted_time_for_file_ages_us(view, beat),
-    )
+    let now_us = trusted_time_for_file_ages_us(view, beat);
+    way_back::pre_restore_files_to_keep(restores, record, released, now_us)
 }

@@ -168,10 +168,11 @@ impl Facts<'_> {
 
     /// The most urgent advice about this member, or else the command that shows its log.
     fn advice_about(&self, name: &str) -> String {
-        self.advice_or(
-            |advice| advice.affected_member() == Some(name),
-            advise_log(name, "shows the details"),
-        )
+        self.advice_about_or(name, advise_log(name, "shows the details"))
+    }
+
+    fn advice_about_or(&self, name: &str, otherwise: impl ToString) -> String {
+        self.advice_or(|advice| advice.affected_member() == Some(name), otherwise)
     }
 }
 
@@ -181,7 +182,8 @@ fn advise_log(name: &str, why: &str) -> Advice {
 
 /// One occurrence of a kind of problem.
 struct Finding {
-    affected_member_or_proxy: Option<String>,
+    /// The member or proxy that has the problem.
+    subject: Option<String>,
     text: String,
     advice: String,
     is_added_to_summary: bool,
@@ -191,17 +193,11 @@ impl Finding {
     /// `text` is one or more whole sentences. `advice` is an [`Advice`], or a line of the form `COMMAND  # REASON`.
     fn new(text: impl Into<String>, advice: impl ToString) -> Finding {
         let advice = advice.to_string();
-        Finding {
-            affected_member_or_proxy: None,
-            text: text.into(),
-            advice,
-            is_added_to_summary: true,
-        }
+        Finding { subject: None, text: text.into(), advice, is_added_to_summary: true }
     }
 
-    /// Names the member or proxy that has the problem.
     fn about(self, subject: &str) -> Finding {
-        Finding { affected_member_or_proxy: Some(subject.to_owned()), ..self }
+        Finding { subject: Some(subject.to_owned()), ..self }
     }
 
     /// Adds nothing to `summary` and `next`, usually because they already explain the verdict with it.
@@ -224,7 +220,7 @@ pub(super) fn add_problems_to_status(status: &mut Status, view: &ClusterView, ad
         let problem = Problem {
             code: kind.code.to_owned(),
             severity: kind.severity,
-            subject: finding.affected_member_or_proxy.as_deref().map(printable),
+            subject: finding.subject.as_deref().map(printable),
             text: printable(&finding.text),
             advice: printable(&finding.advice),
         };

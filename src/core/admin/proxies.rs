@@ -58,14 +58,12 @@ pub(super) fn proxies_status(view: &ClusterView) -> ProxiesStatus {
     // The node that a proxy has left may still report it.
     reports.sort_by_key(|(proxy, _)| proxy.incarnation);
     let newest = reports.into_iter().map(|(proxy, node)| {
-        let certificate = i64::try_from(proxy.certificate_expires_s)
-            .ok()
-            .filter(|expires| *expires > 0)
-            .map(|expires| ProxyCertificate {
-                name: proxy.certificate_name.clone(),
-                expires_seconds: proxy.certificate_expires_s,
-                days_left: days_left(expires, (view.now_wall_us / 1_000_000) as i64),
-            });
+        let expires = i64::try_from(proxy.certificate_expires_s).unwrap_or(0);
+        let certificate = (expires > 0).then(|| ProxyCertificate {
+            name: proxy.certificate_name.clone(),
+            expires_seconds: proxy.certificate_expires_s,
+            days_left: days_left(expires, (view.now_wall_us / 1_000_000) as i64),
+        });
         let name = proxy.name.clone();
         (proxy.id, ProxyStatus { name, node: node.clone(), clients: proxy.clients, certificate })
     });

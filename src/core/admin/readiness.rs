@@ -160,12 +160,9 @@ impl ReadinessFailure {
     /// Whether the switch to a new generation explains this failure. The switch is brief, and clients wait for it
     /// without noticing. So a check waits as well, for `delays::SWITCH_PATIENCE_MS` at most.
     pub fn is_passing(&self, status: &Status) -> bool {
-        let is_election = matches!(
-            self,
-            ReadinessFailure::NoMaster
-                | ReadinessFailure::NotInStep(_)
-                | ReadinessFailure::Isolated(IsolationReason::Superseded)
-        );
+        use ReadinessFailure::{Isolated, NoMaster, NotInStep};
+        let is_election =
+            matches!(self, NoMaster | NotInStep(_) | Isolated(IsolationReason::Superseded));
         is_election && status.readiness.switching
     }
 }

@@ -30,15 +30,8 @@ pub fn plain_table() -> Table {
 /// The output of `ctl generations`; ends in a newline.
 pub fn generations(listing: &GenerationListing) -> String {
     let mut table = plain_table();
-    table.set_header([
-        "node",
-        "generation",
-        "base",
-        "cut",
-        "since (UTC)",
-        "size",
-        "why it is kept",
-    ]);
+    let header = ["node", "generation", "base", "cut", "since (UTC)", "size", "why it is kept"];
+    table.set_header(header);
     for node in &listing.nodes {
         let mut name =
             if node.answering { node.name.clone() } else { format!("{} (silent)", node.name) };

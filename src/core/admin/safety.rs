@@ -160,14 +160,11 @@ pub(super) fn tolerable_failure_count(view: &ClusterView) -> u32 {
     // Commits would wait for a node that is far behind.
     let in_step = view.in_sync_voters();
     let full = view.voters_without_space(0);
-    let near = in_step
-        .iter()
-        .filter(|&&id| lag_if_far_behind(view, id).is_none() && !full.contains(&id))
-        .count();
+    let is_near = |id: &&NodeId| lag_if_far_behind(view, **id).is_none() && !full.contains(id);
+    let near = in_step.iter().filter(is_near).count();
     // The worst case: the nodes that could replace the master fail first.
-    let heirs = in_step
-        .iter()
-        .filter(|&&id| view.member(id).is_some_and(|member| fit(view, member).is_ok()));
+    let members = in_step.iter().filter_map(|id| view.member(*id));
+    let heirs = members.filter(|member| check_eligible(view, member).is_ok());
     let raft = VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id));
     let data = VoterCounts { total: view.voters().len(), working: near };
     let spare = quorums::tolerated_failures(raft, data, view.may_drop_data_voters()).unwrap_or(0);
@@ -176,13 +173,9 @@ pub(super) fn tolerable_failure_count(view: &ClusterView) -> u32 {
     spare.min(heirs.count().saturating_sub(1)) as u32
 }
 
-/// The heartbeat that makes the member eligible, or the reason why it is not.
-pub(super) fn fit<'a>(
-    view: &'a ClusterView,
-    member: &Member,
-) -> Result<&'a Beat, IneligibleReason> {
+pub(super) fn check_eligible(view: &ClusterView, member: &Member) -> Result<(), IneligibleReason> {
     let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent)?;
-    check_promotable(&view.eligibility_facts(member), beat).map(|()| beat)
+    check_promotable(&view.eligibility_facts(member), beat)
 }
 
 /// Predicts the next election from the newest heartbeats: the present one if an epoch is fenced, and otherwise the one
@@ -195,25 +188,20 @@ pub(super) fn predict_failover(view: &ClusterView) -> IfMasterDied {
         reports.iter().flatten().map(|(_, beat)| sort_key(beat)).max().unwrap_or_default();
     let mut candidates = Vec::new();
     let mut others = Vec::new();
+    let passed_over = |id, why| PassedOverCandidate { name: view.name(id), why };
     for member in view.state.members.iter().filter(|member| Some(NodeId(member.id)) != master) {
         let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent);
-        match beat
-            .and_then(|beat| check_electable(&view.eligibility_facts(member), beat).map(|()| beat))
-        {
+        let facts = view.eligibility_facts(member);
+        match beat.and_then(|beat| check_electable(&facts, beat).map(|()| beat)) {
             Ok(beat) => candidates.push(candidate_rank(view, member, beat, greatest)),
-            Err(why) => {
-                others.push(PassedOverCandidate { name: member.name.clone(), why: why.to_string() })
-            }
+            Err(why) => others.push(passed_over(NodeId(member.id), why.to_string())),
         }
     }
     let won = best(&candidates, next_election_reason(view));
     if let Some(won) = won {
         let name = view.name(won.node);
         for lost in candidates.iter().filter(|lost| lost.node != won.node) {
-            others.push(PassedOverCandidate {
-                name: view.name(lost.node),
-                why: lost.why_ranked_below(won, &name),
-            });
+            others.push(passed_over(lost.node, lost.why_ranked_below(won, &name)));
         }
     }
     let prevented = match &reports {
@@ -228,16 +216,12 @@ pub(super) fn predict_failover(view: &ClusterView) -> IfMasterDied {
     };
     if let Some(why) = prevented {
         if let Some(won) = won {
-            others
-                .insert(0, PassedOverCandidate { name: view.name(won.node), why: why.to_owned() });
+            others.insert(0, passed_over(won.node, why.to_owned()));
         }
         return IfMasterDied { winner: None, transactions_at_risk: 0, others };
     }
-    IfMasterDied {
-        winner: won.map(|won| view.name(won.node)),
-        transactions_at_risk: at_risk(view, master, won),
-        others,
-    }
+    let transactions_at_risk = count_transactions_at_risk(view, master, won);
+    IfMasterDied { winner: won.map(|won| view.name(won.node)), transactions_at_risk, others }
 }
 
 /// Whether broken links leave no node that reaches a majority in Raft.
@@ -294,13 +278,10 @@ fn candidate_rank(
     let reason = next_election_reason(view);
     let requested = fence.is_some_and(|fence| fence.target == member.id);
     let is_failing = !beat.failing.is_empty();
+    let is_compared = is_position_compared(reason, requested, is_failing);
     CandidateRank {
         node: NodeId(member.id),
-        epoch_and_seq: if is_position_compared(reason, requested, is_failing) {
-            sort_key(beat)
-        } else {
-            greatest
-        },
+        epoch_and_seq: if is_compared { sort_key(beat) } else { greatest },
         is_failing,
         requested,
         priority: member.priority,
@@ -312,7 +293,11 @@ fn candidate_rank(
 
 /// With `majority` and `all`, every possible winner has all acknowledged transactions. With `local` the master
 /// acknowledges transactions that it alone has. They stay at risk after the setting is changed back.
-fn at_risk(view: &ClusterView, master: Option<NodeId>, winner: Option<&CandidateRank>) -> u64 {
+fn count_transactions_at_risk(
+    view: &ClusterView,
+    master: Option<NodeId>,
+    winner: Option<&CandidateRank>,
+) -> u64 {
     let Some(master) = master.and_then(|id| view.beat(id)) else { return 0 };
     let Some(winner) = winner else { return 0 };
     let acknowledged = match view.durability() {

@@ -13,7 +13,7 @@ use super::model::{
     RunningRebaseStatus, ScrubStatus, Status, SupportedVersions, UnrepairedBlocks,
     VerifiedPosition,
 };
-use super::safety::{self, fit};
+use super::safety::{self, check_eligible};
 use super::view::ClusterView;
 use super::words::{NodeRole, anomaly_kind_name};
 use super::{
@@ -31,6 +31,8 @@ const STATUS_JSON_VERSION: u32 = 1;
 /// The whole status, computed from `view` alone.
 pub fn status(view: &ClusterView) -> Status {
     let state = &view.state;
+    let link_names = |ends: [NodeId; 2]| ends.map(|id| view.name(id));
+    let restore = state.restores.as_ref().and_then(|restores| restores.running.as_ref());
     let mut status = Status {
         version: STATUS_JSON_VERSION,
         cluster: view.cluster.clone(),
@@ -57,19 +59,12 @@ pub fn status(view: &ClusterView) -> Status {
         readiness: super::readiness::readiness_inputs(view),
         phase: election_phase(view),
         cluster_id: non_empty(&to_hex(state.rescues.last().unwrap_or(&state.origin))),
-        broken_links: view
-            .broken_links()
-            .into_iter()
-            .map(|ends| ends.map(|id| view.name(id)))
-            .collect(),
+        broken_links: view.broken_links().into_iter().map(link_names).collect(),
         decisions: state.decisions,
         command_level: state.command_level,
         authority: super::authority::authority_status(view),
         backups: super::backups::backup_status(view),
-        restoring: state
-            .restores
-            .as_ref()
-            .and_then(|restores| Some(restores.running.as_ref()?.source.as_ref()?.what.clone())),
+        restoring: restore.and_then(|restore| Some(restore.source.as_ref()?.what.clone())),
         problems: Vec::new(),
     };
     status.summary = summary::summary_line(view, &status);
@@ -113,7 +108,8 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
     let beat = view.beat(id).unwrap_or(&empty_beat);
     let tip = reported_tip(beat);
     let answering = view.fresh_beat(id).is_some();
-    let fit = fit(view, member).and_then(|_| undrained(id, &member.name, view.state.maintenance()));
+    let maintenance = view.state.maintenance();
+    let fit = check_eligible(view, member).and_then(|()| undrained(id, &member.name, maintenance));
     let latency = beat.report().commit_latency.as_ref().zip(view.heard.get(&id));
     NodeStatus {
         name: member.name.clone(),
@@ -447,7 +443,8 @@ fn node_pack_progress(view: &ClusterView, pack: &PackState, member: &Member) -> 
     let (done_bytes, total) =
         report.map_or((0, 0), |progress| (progress.done_bytes, progress.total_bytes));
     let bytes_per_s = report.map_or(0, |progress| progress.bytes_per_s);
-    let left = total.saturating_sub(done_bytes);
+    let tenths_left = total.saturating_sub(done_bytes).saturating_mul(10).checked_div(bytes_per_s);
+    let seconds_left = tenths_left.map(|tenths| tenths as f64 / 10.0);
     NodePackProgress {
         name: member.name.clone(),
         phase: phase.to_owned(),
@@ -455,10 +452,7 @@ fn node_pack_progress(view: &ClusterView, pack: &PackState, member: &Member) -> 
         done_bytes,
         total_bytes: (total != 0).then_some(total),
         bytes_per_s,
-        seconds_left: (total != 0 && bytes_per_s != 0).then(|| {
-            let tenths = left.saturating_mul(10) / bytes_per_s;
-            tenths as f64 / 10.0
-        }),
+        seconds_left: if total == 0 { None } else { seconds_left },
     }
 }
 

@@ -92,31 +92,25 @@ fn healthy_summary(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     if status.nodes.len() == 1 && !status.has_durability(Durability::Local) {
         // Only a cluster with its own CA can invite.
-        let remedy = if status.authority.is_some() {
-            " yet: run `packmaster invite` to add a host"
-        } else {
-            ""
-        };
+        let can_invite = status.authority.is_some();
+        let remedy = if can_invite { " yet: run `packmaster invite` to add a host" } else { "" };
         return format!(
             "Healthy: {master} is master, and the only node. There is no redundancy{remedy}."
         );
     }
+    let safety = safety_and_redundancy_text(status);
     let is_late = |node: &&NodeStatus| node.in_step && node.lag.seconds >= CATCHING_UP_LAG_S_MIN;
     if let Some(late) = status.nodes.iter().find(is_late) {
         let apart = learners_apart(status).map(|apart| format!(", and {apart} in sync"));
+        let name = &late.name;
+        let apart = apart.unwrap_or_default();
         return format!(
-            "Healthy: {master} is master, but {} is still catching up{}. {}",
-            late.name,
-            apart.unwrap_or_default(),
-            safety_and_redundancy_text(status)
+            "Healthy: {master} is master, but {name} is still catching up{apart}. {safety}"
         );
     }
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
     let but = learners_apart(status).map(|apart| format!(", but {apart}")).unwrap_or_default();
-    format!(
-        "Healthy: {master} is master, all {all} are in sync{but}. {}",
-        safety_and_redundancy_text(status)
-    )
+    format!("Healthy: {master} is master, all {all} are in sync{but}. {safety}")
 }
 
 /// A phrase such as "the learner n4 is not", for learners that are not in sync. They do not change the verdict, since
@@ -142,60 +136,47 @@ pub(super) fn degraded_reason_text(
     status: &Status,
     reason: &DegradedReason,
 ) -> String {
+    use DegradedReason::*;
+    let name = |id: &NodeId| view.name(*id);
     match reason {
-        DegradedReason::NotInStep(node) => {
-            let name = view.name(*node);
-            let state = status.node(&name).map_or("unknown", NodeStatus::state_in_words);
-            format!("{name} is not in sync ({state})")
+        NotInStep(node) => {
+            let state = status.node(&name(node)).map_or("unknown", NodeStatus::state_in_words);
+            format!("{} is not in sync ({state})", name(node))
         }
-        DegradedReason::ShortOfSpace(node) => {
+        ShortOfSpace(node) => {
             let why = view.beat(*node).map_or("", |beat| beat.failing.as_str());
-            format!("{} is short of space ({why})", view.name(*node))
+            format!("{} is short of space ({why})", name(node))
         }
-        DegradedReason::LargeCommitsRefused(bytes) => {
-            format!("it refuses {}", refused_commits_text(view, *bytes))
+        LargeCommitsRefused(bytes) => format!("it refuses {}", refused_commits_text(view, *bytes)),
+        NotCounted(node) => format!("{} does not count as a voter yet", name(node)),
+        Behind { node, transactions, bytes } => {
+            let bytes = render::bytes(*bytes);
+            format!("{} is {transactions} transactions behind ({bytes})", name(node))
         }
-        DegradedReason::NotCounted(node) => {
-            format!("{} does not count as a voter yet", view.name(*node))
+        Damaged { node, blocks: 1 } => {
+            format!("a damaged block of {}'s file is not repaired", name(node))
         }
-        DegradedReason::Behind { node, transactions, bytes } => format!(
-            "{} is {transactions} transactions behind ({})",
-            view.name(*node),
-            render::bytes(*bytes)
-        ),
-        DegradedReason::Damaged { node, blocks: 1 } => {
-            format!("a damaged block of {}'s file is not repaired", view.name(*node))
+        Damaged { node, blocks } => {
+            format!("{blocks} damaged blocks of {}'s file are not repaired", name(node))
         }
-        DegradedReason::Damaged { node, blocks } => {
-            format!("{blocks} damaged blocks of {}'s file are not repaired", view.name(*node))
+        Scrub { node, found } => format!("the verification of {} found: {found}", name(node)),
+        Certificate { node, wrong } => format!("the certificate of {} {wrong}", name(node)),
+        BrokenLink([one, other]) if view.connectivity().is_stalled(*one, *other) => {
+            format!("data does not flow between {} and {}", name(one), name(other))
         }
-        DegradedReason::Scrub { node, found } => {
-            format!("the verification of {} found: {found}", view.name(*node))
+        BrokenLink([one, other]) => {
+            format!("{} and {} cannot reach each other", name(one), name(other))
         }
-        DegradedReason::Certificate { node, wrong } => {
-            format!("the certificate of {} {wrong}", view.name(*node))
-        }
-        DegradedReason::BrokenLink([one, other])
-            if view.connectivity().is_stalled(*one, *other) =>
-        {
-            format!("data does not flow between {} and {}", view.name(*one), view.name(*other))
-        }
-        DegradedReason::BrokenLink([one, other]) => {
-            format!("{} and {} cannot reach each other", view.name(*one), view.name(*other))
-        }
-        DegradedReason::NoRaftLeader => {
-            "there is no Raft leader, so no other master could be elected".to_owned()
-        }
-        DegradedReason::Paused => "automatic failover is off".to_owned(),
+        NoRaftLeader => "there is no Raft leader, so no other master could be elected".to_owned(),
+        Paused => "automatic failover is off".to_owned(),
     }
 }
 
 /// Everything that is wrong, as in "n2 is not in sync (down) and n3 is behind".
 fn degraded_reasons_text(view: &ClusterView, status: &Status) -> String {
     let text = |reason| degraded_reason_text(view, status, reason);
-    let common = view
-        .offset_damaged_on_all_nodes()
-        .map(|at| format!("the block at offset {at} is damaged on every node"));
+    let offset = view.offset_damaged_on_all_nodes();
+    let common = offset.map(|at| format!("the block at offset {at} is damaged on every node"));
     let mut others = safety::degraded_reasons(view);
     others.retain(|shortfall| {
         common.is_none()
@@ -250,17 +231,16 @@ fn safety_and_redundancy_text(status: &Status) -> String {
             "Most nodes have unrepaired damaged blocks. A block that is damaged on every node cannot be \
              read.".to_owned()
         }
-        _ if status.nodes.len() == 1 || has_single_data_voter(status) => "There is no second copy: only the master has all \
-            data.".to_owned(),
+        _ if status.nodes.len() == 1 || has_single_data_voter(status) => {
+            "There is no second copy: only the master has all data.".to_owned()
+        }
         Some(Durability::All) => SAFE_ON_ALL.to_owned(),
         _ => SAFE_ON_MAJORITY_TEXT.to_owned(),
     };
     let more = match status.survives_failures {
         _ if status.nodes.len() == 1 => "A single node survives no failure.".to_owned(),
         0 if has_exactly_two_voters(status) => {
-            "Two voters are not safer than one: commits stop if either fails. Add a third, \
-            or a witness."
-                .to_owned()
+            "Two voters are not safer than one: commits stop if either fails. Add a third, or a witness.".to_owned()
         }
         0 => "The cluster survives no further failure.".to_owned(),
         1 => "The cluster survives one more failure.".to_owned(),
@@ -337,11 +317,9 @@ fn no_quorum_summary(view: &ClusterView, status: &Status) -> String {
         (None, None) => why_no_first_election(status),
         (None, Some(elect)) => why_master_cannot_commit(view, NodeId(elect.master)),
     };
-    let blocked = view
-        .raft_leader
-        .and_then(|id| view.fresh_beat(id))
-        .map(|beat| beat.no_election.as_str())
-        .filter(|why| !why.is_empty() && state.fencing.is_some());
+    let leader = view.raft_leader.and_then(|id| view.fresh_beat(id));
+    let blocked = leader.map(|beat| beat.no_election.as_str());
+    let blocked = blocked.filter(|why| !why.is_empty() && state.fencing.is_some());
     let why = match blocked {
         Some(blocked) => format!("{why}, since {blocked}"),
         None => why,

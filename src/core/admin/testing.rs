@@ -23,12 +23,8 @@ pub fn view(own: u64) -> ClusterView {
         report: report.clone(),
         ..Default::default()
     };
-    let mut master = beat(1);
-    master.committed_seq = 5;
-    view.heard = [
-        (NodeId(1), LastBeat { beat: master, age_ms: 1 }),
-        (NodeId(2), LastBeat { beat: beat(2), age_ms: 20 }),
-    ]
-    .into();
+    let master = Beat { committed_seq: 5, ..beat(1) };
+    view.heard.insert(NodeId(1), LastBeat { beat: master, age_ms: 1 });
+    view.heard.insert(NodeId(2), LastBeat { beat: beat(2), age_ms: 20 });
     view
 }

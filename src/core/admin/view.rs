@@ -68,6 +68,10 @@ pub struct LastBeat {
     pub age_ms: u64,
 }
 
+fn node_ids(numbers: &[u64]) -> Vec<NodeId> {
+    numbers.iter().copied().map(NodeId).collect()
+}
+
 impl ClusterView {
     pub(super) fn durability(&self) -> Durability {
         Durability::from_name(&self.durability).unwrap_or(Durability::Majority)
@@ -97,19 +101,16 @@ impl ClusterView {
     pub(super) fn connectivity<'a>(
         &'a self,
     ) -> MemberConnectivity<impl Fn(NodeId) -> Option<&'a Beat>> {
-        MemberConnectivity {
-            heartbeat_of: |id| self.fresh_beat(id),
-            silence_limit_ms: self.silence_ms,
-        }
+        let silence_limit_ms = self.silence_ms;
+        MemberConnectivity { heartbeat_of: |id| self.fresh_beat(id), silence_limit_ms }
     }
 
     /// Pairs of members between which heartbeats pass, but data does not. The lower id is first.
     pub(super) fn stalled_links(&self) -> Vec<[NodeId; 2]> {
         let ids = || self.state.members.iter().map(|member| NodeId(member.id));
         let pairs = ids().flat_map(|one| ids().map(move |other| [one, other]));
-        pairs
-            .filter(|&[one, other]| one < other && self.connectivity().is_stalled(one, other))
-            .collect()
+        let connectivity = self.connectivity();
+        pairs.filter(|&[one, other]| one < other && connectivity.is_stalled(one, other)).collect()
     }
 
     /// The elected master, if the link between it and this node is stalled.
@@ -130,11 +131,8 @@ impl ClusterView {
     /// How often elections have interrupted the pack that is in progress or about to start again.
     pub(super) fn pack_interruption_count(&self) -> usize {
         let is_wanted = self.state.pack.is_some() || !self.state.pack_again.is_empty();
-        if is_wanted {
-            patience::interruptions(self.state.history.iter().map(|entry| &*entry.what))
-        } else {
-            0
-        }
+        let kinds = self.state.history.iter().map(|entry| &*entry.what);
+        if is_wanted { patience::interruptions(kinds) } else { 0 }
     }
 
     /// Pairs of Raft voters that both answer, and of which one does not hear the other or gets no data from it. The
@@ -238,12 +236,8 @@ impl ClusterView {
     /// The settled data voters; before there are any, the elected master's voters, or else the configured ones.
     pub fn voters(&self) -> Vec<NodeId> {
         match &self.state.mastership {
-            _ if !self.state.settled_voters.is_empty() => {
-                self.state.settled_voters.iter().copied().map(NodeId).collect()
-            }
-            Some(elect) if !elect.voters.is_empty() => {
-                elect.voters.iter().copied().map(NodeId).collect()
-            }
+            _ if !self.state.settled_voters.is_empty() => node_ids(&self.state.settled_voters),
+            Some(elect) if !elect.voters.is_empty() => node_ids(&elect.voters),
             _ => {
                 let is_voter = |member: &&Member| Role::of(member) == Some(Role::Voter);
                 self.state.members.iter().filter(is_voter).map(|member| NodeId(member.id)).collect()
@@ -253,11 +247,8 @@ impl ClusterView {
 
     /// The members that count in Raft.
     pub(super) fn raft_voters(&self) -> Vec<NodeId> {
-        if self.state.raft_voters.is_empty() {
-            self.voters()
-        } else {
-            self.state.raft_voters.iter().copied().map(NodeId).collect()
-        }
+        let voters = &self.state.raft_voters;
+        if voters.is_empty() { self.voters() } else { node_ids(voters) }
     }
 
     pub(super) fn is_witness(&self, id: NodeId) -> bool {

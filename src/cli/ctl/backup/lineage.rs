@@ -44,10 +44,8 @@ impl Backup {
     }
 
     fn has_as_prefix(&self, other: &Backup) -> bool {
-        open_read_only(&self.path)
-            .ok()
-            .and_then(|file| read_last_transaction(&*file, other.last_tx.len))
-            == Some(other.last_tx)
+        let Ok(file) = open_read_only(&self.path) else { return false };
+        read_last_transaction(&*file, other.last_tx.len) == Some(other.last_tx)
     }
 
     /// The chain of the backup's transaction at which the pack for `next` was cut.
@@ -61,11 +59,7 @@ impl Backup {
 
 impl<'a> LineageChecker<'a> {
     /// `restores` must be ordered oldest first.
-    pub fn new(
-        source: SharedSource,
-        plan: &'a TransferPlan,
-        restores: &[Restore],
-    ) -> LineageChecker<'a> {
+    pub fn new(source: SharedSource, plan: &'a TransferPlan, restores: &[Restore]) -> Self {
         let seqs_of = |restore: &Restore| {
             let first = Some(restore.opened_seq).filter(|seq| *seq > 0).unwrap_or(u64::MAX);
             // The seq is 0 for a state from a file, which need not have any of the cluster's commits.

@@ -57,9 +57,7 @@ impl PartialBackupFile {
     ) -> Result<PartialBackupFile, Failure> {
         let mut time = OffsetDateTime::now_utc();
         loop {
-            let part = PartialBackupFile::try_create_locked(
-                &dir.join(backup_file_name(time, origin, kind)),
-            )?;
+            let part = Self::try_create_locked(&dir.join(backup_file_name(time, origin, kind)))?;
             if let Some(part) = part.filter(|part| part.final_path.symlink_metadata().is_err()) {
                 return Ok(part);
             }
@@ -74,9 +72,8 @@ impl PartialBackupFile {
         let path = with_suffix(dest, PART_SUFFIX);
         let file = match private::create_file(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(None),
-            created => {
-                created.map_err(|error| refused(error_with_path("create", &path, &error)))?
-            }
+            Err(error) => return Err(refused(error_with_path("create", &path, &error))),
+            Ok(file) => file,
         };
         // Until the file is locked, another process may consider it abandoned.
         let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
@@ -108,10 +105,8 @@ impl PartialBackupFile {
 
 impl Write for PartialBackupFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let len = self
-            .file
-            .write(bytes)
-            .map_err(|error| error_with_path("write", &self.part_path, &error))?;
+        let written = self.file.write(bytes);
+        let len = written.map_err(|error| error_with_path("write", &self.part_path, &error))?;
         self.written_bytes += len as u64;
         if self.written_bytes >= self.writeback_offset + WRITEBACK_CHUNK_BYTES {
             // Linux begins to write these pages without waiting. If the hint fails, the sync takes longer.

@@ -154,28 +154,13 @@ pub(super) fn remove_obsolete_backups(
     }
     rotated.kept_as_unverified.sort();
     own.sort();
-    rotated.kept_for_discarded_commits.extend(
-        own.extract_if(.., |backup| lineage.has_discarded_commits(backup))
-            .map(|backup| backup.name),
-    );
+    let discarded = own.extract_if(.., |backup| lineage.has_discarded_commits(backup));
+    rotated.kept_for_discarded_commits.extend(discarded.map(|backup| backup.name));
     if keep.has_calendar_rules() {
-        let today = date_in_name(&new.name);
-        let mut previous_day = None;
-        for backup in std::mem::take(&mut own) {
-            let day = date_in_name(&backup.name);
-            if day > today || previous_day > Some(day) {
-                rotated.kept_as_misdated.push(backup.name);
-            } else {
-                own.push(backup);
-            }
-            if day <= today {
-                previous_day = Some(day);
-            }
-        }
+        rotated.kept_as_misdated = extract_misdated(&mut own, date_in_name(&new.name));
     }
-    let days = Vec::from_iter(
-        [&new].into_iter().chain(own.iter().rev()).map(|backup| date_in_name(&backup.name)),
-    );
+    let newest_first = [&new].into_iter().chain(own.iter().rev());
+    let days = Vec::from_iter(newest_first.map(|backup| date_in_name(&backup.name)));
     let oldest_first = own.into_iter().zip(keep.select_kept_backups(&days).into_iter().rev());
     for (Backup { name, .. }, _) in oldest_first.filter(|(_, is_kept)| !is_kept) {
         match fs::remove_file(dir.join(&name)) {
@@ -188,4 +173,22 @@ pub(super) fn remove_obsolete_backups(
         }
     }
     Ok(rotated)
+}
+
+/// Takes out the backups whose dates do not fit their order, and returns their names. `backups` are oldest first.
+fn extract_misdated(backups: &mut Vec<Backup>, today: time::Date) -> Vec<String> {
+    let mut misdated = Vec::new();
+    let mut previous_day = None;
+    for backup in std::mem::take(backups) {
+        let day = date_in_name(&backup.name);
+        if day > today || previous_day > Some(day) {
+            misdated.push(backup.name);
+        } else {
+            backups.push(backup);
+        }
+        if day <= today {
+            previous_day = Some(day);
+        }
+    }
+    misdated
 }

@@ -185,23 +185,23 @@ impl<'a> BackupTransfer<'a> {
         files: Vec<FileOffer>,
         provenance: Provenance,
     ) -> Result<TransferPlan, AttemptError> {
-        let newest = LastTransaction::read_from_source(
+        let current = &files[0];
+        let last = LastTransaction::read_from_source(
             &mut *lock(&self.cluster_source),
-            &files[0],
-            files[0].len,
+            current,
+            current.len,
         );
-        let newest = newest.map_err(node_error)?;
-        let newest =
-            newest.ok_or_else(|| node_error("its file does not end with a transaction"))?;
+        let no_transaction = || node_error("its file does not end with a transaction");
+        let newest = last.map_err(node_error)?.ok_or_else(no_transaction)?;
         let chosen = match self.point_in_time {
             Some(Moment::Seq(seq)) if seq > newest.seq => {
-                return Err(AttemptError::Final(refused(format!(
-                    "there is no seq {seq}: the newest that {} has is seq {}",
-                    provenance.node, newest.seq
-                ))));
+                let node = &provenance.node;
+                let end = newest.seq;
+                let why = format!("there is no seq {seq}: the newest that {node} has is seq {end}");
+                return Err(AttemptError::Final(refused(why)));
             }
             Some(moment) => file_at(&self.shared_source(), &files, moment).map_err(node_error)?,
-            None => &files[0],
+            None => current,
         };
         if let Some(moment) = self.point_in_time {
             check_commit_times_trusted(&self.shared_source(), chosen, moment)
@@ -217,12 +217,11 @@ impl<'a> BackupTransfer<'a> {
     }
 
     fn copy(&self, plan: TransferPlan, out: &mut dyn Write) -> Result<VerifiedCopy, AttemptError> {
-        let reading =
-            BufferedSource::open(&self.cluster_source, &plan.file_to_copy).map_err(node_error)?;
+        let offer = &plan.file_to_copy;
+        let reading = BufferedSource::open(&self.cluster_source, offer).map_err(node_error)?;
         let file = Arc::new(ReadOnlyFileAdapter(reading));
-        let mut scan = Scan::up_to(file.clone(), plan.file_to_copy.len)
-            .hashed_by(HashBehind::start())
-            .at_moment(self.point_in_time);
+        let scan = Scan::up_to(file.clone(), offer.len).hashed_by(HashBehind::start());
+        let mut scan = scan.at_moment(self.point_in_time);
         let mut show = progress_callback();
         let has_stopped = loop {
             let step = scan.step(SCAN_STEP_BYTES, &mut |_| {});
@@ -234,13 +233,12 @@ impl<'a> BackupTransfer<'a> {
             // The last byte is written only after everything is verified, so a failed copy never looks complete.
             let scanned = scan.reached().map_or(scan.position().0, |reached| reached.end);
             file.0.write_buffered_up_to(scanned.saturating_sub(1), out)?;
-            show(scanned, plan.file_to_copy.len);
+            show(scanned, offer.len);
         };
-        show(plan.file_to_copy.len, plan.file_to_copy.len);
+        show(offer.len, offer.len);
         let reached = scan.reached().unwrap_or_default();
-        let seq = plan
-            .check_reached_wanted_state(&reached, has_stopped)
-            .map_err(|why| node_error(format!("{} {why}", plan.file_to_copy.name)))?;
+        let checked = plan.check_reached_wanted_state(&reached, has_stopped);
+        let seq = checked.map_err(|why| node_error(format!("{} {why}", offer.name)))?;
         file.0.write_buffered_up_to(reached.end, out)?;
         Ok(VerifiedCopy { plan, len: reached.end, seq, time_us: reached.time_us })
     }
@@ -308,10 +306,7 @@ struct UnwrittenBytes {
 }
 
 impl BufferedSource {
-    fn open(
-        nodes: &Arc<Mutex<ClusterSource>>,
-        file: &FileOffer,
-    ) -> Result<BufferedSource, SourceError> {
+    fn open(nodes: &Arc<Mutex<ClusterSource>>, file: &FileOffer) -> Result<Self, SourceError> {
         let last_transaction =
             LastTransaction::read_from_source(&mut *lock(nodes), file, file.len)?;
         Ok(BufferedSource {
@@ -338,9 +333,7 @@ impl BufferedSource {
         let mut moves_left = nodes.known_node_count();
         loop {
             let id = self.file_id_on_node.load(Ordering::Relaxed);
-            let Err(error) = nodes.read(id, offset, buf, self.file.len) else {
-                return Ok(());
-            };
+            let Err(error) = nodes.read(id, offset, buf, self.file.len) else { return Ok(()) };
             if moves_left == 0 || !self.switch_to_next_node(&mut nodes) {
                 return Err(error);
             }

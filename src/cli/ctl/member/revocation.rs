@@ -25,13 +25,10 @@ pub(super) fn revoke(
     if let Some(authority) = &before.authority {
         return Some(removal_text_for_own_ca(member, before, authority));
     }
-    let name = before
-        .node(member)
-        .and_then(|node| node.certificate.as_ref()?.name.as_deref())
-        .unwrap_or(member);
-    let serials = Vec::from_iter(
-        before.nodes.iter().filter_map(|node| node.certificate.as_ref()?.serial.clone()),
-    );
+    let shown = before.node(member).and_then(|node| node.certificate.as_ref());
+    let name = shown.and_then(|shown| shown.name.as_deref()).unwrap_or(member);
+    let certificates = before.nodes.iter().flat_map(|node| &node.certificate);
+    let serials = Vec::from_iter(certificates.filter_map(|shown| shown.serial.clone()));
     let places = local_ca_directories(own);
     let mut failure = String::new();
     // The member needs its certificate to hand over and to learn of its removal.
@@ -40,7 +37,8 @@ pub(super) fn revoke(
             match revoke_removed(&place, name, &serials) {
                 Ok(None) => {}
                 Ok(Some(list)) => {
-                    return Some(format!("Its certificate is revoked. {}", copy_list(&list)));
+                    let next = advice_to_copy_list(&list);
+                    return Some(format!("Its certificate is revoked. {next}"));
                 }
                 Err(error) => failure = format!(" ({error})"),
             }
@@ -88,7 +86,7 @@ pub(super) fn revoke_old_disk(
         match revoke_replaced_disk_cert(&place, old) {
             Ok(None) => {}
             Ok(Some(list)) => {
-                let next = copy_list(&list);
+                let next = advice_to_copy_list(&list);
                 return Some(format!("The certificate of the old disk is revoked. {next}"));
             }
             Err(error) => failure = format!(" ({error})"),
@@ -129,11 +127,9 @@ fn local_ca_directories(own: Option<&Path>) -> Vec<PathBuf> {
     places
 }
 
-fn copy_list(list: &Path) -> String {
-    format!(
-        "Copy the list to every node:\n  scp {} HOST:/etc/packmaster/tls/",
-        quoted(&list.to_string_lossy())
-    )
+fn advice_to_copy_list(list: &Path) -> String {
+    let list = quoted(&list.to_string_lossy());
+    format!("Copy the list to every node:\n  scp {list} HOST:/etc/packmaster/tls/")
 }
 
 fn old_disk_text_for_own_ca(member: &str, before: &Status, authority: &AuthorityStatus) -> String {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use packmaster_core::admin::model::Status;
 use packmaster_core::datadir::survivor;
 use packmaster_core::datadir::survivor::{RescueRefusal, Survivor, SurvivorRunState};
 use packmaster_core::datadir::survivors::Survivors;
@@ -13,7 +14,8 @@ use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 
-use crate::client::{Client, Failure, StatusRequestError};
+use crate::client::StatusRequestError::{Absent, Running};
+use crate::client::{Client, Failure};
 
 /// A node at whose address something accepts connections, but returns no status.
 pub(super) struct SilentNode {
@@ -28,7 +30,7 @@ pub(super) struct SearchResult {
     /// Members at whose addresses nothing accepts a connection.
     pub unreachable_members: Vec<String>,
     /// Running nodes that cannot be asked. Empty unless a survivor has a master, since the search fails otherwise.
-    pub unread: Vec<SilentNode>,
+    pub silent_nodes: Vec<SilentNode>,
     /// Directory locks that keep the stopped nodes from starting in the meantime.
     directory_locks: Vec<DirLock>,
 }
@@ -43,11 +45,10 @@ impl SearchResult {
     /// Searches for survivors, starting from `places`: data directories and peer addresses. Refuses if a running node
     /// cannot be asked, unless another node shows that the cluster works.
     pub fn find_survivors(client: &Client, places: &[String]) -> Result<SearchResult, Failure> {
-        let surviving_nodes = Survivors::new(Vec::new());
         let mut search = SearchResult {
-            surviving_nodes,
+            surviving_nodes: Survivors::new(Vec::new()),
             unreachable_members: Vec::new(),
-            unread: Vec::new(),
+            silent_nodes: Vec::new(),
             directory_locks: Vec::new(),
         };
         let mut absent = Vec::new();
@@ -60,14 +61,9 @@ impl SearchResult {
                 )));
             } else {
                 match client.status_of_node(place) {
-                    Ok(status) => search
-                        .surviving_nodes
-                        .survivors
-                        .push(survivor::survivor_from_status(place, &status)),
-                    Err(StatusRequestError::Absent(why)) => absent.push((place.clone(), why)),
-                    Err(StatusRequestError::Running(why)) => {
-                        search.add_silent_node(place, place, why)
-                    }
+                    Ok(status) => search.add_running_node(place, &status),
+                    Err(Absent(why)) => absent.push((place.clone(), why)),
+                    Err(Running(why)) => search.add_silent_node(place, place, why),
                 }
             }
         }
@@ -76,9 +72,9 @@ impl SearchResult {
             search.add_member_if_running(client, &name, &peer);
             tried_addresses.insert(peer);
         }
-        if !search.unread.is_empty() && search.surviving_nodes.running_node_with_master().is_none()
-        {
-            return Err(silent_nodes_failure(&search.unread));
+        let has_master = search.surviving_nodes.running_node_with_master().is_some();
+        if !search.silent_nodes.is_empty() && !has_master {
+            return Err(silent_nodes_failure(&search.silent_nodes));
         }
         if search.surviving_nodes.survivors.is_empty() {
             let troubles: Vec<_> = absent.iter().map(|(at, why)| format!("{at}: {why}")).collect();
@@ -120,15 +116,10 @@ impl SearchResult {
     /// The name and address of a member that was not yet asked at that address. The member lists of all survivors
     /// count, since a stopped node may not know the members that have joined or moved since.
     fn next_untried_member(&self, tried_addresses: &BTreeSet<String>) -> Option<(String, String)> {
-        let lists = self
-            .surviving_nodes
-            .survivors
-            .iter()
-            .filter_map(|node| node.cluster_knowledge.as_ref());
-        let mut members = lists.flat_map(|known| &known.members);
-        members
-            .find(|(name, peer)| !self.has_survivor(name) && !tried_addresses.contains(peer))
-            .cloned()
+        let lists = self.surviving_nodes.survivors.iter().flat_map(|node| &node.cluster_knowledge);
+        let mut missing =
+            lists.flat_map(|known| &known.members).filter(|(name, _)| !self.has_survivor(name));
+        missing.find(|(_, peer)| !tried_addresses.contains(peer)).cloned()
     }
 
     fn add_member_if_running(&mut self, client: &Client, name: &str, peer: &str) {
@@ -141,41 +132,39 @@ impl SearchResult {
                 let is_read = |node: &Survivor| {
                     node.name == status.answered_by && node.stopped_files().is_none()
                 };
-                if self.surviving_nodes.survivors.iter().any(is_ours)
-                    && !self.surviving_nodes.survivors.iter().any(is_read)
-                {
-                    self.surviving_nodes
-                        .survivors
-                        .push(survivor::survivor_from_status(peer, &status));
+                let survivors = &self.surviving_nodes.survivors;
+                if survivors.iter().any(is_ours) && !survivors.iter().any(is_read) {
+                    self.add_running_node(peer, &status);
                 }
             }
-            Err(StatusRequestError::Absent(_)) => {}
-            Err(StatusRequestError::Running(why)) => self.add_silent_node(name, peer, why),
+            Err(Absent(_)) => {}
+            Err(Running(why)) => self.add_silent_node(name, peer, why),
         }
     }
 
+    fn add_running_node(&mut self, address: &str, status: &Status) {
+        self.surviving_nodes.survivors.push(survivor::survivor_from_status(address, status));
+    }
+
     fn add_silent_node(&mut self, name: &str, address: &str, status_error: String) {
-        self.unread.push(SilentNode {
-            name: name.to_owned(),
-            address: address.to_owned(),
-            status_error,
-        });
+        let node = SilentNode { name: name.to_owned(), address: address.to_owned(), status_error };
+        self.silent_nodes.push(node);
     }
 
     /// Records which members are missing. `absent` are the given addresses at which nothing runs.
     fn record_missing_members(&mut self, absent: impl Iterator<Item = String>) {
         let members = self.surviving_nodes.newest_cluster_knowledge().members;
-        let runs = |peer: &str| self.unread.iter().any(|node| node.address == peer);
+        let runs = |peer: &str| self.silent_nodes.iter().any(|node| node.address == peer);
         let gone = members.iter().filter(|(name, peer)| !self.has_survivor(name) && !runs(peer));
         let others = absent.filter(|place| members.iter().all(|(_, peer)| peer != place));
         self.unreachable_members = gone.map(|(name, _)| name.clone()).chain(others).collect();
     }
 }
 
-fn silent_nodes_failure(unread: &[SilentNode]) -> Failure {
+fn silent_nodes_failure(silent_nodes: &[SilentNode]) -> Failure {
     let mut text =
         "these nodes accept connections, so they are running, but they cannot be asked:".to_owned();
-    for SilentNode { name, address, status_error: why } in unread {
+    for SilentNode { name, address, status_error: why } in silent_nodes {
         let at = if name == address { String::new() } else { format!(" at {address}") };
         text += &format!("\n  {name}{at}: {why}");
     }

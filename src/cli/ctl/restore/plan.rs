@@ -5,6 +5,7 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::ensure;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::sentences::refusal_code;
@@ -54,9 +55,8 @@ fn reachable_voters(client: &Client, master_first: bool) -> Result<Vec<(String, 
     let reach = |node: &NodeStatus| {
         let mut ways = [client.only(&node.addresses.peer)].into_iter().chain(given.iter().cloned());
         let leads_there = |way: &Client| {
-            way.within(NODE_PROBE_TIMEOUT)
-                .status()
-                .is_ok_and(|status| status.answered_by == node.name)
+            let status = way.within(NODE_PROBE_TIMEOUT).status();
+            status.is_ok_and(|status| status.answered_by == node.name)
         };
         let way = if given.len() == 1 && status.answered_by == node.name {
             client.clone()
@@ -137,18 +137,15 @@ pub(in crate::ctl) fn first_preview(
 
 impl PreparedRestore {
     pub fn from_cluster_state(client: &Client, state: State) -> Result<PreparedRestore, Failure> {
-        let plan =
-            first_preview(client, state).map_err(|NoPlan { failure, is_state_too_old }| {
-                if !is_state_too_old {
-                    return failure;
-                }
+        let plan = match first_preview(client, state) {
+            Err(NoPlan { failure, is_state_too_old: true }) => {
                 let archive = client.status().ok().and_then(|status| status.backups.archive);
-                let way =
-                    archive.map_or("FILE-OR-ARCHIVE".to_owned(), |archive| quoted(&archive.url));
-                refused(format!(
-                    "{failure}\nOlder states are in backups and archives: add --from {way}"
-                ))
-            })?;
+                let way = archive.map_or("FILE-OR-ARCHIVE".into(), |archive| quoted(&archive.url));
+                let advice = format!("Older states are in backups and archives: add --from {way}");
+                return Err(refused(format!("{failure}\n{advice}")));
+            }
+            preview => preview?,
+        };
         let what = plan.state.as_ref().map(|state| words::point(state.last)).unwrap_or_default();
         Ok(PreparedRestore::new(plan, what))
     }
@@ -178,10 +175,7 @@ impl PreparedRestore {
             false_times::check_times_trusted(&file, file.len()?, moment)?;
             let mut scan = Scan::of_unchanging_file(file.clone())?.at_moment(moment);
             let end = scan.finish(&mut |_| {})?;
-            anyhow::ensure!(
-                end.torn.is_none(),
-                "it ends inside a transaction, so it is incomplete"
-            );
+            ensure!(end.torn.is_none(), "it ends inside a transaction, so it is incomplete");
             let reached = scan.reached().unwrap_or_default();
             moment.map(|moment| check_reached(moment, &reached)).transpose()?;
             Ok((file, reached))
@@ -218,15 +212,11 @@ impl PreparedRestore {
             .or(is_foreign.then(|| "another cluster, or of this one before a rescue".to_owned()));
         if let Some(since_us) = owner.as_ref().map(|_| 0).or(last.map(|last| last.time_us)) {
             // The transactions of a damaged file cannot be counted.
-            plan.given_up = request_preview(&node, State::CommitsSinceWallUs(since_us))
-                .ok()
-                .and_then(|plan| plan.given_up);
+            let commits = request_preview(&node, State::CommitsSinceWallUs(since_us));
+            plan.given_up = commits.ok().and_then(|plan| plan.given_up);
         }
-        Ok(PreparedRestore {
-            upload_id: Some(id),
-            foreign_cluster: owner,
-            ..PreparedRestore::new(plan, what)
-        })
+        let restore = PreparedRestore::new(plan, what);
+        Ok(PreparedRestore { upload_id: Some(id), foreign_cluster: owner, ..restore })
     }
 
     pub fn add_warnings(&mut self, status: &Status) {
@@ -240,7 +230,8 @@ impl PreparedRestore {
         let damage = damage.map(|why| {
             format!("The present file is damaged ({why}), so not all changes may be listed.")
         });
-        self.warnings.extend([owner, damage, warnings::dangling(&self.plan)].into_iter().flatten());
+        let dangling = warnings::dangling_references(&self.plan);
+        self.warnings.extend([owner, damage, dangling].into_iter().flatten());
         self.warnings.extend(warnings::disk_space_warnings(&self.plan, status));
     }
 
@@ -269,11 +260,9 @@ impl PreparedRestore {
         let bytes = |hex: &str| {
             Chain::from_hex(hex).map(|chain| chain.0.to_vec().into()).unwrap_or_default()
         };
-        let sent = RestoreSource {
-            upload: self.upload_id.unwrap_or(0),
-            what: self.state_description.clone(),
-            ..Default::default()
-        };
+        let what = self.state_description.clone();
+        let sent =
+            RestoreSource { upload: self.upload_id.unwrap_or(0), what, ..Default::default() };
         let Some(state) = &self.plan.state else { return sent };
         RestoreSource {
             generation: state.generation,
@@ -291,11 +280,10 @@ impl PreparedRestore {
         );
         let discarded = self.plan.given_up.as_ref();
         text += &match discarded.map(|commits| (commits.count, commits.first.zip(commits.last))) {
-            Some((count, Some((first, last)))) => format!(
-                "Commits discarded: {count}, from {} to {}.",
-                words::point(first),
-                words::point(last)
-            ),
+            Some((count, Some((first, last)))) => {
+                let [first, last] = [first, last].map(words::point);
+                format!("Commits discarded: {count}, from {first} to {last}.")
+            }
             Some(_) => "No commit of the present state is discarded.".to_owned(),
             None if self.is_present_file_damaged => {
                 "It is unknown which commits are discarded.".to_owned()
@@ -303,10 +291,8 @@ impl PreparedRestore {
             None => "The file has no hash chain, so it is unknown which commits are discarded."
                 .to_owned(),
         };
-        if self.upload_id.is_some()
-            && self.foreign_cluster.is_none()
-            && !self.is_present_file_damaged
-        {
+        let has_warning = self.foreign_cluster.is_some() || self.is_present_file_damaged;
+        if self.upload_id.is_some() && !has_warning {
             text += "\nNo node has that state: it is older than their files, or from another database. More commits \
                 may be discarded.";
         }
@@ -321,13 +307,8 @@ impl PreparedRestore {
         }
         let mut text = format!("\n{:>8} {:>8} {:>12}  CLASS", "CHANGED", "REMOVED", "BROUGHT BACK");
         for (class, changes) in &self.plan.classes {
-            text += &format!(
-                "\n{:>8} {:>8} {:>12}  {}",
-                changes.changed,
-                changes.removed,
-                changes.brought_back,
-                printable(class)
-            );
+            let [changed, removed, back] = [changes.changed, changes.removed, changes.brought_back];
+            text += &format!("\n{changed:>8} {removed:>8} {back:>12}  {}", printable(class));
         }
         text
     }

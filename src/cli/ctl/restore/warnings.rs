@@ -34,13 +34,13 @@ pub(super) fn has_foreign_base(file: &Arc<dyn DiskFile>, own: &Provenance) -> bo
 pub(super) fn present_file_damage(plan: &RestorePreview, status: &Status) -> Option<String> {
     let current = status.generation.as_ref().map(|current| current.number);
     let mut unrepaired = status.nodes.iter().flat_map(|node| &node.rot.unrepaired);
-    let known = unrepaired
-        .find(|bad| Some(bad.generation) == current)
-        .map(|bad| format!("at offset {}", bad.offset));
-    known.or(plan.damage.as_deref().map(printable))
+    match unrepaired.find(|bad| Some(bad.generation) == current) {
+        Some(bad) => Some(format!("at offset {}", bad.offset)),
+        None => plan.damage.as_deref().map(printable),
+    }
 }
 
-pub(super) fn dangling(plan: &RestorePreview) -> Option<String> {
+pub(super) fn dangling_references(plan: &RestorePreview) -> Option<String> {
     let (count, (from, to)) = plan.dangling?;
     Some(format!(
         "That state refers to missing objects ({count} references; oid {from} refers to oid {to}). Clients that follow \

@@ -52,20 +52,19 @@ impl MembersByReachability {
             )),
             other => other,
         })?;
-        let mut members = MembersByReachability::listed_by(client, first)?;
+        let members = Self::listed_by(client, first)?;
         let statuses = members.reachable.iter().filter_map(|member| member.client.status().ok());
-        if let Some(newer) = statuses
-            .max_by_key(|status| status.epoch)
-            .filter(|status| status.epoch > members.newest_status.epoch)
-        {
-            members = MembersByReachability::listed_by(client, newer)?;
+        match statuses.max_by_key(|status| status.epoch) {
+            Some(newer) if newer.epoch > members.newest_status.epoch => {
+                Self::listed_by(client, newer)
+            }
+            _ => Ok(members),
         }
-        Ok(members)
     }
 
     fn listed_by(client: &Client, status: Status) -> Result<MembersByReachability, Failure> {
         let mut reachable = Vec::new();
-        let mut missing = Vec::new();
+        let mut unreachable = Vec::new();
         for row in &status.nodes {
             // The given address may be the socket of this host, which needs no certificate.
             let is_given = client.has_one_node() && client.status()?.answered_by == row.name;
@@ -84,9 +83,9 @@ impl MembersByReachability {
                     });
                 }
                 Ok(_) => {
-                    missing.push((row.name.clone(), "another node has its address".to_owned()))
+                    unreachable.push((row.name.clone(), "another node has its address".into()))
                 }
-                Err(StatusRequestError::Absent(why)) => missing.push((row.name.clone(), why)),
+                Err(StatusRequestError::Absent(why)) => unreachable.push((row.name.clone(), why)),
                 Err(StatusRequestError::Running(why)) => {
                     return Err(refused(format!(
                         "{} is running, but cannot be asked: {why}. This command must reach the peer port of each \
@@ -98,12 +97,7 @@ impl MembersByReachability {
             }
         }
         let restart_timeout = RESTART_TIMEOUT + client.timeout();
-        Ok(MembersByReachability {
-            reachable,
-            unreachable: missing,
-            newest_status: status,
-            restart_timeout,
-        })
+        Ok(MembersByReachability { reachable, unreachable, newest_status: status, restart_timeout })
     }
 
     pub fn unreachable_names(&self) -> Vec<&str> {
@@ -168,11 +162,8 @@ impl MembersByReachability {
         }
         for other in &others {
             let disk = disk_of(id, NodeId(other.id), NodeId(chosen.id));
-            let has_left = || {
-                other
-                    .send_salvage_request(Salvage::default())
-                    .is_ok_and(|reply| reply.data[..] == disk)
-            };
+            let ask = || other.send_salvage_request(Salvage::default());
+            let has_left = || ask().is_ok_and(|reply| reply.data[..] == disk);
             self.wait_until(&format!("{} has not restarted", other.name), has_left)
                 .map_err(incomplete_salvage_failure)?;
         }
@@ -213,9 +204,8 @@ impl MembersByReachability {
         let began = Instant::now();
         while !is_done() {
             if began.elapsed() > self.restart_timeout {
-                return Err(unknown_outcome(&format!(
-                    "{failure}. If a node is down, its log has the reason."
-                )));
+                let why = format!("{failure}. If a node is down, its log has the reason.");
+                return Err(unknown_outcome(&why));
             }
             sleep(POLL_INTERVAL);
         }

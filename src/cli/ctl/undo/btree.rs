@@ -22,11 +22,8 @@ fn is_btree_node(record: &[u8]) -> bool {
     if class.starts_with("durus.") {
         return class.starts_with("durus.btree.BNode");
     }
-    let Some((_, state)) =
-        record.get(12..).and_then(|data| packmaster_server::pickle::Reader::default().read(data))
-    else {
-        return false;
-    };
+    let unpickle = |data| packmaster_server::pickle::Reader::default().read(data);
+    let Some((_, state)) = record.get(12..).and_then(unpickle) else { return false };
     let unpacked = miniz_oxide::inflate::decompress_to_vec_zlib(state);
     let state = unpacked.as_deref().unwrap_or(state);
     // Python 3 puts four bytes of length before a name, and Python 2 one.
@@ -50,10 +47,7 @@ struct BTreeParentGraph {
 }
 
 impl BTreeParentGraph {
-    fn from_objects(
-        present: &mut ObjectLocations,
-        classes: &BTreeSet<String>,
-    ) -> Result<BTreeParentGraph> {
+    fn from_objects(present: &mut ObjectLocations, classes: &BTreeSet<String>) -> Result<Self> {
         // Sorted in the order of the file, which is read over the network.
         let mut oids = Vec::from_iter(present.oids());
         oids.sort_by_cached_key(|oid| present.record_offset(*oid));

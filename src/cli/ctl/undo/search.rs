@@ -66,8 +66,8 @@ pub(super) fn analyse_undo(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
                 undo.transaction_time_us = meta.time_us;
                 for at in records.iter() {
                     let record_after = record_at(bytes, at.offset as usize);
-                    undo.objects
-                        .insert(at.oid, ObjectBeforeAndAfter { record_before: None, record_after });
+                    let object = ObjectBeforeAndAfter { record_before: None, record_after };
+                    undo.objects.insert(at.oid, object);
                 }
             }
         }
@@ -97,12 +97,8 @@ pub(super) fn analyse_undo(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
     }
     let classes = btree::stored_btree_node_classes(&undo);
     if undo.obstacle_by_oid.is_empty() && !classes.is_empty() {
-        btree::find_btree_obstacles(
-            &mut undo,
-            &classes,
-            &mut earlier,
-            &mut scan_objects(newest, None)?,
-        )?;
+        let mut present = scan_objects(newest, None)?;
+        btree::find_btree_obstacles(&mut undo, &classes, &mut earlier, &mut present)?;
     }
     Ok(undo)
 }

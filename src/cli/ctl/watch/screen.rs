@@ -81,15 +81,11 @@ pub(super) fn draw_screen(state: &mut ScreenState, frame: &mut Frame<'_>) {
 
 fn verdict_line(state: &ScreenState, width: usize) -> Line<'static> {
     let age = seconds(state.status_age_ms);
+    let has_failed = state.last_request_error.is_some();
     let (text, colour) = match &state.status {
-        None if state.last_request_error.is_none() => {
-            ("Asking the cluster ...".to_owned(), Color::Yellow)
-        }
+        None if !has_failed => ("Asking the cluster ...".to_owned(), Color::Yellow),
         None => (format!("NO ANSWER for {age}."), Color::Red),
-        Some(_)
-            if state.last_request_error.is_some()
-                || state.status_age_ms > STATUS_STALE_AFTER_MS =>
-        {
+        Some(_) if has_failed || state.status_age_ms > STATUS_STALE_AFTER_MS => {
             (format!("NO ANSWER for {age}. What follows is out of date."), Color::Red)
         }
         Some(status) => {
@@ -116,19 +112,16 @@ fn draw_overview(state: &ScreenState, status: &Status, frame: &mut Frame<'_>, ar
     let lines: Vec<Line<'_>> = newest
         .map(|entry| shorten(&decision_line_with_age(entry), usize::from(area.width).max(1)).into())
         .collect();
-    frame.render_widget(
-        Paragraph::new(lines).block(titled_block("last decisions, by age")),
-        decisions,
-    );
+    let pane = Paragraph::new(lines).block(titled_block("last decisions, by age"));
+    frame.render_widget(pane, decisions);
     details
 }
 
 fn node_table(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
     let rows: Vec<_> = status.nodes.iter().map(|node| glance::row(node, age_ms)).collect();
     let widest = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .fold(glance::COLUMNS[column].len(), usize::max)
+        let lengths = rows.iter().map(|row| row[column].chars().count());
+        lengths.fold(glance::COLUMNS[column].len(), usize::max)
     };
     let mut widths: Vec<usize> =
         (0..glance::COLUMNS.len() - 1).map(|column| widest(column).min(NAME_WIDTH_MAX)).collect();
@@ -142,9 +135,8 @@ fn node_table(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
         Row::new(cells.iter().zip(&widths).map(|(cell, width)| shorten(cell, *width))).style(colour)
     });
     let header = Row::new(glance::COLUMNS).style(Style::new().bold());
-    Table::new(rows, widths.iter().map(|width| Length(*width as u16)))
-        .column_spacing(2)
-        .header(header)
+    let constraints = widths.iter().map(|width| Length(*width as u16));
+    Table::new(rows, constraints).column_spacing(2).header(header)
 }
 
 fn latency_sparkline(state: &ScreenState, width: usize) -> Sparkline<'static> {
@@ -160,10 +152,8 @@ fn latency_sparkline(state: &ScreenState, width: usize) -> Sparkline<'static> {
     // Every second with commits has a bar, also beside a much slower one.
     let least = most.unwrap_or(0).div_ceil(8);
     let bars = visible().map(|us| us.map(|us| us.max(least)));
-    Sparkline::default()
-        .data(bars)
-        .direction(RenderDirection::RightToLeft)
-        .block(titled_block(&title))
+    let graph = Sparkline::default().data(bars).direction(RenderDirection::RightToLeft);
+    graph.block(titled_block(&title))
 }
 
 fn details_text(state: &ScreenState, width: usize) -> String {
@@ -186,10 +176,8 @@ fn decision_line_with_age(decision: &Decision) -> String {
 }
 
 fn titled_block(title: &str) -> Block<'static> {
-    Block::new()
-        .borders(Borders::TOP)
-        .border_style(Style::new().dim())
-        .title(format!("{title} ").bold().not_dim())
+    let title = format!("{title} ").bold().not_dim();
+    Block::new().borders(Borders::TOP).border_style(Style::new().dim()).title(title)
 }
 
 #[cfg(test)]

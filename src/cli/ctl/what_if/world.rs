@@ -41,7 +41,7 @@ pub struct SimulatedDelays {
 
 struct SimulatedNode {
     name: String,
-    /// The node's core. `None` if its process has exited.
+    /// `None` if the node's process has exited.
     core: Option<Core>,
     disk: MemDisk,
     is_witness: bool,
@@ -73,15 +73,12 @@ fn disk_uuid_at(index: usize) -> [u8; 16] {
 impl SimulatedCluster {
     /// New nodes with the names, roles and priorities of the live ones, in the same order.
     pub fn new(live: &Status, timing: &Timing, delays: SimulatedDelays) -> SimulatedCluster {
+        let keeps_role = |row: &NodeStatus| row.is(NodeRole::Learner) || row.is(NodeRole::Witness);
         let member = |(index, row): (usize, &NodeStatus)| Member {
             id: node_id_at(index).0,
             name: row.name.clone(),
             peer: row.addresses.peer.clone(),
-            role: if row.is(NodeRole::Learner) || row.is(NodeRole::Witness) {
-                row.role.clone()
-            } else {
-                "voter".into()
-            },
+            role: if keeps_role(row) { row.role.clone() } else { "voter".into() },
             priority: row.priority,
             may_be_master: row.may_be_master,
             ..Member::default()
@@ -93,13 +90,9 @@ impl SimulatedCluster {
             let started =
                 start(Setup { timing: timing.clone(), ..plain }, Now { mono_us: 1, wall_us: 1 });
             let core = started.ok().map(|(core, _)| core);
-            SimulatedNode {
-                name: me.name.clone(),
-                core,
-                disk,
-                is_witness: Role::of(me) == Some(Role::Witness),
-                client: SimulatedCounterClient::default(),
-            }
+            let is_witness = Role::of(me) == Some(Role::Witness);
+            let client = SimulatedCounterClient::default();
+            SimulatedNode { name: me.name.clone(), core, disk, is_witness, client }
         };
         let nodes = members.iter().map(node).collect();
         SimulatedCluster { nodes, delays, now_us: 1, ..SimulatedCluster::default() }
@@ -121,10 +114,8 @@ impl SimulatedCluster {
         }
         self.forced_raft_leader = Some(leader);
         while self.node_status(leader)?.verdict != Verdict::Healthy {
-            ensure!(
-                self.now_us < 120 * SECOND_US,
-                "no cluster forms with these time limits and delays"
-            );
+            let has_time_left = self.now_us < 120 * SECOND_US;
+            ensure!(has_time_left, "no cluster forms with these time limits and delays");
             self.run_for_us(SECOND_US);
         }
         self.forced_raft_leader = None;
@@ -135,33 +126,28 @@ impl SimulatedCluster {
     pub fn start_clients(&mut self, master: usize) -> Result<()> {
         let with_data: Vec<usize> =
             (0..self.nodes.len()).filter(|node| !self.nodes[*node].is_witness).collect();
-        with_data.iter().for_each(|node| {
-            self.put(
-                *node,
-                0,
-                Input::ClientOpened { conn: CLIENT_CONNECTION_ID, access: Default::default() },
-            )
-        });
+        let conn = CLIENT_CONNECTION_ID;
+        for node in &with_data {
+            self.queue(*node, 0, Input::ClientOpened { conn, access: Default::default() });
+        }
         let given = self.exchange_client_bytes(master, vec![b'M', with_data.len() as u8 + 1]);
         let (chunks, _) = given.as_chunks();
         let oids = chunks.iter().map(|bytes| u64::from_be_bytes(*bytes)).filter(|oid| *oid != 0);
         let records: Vec<_> =
             oids.clone().map(|oid| record(oid, 0, &[])).chain([record(0, 0, &given)]).collect();
         self.exchange_client_bytes(master, b"C".to_vec());
-        ensure!(
-            self.exchange_client_bytes(master, encode_commit_data(&records)?) == b"O",
-            "commits take too long with these delays"
-        );
+        let answer = self.exchange_client_bytes(master, encode_commit_data(&records)?);
+        ensure!(answer == b"O", "commits take too long with these delays");
         for (node, oid) in with_data.into_iter().zip(oids) {
             self.nodes[node].client.counter_oid = Some(oid);
             let bytes = self.nodes[node].client.begin_commit(self.now_us).into();
-            self.put(node, 0, Input::ClientData { conn: CLIENT_CONNECTION_ID, bytes });
+            self.queue(node, 0, Input::ClientData { conn, bytes });
         }
         Ok(())
     }
 
     fn exchange_client_bytes(&mut self, node: usize, bytes: Vec<u8>) -> Vec<u8> {
-        self.put(node, 0, Input::ClientData { conn: CLIENT_CONNECTION_ID, bytes: bytes.into() });
+        self.queue(node, 0, Input::ClientData { conn: CLIENT_CONNECTION_ID, bytes: bytes.into() });
         self.run_for_us(2 * SECOND_US);
         std::mem::take(&mut self.nodes[node].client.received_bytes)
     }
@@ -171,10 +157,8 @@ impl SimulatedCluster {
         self.nodes[node].client.is_closed = true;
         // The connections are reset, and the next attempt is refused.
         for (ways, refused) in [(1, false), (3, true)] {
-            self.queue_for_other_nodes(node, ways * self.delays.one_way_us, || Input::PeerDown {
-                peer: node_id_at(node),
-                refused,
-            });
+            let input = || Input::PeerDown { peer: node_id_at(node), refused };
+            self.queue_for_other_nodes(node, ways * self.delays.one_way_us, input);
         }
     }
 
@@ -212,9 +196,8 @@ impl SimulatedCluster {
         while self.reply.is_none() && self.now_us < deadline_us {
             self.run_for_us(1000);
         }
-        Ok(crate::client::require_success(
-            self.reply.take().context("a simulated node does not answer")?,
-        )?)
+        let reply = self.reply.take().context("a simulated node does not answer")?;
+        Ok(crate::client::require_success(reply)?)
     }
 
     pub fn node_status(&mut self, node: usize) -> Result<Status> {
@@ -254,7 +237,7 @@ impl SimulatedCluster {
 
     fn deliver_input(&mut self, node: usize, input: Input) {
         if let Input::PeerDown { peer, refused: true } = input {
-            self.put(node, REDIAL_INTERVAL_US, Input::PeerDown { peer, refused: true });
+            self.queue(node, REDIAL_INTERVAL_US, Input::PeerDown { peer, refused: true });
         }
         let Some(core) = &mut self.nodes[node].core else { return };
         let mut out = Vec::new();
@@ -271,31 +254,28 @@ impl SimulatedCluster {
             }
             Action::ClientSend { conn, bytes } => {
                 if let Some(next) = self.nodes[node].client.on_bytes(&bytes, self.now_us) {
-                    self.put(
-                        node,
-                        CLIENT_THINK_TIME_US,
-                        Input::ClientData { conn, bytes: next.into() },
-                    );
+                    let input = Input::ClientData { conn, bytes: next.into() };
+                    self.queue(node, CLIENT_THINK_TIME_US, input);
                 }
             }
-            Action::ClientDrain { conn } => self.put(node, 0, Input::ClientDrained { conn }),
+            Action::ClientDrain { conn } => self.queue(node, 0, Input::ClientDrained { conn }),
             Action::ClientClose { .. } => self.nodes[node].client.is_closed = true,
             Action::Prefetch { conn, read } => {
-                self.put(node, 0, Input::Prefetched { conn, read: read.run(|| 1) })
+                self.queue(node, 0, Input::Prefetched { conn, read: read.run(|| 1) })
             }
             Action::AdminReply { reply, .. } => self.reply = Some(reply),
             Action::Disk { task, work } => {
                 for (task, result) in perform(&disk, vec![(task, work)]) {
-                    self.put(node, sync_us, Input::DiskDone { task, result });
+                    self.queue(node, sync_us, Input::DiskDone { task, result });
                 }
             }
             // No node starts again, so nothing reads the Raft log.
             Action::RaftPersist { number, .. } => {
-                self.put(node, sync_us, Input::RaftDone { number, result: Ok(()) })
+                self.queue(node, sync_us, Input::RaftDone { number, result: Ok(()) })
             }
-            Action::RaftLook => self.put(node, 0, Input::RaftLooked { result: Ok(false) }),
+            Action::RaftLook => self.queue(node, 0, Input::RaftLooked { result: Ok(false) }),
             Action::Job { job, work } => {
-                self.put(node, sync_us, Input::JobDone { job, result: work.run(&disk) })
+                self.queue(node, sync_us, Input::JobDone { job, result: work.run(&disk) })
             }
             Action::Exit { .. } | Action::StartAgain { .. } => self.kill_node(node),
             Action::Connect { .. }
@@ -315,19 +295,19 @@ impl SimulatedCluster {
         if !is_lost {
             let input =
                 Input::Peer { from: node_id_at(from), from_disk: disk_uuid_at(from), message };
-            self.put(to, self.delays.one_way_us, input);
+            self.queue(to, self.delays.one_way_us, input);
         }
     }
 
     fn queue_for_other_nodes(&mut self, node: usize, after_us: u64, input: impl Fn() -> Input) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            self.put(other, after_us, input());
+            self.queue(other, after_us, input());
         }
     }
 
-    fn put(&mut self, node: usize, after_us: u64, input: Input) {
+    fn queue(&mut self, node: usize, after_us: u64, input: Input) {
         self.queued_input_count += 1;
-        self.pending_inputs
-            .insert((self.now_us + after_us, self.queued_input_count), (node, input));
+        let due_us = self.now_us + after_us;
+        self.pending_inputs.insert((due_us, self.queued_input_count), (node, input));
     }
 }

@@ -27,12 +27,11 @@ pub(super) fn add_own_ca_advice(view: &ClusterView, status: &Status, all_advice:
         let nodes = status.nodes.iter().filter(|node| cannot_fetch_new_ca(status, authority, node));
         // A node that runs on a new disk has been invited already.
         let nodes = nodes.filter(|node| !view.other_disks.contains_key(&NodeId(node.id)));
-        let left = Vec::from_iter(nodes.filter_map(|node| location_of_node(view, node)));
+        let left = nodes.filter_map(|node| location_of_node(view, node));
         all_advice.retain(|advice| !matches!(advice, Advice::InviteAgain { .. }));
         let why = "is from the CA that was replaced. If the node is gone for good, remove it instead. If the other \
             nodes work without this host, run `packmaster invite` on one of them for this host instead";
-        all_advice
-            .splice(..0, left.into_iter().map(|at| Advice::InviteAgain { at, why: why.into() }));
+        all_advice.splice(..0, left.map(|at| Advice::InviteAgain { at, why: why.into() }));
     } else if has_key {
         all_advice.extend(advise_second_ca_key_copy(view, status, authority));
     } else if !authority.inaccessible.is_empty() {
@@ -42,10 +41,8 @@ pub(super) fn add_own_ca_advice(view: &ClusterView, status: &Status, all_advice:
     {
         let otherwise = "start the member that has the CA key, which renews the certificate. If that key is lost, see \
             \"The CA key is lost\" in guides/security.md";
-        all_advice.splice(
-            ..0,
-            location_of_node(view, own).map(|at| check_date(view, at, "has expired", otherwise)),
-        );
+        let at = location_of_node(view, own);
+        all_advice.splice(..0, at.map(|at| check_date(view, at, "has expired", otherwise)));
     } else if status.own_node().is_some_and(has_expired_certificate) {
         let why = format!(
             "the certificate of {} has expired, and no running member has the CA key. Start the member that has \
@@ -69,12 +66,8 @@ fn adapt_to_own_ca(view: &ClusterView, status: &Status, advice: Advice) -> Optio
             if enrolled(&at).is_some_and(has_expired_certificate)
                 && !is_clock_confirmed_by_peer(view, status) =>
         {
-            check_date(
-                view,
-                at,
-                "depends on a CA that has expired",
-                "this command shows what to do",
-            )
+            let problem = "depends on a CA that has expired";
+            check_date(view, at, problem, "this command shows what to do")
         }
         Advice::RenewAuthority { at, why } if enrolled(&at).is_some() => {
             Advice::ReplaceAuthority { why: format!("the certificate of {} {why}", at.name) }
@@ -96,9 +89,11 @@ fn adapt_to_own_ca(view: &ClusterView, status: &Status, advice: Advice) -> Optio
         }
         // A node with a revoked certificate no longer gets the revocation list, and only sees that it is refused.
         Advice::CheckConfiguration { at: ref peer, ref why }
-            if let Some(
-                cause @ (OddityKind::RefusesCertificate | OddityKind::RefusesAsExpired),
-            ) = turn_away_cause(view, status, peer)
+            if let Some(cause) = turn_away_cause(view, status, peer)
+                && matches!(
+                    cause,
+                    OddityKind::RefusesCertificate | OddityKind::RefusesAsExpired
+                )
                 && let Some(own) = status.own_node().filter(is_enrolled) =>
         {
             if has_expired_certificate(own) {

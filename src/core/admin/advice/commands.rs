@@ -29,12 +29,8 @@ impl NodeLocation {
         let beat = view.beat(NodeId(member.id));
         let process =
             beat.and_then(|beat| beat.report().process.as_ref()).filter(|process| process.pid != 0);
-        NodeLocation {
-            name: member.name.clone(),
-            host: host.to_owned(),
-            peer: member.peer.clone(),
-            process: process.cloned(),
-        }
+        let Member { name, peer, .. } = member.clone();
+        NodeLocation { name, host: host.to_owned(), peer, process: process.cloned() }
     }
 
     pub(super) fn quoted_data_dir(&self) -> Option<String> {
@@ -50,7 +46,7 @@ impl NodeLocation {
         self.quoted_data_dir().map_or_else(|| "df -h".to_owned(), |dir| format!("df -h {dir}"))
     }
 
-    pub(super) fn list_directory(&self) -> String {
+    pub(super) fn list_directory_command(&self) -> String {
         let dir = self.data_dir_or_current();
         format!("ls -la {dir}; df -h {dir}")
     }
@@ -73,17 +69,13 @@ impl NodeLocation {
         }
     }
 
-    /// The command that checks the node's configuration and the files named there.
-    pub(super) fn check(&self) -> String {
+    /// Also checks the files that the configuration names.
+    pub(super) fn check_config_command(&self) -> String {
         let Some(process) = &self.process else {
             return "packmaster config check --help".to_owned();
         };
-
-        format!(
-            "packmaster config check {}{}",
-            quoted(&process.config),
-            public_set_options(process)
-        )
+        let config = quoted(&process.config);
+        format!("packmaster config check {config}{}", public_set_options(process))
     }
 
     /// The command that makes systemd or the container manager start, stop or restart the node.
@@ -138,7 +130,7 @@ impl NodeLocation {
         }
     }
 
-    /// Further sentences on what to do if the command of `start` finds nothing to start.
+    /// Further sentences on what to do if `start_command` finds nothing to start.
     pub(super) fn failed_start_hint(&self) -> String {
         let mut text = self.removed_container_hint().to_owned();
         if self.is_set_up_by_serve_or_join() {
@@ -194,15 +186,12 @@ fn public_set_options(process: &Process) -> String {
 /// The command that creates a new cluster from a stopped node's present file, and keeps the node's old directory.
 pub fn recreate_cluster_command(process: &Process) -> String {
     let old = format!("{}.old", process.data_dir);
+    let data = quoted(&process.data_dir);
+    let move_away = format!("mv {data} {}", quoted(&old));
     if has_generated_configuration(process) {
-        let data = quoted(&process.data_dir);
         let file = quoted(&format!("{old}/{CURRENT}"));
-        return format!(
-            "mv {data} {} && packmaster serve --file {file} --data {data}",
-            quoted(&old)
-        );
+        return format!("{move_away} && packmaster serve --file {file} --data {data}");
     }
     let import = quoted(&format!("import={old}/{CURRENT}"));
-    let start = foreground_start_command(process);
-    format!("mv {} {} && {start} --set {import}", quoted(&process.data_dir), quoted(&old))
+    format!("{move_away} && {} --set {import}", foreground_start_command(process))
 }

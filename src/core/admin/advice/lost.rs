@@ -19,20 +19,16 @@ pub fn is_replaced_by_rescue(view: &ClusterView) -> bool {
 
 /// Whether no node that answers shows a sign of an earlier cluster.
 pub(super) fn is_first_cluster_start(view: &ClusterView) -> bool {
-    view.state.epoch == 0
-        && view
-            .fresh_beats()
-            .all(|(_, beat)| beat.promised == 0 && (beat.raft_blank || !beat.rejoins))
+    let is_new = |beat: &Beat| beat.promised == 0 && (beat.raft_blank || !beat.rejoins);
+    view.state.epoch == 0 && view.fresh_beats().all(|(_, beat)| is_new(beat))
 }
 
 /// Whether a majority can elect a Raft leader without this member, which has lost its votes or promises.
 pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
     let remembers = |id: &NodeId| {
         let forgotten = |beat: &Beat| {
-            let quarantined = beat.quarantined.as_ref();
-            beat.rejoins
-                || quarantined
-                    .is_some_and(|quarantine| quarantine.cause() == QuarantineCause::Forgotten)
+            let cause = beat.quarantined.as_ref().map(|quarantine| quarantine.cause());
+            beat.rejoins || cause == Some(QuarantineCause::Forgotten)
         };
         id.0 != member.id && view.fresh_beat(*id).is_some_and(|beat| !forgotten(beat))
     };

@@ -30,9 +30,7 @@ pub(super) fn most_urgent_node_advice(
     }
     match view.other_disks.get(&id) {
         // Without a Raft leader, or without another copy of the data, the command would be refused.
-        Some(true) if view.raft_leader.is_none() || view.voters() == [id] => {
-            return None;
-        }
+        Some(true) if view.raft_leader.is_none() || view.voters() == [id] => return None,
         Some(true) => return Some(Advice::ReplaceDisk { at }),
         Some(false) => return Some(Advice::Watch { at }),
         None => {}
@@ -143,10 +141,8 @@ fn bytes_needed_for_missed_pack(view: &ClusterView, node: &NodeStatus) -> Option
 }
 
 fn certificate_advice(at: NodeLocation, certificate: &CertificateStatus) -> Advice {
-    let why = certificate
-        .wrong
-        .clone()
-        .unwrap_or_else(|| expiry_text(certificate.days_left, certificate.limited_by.as_deref()));
+    let expiry = expiry_text(certificate.days_left, certificate.limited_by.as_deref());
+    let why = certificate.wrong.clone().unwrap_or(expiry);
     match certificate.unused {
         None if certificate.limited_by.is_some() && certificate.expires_soon() => {
             Advice::RenewAuthority { at, why }

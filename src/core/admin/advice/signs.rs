@@ -38,10 +38,9 @@ pub(super) fn advise_on_warning_signs(view: &ClusterView, status: &Status) -> Ve
         let newest = sightings.min_by(|one, other| one.seconds_ago.total_cmp(&other.seconds_ago));
         all_advice.extend(newest.map(|sighting| advise_stop_twin(node, sighting)));
     }
-    all_advice.extend(
-        view.slow_disk_delays_ms()
-            .map(|(member, ms)| Advice::MeasureDisk { at: NodeLocation::new(view, member), ms }),
-    );
+    for (member, ms) in view.slow_disk_delays_ms() {
+        all_advice.push(Advice::MeasureDisk { at: NodeLocation::new(view, member), ms });
+    }
     all_advice.extend(advise_on_many_conflicts(view));
     all_advice.extend(advise_on_wrong_clocks(view));
     all_advice.extend(advise_on_failed_pack(view, status));
@@ -115,13 +114,11 @@ fn advise_on_wrong_clocks(view: &ClusterView) -> Vec<Advice> {
     clocks.sort_by_key(|(ahead, _)| *ahead);
     let median = clocks.get(clocks.len() / 2).map_or(0, |(ahead, _)| *ahead);
     clocks.retain(|(ahead, _)| ahead.abs_diff(median) > CLOCK_SKEW_S_MAX);
-    clocks
-        .into_iter()
-        .map(|(ahead, member)| Advice::CheckClock {
-            at: NodeLocation::new(view, member),
-            ahead_s: ahead - median,
-        })
-        .collect()
+    let advice = |(ahead, member): (i64, _)| Advice::CheckClock {
+        at: NodeLocation::new(view, member),
+        ahead_s: ahead - median,
+    };
+    clocks.into_iter().map(advice).collect()
 }
 
 fn advise_on_failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {

@@ -74,10 +74,7 @@ impl Advice {
                 at.status_command(),
                 format!("{at} is starting: shows its progress"),
             ),
-            Advice::AskHowFar { at } => (
-                at.status_command(),
-                format!("{} is starting: shows its progress", at.name),
-            ),
+            Advice::AskHowFar { at } => (at.status_command(), format!("{} is starting: shows its progress", at.name)),
             Advice::Watch { at } => (
                 "packmaster ctl status --watch".to_owned(),
                 format!("{} recovers automatically", at.name),
@@ -110,13 +107,13 @@ impl Advice {
             ),
             Advice::VerifyFile { at, why } => (at.verify_file_command(), format!("{at}: {why}")),
             Advice::KeepRunning { at, why } => (
-                at.list_directory(),
+                at.list_directory_command(),
                 format!(
                     "{at}: do not stop it; free enough disk space for a copy of its data file, and the node recreates \
                      the file: {why}"
                 ),
             ),
-            Advice::LookAtDirectory { at, why } => (at.list_directory(), format!("{at} {why}")),
+            Advice::LookAtDirectory { at, why } => (at.list_directory_command(), format!("{at} {why}")),
             Advice::LookAtDisk { at, why } => (
                 at.free_space_command(),
                 format!(
@@ -124,10 +121,7 @@ impl Advice {
                      If there is enough, look for a slow disk in dmesg"
                 ),
             ),
-            Advice::LookAtKernelLog { at, why } => (
-                "dmesg".to_owned(),
-                format!("{at}'s file is damaged: {why}"),
-            ),
+            Advice::LookAtKernelLog { at, why } => ("dmesg".to_owned(), format!("{at}'s file is damaged: {why}")),
             Advice::RenewCertificate { at, directory, why } => (
                 format!("packmaster cert renew {}", quoted(&at.name)),
                 format!(
@@ -146,7 +140,7 @@ impl Advice {
                 ),
             ),
             Advice::RenewAuthority { at, why } => (
-                at.check(),
+                at.check_config_command(),
                 format!("{at}: its certificate {why}. Renew that CA, or change to a new one: see guides/security.md"),
             ),
             Advice::InviteAgain { at, why } => (
@@ -168,7 +162,7 @@ impl Advice {
                 "packmaster ctl authority --replace".to_owned(),
                 format!("{why}: this creates a new CA"),
             ),
-            Advice::CheckConfiguration { at, why } => (at.check(), format!("{at}: {why}")),
+            Advice::CheckConfiguration { at, why } => (at.check_config_command(), format!("{at}: {why}")),
             Advice::FreeSpaceToPack { at, why } => (at.free_space_command(), format!("{at} {why}")),
             Advice::GoOnWithMajority { away } => (
                 "packmaster ctl config set durability majority".to_owned(),
@@ -184,10 +178,7 @@ impl Advice {
                 format!("packmaster ctl rescue show {}", quoted(peer)),
                 "only if the missing disks are gone for good: shows what is left, and changes nothing".to_owned(),
             ),
-            Advice::ReadLog { name, why } => (
-                format!("packmaster ctl log {}", quoted(name)),
-                why.clone(),
-            ),
+            Advice::ReadLog { name, why } => (format!("packmaster ctl log {}", quoted(name)), why.clone()),
             Advice::CheckClock { at, ahead_s } => (
                 "date -u".to_owned(),
                 format!(
@@ -238,14 +229,8 @@ impl Advice {
                     at.name
                 ),
             ),
-            Advice::ReadHistory => (
-                "packmaster ctl history".to_owned(),
-                "shows what happened".to_owned(),
-            ),
-            Advice::Resume => (
-                "packmaster ctl resume".to_owned(),
-                "automatic failover is off".to_owned(),
-            ),
+            Advice::ReadHistory => ("packmaster ctl history".to_owned(), "shows what happened".to_owned()),
+            Advice::Resume => ("packmaster ctl resume".to_owned(), "automatic failover is off".to_owned()),
             Advice::ResumeNode { name } => (
                 format!("packmaster ctl resume {}", quoted(name)),
                 format!("lets automatic elections replace or choose {name}"),
@@ -258,10 +243,7 @@ impl Advice {
                 "packmaster ctl pack --cancel".to_owned(),
                 format!("only if the pack should not continue without {name}, where it has {phase}"),
             ),
-            Advice::FollowPack => (
-                "packmaster ctl pack --wait".to_owned(),
-                "follow the pack".to_owned(),
-            ),
+            Advice::FollowPack => ("packmaster ctl pack --wait".to_owned(), "follow the pack".to_owned()),
             Advice::ListGenerations => (
                 "packmaster ctl generations".to_owned(),
                 "shows which older files are kept, and for which nodes".to_owned(),

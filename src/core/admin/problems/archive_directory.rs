@@ -109,29 +109,23 @@ fn permission_finding(view: &ClusterView, obstacle: Obstacle, names: &str, path:
         } else {
             "ps -o uid,user,args -C packmaster  # on each node's host: run all nodes under the same user id"
         };
-        return Finding::new(
-            format!("{text}, and the nodes run under different user ids ({users})."),
-            advice,
-        );
+        let text = format!("{text}, and the nodes run under different user ids ({users}).");
+        return Finding::new(text, advice);
     }
     let below = quoted(&format!("{}/{}", path.trim_end_matches('/'), view.cluster));
     let path = quoted(path);
     let has_archive = newest_archive_report(view).is_some_and(|report| !report.folder.is_empty());
     // A directory that this cluster has never written to may have other people's files, so it keeps its owner.
     let advice = match obstacle {
-        Obstacle::NotCreatable => {
-            format!(
-                "sudo install -d -m 700 -o {uid} {path}  # on one host, or on the file server if it refuses root"
-            )
-        }
+        Obstacle::NotCreatable => format!(
+            "sudo install -d -m 700 -o {uid} {path}  # on one host, or on the file server if it refuses root"
+        ),
         _ if has_archive => format!(
             "sudo chown -R {uid} {path}  # on one host, or on the file server, if the directory has only the archive"
         ),
-        Obstacle::NotWritable => {
-            format!(
-                "packmaster ctl config set archive.url {below}  # as root, it creates a directory for the nodes"
-            )
-        }
+        Obstacle::NotWritable => format!(
+            "packmaster ctl config set archive.url {below}  # as root, it creates a directory for the nodes"
+        ),
         _ => format!(
             "namei -l {path}  # the user {uid} must own the directory, and be allowed to enter those above it"
         ),

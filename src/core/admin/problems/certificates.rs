@@ -25,7 +25,7 @@ pub(super) fn find_missing_ca_key(facts: &Facts<'_>) -> Vec<Finding> {
     let (place, advice) = match authority.holders.first() {
         Some(holder) => (
             format!(" (it is on {})", authority.holders.join(" and ")),
-            facts.advice_or(|advice| advice.affected_member() == Some(holder), SHOW_HOLDERS),
+            facts.advice_about_or(holder, SHOW_HOLDERS),
         ),
         None if let Some(name) = authority.inaccessible.first() => {
             (String::new(), facts.advice_about(name))
@@ -54,10 +54,7 @@ pub(super) fn find_unusable_ca_keys(facts: &Facts<'_>) -> Vec<Finding> {
 /// The advice for the certificate of a member.
 fn renewal_advice(facts: &Facts<'_>, name: &str) -> String {
     let otherwise = advise_log(name, "shows why its certificate is not renewed");
-    facts.advice_or(
-        |advice| advice.affected_member() == Some(name),
-        facts.advice_or(is_advice_to_replace_ca, otherwise),
-    )
+    facts.advice_about_or(name, facts.advice_or(is_advice_to_replace_ca, otherwise))
 }
 
 pub(super) fn find_invalid_certificates(facts: &Facts<'_>) -> Vec<Finding> {

@@ -106,10 +106,8 @@ pub(super) fn find_deleted_restore_states(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (member, beat) in facts.view.fresh_beats() {
         let evicted = beat.report().evicted_generation;
-        if pre_restore_files_to_keep(facts.view, beat)
-            .iter()
-            .any(|way| way.generations.contains(&evicted))
-        {
+        let wanted = pre_restore_files_to_keep(facts.view, beat);
+        if wanted.iter().any(|way| way.generations.contains(&evicted)) {
             let text = format!(
                 "{} was short of disk space, and has deleted the states from before restores (up to generation \
                  {evicted}).",

@@ -13,9 +13,8 @@ const SLOW_COMMIT_THRESHOLD_MS: f64 = 250.0;
 
 pub(super) fn find_interrupted_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let text = "A pack cannot finish, because elections keep interrupting it.";
-    Vec::from_iter(
-        endless_pack(facts.view).map(|advice| Finding::new(text, advice).omit_from_summary()),
-    )
+    let finding = |advice| Finding::new(text, advice).omit_from_summary();
+    Vec::from_iter(endless_pack(facts.view).map(finding))
 }
 
 pub(super) fn find_slow_pack(facts: &Facts<'_>) -> Vec<Finding> {

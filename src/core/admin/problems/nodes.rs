@@ -23,11 +23,8 @@ pub(super) fn findings_per_member(
 ) -> Vec<Finding> {
     let finding = |node: &NodeStatus| {
         let text = format!("{} {}.", node.name, describe(node)?);
-        Some(
-            Finding::new(text, facts.advice_about(&node.name))
-                .about(&node.name)
-                .omit_from_summary(),
-        )
+        let advice = facts.advice_about(&node.name);
+        Some(Finding::new(text, advice).about(&node.name).omit_from_summary())
     };
     facts.status.nodes.iter().filter_map(finding).collect()
 }
@@ -77,11 +74,8 @@ pub(super) fn find_voters_not_in_sync(facts: &Facts<'_>) -> Vec<Finding> {
             return None;
         }
         let text = format!("{}.", degraded_reason_text(facts.view, facts.status, reason));
-        Some(
-            Finding::new(text, facts.advice_about(&node.name))
-                .about(&node.name)
-                .omit_from_summary(),
-        )
+        let advice = facts.advice_about(&node.name);
+        Some(Finding::new(text, advice).about(&node.name).omit_from_summary())
     };
     safety::degraded_reasons(facts.view).iter().filter_map(finding).collect()
 }

@@ -75,8 +75,7 @@ pub(super) fn find_refused_connections(facts: &Facts<'_>) -> Vec<Finding> {
             let name = &node.name;
             let text = format!("{} cannot connect to {name}: {}.", report.seen_by, report.what);
             let otherwise = advise_log(&report.seen_by, "shows why the connection is refused");
-            let advice =
-                facts.advice_or(|advice| advice.affected_member() == Some(name), otherwise);
+            let advice = facts.advice_about_or(name, otherwise);
             findings.push(Finding::new(text, advice).about(name));
         }
     }

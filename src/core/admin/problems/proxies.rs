@@ -50,11 +50,8 @@ pub(super) fn find_silent_proxies(facts: &Facts<'_>) -> Vec<Finding> {
         );
         Finding::new(format!("No node hears the proxy {name} any more."), advice).about(name)
     };
-    trouble_cause_by_proxy(facts)
-        .into_iter()
-        .filter(|(_, cause)| *cause == Cause::Silent)
-        .map(finding)
-        .collect()
+    let causes = trouble_cause_by_proxy(facts).into_iter();
+    causes.filter(|(_, cause)| *cause == Cause::Silent).map(finding).collect()
 }
 
 pub(super) fn find_proxies_of_other_cluster(facts: &Facts<'_>) -> Vec<Finding> {

@@ -71,10 +71,8 @@ pub(super) fn find_due_pack_not_starting(facts: &Facts<'_>) -> Vec<Finding> {
         beat.pack_space.is_some_and(|space| space.is_pack_due) && disk_space::check(beat).is_ok()
     };
     let due = Vec::from_iter(view.fresh_beats().filter(is_due));
-    let Some((member, beat)) = due.iter().min_by_key(|(_, beat)| disk_space::room_bytes(beat))
-    else {
-        return Vec::new();
-    };
+    let fullest = due.iter().min_by_key(|(_, beat)| disk_space::room_bytes(beat));
+    let Some((member, beat)) = fullest else { return Vec::new() };
     let is_voter_due = due.iter().any(|(member, _)| view.voters().contains(&NodeId(member.id)));
     let Some((obstacle, advice)) = obstacle(view, is_voter_due) else { return Vec::new() };
     let text = format!(
@@ -101,11 +99,8 @@ fn obstacle(view: &ClusterView, is_voter_due: bool) -> Option<(String, String)> 
         let knows_setting = |member: &Member| {
             view.beat(NodeId(member.id)).is_some_and(|beat| beat.command_level >= LOW_SPACE_LEVEL)
         };
-        let when = if state.members.iter().all(knows_setting) {
-            ""
-        } else {
-            " once all members are upgraded"
-        };
+        let are_upgraded = state.members.iter().all(knows_setting);
+        let when = if are_upgraded { "" } else { " once all members are upgraded" };
         let advice = format!(
             "{PACK}  # removes the garbage, and with it the history. To let the cluster do that by itself, run \
              `packmaster ctl config set {PACK_ON_LOW_SPACE} on`{when}"
@@ -169,9 +164,9 @@ fn forecast(beat: &Beat) -> String {
         Some(spare_bytes) => format!("a pack fits for about {}, and ", time_for(spare_bytes)),
         None => String::new(),
     };
+    let time_left = time_for(room_bytes);
     format!(
-        "{growth} At that rate, {fits}the time left until the disk is full is about {}.",
-        time_for(room_bytes)
+        "{growth} At that rate, {fits}the time left until the disk is full is about {time_left}."
     )
 }
 

@@ -17,11 +17,8 @@ pub fn history(history: &History, cut: bool) -> String {
     let row = |number: &str, time: &str, epoch: &str, what: &str| {
         format!("{number:>5}  {time:19}  {epoch:>5}  {what}")
     };
-    let mut out = format!(
-        "{}\n{}\n",
-        row("no", "time (UTC)", "epoch", "decision and reason"),
-        "─".repeat(OUTPUT_COLUMNS)
-    );
+    let header = row("no", "time (UTC)", "epoch", "decision and reason");
+    let mut out = format!("{header}\n{}\n", "─".repeat(OUTPUT_COLUMNS));
     for decision in &history.decisions {
         let Decision { number, epoch, why, asked_by, .. } = decision;
         let time = decision.time.as_deref().and_then(|time| time.get(..19));
@@ -44,9 +41,8 @@ pub fn history(history: &History, cut: bool) -> String {
 fn decision_heading(decision: &Decision) -> String {
     let mut text = decision.what.clone();
     text.extend(decision.node.as_ref().map(|node| format!(" {node}")));
-    text.extend(
-        decision.clients_waited_ms.map(|ms| format!(", clients waited {}", milliseconds(ms))),
-    );
+    let waited = decision.clients_waited_ms.map(milliseconds);
+    text.extend(waited.map(|waited| format!(", clients waited {waited}")));
     text
 }
 

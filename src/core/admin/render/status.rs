@@ -17,12 +17,8 @@ const PHASE_CHARS_MAX: usize = 60;
 
 /// The output of `ctl status --all`: several lines that end in a newline. Colours only on a terminal.
 pub fn status(status: &Status) -> String {
-    format!(
-        "{}{}\n\n{}",
-        headline_and_summary(status),
-        node_table(status).trim_fmt(),
-        details(status, OUTPUT_COLUMNS)
-    )
+    let table = node_table(status).trim_fmt();
+    format!("{}{table}\n\n{}", headline_and_summary(status), details(status, OUTPUT_COLUMNS))
 }
 
 /// The output of `ctl status`. Of a healthy cluster it shows only what is unusual, and one line of facts.
@@ -40,15 +36,10 @@ pub fn short_status(status: &Status) -> String {
         if status.backups.is_empty() { " · no backup" } else { "" }
     );
     let mut table = node_table(status);
-    table
-        .remove_style(TableComponent::HeaderLines)
-        .remove_style(TableComponent::MiddleHeaderIntersections);
-    format!(
-        "{}{}\n{}",
-        headline_and_summary(status),
-        table.trim_fmt(),
-        text_below_node_table(status, Some(facts), OUTPUT_COLUMNS)
-    )
+    table.remove_style(TableComponent::HeaderLines);
+    table.remove_style(TableComponent::MiddleHeaderIntersections);
+    let below = text_below_node_table(status, Some(facts), OUTPUT_COLUMNS);
+    format!("{}{}\n{below}", headline_and_summary(status), table.trim_fmt())
 }
 
 /// The headline, the summary and the problems. If all is well, the summary is short enough to be the headline.
@@ -56,15 +47,10 @@ fn headline_and_summary(status: &Status) -> String {
     if status.verdict == Verdict::Healthy && !status.needs_attention() {
         return summary(status, OUTPUT_COLUMNS);
     }
-    let summary = wrap::paragraph(
-        &summary_without_verdict(status.summary_without_problems()),
-        OUTPUT_COLUMNS,
-    );
-    format!(
-        "{}\n{summary}{}\n",
-        glance::headline(status, OUTPUT_COLUMNS),
-        problem_lines(status, OUTPUT_COLUMNS)
-    )
+    let headline = glance::headline(status, OUTPUT_COLUMNS);
+    let summary = summary_without_verdict(status.summary_without_problems());
+    let summary = wrap::paragraph(&summary, OUTPUT_COLUMNS);
+    format!("{headline}\n{summary}{}\n", problem_lines(status, OUTPUT_COLUMNS))
 }
 
 /// The summary, followed by a line for each problem.
@@ -126,10 +112,10 @@ pub fn line(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("none");
     let generation = status.generation_number();
     let seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap_or(0);
+    let verdict = status.verdict.as_str();
+    let epoch = status.epoch;
     let mut line = format!(
-        "{} · master {master} · epoch {} · generation {generation} · seq {seq}",
-        status.verdict.as_str(),
-        status.epoch
+        "{verdict} · master {master} · epoch {epoch} · generation {generation} · seq {seq}"
     );
     for node in &status.nodes {
         let sign = match (node.answering, node.in_step) {
@@ -225,10 +211,9 @@ pub fn members(status: &Status) -> Table {
         let disk = node.disk_id.as_deref().and_then(|id| id.get(..8)).unwrap_or("-");
         let priority = if node.may_be_master { node.priority.to_string() } else { "never".into() };
         let id = node.id.to_string();
-        table.add_row(
-            [name.as_str(), &id, disk, role, &priority, &addresses.peer, &addresses.durus, state]
-                .map(printable),
-        );
+        let cells =
+            [name.as_str(), &id, disk, role, &priority, &addresses.peer, &addresses.durus, state];
+        table.add_row(cells.map(printable));
     }
     table
 }
@@ -254,10 +239,8 @@ fn kept_generations_line(status: &Status) -> String {
 /// The pack as a whole, as one line that ends in a newline.
 pub fn pack_line(pack: &PackStatus) -> String {
     let dead = pack.dead_objects.map_or(String::new(), |dead| format!(", {dead} objects dropped"));
-    format!(
-        "pack    to generation {}, {}{dead} (asked for by: {})\n",
-        pack.generation, pack.phase, pack.asked_by
-    )
+    let PackStatus { generation, phase, asked_by, .. } = pack;
+    format!("pack    to generation {generation}, {phase}{dead} (asked for by: {asked_by})\n")
 }
 
 /// Up to where each file was verified, and what was repaired.
@@ -314,22 +297,18 @@ pub fn pack_nodes(pack: &PackStatus) -> Table {
 
 /// The progress of all nodes in one line, for logs.
 pub fn pack_nodes_line(pack: &PackStatus) -> String {
-    let node = |node: &NodePackProgress| match (node.total_bytes, node.seconds_left) {
-        (Some(_), Some(left)) => format!(
-            "{} {} {:.0}% at {}, {} left",
-            node.name,
-            node.phase,
-            node.percent,
-            format_byte_rate(node.bytes_per_s),
-            age(left)
-        ),
-        (Some(_), None) => format!("{} {} {:.0}%", node.name, node.phase, node.percent),
-        _ => format!("{} {}", node.name, node.phase),
+    let node = |node: &NodePackProgress| {
+        let NodePackProgress { name, phase, percent, .. } = node;
+        let rate = format_byte_rate(node.bytes_per_s);
+        match (node.total_bytes, node.seconds_left.map(age)) {
+            (Some(_), Some(left)) => format!("{name} {phase} {percent:.0}% at {rate}, {left} left"),
+            (Some(_), None) => format!("{name} {phase} {percent:.0}%"),
+            _ => format!("{name} {phase}"),
+        }
     };
     pack.nodes.iter().map(node).collect::<Vec<_>>().join(", ")
 }
 
-/// Formats a rate, such as "12.3 MiB/s".
 fn format_byte_rate(bytes_per_s: u64) -> String {
     format!("{}/s", bytes(bytes_per_s))
 }
