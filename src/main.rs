@@ -88,8 +88,8 @@ enum Command {
 /// value.
 fn parse_command_line(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
     let attempt = |words: &[OsString]| {
-        let matches = tools::manual::fitted_in_groups(Cli::command(), &GROUPS, &ctl::GROUPS)
-            .try_get_matches_from(words)?;
+        let program = tools::manual::fitted_in_groups(Cli::command(), &GROUPS, &ctl::GROUPS);
+        let matches = program.try_get_matches_from(words)?;
         Cli::from_arg_matches(&matches).map(|cli| cli.command)
     };
     let is_unknown = |error: &clap::Error, option: &str| {

@@ -52,15 +52,7 @@ pub fn run(verb: Verb) -> ExitCode {
         Verb::Verify(args) => ("verify", args, true),
     };
     let place = args.archive.strip_prefix("archive:").unwrap_or(&args.archive);
-    let inventory = args
-        .identity
-        .keys()
-        .map_err(|error| error_text(&error))
-        .and_then(|keys| open(place, false, keys).map_err(|error| error.to_string()))
-        .and_then(|store| {
-            inspect_archive(&store, reads_all, &mut progress_callback())
-                .map_err(|error| format!("{place}: {error}"))
-        });
+    let inventory = read_inventory(place, &args.identity, reads_all);
     match (&inventory, args.output) {
         (Ok(inventory), ReplicateOutputFormat::Text) => {
             print(&inventory_as_text(inventory, place, reads_all))
@@ -78,6 +70,17 @@ pub fn run(verb: Verb) -> ExitCode {
     ExitCode::from(u8::from(!inventory.is_ok_and(|inventory| inventory.is_sound())))
 }
 
+fn read_inventory(
+    place: &str,
+    identity: &SecretKeyFileArg,
+    reads_all: bool,
+) -> Result<RestorableInventory, String> {
+    let keys = identity.keys().map_err(|error| error_text(&error))?;
+    let store = open(place, false, keys).map_err(|error| error.to_string())?;
+    let inventory = inspect_archive(&store, reads_all, &mut progress_callback());
+    inventory.map_err(|error| format!("{place}: {error}"))
+}
+
 fn inventory_as_text(inventory: &RestorableInventory, place: &str, reads_all: bool) -> String {
     let mut lines = Vec::new();
     let newest = inventory.ranges.last().map(|range| range.timeline);
@@ -91,21 +94,15 @@ fn inventory_as_text(inventory: &RestorableInventory, place: &str, reads_all: bo
             lines.push(format!("Timeline {}{cluster}, {role}", range.timeline));
         }
         if let Some((last, first)) = before.and_then(|before| gap(before, range)) {
-            lines.push(format!(
-                "  gap: seq {} to {} cannot be restored",
-                last.seq + 1,
-                first.seq - 1
-            ));
+            let missing = format!("seq {} to {}", last.seq + 1, first.seq - 1);
+            lines.push(format!("  gap: {missing} cannot be restored"));
         }
         lines.push(format!("  {}", range.folder));
         match (&range.newest_state, range.first_tx) {
             (Some(VerifiedState { last_tx: Some(last), file_bytes, .. }), Some(first)) => {
                 lines.push(format!("    from {}", words::point(first)));
-                lines.push(format!(
-                    "    to   {}, {}",
-                    words::point(*last),
-                    HumanBytes(*file_bytes)
-                ));
+                let size = HumanBytes(*file_bytes);
+                lines.push(format!("    to   {}, {size}", words::point(*last)));
             }
             (Some(whole), _) => {
                 let size = HumanBytes(whole.file_bytes);
@@ -167,12 +164,14 @@ fn inventory_as_json(inventory: &RestorableInventory, reads_all: bool) -> serde_
             &range.recipients;
         json!({
             "encrypted": range.recipients != FolderRecipients::To(Vec::new()), "recipients": recipients,
-            "folder": range.folder, "timeline": range.timeline, "cluster": range.cluster, "origin": range.cluster_origin,
+            "folder": range.folder, "timeline": range.timeline, "cluster": range.cluster,
+            "origin": range.cluster_origin,
             "first_seq": first.map(|first| first.seq), "first_time": time(first),
             "last_seq": last.map(|last| last.seq), "last_time": time(last),
             "current_at": range.up_to_date_at_us.map(words::format_time),
             "bytes": range.newest_state.as_ref().map_or(0, |whole| whole.file_bytes),
-            "whole": range.why_incomplete.is_none(), "fault": range.why_incomplete, "needs_identity": range.needs_secret_key,
+            "whole": range.why_incomplete.is_none(), "fault": range.why_incomplete,
+            "needs_identity": range.needs_secret_key,
         })
     };
     let gaps = inventory.ranges.windows(2).filter_map(|pair| gap(&pair[0], &pair[1]));

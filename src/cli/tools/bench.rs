@@ -19,7 +19,7 @@ use serde_json::json;
 
 mod drive;
 
-use drive::{BenchRequestResult, Request};
+use drive::{Request, RequestResult};
 use packmaster_server::config::OutputFormat;
 
 use super::{bar_style, cli_value_name, error_text};
@@ -228,13 +228,10 @@ fn split_among_threads<'a>(
         let oids_to_commit = all_oids.iter().copied().skip(nth).step_by(count).collect();
         let (sockets, workers) = &mut shares[nth % threads];
         sockets.push(socket);
-        workers.push(RequestGenerator {
-            args,
-            all_oids,
-            oids_to_commit,
-            rng_state: nth as u64 + 1,
-            request_count: 0,
-        });
+        let rng_state = nth as u64 + 1;
+        let generator =
+            RequestGenerator { args, all_oids, oids_to_commit, rng_state, request_count: 0 };
+        workers.push(generator);
     }
     shares
 }
@@ -248,7 +245,7 @@ fn run_client_thread(
 ) -> Result<BenchMeasurements> {
     let mut total = BenchMeasurements::new()?;
     let next = |nth: usize| workers[nth].next_request(args.workload);
-    let count = |outcome: BenchRequestResult, took: Duration| {
+    let count = |outcome: RequestResult, took: Duration| {
         let us = u64::try_from(took.as_micros()).unwrap_or(RECORDED_LATENCY_US_MAX);
         total.object_count += outcome.object_count;
         total.record_bytes += outcome.bytes;
@@ -308,40 +305,31 @@ fn print_results(args: &Args, done: &BenchMeasurements, seconds: f64) {
     let requests = latency.len();
     let at = |quantile: f64| latency.value_at_quantile(quantile) as f64 / 1000.0;
     let rate = |count: u64| count as f64 / seconds;
+    let workload = cli_value_name(args.workload);
+    let max_ms = latency.max() as f64 / 1000.0;
     if args.output == OutputFormat::Json {
         let result = json!({
-            "version": 1, "workload": cli_value_name(args.workload), "clients": args.clients, "address": args.address,
+            "version": 1, "workload": workload, "clients": args.clients, "address": args.address,
             "size_bytes": args.size, "bulk": args.bulk, "per_commit": args.per_commit, "seconds": seconds,
             "requests": requests, "requests_per_second": rate(requests), "objects_per_second": rate(done.object_count),
             "bytes_per_second": rate(done.record_bytes), "conflicts": done.conflict_count,
             "latency_ms": {
                 "p50": at(0.5), "p90": at(0.9), "p99": at(0.99), "p999": at(0.999),
-                "max": latency.max() as f64 / 1000.0, "mean": latency.mean() / 1000.0,
+                "max": max_ms, "mean": latency.mean() / 1000.0,
             },
         });
         outln!("{result}");
         return;
     }
+    let Args { clients, size, .. } = args;
+    let addresses = args.address.join(", ");
+    outln!("{workload}: {clients} clients on {addresses}, objects of {size} bytes, {seconds:.1} s");
+    let mib = rate(done.record_bytes) / f64::from(1 << 20);
+    let rates =
+        format!("{:.0} requests/s, {:.0} objects/s", rate(requests), rate(done.object_count));
+    outln!("{rates}, {mib:.1} MiB/s, {} conflicts", done.conflict_count);
+    let [p50, p90, p99, p999] = [0.5, 0.9, 0.99, 0.999].map(at);
     outln!(
-        "{}: {} clients on {}, objects of {} bytes, {seconds:.1} s",
-        cli_value_name(args.workload),
-        args.clients,
-        args.address.join(", "),
-        args.size
-    );
-    outln!(
-        "{:.0} requests/s, {:.0} objects/s, {:.1} MiB/s, {} conflicts",
-        rate(requests),
-        rate(done.object_count),
-        rate(done.record_bytes) / f64::from(1 << 20),
-        done.conflict_count
-    );
-    outln!(
-        "latency in ms: median {:.3}, 90 % {:.3}, 99 % {:.3}, 99.9 % {:.3}, max {:.3}",
-        at(0.5),
-        at(0.9),
-        at(0.99),
-        at(0.999),
-        latency.max() as f64 / 1000.0
+        "latency in ms: median {p50:.3}, 90 % {p90:.3}, 99 % {p99:.3}, 99.9 % {p999:.3}, max {max_ms:.3}"
     );
 }

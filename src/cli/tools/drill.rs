@@ -84,9 +84,8 @@ fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
     site::ensure_ports_are_free(args.port_base)?;
     let stop = StopSignalCount::install_signal_handlers()?;
     let mut home = PlaygroundDirectory::empty_or_temporary("drill", args.data.as_deref())?;
-    let path = args.report.clone();
-    let path =
-        path.unwrap_or_else(|| format!("packmaster-drill-{}.txt", file_name_timestamp()).into());
+    let default_path = || format!("packmaster-drill-{}.txt", file_name_timestamp()).into();
+    let path = args.report.clone().unwrap_or_else(default_path);
     let unwritable =
         || format!("cannot write {} (choose another file with --report)", path.display());
     let mut file = File::create(&path).with_context(unwritable)?;

@@ -25,12 +25,12 @@ pub(crate) fn restore_archive_to_file(
 ) -> Result<PieceSummary> {
     let until = restore_point.moment;
     let (directory, name) = split_dir_and_name(file)?;
-    let reader =
-        Reader::new(archive::open(archive, false, identity.keys()?)?, archive, restore_point);
+    let store = archive::open(archive, false, identity.keys()?)?;
+    let reader = Reader::new(store, archive, restore_point);
     let disk = Arc::new(PosixDisk::new(directory).for_copies().writing_behind());
+    let options = Options { until, ..Options::default() };
     let mut replica =
-        Replica::new(disk, name, Options { until, ..Options::default() }, progress_callback())
-            .hashed_by(HashBehind::start);
+        Replica::new(disk, name, options, progress_callback()).hashed_by(HashBehind::start);
     match archive::restore(&reader, &mut replica, &mut |why| errln!("packmaster {command}: {why}"))
     {
         Ok(_) => drop(replica),
@@ -49,9 +49,8 @@ pub(crate) fn restore_archive_to_file(
     }
     // Nobody keeps this file up to date.
     let _ = std::fs::remove_file(directory.join(note_name(name)));
-    lock(&reader)
-        .warning_about_state()
-        .iter()
-        .for_each(|remark| errln!("packmaster {command}: {remark}"));
+    if let Some(remark) = lock(&reader).warning_about_state() {
+        errln!("packmaster {command}: {remark}");
+    }
     Ok(lock(&reader).chosen_folder_summary())
 }

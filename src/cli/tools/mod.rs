@@ -56,10 +56,8 @@ pub(crate) fn try_print_line(line: &str) -> io::Result<()> {
 
 /// An error and its causes in one line. Some errors repeat their cause in their own text: then the cause is left out.
 pub(crate) fn error_text(error: &anyhow::Error) -> String {
-    error
-        .chain()
-        .filter_map(|cause| cause.downcast_ref())
-        .for_each(packmaster_server::sudo::note_if_denied);
+    let io_errors = error.chain().filter_map(|cause| cause.downcast_ref());
+    io_errors.for_each(packmaster_server::sudo::note_if_denied);
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {
         if !text.ends_with(&cause) {

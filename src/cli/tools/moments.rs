@@ -62,11 +62,8 @@ pub(crate) fn parse_past_time(text: &str) -> Result<PastTime> {
     let now = wall_us();
     let time = point_in_time_us(text, now, TimeDirection::Past)?;
     if time > now {
-        bail!(
-            "{} is in the future: it is now {}, and a time without a zone counts as UTC",
-            format_rfc3339(time),
-            format_rfc3339(now)
-        );
+        let [time, now] = [time, now].map(format_rfc3339);
+        bail!("{time} is in the future: it is now {now}, and a time without a zone counts as UTC");
     }
     parse_date_or_time_ago(text)
 }
@@ -74,8 +71,8 @@ pub(crate) fn parse_past_time(text: &str) -> Result<PastTime> {
 /// Like `parse_time_us`, but a duration counts forward from now. Never returns 0.
 pub(crate) fn parse_future_time_us(text: &str) -> Result<u64> {
     let now = wall_us();
-    Ok(print_interpreted_time(text, point_in_time_us(text, now, TimeDirection::Future)?, now)
-        .max(1))
+    let time = point_in_time_us(text, now, TimeDirection::Future)?;
+    Ok(print_interpreted_time(text, time, now).max(1))
 }
 
 fn print_interpreted_time(text: &str, time: u64, now: u64) -> u64 {

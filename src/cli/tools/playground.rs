@@ -229,12 +229,9 @@ impl Supervisor<'_> {
             restart_after: self.args.restart_after.0.unwrap_or_default(),
             output_format: self.args.output,
         };
-        self.chaos_messages = Some(chaos::start_chaos_thread(
-            options,
-            &self.cluster_plan.nodes,
-            relays,
-            self.stop_signals.clone(),
-        )?);
+        let nodes = &self.cluster_plan.nodes;
+        let stop = self.stop_signals.clone();
+        self.chaos_messages = Some(chaos::start_chaos_thread(options, nodes, relays, stop)?);
         Ok(())
     }
 
@@ -249,8 +246,8 @@ impl Supervisor<'_> {
                 bail!("{name} died during the start ({how}). The end of its log {log}:\n{last}");
             }
             if node.removed {
-                self.status_line
-                    .print_event(&format!("{name} was removed from the cluster, and has exited"));
+                let event = format!("{name} was removed from the cluster, and has exited");
+                self.status_line.print_event(&event);
                 return Ok(());
             }
             let then = match self.args.restart_after.0 {
@@ -258,7 +255,7 @@ impl Supervisor<'_> {
                 None => "not restarted".to_owned(),
             };
             // The chaos thread reports its own kills.
-            if !node.was_killed_by_playground {
+            if !node.killed_on_purpose {
                 self.status_line.print_event(&format!("{name} died ({how}); {then}"));
             }
         }
@@ -266,14 +263,11 @@ impl Supervisor<'_> {
         let after = if is_awaited { Some(Duration::ZERO) } else { self.args.restart_after.0 };
         let is_due = after.is_some_and(|after| node.time_since_exit() >= Some(after));
         if is_due && !node.removed && !node.is_data_directory_locked() {
-            let is_news = !node.was_killed_by_playground;
+            let is_news = !node.killed_on_purpose;
             node.restart()?;
             if is_news {
-                self.status_line.print_event(&format!(
-                    "{} restarted, pid {}",
-                    node.plan.name,
-                    node.pid()
-                ));
+                let name = &node.plan.name;
+                self.status_line.print_event(&format!("{name} restarted, pid {}", node.pid()));
             }
         }
         Ok(())
@@ -309,13 +303,12 @@ impl Supervisor<'_> {
     }
 
     fn report_slow_start(&mut self) {
-        if !self.has_started_serving
-            && self.last_waiting_message_time.elapsed() > WAITING_MESSAGE_INTERVAL
-        {
+        let is_due = self.last_waiting_message_time.elapsed() > WAITING_MESSAGE_INTERVAL;
+        if !self.has_started_serving && is_due {
             self.last_waiting_message_time = Instant::now();
             let log = self.cluster_plan.nodes[0].log_path.display();
-            self.status_line
-                .print_event(&format!("still waiting for the cluster to start serving; see {log}"));
+            let event = format!("still waiting for the cluster to start serving; see {log}");
+            self.status_line.print_event(&event);
         }
     }
 }
@@ -329,20 +322,16 @@ struct StatusLine {
 
 impl StatusLine {
     fn new(human: bool) -> StatusLine {
-        let target = if human && std::io::stderr().is_terminal() {
-            ProgressDrawTarget::stderr()
-        } else {
-            ProgressDrawTarget::hidden()
-        };
+        let is_shown = human && std::io::stderr().is_terminal();
+        let target =
+            if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target(None, target).with_style(bar_style("{wide_msg}"));
         StatusLine { bar, last_printed_key: String::new() }
     }
 
     fn show_status(&mut self, status: &Status) {
-        self.update_line(
-            &packmaster_core::admin::render::line(status),
-            &words::status_change_key(status),
-        );
+        let line = packmaster_core::admin::render::line(status);
+        self.update_line(&line, &words::status_change_key(status));
     }
 
     /// Outside a terminal, another line is written only if `gist` has changed.

@@ -46,10 +46,8 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
     let recording = Recording::parse(file.into())?;
     let mut line = |text: String| _ = writeln!(to, "{}", printable(&text));
     let head = &recording.head;
-    line(format!(
-        "Recording of {}, packmaster {}, saved on {}",
-        head.node, head.version, head.reason
-    ));
+    let origin = format!("{}, packmaster {}", head.node, head.version);
+    line(format!("Recording of {origin}, saved on {}", head.reason));
     let (lines, logged) = channel();
     let mut times = None;
     let mut previous = String::new();

@@ -40,8 +40,8 @@ mod local;
 pub(crate) mod nodes;
 mod once;
 pub(crate) mod remote;
+mod report;
 pub mod serve;
-mod tell;
 mod waiting;
 
 /// Exit status if the files cannot be verified to be the same database.
@@ -215,10 +215,8 @@ fn validate_arguments(args: &Args) -> anyhow::Result<()> {
     }
     let (dir, _) = split_dir_and_name(&args.dest)?;
     if dir.join(CURRENT).exists() {
-        bail!(
-            "{} is the data directory of a node: choose another directory for the replica",
-            dir.display()
-        );
+        let dir = dir.display();
+        bail!("{dir} is the data directory of a node: choose another directory for the replica");
     }
     if args.at.moment().is_some() && (args.follow || args.dest.exists()) {
         bail!(
@@ -228,16 +226,18 @@ fn validate_arguments(args: &Args) -> anyhow::Result<()> {
     if args.up_to.is_some() && args.dest.exists() {
         bail!("--up-to needs a new replica: give the name of a file that does not exist");
     }
-    if args.up_to.is_some() && source_archive_location(args).is_none() {
+    let is_from_archive = source_archive_location(args).is_some();
+    let is_from_cluster = source_cluster_addresses(args).is_some();
+    if args.up_to.is_some() && !is_from_archive {
         bail!("--up-to needs an archive as the source: -s archive:DIR-OR-URL");
     }
-    if args.identity.identity.is_some() && source_archive_location(args).is_none() {
+    if args.identity.identity.is_some() && !is_from_archive {
         bail!(
             "--identity needs an archive as the source. To encrypt an archive, give a public key with \
              --archive-recipient"
         );
     }
-    if args.allow_stale && source_cluster_addresses(args).is_none() {
+    if args.allow_stale && !is_from_cluster {
         bail!("--allow-stale needs a cluster as the source: -s node:HOST:PORT");
     }
     if args.archive.is_some() && (args.at.moment().is_some() || args.up_to.is_some()) {
@@ -245,9 +245,7 @@ fn validate_arguments(args: &Args) -> anyhow::Result<()> {
             "an archive holds the current database: leave out --archive when you copy an earlier state"
         );
     }
-    let is_local = args.host.is_none()
-        && source_cluster_addresses(args).is_none()
-        && source_archive_location(args).is_none();
+    let is_local = args.host.is_none() && !is_from_cluster && !is_from_archive;
     let real = args.dest.canonicalize().ok();
     if is_local && real.is_some() && real == Path::new(&args.source).canonicalize().ok() {
         bail!("{} is the source itself", args.dest.display());
@@ -276,10 +274,8 @@ fn build_replica_and_archiver(args: &Args) -> anyhow::Result<(Replica, Option<Ar
     let mut archiver = Archiver::new(place, keys, &args.dest, rebase, verify_all)?;
     archiver.retention_period = args.archive_keep;
     let waiting = archiver.handle_for_replica().upload_queue;
-    Ok((
-        replica.retiring_to(Box::new(move |held| waiting.queue_replaced_file(held))),
-        Some(archiver),
-    ))
+    let replica = replica.retiring_to(Box::new(move |held| waiting.queue_replaced_file(held)));
+    Ok((replica, Some(archiver)))
 }
 
 /// A text that changes with each write to the file. It includes the ctime, since a program can set the mtime back.
@@ -314,10 +310,8 @@ fn connect_to_source(args: &Args) -> Result<SharedSource, SourceError> {
     }
     if let Some(addresses) = source_cluster_addresses(args) {
         let refused = |error: SecurityError| SourceError::Refused(error.to_string());
-        let addresses = split_list(addresses).into_iter();
-        let addresses: Vec<_> = addresses
-            .map(|address| with_port(address.trim_start_matches("node:"), PEER_PORT))
-            .collect();
+        let complete = |address: &String| with_port(address.trim_start_matches("node:"), PEER_PORT);
+        let addresses: Vec<_> = split_list(addresses).iter().map(complete).collect();
         if addresses.is_empty() {
             return Err(SourceError::Refused("give a peer address: -s node:HOST:PORT".to_owned()));
         }

@@ -25,7 +25,7 @@ pub enum Request {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BenchRequestResult {
+pub struct RequestResult {
     pub object_count: u64,
     /// Total length of the records.
     pub bytes: u64,
@@ -36,10 +36,10 @@ pub struct BenchRequestResult {
 #[derive(Default)]
 struct ClientProtocolState {
     expected_answer: ExpectedAnswer,
-    load_result: BenchRequestResult,
+    load_result: RequestResult,
     /// For a commit: the data that is sent after the invalidations have arrived.
     unsent_commit_data: Vec<u8>,
-    result_if_committed: BenchRequestResult,
+    result_if_committed: RequestResult,
     /// The answer so far, including the bytes that are parsed already.
     buf: Vec<u8>,
     parsed_len: usize,
@@ -57,7 +57,7 @@ enum ExpectedAnswer {
 impl ClientProtocolState {
     /// Starts a request. Returns the first bytes to send.
     fn encode_request(&mut self, request: Request) -> io::Result<Vec<u8>> {
-        self.load_result = BenchRequestResult::default();
+        self.load_result = RequestResult::default();
         match request {
             Request::Load(oids) => {
                 self.expected_answer = ExpectedAnswer::Objects(oids.len());
@@ -75,21 +75,16 @@ impl ClientProtocolState {
                 self.expected_answer = ExpectedAnswer::Invalid;
                 self.unsent_commit_data = encode_commit_data(&records)?;
                 let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
-                self.result_if_committed = BenchRequestResult {
-                    object_count: records.len() as u64,
-                    bytes,
-                    is_conflict: false,
-                };
+                let object_count = records.len() as u64;
+                self.result_if_committed =
+                    RequestResult { object_count, bytes, is_conflict: false };
                 Ok(vec![b'C'])
             }
         }
     }
 
     /// Takes more bytes of the answer. Returns what to send now, and the outcome if the answer is complete.
-    fn parse_answer_bytes(
-        &mut self,
-        bytes: &[u8],
-    ) -> io::Result<(Vec<u8>, Option<BenchRequestResult>)> {
+    fn parse_answer_bytes(&mut self, bytes: &[u8]) -> io::Result<(Vec<u8>, Option<RequestResult>)> {
         self.buf.extend_from_slice(bytes);
         let mut send = Vec::new();
         let outcome = loop {
@@ -120,11 +115,10 @@ impl ClientProtocolState {
                     self.parsed_len += 1;
                     break Some(match answer {
                         b'O' => self.result_if_committed,
-                        b'I' => BenchRequestResult { object_count: 0, bytes: 0, is_conflict: true },
+                        b'I' => RequestResult { object_count: 0, bytes: 0, is_conflict: true },
                         other => {
-                            return Err(bad_data(format!(
-                                "the answer to a commit was {other:#04x}"
-                            )));
+                            let why = format!("the answer to a commit was {other:#04x}");
+                            return Err(bad_data(why));
                         }
                     });
                 }
@@ -187,6 +181,11 @@ struct BenchClient {
 }
 
 impl BenchClient {
+    fn new(socket: Socket) -> Self {
+        let protocol_state = ClientProtocolState::default();
+        Self { socket, protocol_state, request_start_time: None, unsent_bytes: VecDeque::new() }
+    }
+
     fn send_or_buffer(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut rest = bytes;
         while self.unsent_bytes.is_empty() && !rest.is_empty() {
@@ -220,7 +219,7 @@ pub fn run_client_event_loop(
     stop: &AtomicBool,
     requests: &AtomicU64,
     mut next: impl FnMut(usize) -> Request,
-    mut done: impl FnMut(BenchRequestResult, Duration) -> io::Result<()>,
+    mut done: impl FnMut(RequestResult, Duration) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut poll = Poll::new()?;
     let mut events = Events::with_capacity(256);
@@ -229,13 +228,7 @@ pub fn run_client_event_loop(
     for (nth, socket) in sockets.into_iter().enumerate() {
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut SourceFd(&socket.as_raw_fd()), Token(nth), interest)?;
-        let protocol_state = ClientProtocolState::default();
-        clients.push(BenchClient {
-            socket,
-            protocol_state,
-            request_start_time: None,
-            unsent_bytes: VecDeque::new(),
-        });
+        clients.push(BenchClient::new(socket));
     }
     for (nth, client) in clients.iter_mut().enumerate() {
         client.begin_request(next(nth))?;
@@ -294,7 +287,7 @@ mod tests {
     use super::*;
 
     /// Returns the outcome and everything that was sent, and checks that they do not depend on how the answer is split.
-    fn converse(request: impl Fn() -> Request, answer: &[u8]) -> (Vec<u8>, BenchRequestResult) {
+    fn converse(request: impl Fn() -> Request, answer: &[u8]) -> (Vec<u8>, RequestResult) {
         let mut all = Vec::new();
         for cut in 0..answer.len() {
             let mut conversation = ClientProtocolState::default();
@@ -314,16 +307,16 @@ mod tests {
     fn answers_are_understood_in_any_pieces() {
         let (sent, outcome) = converse(|| Request::Load(vec![7]), b"O\0\0\0\x03abc");
         assert_eq!(sent, b"L\0\0\0\0\0\0\0\x07");
-        assert_eq!(outcome, BenchRequestResult { object_count: 1, bytes: 3, is_conflict: false });
+        assert_eq!(outcome, RequestResult { object_count: 1, bytes: 3, is_conflict: false });
         let (sent, outcome) = converse(|| Request::Load(vec![1, 2, 3]), b"KO\0\0\0\x02abI");
         assert_eq!(sent[..6], *b"B\0\0\0\x03\0");
-        assert_eq!(outcome, BenchRequestResult { object_count: 3, bytes: 2, is_conflict: false });
+        assert_eq!(outcome, RequestResult { object_count: 3, bytes: 2, is_conflict: false });
         let store = || Request::Commit(vec![(5, b"record".to_vec())]);
         let (sent, outcome) = converse(store, b"\0\0\0\x01\0\0\0\0\0\0\0\x09O");
         assert_eq!(sent, b"C\0\0\0\x12\0\0\0\x0e\0\0\0\0\0\0\0\x05record");
-        assert_eq!(outcome, BenchRequestResult { object_count: 1, bytes: 6, is_conflict: false });
+        assert_eq!(outcome, RequestResult { object_count: 1, bytes: 6, is_conflict: false });
         let (_, outcome) = converse(store, b"\0\0\0\0I");
-        assert_eq!(outcome, BenchRequestResult { object_count: 0, bytes: 0, is_conflict: true });
+        assert_eq!(outcome, RequestResult { object_count: 0, bytes: 0, is_conflict: true });
     }
 
     #[test]

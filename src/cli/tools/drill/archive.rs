@@ -63,10 +63,9 @@ impl ArchiveLocations {
         if self.used_s3_prefix().is_none() {
             site.runner.type_line(&format!("mkdir -p {}", self.place()))?;
         }
-        site.runner
-            .type_line(&format!("packmaster ctl config set archive.every {ARCHIVE_INTERVAL_S}s"))?;
-        site.runner
-            .type_line(&format!("packmaster ctl config set archive.url {}", self.place()))?;
+        let set = "packmaster ctl config set";
+        site.runner.type_line(&format!("{set} archive.every {ARCHIVE_INTERVAL_S}s"))?;
+        site.runner.type_line(&format!("{set} archive.url {}", self.place()))?;
         wait_until_archived(site, 0).map(drop)
     }
 }

@@ -30,8 +30,10 @@ pub enum ClientJournalLine {
     Paused {},
     /// A sync, and what the client has read after it.
     Read {
-        asked: Time,
-        answered: Time,
+        #[serde(rename = "asked")]
+        request_time: Time,
+        #[serde(rename = "answered")]
+        answer_time: Time,
         seen: Vec<BookState>,
     },
     /// A commit that appends to the books of the last read. If no answer follows, its outcome is unknown.
@@ -56,23 +58,24 @@ pub struct ClientHistory {
     connection_count: usize,
     reads: Vec<RecordedRead>,
     commits: Vec<RecordedCommit>,
-    connection_errors: Vec<(Time, String)>,
+    disconnects: Vec<(Time, String)>,
 }
 
 /// A read that a client has recorded, with the states of the books that it saw.
 #[derive(Debug)]
 struct RecordedRead {
-    connection_number: usize,
+    /// The number of the client's connection, counted from 1.
+    connection: usize,
     request_time: Time,
     answer_time: Time,
-    seen_states: Vec<BookState>,
+    seen: Vec<BookState>,
 }
 
 #[derive(Debug)]
 struct RecordedCommit {
     tag: Tag,
     sent: Time,
-    book_states_read_before: Vec<BookState>,
+    states_read: Vec<BookState>,
     outcome: RecordedCommitOutcome,
 }
 
@@ -162,36 +165,22 @@ impl ClientHistory {
                 self.is_paused = false;
             }
             ClientJournalLine::Paused {} => self.is_paused = true,
-            ClientJournalLine::Read { asked, answered, seen } => {
-                let connection_number = self.connection_count;
-                self.reads.push(RecordedRead {
-                    connection_number,
-                    request_time: asked,
-                    answer_time: answered,
-                    seen_states: seen,
-                });
+            ClientJournalLine::Read { request_time, answer_time, seen } => {
+                let connection = self.connection_count;
+                self.reads.push(RecordedRead { connection, request_time, answer_time, seen });
             }
             ClientJournalLine::Send { at, tag } => {
-                let book_states_read_before =
-                    self.reads.last().map(|read| read.seen_states.clone()).unwrap_or_default();
-                self.commits.push(RecordedCommit {
-                    tag,
-                    sent: at,
-                    book_states_read_before,
-                    outcome: Unknown,
-                });
+                let states_read =
+                    self.reads.last().map(|read| read.seen.clone()).unwrap_or_default();
+                self.commits.push(RecordedCommit { tag, sent: at, states_read, outcome: Unknown });
             }
-            ClientJournalLine::Acknowledged { at } => {
-                self.set_last_commit_outcome(Acknowledged(at))
-            }
-            ClientJournalLine::Conflict {} => self.set_last_commit_outcome(Conflict),
-            ClientJournalLine::Disconnected { at, error } => {
-                self.connection_errors.push((at, error))
-            }
+            ClientJournalLine::Acknowledged { at } => self.set_last_outcome(Acknowledged(at)),
+            ClientJournalLine::Conflict {} => self.set_last_outcome(Conflict),
+            ClientJournalLine::Disconnected { at, error } => self.disconnects.push((at, error)),
         }
     }
 
-    fn set_last_commit_outcome(&mut self, outcome: RecordedCommitOutcome) {
+    fn set_last_outcome(&mut self, outcome: RecordedCommitOutcome) {
         if let Some(commit) = self.commits.last_mut() {
             commit.outcome = outcome;
         }
@@ -213,7 +202,7 @@ impl RecordedCommit {
     }
 
     fn is_stored_after_its_read(&self, books: &Books) -> bool {
-        self.book_states_read_before.iter().all(|&(book, length, last)| {
+        self.states_read.iter().all(|&(book, length, last)| {
             book_tag_at_length(books, book, length) == Some(last)
                 && book_tag_at_length(books, book, length + 1) == Some(self.tag)
         })
@@ -256,7 +245,7 @@ pub fn count_client_events(
         }
         tally.reads +=
             record.reads.iter().filter(|read| period.contains(read.answer_time)).count() as u64;
-        for (_, error) in record.connection_errors.iter().filter(|(at, _)| period.contains(*at)) {
+        for (_, error) in record.disconnects.iter().filter(|(at, _)| period.contains(*at)) {
             *tally.errors.entry(error.clone()).or_default() += 1;
         }
     }
@@ -303,7 +292,7 @@ pub fn check_client_histories(
     for commit in commits() {
         let times = times_stored.get(&commit.tag).copied().unwrap_or(0);
         match commit.outcome {
-            _ if times > commit.book_states_read_before.len() => {
+            _ if times > commit.states_read.len() => {
                 return Err(Violation::Twice(commit.tag));
             }
             Acknowledged(at) if times == 0 && at < until && !is_given_up(commit.sent, at) => {
@@ -316,20 +305,17 @@ pub fn check_client_histories(
             _ => {}
         }
     }
-    let order = ReadConstraints::from_stored_commits(
-        books,
-        &commits().map(|commit| (commit.tag, commit)).collect(),
-    )?;
+    let by_tag = commits().map(|commit| (commit.tag, commit)).collect();
+    let order = ReadConstraints::from_stored_commits(books, &by_tag)?;
+    let is_checked = |read: &&RecordedRead| {
+        read.answer_time < until && !is_given_up(read.request_time, read.answer_time)
+    };
     for record in records {
-        let reads = record.reads.iter();
-        let reads = reads.filter(|read| {
-            read.answer_time < until && !is_given_up(read.request_time, read.answer_time)
-        });
         let mut connection = 0;
         let mut lengths = Vec::new();
-        for read in reads {
-            if read.connection_number != connection || lengths.is_empty() {
-                connection = read.connection_number;
+        for read in record.reads.iter().filter(is_checked) {
+            if read.connection != connection || lengths.is_empty() {
+                connection = read.connection;
                 lengths = vec![0; books.len()];
             }
             order.check_read(read, &mut lengths)?;
@@ -373,7 +359,7 @@ impl<'a> ReadConstraints<'a> {
                     return Err(Violation::NotAsSent(*tag));
                 }
                 state.last_entry_send_time = commit.sent;
-                for &(book, length, _) in &commit.book_states_read_before {
+                for &(book, length, _) in &commit.states_read {
                     state.implied_book_lengths[book] =
                         state.implied_book_lengths[book].max(length + 1);
                 }
@@ -391,32 +377,28 @@ impl<'a> ReadConstraints<'a> {
 
     /// Checks one read. `lengths` holds the book lengths that the same connection has seen before.
     fn check_read(&self, read: &RecordedRead, lengths: &mut [usize]) -> Result<(), Violation> {
-        for &(book, length, last) in &read.seen_states {
+        for &(book, length, last) in &read.seen {
             if book_tag_at_length(self.stored_books, book, length) != Some(last) {
                 return Err(Violation::ReadNotStored(last));
             }
         }
         let entry = |book: usize, length: usize| self.stored_books[book][length - 1];
-        for &(book, length, last) in &read.seen_states {
-            let BookStateConstraints {
-                last_entry_send_time,
-                first_later_ack,
-                implied_book_lengths,
-            } = &self.by_book_and_length[book][length];
-            if *last_entry_send_time > read.answer_time {
+        for &(book, length, last) in &read.seen {
+            let constraints = &self.by_book_and_length[book][length];
+            if constraints.last_entry_send_time > read.answer_time {
                 return Err(Violation::ReadBeforeSent(last));
             }
-            if first_later_ack.0 < read.request_time {
-                return Err(Violation::StaleRead(first_later_ack.1));
+            let (ack_time, acknowledged) = constraints.first_later_ack;
+            if ack_time < read.request_time {
+                return Err(Violation::StaleRead(acknowledged));
             }
             if length < lengths[book] {
                 return Err(Violation::ReadBackwards(entry(book, lengths[book])));
             }
             lengths[book] = length;
-            if let Some(&(other, ..)) =
-                read.seen_states.iter().find(|seen| seen.1 < implied_book_lengths[seen.0])
-            {
-                return Err(Violation::ReadInPart(entry(other, implied_book_lengths[other])));
+            let implied = &constraints.implied_book_lengths;
+            if let Some(&(other, ..)) = read.seen.iter().find(|seen| seen.1 < implied[seen.0]) {
+                return Err(Violation::ReadInPart(entry(other, implied[other])));
             }
         }
         Ok(())

@@ -14,7 +14,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::check::{
     self, Books, ClientHistory, ClientStatistics, RecordedRestore, Time, TimePeriod,
 };
-use super::shell::DrillCommandRunner;
+use super::shell::CommandRunner;
 
 const PYTHON_CLIENT_SCRIPT: &str = include_str!("client.py");
 /// The number of clients: one for each node of the largest cluster.
@@ -90,7 +90,7 @@ pub struct Clients {
 struct PythonClientProcess {
     child: Child,
     journal_reader: BufReader<File>,
-    partial_journal_line: String,
+    partial_line: String,
     log: PathBuf,
 }
 
@@ -124,14 +124,9 @@ impl Clients {
         command
     }
 
-    fn run_script(
-        &self,
-        shell: &DrillCommandRunner,
-        verb: &str,
-        arguments: &[String],
-    ) -> Result<String> {
+    fn run_script(&self, shell: &CommandRunner, verb: &str, args: &[String]) -> Result<String> {
         let what = format!("a client to {verb} the database");
-        let output = shell.run(self.script_command(verb).args(arguments), &what)?;
+        let output = shell.run(self.script_command(verb).args(args), &what)?;
         if !output.succeeded {
             bail!("a client could not {verb} the database: {}", exception_first(&output.stderr));
         }
@@ -141,7 +136,7 @@ impl Clients {
     /// Fills an empty database, and starts the clients.
     pub fn fill_database_and_start(
         &mut self,
-        shell: &DrillCommandRunner,
+        shell: &CommandRunner,
         addresses: &[String],
         megabytes: u32,
     ) -> Result<()> {
@@ -158,25 +153,21 @@ impl Clients {
             command.args([&number.to_string(), MEAN_COMMIT_PAUSE_S]).arg(path).process_group(0);
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(&log)?);
             let child = command.spawn().context("cannot start a client")?;
-            self.processes.push(PythonClientProcess {
-                child,
-                journal_reader,
-                partial_journal_line: String::new(),
-                log,
-            });
+            let partial_line = String::new();
+            self.processes.push(PythonClientProcess { child, journal_reader, partial_line, log });
             self.histories.push(ClientHistory::default());
         }
         self.spread(shell, addresses)
     }
 
     /// Gives every node a client, so that whatever happens to a node happens to a client.
-    pub fn spread(&mut self, shell: &DrillCommandRunner, addresses: &[String]) -> Result<()> {
+    pub fn spread(&mut self, shell: &CommandRunner, addresses: &[String]) -> Result<()> {
         self.assign_addresses(addresses);
         self.let_commit_for(shell, Duration::ZERO)
     }
 
     /// Pauses the clients, and waits until none has a commit in progress. They continue when they get addresses.
-    pub fn pause_and_wait(&mut self, shell: &DrillCommandRunner) -> Result<()> {
+    pub fn pause_and_wait(&mut self, shell: &CommandRunner) -> Result<()> {
         self.assign_addresses(&[]);
         let mut wait = shell.new_poll_timer("the clients to pause", JOURNAL_POLL_INTERVAL);
         while !self.histories.iter().all(|record| record.is_paused) {
@@ -200,16 +191,12 @@ impl Clients {
 
     /// Runs an extra client that empties a list which the other clients do not use. No other commit stores a
     /// `PersistentList` meanwhile, so the deletion can be found in the history.
-    pub fn empty_test_list(&self, shell: &DrillCommandRunner, address: &str) -> Result<()> {
+    pub fn empty_test_list(&self, shell: &CommandRunner, address: &str) -> Result<()> {
         self.run_script(shell, "delete", &[address.to_owned()]).map(drop)
     }
 
     /// The hash of the content of the list that the extra client empties. It must be the same at all these addresses.
-    pub fn test_list_digest(
-        &self,
-        shell: &DrillCommandRunner,
-        addresses: &[String],
-    ) -> Result<String> {
+    pub fn test_list_digest(&self, shell: &CommandRunner, addresses: &[String]) -> Result<String> {
         let lines = self.run_script(shell, "digest", addresses)?;
         let first = lines.lines().next().unwrap_or_default();
         let all_agree = lines.lines().eq(addresses.iter().map(|_| first));
@@ -218,7 +205,7 @@ impl Clients {
     }
 
     /// Waits this long, and then until every client has committed again.
-    pub fn let_commit_for(&mut self, shell: &DrillCommandRunner, time: Duration) -> Result<()> {
+    pub fn let_commit_for(&mut self, shell: &CommandRunner, time: Duration) -> Result<()> {
         let mut wait = shell.new_poll_timer("a commit of every client", JOURNAL_POLL_INTERVAL);
         let began = Instant::now();
         while began.elapsed() < time {
@@ -238,21 +225,17 @@ impl Clients {
                 let traceback = exception_first(&fs::read_to_string(&worker.log)?);
                 bail!("a client has exited with an unexpected error ({status}): {traceback}");
             }
-            while worker.journal_reader.read_line(&mut worker.partial_journal_line)? > 0
-                && worker.partial_journal_line.ends_with('\n')
-            {
-                record.add_journal_line(
-                    serde_json::from_str(&worker.partial_journal_line)
-                        .context("a client's record")?,
-                );
-                worker.partial_journal_line.clear();
+            let line = &mut worker.partial_line;
+            while worker.journal_reader.read_line(line)? > 0 && line.ends_with('\n') {
+                record.add_journal_line(serde_json::from_str(line).context("a client's record")?);
+                line.clear();
             }
         }
         Ok(())
     }
 
     /// Reads the database through each of these addresses, and checks everything that has happened so far against it.
-    pub fn check(&mut self, shell: &DrillCommandRunner, addresses: &[String]) -> Result<()> {
+    pub fn check(&mut self, shell: &CommandRunner, addresses: &[String]) -> Result<()> {
         let request_time = monotonic_now_ns();
         let lines = self.run_script(shell, "read", addresses)?;
         self.read_new_journal_lines()?;
@@ -268,15 +251,12 @@ impl Clients {
     }
 
     fn check_histories_against_data(&self, request_time: Time) -> Result<(), check::Violation> {
+        let Clients { histories, last_content, .. } = self;
         let mut given_up = self.discarded_periods.clone();
         for restore in &self.recorded_restores {
-            given_up.push(check::period_discarded_by_restore(
-                *restore,
-                &self.histories,
-                &self.last_content,
-            )?);
+            given_up.push(check::period_discarded_by_restore(*restore, histories, last_content)?);
         }
-        check::check_client_histories(&self.histories, &self.last_content, request_time, &given_up)
+        check::check_client_histories(histories, last_content, request_time, &given_up)
     }
 
     /// Records a restore. From now on, the commits that it has discarded must be missing.
@@ -291,10 +271,7 @@ impl Clients {
 
     /// What has happened between `from` and the last check.
     pub fn statistics_since(&self, from: Time) -> ClientStatistics {
-        check::count_client_events(
-            &self.histories,
-            &self.last_content,
-            TimePeriod { from, until: self.checked_until },
-        )
+        let period = TimePeriod { from, until: self.checked_until };
+        check::count_client_events(&self.histories, &self.last_content, period)
     }
 }

@@ -23,7 +23,7 @@ const LOG_TAIL_LINES: usize = 8;
 pub struct Interrupted;
 
 /// Runs command lines, and records them for the report.
-pub struct DrillCommandRunner {
+pub struct CommandRunner {
     working_directory: PathBuf,
     stop_signals: StopSignalCount,
     environment: Vec<(&'static str, OsString)>,
@@ -65,14 +65,14 @@ impl BackgroundProcess {
     }
 }
 
-impl DrillCommandRunner {
+impl CommandRunner {
     /// Programs in `home`/bin come first in `PATH`.
-    pub fn new(home: &Path, stop_signals: StopSignalCount) -> Result<DrillCommandRunner> {
+    pub fn new(home: &Path, stop_signals: StopSignalCount) -> Result<CommandRunner> {
         let inherited = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         let path = [home.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
         let path = std::env::join_paths(path).context("the directory cannot be part of PATH")?;
         let environment = vec![("PATH", path)];
-        Ok(DrillCommandRunner {
+        Ok(CommandRunner {
             working_directory: home.to_owned(),
             stop_signals,
             environment,
@@ -109,21 +109,17 @@ impl DrillCommandRunner {
     /// Starts a server, and lists its line in the report. Its output goes to the file `log` in the drill's directory.
     pub fn start_in_background(&mut self, line: &str, log: &str) -> Result<BackgroundProcess> {
         self.add_line_to_report(format!("{line} &"));
-        let log = self.working_directory.join(log);
-        let output = File::options().create(true).append(true).open(&log)?;
+        let log_path = self.working_directory.join(log);
+        let output = File::options().create(true).append(true).open(&log_path)?;
         // Standard input ends even if the drill is killed. Then the subshell kills its process group, which has only
         // the server.
         let script = format!("exec 3<&0; (read -r _ <&3; kill -KILL 0) & exec {line}");
         let mut command = Command::new("sh");
-        command.args(["-c", &script]).process_group(0);
-        command.current_dir(&self.working_directory).envs(self.environment.iter().cloned());
+        self.set_up_process(command.args(["-c", &script]));
         command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output);
         let child = command.spawn().with_context(|| format!("cannot start `{line}`"))?;
-        Ok(BackgroundProcess {
-            process_group: ProcessGroupGuard(child),
-            line: line.to_owned(),
-            log_path: log,
-        })
+        let process_group = ProcessGroupGuard(child);
+        Ok(BackgroundProcess { process_group, line: line.to_owned(), log_path })
     }
 
     /// Runs a read-only command line, which may fail. The report does not list it.
@@ -131,14 +127,17 @@ impl DrillCommandRunner {
         self.run(Command::new("sh").args(["-c", line]), &format!("the end of `{line}`"))
     }
 
-    /// Runs a command in its own process group, so that Ctrl-C on the terminal only reaches the drill.
+    /// Gives a command its own process group, so that Ctrl-C on the terminal only reaches the drill.
+    fn set_up_process(&self, command: &mut Command) {
+        let environment = self.environment.iter().cloned();
+        command.current_dir(&self.working_directory).envs(environment).process_group(0);
+    }
+
+    /// Runs a command to its end. `what` names the wait in the message of a timeout.
     pub fn run(&self, command: &mut Command, what: &str) -> Result<CommandOutput> {
         let stdout = tempfile::tempfile()?;
         let stderr = tempfile::tempfile()?;
-        command
-            .current_dir(&self.working_directory)
-            .envs(self.environment.iter().cloned())
-            .process_group(0);
+        self.set_up_process(command);
         command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         let child = command.spawn();
         let name = command.get_program().display();
@@ -156,12 +155,8 @@ impl DrillCommandRunner {
 
     pub fn new_poll_timer(&self, what: &str, interval: Duration) -> PollTimer {
         let stop_signals = self.stop_signals.clone();
-        PollTimer {
-            waiting_for: what.to_owned(),
-            interval,
-            start_time: Instant::now(),
-            stop_signals,
-        }
+        let waiting_for = what.to_owned();
+        PollTimer { waiting_for, interval, start_time: Instant::now(), stop_signals }
     }
 }
 
@@ -178,11 +173,8 @@ impl PollTimer {
     pub fn sleep_or_time_out(&mut self, progress: &str) -> Result<()> {
         ensure!(!self.stop_signals.is_stop_requested(), Interrupted);
         if self.start_time.elapsed() > WAIT_TIMEOUT {
-            let text = format!(
-                "waited {} s in vain for {}. {progress}",
-                WAIT_TIMEOUT.as_secs(),
-                self.waiting_for
-            );
+            let seconds = WAIT_TIMEOUT.as_secs();
+            let text = format!("waited {seconds} s in vain for {}. {progress}", self.waiting_for);
             bail!("{}", text.trim());
         }
         std::thread::sleep(self.interval);

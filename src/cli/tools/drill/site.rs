@@ -11,7 +11,7 @@ use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTiming, RawTls};
 use packmaster_server::telemetry::parse_status;
 
-use super::shell::{BackgroundProcess, DrillCommandRunner};
+use super::shell::{BackgroundProcess, CommandRunner};
 use crate::tools::playground::StopSignalCount;
 use crate::tools::playground::nodes::{Node, NodePlan, stop_all_nodes};
 
@@ -29,9 +29,9 @@ const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The hosts and the proxy of a drill. All their processes are stopped when this is dropped.
 pub struct DrillDeployment {
-    pub runner: DrillCommandRunner,
+    pub runner: CommandRunner,
     /// The hosts that are in use, in the order of their nodes' ids.
-    pub hosts: Vec<SimulatedHostDirectory>,
+    pub hosts: Vec<SimulatedHost>,
     proxy_process: Option<BackgroundProcess>,
     drill_directory: PathBuf,
     port_base: u16,
@@ -40,7 +40,7 @@ pub struct DrillDeployment {
 }
 
 /// A directory that acts as one host, and the node that runs in it.
-pub struct SimulatedHostDirectory {
+pub struct SimulatedHost {
     /// Its directory, relative to that of the drill.
     pub relative_path: String,
     pub node_plan: NodePlan,
@@ -49,7 +49,7 @@ pub struct SimulatedHostDirectory {
     served: Option<BackgroundProcess>,
 }
 
-impl SimulatedHostDirectory {
+impl SimulatedHost {
     /// The option that points `ctl` at this host's node.
     fn ctl_target_option(&self) -> String {
         match self.served {
@@ -79,7 +79,7 @@ pub fn ensure_ports_are_free(base: u16) -> Result<()> {
 impl DrillDeployment {
     pub fn new(home: &Path, port_base: u16, stop: &StopSignalCount) -> Result<DrillDeployment> {
         Ok(DrillDeployment {
-            runner: DrillCommandRunner::new(home, stop.clone())?,
+            runner: CommandRunner::new(home, stop.clone())?,
             hosts: Vec::new(),
             proxy_process: None,
             drill_directory: home.to_owned(),
@@ -111,7 +111,7 @@ impl DrillDeployment {
             binary_path: Some(self.drill_directory.join("bin/packmaster")),
             restarts_after_exit: false,
         };
-        let host = SimulatedHostDirectory { relative_path, node_plan, process: None, served: None };
+        let host = SimulatedHost { relative_path, node_plan, process: None, served: None };
         match self.hosts.get_mut(id - 1) {
             Some(old) => *old = host,
             None => self.hosts.push(host),
@@ -120,7 +120,7 @@ impl DrillDeployment {
     }
 
     pub fn write_node_config(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
-        let SimulatedHostDirectory { relative_path: dir, node_plan: plan, .. } = &self.hosts[host];
+        let SimulatedHost { relative_path: dir, node_plan: plan, .. } = &self.hosts[host];
         let pem = |file: &str| Some(self.drill_directory.join(dir).join("tls").join(file));
         let tls =
             RawTls { mode: None, ca: pem("ca.pem"), cert: pem("cert.pem"), key: pem("key.pem") };
@@ -175,7 +175,7 @@ impl DrillDeployment {
 
     /// The client addresses of the running nodes and of the proxy.
     pub fn addresses(&self) -> Vec<String> {
-        let runs = |host: &&SimulatedHostDirectory| host.process.is_some() || host.served.is_some();
+        let runs = |host: &&SimulatedHost| host.process.is_some() || host.served.is_some();
         let nodes =
             self.hosts.iter().filter(runs).map(|host| host.node_plan.client_address.clone());
         nodes.chain(self.proxy_process.as_ref().map(|_| self.proxy_address())).collect()
@@ -213,13 +213,12 @@ impl DrillDeployment {
     pub fn start_cluster_with_serve(&mut self, options: &str) -> Result<String> {
         self.hosts.clear();
         self.add_host(1)?;
-        let SimulatedHostDirectory { relative_path: dir, node_plan, served, .. } =
-            &mut self.hosts[0];
+        let SimulatedHost { relative_path: dir, node_plan, served, .. } = &mut self.hosts[0];
         let NodePlan { client_address, peer, http_address: http, .. } = &node_plan;
         let port = client_address.rsplit(':').next().unwrap_or_default();
         let line = format!(
-            "packmaster serve {options} --file {dir}/{CLUSTER_NAME}.durus --data {dir}/data --port {port} --peer {peer} \
-             --http {http}"
+            "packmaster serve {options} --file {dir}/{CLUSTER_NAME}.durus --data {dir}/data --port {port} \
+             --peer {peer} --http {http}"
         );
         *served = Some(self.runner.start_in_background(&line, &format!("{dir}/node.log"))?);
         Ok(self.hosts[0].ctl_target_option())
@@ -227,10 +226,8 @@ impl DrillDeployment {
 
     pub fn start_node(&mut self, host: usize) -> Result<()> {
         let host = &mut self.hosts[host];
-        self.runner.add_line_to_report(format!(
-            "packmaster node --config {}/packmaster.toml &",
-            host.relative_path
-        ));
+        let line = format!("packmaster node --config {}/packmaster.toml &", host.relative_path);
+        self.runner.add_line_to_report(line);
         host.process = Some(Node::start(&host.node_plan)?);
         Ok(())
     }
@@ -301,11 +298,10 @@ impl DrillDeployment {
     pub fn wait_until_healthy(&mut self) -> Result<Status> {
         let count = self.hosts.len();
         let healthy = |status: &Status| {
-            let are_voters_in_sync =
-                status.nodes.iter().all(|node| node.in_step && node.raft_voter);
+            let nodes = &status.nodes;
+            let are_voters_in_sync = nodes.iter().all(|node| node.in_step && node.raft_voter);
             let is_healthy = status.verdict == Verdict::Healthy && status.master.is_some();
-            (is_healthy && are_voters_in_sync && status.nodes.len() == count)
-                .then(|| status.clone())
+            (is_healthy && are_voters_in_sync && nodes.len() == count).then(|| status.clone())
         };
         for host in 1..count {
             self.wait_for("a healthy cluster", (host, ""), healthy)?;

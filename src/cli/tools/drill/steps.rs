@@ -52,11 +52,7 @@ pub const STEPS: [Step; 16] = [
     Step { name: "restore a backup", run: restore_from_backup, allowed_impact: Commits },
     Step { name: "undo", run: ways_back::delete_and_undo, allowed_impact: Pause },
     Step { name: "go back", run: ways_back::restore_running_cluster, allowed_impact: OnlyCommits },
-    Step {
-        name: "lose all hosts",
-        run: ways_back::lose_all_hosts_and_restore,
-        allowed_impact: Commits,
-    },
+    Step { name: "lose all hosts", run: ways_back::lose_all_hosts, allowed_impact: Commits },
 ];
 
 /// What differs between the short drill and the long one.
@@ -117,9 +113,8 @@ impl Drill {
     fn set_up_and_start_node(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
         let name = self.site.node_name(host);
         let dir = self.site.host_dir(host);
-        self.run_line(format!(
-            "packmaster cert node {name} && cp -rp certs/node-{name} {dir}/tls"
-        ))?;
+        let line = format!("packmaster cert node {name} && cp -rp certs/node-{name} {dir}/tls");
+        self.run_line(line)?;
         self.site.write_node_config(host, start)?;
         self.run_line(format!("packmaster config check {dir}/packmaster.toml"))?;
         self.site.start_node(host)
@@ -166,16 +161,14 @@ impl Drill {
             (days - 1..=days).contains(&left).then_some(())
         };
         let what = "the node to use its new certificate";
-        self.site
-            .host_indexes()
-            .try_for_each(|host| self.site.wait_for(what, (host, options), is_new))
+        let mut hosts = self.site.host_indexes();
+        hosts.try_for_each(|host| self.site.wait_for(what, (host, options), is_new))
     }
 }
 
 fn deploy_three_nodes(drill: &mut Drill) -> Result<String> {
-    drill.symlink_binary(
-        drill.pre_upgrade_binary_path.clone().unwrap_or_else(|| drill.this_program.clone()),
-    )?;
+    let first_program = drill.pre_upgrade_binary_path.as_ref().unwrap_or(&drill.this_program);
+    drill.symlink_binary(first_program.clone())?;
     drill.run_line(format!("packmaster cert init {CLUSTER_NAME}"))?;
     drill.run_line("packmaster cert admin ann --role admin")?;
     drill.site.runner.set_environment_variable("PACKMASTER_TLS", "certs/admin-ann");
@@ -188,11 +181,8 @@ fn deploy_three_nodes(drill: &mut Drill) -> Result<String> {
     drill.site.export_nodes_variable();
     let version = node_versions_text(&drill.site.wait_until_healthy()?);
     let megabytes = drill.scale.database_megabytes;
-    drill.clients.fill_database_and_start(
-        &drill.site.runner,
-        &drill.site.addresses(),
-        megabytes,
-    )?;
+    let addresses = drill.site.addresses();
+    drill.clients.fill_database_and_start(&drill.site.runner, &addresses, megabytes)?;
     // An older program may not support archives. Then the cluster gets its archive after the upgrade.
     if drill.pre_upgrade_binary_path.is_none() {
         drill.archive_locations.enable_new_archive(&mut drill.site)?;
@@ -205,7 +195,8 @@ fn deploy_three_nodes(drill: &mut Drill) -> Result<String> {
 fn run_baseline_load(drill: &mut Drill) -> Result<String> {
     drill.let_clients_commit_for(drill.scale.load_step_duration)?;
     Ok(format!(
-        "{CLIENT_COUNT} clients worked undisturbed, as a basis for comparison. They continued through all further steps."
+        "{CLIENT_COUNT} clients worked undisturbed, as a basis for comparison. They continued through all further \
+         steps."
     ))
 }
 
@@ -238,8 +229,8 @@ fn replace_node(drill: &mut Drill) -> Result<String> {
 /// The guide waits ten seconds between the steps. The drill sends SIGHUP, and waits for the effect.
 fn rotate_certificates(drill: &mut Drill) -> Result<String> {
     for host in drill.site.host_indexes() {
-        drill
-            .run_line(format!("packmaster cert renew {} --days 400", drill.site.node_name(host)))?;
+        let name = drill.site.node_name(host);
+        drill.run_line(format!("packmaster cert renew {name} --days 400"))?;
     }
     drill.distribute_tls_files("certs/node-NODE/*")?;
     drill.wait_for_certificates(400, "")?;
@@ -390,8 +381,8 @@ fn rescue_from_last_disk(drill: &mut Drill) -> Result<String> {
         drill.run_line(format!("rm -r {}/data", drill.site.host_dir(*host)))?;
     }
 
-    let output =
-        drill.run_line(format!("packmaster ctl rescue show {}/data", drill.site.host_dir(last)))?;
+    let dir = drill.site.host_dir(last);
+    let output = drill.run_line(format!("packmaster ctl rescue show {dir}/data"))?;
     let advice = output.lines().find_map(|line| line.strip_prefix("next: "));
     let advice = advice.with_context(|| format!("`rescue show` suggests no command: {output}"))?;
     ensure!(advice.ends_with(" unknown"), "`rescue show` does not warn of the loss: {output}");

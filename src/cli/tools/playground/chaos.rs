@@ -55,9 +55,9 @@ enum Fault {
 struct RandomFaultChoice {
     fault: Fault,
     /// The affected node, counted from the master, which is 0.
-    victim_offset_from_master: usize,
+    victim_offset: usize,
     /// The node at the other end of a cut link, counted from the victim.
-    partner_offset_from_victim: usize,
+    partner_offset: usize,
     duration: Duration,
 }
 
@@ -73,15 +73,10 @@ fn random_fault_sequence(seed: u64, nodes: usize) -> impl Iterator<Item = Random
             }
             rng.shuffle(&mut deck);
         }
-        let victim_offset_from_master = if rng.bool() { 0 } else { rng.usize(..nodes) };
-        let partner_offset_from_victim = rng.usize(1..nodes.max(2));
+        let victim_offset = if rng.bool() { 0 } else { rng.usize(..nodes) };
+        let partner_offset = rng.usize(1..nodes.max(2));
         let duration = Duration::from_millis(rng.u64(FAULT_DURATION_RANGE_MS));
-        Some(RandomFaultChoice {
-            fault: deck.pop()?,
-            victim_offset_from_master,
-            partner_offset_from_victim,
-            duration,
-        })
+        Some(RandomFaultChoice { fault: deck.pop()?, victim_offset, partner_offset, duration })
     })
 }
 
@@ -96,8 +91,8 @@ pub struct Options {
 /// Injects one fault in each round, while the writers commit.
 struct ChaosRunner {
     options: Options,
-    node_plans: Vec<NodePlan>,
-    network_relays: Arc<Relays>,
+    nodes: Vec<NodePlan>,
+    relays: Arc<Relays>,
     writers: Writers,
     stop: StopSignalCount,
     to_supervisor: Sender<ChaosThreadMessage>,
@@ -107,25 +102,18 @@ struct ChaosRunner {
 pub fn start_chaos_thread(
     options: Options,
     nodes: &[NodePlan],
-    network_relays: Arc<Relays>,
+    relays: Arc<Relays>,
     stop: StopSignalCount,
 ) -> Result<Receiver<ChaosThreadMessage>> {
     let writers = Writers::start(nodes.iter().map(|node| node.client_address.clone()).collect());
     let writers = writers.context("cannot start the clients of --chaos")?;
     let (to_supervisor, received) = mpsc::channel();
-    let chaos = ChaosRunner {
-        options,
-        node_plans: nodes.to_vec(),
-        network_relays,
-        writers,
-        stop,
-        to_supervisor,
-    };
+    let nodes = nodes.to_vec();
+    let chaos = ChaosRunner { options, nodes, relays, writers, stop, to_supervisor };
     std::thread::Builder::new().name("chaos".to_owned()).spawn(move || {
         let seed = chaos.options.seed;
-        let result = chaos
-            .run_fault_rounds()
-            .with_context(|| format!("chaos with --seed {seed} has failed"));
+        let result = chaos.run_fault_rounds();
+        let result = result.with_context(|| format!("chaos with --seed {seed} has failed"));
         chaos.send_to_supervisor(ChaosThreadMessage::Ended(result));
     })?;
     Ok(received)
@@ -140,7 +128,7 @@ impl ChaosRunner {
              was ever acknowledged. PAUSE is the longest time in the round without any commit.\n\
              \n\
              ROUND  {:44}  MASTER  {:>7}  {:>12}  {:>8}",
-            self.node_plans.len(),
+            self.nodes.len(),
             "FAULT",
             "PAUSE",
             "ACKNOWLEDGED",
@@ -149,9 +137,8 @@ impl ChaosRunner {
         self.print_text_or_json(heading, json!({"seed": seed}));
         let mut done = 0;
         let mut tally = CommitAuditCounts::default();
-        for draw in random_fault_sequence(seed, self.node_plans.len())
-            .take(round_limit.unwrap_or(usize::MAX))
-        {
+        let draws = random_fault_sequence(seed, self.nodes.len());
+        for draw in draws.take(round_limit.unwrap_or(usize::MAX)) {
             self.sleep_unless_stopped(PAUSE_BETWEEN_ROUNDS);
             if self.stop.is_stop_requested() {
                 self.wait_until_healthy()?;
@@ -188,22 +175,21 @@ impl ChaosRunner {
 
     /// Injects the fault, waits until it is over, and returns its description.
     fn inject_fault(&self, draw: &RandomFaultChoice, status: &Status) -> Result<String> {
-        let master =
-            self.node_plans.iter().position(|node| status.master.as_ref() == Some(&node.name));
-        let victim = (master.unwrap_or(0) + draw.victim_offset_from_master) % self.node_plans.len();
-        let partner = (victim + draw.partner_offset_from_victim) % self.node_plans.len();
+        let master = self.nodes.iter().position(|node| status.master.as_ref() == Some(&node.name));
+        let victim = (master.unwrap_or(0) + draw.victim_offset) % self.nodes.len();
+        let partner = (victim + draw.partner_offset) % self.nodes.len();
         let name = |node: usize| {
             let role = if Some(node) == master { " (master)" } else { "" };
-            format!("{}{role}", self.node_plans[node].name)
+            format!("{}{role}", self.nodes[node].name)
         };
-        let line = |other: &NodePlan| [self.node_plans[victim].id, other.id];
+        let line = |other: &NodePlan| [self.nodes[victim].id, other.id];
         let cut = |lines, replaced| {
-            self.network_relays.set_cut_links(lines);
+            self.relays.set_cut_links(lines);
             let lasted = self.wait_out_fault(draw.duration, replaced);
-            self.network_relays.set_cut_links(Vec::new());
+            self.relays.set_cut_links(Vec::new());
             lasted
         };
-        let is_replaced = Some(victim) == master && self.node_plans.len() > 2;
+        let is_replaced = Some(victim) == master && self.nodes.len() > 2;
         let replaced = is_replaced.then_some((partner, status.epoch));
         Ok(match draw.fault {
             Fault::Kill => {
@@ -218,11 +204,11 @@ impl ChaosRunner {
                 format!("freeze {} {}", name(victim), lasted?)
             }
             Fault::Isolate => {
-                let lasted = cut(self.node_plans.iter().map(line).collect(), replaced)?;
+                let lasted = cut(self.nodes.iter().map(line).collect(), replaced)?;
                 format!("cut {} from all others {lasted}", name(victim))
             }
             Fault::Cut => {
-                let lasted = cut(vec![line(&self.node_plans[partner])], None)?;
+                let lasted = cut(vec![line(&self.nodes[partner])], None)?;
                 format!("cut {} from {} {lasted}", name(victim), name(partner))
             }
             Fault::Pack => self.run_pack_and_wait(status)?,
@@ -236,8 +222,7 @@ impl ChaosRunner {
         self.sleep_unless_stopped(time);
         if let Some((node, epoch)) = replaced {
             self.retry_until_timeout("replaced its master", || {
-                let status = Client::new(vec![self.node_plans[node].peer.clone()], STATUS_TIMEOUT)
-                    .status()?;
+                let status = fetch_status(&self.nodes[node])?;
                 let has_new = status.epoch > epoch && status.master.is_some();
                 ensure!(has_new || status.paused || self.stop.is_stop_requested(), status.summary);
                 Ok(())
@@ -249,10 +234,8 @@ impl ChaosRunner {
     fn run_pack_and_wait(&self, before: &Status) -> Result<String> {
         let generation =
             |status: &Status| status.generation.as_ref().map_or(0, |generation| generation.number);
-        let client = Client::new(
-            self.node_plans.iter().map(|node| node.peer.clone()).collect(),
-            STATUS_TIMEOUT,
-        );
+        let peers = self.nodes.iter().map(|node| node.peer.clone()).collect();
+        let client = Client::new(peers, STATUS_TIMEOUT);
         // A user may be playing with the cluster as well, and may have started a pack.
         if let Err(refusal) = client.change(Verb::Pack(Pack { verb: PackVerb::Start.into() })) {
             return Ok(format!("pack, which has not begun: {refusal}"));
@@ -271,11 +254,10 @@ impl ChaosRunner {
             self.writers.have_committed_since(began).then_some(()).context("no client was answered")
         })?;
         let mut tally = CommitAuditCounts::default();
-        for node in &self.node_plans {
+        for node in &self.nodes {
             let what = format!("served a client at {}", node.name);
-            tally = self.retry_until_timeout(&what, || {
-                Ok(self.writers.audit_commits_at(&node.client_address)?)
-            })?;
+            let audit = || Ok(self.writers.audit_commits_at(&node.client_address)?);
+            tally = self.retry_until_timeout(&what, audit)?;
             if ensure_no_loss_or_duplicate(tally).is_err() {
                 break;
             }
@@ -286,8 +268,8 @@ impl ChaosRunner {
     fn wait_until_healthy(&self) -> Result<Status> {
         self.retry_until_timeout("become healthy", || {
             let mut last = Err(anyhow!("there is no node"));
-            for node in &self.node_plans {
-                let status = Client::new(vec![node.peer.clone()], STATUS_TIMEOUT).status()?;
+            for node in &self.nodes {
+                let status = fetch_status(node)?;
                 let is_healthy = status.verdict == Verdict::Healthy;
                 ensure!(is_healthy, "{} says: {}", node.name, status.summary);
                 last = Ok(status);
@@ -328,6 +310,10 @@ impl ChaosRunner {
         // Fails only while the playground ends.
         let _ = self.to_supervisor.send(event);
     }
+}
+
+fn fetch_status(node: &NodePlan) -> Result<Status> {
+    Ok(Client::new(vec![node.peer.clone()], STATUS_TIMEOUT).status()?)
 }
 
 fn ensure_no_loss_or_duplicate(tally: CommitAuditCounts) -> Result<()> {

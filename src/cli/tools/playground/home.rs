@@ -15,10 +15,7 @@ pub enum PlaygroundDirectory {
 
 impl PlaygroundDirectory {
     /// Uses `data`, or else creates a temporary directory that is named after `command`.
-    pub fn given_or_temporary(
-        command: &str,
-        data: Option<&Path>,
-    ) -> anyhow::Result<PlaygroundDirectory> {
+    pub fn given_or_temporary(command: &str, data: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = data else {
             let made = tempfile::Builder::new()
                 .prefix(&format!("packmaster-{command}-"))
@@ -36,10 +33,7 @@ impl PlaygroundDirectory {
     }
 
     /// Refuses a `data` directory that is not empty. For commands that overwrite data.
-    pub fn empty_or_temporary(
-        command: &str,
-        data: Option<&Path>,
-    ) -> anyhow::Result<PlaygroundDirectory> {
+    pub fn empty_or_temporary(command: &str, data: Option<&Path>) -> anyhow::Result<Self> {
         if let Some(path) = data {
             let is_of_volume = |name: &str| name == "lost+found" || name.starts_with('.');
             let mut entries = std::fs::read_dir(path).into_iter().flatten().flatten();

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, Result, bail};
 use packmaster_core::node::REMOVED;
 use packmaster_server::config::{RawConfig, RawMember, RawTls};
 use packmaster_server::errln;
@@ -61,12 +61,7 @@ pub const NODES_MAX: u16 = 7;
 
 impl PlaygroundPlan {
     /// `home` is absolute. Refuses an import if the nodes already have data.
-    pub fn new(
-        count: u16,
-        port_base: u16,
-        home: &Path,
-        import: Option<&Path>,
-    ) -> anyhow::Result<PlaygroundPlan> {
+    pub fn new(count: u16, port_base: u16, home: &Path, import: Option<&Path>) -> Result<Self> {
         let nodes: Vec<NodePlan> =
             (0..count).map(|index| NodePlan::new(index, port_base, home)).collect();
         let had = (1..=NODES_MAX).rfind(|node| home.join(format!("n{node}")).exists());
@@ -77,13 +72,8 @@ impl PlaygroundPlan {
                 home.display()
             );
         }
-        let import = import.map(|file| checked_import_path(file, &nodes)).transpose()?;
-        Ok(PlaygroundPlan {
-            nodes,
-            import_file: import,
-            ca_directory: None,
-            uses_network_relays: false,
-        })
+        let import_file = import.map(|file| checked_import_path(file, &nodes)).transpose()?;
+        Ok(PlaygroundPlan { nodes, import_file, ca_directory: None, uses_network_relays: false })
     }
 
     /// Issues certificates for all nodes, a proxy and an administrator. Returns the administrator's directory.
@@ -102,7 +92,7 @@ impl PlaygroundPlan {
     }
 
     /// Checks all ports before anything is started, since a partial cluster would be confusing.
-    pub fn ensure_ports_are_free(&self) -> anyhow::Result<()> {
+    pub fn ensure_ports_are_free(&self) -> Result<()> {
         for node in &self.nodes {
             for address in [&node.client_address, &node.peer, &node.http_address] {
                 TcpListener::bind(address).with_context(|| {
@@ -117,7 +107,7 @@ impl PlaygroundPlan {
         Ok(())
     }
 
-    pub fn write_configurations(&self) -> anyhow::Result<()> {
+    pub fn write_configurations(&self) -> Result<()> {
         for node in &self.nodes {
             create_private_dirs(&node.data_dir)?;
             fs::write(&node.config_path, self.node_configuration(node).to_toml())
@@ -128,11 +118,11 @@ impl PlaygroundPlan {
 
     fn node_configuration(&self, node: &NodePlan) -> RawConfig {
         let member = |other: &NodePlan| {
+            let mut entry = other.member_config_entry();
             if self.uses_network_relays && other.id != node.id {
-                RawMember { peer: relay::relay_address(node, other), ..other.member_config_entry() }
-            } else {
-                other.member_config_entry()
+                entry.peer = relay::relay_address(node, other);
             }
+            entry
         };
         RawConfig {
             cluster: CLUSTER_NAME.to_owned(),
@@ -150,7 +140,7 @@ impl PlaygroundPlan {
     }
 }
 
-fn checked_import_path(file: &Path, nodes: &[NodePlan]) -> anyhow::Result<PathBuf> {
+fn checked_import_path(file: &Path, nodes: &[NodePlan]) -> Result<PathBuf> {
     if let Some(old) = nodes.iter().find(|node| node.data_dir.exists()) {
         bail!("{} already has data: import into a new --data directory", old.data_dir.display());
     }
@@ -196,25 +186,20 @@ pub struct Node {
     /// The process has exited because the node was removed from the cluster.
     pub removed: bool,
     /// The playground itself has killed the present process.
-    pub was_killed_by_playground: bool,
+    pub killed_on_purpose: bool,
 }
 
 impl Node {
-    pub fn start(plan: &NodePlan) -> anyhow::Result<Node> {
+    pub fn start(plan: &NodePlan) -> Result<Node> {
         let child = spawn_node_process(plan)?;
-        Ok(Node {
-            plan: plan.clone(),
-            child,
-            exit_noticed_at: None,
-            removed: false,
-            was_killed_by_playground: false,
-        })
+        let plan = plan.clone();
+        Ok(Node { plan, child, exit_noticed_at: None, removed: false, killed_on_purpose: false })
     }
 
-    pub fn restart(&mut self) -> anyhow::Result<()> {
+    pub fn restart(&mut self) -> Result<()> {
         self.child = spawn_node_process(&self.plan)?;
         self.exit_noticed_at = None;
-        self.was_killed_by_playground = false;
+        self.killed_on_purpose = false;
         Ok(())
     }
 
@@ -229,19 +214,16 @@ impl Node {
     }
 
     /// Returns how the process died, only once.
-    pub fn poll_new_exit(&mut self) -> anyhow::Result<Option<String>> {
+    pub fn poll_new_exit(&mut self) -> Result<Option<String>> {
         if self.exit_noticed_at.is_some() {
             return Ok(None);
         }
         let status =
             self.child.try_wait().with_context(|| format!("waiting for {}", self.plan.name))?;
         self.exit_noticed_at = status.map(|_| Instant::now());
-        self.removed = status.is_some_and(|status| status.success()) && self.has_logged_removal();
+        let has_succeeded = status.is_some_and(|status| status.success());
+        self.removed = has_succeeded && self.log_tail().contains(REMOVED);
         Ok(status.map(describe_exit_status))
-    }
-
-    fn has_logged_removal(&self) -> bool {
-        self.log_tail().contains(REMOVED)
     }
 
     /// How long the process has been dead. `None` while it runs.
@@ -257,7 +239,7 @@ impl Node {
     pub fn send_signal(&mut self, signal: Signal) {
         // The pid of a process that has been waited for may belong to another one by now.
         if self.is_alive() {
-            self.was_killed_by_playground |= signal == Signal::KILL;
+            self.killed_on_purpose |= signal == Signal::KILL;
             let _ = kill_process(Pid::from_child(&self.child), signal);
         }
     }
@@ -268,7 +250,7 @@ impl Node {
 }
 
 /// Starts a process in its own process group, so that Ctrl-C on the terminal only reaches the playground.
-fn spawn_node_process(plan: &NodePlan) -> anyhow::Result<Child> {
+fn spawn_node_process(plan: &NodePlan) -> Result<Child> {
     // Somebody may have removed the directory, to see what happens.
     create_private_dirs(&plan.data_dir)?;
     let program = plan.binary_path.clone().map_or_else(std::env::current_exe, Ok);
@@ -412,7 +394,7 @@ mod tests {
             child,
             exit_noticed_at: None,
             removed: false,
-            was_killed_by_playground: false,
+            killed_on_purpose: false,
         }
     }
 

@@ -4,7 +4,7 @@
 //! 127.0.72.1:3973. So the relays need no further ports, and `ctl` and proxies reach every node directly. A cut link is
 //! silent, like a pulled cable: nothing arrives, not even the end of a connection, until it is reconnected.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -46,9 +46,9 @@ impl Relays {
                 let address = relay_address(from, to);
                 let listener = runtime.block_on(TcpListener::bind(&address));
                 let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
-                let line =
+                let link =
                     CuttableLink { node_ids: [from.id, to.id], cut_links: cut_links.subscribe() };
-                runtime.spawn(relay(listener, address, to.peer.clone(), line));
+                runtime.spawn(relay(listener, address, to.peer.clone(), link));
             }
         }
         Ok(Relays { cut_links, _runtime: runtime })
@@ -77,12 +77,12 @@ impl CuttableLink {
 }
 
 /// Relays connections, and refuses them while `target` does, since nodes replace a master at once if its port refuses.
-async fn relay(mut listener: TcpListener, address: String, target: String, line: CuttableLink) {
+async fn relay(mut listener: TcpListener, address: String, target: String, link: CuttableLink) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => _ = connections.spawn(relay_connection(stream, target.clone(), line.clone())),
+                Ok((stream, _)) => _ = connections.spawn(relay_connection(stream, target.clone(), link.clone())),
                 Err(_) => tokio::time::sleep(RECONNECT_INTERVAL).await,
             },
             Some(ended) = connections.join_next() => {
@@ -109,30 +109,29 @@ async fn rebind_when_target_is_up(address: &str, target: &str) -> TcpListener {
 async fn relay_connection(
     mut near: TcpStream,
     target: String,
-    mut line: CuttableLink,
-) -> std::io::Result<()> {
-    line.wait_until_not_cut().await;
+    mut link: CuttableLink,
+) -> io::Result<()> {
+    link.wait_until_not_cut().await;
     let mut far = TcpStream::connect(target).await?;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
     let (near_read, near_write) = near.split();
     let (far_read, far_write) = far.split();
-    tokio::try_join!(
-        copy_while_link_is_up(near_read, far_write, line.clone()),
-        copy_while_link_is_up(far_read, near_write, line)
-    )?;
+    let outward = copy_while_link_is_up(near_read, far_write, link.clone());
+    let inward = copy_while_link_is_up(far_read, near_write, link);
+    tokio::try_join!(outward, inward)?;
     Ok(())
 }
 
 async fn copy_while_link_is_up(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
-    mut line: CuttableLink,
-) -> std::io::Result<()> {
+    mut link: CuttableLink,
+) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let read = from.read(&mut buffer).await;
-        line.wait_until_not_cut().await;
+        link.wait_until_not_cut().await;
         match read? {
             0 => return to.shutdown().await,
             len => to.write_all(&buffer[..len]).await?,

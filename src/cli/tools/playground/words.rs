@@ -90,11 +90,8 @@ fn ctl_node_option(nodes: &[(&NodePlan, u32)]) -> String {
     let peers: Vec<&str> = nodes.iter().map(|(plan, _)| plan.peer.as_str()).collect();
     // ctl tries the first three default ports by itself.
     let usual = ["127.0.0.1:3972", "127.0.0.1:3973", "127.0.0.1:3974"];
-    if peers.iter().all(|peer| usual.contains(peer)) {
-        String::new()
-    } else {
-        format!("--node {} ", peers.join(","))
-    }
+    let are_usual = peers.iter().all(|peer| usual.contains(peer));
+    if are_usual { String::new() } else { format!("--node {} ", peers.join(",")) }
 }
 
 fn suggested_commands_text(nodes: &[(&NodePlan, u32)], status: &Status) -> String {

@@ -51,21 +51,16 @@ pub struct CommitAuditCounts {
 
 impl Writers {
     /// Starts one writer for each address. The database must be empty.
-    pub fn start(addresses: Vec<String>) -> io::Result<Writers> {
-        let heads = create_lists(&mut DurusClient::connect(&addresses[0])?, addresses.len())?;
-        let numbers = vec![Vec::new(); heads.len()];
-        let acks = Acknowledgements {
-            numbers,
+    pub fn start(node_addresses: Vec<String>) -> io::Result<Writers> {
+        let count = node_addresses.len();
+        let heads = create_lists(&mut DurusClient::connect(&node_addresses[0])?, count)?;
+        let acknowledgements = Mutex::new(Acknowledgements {
+            numbers: vec![Vec::new(); heads.len()],
             last_ack_time: Instant::now(),
             longest_pause: Duration::ZERO,
-        };
+        });
         let should_stop = AtomicBool::new(false);
-        let shared = SharedWriterState {
-            node_addresses: addresses,
-            heads,
-            should_stop,
-            acknowledgements: Mutex::new(acks),
-        };
+        let shared = SharedWriterState { node_addresses, heads, should_stop, acknowledgements };
         let writers = Writers(Arc::new(shared));
         for writer in 0..writers.0.heads.len() {
             let shared = writers.0.clone();
@@ -117,7 +112,7 @@ impl SharedWriterState {
         let mut node = writer;
         let mut number = 0;
         while !self.should_stop.load(Ordering::Relaxed) {
-            node = match self.commit_through_node(&self.node_addresses[node], writer, &mut number) {
+            node = match self.commit_at_node(&self.node_addresses[node], writer, &mut number) {
                 Ok(()) => writer,
                 Err(_) => (node + 1) % self.node_addresses.len(),
             };
@@ -125,18 +120,12 @@ impl SharedWriterState {
         }
     }
 
-    fn commit_through_node(
-        &self,
-        address: &str,
-        writer: usize,
-        number: &mut u64,
-    ) -> io::Result<()> {
+    fn commit_at_node(&self, address: &str, writer: usize, number: &mut u64) -> io::Result<()> {
         let mut client = DurusClient::connect(address)?;
-        for _ in
-            (0..COMMITS_PER_CONNECTION).take_while(|_| !self.should_stop.load(Ordering::Relaxed))
-        {
+        let should_continue = |_: &usize| !self.should_stop.load(Ordering::Relaxed);
+        for _ in (0..COMMITS_PER_CONNECTION).take_while(should_continue) {
             *number += 1;
-            if commit_next_number(&mut client, self.heads[writer], *number)? == CommitAnswer::Yes {
+            if append_number(&mut client, self.heads[writer], *number)? == CommitAnswer::Yes {
                 let mut acks = lock(&self.acknowledgements);
                 acks.numbers[writer].push(*number);
                 acks.longest_pause = acks.longest_pause.max(acks.last_ack_time.elapsed());
@@ -156,18 +145,13 @@ fn create_lists(client: &mut DurusClient, count: usize) -> io::Result<Vec<u64>> 
     let root = [ROOT_PICKLE_PREFIX, &lists, ROOT_PICKLE_SUFFIX].concat();
     let mut records = vec![(0, encode_record(0, &root, &heads))];
     records.extend(heads.iter().map(|oid| NumberListPage::default().to_durus_record(*oid)));
-    if is_first && client.commit(&records)? == CommitAnswer::Yes {
-        Ok(heads)
-    } else {
-        Err(bad_data("another client has created the root".into()))
+    if !is_first || client.commit(&records)? != CommitAnswer::Yes {
+        return Err(bad_data("another client has created the root".into()));
     }
+    Ok(heads)
 }
 
-fn commit_next_number(
-    client: &mut DurusClient,
-    head: u64,
-    number: u64,
-) -> io::Result<CommitAnswer> {
+fn append_number(client: &mut DurusClient, head: u64, number: u64) -> io::Result<CommitAnswer> {
     client.sync()?;
     let mut page = load_list_page(client, head)?;
     let mut records = Vec::new();
@@ -229,9 +213,7 @@ impl NumberListPage {
         let text = str::from_utf8(rest.get(..u32::from_le_bytes(*len) as usize)?).ok()?;
         let numbers =
             text.split_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
-        Some(NumberListPage {
-            numbers,
-            older_page_oid: references.try_into().ok().map(u64::from_be_bytes),
-        })
+        let older_page_oid = references.try_into().ok().map(u64::from_be_bytes);
+        Some(NumberListPage { numbers, older_page_oid })
     }
 }

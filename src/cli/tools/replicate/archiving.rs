@@ -48,12 +48,12 @@ pub struct Archiver {
 #[derive(Clone)]
 pub struct ArchiverHandle {
     pub upload_queue: ArchiveQueue,
-    /// The latest result of `Writer::last_archived_piece`.
+    /// The latest result of `Writer::last_archived_object`.
     last_archived_position: Arc<Mutex<Option<(u64, String)>>>,
 }
 
 impl ArchiverHandle {
-    /// Offers the replica's file to the writer. `provenance` and `current` come from the last successful round.
+    /// Offers the replica's file to the writer. The other arguments come from the last successful round.
     pub fn queue_replica_file(
         &self,
         replica: &Replica,
@@ -144,10 +144,8 @@ impl Archiver {
                     let allows_new_timeline =
                         self.may_start_new_timeline && self.last_accepted_copy_number != copy;
                     let held = update.replica.clone();
-                    let is_archived = self.upload_file(
-                        &ArchiveUpdateRequest { allows_new_timeline, ..update },
-                        idle,
-                    )?;
+                    let update = ArchiveUpdateRequest { allows_new_timeline, ..update };
+                    let is_archived = self.upload_file(&update, idle)?;
                     if is_archived {
                         self.last_accepted_copy_number = copy;
                         self.prune_if_due(&held);
@@ -163,8 +161,8 @@ impl Archiver {
         update: &ArchiveUpdateRequest,
         idle: Duration,
     ) -> Result<bool, WriteError> {
-        let written =
-            self.writer.upload_missing(update, idle.as_micros().try_into().unwrap_or(u64::MAX));
+        let idle_us = idle.as_micros().try_into().unwrap_or(u64::MAX);
+        let written = self.writer.upload_missing(update, idle_us);
         self.print_remarks();
         *lock(&self.replica_handle.last_archived_position) = self.writer.last_archived_object();
         let WriteOutcome::Added(bytes) = written? else { return Ok(false) };
@@ -198,11 +196,8 @@ impl Archiver {
 
     /// Reports the bytes that were added since the last report.
     pub fn print_added_bytes(&mut self) {
-        errln!(
-            "{}: {} added",
-            self.archive_location,
-            HumanBytes(std::mem::take(&mut self.unreported_added_bytes))
-        );
+        let added = HumanBytes(std::mem::take(&mut self.unreported_added_bytes));
+        errln!("{}: {added} added", self.archive_location);
     }
 
     /// Prints the cause of an error, and returns the failure with advice for the user.
@@ -241,11 +236,8 @@ impl Archiver {
                 let is_last = call == Some(ArchiverWakeReason::Last);
                 let began = Instant::now();
                 let records_time = call >= Some(ArchiverWakeReason::SourceLost);
-                let updated = self.upload_pruning_if_full(if records_time {
-                    Duration::ZERO
-                } else {
-                    IDLE_HEARTBEAT_INTERVAL
-                });
+                let idle = if records_time { Duration::ZERO } else { IDLE_HEARTBEAT_INTERVAL };
+                let updated = self.upload_pruning_if_full(idle);
                 due = began + every;
                 match &updated {
                     Ok(None) => {}

@@ -20,7 +20,7 @@ use signal_hook::{flag, low_level};
 
 use super::archiving::{Archiver, ArchiverHandle};
 use super::lag::SharedLagMetrics;
-use super::tell::print_round;
+use super::report::print_round;
 use super::waiting::ArchiverWakeReason;
 use super::{Args, Failure, connect_to_source, source_cluster_addresses};
 use crate::tools::archive::UpToDateAt;
@@ -34,8 +34,9 @@ const RECONNECT_BACKOFF: Backoff = Backoff::from_millis(200, 3000);
 /// How often the durable position of the replica is recorded.
 const SAVE_POSITION_INTERVAL: Duration = Duration::from_secs(5);
 const SCRUB_BYTES_PER_SECOND: f64 = (8 << 20) as f64;
-/// The pause after a scrub pass: a multiple of the duration of the pass, and a minimum.
-const SCRUB_PAUSE_FACTOR_AND_MIN: (u32, Duration) = (10, Duration::from_secs(20));
+/// The pause after a scrub pass is this multiple of the duration of the pass.
+const SCRUB_PAUSE_FACTOR: u32 = 10;
+const SCRUB_PAUSE_MIN: Duration = Duration::from_secs(20);
 /// How long the round under way may take after a signal.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
@@ -84,7 +85,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         reconnect_backoff: None,
         is_ahead_of_source: false,
         last_position_save_time: Instant::now(),
-        scrub_state: ScrubState::Resting { until: Instant::now() + SCRUB_PAUSE_FACTOR_AND_MIN.1 },
+        scrub_state: ScrubState::Resting { until: Instant::now() + SCRUB_PAUSE_MIN },
     };
     let (end, ended) = channel();
     std::thread::spawn(move || end.send((follower.follow(), follower.replica)).is_ok());
@@ -143,9 +144,9 @@ impl ReplicaUpdateLoop {
                 ended => ended?,
             }
             if self.last_position_save_time.elapsed() >= SAVE_POSITION_INTERVAL {
-                self.archiver_handle
-                    .iter()
-                    .for_each(|archive| archive.record_archived_position(&mut self.replica));
+                if let Some(archive) = &self.archiver_handle {
+                    archive.record_archived_position(&mut self.replica);
+                }
                 self.replica.keep_note()?;
                 self.last_position_save_time = Instant::now();
             }
@@ -155,11 +156,8 @@ impl ReplicaUpdateLoop {
 
     fn offer_replica_to_archiver(&self) {
         if let Some(archive) = &self.archiver_handle {
-            archive.queue_replica_file(
-                &self.replica,
-                self.last_source_provenance.as_ref(),
-                self.last_up_to_date_at,
-            );
+            let provenance = self.last_source_provenance.as_ref();
+            archive.queue_replica_file(&self.replica, provenance, self.last_up_to_date_at);
         }
     }
 
@@ -191,8 +189,8 @@ impl ReplicaUpdateLoop {
         current: UpToDateAt,
     ) {
         // A source that was rolled back is behind the replica, so the replica is not known to be current.
-        let was_ahead =
-            std::mem::replace(&mut self.is_ahead_of_source, report.way == UpdateMethod::Ahead);
+        let was_ahead = self.is_ahead_of_source;
+        self.is_ahead_of_source = report.way == UpdateMethod::Ahead;
         if self.is_ahead_of_source {
             self.lag_metrics.record_source_lost();
             if !was_ahead {
@@ -210,16 +208,12 @@ impl ReplicaUpdateLoop {
             );
         }
         // After the first round, appended transactions are not reported one by one.
-        let is_news =
-            !matches!(report.way, UpdateMethod::InStep | UpdateMethod::Appended) || was_ahead;
-        if is_news
-            || report.cut.is_some()
-            || self.reconnect_backoff.is_some()
-            || self.last_up_to_date_at.is_none()
-        {
+        let is_routine = matches!(report.way, UpdateMethod::InStep | UpdateMethod::Appended);
+        let is_first = self.last_up_to_date_at.is_none();
+        let was_lost = self.reconnect_backoff.is_some();
+        if is_first || !is_routine || was_ahead || was_lost || report.cut.is_some() {
             print_round(&self.args, report, provenance.as_ref(), current.instant.elapsed());
         }
-        let is_first = self.last_up_to_date_at.is_none();
         self.last_source_provenance = provenance;
         self.last_up_to_date_at = Some(current);
         self.reconnect_backoff = None;
@@ -231,16 +225,15 @@ impl ReplicaUpdateLoop {
 
     fn on_source_lost(&mut self, why: &str) {
         self.lag_metrics.record_source_lost();
-        if self.reconnect_backoff.is_none() {
+        let is_new_loss = self.reconnect_backoff.is_none();
+        if is_new_loss {
             errln!("packmaster replicate: {why}; retrying until the source answers");
         }
         // The round may have made some progress. If loading fails, the next round reports the error.
         if self.archiver_handle.is_some() && self.replica.load().is_ok() {
             self.offer_replica_to_archiver();
         }
-        if self.reconnect_backoff.is_none()
-            && let Some(archive) = &self.archiver_handle
-        {
+        if is_new_loss && let Some(archive) = &self.archiver_handle {
             archive.upload_queue.wake_archiver(ArchiverWakeReason::SourceLost);
         }
         self.disconnect_unless_cluster();
@@ -271,8 +264,7 @@ impl ReplicaUpdateLoop {
                 let budget = (now - last_step).min(SOURCE_POLL_INTERVAL_MAX).as_secs_f64()
                     * SCRUB_BYTES_PER_SECOND;
                 if self.replica.reread(source, budget as u64 + 1)? {
-                    let rest = (began.elapsed() * SCRUB_PAUSE_FACTOR_AND_MIN.0)
-                        .max(SCRUB_PAUSE_FACTOR_AND_MIN.1);
+                    let rest = (began.elapsed() * SCRUB_PAUSE_FACTOR).max(SCRUB_PAUSE_MIN);
                     ScrubState::Resting { until: now + rest }
                 } else {
                     ScrubState::Reading { began, last_step: now }

@@ -110,7 +110,8 @@ impl SharedLagMetrics {
             "replica_lag_seconds", "Seconds since the replica had everything that the source had"
                 => state.last_in_sync_time.map(|at| at.elapsed().as_secs_f64());
             "replica_bytes", "Bytes of the replica" => state.replica_file_bytes;
-            "replica_seq", "Seq of the replica's newest transaction" => state.newest_seq_and_time_us.map(|(seq, _)| seq);
+            "replica_seq", "Seq of the replica's newest transaction"
+                => state.newest_seq_and_time_us.map(|(seq, _)| seq);
             "replica_time_seconds", "When the newest transaction was committed, in seconds since 1970"
                 => state.newest_seq_and_time_us.map(|(_, time_us)| time_us as f64 / 1e6);
             "replica_transactions_total", "Transactions appended by this process" => state.appended_transaction_count;
@@ -118,7 +119,8 @@ impl SharedLagMetrics {
         }
         if let Some(archive) = &state.archive_metrics {
             metrics! { out;
-                "replica_archive_up", "1 if the last update of the archive has succeeded" => archive.last_update_succeeded;
+                "replica_archive_up", "1 if the last update of the archive has succeeded"
+                    => archive.last_update_succeeded;
                 "replica_archive_lag_seconds", "Seconds since the archive had everything that the replica had"
                     => archive.last_in_sync_time.elapsed().as_secs_f64();
                 "replica_archive_interval_seconds", "Seconds between two updates of the archive"

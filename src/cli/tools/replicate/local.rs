@@ -58,8 +58,8 @@ impl LocalFileSource {
         loop {
             match File::open(&self.path) {
                 Err(error) if error.kind() == ErrorKind::NotFound && Instant::now() < until => {
-                    let is_packing =
-                        self.paths_from_before_packs().iter().any(|path| path.exists());
+                    let older = self.paths_from_before_packs();
+                    let is_packing = older.iter().any(|path| path.exists());
                     if !is_packing {
                         return Err(source_error_from_io(&self.path, &error));
                     }
@@ -147,9 +147,8 @@ impl Source for LocalFileSource {
     }
 
     fn wait(&mut self, within: Duration) -> Result<()> {
-        self.change_watcher
-            .get_or_insert_with(|| FileChangeWatcher::watch(&self.path))
-            .wait_for_change(within);
+        let watch = || FileChangeWatcher::watch(&self.path);
+        self.change_watcher.get_or_insert_with(watch).wait_for_change(within);
         Ok(())
     }
 }

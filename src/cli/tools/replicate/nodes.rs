@@ -41,7 +41,7 @@ pub struct ClusterSource {
     /// For this long after a given node has listed its files, no other address is tried.
     given_nodes_wait_max: Duration,
     last_given_node_listing_time: Option<Instant>,
-    connected_node: Option<ConnectedSourceNode>,
+    connected_node: Option<SourceNode>,
     last_listing_provenance: Option<Provenance>,
 }
 
@@ -57,31 +57,24 @@ pub struct NoSourceNodeError {
 }
 
 /// The node that currently acts as the source, and the connection to it.
-struct ConnectedSourceNode {
+struct SourceNode {
     address: String,
     remote: RemoteSource,
     /// For a node of version 0.2.0: connections to the other members.
     others: old_version::MemberConnections,
 }
 
-struct SourceNodeListing {
+struct NodeListing {
     files: Vec<FileOffer>,
     provenance: Provenance,
 }
 
+type ListedNode = (SourceNode, NodeListing);
+
 impl ClusterSource {
     /// With `allow_stale`, the node with the most data is used if no node can confirm its files with a majority.
-    pub fn new(
-        addresses: Vec<String>,
-        credentials: Credentials,
-        allow_stale: bool,
-    ) -> ClusterSource {
-        ClusterSource {
-            given_addresses: addresses,
-            credentials,
-            allow_stale,
-            ..ClusterSource::default()
-        }
+    pub fn new(given_addresses: Vec<String>, credentials: Credentials, allow_stale: bool) -> Self {
+        ClusterSource { given_addresses, credentials, allow_stale, ..ClusterSource::default() }
     }
 
     /// Tries learned addresses only when the given nodes have offered nothing for this long. They were chosen for a
@@ -117,8 +110,8 @@ impl ClusterSource {
         self.given_addresses.len().max(self.discovered_addresses.len())
     }
 
-    fn adopt_listing(&mut self, listing: SourceNodeListing) -> Vec<FileOffer> {
-        let SourceNodeListing { files, provenance } = listing;
+    fn adopt_listing(&mut self, listing: NodeListing) -> Vec<FileOffer> {
+        let NodeListing { files, provenance } = listing;
         if let (Some(origin), Some(node)) = (provenance.origin, &self.connected_node) {
             let peers = usable_addresses(&node.address, provenance.peers.iter());
             // Keep the loopback addresses learned from another node if this one, reached by its public address, adds
@@ -128,11 +121,8 @@ impl ClusterSource {
                 self.discovered_addresses = peers;
             }
         }
-        if self
-            .connected_node
-            .as_ref()
-            .is_some_and(|node| self.given_addresses.contains(&node.address))
-        {
+        let node = self.connected_node.as_ref();
+        if node.is_some_and(|node| self.given_addresses.contains(&node.address)) {
             self.last_given_node_listing_time = Some(Instant::now());
         }
         self.last_listing_provenance = Some(provenance);
@@ -140,9 +130,7 @@ impl ClusterSource {
     }
 
     /// Asks one node after the other, until one lists usable files.
-    fn find_usable_node(
-        &mut self,
-    ) -> Result<(ConnectedSourceNode, SourceNodeListing), NoSourceNodeError> {
+    fn find_usable_node(&mut self) -> Result<ListedNode, NoSourceNodeError> {
         let mut no_node = NoSourceNodeError::default();
         let mut tried = Vec::new();
         let mut met = BTreeSet::new();
@@ -151,7 +139,7 @@ impl ClusterSource {
         let mut has_met_own = false;
         while let Some(address) = self.next_untried_address(&tried) {
             tried.push(address.clone());
-            let mut node = match ConnectedSourceNode::connect(&address, &self.credentials) {
+            let mut node = match SourceNode::connect(&address, &self.credentials) {
                 Ok(node) => node,
                 Err(error) => {
                     no_node.was_access_refused |= self.given_addresses.contains(&address)
@@ -160,7 +148,7 @@ impl ClusterSource {
                     continue;
                 }
             };
-            let hello = node.remote.received_hello();
+            let hello = &node.remote.received_hello;
             // One node may have several addresses.
             if !met.insert((hello.node, hello.boot)) {
                 continue;
@@ -168,7 +156,7 @@ impl ClusterSource {
             self.learn_members_from_hello(&address, hello);
             has_met_own |= self.cluster_origin.is_some() && origin_of(hello) == self.cluster_origin;
             let listed = node.list(&self.credentials, false);
-            no_node.was_any_node_reached |= !node.remote.was_refused_for_role();
+            no_node.was_any_node_reached |= !node.remote.was_refused_for_role;
             match listed {
                 Ok(listing) if self.is_from_same_cluster(&listing) => return Ok((node, listing)),
                 Ok(listing) => {
@@ -177,7 +165,7 @@ impl ClusterSource {
                         other_database.get_or_insert((node, listing));
                     }
                 }
-                Err(error) if node.remote.was_refused_for_role() => {
+                Err(error) if node.remote.was_refused_for_role => {
                     no_node.was_access_refused = true;
                     no_node.failure_messages.push(error.to_string());
                     // All nodes refuse a certificate with the same sentence.
@@ -193,21 +181,20 @@ impl ClusterSource {
             // The cluster was replaced, as by a restore. The caller compares its copy with the new one.
             Some(found) if !has_met_own => Ok(found),
             _ if self.allow_stale && !unconfirmed.is_empty() => {
-                self.find_node_with_most_data(&unconfirmed)
+                self.find_fullest_node(&unconfirmed)
             }
             _ => Err(no_node),
         }
     }
 
     fn next_untried_address(&self, tried: &[String]) -> Option<String> {
-        let waits = self
-            .last_given_node_listing_time
-            .is_some_and(|listed| listed.elapsed() < self.given_nodes_wait_max);
+        let last_listing = self.last_given_node_listing_time;
+        let waits = last_listing.is_some_and(|listed| listed.elapsed() < self.given_nodes_wait_max);
         let learned = if waits { &[][..] } else { &self.discovered_addresses };
         let untried = self.given_addresses.iter().chain(learned).filter(|at| !tried.contains(at));
-        untried
-            .min_by_key(|at| self.failed_addresses.iter().position(|failed| failed == *at))
-            .cloned()
+        let failure_rank =
+            |at: &&String| self.failed_addresses.iter().position(|failed| failed == *at);
+        untried.min_by_key(failure_rank).cloned()
     }
 
     /// Learns the members from the first hello with an origin. A node that cannot list its files still knows its peers.
@@ -222,20 +209,16 @@ impl ClusterSource {
         }
     }
 
-    fn is_from_same_cluster(&self, listing: &SourceNodeListing) -> bool {
+    fn is_from_same_cluster(&self, listing: &NodeListing) -> bool {
         self.cluster_origin.is_none() || listing.provenance.origin == self.cluster_origin
     }
 
     /// The node with the most data, and all its files. A node whose file could not be read ranks last.
-    fn find_node_with_most_data(
-        &self,
-        addresses: &[String],
-    ) -> Result<(ConnectedSourceNode, SourceNodeListing), NoSourceNodeError> {
-        let mut no_node =
-            NoSourceNodeError { was_any_node_reached: true, ..NoSourceNodeError::default() };
+    fn find_fullest_node(&self, addresses: &[String]) -> Result<ListedNode, NoSourceNodeError> {
+        let mut no_node = NoSourceNodeError { was_any_node_reached: true, ..Default::default() };
         let mut found = Vec::new();
         for address in addresses {
-            let connected = ConnectedSourceNode::connect(address, &self.credentials);
+            let connected = SourceNode::connect(address, &self.credentials);
             let listed = connected.and_then(|mut node| {
                 let listing = node.list(&self.credentials, true)?;
                 let newest = &listing.files[0];
@@ -272,18 +255,18 @@ impl ClusterSource {
     }
 }
 
-impl ConnectedSourceNode {
-    fn connect(address: &str, credentials: &Credentials) -> Result<ConnectedSourceNode> {
+impl SourceNode {
+    fn connect(address: &str, credentials: &Credentials) -> Result<SourceNode> {
         let remote = RemoteSource::connect_to_node(address, credentials)?;
-        Ok(ConnectedSourceNode { address: address.to_owned(), remote, others: Default::default() })
+        Ok(SourceNode { address: address.to_owned(), remote, others: Default::default() })
     }
 
     /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
-    fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<SourceNodeListing> {
+    fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<NodeListing> {
         self.remote.set_allow_stale(allow_stale);
         let files = self.remote.files()?;
         let listing = match self.remote.provenance() {
-            Some(provenance) => SourceNodeListing { files, provenance },
+            Some(provenance) => NodeListing { files, provenance },
             None if allow_stale => old_version::list_unconfirmed_files(self)?,
             None => old_version::list_majority_confirmed_files(self, credentials)?,
         };
@@ -291,9 +274,8 @@ impl ConnectedSourceNode {
             return Err(self.remote.lost_error("has no file"));
         }
         if !listing.provenance.confirmed && !allow_stale {
-            return Err(self
-                .remote
-                .lost_error("no majority has confirmed that its file is current"));
+            let why = "no majority has confirmed that its file is current";
+            return Err(self.remote.lost_error(why));
         }
         Ok(listing)
     }

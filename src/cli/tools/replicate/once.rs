@@ -11,7 +11,7 @@ use packmaster_server::errln;
 use packmaster_server::system::lock;
 
 use super::archiving::Archiver;
-use super::tell::print_round;
+use super::report::print_round;
 use super::{
     Args, Failure, connect_to_source, open_archive_reader, source_archive_location,
     source_cluster_addresses,
@@ -52,10 +52,9 @@ pub(super) fn replicate_once(
     // A replica may be ahead of a plain file that merely lags. It is an error if a majority has confirmed the source,
     // which then cannot lag, or if there is an archive, which must not continue from a lagging source.
     if report.way == UpdateMethod::Ahead && (is_confirmed || archiver.is_some()) {
-        let why = format!(
-            "{} is older than the replica: it lacks the replica's last transactions",
-            args.source
-        );
+        let source = &args.source;
+        let why =
+            format!("{source} is older than the replica: it lacks the replica's last transactions");
         return Err(ReplicaError::Diverged(why).into());
     }
     print_round(args, &report, locked(&source).provenance().as_ref(), current.instant.elapsed());
@@ -72,19 +71,15 @@ fn copy_from_source(args: &Args, replica: &mut Replica) -> Result<(SharedSource,
                 .map_err(|why| ReplicaError::Refused(why.to_string()))?;
         }
     }
+    let needs_majority = source_cluster_addresses(args).is_some() && !args.allow_stale;
     let mut attempts = 1;
     loop {
         let round = replica.round(&source);
         let has_listed = locked(&source).provenance().is_some();
+        let may_retry = has_listed && attempts < SOURCE_NODE_ATTEMPTS_MAX;
         match round {
-            Err(ReplicaError::Source(SourceError::Lost(_)))
-                if has_listed && attempts < SOURCE_NODE_ATTEMPTS_MAX =>
-            {
-                attempts += 1;
-            }
-            Err(ReplicaError::Source(SourceError::Lost(why)))
-                if source_cluster_addresses(args).is_some() && !args.allow_stale =>
-            {
+            Err(ReplicaError::Source(SourceError::Lost(_))) if may_retry => attempts += 1,
+            Err(ReplicaError::Source(SourceError::Lost(why))) if needs_majority => {
                 return Err(report_no_majority(args, &why));
             }
             round => return Ok((source, round?)),
@@ -117,15 +112,14 @@ fn restore_from_archive(
             }
             Ok((reader, report))
         }
-        Err(RestoreError::Lacks { why, whole }) => Err(Failure::Advised {
-            why,
-            advice: refused_restore_advice(args, place, whole.as_deref()),
-        }),
+        Err(RestoreError::Lacks { why, whole }) => {
+            let advice = refused_restore_advice(args, place, whole.as_deref());
+            Err(Failure::Advised { why, advice })
+        }
         Err(RestoreError::Other(error)) => Err(error.into()),
     }
 }
 
-/// Advice on how to proceed after a restore was refused.
 fn refused_restore_advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
     let Some(whole) = whole else {
         let place = quoted(place);

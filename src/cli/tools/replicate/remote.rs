@@ -4,6 +4,7 @@
 //! time, so that distance does not slow the copy down.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::io::{Read, Write};
 use std::ops::Range;
 use std::process::{Child, Command, Stdio};
@@ -24,7 +25,8 @@ use packmaster_proto::admin::{
 use packmaster_proto::control::Hello;
 use packmaster_server::security::{Credentials, Stream};
 
-use crate::client::{self, GreetingError};
+use crate::client;
+use crate::client::GreetingError::{Failed, Starting, TurnedAway, Unreachable};
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
@@ -104,9 +106,10 @@ pub struct RemoteSource {
     transport: Transport,
     /// Name of the source in messages.
     display_name: String,
-    received_hello: Hello,
-    was_refused_for_role: bool,
-    count: u64,
+    pub(super) received_hello: Hello,
+    /// The node has refused the last request because of the user's role.
+    pub(super) was_refused_for_role: bool,
+    last_request_id: u64,
     /// Reads that are not answered yet: number of the request, offset and length.
     outstanding_reads: VecDeque<(u64, u64, u32)>,
     /// File and offset of the next byte to be received.
@@ -122,25 +125,16 @@ impl RemoteSource {
         let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
         let greeted = client::greet(address, Instant::now() + HELLO_TIMEOUT, credentials);
         let (stream, received_hello) = greeted.map_err(|why| match why {
-            GreetingError::Unreachable(why)
-            | GreetingError::Failed(why)
-            | GreetingError::Starting(why) => lost(why),
-            GreetingError::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
+            Unreachable(why) | Failed(why) | Starting(why) => lost(why),
+            TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
         })?;
-        Ok(RemoteSource {
-            received_hello,
-            ..RemoteSource::from_transport(Transport::Node(stream), address)
-        })
+        let source = RemoteSource::from_transport(Transport::Node(stream), address);
+        Ok(RemoteSource { received_hello, ..source })
     }
 
     /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to
     /// run on that host.
-    pub fn connect_by_ssh(
-        ssh: &str,
-        host: &str,
-        packmaster: &str,
-        file: &str,
-    ) -> Result<RemoteSource> {
+    pub fn connect_by_ssh(ssh: &str, host: &str, packmaster: &str, file: &str) -> Result<Self> {
         let mut words = split_ssh_command(ssh)?.into_iter();
         let program = words.next().unwrap_or_else(|| "ssh".to_owned());
         let mut command = Command::new(&program);
@@ -153,11 +147,11 @@ impl RemoteSource {
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let child = child
             .map_err(|error| SourceError::Refused(format!("cannot run {program}: {error}")))?;
-        let mut line = Transport::Ssh(child);
-        if let Err(why) = client::exchange_hellos(&mut line) {
-            return Err(explain_missing_hello(&mut line, host, packmaster, &why.to_string()));
+        let mut transport = Transport::Ssh(child);
+        if let Err(why) = client::exchange_hellos(&mut transport) {
+            return Err(explain_missing_hello(&mut transport, host, packmaster, &why.to_string()));
         }
-        Ok(RemoteSource::from_transport(line, host))
+        Ok(RemoteSource::from_transport(transport, host))
     }
 
     fn from_transport(transport: Transport, name: &str) -> RemoteSource {
@@ -166,7 +160,7 @@ impl RemoteSource {
             display_name: name.to_owned(),
             received_hello: Hello::default(),
             was_refused_for_role: false,
-            count: 0,
+            last_request_id: 0,
             outstanding_reads: VecDeque::new(),
             next_file_and_offset: (0, 0),
             unread_bytes: Bytes::new(),
@@ -180,42 +174,31 @@ impl RemoteSource {
         self.allow_stale = allow;
     }
 
-    pub(super) fn received_hello(&self) -> &Hello {
-        &self.received_hello
-    }
-
-    /// Whether the node has refused the last request because of the user's role.
-    pub(super) fn was_refused_for_role(&self) -> bool {
-        self.was_refused_for_role
-    }
-
     /// The cluster as the node sees it.
     pub(super) fn fetch_cluster_status(&mut self) -> Result<Status> {
         let reply = self.request_and_wait(Verb::Status(Default::default()))?;
         packmaster_server::telemetry::parse_status(&reply.json)
-            .map_err(|error| self.lost_error(&format!("cannot read its status ({error})")))
+            .map_err(|error| self.lost_error(format!("cannot read its status ({error})")))
     }
 
-    pub(super) fn lost_error(&self, why: &str) -> SourceError {
+    pub(super) fn lost_error(&self, why: impl Display) -> SourceError {
         SourceError::Lost(format!("{}: {why}", self.display_name))
     }
 
     fn send(&mut self, verb: Verb) -> Result<u64> {
-        self.count += 1;
-        let request = AdminRequest { id: self.count, verb: Some(verb), ..Default::default() };
-        client::send(&mut self.transport, &request)
-            .map_err(|why| self.lost_error(&why.to_string()))?;
-        Ok(self.count)
+        self.last_request_id += 1;
+        let id = self.last_request_id;
+        let request = AdminRequest { id, verb: Some(verb), ..Default::default() };
+        client::send(&mut self.transport, &request).map_err(|why| self.lost_error(why))?;
+        Ok(id)
     }
 
     fn receive_reply(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply> {
         if let Transport::Node(stream) = &self.transport {
-            stream
-                .set_read_timeout(silence_max)
-                .map_err(|error| self.lost_error(&error.to_string()))?;
+            stream.set_read_timeout(silence_max).map_err(|error| self.lost_error(error))?;
         }
-        let reply: AdminReply = client::receive(&mut self.transport)
-            .map_err(|why| self.lost_error(&why.to_string()))?;
+        let reply: AdminReply =
+            client::receive(&mut self.transport).map_err(|why| self.lost_error(why))?;
         if reply.id != id {
             return Err(self.lost_error("answered a different request"));
         }
@@ -285,12 +268,12 @@ fn quote_remote_path(path: &str) -> String {
 }
 
 fn explain_missing_hello(
-    line: &mut Transport,
+    ssh: &mut Transport,
     host: &str,
     packmaster: &str,
     why: &str,
 ) -> SourceError {
-    let status = match line {
+    let status = match ssh {
         Transport::Ssh(child) => wait_for_exit_code(child, SSH_EXIT_TIMEOUT),
         Transport::Node(_) => None,
     };
@@ -333,11 +316,8 @@ impl Source for RemoteSource {
         while !buf.is_empty() {
             if self.unread_bytes.is_empty() {
                 // An earlier answer was shorter than requested, so the next outstanding read would leave a gap.
-                if self
-                    .outstanding_reads
-                    .front()
-                    .is_some_and(|(_, offset, _)| *offset != self.next_file_and_offset.1)
-                {
+                let next_read = self.outstanding_reads.front();
+                if next_read.is_some_and(|(_, offset, _)| *offset != self.next_file_and_offset.1) {
                     self.discard_outstanding_reads()?;
                 }
                 self.send_read_ahead_requests(upto)?;

@@ -46,7 +46,7 @@ fn serve_file_requests(
     output.flush()?;
     while let Some(request) = client::receive_frame_or_eof::<AdminRequest>(&mut input)? {
         let id = request.id;
-        let reply = answer_file_request(source, request).unwrap_or_else(|error| match error {
+        let reply = reply_to(source, request).unwrap_or_else(|error| match error {
             SourceError::Refused(why) => refusal(id, why),
             SourceError::Lost(why) => {
                 AdminReply { outcome: Outcome::Elsewhere.into(), ..refusal(id, why) }
@@ -58,10 +58,7 @@ fn serve_file_requests(
     Ok(())
 }
 
-fn answer_file_request(
-    source: &mut dyn Source,
-    request: AdminRequest,
-) -> Result<AdminReply, SourceError> {
+fn reply_to(source: &mut dyn Source, request: AdminRequest) -> Result<AdminReply, SourceError> {
     let mut reply = AdminReply { id: request.id, ..AdminReply::default() };
     match request.verb {
         Some(Verb::ListFiles(_)) => {

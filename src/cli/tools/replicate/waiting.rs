@@ -33,10 +33,11 @@ struct SharedArchiveQueue {
 }
 
 /// The files in the queue, and any pending reason to wake the writer.
+#[derive(Default)]
 struct ArchiveQueueState {
     /// The old files that wait, oldest first.
     replaced_files: VecDeque<RetiredFile>,
-    last_replaced_file_number: u64,
+    last_queue_number: u64,
     current_file_upload: Option<ArchiveUpdateRequest>,
     wake_reason: Option<ArchiverWakeReason>,
 }
@@ -81,26 +82,17 @@ impl ArchiveQueue {
         let mut left = Vec::new();
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
-            if let Some(number) = name.strip_prefix(&prefix).and_then(|number| number.parse().ok())
-            {
-                let file = PosixDisk::read_only(dir).open(&name)?;
-                let open_file =
-                    ReplicaFile { end: file.len()?, file, origin: None, copy: 0, archived: None };
-                left.push(RetiredFile {
-                    queue_number: number,
-                    open_file,
-                    link: Some(dir.join(name)),
-                });
-            }
+            let number = name.strip_prefix(&prefix).and_then(|number| number.parse().ok());
+            let Some(queue_number) = number else { continue };
+            let file = PosixDisk::read_only(dir).open(&name)?;
+            let open_file =
+                ReplicaFile { end: file.len()?, file, origin: None, copy: 0, archived: None };
+            left.push(RetiredFile { queue_number, open_file, link: Some(dir.join(name)) });
         }
         left.sort_by_key(|retired| retired.queue_number);
-        let last_replaced_file_number = left.last().map_or(0, |last| last.queue_number);
-        let state = ArchiveQueueState {
-            replaced_files: left.into(),
-            last_replaced_file_number,
-            current_file_upload: None,
-            wake_reason: None,
-        };
+        let last_queue_number = left.last().map_or(0, |last| last.queue_number);
+        let replaced_files = left.into();
+        let state = ArchiveQueueState { replaced_files, last_queue_number, ..Default::default() };
         let replica = replica.to_owned();
         let shared =
             SharedArchiveQueue { replica, state: Mutex::new(state), wake_condvar: Condvar::new() };
@@ -121,13 +113,10 @@ impl ArchiveQueue {
             );
             oldest.remove_hard_link();
         }
-        state.last_replaced_file_number += 1;
-        let link = with_suffix(
-            &self.0.replica,
-            &format!(".unarchived-{}", state.last_replaced_file_number),
-        );
+        state.last_queue_number += 1;
+        let queue_number = state.last_queue_number;
+        let link = with_suffix(&self.0.replica, &format!(".unarchived-{queue_number}"));
         let link = fs::hard_link(&self.0.replica, &link).ok().map(|()| link);
-        let queue_number = state.last_replaced_file_number;
         state.replaced_files.push_back(RetiredFile { queue_number, open_file, link });
         state.current_file_upload = None;
     }
@@ -136,10 +125,8 @@ impl ArchiveQueue {
     pub fn set_current_file(&self, update: ArchiveUpdateRequest) {
         let mut state = lock(&self.0.state);
         // Unlink the files of another copy: a later run could not tell that their history is not the replica's.
-        let replaced = state
-            .replaced_files
-            .iter_mut()
-            .filter(|retired| retired.open_file.copy != update.replica.copy);
+        let queued = state.replaced_files.iter_mut();
+        let replaced = queued.filter(|retired| retired.open_file.copy != update.replica.copy);
         replaced.for_each(RetiredFile::remove_hard_link);
         let previous = state.current_file_upload.replace(update);
         if previous.is_none() {
@@ -158,10 +145,8 @@ impl ArchiveQueue {
     pub fn wait_for_wake_up(&self, until: Instant) -> Option<ArchiverWakeReason> {
         let left = until.saturating_duration_since(Instant::now());
         let state = lock(&self.0.state);
-        let waited = self
-            .0
-            .wake_condvar
-            .wait_timeout_while(state, left, |state| state.wake_reason.is_none());
+        let should_sleep = |state: &mut ArchiveQueueState| state.wake_reason.is_none();
+        let waited = self.0.wake_condvar.wait_timeout_while(state, left, should_sleep);
         waited.unwrap_or_else(PoisonError::into_inner).0.wake_reason.take()
     }
 
@@ -174,13 +159,10 @@ impl ArchiveQueue {
         };
         let is_file_replaced =
             present.as_ref().is_some_and(|present| present.replica.copy != open_file.copy);
+        let cluster = present.and_then(|present| present.cluster);
         let update = ArchiveUpdateRequest {
             replica: open_file.clone(),
-            cluster: if is_file_replaced {
-                None
-            } else {
-                present.and_then(|present| present.cluster)
-            },
+            cluster: if is_file_replaced { None } else { cluster },
             rollback_epoch: None,
             up_to_date_at: None,
             allows_new_timeline: false,

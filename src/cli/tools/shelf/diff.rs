@@ -84,14 +84,13 @@ fn for_each_changed_object(
     oids.sort_unstable();
     oids.dedup();
     for oid in oids {
-        match (old.record(oid)?, new.record(oid)?) {
-            (None, Some(after)) => on_change(oid, ObjectChangeKind::Added, class_name(after)?)?,
-            (Some(before), None) => on_change(oid, ObjectChangeKind::Gone, class_name(before)?)?,
-            (Some(before), Some(after)) if before != after => {
-                on_change(oid, ObjectChangeKind::Changed, class_name(after)?)?
-            }
-            _ => {}
-        }
+        let (change, record) = match (old.record(oid)?, new.record(oid)?) {
+            (None, Some(after)) => (ObjectChangeKind::Added, after),
+            (Some(before), None) => (ObjectChangeKind::Gone, before),
+            (Some(before), Some(after)) if before != after => (ObjectChangeKind::Changed, after),
+            _ => continue,
+        };
+        on_change(oid, change, class_name(record)?)?;
     }
     Ok(())
 }

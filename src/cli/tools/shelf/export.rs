@@ -51,15 +51,12 @@ pub fn export(args: &Args) -> Result<()> {
 /// Packs `from` into a new plain file. The file gets its name when it is complete and durable.
 pub fn write(from: &Arc<dyn DiskFile>, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let reading = DiskWithExtraFile { disk, name: SOURCE_PLACEHOLDER_NAME, file: from.clone() };
-    build_and_rename(
-        BuildBaseJob::plain(SOURCE_PLACEHOLDER_NAME.to_owned(), part(name)),
-        &reading,
-        name,
-    )
+    let build = BuildBaseJob::plain(SOURCE_PLACEHOLDER_NAME.to_owned(), part_name(name));
+    build_and_rename(build, &reading, name)
 }
 
 /// Name of a new file until it is complete.
-pub(super) fn part(name: &str) -> String {
+pub(super) fn part_name(name: &str) -> String {
     format!("{name}.part")
 }
 
@@ -69,7 +66,7 @@ pub(super) fn build_and_rename(
     disk: &dyn Disk,
     name: &str,
 ) -> Result<FinishedBase> {
-    let part = part(name);
+    let part = part_name(name);
     let built = run(build, disk).inspect_err(|_| {
         // The partial file is useless. If it cannot be removed, the next run replaces it.
         let _ = disk.remove(&part);

@@ -23,7 +23,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::{errln, outln};
 use roaring::RoaringTreemap;
 
-use super::export::{build_and_rename, part};
+use super::export::{build_and_rename, part_name};
 use crate::client::durus::{DurusClient, LoadResponse};
 use crate::tools::destination::check_new_file;
 use crate::tools::split_dir_and_name;
@@ -60,9 +60,9 @@ pub fn import(args: &Args) -> Result<()> {
 /// Creates a plain file with the objects of `source`. The file gets its name when it is complete and durable.
 pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let loose = format!("{name}.loose");
-    let built = copy_source_to_staging_file(source, disk, &loose).and_then(|()| {
-        build_and_rename(BuildBaseJob::plain(loose.clone(), part(name)), disk, name)
-    });
+    let build =
+        |()| build_and_rename(BuildBaseJob::plain(loose.clone(), part_name(name)), disk, name);
+    let built = copy_source_to_staging_file(source, disk, &loose).and_then(build);
     match disk.remove(&loose) {
         Err(error) if built.is_ok() => Err(error.into()),
         _ => built,
@@ -203,10 +203,9 @@ impl ImportStagingFile {
         self.pending_transaction.extend_from_slice(&oid.to_be_bytes());
         self.pending_transaction.extend_from_slice(record);
         if self.pending_transaction.len() >= STAGING_TRANSACTION_BYTES {
-            self.write_pending_transaction()
-        } else {
-            Ok(())
+            self.write_pending_transaction()?;
         }
+        Ok(())
     }
 
     fn write_pending_transaction(&mut self) -> Result<()> {

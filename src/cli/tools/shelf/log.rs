@@ -75,7 +75,7 @@ impl Args {
 
 /// One transaction in the JSON output. Fields may be added, never changed.
 #[derive(Default, Serialize)]
-struct TransactionJsonRow {
+struct TransactionRow {
     /// Missing for transactions of stock Durus.
     #[serde(skip_serializing_if = "Option::is_none")]
     seq: Option<u64>,
@@ -96,13 +96,13 @@ struct TransactionJsonRow {
     generation: Option<u64>,
 }
 
-impl TransactionJsonRow {
-    fn from_chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> TransactionJsonRow {
+impl TransactionRow {
+    fn from_chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> TransactionRow {
         let generation = match meta.kind {
             TransactionKind::Seal(info) => Some(info.generation.0),
             _ => None,
         };
-        TransactionJsonRow {
+        TransactionRow {
             seq: Some(meta.seq.0),
             epoch: Some(meta.epoch.0),
             kind: meta.kind.to_string(),
@@ -115,7 +115,7 @@ impl TransactionJsonRow {
         }
     }
 
-    fn for_stock_transaction(offset: u64, bytes: u64, objects: usize) -> TransactionJsonRow {
+    fn for_stock_transaction(offset: u64, bytes: u64, objects: usize) -> TransactionRow {
         let kind = "plain".to_owned();
         Self { kind, objects: objects as u64, offset, bytes, ..Self::default() }
     }
@@ -129,9 +129,8 @@ impl TransactionJsonRow {
         };
         let objects = self.objects.to_string();
         let bytes = self.bytes.to_string();
-        let seq = number(self.seq);
-        let epoch = number(self.epoch);
-        [seq, epoch, kind, text(&self.time), objects, bytes, text(&self.chain)]
+        let time = text(&self.time);
+        [number(self.seq), number(self.epoch), kind, time, objects, bytes, text(&self.chain)]
     }
 }
 
@@ -142,25 +141,22 @@ pub fn list_transactions(args: &Args) -> Result<()> {
     let scanned = scan_at(&file, &PointInTime::default(), &progress_bar(), &mut |found| {
         let (row, meta, records) = match &found {
             ScanItem::Base { .. } => return,
-            ScanItem::Plain { offset, bytes, records } => (
-                TransactionJsonRow::for_stock_transaction(*offset, *bytes, records.len()),
-                None,
-                *records,
-            ),
+            ScanItem::Plain { offset, bytes, records } => {
+                let row = TransactionRow::for_stock_transaction(*offset, *bytes, records.len());
+                (row, None, *records)
+            }
             ScanItem::Seal { offset, meta, tip } => {
-                (TransactionJsonRow::from_chained(*offset, 0, meta, tip), Some(meta), &[][..])
+                (TransactionRow::from_chained(*offset, 0, meta, tip), Some(meta), &[][..])
             }
             ScanItem::Chained { offset, records, meta, tip, .. } => {
-                let row = TransactionJsonRow::from_chained(*offset, records.len(), meta, tip);
+                let row = TransactionRow::from_chained(*offset, records.len(), meta, tip);
                 (row, Some(meta), *records)
             }
         };
-        if !args.matches_time_filter(meta)
-            || !args.matches_object_filters(&file, row.offset, records)
-        {
-            return;
+        let is_in_period = args.matches_time_filter(meta);
+        if is_in_period && args.matches_object_filters(&file, row.offset, records) {
+            rows.push_back(row);
         }
-        rows.push_back(row);
         if rows.len() > limit {
             rows.pop_front();
         }
@@ -174,7 +170,7 @@ pub fn list_transactions(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn print_transaction_rows(rows: &VecDeque<TransactionJsonRow>, output: OutputFormat) -> Result<()> {
+fn print_transaction_rows(rows: &VecDeque<TransactionRow>, output: OutputFormat) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     match output {
         OutputFormat::Json => {
@@ -187,7 +183,7 @@ fn print_transaction_rows(rows: &VecDeque<TransactionJsonRow>, output: OutputFor
             let mut table = comfy_table::Table::new();
             table.load_preset(comfy_table::presets::NOTHING);
             table.set_header(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
-            table.add_rows(rows.iter().map(TransactionJsonRow::table_cells));
+            table.add_rows(rows.iter().map(TransactionRow::table_cells));
             writeln!(out, "{}", table.trim_fmt())?;
         }
     }
@@ -205,7 +201,7 @@ mod tests {
 
     #[test]
     fn rows_leave_out_what_stock_transactions_do_not_have() -> Result<()> {
-        let row = serde_json::to_string(&TransactionJsonRow::for_stock_transaction(40, 8, 0))?;
+        let row = serde_json::to_string(&TransactionRow::for_stock_transaction(40, 8, 0))?;
         assert_eq!(row, r#"{"kind":"plain","objects":0,"offset":40,"bytes":8}"#);
         assert_eq!(rfc3339(1_700_000_000_000_000).as_deref(), Some("2023-11-14T22:13:20Z"));
         Ok(())

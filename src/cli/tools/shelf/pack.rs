@@ -1,6 +1,6 @@
 //! `packmaster shelf pack`: removes objects that the root does not reach, in a file that no server uses.
 //!
-//! It uses the same build as a new generation (`pack::Build`), with no commits beside it. So up to the end of the
+//! It uses the same build as a new generation (`BuildBaseJob`), with no commits beside it. So up to the end of the
 //! offset map the new file is byte for byte what stock Durus 4.3 would write; then follows a seal. A second thread
 //! writes the new file while the first one reads on. A single rename replaces the old file: after a crash, the name
 //! belongs to the complete old or the complete new file.

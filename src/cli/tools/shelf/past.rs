@@ -58,7 +58,7 @@ impl PointInTime {
     }
 
     /// Fails unless a scan of `file` has `reached` exactly the state of this point in time.
-    pub fn check_scan_reached_it(&self, file: &Path, reached: &ScanResumePoint) -> Result<()> {
+    pub fn check_reached_in_file(&self, file: &Path, reached: &ScanResumePoint) -> Result<()> {
         let Some(moment) = self.moment() else { return Ok(()) };
         if reached.sealed.is_none() {
             bail!("{}", explain_unavailable_state(file)?);
@@ -78,11 +78,9 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanResumePoint) -> Result
             bail!("ends with seq {seq}, and has no seq {wanted}")
         }
         // The seal of a first generation has no time, so every time seems to be after it.
-        Moment::Time(_) if reached.time_us == 0 => {
-            bail!(
-                "has no transaction at or before that time: --at-seq {seq} selects its first state"
-            )
-        }
+        Moment::Time(_) if reached.time_us == 0 => bail!(
+            "has no transaction at or before that time: --at-seq {seq} selects its first state"
+        ),
         _ if reached.foreign.is_some() => bail!(
             "continues after seq {seq} with transactions of stock Durus, which have neither seqs nor times: give an \
              earlier point in time, or none"
@@ -94,7 +92,7 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanResumePoint) -> Result
 /// Reads the objects of a file as of the point in time `at`.
 pub fn open_objects_as_of(file: &Path, at: &PointInTime) -> Result<ObjectLocations> {
     let objects = scan_objects(open_read_only(file)?, at.moment())?;
-    at.check_scan_reached_it(file, objects.reached())?;
+    at.check_reached_in_file(file, objects.reached())?;
     Ok(objects)
 }
 
@@ -117,15 +115,15 @@ pub(crate) fn scan_objects(
 fn explain_unavailable_state(file: &Path) -> Result<String> {
     let now = open_objects_as_of(file, &PointInTime::default())?;
     let name = file.display();
-    let Some((seal, _)) = now.reached().sealed else {
-        return Ok(format!(
-            "{name} is a plain Durus file without times: it can only be shown as it is now"
-        ));
-    };
-    Ok(format!(
-        "{name} begins with seq {}: earlier states are in the file of the previous generation, if that is kept",
-        seal.cut
-    ))
+    Ok(match now.reached().sealed {
+        Some((seal, _)) => format!(
+            "{name} begins with seq {}: earlier states are in the file of the previous generation, if that is kept",
+            seal.cut
+        ),
+        None => {
+            format!("{name} is a plain Durus file without times: it can only be shown as it is now")
+        }
+    })
 }
 
 /// Describes the state that was read: "seq 12 of 2026-12-19T14:00:00Z", or the part of that which is known.

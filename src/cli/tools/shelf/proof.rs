@@ -84,7 +84,7 @@ pub fn verify_hashes_in_parallel(
     let cores = thread::available_parallelism().map_or(2, NonZero::get);
     let (end, mut bad) = thread::scope(|scope| {
         let mut threads = vec![scope.spawn(move || verify_seal_hashes(file, &of_seals, bar))];
-        threads.extend((1..cores.max(2)).map(|_| scope.spawn(|| prove_runs(file, &of_runs, bar))));
+        threads.extend((1..cores.max(2)).map(|_| scope.spawn(|| verify_runs(file, &of_runs, bar))));
         let end = scan_and_distribute_work(&mut scan, ends_in_chain, &seals, &runs, visit);
         drop((seals, runs));
         let mut bad = Vec::new();
@@ -137,14 +137,13 @@ fn scan_and_distribute_work(
         if scan.sealed().is_none() && ends_in_chain {
             let _ = seals.send(SealHasherMessage::Offset(scan.position().0));
         }
-        match progress {
-            Ok(ScanStepResult::More) => {}
-            Ok(ScanStepResult::Stopped) => unreachable!("it was not told to stop"),
-            Ok(ScanStepResult::End(end)) => {
+        match progress? {
+            ScanStepResult::More => {}
+            ScanStepResult::Stopped => unreachable!("it was not told to stop"),
+            ScanStepResult::End(end) => {
                 hand_out(&mut run, &last);
                 return Ok(end);
             }
-            Err(error) => return Err(error.into()),
         }
     }
 }
@@ -179,7 +178,7 @@ fn verify_seal_hashes(
     Ok(bad)
 }
 
-fn prove_runs(
+fn verify_runs(
     file: &Arc<dyn DiskFile>,
     runs: &Mutex<Receiver<TransactionRun>>,
     bar: &ProgressBar,
@@ -187,19 +186,17 @@ fn prove_runs(
     let mut bad = Vec::new();
     loop {
         let next = lock(runs).recv();
-        let Ok(TransactionRun { range, preceding_chain: mut before }) = next else {
-            return Ok(bad);
-        };
+        let Ok(TransactionRun { range, mut preceding_chain }) = next else { return Ok(bad) };
         let mut bytes = vec![0; (range.end - range.start) as usize];
         file.read_at(range.start, &mut bytes)?;
         let mut offset = range.start;
         for transaction in split_transactions(&bytes) {
             let chain = transaction.ok().and_then(|tx| Some((tx, Chain(*tx.last_chunk()?))));
             let Some((tx, chain)) = chain else { break };
-            if check_chain(&before, tx, &chain).is_err() {
+            if check_chain(&preceding_chain, tx, &chain).is_err() {
                 bad.push(HashMismatch::Transaction { offset });
             }
-            before = chain;
+            preceding_chain = chain;
             offset += tx.len() as u64;
         }
         bar.inc(bytes.len() as u64);

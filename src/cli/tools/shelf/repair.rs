@@ -83,15 +83,15 @@ fn reconstruct_set_aside_file(
     path: &str,
 ) -> Result<()> {
     let piece = &kept.pieces[0].name;
-    let merged =
-        reconstruct::from_copies(disk, kept, std::slice::from_ref(copy)).with_context(|| {
-            format!("reconstruct {path} with {piece}, where the node has kept its damaged part")
-        })?;
+    let merged = reconstruct::from_copies(disk, kept, std::slice::from_ref(copy));
+    let merged = merged.with_context(|| {
+        format!("reconstruct {path} with {piece}, where the node has kept its damaged part")
+    })?;
     match merged {
         MergeOutcome::Whole(restored) => {
+            let seq = restored.tip.seq;
             outln!(
-                "{path}: reconstructed up to seq {} with {piece}; the node uses the result when it starts",
-                restored.tip.seq
+                "{path}: reconstructed up to seq {seq} with {piece}; the node uses the result when it starts"
             );
             Ok(())
         }

@@ -14,7 +14,7 @@ use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::OutputFormat;
-use super::export::part;
+use super::export::part_name;
 use crate::tools::destination::check_new_file;
 use crate::tools::split_dir_and_name;
 
@@ -43,11 +43,12 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
     let disk = PosixDisk::read_only(dir);
     let current = disk.read_link(CURRENT)?;
     let is_of_node = current.is_some_and(|target| name == CURRENT || name == target);
-    let plan = SalvagedFileContent::from_damaged_file(if is_of_node {
+    let reader = if is_of_node {
         DamagedFileReader::open_node_data(&disk)?
     } else {
         DamagedFileReader::open_file(&disk, name)?
-    })?;
+    };
+    let plan = SalvagedFileContent::from_damaged_file(reader)?;
     let report = plan.report(usize::MAX)?;
     let quote = |path: &Path| quoted(&path.to_string_lossy());
     let mut command = format!("packmaster shelf salvage {} {}", quote(&args.file), quote(&dest));
@@ -82,9 +83,9 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
         OutputFormat::Json => writeln!(EscapingWriter(io::stdout().lock()), "{json:#}")?,
     }
     if writes && !is_accepted {
+        let loss = &report.accept_loss;
         bail!(
-            "nothing was written, because the loss is {}. To accept that loss, run: {command}",
-            report.accept_loss
+            "nothing was written, because the loss is {loss}. To accept that loss, run: {command}"
         );
     }
     Ok(())
@@ -94,7 +95,7 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
 fn write_salvaged_file(plan: &SalvagedFileContent, dest: &Path) -> Result<()> {
     let (dir, name) = split_dir_and_name(dest)?;
     let disk = PosixDisk::new(dir).for_copies();
-    plan.write(&disk, &part(name), Generation(plan.source_generation() + 1))?;
-    disk.rename(&part(name), name)?;
+    plan.write(&disk, &part_name(name), Generation(plan.source_generation() + 1))?;
+    disk.rename(&part_name(name), name)?;
     Ok(disk.sync_dir()?)
 }

@@ -49,11 +49,8 @@ struct ServerState {
 pub fn serve_file_read_only(args: &Args) -> Result<()> {
     let listener = TcpListener::bind(&args.listen)
         .with_context(|| format!("cannot listen on {}", args.listen))?;
-    announce_and_serve(
-        &listener,
-        past::open_objects_as_of(&args.file, &args.at)?,
-        &args.file.display().to_string(),
-    )
+    let objects = past::open_objects_as_of(&args.file, &args.at)?;
+    announce_and_serve(&listener, objects, &args.file.display().to_string())
 }
 
 /// Reports what is served and where, and serves it until the process exits.
@@ -71,8 +68,8 @@ pub fn announce_and_serve(
 fn accept_clients(listener: &TcpListener, objects: ObjectLocations) -> Result<()> {
     let next_oid = objects.oids().last().map_or(0, |oid| oid.0 + 1).into();
     let has_refused = AtomicBool::new(false);
-    let served =
-        Arc::new(ServerState { object_locations: Mutex::new(objects), next_oid, has_refused });
+    let object_locations = Mutex::new(objects);
+    let served = Arc::new(ServerState { object_locations, next_oid, has_refused });
     loop {
         let (stream, from) = listener.accept().context("accept a client")?;
         let served = served.clone();

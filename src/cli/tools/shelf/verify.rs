@@ -1,7 +1,6 @@
 //! `packmaster shelf verify`: reports the state of a file, where it is damaged, and which command helps.
 
 use std::io::{self, Write};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -70,7 +69,7 @@ struct FileContentSummary {
 }
 
 impl FileContentSummary {
-    fn count_scan_item(&mut self, found: &ScanItem<'_>) {
+    fn add(&mut self, found: &ScanItem<'_>) {
         match found {
             ScanItem::Base { .. } => self.object_record_count += 1,
             ScanItem::Plain { records, .. } => self.object_record_count += records.len() as u64,
@@ -93,29 +92,21 @@ pub fn examine(disk: &dyn Disk, name: &str) -> Result<FileDiagnosis> {
 
 fn verify_and_diagnose_file(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<FileDiagnosis> {
     let mut counts = FileContentSummary::default();
-    let (scan, end) =
-        match verify_hashes_in_parallel(file, bar, &mut |found| counts.count_scan_item(&found)) {
-            Ok(FileVerificationResult {
-                finished_scan: scan,
-                scan_result: end,
-                hash_mismatches,
-            }) if hash_mismatches.is_empty() => (scan, end),
-            // To distinguish damage from an incomplete write at the end, the file is read again from the beginning, step by
-            // step.
-            _ => {
-                counts = FileContentSummary::default();
-                bar.reset();
-                scan_at(file, &PointInTime::default(), bar, &mut |found| {
-                    counts.count_scan_item(&found)
-                })?
-            }
-        };
-    let FileContentSummary {
-        transactions_since_seal: transactions,
-        object_record_count: objects,
-        base_hash,
-    } = counts;
-    let state = match (scan.sealed(), base_hash) {
+    let verified = verify_hashes_in_parallel(file, bar, &mut |found| counts.add(&found));
+    let (scan, end) = match verified {
+        Ok(result) if result.hash_mismatches.is_empty() => {
+            (result.finished_scan, result.scan_result)
+        }
+        // To distinguish damage from an incomplete write at the end, the file is read again, step by step.
+        _ => {
+            counts = FileContentSummary::default();
+            bar.reset();
+            scan_at(file, &PointInTime::default(), bar, &mut |found| counts.add(&found))?
+        }
+    };
+    let transactions = counts.transactions_since_seal;
+    let objects = counts.object_record_count;
+    let state = match (scan.sealed(), counts.base_hash) {
         (Some((info, tip)), Some(base_hash)) => format!(
             "generation {} (base hash {base_hash}, cut {}), {transactions} transactions after its seal, \
              {objects} object records; {tip}",
@@ -139,12 +130,10 @@ fn verdict_and_remedy(scan: &Scan, end: &ScanResult) -> (String, Option<Suggeste
         let what = format!("stock Durus has appended from offset {offset} on");
         return (what, Some(SuggestedRemedy::Mend(ADOPT_SUBCOMMAND)));
     }
-    match scan.sealed() {
-        Some(_) => ("complete and verified".to_owned(), None),
-        None => {
-            ("a healthy Durus file without a hash chain".to_owned(), Some(SuggestedRemedy::Import))
-        }
+    if scan.sealed().is_some() {
+        return ("complete and verified".to_owned(), None);
     }
+    ("a healthy Durus file without a hash chain".to_owned(), Some(SuggestedRemedy::Import))
 }
 
 /// Prints the result and returns the exit status.
@@ -152,18 +141,15 @@ pub fn verify_and_print_result(args: &Args) -> Result<u8> {
     let Args { file: path, restore_check } = args;
     let file = open_read_only(path)?;
     let mut out = EscapingWriter(io::stdout().lock());
-    let FileDiagnosis { verdict, state, next } =
-        match verify_and_diagnose_file(&file, &progress_bar()) {
-            Err(error) => match error.downcast_ref() {
-                Some(ShelfError::Corrupt { offset, seq, .. }) => {
-                    errln!("{}", error_text(&error));
-                    print_damage_report(path, &file, (*offset, *seq), &mut out)?;
-                    return Ok(EXIT_STATUS_DAMAGED);
-                }
-                _ => return Err(error),
-            },
-            Ok(examined) => examined,
-        };
+    let diagnosis = verify_and_diagnose_file(&file, &progress_bar());
+    if let Err(error) = &diagnosis
+        && let Some(ShelfError::Corrupt { offset, seq, .. }) = error.downcast_ref()
+    {
+        errln!("{}", error_text(error));
+        print_damage_report(path, &file, (*offset, *seq), &mut out)?;
+        return Ok(EXIT_STATUS_DAMAGED);
+    }
+    let FileDiagnosis { verdict, state, next } = diagnosis?;
     let name = path.display().to_string();
     writeln!(out, "{name}: {verdict}: {state}")?;
     match next {
@@ -171,11 +157,8 @@ pub fn verify_and_print_result(args: &Args) -> Result<u8> {
         None => Ok(0),
         Some(SuggestedRemedy::Mend(verb)) => {
             writeln!(out, "next: packmaster shelf {verb} {}", quoted(&name))?;
-            Ok(if verb == ADOPT_SUBCOMMAND {
-                EXIT_STATUS_STOCK_APPENDED
-            } else {
-                EXIT_STATUS_TORN_TAIL
-            })
+            let has_appended = verb == ADOPT_SUBCOMMAND;
+            Ok(if has_appended { EXIT_STATUS_STOCK_APPENDED } else { EXIT_STATUS_TORN_TAIL })
         }
         Some(SuggestedRemedy::Import) => {
             writeln!(
@@ -244,7 +227,7 @@ fn print_damage_report(
                         describe_damaged_transaction(file, *offset)?
                     }
                     HashMismatch::Base { seal } => {
-                        (describe_damaged_base(path, file, seal)?, false)
+                        (describe_damaged_base(path, file, seal.start)?, false)
                     }
                 };
                 repairs_itself &= is_one_bit;
@@ -310,13 +293,9 @@ fn describe_damaged_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result
 }
 
 /// The base has a single hash. The table of checksums that a node keeps beside its file shows the damaged blocks.
-fn describe_damaged_base(
-    path: &Path,
-    file: &Arc<dyn DiskFile>,
-    seal: &Range<u64>,
-) -> Result<String> {
+fn describe_damaged_base(path: &Path, file: &Arc<dyn DiskFile>, base_len: u64) -> Result<String> {
     let (dir, name) = split_dir_and_name(path)?;
-    let packed = format!("the packed part of {} bytes is damaged", seal.start);
+    let packed = format!("the packed part of {base_len} bytes is damaged");
     let disk = CheckedDisk::new(Arc::new(PosixDisk::read_only(dir)));
     let Ok(Some(shelf)) = Shelf::open_with_bad_base(&disk, name) else {
         return Ok(format!(

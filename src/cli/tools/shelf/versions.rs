@@ -83,7 +83,7 @@ fn read_object_versions(args: &Args) -> Result<Vec<ObjectVersion>> {
         }
         _ => {}
     })?;
-    args.at.check_scan_reached_it(&args.file, &scan.reached().unwrap_or_default())?;
+    args.at.check_reached_in_file(&args.file, &scan.reached().unwrap_or_default())?;
     let mut versions = Vec::new();
     for (offset, meta) in places {
         let mut len = [0; 8];
@@ -117,12 +117,8 @@ pub fn print_object_state(args: &Args) -> Result<()> {
         });
         return Ok(writeln!(out, "{object}")?);
     }
-    writeln!(
-        out,
-        "oid {}: {class}, {bytes} bytes, stored {}",
-        args.oid,
-        version.describe_storing_commit()
-    )?;
+    let stored = version.describe_storing_commit();
+    writeln!(out, "oid {}: {class}, {bytes} bytes, stored {stored}", args.oid)?;
     for line in lines {
         writeln!(out, "  {line}")?;
     }

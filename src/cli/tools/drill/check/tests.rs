@@ -50,10 +50,10 @@ fn each_wrong_database_is_noticed() {
 fn each_wrong_read_is_noticed() {
     let judge = |reads: &[(Time, &[BookState])]| {
         let mut reader = ClientHistory::default();
-        for &(asked, seen) in reads {
+        for &(request_time, seen) in reads {
             reader.add_journal_line(ClientJournalLine::Read {
-                asked,
-                answered: asked + 1,
+                request_time,
+                answer_time: request_time + 1,
                 seen: seen.to_vec(),
             });
         }
@@ -93,8 +93,8 @@ fn a_restore_gives_up_exactly_the_commits_between_its_state_and_one_moment() {
     let other = || {
         let mut record = ClientHistory::default();
         record.add_journal_line(ClientJournalLine::Read {
-            asked: 15,
-            answered: 16,
+            request_time: 15,
+            answer_time: 16,
             seen: vec![(0, 1, 1)],
         });
         record.add_journal_line(ClientJournalLine::Send { at: 17, tag: 5 });

@@ -49,22 +49,20 @@ pub fn restore_running_cluster(drill: &mut Drill) -> Result<String> {
     drill.spread_clients_over_nodes()?;
     drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
     drill.verify_data_on_all_nodes()?;
-    let started = monotonic_now_ns();
+    let command_start_time = monotonic_now_ns();
     drill.run_line(format!("packmaster ctl restore --at-seq {seq} --yes"))?;
-    drill.clients.record_restore(RecordedRestore {
-        restored_state_time,
-        command_start_time: started,
-        command_end_time: monotonic_now_ns(),
-    });
+    let command_end_time = monotonic_now_ns();
+    let restore = RecordedRestore { restored_state_time, command_start_time, command_end_time };
+    drill.clients.record_restore(restore);
     Ok(format!(
         "The drill paused the clients briefly, to record the state after transaction {seq}. {:.1} s later the running \
          cluster was told to restore that state. The clients stayed connected and kept working. Exactly the commits \
          between that state and the restore are gone.",
-        (started - restored_state_time) as f64 / 1e9
+        (command_start_time - restored_state_time) as f64 / 1e9
     ))
 }
 
-pub fn lose_all_hosts_and_restore(drill: &mut Drill) -> Result<String> {
+pub fn lose_all_hosts(drill: &mut Drill) -> Result<String> {
     drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
     let safe_until = archive::wait_until_archived(&mut drill.site, drill.clients.checked_until)?;
     drill.site.terminate_nodes("KILL", &Vec::from_iter(drill.site.host_indexes()))?;
@@ -72,22 +70,21 @@ pub fn lose_all_hosts_and_restore(drill: &mut Drill) -> Result<String> {
     drill.site.kill_proxy();
     drill.clients.allow_lost_commits_since(safe_until);
     for host in drill.site.host_indexes() {
-        drill
-            .run_line(format!("rm -r {0}/data {0}/data.old {0}/tls", drill.site.host_dir(host)))?;
+        let dir = drill.site.host_dir(host);
+        drill.run_line(format!("rm -r {dir}/data {dir}/data.old {dir}/tls"))?;
     }
     drill.run_line("rm -r certs backup.durus")?;
     drill.site.runner.set_environment_variable("PACKMASTER_TLS", "");
 
-    let node = drill
-        .site
-        .start_cluster_with_serve(&format!("--restore {}", drill.archive_locations.place()))?;
+    let options = format!("--restore {}", drill.archive_locations.place());
+    let node = drill.site.start_cluster_with_serve(&options)?;
     let status = drill.site.wait_until_healthy()?;
     ensure!(status.backups.archive.is_none(), "the new cluster writes to the old one's archive");
     drill.run_line(format!("packmaster invite {node} --proxy --advertise 127.0.0.1 >token"))?;
     drill.site.start_proxy("--join token --data app")?;
     Ok(format!(
         "All nodes were destroyed with their disks, certificates and backups. One command on a new host created a \
-         cluster from the archive, which was updated every {ARCHIVE_INTERVAL_S} s and was at most {behind:.1} s behind. The new \
-         cluster has all older commits. A new proxy was invited, and the clients connected again."
+         cluster from the archive, which was updated every {ARCHIVE_INTERVAL_S} s and was at most {behind:.1} s \
+         behind. The new cluster has all older commits. A new proxy was invited, and the clients connected again."
     ))
 }

@@ -14,7 +14,7 @@ use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
 use packmaster_server::security::Credentials;
 
-use super::{ConnectedSourceNode, SourceNodeListing, origin_of, usable_addresses};
+use super::{NodeListing, SourceNode, origin_of, usable_addresses};
 use crate::tools::replicate::remote::RemoteSource;
 
 /// How long a node may take to commit what the master has acknowledged, and how often it is asked.
@@ -25,12 +25,12 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) type MemberConnections = BTreeMap<String, RemoteSource>;
 
 pub(super) fn list_majority_confirmed_files(
-    node: &mut ConnectedSourceNode,
+    node: &mut SourceNode,
     credentials: &Credentials,
-) -> Result<SourceNodeListing, SourceError> {
+) -> Result<NodeListing, SourceError> {
     let mut status = node.remote.fetch_cluster_status()?;
     let acknowledged = newest_acknowledged_seq(node, &status, credentials).map_err(|why| {
-        node.remote.lost_error(&format!(
+        node.remote.lost_error(format!(
             "runs version 0.2.0 or older, so this command must ask the master and a majority itself, and {why} (an \
              upgraded node asks them on its own)"
         ))
@@ -39,18 +39,16 @@ pub(super) fn list_majority_confirmed_files(
     while status.own_node().is_none_or(|own| own.committed_seq.min(own.durable_seq) < acknowledged)
     {
         if Instant::now() >= until {
-            return Err(node.remote.lost_error(&format!("does not have seq {acknowledged} yet")));
+            return Err(node.remote.lost_error(format!("does not have seq {acknowledged} yet")));
         }
         sleep(STATUS_POLL_INTERVAL);
         status = node.remote.fetch_cluster_status()?;
     }
     let provenance = Provenance { confirmed: true, ..provenance_from_status(node, &status) };
-    Ok(SourceNodeListing { files: node.remote.files()?, provenance })
+    Ok(NodeListing { files: node.remote.files()?, provenance })
 }
 
-pub(super) fn list_unconfirmed_files(
-    node: &mut ConnectedSourceNode,
-) -> Result<SourceNodeListing, SourceError> {
+pub(super) fn list_unconfirmed_files(node: &mut SourceNode) -> Result<NodeListing, SourceError> {
     let status = node.remote.fetch_cluster_status()?;
     let files = node.remote.files()?;
     if let Some((own, newest)) = status.own_node().zip(files.first())
@@ -58,7 +56,7 @@ pub(super) fn list_unconfirmed_files(
         && newest.len < own.offset
     {
         let file = format!("{}/current.durus", own.data_dir.as_deref().unwrap_or("DATA"));
-        return Err(node.remote.lost_error(&format!(
+        return Err(node.remote.lost_error(format!(
             "runs version 0.2.0 or older, which offers only {} of the {} bytes that it holds: upgrade it, or copy its \
              file on its host with `packmaster replicate -s {} -d copy.durus`",
             newest.len,
@@ -66,12 +64,12 @@ pub(super) fn list_unconfirmed_files(
             quoted(&file)
         )));
     }
-    Ok(SourceNodeListing { files, provenance: provenance_from_status(node, &status) })
+    Ok(NodeListing { files, provenance: provenance_from_status(node, &status) })
 }
 
 /// The newest transaction that any client may know to be stored.
 fn newest_acknowledged_seq(
-    node: &mut ConnectedSourceNode,
+    node: &mut SourceNode,
     status: &Status,
     credentials: &Credentials,
 ) -> Result<u64, String> {
@@ -113,7 +111,7 @@ fn knows_no_later_epoch(status: &Status, epoch: u64) -> bool {
 
 /// Asks a member for its own status. `status` is that of `node`, and was read after the request began.
 fn fetch_member_status(
-    node: &mut ConnectedSourceNode,
+    node: &mut SourceNode,
     status: &Status,
     name: &str,
     credentials: &Credentials,
@@ -141,13 +139,13 @@ fn fetch_member_status(
     Ok(theirs)
 }
 
-fn provenance_from_status(node: &ConnectedSourceNode, status: &Status) -> Provenance {
+fn provenance_from_status(node: &SourceNode, status: &Status) -> Provenance {
     let with_data = status.nodes.iter().filter(|row| !row.is(NodeRole::Witness));
     // The id is the origin until a rescue, and after one the hello always has the origin.
     let by_id = || Origin::from_hex(status.cluster_id.as_ref()?);
     Provenance {
         cluster: status.cluster.clone(),
-        origin: origin_of(node.remote.received_hello()).or_else(by_id),
+        origin: origin_of(&node.remote.received_hello).or_else(by_id),
         node: status.answered_by.clone(),
         peers: with_data.map(|row| row.addresses.peer.clone()).collect(),
         ..Provenance::default()

@@ -75,9 +75,9 @@ pub(super) fn copy_consistent_snapshot(
         );
     }
     bail!(
-        "it was changed during each of {READ_ATTEMPTS_MAX} attempts to read it, and locking it could make its server exit. \
-         Stop the server, or import from the server while it runs, with its address as the source: packmaster shelf \
-         import HOST:PORT FILE"
+        "it was changed during each of {READ_ATTEMPTS_MAX} attempts to read it, and locking it could make its server \
+         exit. Stop the server, or import from the server while it runs, with its address as the source: packmaster \
+         shelf import HOST:PORT FILE"
     )
 }
 

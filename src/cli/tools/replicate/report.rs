@@ -63,14 +63,10 @@ pub(super) fn print_round(
         _ => String::new(),
     };
     let saved = report.len.saturating_sub(report.moved);
-    print(&format!(
-        "{}: {how}; {}{newest}; {} moved, {} saved, {:.2} s",
-        args.dest.display(),
-        HumanBytes(report.len),
-        HumanBytes(report.moved),
-        HumanBytes(saved),
-        took.as_secs_f64(),
-    ));
+    let [len, moved, saved] = [report.len, report.moved, saved].map(HumanBytes);
+    let dest = args.dest.display();
+    let seconds = took.as_secs_f64();
+    print(&format!("{dest}: {how}; {len}{newest}; {moved} moved, {saved} saved, {seconds:.2} s"));
     print_round_warnings(args, report);
 }
 
