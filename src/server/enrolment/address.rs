@@ -27,16 +27,13 @@ pub(crate) fn guess_reachable_ip() -> Option<IpAddr> {
         Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
     };
     routed().or_else(|| {
-        let up = getifaddrs().ok()?.filter(|interface| {
-            interface.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING)
-        });
+        let running = InterfaceFlags::IFF_UP | InterfaceFlags::IFF_RUNNING;
+        let up = getifaddrs().ok()?.filter(|interface| interface.flags.contains(running));
         let all = up.filter_map(|interface| {
             let address = interface.address?;
-            let v6 = || {
-                address.as_sockaddr_in6().map(|v6| v6.ip()).filter(|ip| !ip.is_unicast_link_local())
-            };
+            let v6 = address.as_sockaddr_in6().map(|v6| v6.ip());
             let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
-            v4.or_else(|| v6().map(IpAddr::from))
+            v4.or(v6.filter(|ip| !ip.is_unicast_link_local()).map(IpAddr::from))
         });
         all.filter(|ip| !ip.is_loopback()).min_by_key(IpAddr::is_ipv6)
     })
@@ -45,8 +42,8 @@ pub(crate) fn guess_reachable_ip() -> Option<IpAddr> {
 /// Formats a host and a port as HOST:PORT.
 pub fn format_host_port(host: &str, port: u16) -> String {
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    host.parse()
-        .map_or_else(|_| format!("{host}:{port}"), |ip| SocketAddr::new(ip, port).to_string())
+    let Ok(ip) = host.parse() else { return format!("{host}:{port}") };
+    SocketAddr::new(ip, port).to_string()
 }
 
 /// Checks the value of `--advertise`, and returns it without brackets.

@@ -151,9 +151,8 @@ fn connect_with_tls(
         return Err(io::Error::other(format!("the node at that address is not {name}")));
     }
     if connection.alpn_protocol() != Some(PROTOCOL) {
-        return Err(io::Error::other(
-            "it was configured by hand, and does not support invitations",
-        ));
+        let why = "it was configured by hand, and does not support invitations";
+        return Err(io::Error::other(why));
     }
     Ok(StreamOwned::new(connection, socket))
 }
@@ -168,9 +167,8 @@ fn write_request_read_reply(
     stream.write_all(&bytes.split())?;
     stream.flush()?;
     loop {
-        if let FrameParseOutcome::Frame(reply) =
-            frame::take(&mut bytes, ADMIN_BYTES_MAX).map_err(io::Error::other)?
-        {
+        let taken = frame::take(&mut bytes, ADMIN_BYTES_MAX).map_err(io::Error::other)?;
+        if let FrameParseOutcome::Frame(reply) = taken {
             return Ok((frame::decode("reply", reply).map_err(io::Error::other)?, own));
         }
         let mut piece = [0; 4096];

@@ -17,10 +17,8 @@ pub struct LocalNode {
 
 /// The abstract socket name for this process, without the leading @.
 pub(crate) fn name(cluster: &str, node: &str) -> String {
-    format!(
-        "{PREFIX}{cluster:.NAME_PART_CHARS_MAX$}/{node:.NAME_PART_CHARS_MAX$}/{}",
-        std::process::id()
-    )
+    let pid = std::process::id();
+    format!("{PREFIX}{cluster:.NAME_PART_CHARS_MAX$}/{node:.NAME_PART_CHARS_MAX$}/{pid}")
 }
 
 pub fn list_nodes() -> BTreeSet<LocalNode> {

@@ -29,8 +29,8 @@ use crate::system::{normalise_path, with_suffix};
 
 const TLS_DIRECTORY_NAME: &str = "tls";
 const METADATA_FILE_NAME: &str = "enrolment.json";
-const CONFIG_HEADER_COMMENT: &str = "# Written by packmaster. It keeps the keys that you add or change, but no comments.\n\
-                    # `packmaster config example` explains all keys of a node.\n\n";
+const CONFIG_HEADER_COMMENT: &str = "# Written by packmaster. It keeps the keys that you add or change, but no \
+    comments.\n# `packmaster config example` explains all keys of a node.\n\n";
 
 /// The path of the directory in which an enrolled node, proxy or administrator keeps its files.
 #[derive(Clone, Debug)]
@@ -62,16 +62,16 @@ pub struct EnrolmentMetadata {
 
 impl EnrolmentDirectory {
     pub fn new(directory: &Path) -> Result<EnrolmentDirectory> {
-        normalise_path(directory)
-            .map(EnrolmentDirectory)
-            .map_err(|source| file_error(directory, source))
+        let path = normalise_path(directory).map_err(|source| file_error(directory, source))?;
+        Ok(EnrolmentDirectory(path))
     }
 
     /// The home that contains these certificate files; None if they are not in a home.
     pub fn containing_cert_files(files: &PemFilePaths) -> Option<EnrolmentDirectory> {
-        let tls = files.cert.parent().filter(|tls| {
-            tls.ends_with(TLS_DIRECTORY_NAME) && tls.join(METADATA_FILE_NAME).exists()
-        })?;
+        let tls = files.cert.parent().filter(|tls| tls.ends_with(TLS_DIRECTORY_NAME))?;
+        if !tls.join(METADATA_FILE_NAME).exists() {
+            return None;
+        }
         EnrolmentDirectory::new(&tls.parent()?.join(".")).ok()
     }
 
@@ -217,10 +217,9 @@ impl EnrolmentDirectory {
         let mut note = before.clone();
         change(&mut note);
         if note == before && self.has_metadata() {
-            Ok(())
-        } else {
-            write_json(&self.tls().join(METADATA_FILE_NAME), &note)
+            return Ok(());
         }
+        write_json(&self.tls().join(METADATA_FILE_NAME), &note)
     }
 
     pub fn raw_tls(&self) -> RawTls {
@@ -238,10 +237,9 @@ impl EnrolmentDirectory {
         raw.clone().check()?;
         let text = raw.to_toml();
         if self.read_node().is_ok_and(|present| present.to_toml() == text) {
-            Ok(())
-        } else {
-            self.write_configuration(&text)
+            return Ok(());
         }
+        self.write_configuration(&text)
     }
 
     /// Replaces this process by `packmaster COMMAND --config`, so that no token stays among its arguments.

@@ -75,8 +75,8 @@ fn create_new_ca(home: &EnrolmentDirectory, cluster: &str, earlier_s: u64) -> Re
 /// Renames the directory of an earlier CA, or a copy that cannot be used.
 fn move_old_ca_aside(home: &EnrolmentDirectory) -> Result<()> {
     let directory = home.authority();
-    match std::fs::rename(&directory, with_suffix(&directory, &format!(".replaced-{}", wall_us())))
-    {
+    let aside = with_suffix(&directory, &format!(".replaced-{}", wall_us()));
+    match std::fs::rename(&directory, aside) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error(&directory, error)),
         _ => Ok(()),
     }
@@ -117,12 +117,8 @@ impl Issuer {
 
     /// Why the CA key in this home cannot be used. None if it is usable, missing, or that of a replaced CA.
     pub(crate) fn ca_key_error(&self) -> Option<String> {
-        match self.open_ca() {
-            Err(EnrolmentError::Security(error)) if self.directory.authority().exists() => {
-                Some(error.to_string())
-            }
-            _ => None,
-        }
+        let Err(EnrolmentError::Security(error)) = self.open_ca() else { return None };
+        self.directory.authority().exists().then(|| error.to_string())
     }
 
     /// Whether this node has a copy of the CA key that it cannot use because of the owner or the mode of a file.
@@ -154,11 +150,8 @@ impl Issuer {
 
     fn install_ca_key(&self, key: &str) -> Result<()> {
         let directory = self.directory.authority();
-        Authority::create_from_key(
-            &self.incoming(),
-            TrustBundle::read(&self.directory.tls())?,
-            key,
-        )?;
+        let trusted = TrustBundle::read(&self.directory.tls())?;
+        Authority::create_from_key(&self.incoming(), trusted, key)?;
         move_old_ca_aside(&self.directory)?;
         let renamed = std::fs::rename(self.incoming(), &directory)
             .and_then(|()| sync_dir(self.directory.path()));
@@ -172,15 +165,15 @@ impl Issuer {
 
     /// Completes a `store_received_ca_key` that the end of the process has interrupted, or removes what that has left.
     pub(crate) fn resume_storing_ca_key(&self) -> Result<()> {
-        if !self.incoming().exists() {
+        let incoming = self.incoming();
+        if !incoming.exists() {
             return Ok(());
         }
-        let file = self.incoming().join("ca.key");
+        let file = incoming.join("ca.key");
         match std::fs::read_to_string(&file) {
             Ok(key) => self.store_received_ca_key(&key),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                std::fs::remove_dir_all(self.incoming())
-                    .map_err(|source| file_error(&self.incoming(), source))
+                std::fs::remove_dir_all(&incoming).map_err(|source| file_error(&incoming, source))
             }
             Err(error) => Err(file_error(&file, error)),
         }
@@ -226,9 +219,8 @@ impl Issuer {
         let role = invite.role();
         // The new host checks this node's certificate by the CA in the token.
         if !CertificateFields::read(&self.directory.files().cert)?.is_issued_by(bundle.newest()) {
-            return Err(EnrolmentError::NotNow(
-                "the CA is being replaced: `packmaster ctl authority` shows the progress".into(),
-            ));
+            let why = "the CA is being replaced: `packmaster ctl authority` shows the progress";
+            return Err(EnrolmentError::NotNow(why.into()));
         }
         if !(1..=VALID_S_MAX).contains(&invite.valid_s) {
             return refuse("an invitation must be valid for at least a second and at most 7 days");
@@ -401,10 +393,8 @@ impl Issuer {
             member_named_by_cert(status, old)
                 .is_some_and(|node| ledger.is_members_current_cert(node.id, &old.serial_hex))
         };
-        if !is_current
-            || !old.is_issued_by(bundle.newest())
-            || ledger.revoked.contains(&old.serial_hex)
-        {
+        let is_revoked = ledger.revoked.contains(&old.serial_hex);
+        if !is_current || !old.is_issued_by(bundle.newest()) || is_revoked {
             return refuse(format!(
                 "this certificate cannot be renewed, because it is not known to belong to a member or a proxy. For a \
                  new certificate: packmaster invite --name {}{}",
@@ -479,9 +469,8 @@ impl Issuer {
         }
         let ledger = EnrolmentLedger::read(&self.directory)?;
         if ledger.revoked.contains(&own.serial_hex) {
-            return refuse(
-                "the certificate of this node was revoked: run this on another member's host",
-            );
+            let why = "the certificate of this node was revoked: run this on another member's host";
+            return refuse(why);
         }
         let is_left = |node: &&NodeStatus| {
             !own.is_valid_now() || !node.answering || has_expired(node) || ledger.has_revoked(node)

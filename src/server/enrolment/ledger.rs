@@ -159,7 +159,7 @@ impl EnrolmentLedger {
         let file = home.tls().join(LEDGER_FILE_NAME);
         let before: EnrolmentLedger = read_json(&file)?;
         let mut ledger = before.clone();
-        // 0.3.0 kept the ledger beside the CA key. That copy may belong to another user, which `key_error` reports.
+        // 0.3.0 kept the ledger beside the CA key. That copy may belong to another user, which the status reports.
         if let Ok(old) = read_json::<EnrolmentLedger>(&home.authority().join(LEDGER_FILE_NAME)) {
             if !file.exists() {
                 ledger.members.clone_from(&old.members);
@@ -179,11 +179,9 @@ impl EnrolmentLedger {
 
     /// The part that other members get, as JSON.
     pub fn to_shared_json(&self) -> Vec<u8> {
-        let shared = EnrolmentLedger {
-            members: BTreeMap::new(),
-            left_behind: BTreeSet::new(),
-            ..self.clone()
-        };
+        let mut shared = self.clone();
+        shared.members.clear();
+        shared.left_behind.clear();
         serde_json::to_vec(&shared).expect("texts are always representable")
     }
 
@@ -270,8 +268,8 @@ impl EnrolmentLedger {
         }
         if open.len() >= OPEN_INVITATIONS_MAX {
             return refuse(format!(
-                "the limit of {OPEN_INVITATIONS_MAX} unused invitations is reached: see `packmaster invite --list`, and withdraw \
-                 some"
+                "the limit of {OPEN_INVITATIONS_MAX} unused invitations is reached: see \
+                 `packmaster invite --list`, and withdraw some"
             ));
         }
         self.invitations.push(invitation);
@@ -283,8 +281,8 @@ impl EnrolmentLedger {
         const REMEDY: &str = "run `packmaster invite` for a new token";
         let secret = sha256_hex(secret);
         let key = sha256_hex(public_key);
-        let Some(invitation) = self.invitations.iter_mut().find(|known| known.secret == secret)
-        else {
+        let invitation = self.invitations.iter_mut().find(|known| known.secret == secret);
+        let Some(invitation) = invitation else {
             return refuse(format!("this token is not known: {REMEDY}"));
         };
         match &invitation.key {
@@ -323,13 +321,11 @@ impl EnrolmentLedger {
         // A node that replays its log sees old states without the newer members, which must not count as removed.
         let is_current = status.own_node().is_some_and(|own| own.in_step);
         let is_removed = |id: &u64, known: &mut MemberCertSerials| {
-            is_current
-                && status.decisions > known.decision
-                && status.nodes.iter().all(|node| node.id != *id)
+            let is_listed = status.nodes.iter().any(|node| node.id == *id);
+            is_current && status.decisions > known.decision && !is_listed
         };
-        let mut removed = Vec::from_iter(
-            self.members.extract_if(.., is_removed).flat_map(|(_, known)| known.serials),
-        );
+        let former_members = self.members.extract_if(.., is_removed);
+        let mut removed = Vec::from_iter(former_members.flat_map(|(_, known)| known.serials));
         removed.retain(|serial| self.members.values().all(|known| !known.serials.contains(serial)));
         self.revoked.extend(removed.iter().cloned());
         self.removed.extend(removed);
@@ -353,9 +349,7 @@ impl EnrolmentLedger {
     }
 
     fn member_serials_mut(&mut self, id: u64, status: &Status) -> &mut MemberCertSerials {
-        self.members.entry(id).or_insert_with(|| MemberCertSerials {
-            decision: status.decisions,
-            ..MemberCertSerials::default()
-        })
+        let new = MemberCertSerials { decision: status.decisions, ..MemberCertSerials::default() };
+        self.members.entry(id).or_insert(new)
     }
 }

@@ -93,10 +93,8 @@ fn check_directory_fits_token(home: &EnrolmentDirectory, token: &Token) -> Resul
             token.cluster
         ));
     }
-    if identity.cluster == token.cluster
-        && is_same_kind
-        && (role != Role::Node || identity.name == token.name)
-    {
+    let name_fits = role != Role::Node || identity.name == token.name;
+    if identity.cluster == token.cluster && is_same_kind && name_fits {
         return Ok(());
     }
     let start = match identity.role {

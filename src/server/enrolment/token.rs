@@ -39,9 +39,8 @@ pub fn decode(text: &str) -> Result<Token> {
         ));
     };
     let mut letters = String::new();
-    for word in
-        rest.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).take(64)
-    {
+    let words = rest.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    for word in words.take(64) {
         letters += word;
         let Ok(bytes) = BASE32_DNSSEC.decode(letters.as_bytes()) else { continue };
         if let Some((message, sum)) = bytes.split_last_chunk()
@@ -77,8 +76,8 @@ pub fn read(given: &str) -> Result<Token> {
         Ok(file) => read_and_decode(file, path),
         // The error does not quote `given`, which may be most of a token.
         Err(error) => refuse(format!(
-            "this is neither a token, which begins with {TOKEN_PREFIX}, nor a readable file ({error}): `packmaster invite` \
-             prints a token"
+            "this is neither a token, which begins with {TOKEN_PREFIX}, nor a readable file ({error}): \
+             `packmaster invite` prints a token"
         )),
     }
 }

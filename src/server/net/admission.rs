@@ -53,21 +53,14 @@ impl IpAllowlistFilter {
             allowed_networks: networks.clone(),
             ..PortAllowlist::default()
         };
-        IpAllowlistFilter {
-            log,
-            allowlists: [rule(&allow.durus), rule(&allow.peer), rule(&allow.http)],
-        }
+        IpAllowlistFilter { log, allowlists: [&allow.durus, &allow.peer, &allow.http].map(rule) }
     }
 
     /// Whether a host may connect. If not, the caller closes the connection.
     pub fn admits(&self, port: PortKind, from: IpAddr) -> bool {
         let networks = &self.allowlists[port as usize].allowed_networks;
-        self.admits_by_networks(
-            port,
-            from,
-            networks,
-            &format_args!("listen.allow.{}", port.config_key()),
-        )
+        let list = format_args!("listen.allow.{}", port.config_key());
+        self.admits_by_networks(port, from, networks, &list)
     }
 
     /// Like `admits`, with a listener's own `networks`, which the log calls `list`.
@@ -106,9 +99,8 @@ impl IpAllowlistFilter {
 
     /// How many connections each port has denied since this process started.
     pub fn denied_counts_by_port(&self) -> [(&'static str, u64); 3] {
-        PortKind::ALL.map(|port| {
-            (port.config_key(), self.allowlists[port as usize].denied_count.load(Ordering::Relaxed))
-        })
+        let denied = |port| self.allowlists[port as usize].denied_count.load(Ordering::Relaxed);
+        PortKind::ALL.map(|port| (port.config_key(), denied(port)))
     }
 }
 

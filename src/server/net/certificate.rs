@@ -52,17 +52,14 @@ impl CertificateWatch {
         let keys = Arc::new(ReloadableTlsCredentials::open(files.clone())?);
         // The configuration check at startup has already warned of the expiry.
         let last_expiry_warning_time = expires_soon(&keys).then(Instant::now);
-        let stamp_at_last_poll = stamp_at_last_load.clone();
-        Ok((
-            keys.clone(),
-            CertificateWatch {
-                keys,
-                stamp_at_last_load,
-                stamp_at_last_poll,
-                load_error: String::new(),
-                last_expiry_warning_time,
-            },
-        ))
+        let watch = CertificateWatch {
+            keys: keys.clone(),
+            stamp_at_last_poll: stamp_at_last_load.clone(),
+            stamp_at_last_load,
+            load_error: String::new(),
+            last_expiry_warning_time,
+        };
+        Ok((keys, watch))
     }
 
     /// Logs the warnings about the certificate, for a process that has not checked its configuration as a node does.

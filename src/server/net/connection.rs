@@ -41,16 +41,12 @@ impl Connection {
                 written => unsent_remainder(frames, written),
             };
         };
-        match encrypt(sealer, &frames) {
-            Ok(sealed) => {
-                let written = self.stream.try_write(&sealed).unwrap_or(0);
-                unsent_remainder(sealed, written)
-            }
-            Err(_) => {
-                self.shut_down_sending();
-                UnsentBytes::Nothing
-            }
-        }
+        let Ok(sealed) = encrypt(sealer, &frames) else {
+            self.shut_down_sending();
+            return UnsentBytes::Nothing;
+        };
+        let written = self.stream.try_write(&sealed).unwrap_or(0);
+        unsent_remainder(sealed, written)
     }
 
     pub async fn send(&self, frames: &[u8]) -> io::Result<()> {

@@ -96,9 +96,8 @@ impl PeerConnector {
 
     pub async fn connect(&self) -> Result<TcpStream, ConnectFailure> {
         let mut addresses = self.resolve_addresses().await?;
-        addresses.sort_by_key(|address| {
-            lock(&self.state).silent_addresses.iter().position(|mute| mute == address)
-        });
+        let silent = lock(&self.state).silent_addresses.clone();
+        addresses.sort_by_key(|address| silent.iter().position(|mute| mute == address));
         let (stream, address) = connect_to_first_answering(addresses).await?;
         lock(&self.state).last_working_address = Some(address);
         Ok(stream)
@@ -192,9 +191,8 @@ async fn connect_to_first_answering(
 
 async fn attempt(address: SocketAddr) -> Result<(TcpStream, SocketAddr), ConnectFailure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = connected
-        .map_err(|_| ConnectFailure::Other(format!("{address} does not answer")))?
-        .map_err(ConnectFailure::from)?;
+    let stream =
+        connected.map_err(|_| ConnectFailure::Other(format!("{address} does not answer")))??;
     // A connection to an unused port of the ephemeral range can connect to itself.
     if stream.local_addr().ok() == stream.peer_addr().ok() {
         return Err(ConnectFailure::Refused);

@@ -63,13 +63,9 @@ pub fn listen(
     })?;
     let file = SocketFile(path.to_path_buf());
     if owner.is_some() || group.is_some() {
-        chown(path, owner, group).map_err(|source| {
-            to_unix_error(
-                "give it to listen.unix.owner and group",
-                "root, or remove these settings. Under systemd, see \"Unix sockets\" in guides/debian.md",
-                source,
-            )
-        })?;
+        let verb = "give it to listen.unix.owner and group";
+        let remedy = "root, or remove these settings. Under systemd, see \"Unix sockets\" in guides/debian.md";
+        chown(path, owner, group).map_err(|source| to_unix_error(verb, remedy, source))?;
     }
     let mode = 0o777 & !permissions.umask.unwrap_or(usual.as_raw_mode());
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
@@ -97,11 +93,8 @@ fn remove_stale_socket_file(path: &Path) -> Result<(), UnixError> {
         Ok(_) => return Err(UnixError::InUse),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
         Err(source) => {
-            return Err(to_unix_error(
-                "check whether a process listens on it",
-                "its owner",
-                source,
-            ));
+            let verb = "check whether a process listens on it";
+            return Err(to_unix_error(verb, "its owner", source));
         }
     }
     std::fs::remove_file(path)

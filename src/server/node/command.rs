@@ -53,8 +53,8 @@ use crate::runtime::first_process::Pid1StartupSignals;
 use crate::runtime::last_signals::StopSignalsBeforeExec;
 use crate::runtime::reactor::InputSender;
 use crate::runtime::run_loop::Clock;
-use crate::runtime::threads::RaftStore;
-use crate::runtime::{STOP_WITHIN, process_info, systemd, threads};
+use crate::runtime::threads::{RaftStore, Worker, start_checksum_saver};
+use crate::runtime::{STOP_WITHIN, process_info, systemd};
 use crate::security::{SecurityError, TransportSecurity};
 use crate::system::disk_error;
 use crate::telemetry::metrics::{self, Exposition};
@@ -271,7 +271,7 @@ fn run_node(
             return Ok(exit);
         }
         info!(log, "starting again with the verified file");
-        // A node created by `serve` or `join` (it has a `EnrolmentDirectory`) rewrites its configuration while it runs.
+        // A node created by `serve` or `join` rewrites its configuration while it runs.
         if EnrolmentDirectory::from_node_config(&config).is_some() {
             config = Config::load(&args.config, &args.overrides)?;
         }
@@ -329,20 +329,10 @@ fn run_core(
     let (telemetry, observer) =
         start_telemetry(&config, logging, &limits, &admission, &lasting.runtime)?;
     let on_locked = || starting.on_data_directory_locked();
-    let begin = || {
-        begin(
-            &config,
-            process,
-            formation,
-            lasting.reusable_directory_and_file.take(),
-            &on_locked,
-            clock,
-            log,
-        )
-    };
-    let started = retry_while_disk_full(&config, log, begin)?;
-    let StartedNode { data_directory: prepared, boot_id, core, raft_log } =
-        with_stored_time(started, &config);
+    let kept = &mut lasting.reusable_directory_and_file;
+    let begin = || begin(&config, process, formation, kept.take(), &on_locked, clock, log);
+    let started = with_stored_time(retry_while_disk_full(&config, log, begin)?, &config);
+    let StartedNode { data_directory: prepared, boot_id, core, raft_log } = started;
     let mut recorded_core = RecordedCore::new(core, &config, process, log.clone());
     let me = OwnIdentity::new(&config, boot_id, prepared.known.disk_uuid)?;
     let inlet = CoreInputChannel::new()?;
@@ -369,19 +359,10 @@ fn run_core(
         to_core.put(Input::PeerOdd { peer, kind: OddityKind::Unprotected, what });
     }
     let _forwarders = lasting.forward_events(certificate, to_core, log)?;
-    let tables =
-        threads::start_checksum_saver(prepared.disk.clone(), log.clone()).map_err(no_thread)?;
+    let tables = start_checksum_saver(prepared.disk.clone(), log.clone()).map_err(no_thread)?;
     drop(starting);
     let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
-    if exit.failed {
-        recorded_core.save_recording("failure", STOP_WITHIN);
-    } else {
-        tables.give(());
-        tables.finish(STOP_WITHIN);
-    }
-    if exit.is_durable {
-        record_clean_shutdown(&*prepared.disk, recorded_core.core.generation(), log);
-    }
+    save_at_exit(&exit, &mut recorded_core, tables, &*prepared.disk, log);
     if salvage.has_stored_decision() && !exit.failed {
         return Ok(NodeExitOutcome { again: true, ..exit });
     }
@@ -390,6 +371,25 @@ fn run_core(
             untouched_file(recorded_core.core).map(|shelf| (prepared, shelf));
     }
     Ok(exit)
+}
+
+/// Saves the flight recording after a failure, and otherwise the block checksums. Records a clean shutdown.
+fn save_at_exit(
+    exit: &NodeExitOutcome,
+    core: &mut RecordedCore,
+    checksum_saver: Worker<()>,
+    disk: &dyn Disk,
+    log: &Logger,
+) {
+    if exit.failed {
+        core.save_recording("failure", STOP_WITHIN);
+    } else {
+        checksum_saver.give(());
+        checksum_saver.finish(STOP_WITHIN);
+    }
+    if exit.is_durable {
+        record_clean_shutdown(disk, core.core.generation(), log);
+    }
 }
 
 fn log_start_and_renew_certificate(config: &Config, log: &Logger) -> Result<(), NodeError> {

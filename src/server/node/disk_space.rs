@@ -16,7 +16,6 @@ use slog::{Logger, info, warn};
 
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
-
 use crate::runtime::backoff::Backoff;
 use crate::runtime::startup;
 

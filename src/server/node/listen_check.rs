@@ -20,12 +20,11 @@ pub fn check_new_addresses(
 ) -> anyhow::Result<()> {
     let known = saved.map(addresses).unwrap_or_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    for entry in addresses(new).into_iter().filter(|entry| !known.contains(entry)) {
-        let (key, address) = entry;
+    for (key, address) in addresses(new).into_iter().filter(|entry| !known.contains(entry)) {
         let result: Result<(), BindError> = match (check, &address) {
-            (ListenCheck::Bind, _) => runtime.block_on(async {
-                bind::bind_durus(key, &address, &new.listen.unix).await.map(drop)
-            }),
+            (ListenCheck::Bind, _) => {
+                runtime.block_on(bind::bind_durus(key, &address, &new.listen.unix)).map(drop)
+            }
             (ListenCheck::HostOnly, DurusAddress::Tcp(address)) => bind::check_local(key, address),
             (ListenCheck::HostOnly, _) => Ok(()),
         };

@@ -88,16 +88,14 @@ impl RecordedCore {
     pub fn new(core: Core, config: &Config, process: &Process, log: Logger) -> RecordedCore {
         let text = crate::config::file::read(process.config.as_ref()).unwrap_or_default();
         let data = redacted(&text, &process.overrides).into();
+        let timing = timing_with_defaults(&config.timing);
         RecordedCore {
             core,
             recorder: Recorder::new(config.limits.recording_bytes_max),
             is_recording_enabled: config.limits.recording_bytes_max > 0,
             node_name: config.me().name.clone(),
             data_directory: config.data.clone(),
-            node_config_reply: AdminReply {
-                data,
-                ..data_reply(0, &timing_with_defaults(&config.timing))
-            },
+            node_config_reply: AdminReply { data, ..data_reply(0, &timing) },
             recording_being_downloaded: Default::default(),
             next_error_recording_us: 0,
             log,
@@ -156,10 +154,8 @@ impl RecordedCore {
             self.recording_being_downloaded =
                 (now.wall_us.to_string(), self.snapshot_recording("request"));
         } else if request.recording != self.recording_being_downloaded.0 {
-            return refusal(
-                0,
-                "the node has restarted, or another recording was requested meanwhile: repeat the command",
-            );
+            let why = "the node has restarted, or another recording was requested meanwhile: repeat the command";
+            return refusal(0, why);
         }
         let mut offset = request.offset as usize;
         for part in &self.recording_being_downloaded.1 {
@@ -182,9 +178,8 @@ impl RecordedCore {
         out: &mut Vec<Action>,
     ) -> bool {
         IN_STEP.set(true);
-        let ran = catch_unwind(AssertUnwindSafe(|| {
-            self.recorder.step(&mut self.core, now, input, poll, out)
-        }));
+        let step = || self.recorder.step(&mut self.core, now, input, poll, out);
+        let ran = catch_unwind(AssertUnwindSafe(step));
         IN_STEP.set(false);
         if ran.is_err() {
             self.save_recording("panic", STOP_WITHIN / 4);

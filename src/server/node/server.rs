@@ -124,9 +124,7 @@ pub fn serve<M: Machine>(
     let mut tasks = JoinSet::new();
     let mut outlets = {
         let _inside = runtime.enter();
-        NodeActionDispatcher::bind_ports_and_start_workers(
-            parts, to_core, runtime, &seen, &mut tasks,
-        )?
+        NodeActionDispatcher::start(parts, to_core, runtime, &seen, &mut tasks)?
     };
     info!(log, "node is up");
     let status = "running; `packmaster ctl status` shows the cluster";
@@ -240,10 +238,8 @@ pub fn stop_with_stdin(
         }
         std::process::exit(1);
     };
-    let spawned = std::thread::Builder::new().name("stdin".into()).spawn(wait);
-    spawned
-        .map(drop)
-        .map_err(|source| ServeError::Start { what: "to watch standard input", source })
+    let failed = |source| ServeError::Start { what: "to watch standard input", source };
+    std::thread::Builder::new().name("stdin".into()).spawn(wait).map(drop).map_err(failed)
 }
 
 /// Passes each action of the core to the link, client or thread that carries it out.
@@ -264,7 +260,8 @@ struct NodeActionDispatcher {
 }
 
 impl NodeActionDispatcher {
-    fn bind_ports_and_start_workers(
+    /// Binds the ports, and starts the threads and the tasks that serve them.
+    fn start(
         parts: NodeResources,
         to_core: InputSender,
         runtime: &Runtime,
@@ -272,7 +269,7 @@ impl NodeActionDispatcher {
         tasks: &mut JoinSet<()>,
     ) -> Result<NodeActionDispatcher, ServeError> {
         let NodeResources { config, limits, admission, me, guard, disk, log, .. } = parts;
-        let NodeListeners { durus, peer_listener, http_port, ctl_socket: host } =
+        let NodeListeners { durus, peer_listener, http_port, ctl_socket } =
             runtime.block_on(bind_all(&config, parts.passed, &admission, &log))?;
         let syncs = Default::default();
         let prefetch_queue = readers::start_reader_threads(&to_core, &syncs).map_err(no_thread)?;
@@ -302,7 +299,7 @@ impl NodeActionDispatcher {
             tasks.spawn(durus_listener::accept(port.clone(), bound.into(), rules, vec![], stop));
         }
         let peer_port = Arc::new(peer_port_context(&config, &peer_links, &gateway, &port));
-        if let Some(host) = host {
+        if let Some(host) = ctl_socket {
             tasks.spawn(host_socket::run_accept_loop(peer_port.clone(), host));
         }
         tasks.spawn(listener::accept(peer_port.clone(), peer_listener));

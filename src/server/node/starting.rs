@@ -50,9 +50,8 @@ impl StartupServer {
         guard: &TransportSecurity,
         log: &Logger,
     ) -> Result<StartupServer, ServeError> {
-        if let (Some(_), TransportSecurity::Tls { keys, .. }) =
-            (EnrolmentDirectory::from_node_config(config), guard)
-        {
+        let is_enrolled = EnrolmentDirectory::from_node_config(config).is_some();
+        if is_enrolled && let TransportSecurity::Tls { keys, .. } = guard {
             keys.enable_enrolment();
         }
         startup::set_stage_preparing();
@@ -102,13 +101,11 @@ impl StartupServer {
         let Ok(Some(socket)) = host_socket::bind(&self.config, &quiet) else { return };
         runtime.spawn(async move {
             loop {
-                match socket.accept().await {
-                    Ok(stream) => {
-                        _ = timeout(HELLO_TIMEOUT, answer_hello_with_stage(stream, None, &cluster))
-                            .await
-                    }
-                    Err(_) => sleep(ACCEPT_PAUSE).await,
-                }
+                let Ok(stream) = socket.accept().await else {
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                };
+                _ = timeout(HELLO_TIMEOUT, answer_hello_with_stage(stream, None, &cluster)).await;
             }
         });
     }
@@ -135,10 +132,8 @@ async fn report_startup_progress(bar: ProgressBar, has_lines: bool, log: Logger)
             bar.set_length(total);
             bar.set_position(done);
         }
-        if has_lines
-            && shown % UPDATES_PER_LOG_LINE == 0
-            && !matches!(stage, StartupStage::Waiting(_))
-        {
+        let is_waiting = matches!(stage, StartupStage::Waiting(_));
+        if has_lines && shown % UPDATES_PER_LOG_LINE == 0 && !is_waiting {
             info!(log, "starting"; "stage" => %stage);
         }
     }

@@ -21,8 +21,8 @@ use crate::runtime::backoff::Backoff;
 use crate::security::{LoadedTlsCredentials, MaybeTlsStream, Role, TransportSecurity, explain};
 
 const RETRY: Backoff = Backoff::from_millis(10, 250);
-const NO_NODE_ANSWERS_MESSAGE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer \
-    includes this host";
+const NO_NODE_ANSWERS_MESSAGE: &str = "no node answers here: check that this is a peer address, as for ctl, and \
+    that listen.allow.peer includes this host";
 
 /// Why there is no link, as a message for the user.
 #[derive(Clone, PartialEq, thiserror::Error, Debug)]
@@ -47,12 +47,8 @@ pub struct Dialer {
 
 impl Dialer {
     pub fn new(transport_security: TransportSecurity, cluster: String, log: Logger) -> Arc<Dialer> {
-        Arc::new(Dialer {
-            transport_security,
-            cluster,
-            link_errors_by_address: Mutex::default(),
-            log,
-        })
+        let link_errors_by_address = Mutex::default();
+        Arc::new(Dialer { transport_security, cluster, link_errors_by_address, log })
     }
 
     pub fn lock_link_errors(&self) -> MutexGuard<'_, HashMap<String, LinkDownReason>> {
@@ -158,14 +154,12 @@ impl Dialer {
         if let Some(identity) = identity
             && (identity.role != Role::Node || identity.cluster != self.cluster)
         {
-            let why = format!(
-                "its certificate is that of {identity}, not of a node of cluster {}",
-                self.cluster
-            );
-            return Err(if identity.role == Role::Node {
-                LinkDownReason::OtherCluster(why)
-            } else {
-                LinkDownReason::Refused(why)
+            let ours = &self.cluster;
+            let why =
+                format!("its certificate is that of {identity}, not of a node of cluster {ours}");
+            return Err(match identity.role {
+                Role::Node => LinkDownReason::OtherCluster(why),
+                _ => LinkDownReason::Refused(why),
             });
         }
         let mut frames = FrameReader::new(socket);

@@ -4,10 +4,10 @@
 //!    and prints what must stay the same.
 //! 2. The listeners pause, and the core brings its sessions to rest, as far as the cluster answers
 //!    (`core::Proxy::save`).
-//! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec_new_program`. Its other end becomes
+//! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec`. Its other end becomes
 //!    standard output: a proxy does not use that, and it can be taken without unsafe code.
 //!
-//! After a failure before `exec_new_program`, the old program continues, and no client has lost anything.
+//! After a failure before `exec`, the old program continues, and no client has lost anything.
 
 use std::convert::Infallible;
 use std::ffi::{CString, OsStr, OsString};
@@ -170,21 +170,15 @@ impl HandoverSender {
         client_state: Arc<SharedClientState>,
         listeners: Vec<Weak<BoundDurusListener>>,
     ) -> Arc<HandoverSender> {
-        let required_settings = config
-            .listeners
-            .iter()
-            .all(|listener| listener.tls.is_none())
-            .then(|| settings_that_must_match(config));
+        let is_plain = config.listeners.iter().all(|listener| listener.tls.is_none());
         let (failure_sender, failures) = mpsc::unbounded_channel();
-        let new_program_takes_waiting = AtomicBool::new(false);
-        let failures = Mutex::new(failures);
         Arc::new(HandoverSender {
             client_state,
             listeners,
-            required_settings,
-            new_program_takes_waiting,
+            required_settings: is_plain.then(|| settings_that_must_match(config)),
+            new_program_takes_waiting: AtomicBool::new(false),
             failure_sender,
-            failure_receiver: failures,
+            failure_receiver: Mutex::new(failures),
         })
     }
 
@@ -221,6 +215,7 @@ impl HandoverSender {
         )?;
         let args = Vec::from_iter(std::env::args_os());
         let mut trial = tokio::process::Command::new(&args[0]);
+        trial.args(&args[1..]).stdin(Stdio::null()).kill_on_drop(true);
         let learned =
             status.nodes.iter().filter(|node| node.learned).map(|node| node.address.clone());
         let parameters = TrialRunParameters {
@@ -229,15 +224,10 @@ impl HandoverSender {
             asks_for_waits: true,
             ..TrialRunParameters::default()
         };
-        trial
-            .args(&args[1..])
-            .env(HANDOVER_ENV_VAR, format!("{TRIAL_MODE_PREFIX}{}", status.origin));
-        trial.env(
-            TRIAL_VARIABLE,
-            serde_json::to_string(&parameters).expect("it is always representable"),
-        );
-        let tried =
-            timeout(TRIED_WITHIN, trial.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        let json = serde_json::to_string(&parameters).expect("it is always representable");
+        trial.env(HANDOVER_ENV_VAR, format!("{TRIAL_MODE_PREFIX}{}", status.origin));
+        trial.env(TRIAL_VARIABLE, json);
+        let tried = timeout(TRIED_WITHIN, trial.output()).await;
         let tried = tried
             .unwrap_or_else(|late| Err(late.into()))
             .map_err(|error| format!("cannot run the new program: {error}"))?;

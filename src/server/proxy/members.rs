@@ -130,9 +130,8 @@ impl MembersFile {
 
     fn write(self, learned: LearnedMembers) -> io::Result<()> {
         if self.read_and_parse().is_err_and(|error| error.kind() == ErrorKind::InvalidData) {
-            return Err(io::Error::other(
-                "the file has other content: remove it if nobody needs it",
-            ));
+            let why = "the file has other content: remove it if nobody needs it";
+            return Err(io::Error::other(why));
         }
         let new = with_suffix(&self.path, &format!(".{}.new", std::process::id()));
         // A reload keeps the process id, and may have interrupted an earlier write. Any other error shows below.

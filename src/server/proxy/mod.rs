@@ -125,9 +125,8 @@ fn config(args: Args) -> Result<ProxyConfig, ConfigError> {
     if !args.nodes.is_empty() {
         raw.nodes = args.nodes;
     }
-    if let Some(PemFilePaths { ca, cert, key }) =
-        args.tls.as_deref().map(PemFilePaths::of_directory)
-    {
+    if let Some(directory) = &args.tls {
+        let PemFilePaths { ca, cert, key } = PemFilePaths::of_directory(directory);
         raw.tls = RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) };
     }
     raw.check()

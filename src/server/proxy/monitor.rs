@@ -19,6 +19,7 @@ use packmaster_core::types::BootId;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
+use tokio::net::unix::UCred;
 
 use super::dial::Dialer;
 use super::handover::HandoverSender;
@@ -66,13 +67,8 @@ impl ProxyStatusServer {
         client_state: Arc<SharedClientState>,
         listener_names: Vec<String>,
     ) -> Arc<ProxyStatusServer> {
-        Arc::new(ProxyStatusServer {
-            admin_gateway,
-            dialer,
-            client_state,
-            listener_names,
-            started_wall_us: wall_us(),
-        })
+        let started_wall_us = wall_us();
+        Arc::new(Self { admin_gateway, dialer, client_state, listener_names, started_wall_us })
     }
 
     /// Fails if the core does not answer.
@@ -104,15 +100,12 @@ impl ProxyStatusServer {
         let listener = bind::unix(UnixListener::bind_addr(&name)?)?;
         let monitor = self.clone();
         let allowed = [0, rustix::process::geteuid().as_raw()];
+        let is_allowed = move |peer: UCred| allowed.contains(&peer.uid());
         tokio::spawn(async move {
             loop {
                 match listener.accept().await {
-                    Ok((stream, _))
-                        if stream.peer_cred().is_ok_and(|peer| allowed.contains(&peer.uid())) =>
-                    {
-                        tokio::spawn(
-                            monitor.clone().send_status_and_maybe_reload(stream, handover.clone()),
-                        );
+                    Ok((stream, _)) if stream.peer_cred().is_ok_and(is_allowed) => {
+                        tokio::spawn(monitor.clone().serve_status_client(stream, handover.clone()));
                     }
                     Ok(_) => {}
                     Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
@@ -122,14 +115,14 @@ impl ProxyStatusServer {
         Ok(())
     }
 
-    async fn send_status_and_maybe_reload(
+    /// Sends the report, and reloads the proxy if the client then requests that.
+    async fn serve_status_client(
         self: Arc<Self>,
         mut stream: UnixStream,
         handover: Arc<HandoverSender>,
     ) -> io::Result<()> {
-        stream
-            .write_all(&[&self.report_as_json().await.unwrap_or_default()[..], b"\n"].concat())
-            .await?;
+        let json = self.report_as_json().await.unwrap_or_default();
+        stream.write_all(&[&json[..], b"\n"].concat()).await?;
         if stream.read_u8().await? == RELOAD_REQUEST_BYTE {
             let why = match self.report().await {
                 Ok(report) => handover.request_reload(&report.status).await,
@@ -199,11 +192,9 @@ async fn serve_metrics_page(
         "proxy_certificate_left_seconds", "Time until the certificate expires, rounded down to days."
             => certificate_days_left.map(|days| days as f64 * 86_400.0);
     }
-    process::add_limit_metrics(&monitor.client_state.limits.values_and_hit_counts(), &mut out);
-    process::add_denied_connections(
-        &monitor.client_state.admission.denied_counts_by_port(),
-        &mut out,
-    );
+    let SharedClientState { limits, admission, .. } = &*monitor.client_state;
+    process::add_limit_metrics(&limits.values_and_hit_counts(), &mut out);
+    process::add_denied_connections(&admission.denied_counts_by_port(), &mut out);
     process::add_process_metrics(monitor.started_wall_us, &mut out);
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], out.text(None)))
 }

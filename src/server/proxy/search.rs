@@ -91,10 +91,8 @@ fn listens_on(report: &ProxyStatusReport, address: &str) -> bool {
 }
 
 pub(super) fn report_of_pid(pid: u32) -> Option<ProxyStatusReport> {
-    Answers::query_all(sockets())
-        .flatten()
-        .map(|(report, _)| report)
-        .find(|report| report.pid == pid)
+    let mut reports = Answers::query_all(sockets()).flatten().map(|(report, _)| report);
+    reports.find(|report| report.pid == pid)
 }
 
 /// The proxies that listen on this address or on any, and why others may be missing.

@@ -104,13 +104,8 @@ impl ProxyDriver {
             proxy.remember(learned.origin, learned.addresses);
         }
         let has_local_reads = config.max_staleness.is_some();
-        Ok(ProxyDriver {
-            proxy,
-            dialer,
-            unreported_metrics: Default::default(),
-            has_local_reads,
-            trouble,
-        })
+        let unreported_metrics = UnreportedProxyMetrics::default();
+        Ok(ProxyDriver { proxy, dialer, unreported_metrics, has_local_reads, trouble })
     }
 
     /// Runs the core, and continues after each handover that fails.
@@ -258,9 +253,8 @@ fn create_proxy_core(
     log: &Logger,
 ) -> Result<Proxy, ProxyError> {
     info!(log, "packmaster proxy"; "version" => env!("CARGO_PKG_VERSION"), "name" => &name);
-    for HostConfigProblem::Odd(text) | HostConfigProblem::Wrong(text) in
-        config.findings(&HostSystemFiles::this())
-    {
+    let findings = config.findings(&HostSystemFiles::this());
+    for HostConfigProblem::Odd(text) | HostConfigProblem::Wrong(text) in findings {
         warn!(log, "{}", text);
     }
     fit_to_open_files(&mut config.limits, &config.listeners, log);
@@ -355,10 +349,9 @@ impl ProxyResources {
                 .await?;
         }
         if all.is_empty() {
-            Err(ProxyError::NoListener)
-        } else {
-            Ok(all.into_iter().map(|(bound, rules)| (Arc::new(bound), rules)).collect())
+            return Err(ProxyError::NoListener);
         }
+        Ok(all.into_iter().map(|(bound, rules)| (Arc::new(bound), rules)).collect())
     }
 
     async fn open(
@@ -367,86 +360,51 @@ impl ProxyResources {
         mut inherited: InheritedProxyState,
     ) -> Result<ProxyActionDispatcher, ProxyError> {
         let bound = self.bind_or_inherit_listeners(passed, &mut inherited).await?;
-        let ProxyResources {
-            config,
-            dialer,
-            cluster_name,
-            to_core,
-            drain_signal: draining,
-            stop_signal,
-            log,
-            ..
-        } = self;
-        let members_file = MembersFile::for_config(&config);
+        let ProxyResources { config, dialer, cluster_name, to_core, drain_signal, log, .. } = self;
         let limits = LimitHitCounters::new(&config.limits, log.clone());
         let admission = Arc::new(IpAllowlistFilter::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
-        let port = SharedClientState::new(
-            &config.limits.clients,
-            gateway.client_names(),
-            limits,
-            admission.clone(),
-            &to_core,
-            &stop_signal,
-            &log,
-        );
+        let names = gateway.client_names();
+        let quotas = &config.limits.clients;
+        let stop = &self.stop_signal;
+        let port = SharedClientState::new(quotas, names, limits, admission, &to_core, stop, &log);
         port.accepted.store(inherited.accepted_connection_count, Ordering::Relaxed);
-        inherited
-            .just_closed_connections
-            .into_iter()
-            .for_each(|conn| to_core.put(Input::ClientClosed { conn }));
+        for conn in inherited.just_closed_connections {
+            to_core.put(Input::ClientClosed { conn });
+        }
         let links = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
-        let (names, sockets) = bound
-            .iter()
-            .map(|(listener, _)| (listener.name.clone(), Arc::downgrade(listener)))
-            .unzip();
+        let names = bound.iter().map(|(listener, _)| listener.name.clone()).collect();
+        let sockets = bound.iter().map(|(listener, _)| Arc::downgrade(listener)).collect();
         let handover = HandoverSender::new(&config, port.clone(), sockets);
         let monitor = ProxyStatusServer::new(gateway.clone(), dialer.clone(), port.clone(), names);
-        monitor
-            .listen(new_boot()?, handover.clone())
-            .map_err(|source| ServeError::Start { what: "to listen for `proxy status`", source })?;
+        let failed = |source| ServeError::Start { what: "to listen for `proxy status`", source };
+        monitor.listen(new_boot()?, handover.clone()).map_err(failed)?;
         if self.prints_ready_message {
             tokio::spawn(monitor.clone().print_when_ready(cluster_name.clone()));
         }
         if let Some((address, rules)) = &config.http {
+            let admission = port.admission.clone();
             let http = HttpPort::bind(address, rules, &cluster_name, admission, &log).await?;
-            tokio::spawn(server::serve_pages(
-                monitor.http_router(),
-                http,
-                draining.clone(),
-                log.clone(),
-            ));
+            let pages = monitor.http_router();
+            tokio::spawn(server::serve_pages(pages, http, drain_signal.clone(), log.clone()));
         }
-        for address in config.nodes {
-            tokio::spawn(dialer.clone().keep_connected_to_node(address, links.clone()));
-        }
-        let (learned_members_sender, news) = watch::channel(LearnedMembers::default());
-        if let Some(file) = members_file {
-            tokio::spawn(file.save_on_each_change(news.clone(), log.clone()));
-        }
-        tokio::spawn(members::sync_links_with_learned(news, dialer, links.clone()));
+        let learned_members_sender = connect_to_nodes(config, dialer, &links, &log);
         let mut listener_tasks = JoinSet::new();
         for (bound, rules) in bound {
             let own = inherited.clients.extract_if(.., |(listener, _)| *listener == bound.name);
             let clients = own.map(|(_, client)| client).collect();
-            let until = draining.clone();
-            listener_tasks.spawn(durus_listener::accept(
-                port.clone(),
-                bound,
-                rules,
-                clients,
-                until,
-            ));
+            let until = drain_signal.clone();
+            let accepting = durus_listener::accept(port.clone(), bound, rules, clients, until);
+            listener_tasks.spawn(accepting);
         }
-        let clients = ReplyBatcher::new(port.clients.clone(), to_core.clone());
+        let client_replies = ReplyBatcher::new(port.clients.clone(), to_core.clone());
         tokio::spawn(async move {
-            draining.wait_for_shutdown().await;
+            drain_signal.wait_for_shutdown().await;
             to_core.put(Input::Stop);
         });
-        let links = Outbox::new(links);
         Ok(ProxyActionDispatcher {
-            client_replies: clients,
-            node_outbox: links,
+            client_replies,
+            node_outbox: Outbox::new(links),
             learned_members_sender,
             admin_gateway: gateway,
             listener_tasks,
@@ -454,6 +412,24 @@ impl ProxyResources {
             log,
         })
     }
+}
+
+/// Keeps links to the configured nodes, and to the learned ones that are sent to the returned channel.
+fn connect_to_nodes(
+    config: ProxyConfig,
+    dialer: Arc<Dialer>,
+    links: &ProxyLinks,
+    log: &Logger,
+) -> watch::Sender<LearnedMembers> {
+    for address in &config.nodes {
+        tokio::spawn(dialer.clone().keep_connected_to_node(address.clone(), links.clone()));
+    }
+    let (sender, news) = watch::channel(LearnedMembers::default());
+    if let Some(file) = MembersFile::for_config(&config) {
+        tokio::spawn(file.save_on_each_change(news.clone(), log.clone()));
+    }
+    tokio::spawn(members::sync_links_with_learned(news, dialer, links.clone()));
+    sender
 }
 
 enum RunLoopExit {

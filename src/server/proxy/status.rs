@@ -33,9 +33,8 @@ pub fn run(address: Option<&str>, output: OutputFormat) -> ExitCode {
     // The reader may have closed the pipe.
     let _ = EscapingWriter(io::stdout()).write_all(text.as_bytes());
     errors.iter().for_each(|why| errln!("packmaster proxy status: {why}"));
-    ExitCode::from(u8::from(
-        !errors.is_empty() || reports.iter().any(|report| !report.status.ready),
-    ))
+    let are_all_ready = reports.iter().all(|report| report.status.ready);
+    ExitCode::from(u8::from(!errors.is_empty() || !are_all_ready))
 }
 
 /// A proxy that runs on this host.
@@ -64,16 +63,13 @@ pub fn reload(address: Option<&str>) -> ExitCode {
             continue;
         }
         match reload_proxy_and_wait(pid, status.ready, stream) {
-            Ok(report) => errln!(
-                "process {pid} is reloaded: version {}, {}{}",
-                printable(&report.version),
-                clients(report.status.clients),
-                if report.status.ready {
-                    ""
-                } else {
-                    ". It is still not ready: see `packmaster proxy status`"
-                }
-            ),
+            Ok(ProxyStatusReport { version, status, .. }) => {
+                let unready = ". It is still not ready: see `packmaster proxy status`";
+                let note = if status.ready { "" } else { unready };
+                let version = printable(&version);
+                let clients = clients(status.clients);
+                errln!("process {pid} is reloaded: version {version}, {clients}{note}");
+            }
             Err(why) => errors.push(format!("process {pid} {why}")),
         }
     }
@@ -149,10 +145,8 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
         });
     }
     if status.other_cluster || status.nodes.iter().any(|node| node.state == "in another cluster") {
-        lines.push(
-            "next    correct the list of nodes, or restart the proxy if the cluster was replaced"
-                .to_owned(),
-        );
+        let advice = "correct the list of nodes, or restart the proxy if the cluster was replaced";
+        lines.push(format!("next    {advice}"));
     }
     lines.push(format!("proxy   {}, process {pid}, version {version}", status.name));
     lines.push(format!("listens {}", listeners.join(", ")));

@@ -71,12 +71,8 @@ impl InputSender {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER_TOKEN)?);
         let is_asleep = Arc::new(AtomicBool::new(false));
-        let to_core = InputSender {
-            queue,
-            is_asleep: is_asleep.clone(),
-            waker,
-            next_source_id: Arc::default(),
-        };
+        let next_source_id = Arc::default();
+        let to_core = InputSender { queue, is_asleep: is_asleep.clone(), waker, next_source_id };
         let reactor = Reactor {
             poll,
             events: Events::with_capacity(POLL_EVENTS_MAX),
@@ -186,11 +182,11 @@ impl IdleAverage {
 
     fn add_sample(&mut self, rest: Duration) {
         let rest_us = (rest.as_micros() as u64).min(IdleAverage::SAMPLE_US_MAX);
-        self.usual_us = ((IdleAverage::WINDOW_SAMPLES - 1) * self.usual_us + rest_us)
-            / IdleAverage::WINDOW_SAMPLES;
+        self.usual_us =
+            ((Self::WINDOW_SAMPLES - 1) * self.usual_us + rest_us) / Self::WINDOW_SAMPLES;
     }
 
-    /// Whether polling for `busy_poll_duration` will probably find an input. The length of a pause in which the thread slept
+    /// Whether polling for `busy_poll` will probably find an input. The length of a pause in which the thread slept
     /// includes the time to wake it, hence the factor.
     fn is_busy_poll_worthwhile(&self, busy_poll: Duration) -> bool {
         u128::from(self.usual_us) < (2 * busy_poll.as_micros()).min(IdleAverage::POLLED_US_MAX)
@@ -344,11 +340,8 @@ impl Reactor {
             }
             let id = self.readable_sources.pop_front().expect("counted");
             let Some(registration) = self.sources.get_mut(&id) else { continue };
-            match registration.source.read_inputs(
-                &mut self.read_buffer,
-                registration.is_peer_closing,
-                out,
-            ) {
+            let is_ending = registration.is_peer_closing;
+            match registration.source.read_inputs(&mut self.read_buffer, is_ending, out) {
                 ReadStatus::More => self.readable_sources.push_back(id),
                 ReadStatus::Enough => registration.is_in_ready_queue = false,
                 ReadStatus::Ended => self.detach(id),

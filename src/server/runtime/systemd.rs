@@ -53,9 +53,8 @@ pub(crate) async fn keep_status_text_current(
         let text = format!("{state}; `packmaster ctl status` shows the cluster").replace('\n', " ");
         // This blocks while systemd does not read. It fails only when the runtime ends.
         let _ = tokio::task::spawn_blocking(move || {
-            if let Some(current) =
-                lock(&RUNNING_STATUS_TEXT).as_mut().filter(|current| **current != text)
-            {
+            let mut running = lock(&RUNNING_STATUS_TEXT);
+            if let Some(current) = running.as_mut().filter(|current| **current != text) {
                 notify_systemd(&[Status(&text)]);
                 *current = text;
             }
@@ -160,11 +159,8 @@ impl Watchdog {
         let (ping_sender, feeds) = sync_channel(1);
         let pass_on = move || feeds.iter().for_each(|()| feed());
         std::thread::Builder::new().name("watchdog".into()).spawn(pass_on)?;
-        Ok(Watchdog(Some(WatchdogPinger {
-            ping_sender,
-            ping_interval_us: every.as_micros() as u64,
-            next_ping_us: 0,
-        })))
+        let ping_interval_us = every.as_micros() as u64;
+        Ok(Watchdog(Some(WatchdogPinger { ping_sender, ping_interval_us, next_ping_us: 0 })))
     }
 
     /// The time at which an idle loop must wake to feed the watchdog, in the time of `Now::mono_us`.

@@ -171,19 +171,14 @@ pub struct JobThreads {
     to_core: InputSender,
     rate_limits: Arc<RwLock<JobRateLimits>>,
     running_jobs: HashMap<u64, (Arc<AtomicBool>, JoinHandle<()>)>,
-    nice_policy: Arc<NiceFailureLogger>,
+    nice_log: Arc<NiceFailureLogger>,
 }
 
 impl JobThreads {
     pub fn new(disk: Arc<dyn Disk>, to_core: InputSender, log: Logger) -> JobThreads {
-        let nice_policy = Arc::new(NiceFailureLogger { log, has_logged: AtomicBool::new(false) });
-        JobThreads {
-            disk,
-            to_core,
-            rate_limits: Arc::default(),
-            running_jobs: HashMap::new(),
-            nice_policy,
-        }
+        let nice_log = Arc::new(NiceFailureLogger { log, has_logged: AtomicBool::new(false) });
+        let rate_limits = Arc::default();
+        JobThreads { disk, to_core, rate_limits, running_jobs: HashMap::new(), nice_log }
     }
 
     pub fn start(&mut self, number: u64, job: Job) -> io::Result<()> {
@@ -201,9 +196,9 @@ impl JobThreads {
             last_progress_report_time: Instant::now(),
             result: None,
         };
-        let nice_policy = self.nice_policy.clone();
+        let nice_log = self.nice_log.clone();
         let work = move || {
-            while running.run_at_low_priority(&nice_policy).is_continue()
+            while running.run_at_low_priority(&nice_log).is_continue()
                 && running.run_at_priority(Priority::Normal).is_continue()
             {}
             running.clean_up_and_report();
@@ -237,7 +232,6 @@ pub(crate) fn lower_thread_priority(nice: i32) -> rustix::io::Result<()> {
     rustix::process::setpriority_process(None, nice)
 }
 
-/// Logs once that jobs cannot run with a lower priority.
 struct NiceFailureLogger {
     log: Logger,
     has_logged: AtomicBool,
@@ -272,11 +266,11 @@ struct RunningJob {
 
 impl RunningJob {
     /// Runs the job on a separate thread, since an unprivileged thread cannot raise its priority again.
-    fn run_at_low_priority(&mut self, nice_policy: &NiceFailureLogger) -> ControlFlow<()> {
+    fn run_at_low_priority(&mut self, nice_log: &NiceFailureLogger) -> ControlFlow<()> {
         let builder = Builder::new().name(format!("job-{}", self.job_id));
         std::thread::scope(|scope| {
             let thread = builder.spawn_scoped(scope, || {
-                nice_policy.log_first_failure(lower_thread_priority(JOB_NICE));
+                nice_log.log_first_failure(lower_thread_priority(JOB_NICE));
                 self.run_at_priority(Priority::Low)
             });
             // Without that thread, the job continues at normal priority.
@@ -505,12 +499,12 @@ mod tests {
     #[test]
     fn missing_permission_to_lower_the_priority_is_logged_once() {
         let lines = Lines::default();
-        let nice_policy =
+        let nice_log =
             NiceFailureLogger { log: lines.logger(), has_logged: AtomicBool::new(false) };
-        nice_policy.log_first_failure(Ok(()));
+        nice_log.log_first_failure(Ok(()));
         assert_eq!(lines.text(), "");
-        nice_policy.log_first_failure(Err(rustix::io::Errno::PERM));
-        nice_policy.log_first_failure(Err(rustix::io::Errno::PERM));
+        nice_log.log_first_failure(Err(rustix::io::Errno::PERM));
+        nice_log.log_first_failure(Err(rustix::io::Errno::PERM));
         let text = lines.text();
         assert_eq!(text.lines().count(), 1, "{text}");
         assert!(text.contains("setpriority") && text.contains("not permitted"), "{text}");

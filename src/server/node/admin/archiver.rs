@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Error, Result, anyhow, bail, ensure};
 use packmaster_core::admin::generations::GenerationListing;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
@@ -66,7 +66,7 @@ const OLD_FILE_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 struct ArchiverAssignment {
     orders: ArchiveOrders,
     settings: Settings,
-    core_client: CoreClient,
+    core: CoreClient,
     data_directory: PathBuf,
     log: Logger,
     health: ArchiveHealthTracker,
@@ -93,12 +93,11 @@ pub(in crate::node) fn start(
     disk: Arc<dyn Disk>,
     log: Logger,
 ) {
-    let asker = CoreClient { gateway, runtime: Handle::current(), disk };
+    let core = CoreClient { gateway, runtime: Handle::current(), disk };
     let directory = directory.to_owned();
     let failed = log.clone();
-    if let Err(error) =
-        spawn("archive orders", move || follow_orders_from_core(&asker, &directory, &log))
-    {
+    let follow = move || follow_orders_from_core(&core, &directory, &log);
+    if let Err(error) = spawn("archive orders", follow) {
         warn!(failed, "this node can't write to an archive"; "why" => %error);
     }
 }
@@ -107,7 +106,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()
     std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
 }
 
-fn follow_orders_from_core(asker: &CoreClient, directory: &Path, log: &Logger) {
+fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
     let backup_file = directory.join(LAST_BACKUP_TIME_FILE);
     let mut backup_wall_us = read_backup_time_us(&backup_file).unwrap_or(0);
     let mut term = None::<Arc<ArchiverAssignment>>;
@@ -117,7 +116,7 @@ fn follow_orders_from_core(asker: &CoreClient, directory: &Path, log: &Logger) {
     let mut mount = MountCheck::default();
     let mut believed_time = TrustedTimeStore::open(directory);
     let mut generation = 0;
-    while !asker.gateway.is_closed() {
+    while !core.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.current_report());
         let report = if present == reported { None } else { present.clone() };
         let found = mount.last_result();
@@ -129,9 +128,9 @@ fn follow_orders_from_core(asker: &CoreClient, directory: &Path, log: &Logger) {
             directory: found.directory_access,
             is_pruning: term.as_ref().is_some_and(|term| term.pruning.is_running()),
         };
-        let answer = asker.request_blocking(Verb::ArchiveTurn(turn));
-        let Some(mut orders) = answer.ok().and_then(|reply| ArchiveOrders::decode(reply.data).ok())
-        else {
+        let answer = core.request_blocking(Verb::ArchiveTurn(turn)).ok();
+        let orders = answer.and_then(|reply| ArchiveOrders::decode(reply.data).ok());
+        let Some(mut orders) = orders else {
             sleep(IDLE_CORE_POLL_INTERVAL);
             continue;
         };
@@ -169,9 +168,7 @@ fn follow_orders_from_core(asker: &CoreClient, directory: &Path, log: &Logger) {
                 Some(former) if former.orders == orders => former.pruning.for_next_term(),
                 _ => PruneState::default(),
             };
-            let new = ArchiverAssignment::start_uploading(
-                orders, known, time, pruning, asker, directory, log,
-            );
+            let new = ArchiverAssignment::start(orders, known, time, pruning, core, directory, log);
             term = Some(new);
         }
         term.iter().for_each(|term| *lock(&term.last_cluster_time) = (time, Instant::now()));
@@ -185,12 +182,13 @@ fn read_backup_time_us(file: &Path) -> Option<u64> {
 }
 
 impl ArchiverAssignment {
-    fn start_uploading(
+    /// Begins a term, and starts the thread that uploads.
+    fn start(
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
         time: ClusterTime,
         pruning: PruneState,
-        asker: &CoreClient,
+        core: &CoreClient,
         directory: &Path,
         log: &Logger,
     ) -> Arc<ArchiverAssignment> {
@@ -200,7 +198,7 @@ impl ArchiverAssignment {
             health: ArchiveHealthTracker::new(&orders.url, known, &settings.archive_recipients),
             settings,
             orders,
-            core_client: asker.clone(),
+            core: core.clone(),
             data_directory: directory.to_owned(),
             log: log.clone(),
             last_cluster_time: Mutex::new((time, Instant::now())),
@@ -224,7 +222,7 @@ impl ArchiverAssignment {
     fn on_new_generation(&self) {
         let file = std::fs::metadata(self.data_directory.join(CURRENT));
         let pack_bytes = disk_space::needed_for_base(file.map_or(0, |file| file.len()));
-        if self.core_client.disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < pack_bytes) {
+        if self.core.disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < pack_bytes) {
             self.needs_immediate_upload.store(true, Ordering::Relaxed);
         }
     }
@@ -264,8 +262,8 @@ impl ArchiverAssignment {
     }
 
     fn record_upload_error(&self, why: &str) {
-        let why =
-            &format!("{}{why}", service_hint::for_archive(&self.orders.url).unwrap_or_default());
+        let hint = service_hint::for_archive(&self.orders.url).unwrap_or_default();
+        let why = &format!("{hint}{why}");
         if self.health.record_failed_update(why) {
             warn!(self.log, "the archive can't be updated"; "url" => &self.orders.url, "why" => why);
         }
@@ -290,9 +288,7 @@ impl ArchiverAssignment {
             let began = Instant::now();
             let opened = match &mut uploads {
                 Some(uploads) => Ok(uploads),
-                None => self
-                    .open_store()
-                    .map(|store| uploads.insert(ArchiveUploader::new(&self, store))),
+                None => ArchiveUploader::open(&self).map(|opened| uploads.insert(opened)),
             };
             let updated = opened.and_then(|uploads| {
                 let updated = uploads.upload_new_commits(&self);
@@ -344,17 +340,17 @@ struct ArchiveUploader {
 }
 
 impl ArchiveUploader {
-    fn new(term: &ArchiverAssignment, store: Arc<dyn Store>) -> ArchiveUploader {
+    fn open(term: &ArchiverAssignment) -> Result<ArchiveUploader> {
+        let store = term.open_store()?;
         let mut writer = Writer::new(store.clone());
         // More parallel transfers would take memory and processor time from the node.
         writer.parallel_uploads = 2;
         let mut settings = term.orders.settings.clone();
         settings.remove(ARCHIVE_URL);
         writer.cluster_settings = Some(settings);
-        writer.may_take_over_archive =
-            std::fs::read_to_string(term.data_directory.join(TAKEOVER_MARKER_FILE))
-                .is_ok_and(|url| url == term.orders.url);
-        ArchiveUploader {
+        let marker = std::fs::read_to_string(term.data_directory.join(TAKEOVER_MARKER_FILE));
+        writer.may_take_over_archive = marker.is_ok_and(|url| url == term.orders.url);
+        Ok(ArchiveUploader {
             writer,
             archived_end: None,
             newest_open_file: None,
@@ -362,7 +358,7 @@ impl ArchiveUploader {
             waiting_for_holder_since: None,
             store_confirmed_at: None,
             older_object_count: None,
-        }
+        })
     }
 
     /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
@@ -370,11 +366,8 @@ impl ArchiveUploader {
         let time = term.cluster_time_now();
         let up_to_date = UpToDateAt { instant: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
-        let Ok(files) =
-            CommittedDataFiles::list_and_open(&term.core_client, self.newest_open_file.as_ref())
-        else {
-            return Ok(false);
-        };
+        let listed = CommittedDataFiles::list_and_open(&term.core, self.newest_open_file.as_ref());
+        let Ok(files) = listed else { return Ok(false) };
         let newest = &files.files_newest_first[0];
         self.writer.verifies_all |= term.needs_repair.swap(false, Ordering::Relaxed);
         self.newest_open_file = Some(newest.clone());
@@ -387,17 +380,11 @@ impl ArchiveUploader {
         if self.store_confirmed_at.is_none() {
             needs_review = is_doubted;
             // Until a majority of the clocks has agreed, the archive does not record the time at which it is current.
-            match self.upload_all_generations(
-                term,
-                &files,
-                (time.ages_wall_us > 0).then_some(up_to_date),
-            ) {
+            let trusted_time = (time.ages_wall_us > 0).then_some(up_to_date);
+            match self.upload_all_generations(term, &files, trusted_time) {
                 Err(error) => {
                     // The writer may still have an older file open.
-                    if self
-                        .archived_end
-                        .is_none_or(|(generation, _)| generation != newest.generation)
-                    {
+                    if !self.archive_ends_in(newest) {
                         self.writer.close_file();
                     }
                     return self.handle_lost_archive(term, error);
@@ -425,6 +412,10 @@ impl ArchiveUploader {
         Ok(true)
     }
 
+    fn archive_ends_in(&self, file: &DataFile) -> bool {
+        self.archived_end.is_some_and(|(generation, _)| generation == file.generation)
+    }
+
     fn upload_all_generations(
         &mut self,
         term: &ArchiverAssignment,
@@ -433,7 +424,7 @@ impl ArchiveUploader {
     ) -> Result<bool> {
         let newest = &files.files_newest_first[0];
         self.writer.expected_end = term.health.expected_archive_end();
-        if self.archived_end.is_none_or(|(generation, _)| generation != newest.generation) {
+        if !self.archive_ends_in(newest) {
             self.upload_older_generations(term, files)?;
         }
         // The archive is read after the files were listed, so a refusal is only certain with a second list.
@@ -454,11 +445,7 @@ impl ArchiveUploader {
 
     /// Handles an archive that has lost data. For a directory this is an error, since it may merely be unmounted on
     /// this host. In S3, a new copy is started.
-    fn handle_lost_archive(
-        &mut self,
-        term: &ArchiverAssignment,
-        error: anyhow::Error,
-    ) -> Result<bool> {
+    fn handle_lost_archive(&mut self, term: &ArchiverAssignment, error: Error) -> Result<bool> {
         let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
         ensure!(term.is_s3(), term.health.record_directory_missing(why));
         warn!(term.log, "the archive has lost its history, so a new copy begins";
@@ -487,8 +474,8 @@ impl ArchiveUploader {
                 continue;
             }
             let old = files.files_newest_first.iter().find(|old| old.generation == generation);
-            let is_whole = match old.map(|old| self.upload_older_file(term, files, old)).transpose()
-            {
+            let uploaded = old.map(|old| self.upload_older_file(term, files, old)).transpose();
+            let is_whole = match uploaded {
                 Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
                     warn!(term.log, "a file from before a pack can't be archived"; "why" => %error);
                     false
@@ -571,7 +558,7 @@ fn other_node_has_generation(
 
 /// How many nodes answer and have a file of that generation.
 fn count_generation_holders(term: &ArchiverAssignment, generation: Generation) -> Result<usize> {
-    let reply = term.core_client.request_blocking(Verb::Generations(Default::default()))?;
+    let reply = term.core.request_blocking(Verb::Generations(Default::default()))?;
     let all: GenerationListing = serde_json::from_slice(&reply.json)?;
     let nodes = all.nodes.iter().filter(|node| node.answering);
     Ok(nodes.filter(|node| node.generations.iter().any(|kept| kept.number == generation.0)).count())

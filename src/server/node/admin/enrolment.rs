@@ -31,6 +31,7 @@ use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{self, AdminRequest, Outcome};
 use packmaster_proto::control::{ClockReading, OddityKind};
+use packmaster_proto::entry::Reply;
 pub(super) use removal::remove_member;
 pub(super) use requests::answer_administrator;
 use slog::Logger;
@@ -40,8 +41,8 @@ use super::admin_gateway::AdminGateway;
 use crate::config::{Config, CtlSocketConfig};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
-use crate::enrolment::{EnrolmentError, Result};
-use crate::security::{ReloadableTlsCredentials, TransportSecurity};
+use crate::enrolment::{EnrolmentError, Result, renewal};
+use crate::security::{ReloadableTlsCredentials, TransportSecurity, entry};
 use crate::system::lock;
 use crate::telemetry::parse_status;
 
@@ -136,6 +137,17 @@ impl EnrolmentService {
         self.new_peer_address().or(agreed).unwrap_or_else(|| self.configured_peer_address.clone())
     }
 
+    /// The TLS settings for a call to another member, with this node's present certificate.
+    fn client_tls(&self) -> Arc<rustls::ClientConfig> {
+        entry::certified_client_config(&self.credentials.get())
+    }
+
+    /// Stores the reply of a holder of the CA key, and uses the new certificate if it has one.
+    fn apply_refresh_reply(&self, reply: &Reply) -> Result<()> {
+        let is_new = renewal::store_refresh_reply(&self.directory, reply)?;
+        renewal::use_files(&self.credentials, is_new, &self.log)
+    }
+
     /// Waits for the next request to move the peer port, for the task that accepts there. It can be cancelled.
     pub(in crate::node) async fn next_peer_port_move(&self) -> Move {
         self.peer_port_move_channel.1.lock().await.recv().await.expect("this has a sender")
@@ -155,10 +167,9 @@ impl EnrolmentService {
 async fn ask_core(gateway: &AdminGateway, asked_by: &str, verb: Verb) -> Result<bytes::Bytes> {
     let request = AdminRequest { id: 1, asked_by: asked_by.to_owned(), verb: Some(verb) };
     let reply = gateway.ask_core(request).await;
-    if reply.outcome() == Outcome::Done {
-        Ok(reply.json)
-    } else {
-        Err(EnrolmentError::NotNow(reply.message))
+    match reply.outcome() {
+        Outcome::Done => Ok(reply.json),
+        _ => Err(EnrolmentError::NotNow(reply.message)),
     }
 }
 
@@ -189,8 +200,7 @@ fn certified_name(node: &NodeStatus) -> &str {
 /// The peer addresses of all members, those with the CA key first.
 fn member_peer_addresses(status: &Status) -> Vec<String> {
     let mut nodes = Vec::from_iter(&status.nodes);
-    nodes.sort_by_key(|node| {
-        !status.authority.as_ref().is_some_and(|authority| authority.holders.contains(&node.name))
-    });
+    let holders = status.authority.as_ref().map_or(&[][..], |authority| &authority.holders);
+    nodes.sort_by_key(|node| !holders.contains(&node.name));
     nodes.iter().map(|node| node.addresses.peer.clone()).collect()
 }

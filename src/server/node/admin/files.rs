@@ -49,7 +49,7 @@ pub(super) struct DataFile {
 
 /// The data files. They contain every commit that was acknowledged before they were listed.
 pub(super) struct CommittedDataFiles {
-    /// Newest first; never empty.
+    /// Never empty.
     pub files_newest_first: Vec<DataFile>,
     pub provenance: Provenance,
 }
@@ -121,16 +121,12 @@ impl CommittedDataFiles {
             scan.finish(&mut |_| {})?;
             Ok(scan.sealed().map(|(_, tip)| tip))
         };
-        let Some(next) =
-            self.provenance.bases.iter().find(|base| base.generation == file.generation.next())
-        else {
+        let mut bases = self.provenance.bases.iter();
+        let Some(next) = bases.find(|base| base.generation == file.generation.next()) else {
             return Ok(until(None)?.map(|tip| (tip.offset, tip.seq)));
         };
-        let Some(cut) =
-            until(Some(Moment::Seq(next.cut)))?.filter(|tip| tip.chain == next.cut_chain)
-        else {
-            return Ok(None);
-        };
+        let cut = until(Some(Moment::Seq(next.cut)))?.filter(|tip| tip.chain == next.cut_chain);
+        let Some(cut) = cut else { return Ok(None) };
         let needed = self.last_seq_only_in_generation(file.generation)?;
         let last = if needed > cut.seq { until(Some(Moment::Seq(needed)))? } else { Some(cut) };
         Ok(last.map(|tip| (tip.offset, tip.seq)))

@@ -83,11 +83,8 @@ async fn detect_and_queue_events(
     }
     loop {
         sleep(STATUS_POLL_INTERVAL).await;
-        let Some(status) =
-            query_core_json::<Status>(&gateway, Verb::Status(Default::default())).await
-        else {
-            continue;
-        };
+        let status = query_core_json::<Status>(&gateway, Verb::Status(Default::default())).await;
+        let Some(status) = status else { continue };
         let history = if events.needs_history(&status) {
             query_core_json::<History>(&gateway, Verb::History(Default::default())).await
         } else {
@@ -154,10 +151,8 @@ async fn run_hook_with_retries(hook: &Hook, event: &Event, log: &Logger) -> Note
 /// Records hook outcomes in the history. A request with an unknown result is not repeated, to avoid duplicates.
 async fn record_outcomes_in_history(mut notes: mpsc::Receiver<NoteHook>, gateway: AdminGateway) {
     while let Some(note) = notes.recv().await {
-        while matches!(
-            send_admin_request(&gateway, Verb::NoteHook(note.clone())).await.outcome(),
-            Outcome::Refused | Outcome::Elsewhere
-        ) {
+        let record = || send_admin_request(&gateway, Verb::NoteHook(note.clone()));
+        while matches!(record().await.outcome(), Outcome::Refused | Outcome::Elsewhere) {
             sleep(RETRY_BACKOFF.pause).await;
         }
     }

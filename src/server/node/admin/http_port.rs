@@ -81,7 +81,8 @@ impl HttpPort {
     ) -> Option<HttpStream> {
         let (mut place, full) = self.connection_slots.acquire_evicting_oldest().await;
         if full {
-            debug!(self.log, "closing the oldest HTTP connection for a new one"; "new" => from, "places" => SLOTS_PER_PORT);
+            debug!(self.log, "closing the oldest HTTP connection for a new one"; "new" => from,
+                "places" => SLOTS_PER_PORT);
         }
         let is_listed = self.access_rules.administrators.contains(from.ip());
         let Some(tls) = self.tls.clone() else {
@@ -91,9 +92,9 @@ impl HttpPort {
         let admission = self.ip_allowlist.clone();
         self.pending_tls_handshakes.spawn(async move {
             let caller = from.to_string();
-            let (socket, identity) =
-                tls_port::handshake(&tls, stream, &mut place, (&admission, PortKind::Http), &caller)
-                    .await?;
+            let port = (&*admission, PortKind::Http);
+            let accepted = tls_port::handshake(&tls, stream, &mut place, port, &caller);
+            let (socket, identity) = accepted.await?;
             let certificate = socket.peer_certificate();
             let ends = Box::pin(async move {
                 tokio::select! {
@@ -146,26 +147,20 @@ impl Connected<IncomingStream<'_, HttpPort>> for HttpClientPrivilege {
     }
 }
 
+type CloseSignal = BoxFuture<'static, ()>;
+
 pub struct HttpStream {
     stream: MaybeTlsStream,
     is_administrator: bool,
     /// Resolves when the connection's slot is needed, or its certificate is no longer valid. None once it must close.
-    close_signal: Option<BoxFuture<'static, ()>>,
+    close_signal: Option<CloseSignal>,
     idle_timer: Pin<Box<Sleep>>,
 }
 
 impl HttpStream {
-    fn new(
-        stream: MaybeTlsStream,
-        is_administrator: bool,
-        ends: BoxFuture<'static, ()>,
-    ) -> HttpStream {
-        HttpStream {
-            stream,
-            is_administrator,
-            close_signal: Some(ends),
-            idle_timer: Box::pin(sleep(IDLE_TIMEOUT)),
-        }
+    fn new(stream: MaybeTlsStream, is_administrator: bool, ends: CloseSignal) -> HttpStream {
+        let idle_timer = Box::pin(sleep(IDLE_TIMEOUT));
+        HttpStream { stream, is_administrator, close_signal: Some(ends), idle_timer }
     }
 
     fn fail_if_evicted_or_idle(&mut self, task: &mut Context<'_>) -> io::Result<()> {
@@ -173,10 +168,9 @@ impl HttpStream {
             self.close_signal.as_mut().is_none_or(|ends| ends.as_mut().poll(task).is_ready());
         if ends || self.idle_timer.as_mut().poll(task).is_ready() {
             self.close_signal = None;
-            Err(io::ErrorKind::ConnectionAborted.into())
-        } else {
-            Ok(())
+            return Err(io::ErrorKind::ConnectionAborted.into());
         }
+        Ok(())
     }
 }
 

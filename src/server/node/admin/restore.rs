@@ -55,13 +55,10 @@ impl RestoreHandler {
             }
             plans.push((request.plan, None));
             let handler = self.clone();
-            let core_client = CoreClient {
-                gateway: gateway.clone(),
-                runtime: Handle::current(),
-                disk: self.disk.clone(),
-            };
+            let disk = self.disk.clone();
+            let core = CoreClient { gateway: gateway.clone(), runtime: Handle::current(), disk };
             tokio::task::spawn_blocking(move || {
-                let reply = match plan::compute_restore_preview(request.state, &core_client) {
+                let reply = match plan::compute_restore_preview(request.state, &core) {
                     Ok(plan) => data_reply(0, &plan),
                     Err(why) if why.is::<plan::StateTooOld>() => AdminReply {
                         refusal_code: RefusalCode::StateTooOld.into(),
@@ -111,9 +108,8 @@ impl RestoreHandler {
 
     fn remove_uploaded_files(&self) {
         let is_upload = |name: &str| {
-            name.rsplit_once('-')
-                .and_then(|(_, id)| u64::from_str_radix(id, 16).ok())
-                .is_some_and(|id| upload_name(id) == name)
+            let id = name.rsplit_once('-').and_then(|(_, id)| u64::from_str_radix(id, 16).ok());
+            id.is_some_and(|id| upload_name(id) == name)
         };
         for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
             if entry.file_name().to_str().is_some_and(is_upload) {

@@ -102,11 +102,8 @@ impl ClientConnectionHandle {
         // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
         // writing.
         let idle = self.send_backlog.bytes.load(Ordering::Acquire) == 0;
-        let written = if idle && bytes <= DIRECT_WRITE_BYTES_MAX && parts.len() <= PARTS_MAX {
-            self.stream.try_write(&parts)
-        } else {
-            0
-        };
+        let is_short = bytes <= DIRECT_WRITE_BYTES_MAX && parts.len() <= PARTS_MAX;
+        let written = if idle && is_short { self.stream.try_write(&parts) } else { 0 };
         bytes -= written;
         if bytes == 0 {
             return;
@@ -143,12 +140,8 @@ pub struct ReplyBatcher {
 
 impl ReplyBatcher {
     pub fn new(clients: ClientConnectionTable, to_core: InputSender) -> ReplyBatcher {
-        ReplyBatcher {
-            clients,
-            to_core,
-            pending_replies: Vec::new(),
-            pending_index_by_conn: HashMap::new(),
-        }
+        let pending_index_by_conn = HashMap::new();
+        ReplyBatcher { clients, to_core, pending_replies: Vec::new(), pending_index_by_conn }
     }
 
     pub fn send(&mut self, conn: ConnId, bytes: Bytes) {
@@ -173,6 +166,7 @@ impl ReplyBatcher {
         }
     }
 
+    /// Resumes or pauses reading from a client.
     pub fn read(&mut self, conn: ConnId, on: bool) {
         if let Some(client) = lock(&self.clients.0).get(&conn) {
             client.is_reading_paused.store(!on, Ordering::Relaxed);
@@ -367,20 +361,22 @@ async fn run_client_connection(
         table.insert(conn, client);
         port.to_core.put(Input::ClientOpened { conn, access });
     }
-    let (says_end, end_receiver) = oneshot::channel();
+    let (end_sender, end_receiver) = oneshot::channel();
     let read_half = ReadHalf {
         conn,
         stream: stream.clone(),
         is_reading_paused,
         has_client_closed: finished.clone(),
-        end_sender: Some(says_end),
+        end_sender: Some(end_sender),
     };
     let attached = port.to_core.attach_as(reactor_source_id, Box::new(read_half));
     let writing = WriteHalf { shared_state: port, conn, stream: &stream, send_backlog: &unsent };
     let ended = tokio::select! {
         ended = writing.write_until_closed(queued, &finished) => ended,
         Ok(ended) = end_receiver => ended,
-        () = unsent.overflow_signal.notified() => ConnectionEnd::Full(unsent.overflow_reason.get().cloned().unwrap_or_default()),
+        () = unsent.overflow_signal.notified() => {
+            ConnectionEnd::Full(unsent.overflow_reason.get().cloned().unwrap_or_default())
+        }
     };
     lock(&port.clients.0).remove(&conn);
     drop(attached);
@@ -422,9 +418,9 @@ impl SocketInputSource for ReadHalf {
             }
             Err(error) => ConnectionEnd::Lost(error.to_string()),
         };
-        if let Some(says_end) = self.end_sender.take() {
+        if let Some(end_sender) = self.end_sender.take() {
             // Fails if the task has ended for another reason.
-            let _ = says_end.send(end);
+            let _ = end_sender.send(end);
         }
         ReadStatus::Ended
     }

@@ -53,16 +53,12 @@ impl ListenerAccessRules {
         cluster: &str,
         log: &Logger,
     ) -> Result<ListenerAccessRules, ServeError> {
+        let callers = AcceptedCallerKind::Clients;
         Ok(ListenerAccessRules {
             allow: Some(listener.allow.clone()),
             session_policy: listener.access,
             client_quota: listener.clients_max.map(ClientConnectionQuota::new),
-            tls: tls_port::load_and_watch_tls_files(
-                listener.tls.as_ref(),
-                AcceptedCallerKind::Clients,
-                cluster,
-                log,
-            )?,
+            tls: tls_port::load_and_watch_tls_files(listener.tls.as_ref(), callers, cluster, log)?,
         })
     }
 }
@@ -122,12 +118,11 @@ pub async fn accept(
         let own = gate.access_rules.client_quota.iter().filter_map(ClientConnectionQuota::take);
         let counted =
             own.chain(port.quota.take().or_else(|| port.inherited_over_quota.take())).collect();
-        match ClientSocket::new(socket).ok() {
-            Some(stream) => {
-                _ = connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from))
-            }
-            None => port.to_core.put(Input::ClientClosed { conn }),
-        }
+        let Ok(stream) = ClientSocket::new(socket) else {
+            port.to_core.put(Input::ClientClosed { conn });
+            continue;
+        };
+        connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from));
     }
     loop {
         let _accepting = port.accept_pause_lock.read().await;
@@ -209,15 +204,8 @@ impl ListenerContext {
         _counted: QuotaShare,
         from: String,
     ) -> io::Result<()> {
-        clients::serve(
-            &self.port,
-            conn,
-            stream?,
-            self.access_rules.session_policy,
-            &from,
-            &self.name,
-        )
-        .await;
+        let policy = self.access_rules.session_policy;
+        clients::serve(&self.port, conn, stream?, policy, &from, &self.name).await;
         Ok(())
     }
 
@@ -230,10 +218,9 @@ impl ListenerContext {
     ) -> io::Result<()> {
         let ListenerContext { port, name, access_rules } = &*self;
         let caller = format!("{from} at {name}");
+        let admission = (&*port.admission, PortKind::Durus);
         let accepted = tokio::select! {
-            accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, PortKind::Durus), &caller) => {
-                accepted
-            }
+            accepted = tls_port::handshake(&tls, stream, &mut place, admission, &caller) => accepted,
             () = port.stop.wait_for_shutdown() => None,
         };
         drop(place);
@@ -244,14 +231,8 @@ impl ListenerContext {
         let (inner, outer) = UnixStream::pair()?;
         let inner = ClientSocket::of(AcceptedStream::Unix(inner))?;
         let certificate = socket.peer_certificate();
-        let mut session = pin!(clients::serve(
-            port,
-            port.next_conn(),
-            inner,
-            access_rules.session_policy,
-            &from,
-            name
-        ));
+        let policy = access_rules.session_policy;
+        let mut session = pin!(clients::serve(port, port.next_conn(), inner, policy, &from, name));
         let mut relayed = pin!(async {
             tokio::select! {
                 () = relay_to_session_socket(socket, outer) => {}

@@ -97,33 +97,25 @@ impl ProxyLinks {
         peer: &str,
     ) -> io::Result<String> {
         let (socket, mut partial_frame) = frames.into_parts();
-        let (stream, records) = socket.into_reader(&mut partial_frame)?;
+        let (stream, codec) = socket.into_reader(&mut partial_frame)?;
         let other = stream.peer_addr()?.ip();
         let is_local = other.is_loopback() || other == stream.local_addr()?.ip();
         let (unsent, queued) = unbounded_channel();
         let (close_reason_sender, mut ended) = unbounded_channel();
-        let stream = ClientSocket::of(AcceptedStream::Tcp(stream))?;
-        let records = records.map(Mutex::new);
-        let unsent = Mutex::new(unsent);
-        let unsent_bytes = AtomicUsize::new(0);
-        let sends_busy_messages = watch::Sender::new(false);
         let link = Arc::new(Link {
-            stream,
-            tls_codec: records,
-            unsent_bytes,
-            write_queue: unsent,
-            sends_busy_messages,
+            stream: ClientSocket::of(AcceptedStream::Tcp(stream))?,
+            tls_codec: codec.map(Mutex::new),
+            unsent_bytes: AtomicUsize::new(0),
+            write_queue: Mutex::new(unsent),
+            sends_busy_messages: watch::Sender::new(false),
             close_reason_sender,
         });
         let id = LinkId(1 + self.last_link_id.fetch_add(1, Ordering::Relaxed));
         lock(&self.open_links).insert(id, link.clone());
         let _entered = CloseGuard(self, id);
         self.to_core.put(Input::LinkOpened { link: id, peer: peer.to_owned(), is_local });
-        let _attached = self.to_core.attach(Box::new(ReadHalf {
-            link_id: id,
-            link: link.clone(),
-            partial_frame,
-        }));
+        let read_half = ReadHalf { link_id: id, link: link.clone(), partial_frame };
+        let _attached = self.to_core.attach(Box::new(read_half));
         tokio::select! {
             Some(why) = ended.recv() => Ok(why),
             Err(error) = link.write_queued(queued) => Err(error),
@@ -164,9 +156,8 @@ impl Link {
         let unsent = lock(&self.write_queue);
         let waiting = self.unsent_bytes.load(Ordering::Acquire);
         if waiting > unsent_bytes_max {
-            return Err(io::Error::other(format!(
-                "{waiting} bytes wait to be sent (limits.peer_queue_bytes_max)"
-            )));
+            let why = format!("{waiting} bytes wait to be sent (limits.peer_queue_bytes_max)");
+            return Err(io::Error::other(why));
         }
         let is_encrypted = waiting == 0 && bytes.len() <= WRITE_CHUNK_BYTES;
         if is_encrypted {
@@ -259,9 +250,8 @@ impl ReadHalf {
             None => self.partial_frame.extend_from_slice(bytes),
             Some(records) => lock(records).open(bytes, &mut self.partial_frame)?,
         }
-        while let FrameParseOutcome::Frame(frame) =
-            frame::take(&mut self.partial_frame, frame::bytes_max(Lane::Requests))?
-        {
+        let max = frame::bytes_max(Lane::Requests);
+        while let FrameParseOutcome::Frame(frame) = frame::take(&mut self.partial_frame, max)? {
             // Otherwise the link would keep the memory of its longest message.
             if frame.len() > 16 * WRITE_CHUNK_BYTES {
                 self.partial_frame = BytesMut::from(&self.partial_frame[..]);

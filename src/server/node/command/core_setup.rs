@@ -84,9 +84,8 @@ pub(in crate::node) fn begin(
         checksums.save_if_damage_found(&*prepared.disk, log);
     }
     mark_first_start_complete(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
-    if let Some(Err(error)) =
-        EnrolmentDirectory::from_node_config(config).as_ref().map(creation_mark::write)
-    {
+    let home = EnrolmentDirectory::from_node_config(config);
+    if let Some(Err(error)) = home.as_ref().map(creation_mark::write) {
         info!(log, "if the data directory is lost while no other member runs, `serve` creates an empty database";
             "why" => %error);
     }

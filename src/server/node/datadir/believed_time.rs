@@ -21,8 +21,7 @@ fn read_trusted_time_file(path: &Path) -> Option<(u64, u64)> {
 }
 
 pub(in crate::node) fn stored_trusted_time_us(directory: &Path) -> Option<u64> {
-    read_trusted_time_file(&directory.join(TRUSTED_TIME_FILE_NAME))
-        .map(|(believed_us, _)| believed_us)
+    read_trusted_time_file(&directory.join(TRUSTED_TIME_FILE_NAME)).map(|(time_us, _)| time_us)
 }
 
 /// The file that holds a time that the core trusts, once the core has distrusted the clock.

@@ -24,8 +24,8 @@ use crate::system::with_suffix;
 const SUFFIX: &str = ".created-";
 const NAME_HASH_HEX_DIGITS: usize = 8;
 /// What precedes the path of the data directory, which fills the rest of the marker.
-const MARKER_TEXT_PREFIX: &str = "packmaster has a database in this directory, and creates no empty one in its place while this \
-    file exists.\ndata: ";
+const MARKER_TEXT_PREFIX: &str = "packmaster has a database in this directory, and creates no empty one in its \
+    place while this file exists.\ndata: ";
 
 /// A marker file that exists.
 pub struct CreationMarker {
@@ -43,9 +43,9 @@ pub struct NoPlaceForMarker(PathBuf);
 pub fn find_markers(file: &Path, data: &Path) -> Vec<CreationMarker> {
     let own_paths = candidate_marker_paths(file, data);
     let existing = own_paths.iter().filter(|path| path.is_file());
-    let mut found = Vec::from_iter(
-        existing.map(|path| CreationMarker { path: path.clone(), data_directory: data.to_owned() }),
-    );
+    let marker =
+        |path: &PathBuf| CreationMarker { path: path.clone(), data_directory: data.into() };
+    let mut found = Vec::from_iter(existing.map(marker));
     let beside_file = file.parent().and_then(|directory| fs::read_dir(directory).ok());
     for path in beside_file.into_iter().flatten().flatten().map(|entry| entry.path()) {
         if is_marker_of(file, &path) && !own_paths.contains(&path) {
@@ -67,11 +67,8 @@ pub(in crate::node) fn refuse_if_database_lost(config: &Config) -> enrolment::Re
         return Ok(());
     }
     let Some(original) = home.metadata()?.original else { return Ok(()) };
-    let Some(marker) =
-        candidate_marker_paths(&original.path, data).into_iter().find(|path| path.is_file())
-    else {
-        return Ok(());
-    };
+    let paths = candidate_marker_paths(&original.path, data);
+    let Some(marker) = paths.iter().find(|path| path.is_file()) else { return Ok(()) };
     enrolment::refuse(format!(
         "the database in {} is gone: put its files back, or restore a backup as guides/backup.md describes. To start \
          over with an empty database: rm {}",

@@ -182,20 +182,16 @@ pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
     names.dedup();
     let mut found = Vec::new();
     for name in names {
-        for ParsedImportMarker { path, imported_file, text } in
-            name.parent().into_iter().flat_map(marks_in)
-        {
+        for marker in name.parent().into_iter().flat_map(marks_in) {
+            let ParsedImportMarker { path: marker_path, imported_file, text } = marker;
             let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
             if (imported_file == name || is_same_version)
                 && let Some(data_directory) = parse_data_directory(&text)
             {
                 let is_unchanged = is_same_version || version.is_none();
-                found.push(EarlierImport {
-                    marker_path: path,
-                    imported_file,
-                    data_directory,
-                    is_unchanged,
-                });
+                let import =
+                    EarlierImport { marker_path, imported_file, data_directory, is_unchanged };
+                found.push(import);
             }
         }
     }

@@ -103,9 +103,8 @@ pub fn prepare(
 
 /// Fails if a first start would refuse the import. Creates nothing.
 pub fn check_import(config: &Config) -> Result<(), PrepareError> {
-    ImportMarkerFile::for_single_node(config)
-        .iter()
-        .try_for_each(ImportMarkerFile::refuse_repeated_import)?;
+    let marker = ImportMarkerFile::for_single_node(config);
+    marker.iter().try_for_each(ImportMarkerFile::refuse_repeated_import)?;
     config.import.iter().try_for_each(|path| open_unless_server_holds(path).map(drop))
 }
 

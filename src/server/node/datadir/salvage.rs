@@ -119,14 +119,14 @@ pub(in crate::node) fn apply_stored_decision(
     let file = disk.open(DECISION_FILE_NAME)?;
     let mut bytes = vec![0; file.len()? as usize];
     file.read_at(0, &mut bytes)?;
-    let intact = bytes
-        .split_last_chunk()
-        .filter(|(text, sum)| u32::from_be_bytes(**sum) == crc32c::crc32c(text));
+    let is_intact = |(text, sum): &(&[u8], &[u8; 4])| crc32c::crc32c(text).to_be_bytes() == **sum;
+    let intact = bytes.split_last_chunk().filter(is_intact);
     let decision =
         intact.and_then(|(text, _)| SalvageDecision::decode(text).ok()).unwrap_or_default();
     let Some((rescue, id)) = rescue_and_id_of(&decision) else {
         return Err(RescueError::Refused(format!(
-            "the file {DECISION_FILE_NAME} in the data directory is damaged: remove it, and repeat `packmaster ctl salvage`"
+            "the file {DECISION_FILE_NAME} in the data directory is damaged: remove it, and repeat \
+             `packmaster ctl salvage`"
         )));
     };
     rescue::check_identity(disk, me)?;
@@ -171,10 +171,8 @@ fn salvage_as_chosen_node(
     let file = packmaster_core::node::file_name(generation, base_hash);
     disk.rename(UNFINISHED_DATA_FILE_NAME, &file)?;
     disk.sync_dir()?;
-    rescue::write_decision(
-        disk,
-        &Rescue { file: file.clone(), is_aside: false, ..rescue.clone() },
-    )?;
+    let decision = Rescue { file: file.clone(), is_aside: false, ..rescue.clone() };
+    rescue::write_decision(disk, &decision)?;
     warn!(log, "salvage: a new data file is made from the damaged one, which is kept in orphans/"; "file" => &file,
         "loss" => %loss, "asked_by" => &rescue.asked_by);
     move_data_files_to_orphans(disk, &file, rescue, me)
@@ -196,7 +194,7 @@ fn reset_to_follow_chosen(
     Ok(identity::mark_first_start_complete(disk, &me.cluster, me.node, known)?)
 }
 
-/// Moves all data files except `save_if_damage_found` to `orphans/`. The current file keeps its checksums, under a name that
+/// Moves all data files except `keep` to `orphans/`. The current file keeps its checksums, under a name that
 /// `DamagedFileReader` looks for.
 fn move_data_files_to_orphans(
     disk: &dyn Disk,

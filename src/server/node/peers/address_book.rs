@@ -75,12 +75,8 @@ impl AddressBook {
 
     /// The name that this member's certificate must have. A renamed member may use its old or its new name.
     pub fn certified_name(&self, id: NodeId, name_in_certificate: &str) -> String {
-        let reported = self
-            .current_addresses()
-            .reported_names
-            .get(&id)
-            .filter(|name| *name == name_in_certificate)
-            .cloned();
+        let reported = self.current_addresses().reported_names.get(&id).cloned();
+        let reported = reported.filter(|name| name == name_in_certificate);
         reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
     }
 

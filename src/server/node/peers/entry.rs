@@ -25,27 +25,21 @@ pub(super) async fn converse(
             .kind
             .map_or(EnrolmentMessage::Unknown, EnrolmentMessage::Node),
     };
-    let caller = frames
-        .stream()
-        .peer_certificate()
-        .leaf_certificate()
-        .map(CertificateFields::from_der)
-        .transpose();
-    let caller = caller.map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
-    let is_stranger = caller.is_none();
+    let chain = frames.stream().peer_certificate();
+    let caller = chain.leaf_certificate().map(CertificateFields::from_der).transpose();
+    let certificate = caller.map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
+    let is_stranger = certificate.is_none();
     let enrolment = port.gateway.enrolment().ok_or(ProtocolError::UnknownKind)?;
     let look_at = |node, address: &str| {
         port.book.record_announced_address(node, address);
         port.bells.heard(node);
     };
-    let caller =
-        EnrolmentCaller { certificate: caller, address: from, try_member_address: &look_at };
+    let caller = EnrolmentCaller { certificate, address: from, try_member_address: &look_at };
     let reply = answer_caller(enrolment, &port.gateway, call, caller).await;
     let sent = timeout(HELLO_TIMEOUT, frame::send(frames.stream(), &reply)).await;
     sent.map_err(|_| ProtocolError::Mute)?.map_err(FrameError::Io)?;
     if is_stranger && !reply.refused.is_empty() {
-        Err(ProtocolError::Stranger(reply.refused))
-    } else {
-        Ok(())
+        return Err(ProtocolError::Stranger(reply.refused));
     }
+    Ok(())
 }

@@ -123,10 +123,7 @@ impl OwnIdentity {
             boot: self.boot.0,
             disk_uuid: self.disk_uuid.to_vec().into(),
             lane: lane.into(),
-            agreed: match lane {
-                Lane::Control => self.agreed.to_vec(),
-                _ => Vec::new(),
-            },
+            agreed: if lane == Lane::Control { self.agreed.to_vec() } else { Vec::new() },
             last_node: self.last_node.load(Ordering::Acquire),
             member: (lane == Lane::Control).then(|| (*self.member).clone()),
             origin: self.origin.get().cloned().unwrap_or_default(),
@@ -157,10 +154,8 @@ impl OwnIdentity {
         if book.find(node).is_none() {
             return match hello.member.clone() {
                 Some(member) if member.id == node.0 && host_and_port(&member.peer).is_some() => {
-                    Ok(PeerKind::Newcomer(control::Member {
-                        disk_uuid: hello.disk_uuid.clone(),
-                        ..member
-                    }))
+                    let disk_uuid = hello.disk_uuid.clone();
+                    Ok(PeerKind::Newcomer(control::Member { disk_uuid, ..member }))
                 }
                 _ => Err(HelloError::NotMember(node)),
             };
@@ -185,12 +180,9 @@ impl OwnIdentity {
         if (shown.role, &*shown.name, &shown.cluster) == (Role::Node, name, cluster) {
             return Ok(());
         }
-        Err(HelloError::NotThatNode {
-            shown: shown.clone(),
-            // The name may come from a node that is not a member.
-            name: printable(name),
-            cluster: cluster.clone(),
-        })
+        // The name may come from a node that is not a member.
+        let name = printable(name);
+        Err(HelloError::NotThatNode { shown: shown.clone(), name, cluster: cluster.clone() })
     }
 
     /// Checks that the certificate of an accepted connection allows what its hello claims.

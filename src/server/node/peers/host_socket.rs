@@ -84,17 +84,14 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
         }
     }
     if EnrolmentDirectory::from_node_config(config).is_some() {
-        let address =
-            SocketAddr::from_abstract_name(findable::name(&config.cluster, &config.me().name));
+        let node_name = findable::name(&config.cluster, &config.me().name);
+        let address = SocketAddr::from_abstract_name(node_name);
         let listener =
             address.and_then(|address| std::os::unix::net::UnixListener::bind_addr(&address));
         sockets.push(listener.and_then(unix).map_err(failed)?);
     }
-    Ok((!sockets.is_empty()).then_some(HostListener {
-        sockets,
-        _file: file,
-        group_role_config: rules,
-    }))
+    let listener = HostListener { sockets, _file: file, group_role_config: rules };
+    Ok((!listener.sockets.is_empty()).then_some(listener))
 }
 
 /// Accepts until the node stops.

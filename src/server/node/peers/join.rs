@@ -88,11 +88,8 @@ pub async fn complete(
     if own_id.is_none() && !knows && !is_rescued {
         make_private(&config.data)
             .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
-        match load_or_store_disk_uuid(
-            &PosixDisk::new(&config.data).private(),
-            &config.me().name,
-            new_disk,
-        ) {
+        let writable = PosixDisk::new(&config.data).private();
+        match load_or_store_disk_uuid(&writable, &config.me().name, new_disk) {
             Ok(announced) => new_disk = announced,
             // Ignored here: the start of the core waits for disk space, and reports that it does.
             Err(error) if error.space_needed().is_some() => {}
@@ -114,12 +111,10 @@ pub async fn complete(
     };
     let is_another =
         |member: &Member| member.name != me.name && member.peer != me.peer && !was_named(member.id);
-    if let Some(owner) =
-        members.iter().find(|member| Some(member.id) == own_id && is_another(member))
-    {
-        return Err(
-            IdentityError::Other { cluster: config.cluster.clone(), node: owner.id.0 }.into()
-        );
+    let owner = members.iter().find(|member| Some(member.id) == own_id && is_another(member));
+    if let Some(owner) = owner {
+        let cluster = config.cluster.clone();
+        return Err(IdentityError::Other { cluster, node: owner.id.0 }.into());
     }
     let named =
         members.iter().find(|member| own_id.map_or(member.name == me.name, |id| member.id == id));
@@ -192,9 +187,8 @@ async fn wait_for_members(
                 members = reported;
                 if is_joining(config) {
                     let invited = "it was invited, and waits to be admitted".to_owned();
-                    startup::set_stage_waiting(
-                        &why_not_admitted().map_or(invited, |why| format!("{CANNOT_JOIN}: {why}")),
-                    );
+                    let refusal = why_not_admitted().map(|why| format!("{CANNOT_JOIN}: {why}"));
+                    startup::set_stage_waiting(&refusal.unwrap_or(invited));
                     sleep(MEMBER_QUERY_INTERVAL).await;
                     continue;
                 }
@@ -247,9 +241,8 @@ async fn query_newest_member_list(
     guard: &TransportSecurity,
 ) -> Result<Vec<control::Member>, Vec<String>> {
     let mut queries = JoinSet::new();
-    for address in
-        addresses.filter(|address| **address != me.member.peer).cloned().collect::<BTreeSet<_>>()
-    {
+    let others = addresses.filter(|address| **address != me.member.peer);
+    for address in BTreeSet::from_iter(others.cloned()) {
         let me = me.clone();
         let guard = guard.clone();
         queries.spawn(async move {

@@ -187,12 +187,8 @@ impl Links {
     /// Creates no links until the first `connect`. The core requests that at its start, when it knows
     /// who has moved.
     pub fn new(context: SharedLinkContext) -> Links {
-        Links {
-            links: BTreeMap::new(),
-            inbound_notifier: Default::default(),
-            context,
-            link_tasks: JoinSet::new(),
-        }
+        let inbound_notifier = InboundPeerNotifier::default();
+        Links { links: BTreeMap::new(), inbound_notifier, context, link_tasks: JoinSet::new() }
     }
 
     pub fn inbound_notifier(&self) -> InboundPeerNotifier {
@@ -240,33 +236,46 @@ impl Links {
         me.tokens.create_token_if_missing(peer.id);
         let gates: [Arc<SharedLinkState>; LANES.len()] =
             std::array::from_fn(|_| Arc::new(SharedLinkState::new(*queued_bytes_max)));
-        let uses_configured_address = Arc::new(AtomicBool::new(false));
+        let uses_configured = Arc::new(AtomicBool::new(false));
         let lanes = LANES.map(|lane| {
             let (queue, message_queue) = unbounded_channel();
             let shared_state = gates[lane as usize].clone();
+            let (agreed, configured) = &addresses;
+            let connectors =
+                MemberConnectors::new(agreed, configured.as_deref(), uses_configured.clone());
+            let other_lane_states =
+                if lane == Lane::Control { gates[1..].to_vec() } else { Vec::new() };
+            let lane_name = lane.as_str_name().to_lowercase();
             let dialler = OutboundLinkTask {
                 address_book: book.clone(),
                 own_identity: me.clone(),
                 transport_security: guard.clone(),
                 peer_lacks_tls: AtomicBool::new(false),
-                connectors: MemberConnectors::new(&addresses.0, addresses.1.as_deref(), uses_configured_address.clone()),
+                connectors,
                 peer: peer.clone(),
                 lane,
                 shared_state: shared_state.clone(),
                 message_queue,
                 control_lane_state: gates[Lane::Control as usize].clone(),
-                other_lane_states: if lane == Lane::Control { gates[1..].to_vec() } else { Vec::new() },
+                other_lane_states,
                 to_core: to_core.clone(),
                 shutdown: stop.clone(),
-                log: log.new(slog::o!("peer" => peer.name.clone(), "lane" => lane.as_str_name().to_lowercase())),
+                log: log.new(slog::o!("peer" => peer.name.clone(), "lane" => lane_name)),
                 was_connected: false,
                 has_logged_connect_failure: false,
                 has_reported_other_ca: false,
                 rejected_since: None,
             };
             self.link_tasks.spawn_on(dialler.run(), runtime);
-            let limits = limits.clone();
-            LinkSender { queue, shared_state, peer: peer.id, lane, limit_counters: limits, unflushed_frames: BytesMut::new(), unflushed_queue_version: 0 }
+            LinkSender {
+                queue,
+                shared_state,
+                peer: peer.id,
+                lane,
+                limit_counters: limits.clone(),
+                unflushed_frames: BytesMut::new(),
+                unflushed_queue_version: 0,
+            }
         });
         lock(&self.inbound_notifier.0).insert(peer.id, gates[Lane::Control as usize].clone());
         self.links.insert(peer.id, LinksToPeer { addresses, lanes });
@@ -284,10 +293,8 @@ impl Links {
             return;
         };
         if is_for_clients(&message) {
-            links.lanes[Lane::Bulk as usize]
-                .shared_state
-                .fast_keepalives_left
-                .store(FAST_KEEPALIVES_WHEN_BUSY, Ordering::Relaxed);
+            let bulk = &links.lanes[Lane::Bulk as usize].shared_state;
+            bulk.fast_keepalives_left.store(FAST_KEEPALIVES_WHEN_BUSY, Ordering::Relaxed);
         }
         links.lanes[lane(&message, SMALL_COMMIT_BYTES_MAX) as usize].send(message);
     }
@@ -309,9 +316,8 @@ impl LinkSender {
             self.flush();
             return self.enqueue(QueuedPayload::Message(Box::new(message)), bytes, era);
         }
-        if era != self.unflushed_queue_version
-            || self.unflushed_frames.len() + bytes > DIRECT_WRITE_BYTES_MAX
-        {
+        let is_full = self.unflushed_frames.len() + bytes > DIRECT_WRITE_BYTES_MAX;
+        if era != self.unflushed_queue_version || is_full {
             self.flush();
         }
         self.unflushed_queue_version = era;
@@ -346,11 +352,8 @@ impl LinkSender {
     fn enqueue(&self, payload: QueuedPayload, bytes: usize, queue_version: u64) {
         let gate = &self.shared_state;
         let before = gate.queued_bytes.fetch_add(bytes, Ordering::AcqRel);
-        let queued = QueuedMessage {
-            payload,
-            queue_version,
-            queued_bytes_guard: QueuedBytesGuard { bytes, link_state: gate.clone() },
-        };
+        let queued_bytes_guard = QueuedBytesGuard { bytes, link_state: gate.clone() };
+        let queued = QueuedMessage { payload, queue_version, queued_bytes_guard };
         // A message longer than the limit may enter an empty queue.
         if before > 0 && before + bytes > gate.queued_bytes_max {
             if !gate.has_overflowed.swap(true, Ordering::AcqRel) {
@@ -378,11 +381,8 @@ impl SharedLinkState {
     }
 
     fn new(queued_bytes_max: usize) -> SharedLinkState {
-        SharedLinkState {
-            is_accepting_messages: AtomicBool::new(true),
-            queued_bytes_max,
-            ..Default::default()
-        }
+        let is_accepting_messages = AtomicBool::new(true);
+        SharedLinkState { is_accepting_messages, queued_bytes_max, ..Default::default() }
     }
 }
 
@@ -400,7 +400,7 @@ struct OutboundLinkTask {
     shared_state: Arc<SharedLinkState>,
     message_queue: UnboundedReceiver<QueuedMessage>,
     control_lane_state: Arc<SharedLinkState>,
-    /// On the control link: the gates of the other lanes.
+    /// On the control link: the states of the other lanes.
     other_lane_states: Vec<Arc<SharedLinkState>>,
     to_core: InputSender,
     shutdown: ShutdownReceiver,

@@ -56,6 +56,7 @@ pub struct PeerPortContext {
     pub guard: TransportSecurity,
     pub to_core: InputSender,
     pub gateway: AdminGateway,
+    /// Tells this node's links when a peer connects or disconnects.
     pub bells: InboundPeerNotifier,
     pub log: Logger,
     pub stop: ShutdownReceiver,
@@ -143,12 +144,8 @@ pub async fn accept(port: Arc<PeerPortContext>, mut listener: TcpListener) {
         match accepted {
             Ok((_, from)) if !port.admission.admits(PortKind::Peer, from.ip()) => {}
             Ok((stream, from)) => {
-                connections.spawn(serve_and_log_errors(
-                    port.clone(),
-                    stream,
-                    from,
-                    places.acquire_evicting_oldest().await.0,
-                ));
+                let (place, _) = places.acquire_evicting_oldest().await;
+                connections.spawn(serve_and_log_errors(port.clone(), stream, from, place));
             }
             Err(error) => {
                 warn!(port.log, "cannot accept on the peer port"; "why" => %error);
@@ -237,11 +234,8 @@ async fn authenticate_and_dispatch(
     let hello: Hello = frame::decode("hello", first)?;
     let (identity, user) = authenticate(port, frames.stream(), &hello, ends).await?;
     // A relayed user comes with the certificate of a member, which `authenticate_host_user` has checked.
-    let admitted = check_hello_and_certificate(
-        port,
-        &hello,
-        if user.is_none() { identity.as_ref() } else { None },
-    );
+    let unchecked = if user.is_none() { identity.as_ref() } else { None };
+    let admitted = check_hello_and_certificate(port, &hello, unchecked);
     let counted = matches!(admitted, Ok(PeerKind::Proxy)).then(|| port.quota.take()).flatten();
     let refused = match &admitted {
         Ok(PeerKind::Proxy) if counted.is_none() => {
@@ -293,11 +287,8 @@ async fn authenticate(
     hello: &Hello,
     ends: (SocketAddr, SocketAddr),
 ) -> Result<(Option<Identity>, Option<Principal>), ProtocolError> {
-    let (why, needs_tls) = match identity_from_certificate(
-        &port.security_for_new_connections(),
-        &port.me.cluster,
-        socket,
-    ) {
+    let security = port.security_for_new_connections();
+    let (why, needs_tls) = match identity_from_certificate(&security, &port.me.cluster, socket) {
         Ok(identity) => match authenticate_host_user(port, hello, identity.as_ref(), ends).await {
             Ok(user) => return Ok((identity, user)),
             Err(refusal) => refusal,
@@ -402,9 +393,8 @@ async fn handshake_and_read_first_frame(
     port: &PeerPortContext,
     stream: TcpStream,
 ) -> Result<(FrameReader<MaybeTlsStream>, Option<Bytes>), ProtocolError> {
-    let mut frames = FrameReader::new(
-        port.handshakes.accept(port.security_for_new_connections(), stream).await?,
-    );
+    let socket = port.handshakes.accept(port.security_for_new_connections(), stream).await?;
+    let mut frames = FrameReader::new(socket);
     // A node sends its revocation lists on an enrolment connection.
     let is_node = |identity: Option<Identity>| identity.is_some_and(|own| own.role == Role::Node);
     let is_long =

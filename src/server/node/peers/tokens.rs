@@ -94,12 +94,8 @@ impl AddressValidationTokens {
     pub fn add_tokens_to_hello(&self, peer: NodeId, hello: &mut Hello) {
         if let Some(peer) = lock(&self.0).get(&peer) {
             hello.token = peer.token_sent_to_peer.clone();
-            hello.shown = peer
-                .verified_peer_token
-                .iter()
-                .chain(&peer.unverified_peer_tokens)
-                .cloned()
-                .collect();
+            let received = peer.verified_peer_token.iter().chain(&peer.unverified_peer_tokens);
+            hello.shown = received.cloned().collect();
         }
     }
 
@@ -130,25 +126,21 @@ impl AddressValidationTokens {
                 peer.unverified_peer_tokens.pop_front();
             }
         }
-        let again = peer
-            .first_and_last_rejection
-            .filter(|(_, last)| now.duration_since(*last) < REJECTION_SERIES_GAP_MAX);
+        let is_recent = |last| now.duration_since(last) < REJECTION_SERIES_GAP_MAX;
+        let again = peer.first_and_last_rejection.filter(|(_, last)| is_recent(*last));
         let since = again.map_or(now, |(since, _)| since);
         peer.first_and_last_rejection = Some((since, now));
-        TokenCheckResult {
-            is_address_verified,
-            has_new_token,
-            is_impostor: now.duration_since(since) >= STARTUP_REJECTION_GRACE,
-        }
+        let is_impostor = now.duration_since(since) >= STARTUP_REJECTION_GRACE;
+        TokenCheckResult { is_address_verified, has_new_token, is_impostor }
     }
 
     /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to
     /// date.
     pub fn may_be_stale_dns(&self, peer: NodeId, address: &str) -> bool {
         let turned_away = lock(&self.0).get(&peer).and_then(|peer| peer.first_and_last_rejection);
+        let lasted = turned_away.map(|(since, last)| last.duration_since(since));
         address.parse::<SocketAddr>().is_err()
-            && turned_away
-                .is_some_and(|(since, last)| last.duration_since(since) < DNS_STALENESS_MAX)
+            && lasted.is_some_and(|time| time < DNS_STALENESS_MAX)
     }
 }
 

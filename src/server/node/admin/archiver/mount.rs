@@ -67,8 +67,7 @@ impl MountCheck {
         let state = self.latest_result.clone();
         let url = orders.url.clone();
         let _ = super::spawn("archive mount", move || {
-            let seen =
-                folders.iter().map(|folder| path.join(folder)).find(|folder| folder.is_dir());
+            let seen = folders.iter().map(|name| path.join(name)).find(|folder| folder.is_dir());
             let access = if service_hint::is_outside_sandbox(&url) {
                 DirectoryAccess::OutsideSandbox
             } else {

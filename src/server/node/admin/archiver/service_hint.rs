@@ -49,10 +49,7 @@ pub(super) fn is_outside_sandbox(url: &str) -> bool {
 pub(super) fn is_in_private_tmp(url: &str) -> bool {
     let path = Path::new(url.trim_start_matches("file://"));
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let is_private = |top: &&str| {
-        mounts
-            .lines()
-            .any(|line| line.contains("/systemd-private-") && line.split(' ').nth(4) == Some(*top))
-    };
+    let private_mounts = || mounts.lines().filter(|line| line.contains("/systemd-private-"));
+    let is_private = |top: &&str| private_mounts().any(|line| line.split(' ').nth(4) == Some(*top));
     ["/tmp", "/var/tmp"].iter().filter(|top| path.starts_with(top)).any(is_private)
 }

@@ -61,7 +61,7 @@ impl ArchiveMaintenance<'_> {
 
     fn run_due_maintenance(&mut self) {
         let term = self.assignment;
-        let every_us = self.assignment.settings.scrub_every_ms * 1000;
+        let every_us = term.settings.scrub_every_ms * 1000;
         let has_pruned = self.pruner.prune_if_due(&self.store);
         let has_changed = term.needs_relisting.swap(false, Ordering::Relaxed) || has_pruned;
         // A verification may take hours, and must not delay the pruning of a store that is full.
@@ -69,15 +69,10 @@ impl ArchiveMaintenance<'_> {
             term.has_uploaded.load(Ordering::Relaxed) && Instant::now() >= self.verification_due;
         let verifies = may_verify
             && term.health.is_verification_due(every_us, term.cluster_time_now().wall_us);
-        let pause = if self.has_known_fault() {
-            term.pause(LISTING_INTERVAL_AFTER_FAULT)
-        } else {
-            LISTING_INTERVAL
-        };
-        let mut is_due = verifies || self.last_listing_time.elapsed() >= pause;
-        if !is_due {
-            is_due = !self.probe_store_if_due();
-        }
+        let pause_after_fault = term.pause(LISTING_INTERVAL_AFTER_FAULT);
+        let pause = if self.has_known_fault() { pause_after_fault } else { LISTING_INTERVAL };
+        let is_listing_due = verifies || self.last_listing_time.elapsed() >= pause;
+        let is_due = is_listing_due || !self.probe_store_if_due();
         if !has_changed && !is_due {
             return;
         }
@@ -96,8 +91,7 @@ impl ArchiveMaintenance<'_> {
         warn!(term.log, "the archive is incomplete or damaged, or can't be read back";
             "why" => failure.unwrap_or(report.fault));
         if may_verify {
-            self.verification_due =
-                self.last_listing_time + self.assignment.pause(LISTING_INTERVAL_AFTER_FAULT);
+            self.verification_due = self.last_listing_time + pause_after_fault;
         }
         // The writer can only repair the newest folder. The review that the writer requests after a repair must not
         // trigger another repair.
@@ -108,7 +102,7 @@ impl ArchiveMaintenance<'_> {
 
     fn list_and_verify(&mut self, verifies: bool) -> Result<(), ReplicaError> {
         let term = self.assignment;
-        let now_us = self.assignment.cluster_time_now().wall_us;
+        let now_us = term.cluster_time_now().wall_us;
         let keep_us = term.settings.archive_keep_us;
         let since_us = if keep_us > 0 { now_us.saturating_sub(keep_us) } else { 0 };
         let review = term.health.inspect_and_update_report(&self.store, since_us)?;
@@ -126,11 +120,8 @@ impl ArchiveMaintenance<'_> {
     /// Probes the store if that is due and no fault is known. Returns false if the probe of the oldest piece fails for
     /// any reason, or finds that a lost folder is back. Returns true otherwise, also if nothing was probed.
     fn probe_store_if_due(&mut self) -> bool {
-        let every = if self.assignment.is_s3() {
-            IDLE_S3_CHECK_INTERVAL
-        } else {
-            Duration::from_millis(self.assignment.settings.archive_every_ms)
-        };
+        let archive_every = Duration::from_millis(self.assignment.settings.archive_every_ms);
+        let every = if self.assignment.is_s3() { IDLE_S3_CHECK_INTERVAL } else { archive_every };
         if self.last_probe_time.elapsed() < self.assignment.pause(every) || self.has_known_fault() {
             return true;
         }

@@ -48,10 +48,8 @@ pub(in crate::node) async fn run_background(
     let mut failures = FailureChangeLogger::default();
     let began = Instant::now();
     let mut refreshed = None::<(Instant, _)>;
-    failures.log_if_changed(
-        this.blocking(|this| lock(&this.issuer).resume_storing_ca_key()).await,
-        &this.log,
-    );
+    let resumed = this.blocking(|this| lock(&this.issuer).resume_storing_ca_key()).await;
+    failures.log_if_changed(resumed, &this.log);
     loop {
         if let Ok(report) = this.blocking(build_enrolment_report).await
             && report != reported
@@ -60,11 +58,8 @@ pub(in crate::node) async fn run_background(
             to_core.put(Input::Enrolment(report.clone()));
             reported = report;
         }
-        let Some(status) = status(&gateway)
-            .await
-            .ok()
-            .filter(|status| status.own_node().is_some() && status.epoch > 0)
-        else {
+        let has_epoch = |status: &Status| status.own_node().is_some() && status.epoch > 0;
+        let Some(status) = status(&gateway).await.ok().filter(has_epoch) else {
             if joining.is_none() {
                 print_readiness(&mut console, None);
             }
@@ -75,12 +70,9 @@ pub(in crate::node) async fn run_background(
             && bar.update_from_status(&status)
         {
             joining = None;
-            let noted =
-                this.blocking(|this| this.directory.change_note(|note| note.is_joining = false));
-            failures.log_if_changed(noted.await, &this.log);
+            failures.log_if_changed(this.blocking(record_joined).await, &this.log);
         }
-        if !settings.is_empty() && apply_restored_settings(&this, &gateway, &settings).await.is_ok()
-        {
+        if !settings.is_empty() && restore_settings(&this, &gateway, &settings).await.is_ok() {
             settings.clear();
         }
         if let Some(bytes) = pack_bytes
@@ -95,10 +87,8 @@ pub(in crate::node) async fn run_background(
         let ledger = this.blocking(|this| EnrolmentLedger::read(&this.directory)).await.ok();
         let answering = others(&status).filter(|node| node.answering).count();
         let seen = (status.decisions, ledger, answering);
-        let is_due = refreshed
-            .as_ref()
-            .is_none_or(|(at, before)| at.elapsed() >= CERT_REFRESH_INTERVAL || *before != seen);
-        if is_due || reported.trusts_older {
+        refreshed.take_if(|(at, before)| at.elapsed() >= CERT_REFRESH_INTERVAL || *before != seen);
+        if refreshed.is_none() || reported.trusts_older {
             refreshed = Some((Instant::now(), seen));
             let is_member = joining.is_none();
             let to_core = to_core.clone();
@@ -111,6 +101,10 @@ pub(in crate::node) async fn run_background(
         }
         sleep(if console.is_some() { STARTUP_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
+}
+
+fn record_joined(this: &EnrolmentService) -> Result<()> {
+    this.directory.change_note(|note| note.is_joining = false)
 }
 
 /// Drops the printer once it has printed that the node is ready.
@@ -160,7 +154,7 @@ fn build_enrolment_report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     })
 }
 
-async fn apply_restored_settings(
+async fn restore_settings(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     settings: &[(String, String)],
@@ -215,13 +209,6 @@ fn renew_cert_and_announce(
 
 /// Refreshes from all holders of the CA key, so that each learns what the others have revoked.
 pub(super) fn refresh_from_ca_holders(this: &EnrolmentService, status: &Status) -> Result<()> {
-    let take = |reply| {
-        renewal::use_files(
-            &this.credentials,
-            renewal::store_refresh_reply(&this.directory, &reply)?,
-            &this.log,
-        )
-    };
     lock(&this.issuer).sync_ledger_and_ca(status)?;
     sharing::exchange_ledgers(this, status, false)?;
     let has_key = lock(&this.issuer).has_key();
@@ -230,7 +217,7 @@ pub(super) fn refresh_from_ca_holders(this: &EnrolmentService, status: &Status) 
         let issuer = lock(&this.issuer);
         let own = CertificateFields::read(&this.directory.files().cert)?;
         let lists = TrustBundle::read(&this.directory.tls())?.lists();
-        take(issuer.refresh(&own, &lists, status)?)?;
+        this.apply_refresh_reply(&issuer.refresh(&own, &lists, status)?)?;
     } else if others.is_empty() {
         return Err(EnrolmentError::NotNow("no reachable member has the CA key".to_owned()));
     }
@@ -238,7 +225,7 @@ pub(super) fn refresh_from_ca_holders(this: &EnrolmentService, status: &Status) 
         let reply = renewal::request_refresh(&this.directory, &node.addresses.peer)?;
         // Take the lock, since `ctl authority --replace` writes the same files.
         let _turn = lock(&this.issuer);
-        if reply.is_elsewhere { Ok(()) } else { take(reply) }
+        if reply.is_elsewhere { Ok(()) } else { this.apply_refresh_reply(&reply) }
     };
     Vec::from_iter(others.iter().map(ask)).into_iter().collect()
 }

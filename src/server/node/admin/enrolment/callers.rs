@@ -13,8 +13,9 @@ use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{CaKey, Reply, node_request};
 use slog::info;
 
+use super::moving::verify_announced_address;
 use super::requests::carry_out_here;
-use super::{EnrolmentService, ask_core, member_peer_addresses, moving, recovery, sharing, status};
+use super::{EnrolmentService, ask_core, member_peer_addresses, recovery, sharing, status};
 use crate::enrolment::call::CallError;
 use crate::enrolment::ledger::{EnrolmentLedger, unix_time_s};
 use crate::enrolment::token::role_name;
@@ -95,9 +96,8 @@ async fn dispatch_request(
         let certificate = recover.certificate;
         return this.blocking(move |this| recovery::answer(this, &certificate, &status)).await;
     }
-    let Some(caller) = certificate
-        .filter(|caller| caller.identity.cluster == this.credentials.get().identity.cluster)
-    else {
+    let is_ours = |cluster: &String| *cluster == this.credentials.get().identity.cluster;
+    let Some(caller) = certificate.filter(|caller| is_ours(&caller.identity.cluster)) else {
         return refuse("this request needs a certificate of this cluster");
     };
     // A revoked certificate may not be on the revocation list yet, because signing that list needs the CA key.
@@ -113,21 +113,15 @@ async fn dispatch_request(
         }
         EnrolmentMessage::Node(node_request::Kind::MergeLedger(json)) if is_node => {
             // A revocation is signed before the caller continues.
-            this.blocking(move |this| {
+            let merge = move |this: &EnrolmentService| {
                 let reply = sharing::merge(this, &json)?;
                 lock(&this.issuer).sync_ledger_and_ca(&status).map(|()| reply)
-            })
-            .await
+            };
+            this.blocking(merge).await
         }
         EnrolmentMessage::Node(node_request::Kind::CallBack(request)) if is_node => {
-            moving::verify_announced_address(
-                this,
-                gateway,
-                (&caller, request),
-                &status,
-                try_member_address,
-            )
-            .await
+            let announcement = (&caller, request);
+            verify_announced_address(this, gateway, announcement, &status, try_member_address).await
         }
         EnrolmentMessage::Node(node_request::Kind::StoreCaKey(CaKey { key })) if is_node => {
             this.blocking(move |this| lock(&this.issuer).store_received_ca_key(&key)).await?;

@@ -50,11 +50,8 @@ pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::
                 warn!(log, "this node cannot join yet"; "why" => %error);
                 *lock(&ADMISSION_REFUSAL_REASON) = why;
             }
-            std::thread::sleep(if began.elapsed() < IGNORE_REFUSALS_FOR {
-                ADMISSION_RETRY_INTERVAL
-            } else {
-                ADMISSION_RETRY_INTERVAL * 5
-            });
+            let factor = if began.elapsed() < IGNORE_REFUSALS_FOR { 1 } else { 5 };
+            std::thread::sleep(ADMISSION_RETRY_INTERVAL * factor);
         }
         *lock(&ADMISSION_REFUSAL_REASON) = None;
     };
@@ -70,10 +67,8 @@ fn request_admission_once(home: &EnrolmentDirectory, peer: &str) -> Result<()> {
     for address in note.nodes.iter().filter(|address| note.is_joining && *address != peer) {
         let call_back = CallBack { peer: peer.to_owned(), is_joining: true };
         // A member that runs 0.3.0 refuses the call-back request. It is still asked for admission.
-        if let Err(error @ EnrolmentError::NotNow(_)) =
-            send_node_request(address, &tls, None, node_request::Kind::CallBack(call_back))
-                .map_err(EnrolmentError::from)
-        {
+        let reply = send_node_request(address, &tls, None, node_request::Kind::CallBack(call_back));
+        if let Err(error @ EnrolmentError::NotNow(_)) = reply.map_err(EnrolmentError::from) {
             failure.get_or_insert(error);
             continue;
         }
@@ -92,10 +87,9 @@ pub(super) struct JoinProgressBar(ProgressBar);
 
 impl JoinProgressBar {
     pub fn new() -> JoinProgressBar {
-        let style = ProgressStyle::with_template(
-            "fetching the database {bar:30} {bytes}/{total_bytes} {bytes_per_sec}",
-        );
-        JoinProgressBar(ProgressBar::new(0).with_style(style.expect("the template is right")))
+        let template = "fetching the database {bar:30} {bytes}/{total_bytes} {bytes_per_sec}";
+        let style = ProgressStyle::with_template(template).expect("the template is right");
+        JoinProgressBar(ProgressBar::new(0).with_style(style))
     }
 
     /// Updates the progress bar. Returns true when the node has its role.

@@ -22,7 +22,6 @@ use crate::enrolment::call::{check_node_reachable, send_node_request};
 use crate::enrolment::issuer::member_named_by_cert;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
-use crate::security::entry;
 use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
@@ -42,7 +41,7 @@ pub(super) fn announce_own_address(this: &EnrolmentService, status: &Status) -> 
         // in sync, so it does not get here.
         addresses.extend(refusing_members(status).map(|node| node.addresses.peer.clone()));
     }
-    let tls = entry::certified_client_config(&this.credentials.get());
+    let tls = this.client_tls();
     for address in addresses {
         let request = Kind::CallBack(CallBack { peer: peer.clone(), is_joining: false });
         // A failure is ignored: the announcement is repeated as long as it is needed.
@@ -67,7 +66,7 @@ pub(super) async fn verify_announced_address(
     let name = caller.identity.name.clone();
     let me = status.answered_by.clone();
     this.blocking(move |this| {
-        check_node_reachable(&address, &entry::certified_client_config(&this.credentials.get()), &name).map_err(|error| {
+        check_node_reachable(&address, &this.client_tls(), &name).map_err(|error| {
             EnrolmentError::NotNow(format!(
                 "{me} cannot connect to this host at {address} ({error}). Open that port in the firewall, or repeat \
                  the command with --advertise and an address at which {me} reaches this host"
@@ -78,11 +77,8 @@ pub(super) async fn verify_announced_address(
     if is_joining {
         lock(&this.joining_node_addresses).insert(caller.identity.name.clone(), peer.clone());
     }
-    let Some(node) =
-        member_named_by_cert(status, caller).filter(|node| node.addresses.peer != peer)
-    else {
-        return Ok(Reply::default());
-    };
+    let moved = member_named_by_cert(status, caller).filter(|node| node.addresses.peer != peer);
+    let Some(node) = moved else { return Ok(Reply::default()) };
     // A copy of a member's directory that has run beside the member must not take its place when that restarts.
     if node.answering && !is_joining {
         lock(&this.duplicate_member_processes).insert((node.id, peer.clone()));

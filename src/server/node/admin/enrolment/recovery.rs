@@ -6,7 +6,8 @@ use packmaster_proto::entry::Reply;
 
 use super::{EnrolmentService, others};
 use crate::enrolment::ledger::EnrolmentLedger;
-use crate::enrolment::{EnrolmentError, Result, refuse, renewal};
+use crate::enrolment::renewal::request_anonymous_renewal;
+use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
@@ -19,20 +20,13 @@ pub(super) fn renew_or_detect_removal(this: &EnrolmentService, status: &Status) 
     }
     let mut refusal = None;
     for node in others(status) {
-        let reply = renewal::request_anonymous_renewal(
-            &this.directory,
-            &this.credentials.get(),
-            &node.addresses.peer,
-        );
+        let keys = this.credentials.get();
+        let reply = request_anonymous_renewal(&this.directory, &keys, &node.addresses.peer);
         match reply.map_err(EnrolmentError::from) {
             Ok(reply) if reply.is_removed => return Ok(true),
             Ok(reply) if !reply.certificate.is_empty() => {
                 let _turn = lock(&this.issuer);
-                renewal::use_files(
-                    &this.credentials,
-                    renewal::store_refresh_reply(&this.directory, &reply)?,
-                    &this.log,
-                )?;
+                this.apply_refresh_reply(&reply)?;
                 return Ok(false);
             }
             Err(error @ EnrolmentError::Refused(_)) if !is_valid => refusal = Some(error),

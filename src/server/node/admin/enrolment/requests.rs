@@ -30,7 +30,6 @@ use crate::enrolment::call::{CallError, CallResult, call, send_node_request};
 use crate::enrolment::ledger::{EnrolmentLedger, unix_time_s};
 use crate::enrolment::{EnrolmentError, Result, address, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
-use crate::security::entry;
 use crate::system::lock;
 
 /// How long an order waits for a master, since `invite` often follows `serve` or `service` at once.
@@ -151,9 +150,9 @@ pub(super) fn carry_out_here(
         Some(Kind::List(_)) => {
             sharing::exchange_ledgers(this, status, true)?;
             let mut rows = lock(&this.issuer).list()?;
-            for row in
-                old_holders().flat_map(|node| sharing::fetch_invitations_from(this, node)).flatten()
-            {
+            let old_lists =
+                old_holders().flat_map(|node| sharing::fetch_invitations_from(this, node));
+            for row in old_lists.flatten() {
                 if !rows.iter().any(|own| own.name == row.name && own.expires == row.expires) {
                     rows.push(row);
                 }
@@ -198,26 +197,24 @@ pub(super) fn carry_out_here(
 }
 
 fn send_ca_key_to_member(this: &EnrolmentService, name: &str, status: &Status) -> CallResult<()> {
-    let node = match status.node(name) {
-        None => {
-            return refuse_order(format!(
-                "no member has the name {name:?}: see `packmaster ctl member list`"
-            ));
-        }
-        Some(node) if node.name == status.answered_by => return Ok(()),
-        Some(node) if !node.answering => {
-            return refuse_order(format!("{name} does not answer: start it first"));
-        }
-        Some(node) if !node.raft_voter => {
-            return refuse_order(format!("{name} is not a voter, and only voters get the CA key"));
-        }
-        Some(node) if predates_ca_key_sharing(node) => {
-            return refuse_order(format!("{name} runs an older release: upgrade it first"));
-        }
-        Some(node) => node,
+    let Some(node) = status.node(name) else {
+        let why = format!("no member has the name {name:?}: see `packmaster ctl member list`");
+        return refuse_order(why);
     };
+    if node.name == status.answered_by {
+        return Ok(());
+    }
+    if !node.answering {
+        return refuse_order(format!("{name} does not answer: start it first"));
+    }
+    if !node.raft_voter {
+        return refuse_order(format!("{name} is not a voter, and only voters get the CA key"));
+    }
+    if predates_ca_key_sharing(node) {
+        return refuse_order(format!("{name} runs an older release: upgrade it first"));
+    }
     let request = node_request::Kind::StoreCaKey(CaKey { key: lock(&this.issuer).ca_key_pem()? });
-    let tls = entry::certified_client_config(&this.credentials.get());
+    let tls = this.client_tls();
     let reply = send_node_request(&node.addresses.peer, &tls, Some(certified_name(node)), request);
     reply.map(drop).map_err(|error| explain_failure(error, node, "packmaster ctl authority"))
 }
@@ -231,18 +228,16 @@ fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> 
         ));
     }
     let name = status.node(name).map_or(name, certified_name);
-    if running_holders(status).next().is_some()
-        && running_holders(status).all(|node| certified_name(node) == name)
-    {
+    let mut holders = running_holders(status).peekable();
+    if holders.peek().is_some() && holders.all(|node| certified_name(node) == name) {
         return refuse(format!(
             "{name} alone has the CA key, so nobody could invite it again. Copy the key first: packmaster ctl \
              authority --copy-to NODE"
         ));
     }
     sharing::exchange_ledgers(this, status, true)?;
-    if !EnrolmentLedger::update_on_disk(&this.directory, |ledger| {
-        Ok(ledger.revoke_by_name(name, unix_time_s()))
-    })? {
+    let revoke = |ledger: &mut EnrolmentLedger| Ok(ledger.revoke_by_name(name, unix_time_s()));
+    if !EnrolmentLedger::update_on_disk(&this.directory, revoke)? {
         return refuse(format!(
             "no certificate or invitation has the name {name:?}: see `packmaster invite --list`"
         ));
@@ -257,7 +252,7 @@ pub(super) fn forward_order_to_member(
     order: &Order,
     node: &NodeStatus,
 ) -> CallResult<Value> {
-    let tls = entry::certified_client_config(&this.credentials.get());
+    let tls = this.client_tls();
     let check =
         if order.kind.is_some() { "packmaster invite --list" } else { "packmaster ctl authority" };
     let (reply, _) = call(&node.addresses.peer, &tls, request::Kind::Order(order.clone()))
@@ -351,29 +346,26 @@ async fn move_peer_port_off_loopback(
     advertise: &str,
     asked_by: &str,
 ) -> Result<()> {
-    if advertise.is_empty()
-        && !this.blocking(|this| Ok(this.directory.metadata()?.is_private)).await?
-    {
+    let is_private = |this: &EnrolmentService| Ok(this.directory.metadata()?.is_private);
+    if advertise.is_empty() && !this.blocking(is_private).await? {
         return Ok(());
     }
     let status =
         poll_status_until(gateway, WAIT_FOR_MASTER_MAX, |status| status.master.is_some()).await?;
     let own = status.master.as_ref().and(status.own_node());
-    let Some((name, (present, port))) =
-        own.and_then(|own| Some((own.name.clone(), host_and_port(&own.addresses.peer)?)))
-    else {
+    let own = own.and_then(|own| Some((own.name.clone(), host_and_port(&own.addresses.peer)?)));
+    let Some((name, (present, port))) = own else {
         return refuse("the cluster has no master yet: try again in a few seconds");
     };
     let host = host_to_advertise(advertise, present)?;
     if status.nodes.len() > 1 {
-        return if host == present {
-            Ok(())
-        } else {
-            refuse(format!(
-                "the other members know {name} at {present}. To change its address, repeat its `serve` or `join` \
-                 command with --advertise"
-            ))
-        };
+        if host == present {
+            return Ok(());
+        }
+        return refuse(format!(
+            "the other members know {name} at {present}. To change its address, repeat its `serve` or `join` \
+             command with --advertise"
+        ));
     }
     let peer = address::format_host_port(&host, port);
     let listen = address::listen_address_for(&host, port);
@@ -383,11 +375,10 @@ async fn move_peer_port_off_loopback(
     // If the port has closed, the answer is dropped.
     let _ = this.peer_port_move_channel.0.send((listen.clone(), answer)).await;
     let moved = moved.await.unwrap_or_else(|_| Err(std::io::Error::other("the node is stopping")));
-    moved.map_err(|error| {
-        EnrolmentError::Refused(format!(
-            "cannot listen on {listen}: {error}. Name another address with --advertise"
-        ))
-    })?;
+    if let Err(error) = moved {
+        let advice = "Name another address with --advertise";
+        return refuse(format!("cannot listen on {listen}: {error}. {advice}"));
+    }
     info!(this.log, "listening for nodes and ctl, with TLS only"; "listener" => &listen);
     *lock(&this.new_peer_address) = Some(peer.clone());
     let address = peer.clone();

@@ -16,7 +16,6 @@ use crate::enrolment::issuer::{NewInvitation, next_unused_name};
 use crate::enrolment::ledger::{EnrolmentLedger, InvitationRow, sha256_hex, unix_time_s};
 use crate::enrolment::names::has_reached_enough_ledgers;
 use crate::enrolment::{Result, refuse, token};
-use crate::security::entry;
 use crate::system::lock;
 
 /// How many attempts are made to choose a name, when another member chooses the same name at the same time.
@@ -33,10 +32,9 @@ pub(super) fn merge(this: &EnrolmentService, json: &[u8]) -> Result<Reply> {
     })
 }
 
-fn exchange(this: &EnrolmentService, node: &NodeStatus, own: &[u8]) -> Result<()> {
-    let tls = entry::certified_client_config(&this.credentials.get());
+fn exchange_ledger_with(this: &EnrolmentService, node: &NodeStatus, own: &[u8]) -> Result<()> {
     let request = Kind::MergeLedger(own.to_vec().into());
-    merge(this, &send_node_request(&node.addresses.peer, &tls, None, request)?.json)?;
+    merge(this, &send_node_request(&node.addresses.peer, &this.client_tls(), None, request)?.json)?;
     lock(&this.last_shared_ledger_hashes).insert(node.id, sha256_hex(own));
     Ok(())
 }
@@ -52,14 +50,13 @@ pub(super) fn exchange_ledgers(
     let is_due = |node: &&NodeStatus| {
         always || lock(&this.last_shared_ledger_hashes).get(&node.id) != Some(&sha256_hex(&own))
     };
-    let nodes = others(status)
-        .filter(|node| node.answering && !predates_ca_key_sharing(node))
-        .filter(is_due);
+    let answering = others(status).filter(|node| node.answering);
+    let nodes = answering.filter(|node| !predates_ca_key_sharing(node)).filter(is_due);
     Ok(std::thread::scope(|scope| {
         let own = &own;
-        let start =
-            |node| scope.spawn(move || exchange(this, node, own).map(|()| node.name.clone()));
-        let threads = Vec::from_iter(nodes.map(start));
+        let exchange =
+            move |node| exchange_ledger_with(this, node, own).map(|()| node.name.clone());
+        let threads = Vec::from_iter(nodes.map(|node| scope.spawn(move || exchange(node))));
         threads.into_iter().filter_map(|thread| thread.join().ok()?.ok()).collect()
     }))
 }
@@ -105,11 +102,8 @@ pub(super) fn invite_with_unique_name(
         let secret = sha256_hex(&token::decode(&invited.token)?.secret);
         let mut reached = exchange_ledgers(this, status, true)?;
         reached.extend(old.iter().cloned());
-        let is_contested = EnrolmentLedger::read(&this.directory)?.is_invited_name_contested(
-            &secret,
-            is_chosen_here,
-            unix_time_s(),
-        );
+        let ledger = EnrolmentLedger::read(&this.directory)?;
+        let is_contested = ledger.is_invited_name_contested(&secret, is_chosen_here, unix_time_s());
         // A name that the administrator has chosen is accepted even if too few members answer: the invitation may be
         // needed to bring them back.
         if !is_contested && (!is_chosen_here || has_reached_enough_ledgers(status, &reached)) {

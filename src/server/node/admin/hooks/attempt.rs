@@ -121,10 +121,8 @@ async fn post_event_json(url: &Url, json: String) -> Result<(), AttemptError> {
     }
     let request = client.build()?.post(url.clone()).header("content-type", "application/json");
     let answer = request.body(json).send().await?;
-    let status = answer.status();
-    if status.is_success() {
-        Ok(())
-    } else {
-        Err(AttemptError::Status(status, retry_after(answer.headers())))
+    match answer.status() {
+        status if status.is_success() => Ok(()),
+        status => Err(AttemptError::Status(status, retry_after(answer.headers()))),
     }
 }

@@ -8,7 +8,6 @@ use packmaster_core::admin::top::class_of;
 use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::replica::seal_of;
 use packmaster_core::shelf::{Moment, Scan, ScanItem};
-
 use packmaster_core::storage::task::upload_name;
 use packmaster_core::types::{Oid, Seq};
 use packmaster_proto::admin::plan_restore::State;
@@ -123,13 +122,9 @@ pub(in crate::node::admin) fn compute_restore_preview(
         plan.bytes += earlier.record(Oid(oid))?.map_or(0, <[u8]>::len) as u64;
     }
     let compared = locate_objects_at(current, current.len, None).and_then(|mut present| {
-        let is_same = count_changes_by_class(
-            &mut earlier,
-            &mut present,
-            &reached,
-            is_current,
-            &mut plan.classes,
-        )?;
+        let classes = &mut plan.classes;
+        let is_same =
+            count_changes_by_class(&mut earlier, &mut present, &reached, is_current, classes)?;
         Ok(is_same && missing.iter().all(|(_, to)| present.record_offset(*to).is_none()))
     });
     // A restore needs nothing from the present state, and may be the remedy if that state is damaged.
@@ -189,13 +184,9 @@ fn find_past_state(
             later = Some((file, TransactionRef { seq: first.seq.0, time_us: first.time_us }));
             continue;
         }
-        let Some((end, last_seq)) = (if later.is_some() {
-            files.committed_end_of(file)?
-        } else {
-            Some((file.len, Seq(0)))
-        }) else {
-            break;
-        };
+        let whole_file = Some((file.len, Seq(0)));
+        let committed = if later.is_some() { files.committed_end_of(file)? } else { whole_file };
+        let Some((end, last_seq)) = committed else { break };
         false_times::check_times_trusted(&file.file, end, Some(moment))?;
         let earlier = locate_objects_at(file, end, Some(moment))?;
         let (_, tip) = earlier.reached().sealed.context("the file has no seal")?;
@@ -269,25 +260,20 @@ fn summarize_commits_after(
     let restores = EarlierRestoreSeqs::read_from_files(files)?;
     let state = if let Moment::Seq(seq) = after { Some(seq) } else { None };
     // If an earlier restore discarded the target state, that state may also lack present commits with lower seqs.
-    let after = if state.is_some_and(|seq| restores.is_commit_discarded(seq)) {
-        Moment::Seq(Seq(0))
-    } else {
-        after
-    };
+    let is_state_discarded = state.is_some_and(|seq| restores.is_commit_discarded(seq));
+    let after = if is_state_discarded { Moment::Seq(Seq(0)) } else { after };
     let is_unaffected = |seq| {
         state.is_some_and(|state| {
             restores.is_commit_discarded(seq) || !restores.is_not_in_history_of(state, seq)
         })
     };
-    for (nth, file) in files.files_newest_first.iter().enumerate().rev() {
+    let newest_first = &files.files_newest_first;
+    for (nth, file) in newest_first.iter().enumerate().rev() {
         let is_covered = nth > 0
-            && files.files_newest_first[nth - 1]
-                .first_state_tx()?
-                .is_none_or(|first| !after.is_before(&first));
+            && newest_first[nth - 1].first_state_tx()?.is_none_or(|first| !after.is_before(&first));
         let end = if nth == 0 || is_covered { None } else { files.committed_end_of(file)? };
-        let Some(end) = end.map(|(end, _)| end).or((nth == 0).then_some(file.len)) else {
-            continue;
-        };
+        let end = end.map(|(end, _)| end).or((nth == 0).then_some(file.len));
+        let Some(end) = end else { continue };
         Scan::up_to(file.file.clone(), end).skipping_base().believing().finish(&mut |found| {
             let ScanItem::Chained { bytes, records, meta, .. } = found else { return };
             if records.is_empty()
@@ -305,12 +291,9 @@ fn summarize_commits_after(
                 let classes: BTreeSet<String> =
                     records.iter().map(|record| class(record.record(bytes))).collect();
                 let classes = classes.into_iter().take(CLASSES_PER_COMMIT_MAX).collect();
-                commits.listed.push_back(ListedCommit {
-                    at,
-                    objects: records.len(),
-                    classes,
-                    is_given_up: restores.is_commit_discarded(meta.seq),
-                });
+                let objects = records.len();
+                let is_given_up = restores.is_commit_discarded(meta.seq);
+                commits.listed.push_back(ListedCommit { at, objects, classes, is_given_up });
                 commits.listed.drain(..commits.listed.len().saturating_sub(LISTED_COMMITS_MAX));
             }
         })?;

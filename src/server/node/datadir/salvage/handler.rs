@@ -28,25 +28,15 @@ pub(in crate::node) struct SalvageHandler {
     disk_uuid: [u8; 16],
     to_core: InputSender,
     /// Each examination's number from ctl and its reply, newest last. Only the newest may be running, without a reply.
-    recent_examination_replies: Mutex<VecDeque<(u64, Option<AdminReply>)>>,
+    examinations: Mutex<VecDeque<(u64, Option<AdminReply>)>>,
     has_stored_decision: AtomicBool,
 }
 
 impl SalvageHandler {
-    pub fn new(
-        disk: Arc<CheckedDisk>,
-        disk_uuid: [u8; 16],
-        to_core: InputSender,
-    ) -> Arc<SalvageHandler> {
-        let recent_examination_replies = Mutex::default();
+    pub fn new(disk: Arc<CheckedDisk>, disk_uuid: [u8; 16], to_core: InputSender) -> Arc<Self> {
+        let examinations = Mutex::default();
         let has_stored_decision = AtomicBool::new(false);
-        Arc::new(SalvageHandler {
-            disk,
-            disk_uuid,
-            to_core,
-            recent_examination_replies,
-            has_stored_decision,
-        })
+        Arc::new(SalvageHandler { disk, disk_uuid, to_core, examinations, has_stored_decision })
     }
 
     /// Whether the node must start again when its core has ended.
@@ -54,11 +44,7 @@ impl SalvageHandler {
         self.has_stored_decision.load(Ordering::SeqCst)
     }
 
-    pub async fn answer(
-        self: &Arc<SalvageHandler>,
-        request: &AdminRequest,
-        salvage: &Salvage,
-    ) -> AdminReply {
+    pub async fn answer(self: &Arc<Self>, request: &AdminRequest, salvage: &Salvage) -> AdminReply {
         let reply = match &salvage.decision {
             Some(decision) => self.decide(decision.clone(), &request.asked_by).await,
             None if salvage.examination == 0 => done_reply(0, String::new(), Vec::new()),
@@ -68,8 +54,8 @@ impl SalvageHandler {
     }
 
     /// Starts the examination, unless another one is running. The reply has no JSON until the examination has ended.
-    fn start_or_poll_examination(self: &Arc<SalvageHandler>, number: u64) -> AdminReply {
-        let mut all = lock(&self.recent_examination_replies);
+    fn start_or_poll_examination(self: &Arc<Self>, number: u64) -> AdminReply {
+        let mut all = lock(&self.examinations);
         if let Some((_, Some(reply))) = all.iter().find(|(other, _)| *other == number) {
             return reply.clone();
         }
@@ -81,7 +67,7 @@ impl SalvageHandler {
             let handler = self.clone();
             tokio::task::spawn_blocking(move || {
                 let reply = handler.examine_data_file();
-                if let Some((_, result)) = lock(&handler.recent_examination_replies).back_mut() {
+                if let Some((_, result)) = lock(&handler.examinations).back_mut() {
                     *result = Some(reply);
                 }
             });
@@ -100,11 +86,7 @@ impl SalvageHandler {
         }
     }
 
-    async fn decide(
-        self: &Arc<SalvageHandler>,
-        mut decision: SalvageDecision,
-        asked_by: &str,
-    ) -> AdminReply {
+    async fn decide(self: &Arc<Self>, mut decision: SalvageDecision, asked_by: &str) -> AdminReply {
         if rescue_and_id_of(&decision).is_none() {
             return refusal(0, "the decision has no id: use the ctl of the node's version");
         }
@@ -115,11 +97,10 @@ impl SalvageHandler {
         let handler = self.clone();
         let store = move || {
             // The lock keeps two administrators from writing at once.
-            let _one = lock(&handler.recent_examination_replies);
+            let _one = lock(&handler.examinations);
             if handler.has_stored_decision() {
-                return Err(
-                    "another salvage is being carried out: see `packmaster ctl status`".to_owned()
-                );
+                let why = "another salvage is being carried out: see `packmaster ctl status`";
+                return Err(why.to_owned());
             }
             decide(&*handler.disk, &decision)
                 .map_err(|error| format!("cannot store the decision: {error}"))?;

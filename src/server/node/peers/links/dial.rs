@@ -18,6 +18,9 @@ use super::{
 };
 use crate::net::connection::Connection;
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
+use crate::net::route::ConnectFailure::{
+    Other, OtherAuthority, Refused, Reset, Starting, TurnedAway, Unusable,
+};
 use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::node::peers::hello::HelloError;
 use crate::node::peers::{agreed, former_members};
@@ -61,7 +64,7 @@ impl OutboundLinkTask {
                     self.shared_state.is_connected.store(false, Ordering::Release);
                     match end {
                         LinkEnd::Finished => return,
-                        LinkEnd::Refused => ConnectFailure::Refused,
+                        LinkEnd::Refused => Refused,
                         LinkEnd::Lost(why) => {
                             self.log_link_event("connection lost", &why);
                             self.shared_state.invalidate_queued_messages();
@@ -81,10 +84,7 @@ impl OutboundLinkTask {
             if self.message_queue.is_closed() {
                 return;
             }
-            let turned_away = matches!(
-                failure,
-                ConnectFailure::TurnedAway(..) | ConnectFailure::OtherAuthority(..)
-            );
+            let turned_away = matches!(failure, TurnedAway(..) | OtherAuthority(..));
             // While the control lane is open, the peer is running, so messages for this lane continue to wait.
             if !(turned_away && self.lane != Lane::Control && self.is_control_lane_connected()) {
                 self.on_connect_failure(&failure);
@@ -134,19 +134,19 @@ impl OutboundLinkTask {
         for gate in &self.other_lane_states {
             gate.stop_accepting_messages();
         }
-        let refused = matches!(failure, ConnectFailure::Refused | ConnectFailure::Starting);
+        let refused = matches!(failure, Refused | Starting);
         let why = match failure {
-            ConnectFailure::Refused => "connection refused",
-            ConnectFailure::Starting => STARTING_REFUSAL,
-            ConnectFailure::Reset(why)
-            | ConnectFailure::TurnedAway(_, why)
-            | ConnectFailure::OtherAuthority(_, why)
-            | ConnectFailure::Unusable(why)
-            | ConnectFailure::Other(why) => why,
+            Refused => "connection refused",
+            Starting => STARTING_REFUSAL,
+            Reset(why)
+            | TurnedAway(_, why)
+            | OtherAuthority(_, why)
+            | Unusable(why)
+            | Other(why) => why,
         };
-        self.report_other_ca_to_core(matches!(failure, ConnectFailure::OtherAuthority(..)));
+        self.report_other_ca_to_core(matches!(failure, OtherAuthority(..)));
         match failure {
-            ConnectFailure::TurnedAway(cause, _) | ConnectFailure::OtherAuthority(cause, _) => {
+            TurnedAway(cause, _) | OtherAuthority(cause, _) => {
                 let (since, is_logged) =
                     self.rejected_since.get_or_insert_with(|| (Instant::now(), false));
                 if since.elapsed() >= LOG_REJECTION_AFTER && !*is_logged {
@@ -155,7 +155,7 @@ impl OutboundLinkTask {
                     self.report_rejection_to_core(*cause, why);
                 }
             }
-            ConnectFailure::Starting => {
+            Starting => {
                 self.rejected_since = Some((Instant::now(), false));
                 self.report_rejection_to_core(OddityKind::IsStarting, STARTING_REFUSAL);
             }
@@ -174,7 +174,7 @@ impl OutboundLinkTask {
         if self.lane == Lane::Control {
             self.was_connected = false;
             let peer = self.peer.id;
-            let is_down = refused || matches!(failure, ConnectFailure::Other(_));
+            let is_down = refused || matches!(failure, Other(_));
             self.to_core.put(if is_down {
                 Input::PeerDown { peer, refused }
             } else {
@@ -223,10 +223,8 @@ impl OutboundLinkTask {
     /// Connects, and watches for a refused port after the control connection was lost: a failover may wait for this.
     async fn dial_with_refusal_probe(&self) -> Result<MaybeTlsStream, ConnectFailure> {
         if self.lane == Lane::Control && self.was_connected {
-            self.connectors
-                .active_connector()
-                .race_with_refusal_probe(self.dial_retrying_resets())
-                .await
+            let connector = self.connectors.active_connector();
+            connector.race_with_refusal_probe(self.dial_retrying_resets()).await
         } else {
             self.dial_retrying_resets().await
         }
@@ -235,8 +233,8 @@ impl OutboundLinkTask {
     async fn dial_retrying_resets(&self) -> Result<MaybeTlsStream, ConnectFailure> {
         for resets in 0..RETRIES_ON_RESET_MAX {
             match self.dial_once().await {
-                Err(ConnectFailure::Reset(_)) if resets < IMMEDIATE_RETRIES_ON_RESET => {}
-                Err(ConnectFailure::Reset(_)) => sleep(RETRY_PAUSE_AFTER_RESET).await,
+                Err(Reset(_)) if resets < IMMEDIATE_RETRIES_ON_RESET => {}
+                Err(Reset(_)) => sleep(RETRY_PAUSE_AFTER_RESET).await,
                 other => return other,
             }
         }
@@ -249,12 +247,11 @@ impl OutboundLinkTask {
         let (socket, hello) = self.greet(self.connectors.active_connector(), &hello).await?;
         if self.lane == Lane::Control {
             let members = hello.members.clone();
-            let last_node = hello.last_node;
-            self.to_core.put(Input::MembersTold { members, last_node });
+            self.to_core.put(Input::MembersTold { members, last_node: hello.last_node });
         }
         if !hello.refused.is_empty() {
             let why = shell::printable(&hello.refused);
-            return Err(ConnectFailure::TurnedAway(OddityKind::TurnsAway, why));
+            return Err(TurnedAway(OddityKind::TurnsAway, why));
         }
         if self.lane == Lane::Control {
             let names = (&*self.own_identity.name, &*self.peer.name);
@@ -263,9 +260,8 @@ impl OutboundLinkTask {
             let kind = OddityKind::Configuration;
             self.to_core.put(Input::PeerOdd { peer, kind, what });
         }
-        self.shared_state
-            .sends_keepalives
-            .store(self.lane == Lane::Bulk && hello.takes_pulses, Ordering::Release);
+        let sends_keepalives = self.lane == Lane::Bulk && hello.takes_pulses;
+        self.shared_state.sends_keepalives.store(sends_keepalives, Ordering::Release);
         Ok(socket)
     }
 
@@ -277,51 +273,50 @@ impl OutboundLinkTask {
     ) -> Result<(MaybeTlsStream, Hello), ConnectFailure> {
         let stream = route.connect().await?;
         let answered = timeout(HELLO_REPLY_TIMEOUT, async {
-            let mut socket = self.protect(stream).await?;
+            let mut socket = self.start_tls_if_supported(stream).await?;
             frame::send(&mut socket, hello).await?;
             let mut frames = FrameReader::new(&mut socket);
             match frames.next(HELLO_BYTES_MAX).await {
                 Ok(Some(answer)) => Ok((socket, answer)),
-                Ok(None) => {
-                    Err(ConnectFailure::Reset("it closed the connection without an answer".into()))
-                }
+                Ok(None) => Err(Reset("it closed the connection without an answer".into())),
                 Err(frame::FrameError::Io(error)) => match explain(&error) {
-                    Some(why) => Err(ConnectFailure::TurnedAway(turn_away_cause(&error), why)),
+                    Some(why) => Err(TurnedAway(turn_away_cause(&error), why)),
                     None => Err(error.into()),
                 },
-                Err(error) => Err(ConnectFailure::Unusable(error.to_string())),
+                Err(error) => Err(Unusable(error.to_string())),
             }
         });
         let (socket, answer) = answered.await.map_err(|_| {
             route.mark_last_address_silent();
-            ConnectFailure::Unusable("no answer to the hello".into())
+            Unusable("no answer to the hello".into())
         })??;
-        let other = |why: frame::FrameError| ConnectFailure::Unusable(why.to_string());
+        let other = |why: frame::FrameError| Unusable(why.to_string());
         let hello: Hello = frame::decode("hello", answer).map_err(other)?;
         if hello.is_starting && hello.cluster == self.own_identity.cluster {
-            return Err(ConnectFailure::Starting);
+            return Err(Starting);
         }
         self.own_identity.check_answer(&hello, &self.peer).map_err(|error| match error {
             HelloError::OtherOrigin | HelloError::Version(_) => {
-                ConnectFailure::TurnedAway(OddityKind::TurnsAway, error.to_string())
+                TurnedAway(OddityKind::TurnsAway, error.to_string())
             }
-            _ => ConnectFailure::Other(error.to_string()),
+            _ => Other(error.to_string()),
         })?;
-        if let Some(identity) =
-            socket.identity().map_err(|why| ConnectFailure::Unusable(why.to_string()))?
-        {
+        if let Some(identity) = socket.identity().map_err(|why| Unusable(why.to_string()))? {
             let name = self.address_book.certified_name(self.peer.id, &identity.name);
             let checked = self.own_identity.check_certificate(&identity, &name);
-            checked.map_err(|why| ConnectFailure::Unusable(why.to_string()))?;
+            checked.map_err(|why| Unusable(why.to_string()))?;
         } else if hello.needs_tls && self.transport_security.uses_tls() {
             self.peer_lacks_tls.store(false, Ordering::Relaxed);
-            return Err(ConnectFailure::Reset(hello.refused));
+            return Err(Reset(hello.refused));
         }
         route.clear_silent_addresses();
         Ok((socket, hello))
     }
 
-    async fn protect(&self, stream: TcpStream) -> Result<MaybeTlsStream, ConnectFailure> {
+    async fn start_tls_if_supported(
+        &self,
+        stream: TcpStream,
+    ) -> Result<MaybeTlsStream, ConnectFailure> {
         if self.peer_lacks_tls.load(Ordering::Relaxed) {
             return Ok(MaybeTlsStream::Plain(stream));
         }
@@ -333,17 +328,17 @@ impl OutboundLinkTask {
         let is_other_authority = HandshakeError::is_untrusted_issuer(&error);
         let error = HandshakeError::from_io_error(error);
         if is_other_authority {
-            return Err(ConnectFailure::OtherAuthority(cause, error.to_string()));
+            return Err(OtherAuthority(cause, error.to_string()));
         }
         // A version without TLS closes the connection without an answer.
         let has_none = matches!(error, HandshakeError::Missing | HandshakeError::Io(_));
         if has_none && !self.transport_security.is_strict() {
             self.peer_lacks_tls.store(true, Ordering::Relaxed);
-            return Err(ConnectFailure::Reset(error.to_string()));
+            return Err(Reset(error.to_string()));
         }
         match error {
             HandshakeError::Io(error) => Err(error.into()),
-            other => Err(ConnectFailure::TurnedAway(cause, other.to_string())),
+            other => Err(TurnedAway(cause, other.to_string())),
         }
     }
 

@@ -74,9 +74,8 @@ impl OutboundLinkTask {
         if was_configured {
             return;
         }
-        if self.connectors.unreachable_since.get_or_insert_with(Instant::now).elapsed()
-            < TRY_OTHER_ADDRESS_AFTER
-        {
+        let unreachable_since = self.connectors.unreachable_since.get_or_insert_with(Instant::now);
+        if unreachable_since.elapsed() < TRY_OTHER_ADDRESS_AFTER {
             return;
         }
         let hello = self.own_identity.hello(Lane::Control);

@@ -49,12 +49,8 @@ pub(super) async fn authenticate_host_user(
     match (identity, port.gateway.enrolment()) {
         (Some(identity), _) => Ok(relay::relayed_user(port, hello, identity)),
         (None, Some(enrolment)) => {
-            let user = authenticate_loopback_user(
-                hello,
-                ends,
-                &enrolment.local_user_roles,
-                &port.me.cluster,
-            );
+            let roles = &enrolment.local_user_roles;
+            let user = authenticate_loopback_user(hello, ends, roles, &port.me.cluster);
             user.await.map(Some).map_err(|why| (why, false))
         }
         (None, None) => Ok(None),

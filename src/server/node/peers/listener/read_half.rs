@@ -24,8 +24,8 @@ pub(super) async fn feed_messages_to_core(
     frames: FrameReader<MaybeTlsStream>,
     from: MessageSource,
 ) -> Result<(), ProtocolError> {
-    let (says_end, end_receiver) = oneshot::channel();
-    let read_half = ReadHalf::new(frames, from, says_end).map_err(FrameError::Io)?;
+    let (end_sender, end_receiver) = oneshot::channel();
+    let read_half = ReadHalf::new(frames, from, end_sender).map_err(FrameError::Io)?;
     let _attached = port.to_core.attach(Box::new(read_half));
     // An error means that the core has ended.
     end_receiver.await.unwrap_or(Ok(()))
@@ -46,7 +46,7 @@ struct ReadHalf {
     tls_decryptor: Option<TlsRecordCodec>,
     message_source: MessageSource,
     partial_frame: BytesMut,
-    /// When that message began to arrive, or when it was last reported to the core.
+    /// When the message in `partial_frame` began to arrive, or when it was last reported to the core.
     last_partial_report_time: Option<Instant>,
     /// Reports the end of the connection to its task. None after that.
     end_sender: Option<EndSender>,
@@ -58,7 +58,7 @@ impl ReadHalf {
     fn new(
         frames: FrameReader<MaybeTlsStream>,
         message_source: MessageSource,
-        says_end: EndSender,
+        end_sender: EndSender,
     ) -> io::Result<ReadHalf> {
         let (socket, mut partial_frame) = frames.into_parts();
         let (stream, tls_decryptor) = socket.into_reader(&mut partial_frame)?;
@@ -69,15 +69,14 @@ impl ReadHalf {
             message_source,
             partial_frame,
             last_partial_report_time: None,
-            end_sender: Some(says_end),
+            end_sender: Some(end_sender),
         })
     }
 
     fn decode_complete_frames(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
         let MessageSource { node, disk_uuid, lane } = self.message_source;
-        while let FrameParseOutcome::Frame(frame) =
-            frame::take(&mut self.partial_frame, frame::bytes_max(lane))?
-        {
+        let max = frame::bytes_max(lane);
+        while let FrameParseOutcome::Frame(frame) = frame::take(&mut self.partial_frame, max)? {
             let message: PeerMessage = frame::decode("peer message", frame)?;
             if message.kind.is_none() {
                 return Err(ProtocolError::UnknownKind);
@@ -143,9 +142,9 @@ impl SocketInputSource for ReadHalf {
             Ok(Some(_)) => return ReadStatus::Enough,
             Err(error) => Err(error),
         };
-        if let Some(says_end) = self.end_sender.take() {
+        if let Some(end_sender) = self.end_sender.take() {
             // Fails if the connection was replaced.
-            let _ = says_end.send(end);
+            let _ = end_sender.send(end);
         }
         ReadStatus::Ended
     }
