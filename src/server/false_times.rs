@@ -6,8 +6,8 @@
 //!
 //! * a transaction is dated in the future;
 //! * a transaction was *held back*: it has the time of the one before, since the clock was behind that. Since 0.4.0 the
-//!   master marks this (`clock::is_time_marked_wrong`). In older files, two transactions with the same time store the same
-//!   object, which commits that arrive together cannot do.
+//!   master marks this (`clock::is_time_marked_wrong`). In older files, two transactions with the same time store the
+//!   same object, which commits that arrive together cannot do.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,8 +32,8 @@ const SCAN_STEP_BYTES: u64 = 1 << 20;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the state at that time is unknown: either the commits from then on have timestamps from a wrong clock ({time}), \
-     or this host's clock is wrong. Choose the state with --at-seq {first_seq} (the last commit with a trusted time) up to \
-     --at-seq {last}, or a later seq if a pack or a restore has followed. `packmaster ctl history --commits` and \
+     or this host's clock is wrong. Choose the state with --at-seq {first_seq} (the last commit with a trusted time) \
+     up to --at-seq {last}, or a later seq if a pack or a restore has followed. `packmaster ctl history --commits` and \
      `packmaster shelf log` list the commits",
     time = rfc3339(*wrong_time_us).unwrap_or_default()
 )]
@@ -43,8 +43,14 @@ pub struct UntrustedTimesError {
     wrong_time_us: u64,
 }
 
+impl UntrustedTimesError {
+    fn up_to(first_seq: u64, last: TxTime) -> UntrustedTimesError {
+        UntrustedTimesError { first_seq, last: last.seq, wrong_time_us: last.time_us }
+    }
+}
+
 #[derive(Clone, Copy, Default)]
-struct TransactionTime {
+struct TxTime {
     seq: u64,
     time_us: u64,
 }
@@ -55,21 +61,21 @@ struct TimeChecker {
     requested_time_us: u64,
     /// By how much the end of the file is in the future, if it is.
     end_in_future_by_us: Option<u64>,
-    previous_transaction: TransactionTime,
+    previous_transaction: TxTime,
     /// The objects that were stored at the time of `previous_transaction`.
     oids_with_same_time: BTreeSet<Oid>,
     /// The seq of the transaction whose time `previous_transaction` has inherited; None unless `previous_transaction`
     /// was held back.
     time_frozen_since_seq: Option<u64>,
     /// The last transaction before the most recent pause that is as long as `end_in_future_by_us`.
-    last_before_clock_jump: Option<TransactionTime>,
-    around_requested_time: Option<(TransactionTime, TransactionTime)>,
+    last_before_clock_jump: Option<TxTime>,
+    around_requested_time: Option<(TxTime, TxTime)>,
     found_error: Option<UntrustedTimesError>,
     is_done: bool,
 }
 
 impl TimeChecker {
-    fn add_transaction(&mut self, this: TransactionTime, oids: impl Iterator<Item = Oid>) {
+    fn add_transaction(&mut self, this: TxTime, oids: impl Iterator<Item = Oid>) {
         let previous = std::mem::replace(&mut self.previous_transaction, this);
         let pause_us = this.time_us.saturating_sub(previous.time_us);
         if pause_us > 0 {
@@ -95,26 +101,16 @@ impl TimeChecker {
             && this.time_us - after.time_us < gap_us.min(CLOCK_JUMP_WINDOW_US);
         if is_near && self.time_frozen_since_seq.is_some() {
             let first_seq = self.found_error.as_ref().map_or(before.seq, |found| found.first_seq);
-            self.found_error = Some(UntrustedTimesError {
-                first_seq,
-                last: this.seq,
-                wrong_time_us: after.time_us,
-            });
+            let wrong_time_us = after.time_us;
+            self.found_error =
+                Some(UntrustedTimesError { first_seq, last: this.seq, wrong_time_us });
         }
         self.is_done = !is_near && self.end_in_future_by_us.is_none();
     }
 
     /// Commits that were held back may have been made at any time until the next one, which is at `next_us`.
-    fn frozen_time_error(
-        &self,
-        last: TransactionTime,
-        next_us: u64,
-    ) -> Option<UntrustedTimesError> {
-        let error = UntrustedTimesError {
-            first_seq: self.time_frozen_since_seq?,
-            last: last.seq,
-            wrong_time_us: last.time_us,
-        };
+    fn frozen_time_error(&self, last: TxTime, next_us: u64) -> Option<UntrustedTimesError> {
+        let error = UntrustedTimesError::up_to(self.time_frozen_since_seq?, last);
         (next_us.saturating_sub(last.time_us) > CLOCK_SKEW_US_MAX).then_some(error)
     }
 
@@ -124,12 +120,7 @@ impl TimeChecker {
             // If no clock jump was found in this file, all its timestamps count as too far ahead.
             let trusted = self.last_before_clock_jump.unwrap_or_default();
             if trusted.time_us <= self.requested_time_us {
-                let first_seq = trusted.seq;
-                return Some(UntrustedTimesError {
-                    first_seq,
-                    last: last.seq,
-                    wrong_time_us: last.time_us,
-                });
+                return Some(UntrustedTimesError::up_to(trusted.seq, last));
             }
         }
         match self.around_requested_time {
@@ -164,11 +155,10 @@ fn find_untrusted_times(
     while !judge.is_done {
         let step = scan.step(SCAN_STEP_BYTES, &mut |found| match found {
             ScanItem::Seal { meta, .. } => {
-                judge.previous_transaction =
-                    TransactionTime { seq: meta.seq.0, time_us: meta.time_us }
+                judge.previous_transaction = TxTime { seq: meta.seq.0, time_us: meta.time_us }
             }
             ScanItem::Chained { meta, records, .. } if !judge.is_done => {
-                let this = TransactionTime { seq: meta.seq.0, time_us: meta.time_us };
+                let this = TxTime { seq: meta.seq.0, time_us: meta.time_us };
                 judge.add_transaction(this, records.iter().map(|record| record.oid));
             }
             _ => {}

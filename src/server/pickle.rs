@@ -61,17 +61,17 @@ impl<'a> ByteCursor<'a> {
         Some(taken)
     }
 
-    fn little(&mut self, len: usize) -> Option<u64> {
+    fn read_le(&mut self, len: usize) -> Option<u64> {
         Some(self.read_bytes(len)?.iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte)))
     }
 
     /// Reads bytes that are preceded by their length, which has `width` bytes.
     fn read_length_prefixed(&mut self, width: usize) -> Option<&'a [u8]> {
-        let len = self.little(width)?;
+        let len = self.read_le(width)?;
         self.read_bytes(usize::try_from(len).ok()?)
     }
 
-    fn line(&mut self) -> Option<String> {
+    fn read_line(&mut self) -> Option<String> {
         let end = self.0.iter().position(|byte| *byte == b'\n')?;
         let line = String::from_utf8_lossy(self.read_bytes(end)?).into_owned();
         self.read_bytes(1)?;
@@ -133,12 +133,12 @@ impl Reader {
                     None => return self.push(id),
                 }
             }
-            b'P' => Value::Plain(format!("<reference {}>", input.line()?)),
+            b'P' => Value::Plain(format!("<reference {}>", input.read_line()?)),
             b'p' | b'q' | b'r' | 0x94 => {
                 let place = match opcode {
-                    b'p' => input.line()?.parse().ok()?,
-                    b'q' => input.little(1)?,
-                    b'r' => input.little(4)?,
+                    b'p' => input.read_line()?.parse().ok()?,
+                    b'q' => input.read_le(1)?,
+                    b'r' => input.read_le(4)?,
                     _ => self.memo.len() as u64,
                 };
                 let top = self.top()?;
@@ -147,9 +147,9 @@ impl Reader {
             }
             b'g' | b'h' | b'j' => {
                 let place = match opcode {
-                    b'g' => input.line()?.parse().ok()?,
-                    b'h' => input.little(1)?,
-                    _ => input.little(4)?,
+                    b'g' => input.read_line()?.parse().ok()?,
+                    b'h' => input.read_le(1)?,
+                    _ => input.read_le(4)?,
                 };
                 return self.push(*self.memo.get(&place)?);
             }
@@ -165,30 +165,30 @@ impl Reader {
             b'N' => Value::Plain("None".to_owned()),
             0x88 => Value::Plain("True".to_owned()),
             0x89 => Value::Plain("False".to_owned()),
-            b'I' => Value::Plain(match input.line()?.as_str() {
+            b'I' => Value::Plain(match input.read_line()?.as_str() {
                 "00" => "False".to_owned(),
                 "01" => "True".to_owned(),
                 number => number.to_owned(),
             }),
-            b'F' => Value::Plain(input.line()?),
-            b'L' => Value::Plain(input.line()?.trim_end_matches('L').to_owned()),
-            b'K' => Value::Plain(input.little(1)?.to_string()),
-            b'M' => Value::Plain(input.little(2)?.to_string()),
-            b'J' => Value::Plain((input.little(4)? as u32 as i32).to_string()),
+            b'F' => Value::Plain(input.read_line()?),
+            b'L' => Value::Plain(input.read_line()?.trim_end_matches('L').to_owned()),
+            b'K' => Value::Plain(input.read_le(1)?.to_string()),
+            b'M' => Value::Plain(input.read_le(2)?.to_string()),
+            b'J' => Value::Plain((input.read_le(4)? as u32 as i32).to_string()),
             0x8a => Value::Plain(format_long_integer(input.read_length_prefixed(1)?)),
             0x8b => Value::Plain(format_long_integer(input.read_length_prefixed(4)?)),
-            b'G' => Value::Plain(format!("{:?}", f64::from_bits(input.little(8)?.swap_bytes()))),
+            b'G' => Value::Plain(format!("{:?}", f64::from_bits(input.read_le(8)?.swap_bytes()))),
             b'T' => Value::Text(input.read_length_prefixed(4)?.to_vec()),
             b'U' => Value::Text(input.read_length_prefixed(1)?.to_vec()),
             b'X' => self.checked_text_value(input.read_length_prefixed(4)?),
             0x8c => self.checked_text_value(input.read_length_prefixed(1)?),
             0x8d => self.checked_text_value(input.read_length_prefixed(8)?),
-            b'V' => Value::Text(input.line()?.into_bytes()),
-            b'S' => Value::Plain(input.line()?),
+            b'V' => Value::Text(input.read_line()?.into_bytes()),
+            b'S' => Value::Plain(input.read_line()?),
             b'C' => Value::Bytes(input.read_length_prefixed(1)?.to_vec()),
             b'B' => Value::Bytes(input.read_length_prefixed(4)?.to_vec()),
             0x8e | 0x96 => Value::Bytes(input.read_length_prefixed(8)?.to_vec()),
-            b'c' => Value::Plain(format!("{}.{}", input.line()?, input.line()?)),
+            b'c' => Value::Plain(format!("{}.{}", input.read_line()?, input.read_line()?)),
             0x93 => {
                 let name = self.pop()?;
                 let module = self.pop()?;
@@ -233,7 +233,8 @@ impl Reader {
                 Value::Object { made_by, with, states: Vec::new() }
             }
             b'i' => {
-                let made_by = Value::Plain(format!("{}.{}", input.line()?, input.line()?));
+                let made_by =
+                    Value::Plain(format!("{}.{}", input.read_line()?, input.read_line()?));
                 let with = self.pop_to_mark()?;
                 Value::Object { made_by: self.store_value(made_by), with, states: Vec::new() }
             }
@@ -356,38 +357,28 @@ impl Reader {
 
     /// One line for each entry of a container; otherwise a single line.
     pub fn format_entries(&self, id: Id) -> Vec<String> {
+        let text = |id: &Id| self.format_value(*id);
+        let unquoted = |id: &Id| text(id).trim_matches('\'').to_owned();
         if let Value::Dict(items) = &self.values[id] {
             // A PersistentDict or PersistentList has all its content in one attribute.
             if let [(name, held)] = &items[..] {
-                let name = self.format_value(*name).trim_matches('\'').to_owned();
+                let name = unquoted(name);
                 match &self.values[*held] {
                     Value::Dict(held) if !held.is_empty() => {
                         let line = |(key, value): &(Id, Id)| {
-                            format!(
-                                "{name}[{}]: {}",
-                                self.format_value(*key),
-                                self.format_value(*value)
-                            )
+                            format!("{name}[{}]: {}", text(key), text(value))
                         };
                         return held.iter().map(line).collect();
                     }
                     Value::List(held) if !held.is_empty() => {
-                        let line = |(at, value): (usize, &Id)| {
-                            format!("{name}[{at}]: {}", self.format_value(*value))
-                        };
+                        let line = |(at, value)| format!("{name}[{at}]: {}", text(value));
                         return held.iter().enumerate().map(line).collect();
                     }
                     _ => {}
                 }
             }
             if !items.is_empty() {
-                let line = |(key, value): &(Id, Id)| {
-                    format!(
-                        "{}: {}",
-                        self.format_value(*key).trim_matches('\''),
-                        self.format_value(*value)
-                    )
-                };
+                let line = |(key, value): &(Id, Id)| format!("{}: {}", unquoted(key), text(value));
                 return items.iter().map(line).collect();
             }
         }
@@ -414,9 +405,8 @@ impl Reader {
             Value::Text(raw) => out.push_str(&format_python_str(raw)),
             Value::Bytes(raw) => out.push_str(&format_python_bytes(raw)),
             Value::List(values) => list(out, values, "[", "]"),
-            Value::Tuple(values) => {
-                list(out, values, "(", if values.len() == 1 { ",)" } else { ")" })
-            }
+            Value::Tuple(values) if values.len() == 1 => list(out, values, "(", ",)"),
+            Value::Tuple(values) => list(out, values, "(", ")"),
             Value::Set(values) => list(out, values, "{", "}"),
             Value::Dict(items) => {
                 out.push('{');

@@ -75,10 +75,10 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
         let newest = listing.folders.last_mut().expect("an archive has a folder");
         newest.load_head_and_pieces()?;
         let fault = newest.why_incomplete().or(listing.doubt.clone());
-        return Ok(fault
-            .map_or(Ok(folders - 1), |why| Err(RestoreObstacle { why, folder_count: folders })));
+        let Some(why) = fault else { return Ok(Ok(folders - 1)) };
+        return Ok(Err(RestoreObstacle { why, folder_count: folders }));
     };
-    let folders = count_folders_begun_at(listing, moment)?;
+    let folders = folder_count_at(listing, moment)?;
     let mut obstacle: Option<(u32, RestoreObstacle)> = None;
     // Where the folder after the present one begins, and its timeline.
     let mut first = None::<TransactionRef>;
@@ -122,10 +122,7 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
 
 /// The number of folders, from the oldest on, whose timelines had begun at `moment`. Until a rollback, the database
 /// still had the commits that the rollback discarded.
-fn count_folders_begun_at(
-    listing: &mut ArchiveListing,
-    moment: Moment,
-) -> Result<usize, SourceError> {
+fn folder_count_at(listing: &mut ArchiveListing, moment: Moment) -> Result<usize, SourceError> {
     let Moment::Time(time_us) = moment else { return Ok(listing.folders.len()) };
     let mut folders = listing.folders.len();
     for nth in (1..folders).rev() {
@@ -137,8 +134,8 @@ fn count_folders_begun_at(
         earlier[nth - 1].load_head_and_pieces()?;
         let last = earlier[nth - 1].last_known_piece().1.last_transaction();
         let since_us = earlier[nth - 1].read_next_link()?.ok().and_then(|next| next.since_us);
-        if since_us.or(last.map(|last| last.time_us + 1)).is_none_or(|since_us| since_us <= time_us)
-        {
+        let since_us = since_us.or(last.map(|last| last.time_us + 1));
+        if since_us.is_none_or(|since_us| since_us <= time_us) {
             break;
         }
         // The old folders of that timeline may be removed, while the new one still begins with their transactions.
@@ -232,10 +229,8 @@ pub fn restorable_state(folder: &Folder) -> Option<VerifiedState> {
     if folder.name.base.generation.is_some() && state.chained.is_none() {
         return None;
     }
-    let up_to = FolderUpToPiece {
-        folder: folder.name.clone(),
-        piece: folder.file_pieces().last().copied(),
-    };
+    let piece = folder.file_pieces().last().copied();
+    let up_to = FolderUpToPiece { folder: folder.name.clone(), piece };
     let last_tx = if state.foreign.is_none() { summary.last_transaction() } else { None };
     Some(VerifiedState { up_to, last_tx, file_bytes: state.end })
 }

@@ -27,9 +27,8 @@ fn parse_profile_keys(text: &str, profile: &str) -> Result<BTreeMap<String, Stri
             keys.insert(name.trim().to_ascii_uppercase(), value.to_owned());
         }
     }
-    keys.retain(|name, value| {
-        (REQUIRED_KEYS.contains(&&**name) || name == OPTIONAL_KEY) && !value.is_empty()
-    });
+    let is_key = |name: &str| REQUIRED_KEYS.contains(&name) || name == OPTIONAL_KEY;
+    keys.retain(|name, value| is_key(name) && !value.is_empty());
     match REQUIRED_KEYS.iter().find(|name| !keys.contains_key(**name)) {
         Some(name) => Err(format!("[{profile}] has no {}", name.to_ascii_lowercase())),
         None => Ok(keys),

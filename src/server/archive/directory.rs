@@ -11,7 +11,7 @@ use packmaster_core::replica::SourceError;
 
 use super::encoding::ArchiveEncryptionKeys;
 use super::names::FolderName;
-use super::store::Store;
+use super::store::{OnObject, Store};
 
 const UNFINISHED_SUFFIX: &str = ".part";
 /// An unfinished object that has not grown for this long was left by a writer that has died.
@@ -24,7 +24,7 @@ pub struct DirectoryStore {
 }
 
 impl DirectoryStore {
-    /// If `tidies` is set, a listing also removes abandoned unfinished objects.
+    /// If `removes_abandoned_parts` is set, a listing also removes abandoned unfinished objects.
     pub fn new(
         root: PathBuf,
         removes_abandoned_parts: bool,
@@ -50,10 +50,8 @@ impl DirectoryStore {
         }
         let part = folder.join(format!(".{:016x}{UNFINISHED_SUFFIX}", fastrand::u64(..)));
         let mut file = create_file(&part)?;
-        let written = file
-            .write_all(bytes)
-            .and_then(|()| file.sync_all())
-            .and_then(|()| fs::rename(&part, folder.join(name)));
+        let synced = file.write_all(bytes).and_then(|()| file.sync_all());
+        let written = synced.and_then(|()| fs::rename(&part, folder.join(name)));
         if written.is_err() {
             // The first error is the one to report.
             let _ = fs::remove_file(&part);
@@ -84,11 +82,7 @@ fn to_source_error(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> SourceE
 }
 
 impl Store for DirectoryStore {
-    fn list(
-        &self,
-        folder: Option<&str>,
-        found: &mut dyn FnMut(&str, &str),
-    ) -> Result<(), SourceError> {
+    fn list(&self, folder: Option<&str>, found: OnObject<'_>) -> Result<(), SourceError> {
         let mut folders = match folder {
             Some(folder) => vec![folder.to_owned()],
             None => list_dir_names(&self.root)?,

@@ -48,9 +48,8 @@ pub(super) fn key_names(list: &str) -> Vec<String> {
         (Some(head), Some(tail)) if key.len() > 100 => format!("{head}...{tail}"),
         _ => key.to_owned(),
     };
-    Vec::from_iter(BTreeSet::from_iter(
-        split_key_list(list).map(|key| name(&key.to_ascii_lowercase())),
-    ))
+    let names = split_key_list(list).map(|key| name(&key.to_ascii_lowercase()));
+    Vec::from_iter(BTreeSet::from_iter(names))
 }
 
 fn split_key_list(list: &str) -> impl Iterator<Item = &str> {
@@ -66,13 +65,9 @@ fn parse_public_key(text: &str) -> Result<Recipient> {
     }
     #[expect(deprecated, reason = "age-keygen makes these unless it is told otherwise")]
     let classic = text.parse::<x25519::Recipient>().map(|key| Box::new(key) as Recipient);
-    classic
-        .or_else(|_| text.parse::<pq::Recipient>().map(|key| Box::new(key) as Recipient))
-        .map_err(|_| {
-            anyhow!(
-                "this is not an age public key: copy the whole key that age-keygen prints, which begins with age1"
-            )
-        })
+    let key = classic.or_else(|_| text.parse::<pq::Recipient>().map(|key| Box::new(key) as _));
+    let why = "this is not an age public key: copy the whole key that age-keygen prints, which begins with age1";
+    key.map_err(|_| anyhow!(why))
 }
 
 pub(super) fn parse_secret_key(text: &str) -> Result<Identity> {
@@ -115,11 +110,8 @@ impl ArchiveEncryptionKeys {
     /// Creates the keys of a writer. `list` is a comma-separated list of public keys, and may be empty.
     pub fn for_recipients(list: &str) -> Result<ArchiveEncryptionKeys> {
         let recipients = split_key_list(list).map(parse_public_key).collect::<Result<_>>()?;
-        let keys = ArchiveEncryptionKeys {
-            recipients,
-            recipient_names: key_names(list),
-            identities: Vec::new(),
-        };
+        let recipient_names = key_names(list);
+        let keys = ArchiveEncryptionKeys { recipients, recipient_names, identities: Vec::new() };
         keys.encode(&[]).map_err(|why| {
             anyhow!("age cannot encrypt to these keys together: use only post-quantum keys (age1pq1...), or only \
                 others ({why})")
@@ -139,9 +131,8 @@ impl ArchiveEncryptionKeys {
         }
         let recipients =
             self.recipients.iter().map(|recipient| &**recipient as &dyn age::Recipient);
-        let mut out = age::Encryptor::with_recipients(recipients)
-            .map_err(io::Error::other)?
-            .wrap_output(Vec::new())?;
+        let encryptor = age::Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
+        let mut out = encryptor.wrap_output(Vec::new())?;
         out.write_all(&compressed)?;
         Ok((ENCRYPTED_ENCODING, out.finish()?))
     }

@@ -4,6 +4,7 @@
 //! request hardly matters, and a short read of the file fetches little.
 
 use std::collections::VecDeque;
+use std::panic::resume_unwind;
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
 
@@ -45,9 +46,15 @@ struct ReadAheadState {
     /// The running fetches of the pieces from `next_piece_index` on.
     prefetch_threads: VecDeque<JoinHandle<Result<Option<Bytes>, ObjectError>>>,
     sequential_read_count: usize,
-    sound: usize,
+    verified_count: usize,
     bad_piece: Option<(Piece, ObjectError)>,
     has_failed: bool,
+}
+
+impl ReadAheadState {
+    fn restart_at(&mut self, next_piece_index: usize) {
+        *self = Self { next_piece_index, verified_count: self.verified_count, ..Self::default() };
+    }
 }
 
 impl PieceFileView {
@@ -57,14 +64,10 @@ impl PieceFileView {
 }
 
 impl Fetcher {
-    /// The pieces in `row` must cover a file from its first byte on, and may overlap.
+    /// The pieces in `file_pieces` must cover a file from its first byte on, and may overlap.
     pub fn new(store: Arc<dyn Store>, folder: FolderName, file_pieces: Arc<[Piece]>) -> Fetcher {
-        Fetcher(Arc::new(PieceFileView {
-            store,
-            folder,
-            file_pieces,
-            read_ahead: Mutex::default(),
-        }))
+        let read_ahead = Mutex::default();
+        Fetcher(Arc::new(PieceFileView { store, folder, file_pieces, read_ahead }))
     }
 
     pub fn len(&self) -> u64 {
@@ -86,7 +89,7 @@ impl Fetcher {
     }
 
     pub fn verified_prefix(&self) -> &[Piece] {
-        &self.0.file_pieces[..lock(&self.0.read_ahead).sound]
+        &self.0.file_pieces[..lock(&self.0.read_ahead).verified_count]
     }
 
     pub fn read_exact_at(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), SourceError> {
@@ -96,9 +99,8 @@ impl Fetcher {
                 let folder = &self.0.folder;
                 return Err(SourceError::Refused(format!("{folder} ends before offset {offset}")));
             };
-            let bytes = self
-                .piece_bytes(nth)?
-                .ok_or_else(|| SourceError::Refused(NEEDS_IDENTITY_MESSAGE.to_owned()))?;
+            let needs_key = || SourceError::Refused(NEEDS_IDENTITY_MESSAGE.to_owned());
+            let bytes = self.piece_bytes(nth)?.ok_or_else(needs_key)?;
             let bytes = bytes.slice((offset - piece.from) as usize..);
             let (now, later) = buf.split_at_mut(bytes.len().min(buf.len()));
             now.copy_from_slice(&bytes[..now.len()]);
@@ -116,26 +118,20 @@ impl Fetcher {
             return Ok(state.cached_pieces[nth - first_kept].clone());
         }
         if nth != state.next_piece_index {
-            *state = ReadAheadState {
-                next_piece_index: nth,
-                sound: state.sound,
-                ..ReadAheadState::default()
-            };
+            state.restart_at(nth);
         }
         if self.0.store.should_prefetch() {
             self.start_prefetches(&mut state);
         }
         let fetched = match state.prefetch_threads.pop_front() {
-            Some(fetching) => {
-                fetching.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-            }
+            Some(fetching) => fetching.join().unwrap_or_else(|panic| resume_unwind(panic)),
             None => self.0.fetch_piece(&self.0.file_pieces[nth]),
         };
         let bytes = match fetched {
             Ok(bytes) => bytes,
             Err(error) => {
-                *state =
-                    ReadAheadState { sound: state.sound, has_failed: true, ..Default::default() };
+                state.restart_at(0);
+                state.has_failed = true;
                 if let ObjectError::Store(error) = error {
                     return Err(error);
                 }
@@ -152,16 +148,15 @@ impl Fetcher {
         }
         state.cached_bytes += self.0.file_pieces[nth].len();
         state.cached_pieces.push_back(bytes.clone());
-        state.sound += usize::from(nth == state.sound);
+        state.verified_count += usize::from(nth == state.verified_count);
         state.next_piece_index = nth + 1;
         state.sequential_read_count += 1;
         Ok(bytes)
     }
 
     fn start_prefetches(&self, state: &mut ReadAheadState) {
-        let wanted = self.0.file_pieces[state.next_piece_index..]
-            .iter()
-            .take((state.sequential_read_count + 1).min(PREFETCH_PIECES_MAX));
+        let count = (state.sequential_read_count + 1).min(PREFETCH_PIECES_MAX);
+        let wanted = self.0.file_pieces[state.next_piece_index..].iter().take(count);
         let mut bytes = 0;
         for (nth, piece) in wanted.copied().enumerate() {
             bytes += piece.len();

@@ -11,7 +11,9 @@ use packmaster_core::types::Chain;
 use super::encoding::key_names;
 use super::fetch::Fetcher;
 use super::names::{FolderName, HEAD_OBJECT, NEXT, Piece};
-use super::object::{self, FolderHead, NextFolder, ObjectError, PieceSummary, get_piece};
+use super::object::{
+    self, FolderHead, NextFolder, ObjectError, ObjectResult, PieceSummary, get_piece,
+};
 use super::store::Store;
 use super::version_1;
 
@@ -37,7 +39,7 @@ pub struct Folder {
     /// The pieces that form the file from its first byte on, as far as that goes.
     file_pieces: Arc<[Piece]>,
     /// The result of reading the head; None before `load_head_and_pieces`.
-    head: Option<Result<FolderHead, ObjectError>>,
+    head: Option<ObjectResult<FolderHead>>,
     /// The pieces that were removed from `pieces`, each with the reason, worded to follow the piece's name.
     bad_pieces: BTreeMap<Piece, String>,
     known_end_offset: u64,
@@ -78,11 +80,13 @@ impl Folder {
     /// Whether the folder's first upload has not ended. The first piece and the head are uploaded last.
     pub fn is_unfinished(&self) -> bool {
         let has_first = self.pieces.first().is_some_and(|piece| piece.from == 0);
-        let was_finished = self.has_head_object
-            || self.lists_next
-            || self.is_named_by_previous
-            || self.head.is_some();
+        let is_linked = self.lists_next || self.is_named_by_previous;
+        let was_finished = self.has_head_object || is_linked || self.head.is_some();
         !has_first && !was_finished && !self.name.is_version_1()
+    }
+
+    pub fn object_count(&self) -> usize {
+        self.pieces.len() + usize::from(self.has_head_object) + usize::from(self.lists_next)
     }
 
     pub fn why_unfinished(&self) -> String {
@@ -107,14 +111,14 @@ impl Folder {
     }
 
     /// Reads the head from the store. The outer error concerns the store, and the inner one the object.
-    pub fn read_head(&self) -> Result<Result<FolderHead, ObjectError>, SourceError> {
+    pub fn read_head(&self) -> Result<ObjectResult<FolderHead>, SourceError> {
         if self.name.is_version_1() {
             return Ok(Err(ObjectError::Missing));
         }
         split_off_store_error(object::read_header_fields(&*self.store, &self.name, HEAD_OBJECT))
     }
 
-    pub fn read_next_link(&self) -> Result<Result<NextFolder, ObjectError>, SourceError> {
+    pub fn read_next_link(&self) -> Result<ObjectResult<NextFolder>, SourceError> {
         split_off_store_error(object::read_header_fields(&*self.store, &self.name, NEXT))
     }
 
@@ -201,17 +205,16 @@ impl Folder {
     fn describe_missing_pieces(&self) -> String {
         let name = &self.name;
         let from = self.end();
-        if let Some((piece, why)) =
-            self.bad_pieces.iter().find(|(piece, _)| piece.from <= from && from < piece.to)
-        {
+        let covers_end = |piece: &Piece| piece.from <= from && from < piece.to;
+        if let Some((piece, why)) = self.bad_pieces.iter().find(|(piece, _)| covers_end(piece)) {
             return format!("{name}/{piece} {why}");
         }
         let head = self.head_piece();
         if let Some(head) = head.filter(|head| head.from == from) {
             return format!("{name}/{head} is missing");
         }
-        let Some(next) = self.pieces.iter().chain(&head).filter(|piece| piece.from > from).min()
-        else {
+        let later = self.pieces.iter().chain(&head).filter(|piece| piece.from > from);
+        let Some(next) = later.min() else {
             return format!("the objects of {name} from offset {from} on are missing");
         };
         let object = match next.previous_hash {
@@ -242,11 +245,8 @@ impl Folder {
             (None, ReplicaError::Shelf(ShelfError::Corrupt { name, offset, why, .. }))
                 if name.ends_with(self.name.as_str()) =>
             {
-                let piece = self
-                    .file_pieces
-                    .iter()
-                    .find(|piece| piece.to > *offset)
-                    .or(self.file_pieces.last());
+                let row = &self.file_pieces;
+                let piece = row.iter().find(|piece| piece.to > *offset).or(row.last());
                 let Some(piece) = piece else { return Err(error) };
                 (*piece, format!("has a transaction at offset {offset} that is damaged: {why}"))
             }
@@ -299,12 +299,8 @@ impl Folder {
                 }
                 Ok(())
             });
-            match read {
-                Ok(()) => return Ok(()),
-                Err(error) => {
-                    self.drop_piece_of_failed_read(&fetcher, ReplicaError::Source(error))?
-                }
-            }
+            let Err(error) = read else { return Ok(()) };
+            self.drop_piece_of_failed_read(&fetcher, ReplicaError::Source(error))?;
         }
     }
 
@@ -347,13 +343,10 @@ impl Folder {
             self.known_end_offset = self.known_end_offset.max(named).max(self.end());
             let fetcher = self.open_fetcher();
             let read = self.read_summary(&fetcher).and_then(|summary| {
+                let Some(piece) = beside else { return Ok((summary, None)) };
                 // Comparing the piece with the row needs the key, which a restore has.
-                match beside {
-                    Some(piece) if self.can_decrypt(&summary) && !is_in(&fetcher, &piece)? => {
-                        Ok((summary, beside))
-                    }
-                    _ => Ok((summary, None)),
-                }
+                let is_rival = self.can_decrypt(&summary) && !file_has_piece(&fetcher, &piece)?;
+                Ok((summary, is_rival.then_some(piece)))
             });
             match (read, fetcher.take_bad_piece()) {
                 (Ok((summary, rival)), _) => {
@@ -377,7 +370,7 @@ impl Folder {
         !summary.encrypted || !self.store.encryption_keys().identities.is_empty()
     }
 
-    fn read_summary(&self, fetcher: &Fetcher) -> Result<PieceSummary, ObjectError> {
+    fn read_summary(&self, fetcher: &Fetcher) -> ObjectResult<PieceSummary> {
         let Some(last) = self.file_pieces.last() else { return Ok(PieceSummary::default()) };
         if self.name.is_version_1() {
             return Ok(version_1::summary_from_content(&self.name, &self.file_pieces, fetcher)?);
@@ -394,16 +387,14 @@ impl Folder {
     }
 }
 
-fn split_off_store_error<T>(
-    read: Result<T, ObjectError>,
-) -> Result<Result<T, ObjectError>, SourceError> {
+fn split_off_store_error<T>(read: ObjectResult<T>) -> Result<ObjectResult<T>, SourceError> {
     match read {
         Err(ObjectError::Store(error)) => Err(error),
         read => Ok(read),
     }
 }
 
-fn is_in(fetcher: &Fetcher, piece: &Piece) -> Result<bool, SourceError> {
+fn file_has_piece(fetcher: &Fetcher, piece: &Piece) -> Result<bool, SourceError> {
     let mut bytes = vec![0; piece.len() as usize];
     fetcher.read_exact_at(piece.from, &mut bytes)?;
     Ok(piece.matches_bytes(&bytes))

@@ -15,7 +15,7 @@ use super::inspect::{RestorableInventory, gap, inspect_listing};
 use super::names::FolderName;
 use super::store::Store;
 use super::survey::ArchiveListing;
-use super::words;
+use super::words::point;
 use super::writer::{ExpectedArchiveEnd, Writer};
 use crate::system::lock;
 
@@ -118,15 +118,9 @@ impl ArchiveHealthTracker {
         (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
     }
 
-    /// Records that the archive reaches this generation and seq, which was the database's newest state at `current_us`.
+    /// Records that the archive reaches this generation and seq, which was the database's newest state at `wall_us`.
     /// Returns true if this clears an error.
-    pub fn note_written(
-        &self,
-        writer: &Writer,
-        generation: u64,
-        seq: u64,
-        current_us: u64,
-    ) -> bool {
+    pub fn note_written(&self, writer: &Writer, generation: u64, seq: u64, wall_us: u64) -> bool {
         let mut report = self.lock_report();
         let (folder, end) = writer.last_folder_and_length().unwrap_or_default();
         if (&folder, end) != (&report.folder, report.end) {
@@ -136,7 +130,7 @@ impl ArchiveHealthTracker {
         report.end = end;
         report.generation = generation;
         report.seq = seq;
-        report.current_wall_us = current_us;
+        report.current_wall_us = wall_us;
         report.missing.clear();
         !std::mem::take(&mut report.error).is_empty()
     }
@@ -202,9 +196,7 @@ impl ArchiveHealthTracker {
         let fault =
             ranges.iter().rev().find_map(|range| range.why_incomplete.as_ref()).or(faults.first());
         let gap = ranges.windows(2).rev().find_map(|pair| gap(&pair[0], &pair[1]));
-        let gap = gap.map(|(last, first)| {
-            format!("between {} and {}", words::point(last), words::point(first))
-        });
+        let gap = gap.map(|(last, first)| format!("between {} and {}", point(last), point(first)));
         let mut report = self.lock_report();
         report.incomplete = fault.map(|fault| shortened(fault)).unwrap_or_default();
         report.gap = gap.unwrap_or_default();
@@ -259,11 +251,8 @@ impl ArchiveHealthTracker {
 
     /// Asks the store for the oldest piece, which costs one request. Returns false if the piece is gone, or if the
     /// store refuses to read it. A refusal is also recorded as damage.
-    pub fn probe(
-        &self,
-        store: &dyn Store,
-        (folder, piece): &(String, String),
-    ) -> Result<bool, SourceError> {
+    pub fn probe(&self, store: &dyn Store, oldest: &(String, String)) -> Result<bool, SourceError> {
+        let (folder, piece) = oldest;
         let probed = store.is_readable(folder, piece);
         if let Err(SourceError::Refused(why)) = &probed {
             self.note_damage(folder, 0, &format!("{folder}/{piece} cannot be read: {why}"));

@@ -9,7 +9,7 @@ use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult};
 
 use super::choice::{VerifiedState, restorable_state};
 use super::folder::{Folder, FolderRecipients};
-use super::names::NEXT;
+use super::names::{NEXT, Piece};
 use super::object::{ObjectError, TransactionRef, get_piece};
 use super::store::Store;
 use super::survey::{ArchiveListing, NOT_AN_ARCHIVE};
@@ -138,15 +138,13 @@ fn verify(folder: &mut Folder, progress: &mut dyn FnMut(u64, u64)) -> Result<(),
 /// Reports damaged pieces outside the row: those after a gap, and those of concurrent writers.
 fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, SourceError> {
     let mut damaged = Vec::new();
-    for piece in
-        folder.pieces.iter().filter(|piece| folder.file_pieces().binary_search(piece).is_err())
-    {
-        match get_piece(store, &folder.name, piece) {
+    let is_spare = |piece: &&Piece| folder.file_pieces().binary_search(piece).is_err();
+    for piece in folder.pieces.iter().filter(is_spare) {
+        let name = &folder.name;
+        match get_piece(store, name, piece) {
             Ok(_) => {}
             Err(ObjectError::Store(error)) => return Err(error),
-            Err(why) => {
-                damaged.push(format!("{}/{piece}, which no restore uses, {why}", folder.name))
-            }
+            Err(why) => damaged.push(format!("{name}/{piece}, which no restore uses, {why}")),
         }
     }
     Ok(damaged)

@@ -61,13 +61,8 @@ impl FolderName {
         match text.split('-').collect::<Vec<_>>()[..] {
             [stamp, generation, hash] if stamp.len() == 16 && stamp.ends_with('Z') => {
                 let base = BaseIdentity::parse(generation, hash)?;
-                Some(FolderName {
-                    timeline: 1,
-                    number: 0,
-                    text: text.into(),
-                    base,
-                    database_id: None,
-                })
+                let text = text.to_owned();
+                Some(FolderName { timeline: 1, number: 0, text, base, database_id: None })
             }
             [_, timeline, number, generation, hash, database] => {
                 let name = FolderName::new(
@@ -124,13 +119,8 @@ impl Piece {
     /// The piece with these bytes that follows `before`.
     pub fn new_after(before: Option<&Piece>, bytes: &[u8]) -> Piece {
         let (from, parent) = before.map_or((0, Chain::ZERO), |before| (before.to, before.hash));
-        let parent = Some(parent);
-        Piece {
-            from,
-            to: from + bytes.len() as u64,
-            previous_hash: parent,
-            hash: piece_hash(parent, bytes),
-        }
+        let to = from + bytes.len() as u64;
+        Piece { from, to, previous_hash: Some(parent), hash: piece_hash(Some(parent), bytes) }
     }
 
     /// Parses a piece's name. None for the names of other objects.

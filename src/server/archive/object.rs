@@ -16,6 +16,8 @@ use super::store::Store;
 
 const MAGIC_LINE: &[u8] = b"packmaster archive 2\n";
 
+pub type ObjectResult<T> = Result<T, ObjectError>;
+
 /// Why an object cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ObjectError {
@@ -190,7 +192,7 @@ pub fn read_header_fields<T: DeserializeOwned>(
     store: &dyn Store,
     folder: &FolderName,
     name: &str,
-) -> Result<T, ObjectError> {
+) -> ObjectResult<T> {
     Ok(get_stored(store, folder, name)?.0.fields)
 }
 
@@ -199,7 +201,7 @@ pub fn read_piece_summary(
     store: &dyn Store,
     folder: &FolderName,
     piece: &Piece,
-) -> Result<PieceSummary, ObjectError> {
+) -> ObjectResult<PieceSummary> {
     read_header_fields(store, folder, &piece.to_string())
 }
 
@@ -208,7 +210,7 @@ fn get_stored<T: DeserializeOwned>(
     store: &dyn Store,
     folder: &FolderName,
     name: &str,
-) -> Result<(ObjectHeader<T>, Bytes), ObjectError> {
+) -> ObjectResult<(ObjectHeader<T>, Bytes)> {
     let damaged = |why: &str| ObjectError::Damaged(why.to_owned());
     let bytes = store.get(folder.as_str(), name)?.ok_or(ObjectError::Missing)?;
     let (body, sum) = bytes.split_at(bytes.len().saturating_sub(Chain::LEN));
@@ -235,7 +237,7 @@ pub fn get_piece(
     store: &dyn Store,
     folder: &FolderName,
     piece: &Piece,
-) -> Result<(PieceSummary, Option<Bytes>), ObjectError> {
+) -> ObjectResult<(PieceSummary, Option<Bytes>)> {
     let name = piece.to_string();
     let (summary, bytes) = if folder.is_version_1() {
         let bytes = store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?;
@@ -261,8 +263,6 @@ pub fn write_and_read_back(
     match read_header_fields::<serde_json::Map<_, _>>(store, folder, name) {
         Ok(_) => Ok(()),
         Err(ObjectError::Store(error)) => Err(error),
-        Err(wrong) => {
-            Err(SourceError::Lost(format!("{folder}/{name} was just written, and {wrong}")))
-        }
+        Err(why) => Err(SourceError::Lost(format!("{folder}/{name} was just written, and {why}"))),
     }
 }

@@ -75,11 +75,8 @@ fn oldest_needed_folder(
         // A file written after a rollback contains older transactions, but does not replace the earlier timeline for
         // points in time before the rollback.
         let timeline = folders[nth].name.timeline;
-        let Some(before) =
-            folders[..nth].iter_mut().rfind(|folder| folder.name.timeline != timeline)
-        else {
-            return Ok(Some((nth, first)));
-        };
+        let before = folders[..nth].iter_mut().rfind(|folder| folder.name.timeline != timeline);
+        let Some(before) = before else { return Ok(Some((nth, first))) };
         before.load_head_and_pieces()?;
         let summary = before.last_known_piece().1;
         let last_us = summary.last_transaction().map(|last| last.time_us).max(summary.current_us);

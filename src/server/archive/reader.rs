@@ -59,27 +59,21 @@ pub struct Reader {
     restore_point: RestorePoint,
     /// The last listing of the archive. If None, the next list of files comes from a new listing.
     listing: Option<ArchiveListing>,
-    /// The offered folders by their index in the survey, the newest first.
+    /// The offered folders by their index in the listing, the newest first.
     offered_folders: Vec<(usize, Fetcher)>,
     restore_obstacle: Option<RestoreObstacle>,
 }
 
 impl Reader {
-    pub fn new(
-        store: Arc<dyn Store>,
-        place: &str,
-        restore_point: RestorePoint,
-    ) -> Arc<Mutex<Reader>> {
-        let place = place.to_owned();
-        let reader = Reader {
+    pub fn new(store: Arc<dyn Store>, place: &str, point: RestorePoint) -> Arc<Mutex<Reader>> {
+        Arc::new(Mutex::new(Reader {
             store,
-            place,
-            restore_point,
+            place: place.to_owned(),
+            restore_point: point,
             listing: None,
             offered_folders: Vec::new(),
             restore_obstacle: None,
-        };
-        Arc::new(Mutex::new(reader))
+        }))
     }
 
     fn refusal_with_location(&self, why: &str) -> SourceError {
@@ -127,12 +121,9 @@ impl Reader {
         if !folder.can_decrypt(folder.summary()) {
             return Err(SourceError::Refused(NEEDS_IDENTITY_MESSAGE.to_owned()));
         }
-        false_times::check_times_trusted(
-            &folder.open_fetcher().as_file(),
-            folder.end(),
-            self.restore_point.moment,
-        )
-        .map_err(|why| SourceError::Refused(why.to_string()))?;
+        let file = folder.open_fetcher().as_file();
+        false_times::check_times_trusted(&file, folder.end(), self.restore_point.moment)
+            .map_err(|why| SourceError::Refused(why.to_string()))?;
         let timeline = listing.folders[chosen].name.timeline;
         let oldest = if self.restore_point.has_older { 0 } else { chosen };
         for nth in (oldest..=chosen).rev() {
@@ -165,16 +156,17 @@ impl Reader {
     }
 
     pub fn chosen_folder_summary(&self) -> PieceSummary {
-        let chosen = self.listing.as_ref().zip(self.offered_folders.first());
-        chosen
-            .map(|(listing, (nth, _))| listing.folders[*nth].summary().clone())
-            .unwrap_or_default()
+        self.chosen_folder().map(|folder| folder.summary().clone()).unwrap_or_default()
+    }
+
+    fn chosen_folder(&self) -> Option<&Folder> {
+        Some(&self.listing.as_ref()?.folders[self.offered_folders.first()?.0])
     }
 
     /// A remark for the user about the state that was offered, if there is something to point out.
     pub fn warning_about_state(&self) -> Option<String> {
         let listing = self.listing.as_ref()?;
-        let chosen = &listing.folders[self.offered_folders.first()?.0].name;
+        let chosen = &self.chosen_folder()?.name;
         let newest = &listing.folders.last()?.name;
         if chosen.timeline < newest.timeline {
             return Some(format!(
@@ -242,21 +234,17 @@ impl Source for Reader {
     }
 
     fn provenance(&self) -> Option<Provenance> {
-        let summary = self.listing.as_ref()?.folders[self.offered_folders.first()?.0].summary();
+        let summary = self.chosen_folder()?.summary();
         // Without a list of generations, a later file could be of another timeline than the replica.
         let is_first_timeline = self.listing.as_ref()?.folders.last()?.name.timeline == 1;
-        let origin = if is_first_timeline {
-            summary.origin.as_deref().and_then(Origin::from_hex)
-        } else {
-            None
-        };
+        let origin = summary.origin.as_deref().and_then(Origin::from_hex);
+        let origin = if is_first_timeline { origin } else { None };
         Some(Provenance { cluster: summary.cluster.clone()?, origin, ..Provenance::default() })
     }
 
     fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _: u64) -> Result<(), SourceError> {
-        self.fetcher_of_file(file)?
-            .read_exact_at(offset, buf)
-            .map_err(|error| self.add_location_to_error(error))
+        let read = self.fetcher_of_file(file)?.read_exact_at(offset, buf);
+        read.map_err(|error| self.add_location_to_error(error))
     }
 
     fn hashes(

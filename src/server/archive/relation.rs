@@ -12,7 +12,9 @@ use super::names::{BaseIdentity, FolderName, Piece};
 use super::object::SealAndChainTip;
 use super::upload;
 
-use FileToFolderRelation::{Continues, Follows, Older, Unproved};
+use FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
+
+type Result<T> = std::result::Result<T, ReplicaError>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileToFolderRelation {
@@ -37,18 +39,15 @@ pub struct FileToArchive<'a> {
     pub compared_to_offset: u64,
 }
 
-pub fn read_base_identity(file: &Arc<dyn DiskFile>) -> Result<BaseIdentity, ReplicaError> {
+pub fn read_base_identity(file: &Arc<dyn DiskFile>) -> Result<BaseIdentity> {
     let (generation, hash) = base_of(file)?;
     let generation = generation.map(|number| number.0);
     Ok(BaseIdentity { generation, hash: hash.to_string()[..16].into() })
 }
 
-pub fn file_contains_piece(
-    replica_file: &ReplicaFile,
-    piece: &Piece,
-) -> Result<bool, ReplicaError> {
-    Ok(piece.to <= replica_file.end
-        && piece.matches_bytes(&upload::read_file_range(replica_file, piece.from, piece.to)?))
+pub fn file_contains_piece(replica: &ReplicaFile, piece: &Piece) -> Result<bool> {
+    Ok(piece.to <= replica.end
+        && piece.matches_bytes(&upload::read_file_range(replica, piece.from, piece.to)?))
 }
 
 impl FileToArchive<'_> {
@@ -59,7 +58,7 @@ impl FileToArchive<'_> {
 
     /// Whether a rollback has discarded commits of this file. Such a file can still look like a continuation of the new
     /// timeline, as long as that timeline has no commits of its own.
-    pub fn has_rolled_back_commits(&self, folder: &Folder) -> bool {
+    fn has_rolled_back_commits(&self, folder: &Folder) -> bool {
         let Some((old, piece)) = self.parse_last_archived() else { return false };
         let end = folder.last_known_piece().0.map_or(0, |last| last.to);
         let is_further = old.base == folder.name.base && piece.to > end;
@@ -67,10 +66,10 @@ impl FileToArchive<'_> {
         old.timeline < folder.name.timeline && (is_further || is_later_generation)
     }
 
-    pub fn relation_to_folder(
-        &self,
-        folder: &Folder,
-    ) -> Result<FileToFolderRelation, ReplicaError> {
+    pub fn relation_to_folder(&self, folder: &Folder) -> Result<FileToFolderRelation> {
+        if self.has_rolled_back_commits(folder) {
+            return Ok(GivenUp);
+        }
         let (last_piece, summary) = folder.last_known_piece();
         let Some(last_piece) = last_piece else { return Ok(self.relation_by_name(&folder.name)) };
         if *self.base == folder.name.base {
@@ -129,25 +128,24 @@ impl FileToArchive<'_> {
         &self,
         folder: &Folder,
         last_piece: &Piece,
-    ) -> Result<FileToFolderRelation, ReplicaError> {
-        let replica_file = self.replica;
+    ) -> Result<FileToFolderRelation> {
+        let replica = self.replica;
         let summary = folder.last_known_piece().1;
         // A chain covers all bytes before it, so those need no comparison.
         let chain_end = summary.state.as_ref().filter(|state| state.foreign.is_none());
         let chain_end = chain_end.and_then(|state| Some(state.chained.as_ref()?.offset));
-        let proved = chain_end
-            .filter(|end| *end <= replica_file.end)
-            .map_or(0, |end| end.saturating_sub(20));
+        let proved =
+            chain_end.filter(|end| *end <= replica.end).map_or(0, |end| end.saturating_sub(20));
         let row = folder.file_pieces();
         let unread =
             &row[row.partition_point(|piece| piece.to <= proved.max(self.compared_to_offset))..];
         let beyond = (last_piece.to > folder.end()).then_some(last_piece);
-        for piece in unread.iter().chain(beyond).take_while(|piece| piece.to <= replica_file.end) {
-            if !file_contains_piece(replica_file, piece)? {
+        for piece in unread.iter().chain(beyond).take_while(|piece| piece.to <= replica.end) {
+            if !file_contains_piece(replica, piece)? {
                 return Ok(Unproved);
             }
         }
-        Ok(if last_piece.to <= replica_file.end { Continues } else { Older })
+        Ok(if last_piece.to <= replica.end { Continues } else { Older })
     }
 
     /// Decides for a file of the next generation whose cut the folder reaches. The transactions after the cut are in
@@ -156,7 +154,7 @@ impl FileToArchive<'_> {
         &self,
         seal: &SealInfo,
         last: &SealAndChainTip,
-    ) -> Result<FileToFolderRelation, ReplicaError> {
+    ) -> Result<FileToFolderRelation> {
         let mut seq = seal.cut.0;
         let mut chain = seal.previous_chain;
         let scan = Scan::up_to(self.replica.file.clone(), self.replica.end).skipping_base();

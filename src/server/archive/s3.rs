@@ -9,7 +9,9 @@ use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
-use object_store::{GetResult, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{
+    GetResult, ObjectStore, ObjectStoreExt, ObjectStoreScheme, Result as S3Result, RetryConfig,
+};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::SourceError;
 use reqwest::Url;
@@ -17,8 +19,10 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::encoding::ArchiveEncryptionKeys;
 use super::s3_settings::{AwsVariables, NO_KEYS_MESSAGE};
-use super::store::Store;
+use super::store::{OnObject, Store};
 use crate::system::lock;
+
+type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 /// A request fails when nothing has arrived for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,6 +33,9 @@ const UPLOAD_BYTES_PER_S_MIN: u64 = 32 << 10;
 const LISTING_PAGE_BYTES: u64 = 512 << 10;
 /// Greatest number of characters of the service's own message that an error quotes.
 const ERROR_DETAIL_CHARS_MAX: usize = 300;
+
+const URL_FORMAT_HINT: &str =
+    "write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT";
 
 /// A `Store` under a prefix of an S3 bucket.
 pub struct S3Store {
@@ -72,13 +79,9 @@ impl Client {
 impl S3Store {
     pub fn open(url: &Url, encryption_keys: ArchiveEncryptionKeys) -> Result<S3Store, String> {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
-        let root = match object_store::ObjectStoreScheme::parse(url) {
-            Ok((object_store::ObjectStoreScheme::AmazonS3, root)) if is_bare => root,
-            _ => {
-                let why =
-                    "write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT";
-                return Err(why.into());
-            }
+        let key_prefix = match ObjectStoreScheme::parse(url) {
+            Ok((ObjectStoreScheme::AmazonS3, prefix)) if is_bare => prefix,
+            _ => return Err(URL_FORMAT_HINT.into()),
         };
         let settings = AwsVariables::from_environment()?;
         let endpoint = settings.endpoint()?;
@@ -104,7 +107,7 @@ impl S3Store {
             settings,
             builder,
             client,
-            key_prefix: root,
+            key_prefix,
             runtime,
             uses_instance_role,
             proxy_env_var_name,
@@ -114,7 +117,7 @@ impl S3Store {
 
     /// A client with the present keys of the credentials file. While the file is being replaced, the old keys stay in
     /// use.
-    fn client(&self, needs_checksums: bool) -> Result<AmazonS3, SourceError> {
+    fn client(&self, needs_checksums: bool) -> Result<AmazonS3> {
         let mut client = lock(&self.client);
         let keys = self.settings.keys_in_file().unwrap_or_else(|_| client.file_credentials.clone());
         let sends_checksums = client.sends_checksums || needs_checksums;
@@ -133,7 +136,7 @@ impl S3Store {
     }
 
     /// Starts a GET request without reading the body. None if there is no such object.
-    fn begin_get(&self, folder: &str, name: &str) -> Result<Option<GetResult>, SourceError> {
+    fn begin_get(&self, folder: &str, name: &str) -> Result<Option<GetResult>> {
         match self.block_on(0, self.client(false)?.get(&self.object_path(folder, name)))? {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             answer => answer.map(Some).map_err(|error| self.to_source_error(&error)),
@@ -144,13 +147,18 @@ impl S3Store {
     fn block_on<T>(
         &self,
         bytes: u64,
-        step: impl Future<Output = object_store::Result<T>>,
-    ) -> Result<object_store::Result<T>, SourceError> {
+        step: impl Future<Output = S3Result<T>>,
+    ) -> Result<S3Result<T>> {
         let limit = IDLE_TIMEOUT + Duration::from_secs(bytes / UPLOAD_BYTES_PER_S_MIN);
         self.runtime.block_on(async { tokio::time::timeout(limit, step).await }).map_err(|_| {
             let why = format!("the server has been silent for {} s", limit.as_secs());
             SourceError::Lost(self.mention_proxy_in_error(why))
         })
+    }
+
+    /// Like `block_on`, where every error of the store is a failure.
+    fn wait_for<T>(&self, bytes: u64, step: impl Future<Output = S3Result<T>>) -> Result<T> {
+        self.block_on(bytes, step)?.map_err(|error| self.to_source_error(&error))
     }
 
     fn to_source_error(&self, error: &object_store::Error) -> SourceError {
@@ -219,20 +227,13 @@ fn explain_s3_error(error: &object_store::Error, asks_machine: bool) -> String {
 }
 
 impl Store for S3Store {
-    fn list(
-        &self,
-        folder: Option<&str>,
-        found: &mut dyn FnMut(&str, &str),
-    ) -> Result<(), SourceError> {
+    fn list(&self, folder: Option<&str>, found: OnObject<'_>) -> Result<()> {
         let prefix = folder
             .map_or_else(|| self.key_prefix.clone(), |folder| self.key_prefix.clone().join(folder));
         let mut objects =
             self.client(false)?.list(Some(&prefix).filter(|path| !path.as_ref().is_empty()));
         let mut unseen = 0;
-        while let Some(object) = self
-            .block_on(unseen, objects.try_next())?
-            .map_err(|error| self.to_source_error(&error))?
-        {
+        while let Some(object) = self.wait_for(unseen, objects.try_next())? {
             let parts: Vec<_> =
                 object.location.prefix_match(&self.key_prefix).into_iter().flatten().collect();
             // Deeper objects belong to other archives.
@@ -244,25 +245,23 @@ impl Store for S3Store {
         Ok(())
     }
 
-    fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError> {
+    fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>> {
         let Some(mut chunks) = self.begin_get(folder, name)?.map(GetResult::into_stream) else {
             return Ok(None);
         };
         let mut bytes = BytesMut::new();
-        while let Some(chunk) =
-            self.block_on(0, chunks.try_next())?.map_err(|error| self.to_source_error(&error))?
-        {
+        while let Some(chunk) = self.wait_for(0, chunks.try_next())? {
             bytes.extend_from_slice(&chunk);
         }
         Ok(Some(bytes.freeze()))
     }
 
     /// Uses GET without reading the body, because HEAD would succeed for an object in Glacier.
-    fn is_readable(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
+    fn is_readable(&self, folder: &str, name: &str) -> Result<bool> {
         Ok(self.begin_get(folder, name)?.is_some())
     }
 
-    fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError> {
+    fn remove(&self, folder: &str, name: &str) -> Result<()> {
         match self.block_on(0, self.client(false)?.delete(&self.object_path(folder, name)))? {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.to_source_error(&error)),
@@ -273,7 +272,7 @@ impl Store for S3Store {
         &self.encryption_keys
     }
 
-    fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError> {
+    fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<()> {
         let path = self.object_path(folder, name);
         let len = bytes.len() as u64;
         let send = |with_checksum| {
@@ -282,9 +281,8 @@ impl Store for S3Store {
         let mut put = send(false)?;
         // The library keeps the store's error code in the text only.
         let refusal = put.as_ref().err().map(|error| error.to_string().to_ascii_lowercase());
-        if refusal.is_some_and(|text| {
-            ["content-md5", "contentmd5", "x-amz-checksum"].iter().any(|sign| text.contains(sign))
-        }) {
+        let signs = ["content-md5", "contentmd5", "x-amz-checksum"];
+        if refusal.is_some_and(|text| signs.iter().any(|sign| text.contains(sign))) {
             put = send(true)?;
         }
         put.map(drop).map_err(|error| self.to_source_error(&error))

@@ -12,14 +12,13 @@ use super::encoding::ArchiveEncryptionKeys;
 use super::s3::S3Store;
 use crate::disk::destination::check_local;
 
+/// Receives the folder and the name of a listed object.
+pub type OnObject<'a> = &'a mut dyn FnMut(&str, &str);
+
 /// Stores objects by folder and name. Calls block, and several threads may make them at once.
 pub trait Store: Send + Sync {
     /// Calls `found` with folder and name of each object in this folder, or in any folder directly below the root.
-    fn list(
-        &self,
-        folder: Option<&str>,
-        found: &mut dyn FnMut(&str, &str),
-    ) -> Result<(), SourceError>;
+    fn list(&self, folder: Option<&str>, found: OnObject<'_>) -> Result<(), SourceError>;
     /// Reads an object. None if there is no such object.
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError>;
     /// Whether an object exists and can be read.

@@ -19,6 +19,7 @@ pub struct ArchiveListing {
     /// The folders whose first upload has not ended. They are not part of the history.
     pub unfinished: Vec<Folder>,
     pub object_count: usize,
+    /// Why the last folder may not be the newest: it has a link to a successor that cannot be read.
     pub doubt: Option<String>,
 }
 
@@ -42,9 +43,7 @@ impl ArchiveListing {
                  packmaster"
             )));
         }
-        let is_empty = |folder: &Folder| {
-            folder.pieces.is_empty() && !folder.has_head_object && !folder.lists_next
-        };
+        let is_empty = |folder: &Folder| folder.object_count() == 0;
         let (unfinished, mut folders): (Vec<_>, Vec<_>) =
             found.into_values().filter(|folder| !is_empty(folder)).partition(Folder::is_unfinished);
         folders.sort_by(|one, other| one.name.cmp(&other.name));

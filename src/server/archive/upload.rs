@@ -15,6 +15,8 @@ use super::object::{
 };
 use super::store::Store;
 
+type Result<T> = std::result::Result<T, ReplicaError>;
+
 /// The pieces that are missing from a folder.
 pub struct PiecesToUpload {
     pub pieces: Vec<(Piece, PieceSummary)>,
@@ -25,20 +27,20 @@ pub struct PiecesToUpload {
 /// Plans the pieces that follow `after`, the folder's last piece. `summary` is that piece's, or that of an empty file.
 /// Pieces end at multiples of `piece_bytes`, so that an interrupted upload, or another writer's, has the same ones.
 pub fn plan(
-    replica_file: &ReplicaFile,
+    replica: &ReplicaFile,
     after: Option<Piece>,
     mut summary: PieceSummary,
     piece_bytes: u64,
     later_than_us: u64,
-) -> Result<PiecesToUpload, ReplicaError> {
+) -> Result<PiecesToUpload> {
     let mut plan = PiecesToUpload { pieces: Vec::new(), first_newer_time_us: None };
     let mut from = after.map_or(0, |piece| piece.to);
-    if from >= replica_file.end {
+    if from >= replica.end {
         return Ok(plan);
     }
     let mut scan = match summary.state.as_ref().and_then(LastCompleteTransaction::to_resume_point) {
-        Some(reached) => Scan::resume_from(replica_file.file.clone(), replica_file.end, &reached),
-        None => Scan::up_to(replica_file.file.clone(), replica_file.end).expecting_chain()?,
+        Some(reached) => Scan::resume_from(replica.file.clone(), replica.end, &reached),
+        None => Scan::up_to(replica.file.clone(), replica.end).expecting_chain()?,
     };
     // The states before and after the scan's last step.
     let mut before = scan.reached();
@@ -46,9 +48,9 @@ pub fn plan(
     let mut first = summary.first;
     let mut previous = after;
     // In a restored file, the transactions up to the seal's epoch are the previous file's history: no restore points.
-    let restore = seal_of(&replica_file.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
-    while from < replica_file.end {
-        let to = replica_file.end.min((from / piece_bytes + 1) * piece_bytes);
+    let restore = seal_of(&replica.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
+    while from < replica.end {
+        let to = replica.end.min((from / piece_bytes + 1) * piece_bytes);
         while scan.position().0 < to {
             // After the base, a step is one transaction.
             let budget = if now.is_some() { 1 } else { to - scan.position().0 };
@@ -65,7 +67,7 @@ pub fn plan(
                     }
                 }
             })?;
-            if !matches!(progress, ScanStepResult::More) && scan.position().0 < replica_file.end {
+            if !matches!(progress, ScanStepResult::More) && scan.position().0 < replica.end {
                 return Err(scan.corrupt("a transaction is not complete any more").into());
             }
             before = now;
@@ -74,8 +76,8 @@ pub fn plan(
         let reached = [now, before].into_iter().flatten().find(|reached| reached.end <= to);
         summary.first = first;
         summary.state = reached.as_ref().map(LastCompleteTransaction::from_resume_point);
-        let piece = Piece::new_after(previous.as_ref(), &read_file_range(replica_file, from, to)?);
-        let current_us = if to == replica_file.end { summary.current_us } else { None };
+        let piece = Piece::new_after(previous.as_ref(), &read_file_range(replica, from, to)?);
+        let current_us = if to == replica.end { summary.current_us } else { None };
         plan.pieces.push((piece, PieceSummary { current_us, ..summary.clone() }));
         from = to;
         previous = Some(piece);
@@ -83,13 +85,9 @@ pub fn plan(
     Ok(plan)
 }
 
-pub fn read_file_range(
-    replica_file: &ReplicaFile,
-    from: u64,
-    to: u64,
-) -> Result<Vec<u8>, ReplicaError> {
+pub fn read_file_range(replica: &ReplicaFile, from: u64, to: u64) -> Result<Vec<u8>> {
     let mut bytes = vec![0; (to - from) as usize];
-    replica_file.file.read_at(from, &mut bytes)?;
+    replica.file.read_at(from, &mut bytes)?;
     Ok(bytes)
 }
 
@@ -103,30 +101,24 @@ pub struct Upload<'a> {
 
 impl Upload<'_> {
     /// Uploads `pieces`, and returns the number of new bytes. The first piece of a file is written last.
-    pub fn run(
-        &self,
-        replica_file: &ReplicaFile,
-        pieces: &[(Piece, PieceSummary)],
-    ) -> Result<u64, ReplicaError> {
+    pub fn run(&self, replica: &ReplicaFile, pieces: &[(Piece, PieceSummary)]) -> Result<u64> {
         let (first, rest) = pieces.split_at(pieces.partition_point(|(piece, _)| piece.from == 0));
-        Ok(self.upload_in_parallel(replica_file, rest)?
-            + self.upload_in_parallel(replica_file, first)?)
+        Ok(self.upload_in_parallel(replica, rest)? + self.upload_in_parallel(replica, first)?)
     }
 
     fn upload_in_parallel(
         &self,
-        replica_file: &ReplicaFile,
+        replica: &ReplicaFile,
         pieces: &[(Piece, PieceSummary)],
-    ) -> Result<u64, ReplicaError> {
+    ) -> Result<u64> {
         let waiting = Mutex::new(pieces.iter());
         let waiting = || waiting.lock().expect("nothing panics while it holds the lock");
-        let lane = || -> Result<u64, ReplicaError> {
+        let lane = || -> Result<u64> {
             let mut added = 0;
             loop {
                 let Some((piece, summary)) = waiting().next() else { return Ok(added) };
-                added += self
-                    .upload_piece(replica_file, piece, summary)
-                    .inspect_err(|_| *waiting() = [].iter())?;
+                let uploaded = self.upload_piece(replica, piece, summary);
+                added += uploaded.inspect_err(|_| *waiting() = [].iter())?;
             }
         };
         std::thread::scope(|scope| {
@@ -141,10 +133,10 @@ impl Upload<'_> {
 
     fn upload_piece(
         &self,
-        replica_file: &ReplicaFile,
+        replica: &ReplicaFile,
         piece: &Piece,
         summary: &PieceSummary,
-    ) -> Result<u64, ReplicaError> {
+    ) -> Result<u64> {
         if self.existing_pieces.contains(piece) {
             match get_piece(self.store, self.folder, piece) {
                 Ok(_) => return Ok(0),
@@ -152,9 +144,9 @@ impl Upload<'_> {
                 Err(ObjectError::Missing | ObjectError::Damaged(_)) => {}
             }
         }
-        let bytes = read_file_range(replica_file, piece.from, piece.to)?;
+        let bytes = read_file_range(replica, piece.from, piece.to)?;
         if !piece.matches_bytes(&bytes) {
-            let file = replica_file.file.name();
+            let file = replica.file.name();
             let why = format!("{file} has changed at offset {} while it was read", piece.from);
             return Err(ReplicaError::Refused(why));
         }

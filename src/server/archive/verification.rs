@@ -6,6 +6,7 @@
 use packmaster_core::replica::SourceError;
 use packmaster_proto::control::ArchiveVerification;
 
+use super::folder::Folder;
 use super::health::{ArchiveHealthTracker, InspectedListing};
 use super::names::{FolderName, Piece};
 use super::object::{ObjectError, get_piece};
@@ -69,9 +70,8 @@ impl ArchiveHealthTracker {
             }
             (FolderName::parse(&pass.folder), pass.offset)
         });
-        let folders = review.listing.folders.iter().rev();
-        for folder in folders.filter(|folder| position.as_ref().is_none_or(|at| folder.name <= *at))
-        {
+        let is_left = |folder: &&Folder| position.as_ref().is_none_or(|at| folder.name <= *at);
+        for folder in review.listing.folders.iter().rev().filter(is_left) {
             let from = if position.as_ref() == Some(&folder.name) { offset } else { 0 };
             for piece in folder.file_pieces().iter().filter(|piece| piece.to > from) {
                 self.with_verification_state(|pass| {

@@ -17,7 +17,7 @@ use super::folder::{Folder, FolderRecipients};
 use super::names::{BaseIdentity, FolderName, HEAD_OBJECT, NEXT, Piece};
 use super::object::{self, FolderHead, NextFolder, PieceSummary};
 use super::relation::FileToFolderRelation::{Continues, Follows, GivenUp, Older, Unproved};
-use super::relation::{self, FileToArchive, FileToFolderRelation};
+use super::relation::{self, FileToArchive, FileToFolderRelation, file_contains_piece};
 use super::store::Store;
 use super::survey::ArchiveListing;
 use super::upload::{self, Upload};
@@ -28,7 +28,7 @@ type Result<T, E = SourceError> = std::result::Result<T, E>;
 const PIECE_BYTES: u64 = 4 << 20;
 const PARALLEL_UPLOADS: usize = 4;
 /// Objects in one page of a listing. Listings are spaced so that each update costs about one page on average.
-const PAGE: usize = 1000;
+const LISTING_PAGE_OBJECTS: usize = 1000;
 
 /// A file to archive, and what is known about its source.
 #[derive(Clone)]
@@ -183,9 +183,8 @@ impl Writer {
 
     /// The number of the replica's copy and the name of its last archived piece, for `Replica::note_archived`.
     pub fn last_archived_object(&self) -> Option<(u64, String)> {
-        self.last_archived_piece
-            .as_ref()
-            .map(|last| (last.replica_copy_number, format!("{}/{}", last.folder, last.piece)))
+        let last = self.last_archived_piece.as_ref()?;
+        Some((last.replica_copy_number, format!("{}/{}", last.folder, last.piece)))
     }
 
     pub fn last_folder_and_length(&self) -> Option<(String, u64)> {
@@ -195,12 +194,7 @@ impl Writer {
     /// The number of objects before the newest folder at the last listing; None if a new listing is due.
     pub fn older_object_count(&self) -> Option<usize> {
         let (_, older) = self.cached_listing.as_ref()?.folders.split_last()?;
-        let objects = |folder: &Folder| {
-            folder.pieces.len()
-                + usize::from(folder.has_head_object)
-                + usize::from(folder.lists_next)
-        };
-        Some(older.iter().map(objects).sum())
+        Some(older.iter().map(Folder::object_count).sum())
     }
 
     /// Whether the last comparison has shown that the file may continue the archive, even if its upload then failed.
@@ -261,9 +255,9 @@ impl Writer {
         update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
-        let written = self
-            .look(update)
-            .and_then(|listing| self.update_from_listing(listing, update, idle_us));
+        let listing = self.current_listing(update);
+        let written =
+            listing.and_then(|listing| self.update_from_listing(listing, update, idle_us));
         self.was_last_update_undecided = matches!(written, Ok(WriteOutcome::Undecided));
         self.verifies_all &= !matches!(written, Ok(WriteOutcome::Added(_)));
         self.has_last_update_failed = matches!(written, Err(WriteError::Failed(_)));
@@ -271,7 +265,10 @@ impl Writer {
     }
 
     /// The present state of the archive or, after an undecided update, the state that this update saw.
-    fn look(&mut self, update: &ArchiveUpdateRequest) -> Result<ArchiveListing, WriteError> {
+    fn current_listing(
+        &mut self,
+        update: &ArchiveUpdateRequest,
+    ) -> Result<ArchiveListing, WriteError> {
         self.updates_since_listing += 1;
         if let Some(mut listing) = self.cached_listing.take() {
             let is_later =
@@ -279,11 +276,9 @@ impl Writer {
             if self.was_last_update_undecided && is_later {
                 return Ok(listing);
             }
-            let is_due = self.updates_since_listing * PAGE >= listing.object_count;
-            if !is_due
-                && !self.was_last_update_undecided
-                && refresh_listing_from_head(&mut listing)?
-            {
+            let is_due = self.updates_since_listing * LISTING_PAGE_OBJECTS >= listing.object_count;
+            let may_refresh = !is_due && !self.was_last_update_undecided;
+            if may_refresh && refresh_listing_from_head(&mut listing)? {
                 self.listing_time = Instant::now();
                 return Ok(listing);
             }
@@ -313,17 +308,16 @@ impl Writer {
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
         self.may_prune = false;
-        if let Some(why) =
-            self.expected_end.as_ref().and_then(|expected| expected.why_missing(&listing))
-        {
+        let expected = self.expected_end.as_ref();
+        if let Some(why) = expected.and_then(|expected| expected.why_missing(&listing)) {
             return Err(WriteError::Missing(why));
         }
-        let replica_file = &update.replica;
-        let base = self.base_of(replica_file)?;
-        let archived = self.last_archived_object().filter(|(copy, _)| *copy == replica_file.copy);
-        let archived = archived.map(|(_, name)| name).or(replica_file.archived.clone());
+        let replica = &update.replica;
+        let base = self.base_of(replica)?;
+        let archived = self.last_archived_object().filter(|(copy, _)| *copy == replica.copy);
+        let archived = archived.map(|(_, name)| name).or(replica.archived.clone());
         let mut file = FileToArchive {
-            replica: replica_file,
+            replica,
             base: &base,
             last_archived_object: archived.as_deref(),
             compared_to_offset: 0,
@@ -334,21 +328,14 @@ impl Writer {
         file.compared_to_offset = self.compared_end(newest);
         let summary = newest.last_known_piece().1;
         self.check_stays_encrypted(summary)?;
-        let origins =
-            replica_file.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
+        let origins = replica.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
         let is_other_cluster = origins.as_ref().is_some_and(|(ours, theirs)| ours != theirs);
+        let epochs = update.rollback_epoch.zip(summary.chain_tip());
         let is_rolled_back = origins.is_some_and(|(ours, theirs)| ours == theirs)
-            && update
-                .rollback_epoch
-                .zip(summary.chain_tip())
-                .is_some_and(|(new, last)| new.0 > last.epoch);
+            && epochs.is_some_and(|(new, last)| new.0 > last.epoch);
         let fork = if newest.is_forked() { newest.why_incomplete() } else { None };
         let split = listing.tie().or(fork);
-        let relation = if file.has_rolled_back_commits(newest) {
-            GivenUp
-        } else {
-            file.relation_to_folder(newest)?
-        };
+        let relation = file.relation_to_folder(newest)?;
         let FolderName { timeline, number, .. } = newest.name;
         let database = newest.name.database_id.clone().unwrap_or_else(|| file.database_id());
         let successor = FolderName::new(timeline, number + 1, base.clone(), database);
@@ -399,9 +386,8 @@ impl Writer {
 
     /// One key must open a whole folder. What is left of a lost folder says nothing about its keys.
     fn has_same_recipients(&self, folder: &Folder) -> Result<bool> {
-        Ok(folder.last_known_piece().0.is_none()
-            || folder.read_recipients()?
-                == FolderRecipients::To(self.store.encryption_keys().recipient_names.clone()))
+        let ours = FolderRecipients::To(self.store.encryption_keys().recipient_names.clone());
+        Ok(folder.last_known_piece().0.is_none() || folder.read_recipients()? == ours)
     }
 
     fn start_archive(
@@ -417,11 +403,8 @@ impl Writer {
             let remark = "the archive's objects were removed, so a new copy is started";
             self.pending_messages.push(remark.to_owned());
         }
-        self.write_new_folder(
-            listing,
-            FolderName::new(1, 1, file.base.clone(), file.database_id()),
-            update,
-        )
+        let name = FolderName::new(1, 1, file.base.clone(), file.database_id());
+        self.write_new_folder(listing, name, update)
     }
 
     /// The offset up to which an earlier update has compared the present file with `newest`.
@@ -440,19 +423,14 @@ impl Writer {
         Ok(())
     }
 
-    fn base_of(&mut self, replica_file: &ReplicaFile) -> Result<BaseIdentity, ReplicaError> {
+    fn base_of(&mut self, replica: &ReplicaFile) -> Result<BaseIdentity, ReplicaError> {
         match &self.last_file_and_base {
-            Some((file, base)) if Arc::ptr_eq(file, &replica_file.file) => Ok(base.clone()),
+            Some((file, base)) if Arc::ptr_eq(file, &replica.file) => Ok(base.clone()),
             _ => {
                 self.is_last_file_compared = false;
-                Ok(self
-                    .last_file_and_base
-                    .insert((
-                        replica_file.file.clone(),
-                        relation::read_base_identity(&replica_file.file)?,
-                    ))
-                    .1
-                    .clone())
+                let base = relation::read_base_identity(&replica.file)?;
+                self.last_file_and_base = Some((replica.file.clone(), base.clone()));
+                Ok(base)
             }
         }
     }
@@ -470,9 +448,8 @@ impl Writer {
         let names = update.cluster.as_ref().zip(summary.cluster.as_ref());
         let is_unknown =
             newest.name.is_version_1() || last_piece.is_none() || listing.tie().is_some();
-        let is_listed = |name: &str| {
-            listing.folders.iter().any(|folder| name.starts_with(folder.name.as_str()))
-        };
+        let folders = &listing.folders;
+        let is_listed = |name: &str| folders.iter().any(|old| name.starts_with(old.name.as_str()));
         let was_here =
             self.last_archived_piece.is_some() || file.last_archived_object.is_some_and(is_listed);
         if is_unknown || names.map_or(was_here, |(ours, theirs)| ours == theirs) {
@@ -483,9 +460,8 @@ impl Writer {
         file.replica.file.read_at(8, &mut length)?;
         for folder in listing.folders.iter().filter(|folder| folder.name.base == *file.base) {
             let first = folder.pieces.first().filter(|piece| piece.from == 0);
-            let has_first = first
-                .map(|piece| relation::file_contains_piece(file.replica, piece))
-                .transpose()?;
+            let has_first =
+                first.map(|piece| file_contains_piece(file.replica, piece)).transpose()?;
             if names.is_none() || length != [0; 8] || has_first == Some(true) {
                 return Ok(true);
             }
@@ -598,16 +574,12 @@ impl Writer {
     ) -> Result<u64, ReplicaError> {
         // After a failure, upload one piece at a time: on a very slow link, parallel uploads would all time out.
         let parallel_uploads = if self.has_last_update_failed { 1 } else { self.parallel_uploads };
-        Upload {
-            store: &*self.store,
-            folder: &folder.name,
-            existing_pieces: &folder.pieces,
-            parallel_uploads,
-        }
-        .run(&update.replica, pieces)
+        let Folder { name: folder, pieces: existing_pieces, .. } = folder;
+        let upload = Upload { store: &*self.store, folder, existing_pieces, parallel_uploads };
+        upload.run(&update.replica, pieces)
     }
 
-    /// The summary from which an upload starts. The file position comes from `last_folder_and_length`. The origin and the cluster
+    /// The summary from which an upload starts. The file position comes from `position`. The origin and the cluster
     /// name come from `update`, or else from `known`.
     fn initial_upload_summary(
         &self,
@@ -627,13 +599,8 @@ impl Writer {
     }
 
     /// Writes the folder's head, unless another writer's head already reaches further.
-    fn put_head(
-        &self,
-        folder: &Folder,
-        last: &Piece,
-        summary: &PieceSummary,
-    ) -> Result<FolderHead> {
-        let head = FolderHead { piece: last.to_string(), summary: summary.clone() };
+    fn put_head(&self, folder: &Folder, last: &Piece, state: &PieceSummary) -> Result<FolderHead> {
+        let head = FolderHead { piece: last.to_string(), summary: state.clone() };
         let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
         if there.is_none_or(|there| there.to <= last.to) {
             let object = object::encode_without_payload(&folder.name, HEAD_OBJECT, &head);
@@ -670,7 +637,7 @@ impl Writer {
     }
 }
 
-/// Brings the survey of a large archive up to date without a listing. Returns false if a listing is needed.
+/// Updates the listing of a large archive from its newest head. Returns false if it must be listed again.
 fn refresh_listing_from_head(listing: &mut ArchiveListing) -> Result<bool> {
     let Some(folder) = listing.folders.last_mut() else { return Ok(false) };
     let head = folder.read_head()?;

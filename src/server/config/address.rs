@@ -31,8 +31,8 @@ pub enum AddressError {
     #[error("{0:?} is not {TCP_FORMAT_HINT}")]
     NotTcp(String),
     #[error(
-        "{0:?} is not {TCP_FORMAT_HINT}, nor the path of a Unix socket (/run/durus.sock), nor the name of an abstract one \
-         (@durus)"
+        "{0:?} is not {TCP_FORMAT_HINT}, nor the path of a Unix socket (/run/durus.sock), nor the name of an abstract \
+         one (@durus)"
     )]
     UnknownForm(String),
     #[error(

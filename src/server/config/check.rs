@@ -46,14 +46,11 @@ impl RawConfig {
         let nodes = members.len() + self.join.as_ref().map_or(0, Vec::len);
         let limits = check_limits(self.limits, nodes)?;
         let listen = check_listen(self.listen, me, !self.listener.is_empty())?;
+        let listeners =
+            ports::check_listeners(self.listener, &listen.durus, &listen.allow, &limits.clients)?;
         Ok(Config {
             node: me.id,
-            listeners: ports::check_listeners(
-                self.listener,
-                &listen.durus,
-                &listen.allow,
-                &limits.clients,
-            )?,
+            listeners,
             listen,
             http: ports::check_http(self.http)?,
             ctl: check_ctl_socket(self.ctl)?,
@@ -88,9 +85,8 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
             return Err(bad_key(key("id"), "0 is not a valid id: number the members from 1"));
         }
         let durus = parse_durus_address(&key("durus"), &member.durus)?;
-        for (field, address) in
-            [("durus", &member.durus), ("peer", &member.peer), ("http", &member.http)]
-        {
+        let addresses = [("durus", &member.durus), ("peer", &member.peer), ("http", &member.http)];
+        for (field, address) in addresses {
             if field != "durus" {
                 check_address(&key(field), address)?;
             } else if !matches!(durus, DurusAddress::Tcp(_)) {

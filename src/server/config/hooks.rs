@@ -58,15 +58,13 @@ fn check_hook(name: String, raw: RawHook) -> Result<Hook, ConfigError> {
             HookAction::Post(url.ok_or_else(|| wrong(why))?)
         }
         _ => {
-            return Err(wrong(
-                "give either a command, as a list of the program and its arguments, or a url",
-            ));
+            let why = "give either a command, as a list of the program and its arguments, or a url";
+            return Err(wrong(why));
         }
     };
     if raw.on.is_empty() {
-        return Err(wrong(
-            "`on` is empty: list one or more of role, promote, pack, quarantine, member, verdict and problem",
-        ));
+        let why = "`on` is empty: list one or more of role, promote, pack, quarantine, member, verdict and problem";
+        return Err(wrong(why));
     }
     let timeout = raw.timeout.map_or(DEFAULT_TIMEOUT, |span| span.0);
     if timeout.is_zero() {

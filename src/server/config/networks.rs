@@ -30,10 +30,7 @@ impl Networks {
         self.0.is_none()
     }
 
-    pub(super) fn from_config(
-        key: &str,
-        given: Option<OneOrMore>,
-    ) -> Result<Networks, ConfigError> {
+    pub(super) fn from_config(key: &str, given: Option<OneOrMore>) -> Result<Self, ConfigError> {
         let Some(OneOrMore(given)) = given else { return Ok(Networks(None)) };
         if given.is_empty() {
             let why = "is an empty list, so nobody could connect: remove it to allow everybody";

@@ -28,11 +28,8 @@ impl Config {
             }
         }
         if let Some(files) = &self.http.tls {
-            found.extend(self.port_tls_problems(
-                "http.tls",
-                files,
-                AcceptedCallerKind::Administrators,
-            ));
+            let callers = AcceptedCallerKind::Administrators;
+            found.extend(self.port_tls_problems("http.tls", files, callers));
         }
     }
 
@@ -96,15 +93,11 @@ pub(super) fn all_exposed(
             .extend(plain.iter().filter_map(|address| exposure_warning(key, address, false, host)));
     }
     for listener in listeners {
-        if listener.allow.is_everybody() && listener.tls.as_ref().is_none_or(|tls| tls.ca.is_none())
-        {
+        let is_anonymous = listener.tls.as_ref().is_none_or(|tls| tls.ca.is_none());
+        if listener.allow.is_everybody() && is_anonymous {
             let key = format!("listener \"{}\", allow", listener.address);
-            found.extend(exposure_warning(
-                &key,
-                &listener.address,
-                listener.access.read_only,
-                host,
-            ));
+            let read_only = listener.access.read_only;
+            found.extend(exposure_warning(&key, &listener.address, read_only, host));
         }
     }
     found

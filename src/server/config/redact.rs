@@ -9,10 +9,8 @@ use toml::{Table, Value};
 pub fn redacted(text: &str, overrides: &[String]) -> String {
     let mut table: Table = text.parse().unwrap_or_default();
     redact_table(&mut table, &NON_SECRET_KEYS);
-    let lines = overrides
-        .iter()
-        .filter(|given| given.contains('='))
-        .map(|given| format!("# --set {}\n", redact_set_argument(given)));
+    let settings = overrides.iter().filter(|given| given.contains('='));
+    let lines = settings.map(|given| format!("# --set {}\n", redact_set_argument(given)));
     lines.chain([table.to_string()]).collect()
 }
 

@@ -117,11 +117,11 @@ pub fn build_raw_config(options: &SingleNodeArgs) -> Result<RawConfig, ConfigErr
     };
     let name = file.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let name = name.filter(|name| name.len() <= 64 && name.chars().all(fits));
+    let allow_quit = options.allow_quit.then_some(true);
     let unix = options.owner.is_some() || options.group.is_some() || options.umask.is_some();
     Ok(RawConfig {
-        cluster: name
-            .filter(|name| name.len() <= 64 && name.chars().all(fits))
-            .unwrap_or("single".into()),
+        cluster: name.unwrap_or("single".into()),
         node: "n1".into(),
         data,
         // A file that this user may not look for is not missing, and the import reports why it cannot be read.
@@ -136,10 +136,7 @@ pub fn build_raw_config(options: &SingleNodeArgs) -> Result<RawConfig, ConfigErr
             ..RawListen::default()
         },
         member: vec![member],
-        limits: RawLimits {
-            allow_quit: options.allow_quit.then_some(true),
-            ..RawLimits::default()
-        },
+        limits: RawLimits { allow_quit, ..RawLimits::default() },
         log: RawLog {
             level: options.logginglevel.map(|number| python_log_level_name(number).into()),
             file: options.logfile.as_deref().map(|path| absolute("logfile", path)).transpose()?,

@@ -11,7 +11,7 @@ use sha1::{Digest, Sha1};
 const CHUNK_BYTES: usize = 256 << 10;
 const QUEUED_CHUNKS_MAX: usize = 16;
 
-enum HashThreadCommand {
+enum Command {
     Update(Vec<u8>),
     Hash(Sender<Chain>),
 }
@@ -19,42 +19,41 @@ enum HashThreadCommand {
 /// A SHA-1 hasher that works on its own thread. The thread ends when this is dropped.
 pub struct HashBehind {
     pending_bytes: Vec<u8>,
-    commands: SyncSender<HashThreadCommand>,
-    free: Receiver<Vec<u8>>,
+    commands: SyncSender<Command>,
+    reusable_buffers: Receiver<Vec<u8>>,
 }
 
 impl HashBehind {
     /// Starts the hashing thread. If no thread can be started, the hash is computed on the caller's thread.
     pub fn start() -> Box<dyn IncrementalSha1> {
         let (commands, to_do) = sync_channel(QUEUED_CHUNKS_MAX);
-        let (done, free) = channel();
+        let (done, reusable_buffers) = channel();
         let thread = thread::Builder::new().name("hash".to_owned());
         match thread.spawn(move || run_hash_thread(&to_do, &done)) {
-            Ok(_) => Box::new(HashBehind { pending_bytes: Vec::new(), commands, free }),
+            Ok(_) => Box::new(HashBehind { pending_bytes: Vec::new(), commands, reusable_buffers }),
             Err(_) => Box::new(Sha1::new()),
         }
     }
 
     fn send_pending_bytes(&mut self) {
-        let mut next = self.free.try_recv().unwrap_or_else(|_| Vec::with_capacity(CHUNK_BYTES));
+        let mut next =
+            self.reusable_buffers.try_recv().unwrap_or_else(|_| Vec::with_capacity(CHUNK_BYTES));
         next.clear();
         let full = std::mem::replace(&mut self.pending_bytes, next);
-        self.commands.send(HashThreadCommand::Update(full)).expect("its thread ends after this");
+        self.commands.send(Command::Update(full)).expect("its thread ends after this");
     }
 }
 
-fn run_hash_thread(to_do: &Receiver<HashThreadCommand>, done: &Sender<Vec<u8>>) {
+fn run_hash_thread(to_do: &Receiver<Command>, done: &Sender<Vec<u8>>) {
     let mut sha = Sha1::new();
     for task in to_do {
         match task {
-            HashThreadCommand::Update(bytes) => {
+            Command::Update(bytes) => {
                 Digest::update(&mut sha, &bytes);
                 // It is no error if the buffer is no longer needed.
                 let _ = done.send(bytes);
             }
-            HashThreadCommand::Hash(answer) => {
-                _ = answer.send(Chain(sha.clone().finalize().into()))
-            }
+            Command::Hash(answer) => _ = answer.send(Chain(sha.clone().finalize().into())),
         }
     }
 }
@@ -75,7 +74,7 @@ impl IncrementalSha1 for HashBehind {
     fn hash(&mut self) -> Chain {
         self.send_pending_bytes();
         let (answer, answered) = channel();
-        self.commands.send(HashThreadCommand::Hash(answer)).expect("its thread ends after this");
+        self.commands.send(Command::Hash(answer)).expect("its thread ends after this");
         answered.recv().expect("it answers")
     }
 }

@@ -89,6 +89,8 @@ struct OpenFilesAndDirtyDirs {
     dirty_dirs: BTreeSet<PathBuf>,
 }
 
+type LockedFiles<'a> = MutexGuard<'a, OpenFilesAndDirtyDirs>;
+
 /// Locks the directory for this process until it is dropped.
 #[must_use = "the directory is free again when this is dropped"]
 pub struct DirLock {
@@ -160,10 +162,8 @@ impl PosixDisk {
     fn checked_path(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         let plain = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         if name.is_empty() || !plain {
-            let why = io::Error::new(
-                io::ErrorKind::InvalidInput,
-                "the name leads out of the data directory",
-            );
+            let why = "the name leads out of the data directory";
+            let why = io::Error::new(io::ErrorKind::InvalidInput, why);
             return Err(to_disk_error(verb, &self.root.join(name))(why));
         }
         Ok(self.root.join(name))
@@ -187,12 +187,10 @@ impl PosixDisk {
     /// Creates the directory again if it was removed while this process runs, since open files must get names again.
     fn ensure_root_directory(&self) -> io::Result<()> {
         if let Some(directory) = self.root.metadata().ok().filter(|root| root.is_dir()) {
-            let is_of_node = self.permissions == CreationPermissions::Private;
-            return if is_of_node {
-                self.shared.swap_guard.check(&self.root, &directory)
-            } else {
-                Ok(())
-            };
+            if self.permissions == CreationPermissions::Private {
+                self.shared.swap_guard.check(&self.root, &directory)?;
+            }
+            return Ok(());
         }
         if self.permissions == CreationPermissions::Copies {
             let why = format!("{} is not a directory: mount or create it", self.root.display());
@@ -313,9 +311,8 @@ impl Disk for PosixDisk {
     }
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.checked_path("look for", name)?
-            .try_exists()
-            .map_err(to_disk_error("look for", &self.root.join(name)))
+        let path = self.checked_path("look for", name)?;
+        path.try_exists().map_err(to_disk_error("look for", &path))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
@@ -421,17 +418,13 @@ enum TestHookPoint {
 }
 
 impl SharedDiskState {
-    fn lock_open_files(&self) -> MutexGuard<'_, OpenFilesAndDirtyDirs> {
+    fn lock_open_files(&self) -> LockedFiles<'_> {
         self.open_files.lock().expect("a thread panicked while it held the table of open files")
     }
 
-    fn wait_for_file_close<'a>(
-        &self,
-        table: MutexGuard<'a, OpenFilesAndDirtyDirs>,
-    ) -> MutexGuard<'a, OpenFilesAndDirtyDirs> {
-        self.file_closed_signal
-            .wait(table)
-            .expect("a thread panicked while it held the table of open files")
+    fn wait_for_file_close<'a>(&self, table: LockedFiles<'a>) -> LockedFiles<'a> {
+        let table = self.file_closed_signal.wait(table);
+        table.expect("a thread panicked while it held the table of open files")
     }
 
     fn lock_dir_sync(&self) -> MutexGuard<'_, Option<String>> {
@@ -440,10 +433,8 @@ impl SharedDiskState {
 
     /// Closes a file, on another thread if that may free much space. Until then, a nameless file's lock blocks nobody.
     fn close_file(&self, file: Arc<File>) {
-        if file
-            .metadata()
-            .is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= BACKGROUND_CLOSE_BYTES_MIN)
-        {
+        let meta = file.metadata();
+        if meta.is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= BACKGROUND_CLOSE_BYTES_MIN) {
             self.reached(TestHookPoint::ClosingBehind, Path::new(""));
             release::close_in_background(file);
         }
@@ -477,20 +468,12 @@ struct DescriptorAndInode {
 }
 
 impl SharedOpenFile {
-    fn new(
-        file: File,
-        device_and_inode: (u64, u64),
-        disk_state: Arc<SharedDiskState>,
-    ) -> SharedOpenFile {
+    fn new(file: File, device_and_inode: (u64, u64), disk_state: Arc<SharedDiskState>) -> Self {
         let opened = DescriptorAndInode { file: Some(Arc::new(file)), device_and_inode };
+        let descriptor = RwLock::new(opened);
         let has_sync_failed = AtomicBool::new(false);
         let lacks_nowait_reads = AtomicBool::new(false);
-        SharedOpenFile {
-            descriptor: RwLock::new(opened),
-            disk_state,
-            has_sync_failed,
-            lacks_nowait_reads,
-        }
+        Self { descriptor, disk_state, has_sync_failed, lacks_nowait_reads }
     }
 
     fn file(&self) -> Arc<File> {
@@ -505,11 +488,8 @@ impl SharedOpenFile {
     /// Makes all handles use `file`. Returns the previous key.
     fn replace_descriptor(&self, file: File, device_and_inode: (u64, u64)) -> (u64, u64) {
         let mut opened = self.descriptor.write().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(
-            &mut *opened,
-            DescriptorAndInode { file: Some(Arc::new(file)), device_and_inode },
-        )
-        .device_and_inode
+        let new = DescriptorAndInode { file: Some(Arc::new(file)), device_and_inode };
+        std::mem::replace(&mut *opened, new).device_and_inode
     }
 }
 
@@ -640,9 +620,8 @@ impl DiskFile for PosixFile {
             Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INTR) => {
                 self.write_at(offset, &vec![0; len as usize])
             }
-            allocated => {
-                allocated.map_err(|error| to_disk_error("allocate", &self.path)(error.into()))
-            }
+            Err(error) => Err(to_disk_error("allocate", &self.path)(error.into())),
+            Ok(()) => Ok(()),
         }
     }
 

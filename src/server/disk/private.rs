@@ -64,11 +64,9 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 /// Whether `error` means an unsupported call, such as a lock or a directory sync on an SMB or FUSE share.
 pub fn is_unsupported(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
+    let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::NOSYS, Errno::NOLCK, Errno::BADF];
     error.kind() == io::ErrorKind::Unsupported
-        || matches!(
-            errno,
-            Some(Errno::INVAL | Errno::NOTSUP | Errno::NOSYS | Errno::NOLCK | Errno::BADF)
-        )
+        || errno.is_some_and(|errno| unsupported.contains(&errno))
 }
 
 /// Makes the names in a directory durable, where the file system can.

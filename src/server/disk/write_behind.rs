@@ -28,14 +28,14 @@ pub(super) struct BackgroundWrittenFile {
 struct WriterThreadHandle {
     file_name: String,
     /// The queue of the writing thread; None after an error, or when the file is dropped.
-    command_sender: Option<SyncSender<WriteThreadCommand>>,
+    command_sender: Option<SyncSender<Command>>,
     /// The writing thread; None after its error was returned.
     thread: Option<JoinHandle<Result<(), DiskError>>>,
     reusable_buffers: Receiver<Vec<u8>>,
     has_pending_writes: bool,
 }
 
-enum WriteThreadCommand {
+enum Command {
     Write(u64, Vec<u8>),
     /// Answer when all earlier tasks are done.
     Flush(Sender<()>),
@@ -70,7 +70,7 @@ impl BackgroundWrittenFile {
     fn wait_for_pending_writes(&self, verb: &'static str) -> Result<(), DiskError> {
         let mut writer = self.lock_writer();
         if writer.has_pending_writes {
-            writer.send_command_and_wait(verb, WriteThreadCommand::Flush)?;
+            writer.send_command_and_wait(verb, Command::Flush)?;
             writer.has_pending_writes = false;
         }
         Ok(())
@@ -78,11 +78,7 @@ impl BackgroundWrittenFile {
 }
 
 impl WriterThreadHandle {
-    fn send_command(
-        &mut self,
-        verb: &'static str,
-        task: WriteThreadCommand,
-    ) -> Result<(), DiskError> {
+    fn send_command(&mut self, verb: &'static str, task: Command) -> Result<(), DiskError> {
         match self.command_sender.as_ref().map(|tasks| tasks.send(task)) {
             Some(Ok(())) => Ok(()),
             _ => Err(self.join_and_take_error(verb)),
@@ -92,7 +88,7 @@ impl WriterThreadHandle {
     fn send_command_and_wait(
         &mut self,
         verb: &'static str,
-        task: impl FnOnce(Sender<()>) -> WriteThreadCommand,
+        task: impl FnOnce(Sender<()>) -> Command,
     ) -> Result<(), DiskError> {
         let (answer, answered) = channel();
         self.send_command(verb, task(answer))?;
@@ -116,19 +112,19 @@ impl WriterThreadHandle {
 /// Executes tasks until there are no more, or until an error.
 fn run_writer_thread(
     file: &dyn DiskFile,
-    tasks: Receiver<WriteThreadCommand>,
+    tasks: Receiver<Command>,
     freed: Sender<Vec<u8>>,
 ) -> Result<(), DiskError> {
     for task in tasks {
         // The receiver of an answer or a buffer may be gone; that does not matter.
         match task {
-            WriteThreadCommand::Write(offset, bytes) => {
+            Command::Write(offset, bytes) => {
                 file.write_at(offset, &bytes)?;
                 file.start_writing(offset, bytes.len() as u64);
                 let _ = freed.send(bytes);
             }
-            WriteThreadCommand::Flush(answer) => _ = answer.send(()),
-            WriteThreadCommand::Sync(answer) => {
+            Command::Flush(answer) => _ = answer.send(()),
+            Command::Sync(answer) => {
                 file.sync()?;
                 let _ = answer.send(());
             }
@@ -166,7 +162,7 @@ impl DiskFile for BackgroundWrittenFile {
         bytes.clear();
         bytes.extend_from_slice(data);
         writer.has_pending_writes = true;
-        writer.send_command("write", WriteThreadCommand::Write(offset, bytes))
+        writer.send_command("write", Command::Write(offset, bytes))
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
@@ -176,7 +172,7 @@ impl DiskFile for BackgroundWrittenFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         let mut writer = self.lock_writer();
-        writer.send_command_and_wait(SYNC_FILE_VERB, WriteThreadCommand::Sync)?;
+        writer.send_command_and_wait(SYNC_FILE_VERB, Command::Sync)?;
         writer.has_pending_writes = false;
         Ok(())
     }

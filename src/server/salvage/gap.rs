@@ -121,15 +121,12 @@ impl UnverifiedRegion {
                 if read_u64_at(bytes, 0).is_none_or(|field| field == 0 || field > len - at) {
                     continue;
                 }
-                if lacks_map
-                    && let Some(shape) =
-                        parse_offset_map_at(at, bytes).filter(|map| map.end() <= len)
-                {
+                let fits = |map: &OffsetMapLayout| map.end() <= len;
+                if lacks_map && let Some(shape) = parse_offset_map_at(at, bytes).filter(fits) {
                     return Ok(Some((at, RecordOrMapHead::Map(shape))));
                 }
-                if let Some(head) =
-                    RecordHeader::parse(bytes, len - at).filter(RecordHeader::has_data)
-                {
+                let head = RecordHeader::parse(bytes, len - at);
+                if let Some(head) = head.filter(RecordHeader::has_data) {
                     return Ok(Some((at, RecordOrMapHead::Record(head))));
                 }
             }
@@ -197,9 +194,8 @@ impl UnchainedRecord {
         let is_verified = is_header_verified && verifier.source.unproved_bytes(range.clone())? == 0;
         let has_valid_pickles =
             !is_verified && has_consistent_pickles(verifier.bytes(at + 16, head.len - 16)?);
-        let oid = head.oid;
         Ok(UnchainedRecord {
-            oid,
+            oid: head.oid,
             range,
             is_header_verified,
             is_verified,

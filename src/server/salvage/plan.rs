@@ -97,16 +97,9 @@ impl SalvagedFileContent {
 
     fn find_affected_objects(&mut self, oid_limit: u64) -> Result<(), DiskError> {
         let existing = self.kept_record_offsets.oids();
-        let DamageScanFindings {
-            oids_with_later_damage,
-            newest_sound_records,
-            opaque_damage_end,
-            ..
-        } = &self.findings;
-        let older = newest_sound_records
-            .iter()
-            .filter(|(_, offset)| offset < opaque_damage_end)
-            .map(|(oid, _)| oid.0);
+        let DamageScanFindings { oids_with_later_damage, opaque_damage_end, .. } = &self.findings;
+        let sound = self.findings.newest_sound_records.iter();
+        let older = sound.filter(|(_, offset)| offset < opaque_damage_end).map(|(oid, _)| oid.0);
         let affected = (oids_with_later_damage & &existing) | (&self.reachable_oids - &existing);
         let doubted = older.collect::<RoaringTreemap>() - &affected;
         if self.reachable_oids.is_disjoint(&affected) && self.reachable_oids.is_disjoint(&doubted) {
@@ -141,10 +134,8 @@ impl SalvagedFileContent {
 
     pub fn loss(&self) -> Loss {
         let is_any = !self.damaged_oids.is_empty() || !self.possibly_outdated_oids.is_empty();
-        Loss {
-            object_count: self.damaged_oids.len(),
-            may_be_more: is_any && self.findings.opaque_damage_end > 0,
-        }
+        let may_be_more = is_any && self.findings.opaque_damage_end > 0;
+        Loss { object_count: self.damaged_oids.len(), may_be_more }
     }
 
     /// The generation of the damaged file; 0 if it is not known.
@@ -156,20 +147,15 @@ impl SalvagedFileContent {
 
     /// Builds the report, with at most `objects_max` objects. Those that are certainly affected come first.
     pub fn report(&self, objects_max: usize) -> Result<Report, DiskError> {
-        let listed: Vec<u64> = self
-            .damaged_oids
-            .iter()
-            .chain(&self.possibly_outdated_oids)
-            .take(objects_max)
-            .collect();
+        let oids = self.damaged_oids.iter().chain(&self.possibly_outdated_oids);
+        let listed: Vec<u64> = oids.take(objects_max).collect();
         let mut referrers: BTreeMap<u64, Vec<u64>> =
             listed.iter().map(|oid| (*oid, Vec::new())).collect();
         if !listed.is_empty() {
             for (from, offset) in self.kept_record_offsets.iter() {
                 for to in refs(&self.read_record_at(offset)?).into_iter().flatten() {
-                    if let Some(all) =
-                        referrers.get_mut(&to.0).filter(|all| all.len() < REFERRERS_MAX)
-                    {
+                    let all = referrers.get_mut(&to.0);
+                    if let Some(all) = all.filter(|all| all.len() < REFERRERS_MAX) {
                         all.push(from.0);
                     }
                 }
@@ -197,19 +183,16 @@ impl SalvagedFileContent {
 
     fn describe(&self, oid: Oid, referrers: Vec<u64>) -> Result<AffectedObject, DiskError> {
         let sound = self.findings.newest_sound_records.get(oid);
-        let (fate, class) = match self.kept_record_offsets.get(oid) {
-            None => (
-                SalvagedVersionKind::Emptied,
-                self.emptied_object_classes.get(&oid).cloned().flatten(),
-            ),
-            Some(offset) => {
-                let fate = match sound {
-                    None => SalvagedVersionKind::Unverified,
-                    Some(_) if self.damaged_oids.contains(oid.0) => SalvagedVersionKind::Older,
-                    Some(_) => SalvagedVersionKind::MayBeOlder,
-                };
-                (fate, class_of(&self.read_record_at(offset)?))
-            }
+        let kept = self.kept_record_offsets.get(oid);
+        let fate = match sound {
+            _ if kept.is_none() => SalvagedVersionKind::Emptied,
+            None => SalvagedVersionKind::Unverified,
+            Some(_) if self.damaged_oids.contains(oid.0) => SalvagedVersionKind::Older,
+            Some(_) => SalvagedVersionKind::MayBeOlder,
+        };
+        let class = match kept {
+            Some(offset) => class_of(&self.read_record_at(offset)?),
+            None => self.emptied_object_classes.get(&oid).cloned().flatten(),
         };
         Ok(AffectedObject {
             oid: oid.0,

@@ -17,6 +17,8 @@ use sha1::{Digest, Sha1};
 use super::record::{HEAD_BYTES, RecordHeader, read_u64_at};
 use super::source::DamagedFileReader;
 
+type Result<T> = std::result::Result<T, DiskError>;
+
 /// Length of the shortest chained transaction.
 pub const TX_BYTES_MIN: u64 = 8 + CHAIN_RECORD_LEN as u64;
 const SEAL_BYTES: u64 = 8 + SEAL_RECORD_LEN as u64;
@@ -53,7 +55,7 @@ impl<'a> TransactionVerifier<'a> {
     }
 
     /// Up to `len` bytes; fewer at the end of the file.
-    pub fn bytes(&mut self, at: u64, len: u64) -> Result<&[u8], DiskError> {
+    pub fn bytes(&mut self, at: u64, len: u64) -> Result<&[u8]> {
         let at = at.min(self.source.len());
         self.reader.bytes(at, len.min(self.bytes_remaining(at)) as usize)
     }
@@ -62,19 +64,19 @@ impl<'a> TransactionVerifier<'a> {
         self.source.len().saturating_sub(at)
     }
 
-    pub fn read_record_header(&mut self, at: u64) -> Result<Option<RecordHeader>, DiskError> {
+    pub fn read_record_header(&mut self, at: u64) -> Result<Option<RecordHeader>> {
         let room = self.bytes_remaining(at);
         Ok(RecordHeader::parse(self.bytes(at, HEAD_BYTES)?, room))
     }
 
     /// The length of the transaction at `at` according to its length field, if the file has room for it.
-    pub fn declared_len(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+    pub fn declared_len(&mut self, at: u64) -> Result<Option<u64>> {
         let room = self.bytes_remaining(at);
         Ok(shelf::announced_len(self.bytes(at, 8)?).filter(|len| *len <= room))
     }
 
     /// Like `declared_len`, but only if the transaction ends with a chain record.
-    pub fn declared_len_if_chained(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+    pub fn declared_len_if_chained(&mut self, at: u64) -> Result<Option<u64>> {
         let Some(len) = self.declared_len(at)?.filter(|len| *len >= TX_BYTES_MIN) else {
             return Ok(None);
         };
@@ -85,7 +87,7 @@ impl<'a> TransactionVerifier<'a> {
     }
 
     /// The length of the transaction at `at` according to its records.
-    fn len_from_records(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
+    fn len_from_records(&mut self, at: u64) -> Result<Option<u64>> {
         let mut end = at + 8;
         while let Some(head) = self.read_record_header(end)? {
             end += head.len;
@@ -101,7 +103,7 @@ impl<'a> TransactionVerifier<'a> {
         &mut self,
         at: u64,
         before: Option<Chain>,
-    ) -> Result<Option<VerifiedTransaction>, DiskError> {
+    ) -> Result<Option<VerifiedTransaction>> {
         let Some(chain_at) = at.checked_sub(Chain::LEN as u64) else { return Ok(None) };
         let stored = Chain::from_slice(self.bytes(chain_at, Chain::LEN as u64)?);
         let Some(before) = before.or(stored) else { return Ok(None) };
@@ -114,23 +116,15 @@ impl<'a> TransactionVerifier<'a> {
             let is_proved = self.verify_and_repair_chain(&before, &mut bytes, at + len)?
                 || (Some(len) == announced && self.repair_flipped_bit(at, &before, &mut bytes));
             if is_proved && let Ok(tx) = shelf::parse(&bytes) {
-                return Ok(Some(VerifiedTransaction {
-                    offset: at,
-                    tx,
-                    was_reconstructed: bytes != stored,
-                }));
+                let was_reconstructed = bytes != stored;
+                return Ok(Some(VerifiedTransaction { offset: at, tx, was_reconstructed }));
             }
         }
         Ok(None)
     }
 
     /// Whether the stored chain, or the transaction that begins at `end`, verifies `tx`. If so, corrects its chain.
-    fn verify_and_repair_chain(
-        &mut self,
-        before: &Chain,
-        tx: &mut [u8],
-        end: u64,
-    ) -> Result<bool, DiskError> {
+    fn verify_and_repair_chain(&mut self, before: &Chain, tx: &mut [u8], end: u64) -> Result<bool> {
         let made = compute_chain(before, tx);
         let mut is_proved = ends_with_similar_chain(&made, tx);
         if !is_proved && let Some(len) = self.declared_len_if_chained(end)? {
@@ -160,14 +154,13 @@ impl<'a> TransactionVerifier<'a> {
 
     /// Tries to reconstruct the beginning of the file, the offset map and the first seal. Returns the end of the seal
     /// if the seal verifies all records before it. Later reads of the source then return the reconstructed bytes.
-    pub fn reconstruct_base(&mut self) -> Result<Option<u64>, DiskError> {
+    pub fn reconstruct_base(&mut self) -> Result<Option<u64>> {
         let (map_start, base) = self.scan_base_records()?;
         let Some(shape) = OffsetMapLayout::new(map_start, base.last()) else { return Ok(None) };
         let mut seal_at = shape.end();
+        let is_object = |head: RecordHeader| head.oid != Oid::CHAIN && head.has_data();
         while let Some(len) = self.declared_len(seal_at)?
-            && self
-                .read_record_header(seal_at + 8)?
-                .is_some_and(|head| head.oid != Oid::CHAIN && head.has_data())
+            && self.read_record_header(seal_at + 8)?.is_some_and(is_object)
         {
             seal_at += len;
         }
@@ -192,7 +185,7 @@ impl<'a> TransactionVerifier<'a> {
     }
 
     /// The records that follow each other from the beginning of the base, and their end.
-    pub fn scan_base_records(&mut self) -> Result<(u64, OidMap), DiskError> {
+    pub fn scan_base_records(&mut self) -> Result<(u64, OidMap)> {
         let announced =
             read_u64_at(self.bytes(8, 8)?, 0).and_then(|len| len.checked_add(BASE_START));
         let mut at = BASE_START;
@@ -212,7 +205,7 @@ impl<'a> TransactionVerifier<'a> {
     }
 
     /// Reconstructs the seal at `at`. None unless it proves that the bytes before it have the hash `before`.
-    fn reconstruct_seal(&mut self, at: u64, before: &Chain) -> Result<Option<Vec<u8>>, DiskError> {
+    fn reconstruct_seal(&mut self, at: u64, before: &Chain) -> Result<Option<Vec<u8>>> {
         let first = shelf::build(before, &first_seal(), &[]).bytes.to_vec();
         let mut stored = self.bytes(at, SEAL_BYTES)?.to_vec();
         stored[..SEAL_CONSTANT_BYTES].copy_from_slice(&first[..SEAL_CONSTANT_BYTES]);
@@ -226,7 +219,7 @@ impl<'a> TransactionVerifier<'a> {
         Ok(self.repair_flipped_bit(at, before, &mut stored).then_some(stored))
     }
 
-    fn hash_range(&mut self, range: Range<u64>, hash: &mut Sha1) -> Result<(), DiskError> {
+    fn hash_range(&mut self, range: Range<u64>, hash: &mut Sha1) -> Result<()> {
         for at in range.clone().step_by(HASH_CHUNK_BYTES as usize) {
             hash.update(self.bytes(at, HASH_CHUNK_BYTES.min(range.end - at))?);
         }
@@ -237,13 +230,8 @@ impl<'a> TransactionVerifier<'a> {
 /// The seal of a file without history.
 fn first_seal() -> TxMeta {
     let info = SealInfo { generation: Generation(1), cut: Seq(0), previous_chain: Chain::ZERO };
-    TxMeta {
-        kind: TransactionKind::Seal(info),
-        epoch: Epoch(0),
-        seq: Seq(0),
-        time_us: 0,
-        commit_id: CommitId::NONE,
-    }
+    let kind = TransactionKind::Seal(info);
+    TxMeta { kind, epoch: Epoch(0), seq: Seq(0), time_us: 0, commit_id: CommitId::NONE }
 }
 
 fn compute_chain(before: &Chain, tx: &[u8]) -> Chain {

@@ -95,10 +95,8 @@ impl Loss {
     pub fn parse(figure: &str) -> Option<Loss> {
         let figure = if figure == "unknown" { "0-or-more" } else { figure };
         let least = figure.strip_suffix("-or-more");
-        Some(Loss {
-            object_count: least.unwrap_or(figure).parse().ok()?,
-            may_be_more: least.is_some(),
-        })
+        let object_count = least.unwrap_or(figure).parse().ok()?;
+        Some(Loss { object_count, may_be_more: least.is_some() })
     }
 
     pub fn is_within(self, accepted: Loss) -> bool {
@@ -134,11 +132,8 @@ impl Report {
             let _ = write!(text, "\n  between byte {from} and byte {to}{intact_note}");
         }
         if self.damage.len() > DAMAGED_RANGES_SHOWN_MAX {
-            let _ = write!(
-                text,
-                "\n  and in {} more places",
-                self.damage.len() - DAMAGED_RANGES_SHOWN_MAX
-            );
+            let hidden = self.damage.len() - DAMAGED_RANGES_SHOWN_MAX;
+            let _ = write!(text, "\n  and in {hidden} more places");
         }
         if self.is_plain {
             text += "\nA file of stock Durus has no hashes: damage is found only where a record contradicts itself.";
@@ -162,10 +157,8 @@ impl Report {
         table.set_header(["OID", "CLASS", "REFERRED TO BY", "NEWEST VERSION", "A SALVAGE KEEPS"]);
         let (doubted, affected): (Vec<_>, Vec<_>) =
             self.objects.iter().partition(|object| object.fate == SalvagedVersionKind::MayBeOlder);
-        let shown = affected
-            .iter()
-            .take(AFFECTED_OBJECTS_SHOWN_MAX)
-            .chain(doubted.iter().take(DOUBTFUL_OBJECTS_SHOWN_MAX));
+        let affected = affected.iter().take(AFFECTED_OBJECTS_SHOWN_MAX);
+        let shown = affected.chain(doubted.iter().take(DOUBTFUL_OBJECTS_SHOWN_MAX));
         let rows: Vec<[String; 5]> = shown.map(|object| object.table_row()).collect();
         let hidden = (self.affected + self.may_be_affected).saturating_sub(rows.len() as u64);
         table.add_rows(rows);
@@ -203,15 +196,12 @@ impl AffectedObject {
             }
             None => String::new(),
         };
+        use SalvagedVersionKind::{Emptied, MayBeOlder, Older, Unverified};
         let (newest, kept) = match self.fate {
-            SalvagedVersionKind::Older => ("damaged", sound()),
-            SalvagedVersionKind::MayBeOlder => ("may be hidden", sound()),
-            SalvagedVersionKind::Unverified => {
-                ("may be damaged", "an unverified version: none is intact".to_owned())
-            }
-            SalvagedVersionKind::Emptied => {
-                ("damaged", "an empty object: no version is intact".to_owned())
-            }
+            Older => ("damaged", sound()),
+            MayBeOlder => ("may be hidden", sound()),
+            Unverified => ("may be damaged", "an unverified version: none is intact".to_owned()),
+            Emptied => ("damaged", "an empty object: no version is intact".to_owned()),
         };
         let class = self.class.as_deref().map_or_else(|| "?".to_owned(), printable);
         [self.oid.to_string(), class, referrers, newest.to_owned(), kept]

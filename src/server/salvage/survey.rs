@@ -1,5 +1,6 @@
 //! One pass over a damaged file: the newest sound version of each object, and what may have come after it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use packmaster_core::shelf::{
@@ -51,9 +52,7 @@ pub struct VerifiedTxPosition {
 }
 
 impl DamageScanFindings {
-    pub fn scan_damaged_file(
-        source: &Arc<DamagedFileReader>,
-    ) -> Result<DamageScanFindings, ShelfError> {
+    pub fn scan_damaged_file(source: &Arc<DamagedFileReader>) -> Result<Self, ShelfError> {
         let (mut findings, mut end) = DamageScanFindings::scan_intact_prefix(source)?;
         if findings.verified_txs.is_empty()
             && let Some(to) = TransactionVerifier::new(source).reconstruct_base()?
@@ -78,9 +77,9 @@ impl DamageScanFindings {
             at = match next.filter(|next| findings.is_plausible_successor(next)) {
                 Some(next) => findings.add_verified_transaction(&next),
                 None => {
-                    let gap = UnverifiedRegion::read(&mut verifier, at, &|next| {
-                        findings.is_plausible_successor(next)
-                    })?;
+                    let follows =
+                        |next: &VerifiedTransaction| findings.is_plausible_successor(next);
+                    let gap = UnverifiedRegion::read(&mut verifier, at, &follows)?;
                     findings.add_gap(&gap, &mut verifier, torn)?;
                     gap.next_transaction
                         .map_or(source.len(), |next| findings.add_verified_transaction(&next))
@@ -117,9 +116,9 @@ impl DamageScanFindings {
             ScanItem::Plain { records: [], .. } => {}
             ScanItem::Plain { offset, records, .. } => foreign.push((offset, records.to_vec())),
             ScanItem::Seal { meta, tip, .. } => {
-                foreign
-                    .drain(..)
-                    .for_each(|(offset, records)| findings.add_records(offset, &records));
+                for (offset, records) in foreign.drain(..) {
+                    findings.add_records(offset, &records);
+                }
                 findings.record_transaction_end(&meta, tip.offset, tip.chain);
             }
             ScanItem::Chained { offset, records, meta, tip, .. } => {
@@ -154,10 +153,8 @@ impl DamageScanFindings {
     }
 
     /// Adds a verified transaction, and returns its end offset.
-    fn add_verified_transaction(
-        &mut self,
-        VerifiedTransaction { offset: at, tx, was_reconstructed }: &VerifiedTransaction,
-    ) -> u64 {
+    fn add_verified_transaction(&mut self, verified: &VerifiedTransaction) -> u64 {
+        let VerifiedTransaction { offset: at, tx, was_reconstructed } = verified;
         let end = at + tx.len;
         self.add_records(*at, &tx.records);
         self.record_transaction_end(&tx.meta, end, tx.chain);
@@ -199,11 +196,8 @@ impl DamageScanFindings {
         let start = gap.range.start;
         let is_unchained_end = gap.next_transaction.is_none() && gap.chain_record_count == 0;
         let is_short = verifier.declared_len(start)?.is_none();
-        if is_unchained_end
-            && is_short
-            && start > 0
-            && source.synced_len.is_some_and(|to| to <= start)
-        {
+        let is_unsynced = source.synced_len.is_some_and(|to| to <= start);
+        if is_unchained_end && is_short && start > 0 && is_unsynced {
             return Ok(());
         }
         self.is_unchained_file =
@@ -236,13 +230,10 @@ impl DamageScanFindings {
         }
         if gap.next_transaction.is_none() {
             let is_plausible = |meta: &TxMeta| meta.epoch.0.max(meta.seq.0) < CLAIMED_MAX;
-            let claimed = gap
-                .last_claimed_meta
-                .filter(|meta| self.verified_txs.is_empty() && is_plausible(meta));
-            let counted = (
-                self.last_epoch_and_seq.0,
-                Seq(self.last_epoch_and_seq.1.0 + gap.chain_record_count.max(1)),
-            );
+            let claimed = if self.verified_txs.is_empty() { gap.last_claimed_meta } else { None };
+            let claimed = claimed.filter(is_plausible);
+            let (epoch, seq) = self.last_epoch_and_seq;
+            let counted = (epoch, Seq(seq.0 + gap.chain_record_count.max(1)));
             self.last_epoch_and_seq = claimed.map_or(counted, |meta| (meta.epoch, meta.seq));
         }
         Ok(())
@@ -297,7 +288,8 @@ impl DamageScanFindings {
 fn end_of_complete_transactions(gap: &UnverifiedRegion, torn: Option<u64>) -> u64 {
     let is_last = |torn: &u64| {
         !gap.items.iter().any(|item| {
-            matches!(item, RecordOrJunk::Record(record) if record.is_first_in_transaction && record.range.start > torn + 8)
+            let RecordOrJunk::Record(record) = item else { return false };
+            record.is_first_in_transaction && record.range.start > torn + 8
         })
     };
     torn.filter(is_last).unwrap_or(gap.range.end)
@@ -321,7 +313,7 @@ fn is_likely_damaged(
 
 /// Whether junk is exactly one record with a valid head, perhaps followed by the length of the next transaction.
 fn is_one_record(
-    range: &std::ops::Range<u64>,
+    range: &Range<u64>,
     verifier: &mut TransactionVerifier<'_>,
 ) -> Result<bool, DiskError> {
     let fills =

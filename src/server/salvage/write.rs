@@ -12,7 +12,9 @@ use sha1::{Digest, Sha1};
 
 use super::plan::SalvagedFileContent;
 use super::proof::{BASE_START, TX_BYTES_MIN};
-use super::record;
+use super::record::empty_object_record;
+
+type Result<T> = std::result::Result<T, DiskError>;
 
 /// Bytes that are written or hashed at a time.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -21,12 +23,7 @@ const MAP_SLOTS_MAX: u64 = 1 << 32;
 
 impl SalvagedFileContent {
     /// Writes the file `name` durably, and returns its base hash. It is a plain file if the source is one.
-    pub fn write(
-        &self,
-        disk: &dyn Disk,
-        name: &str,
-        generation: Generation,
-    ) -> Result<Chain, DiskError> {
+    pub fn write(&self, disk: &dyn Disk, name: &str, generation: Generation) -> Result<Chain> {
         // An incomplete file would only take space.
         self.write_to(disk.create(name)?, generation).inspect_err(|_| _ = disk.remove(name))
     }
@@ -35,19 +32,14 @@ impl SalvagedFileContent {
         self.kept_record_offsets.last().max(self.emptied_object_classes.keys().next_back().copied())
     }
 
-    fn write_to(
-        &self,
-        file: Arc<dyn DiskFile>,
-        generation: Generation,
-    ) -> Result<Chain, DiskError> {
+    fn write_to(&self, file: Arc<dyn DiskFile>, generation: Generation) -> Result<Chain> {
         let mut out = SequentialFileWriter { file, at: 0, buffer: [&PREFIX[..], &[0; 8]].concat() };
         let mut places = OidMap::new();
         let kept =
             self.kept_record_offsets.iter().map(|(oid, offset)| (oid, self.read_record_at(offset)));
-        let emptied = self
-            .emptied_object_classes
-            .iter()
-            .map(|(oid, class)| (*oid, Ok(record::empty_object_record(*oid, class.as_deref()))));
+        let classes = self.emptied_object_classes.iter();
+        let emptied =
+            classes.map(|(oid, class)| (*oid, Ok(empty_object_record(*oid, class.as_deref()))));
         for (oid, record) in kept.chain(emptied) {
             let record = record?;
             places.insert(oid, out.end_offset());
@@ -109,21 +101,21 @@ impl SequentialFileWriter {
         self.at + self.buffer.len() as u64
     }
 
-    fn buffer_with_room(&mut self) -> Result<&mut Vec<u8>, DiskError> {
+    fn buffer_with_room(&mut self) -> Result<&mut Vec<u8>> {
         if self.buffer.len() >= CHUNK_BYTES {
             self.flush()?;
         }
         Ok(&mut self.buffer)
     }
 
-    fn flush(&mut self) -> Result<(), DiskError> {
+    fn flush(&mut self) -> Result<()> {
         self.file.write_at(self.at, &self.buffer)?;
         self.at = self.end_offset();
         self.buffer.clear();
         Ok(())
     }
 
-    fn hash_written_bytes(&self) -> Result<Chain, DiskError> {
+    fn hash_written_bytes(&self) -> Result<Chain> {
         let mut reader = Reader::new(self.file.clone(), self.at);
         let mut hash = Sha1::new();
         for at in (0..self.at).step_by(CHUNK_BYTES) {

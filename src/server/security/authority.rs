@@ -2,7 +2,8 @@
 //! for each member and administrator. Such a subdirectory is self-contained, and is copied to the host of its owner.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind::{InvalidInput, NotFound, Unsupported};
+use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -78,9 +79,7 @@ impl Authority {
             fs::read_to_string(path).map_err(|error| SecurityError::Read {
                 path: path.to_owned(),
                 why: match error.kind() {
-                    ErrorKind::NotFound => {
-                        format!("{error}. `packmaster cert init CLUSTER` creates a CA")
-                    }
+                    NotFound => format!("{error}. `packmaster cert init CLUSTER` creates a CA"),
                     _ => error.to_string(),
                 },
             })
@@ -225,17 +224,14 @@ pub(crate) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     // An earlier attempt may have left the temporary file behind.
     let _ = fs::remove_file(&new);
     write_new_file(&new, text, mode)?;
-    fs::rename(&new, path)
-        .and_then(|()| sync_parent(path))
-        .map_err(|source| SecurityError::Write { path: path.to_owned(), source })
+    let renamed = fs::rename(&new, path).and_then(|()| sync_parent(path));
+    renamed.map_err(|source| SecurityError::Write { path: path.to_owned(), source })
 }
 
 fn sync_parent(path: &Path) -> std::io::Result<()> {
     match File::open(crate::disk::private::parent(path))?.sync_all() {
         // Some network file systems cannot sync a directory.
-        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
-            Ok(())
-        }
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
         synced => synced,
     }
 }

@@ -111,12 +111,10 @@ enum Verb {
 pub fn run(args: Args) -> ExitCode {
     let done = match &args.verb {
         Verb::Init { cluster } => create_authority(&args.dir, cluster),
-        Verb::Node { name, hosts, days } => {
-            issue_certificate(&args.dir, Role::Node, name, hosts, *days)
-        }
-        Verb::Client { name, days } => issue_certificate(&args.dir, Role::Client, name, &[], *days),
-        Verb::Proxy { name, days } => issue_certificate(&args.dir, Role::Proxy, name, &[], *days),
-        Verb::Admin { name, role, days } => issue_certificate(&args.dir, *role, name, &[], *days),
+        Verb::Node { name, hosts, days } => issue(&args.dir, Role::Node, name, hosts, *days),
+        Verb::Client { name, days } => issue(&args.dir, Role::Client, name, &[], *days),
+        Verb::Proxy { name, days } => issue(&args.dir, Role::Proxy, name, &[], *days),
+        Verb::Admin { name, role, days } => issue(&args.dir, *role, name, &[], *days),
         Verb::Renew { of, days } => renew(&args.dir, of, *days),
         Verb::Revoke { of } => revoke(&args.dir, of),
         Verb::Show { path: Some(path) } => describe_certificate(path),
@@ -152,13 +150,7 @@ fn create_authority(dir: &Path, cluster: &str) -> Result<String> {
     ))
 }
 
-fn issue_certificate(
-    dir: &Path,
-    role: Role,
-    name: &str,
-    hosts: &[String],
-    days: u32,
-) -> Result<String> {
+fn issue(dir: &Path, role: Role, name: &str, hosts: &[String], days: u32) -> Result<String> {
     let is_first = !certificate_of(dir, role, name).cert.exists();
     let made = Authority::open(dir)?.certify_at(role, name, hosts, DAY * days)?;
     Ok(describe_new_certificate(&made, days, is_first))
@@ -270,11 +262,11 @@ fn describe_certificate(path: &Path) -> Result<String> {
 
 fn describe_all_certificates(dir: &Path) -> Result<String> {
     let all = certificate_directories(dir)?;
-    let lines = all.iter().map(|path| {
+    let describe = |path: &PathBuf| {
         describe_certificate(path)
             .unwrap_or_else(|error| format!("{}: not valid: {error}", path.display()))
-    });
-    let lines: Vec<String> = lines.collect();
+    };
+    let lines: Vec<String> = all.iter().map(describe).collect();
     if lines.is_empty() {
         Ok(format!("{} has no certificates yet: packmaster cert node NAME", dir.display()))
     } else {

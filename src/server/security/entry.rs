@@ -16,6 +16,8 @@ pub use super::guard::any_name;
 use super::verify::{self, ClusterNodeVerifier, TrustStore, crypto_provider, wrong_name};
 use super::{Identity, LoadedTlsCredentials};
 
+type ClientResult = Result<Arc<ClientConfig>, Error>;
+
 /// The ALPN protocol name with which a caller on the peer port chooses the enrolment endpoint.
 pub const PROTOCOL: &[u8] = b"packmaster-entry/1";
 
@@ -45,27 +47,19 @@ pub fn certified_client_config(keys: &LoadedTlsCredentials) -> Arc<ClientConfig>
 }
 
 /// The client configuration for a caller whose certificate the nodes refuse. It shows none, but still checks theirs.
-pub(crate) fn anonymous_client_config(
-    keys: &LoadedTlsCredentials,
-) -> Result<Arc<ClientConfig>, Error> {
+pub(crate) fn anonymous_client_config(keys: &LoadedTlsCredentials) -> ClientResult {
     without_certificate(Arc::new(ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust)))
 }
 
 /// Like `anonymous_client_config`, but whatever this host's clock says. It is only for reading the clock of another
 /// node.
-pub(crate) fn clock_ignoring_client_config(
-    keys: &LoadedTlsCredentials,
-) -> Result<Arc<ClientConfig>, Error> {
+pub(crate) fn clock_ignoring_client_config(keys: &LoadedTlsCredentials) -> ClientResult {
     let nodes = ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust);
     without_certificate(Arc::new(ClusterNodeVerifier { ignores_clock: true, ..nodes }))
 }
 
 /// The client configuration for an invited caller. Accepts only `node`, certified by the CA with this fingerprint.
-pub fn invited_client_config(
-    authority: &[u8],
-    cluster: &str,
-    node: &str,
-) -> Result<Arc<ClientConfig>, Error> {
+pub fn invited_client_config(authority: &[u8], cluster: &str, node: &str) -> ClientResult {
     let pinned = PinnedVerifier {
         ca_fingerprint: authority.to_vec(),
         cluster: cluster.to_owned(),
@@ -74,7 +68,7 @@ pub fn invited_client_config(
     without_certificate(Arc::new(pinned))
 }
 
-fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, Error> {
+fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> ClientResult {
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
@@ -111,12 +105,10 @@ impl ServerCertVerifier for PinnedVerifier {
         roots.add(authority.clone())?;
         let nodes = ClusterNodeVerifier::new(&self.cluster, &TrustStore::new(roots, Vec::new())?);
         let verified = nodes.verify_server_cert(certificate, &[], name, ocsp, now)?;
+        let node = &self.accepted_node_name;
         match Identity::of(certificate) {
-            Ok(identity) if identity.name == self.accepted_node_name => Ok(verified),
-            _ => Err(wrong_name(format!(
-                "it is not {}, which issued the invitation",
-                self.accepted_node_name
-            ))),
+            Ok(identity) if identity.name == *node => Ok(verified),
+            _ => Err(wrong_name(format!("it is not {node}, which issued the invitation"))),
         }
     }
 

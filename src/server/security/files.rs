@@ -76,11 +76,11 @@ impl PemFilePaths {
         self.load_after(None)
     }
 
-    /// Like `load`, while `present` is in use. If that certificate has expired or was revoked and has no replacement
+    /// Like `load`, while `in_use` is loaded. If that certificate has expired or was revoked and has no replacement
     /// yet, the files are loaded nevertheless, since they determine whom to trust.
     pub fn load_after(
         &self,
-        present: Option<&LoadedTlsCredentials>,
+        in_use: Option<&LoadedTlsCredentials>,
     ) -> Result<LoadedTlsCredentials> {
         let chain = pem::read_certificate_chain(&self.cert)?;
         let key = read_private_key(&self.key)?;
@@ -90,29 +90,24 @@ impl PemFilePaths {
         let (trust, mut unused_lists) = load_trust_store(&self.ca, &chain)?;
         unused_lists.extend(lists::misplaced_list_warnings(self));
         let is_node = identity.role == Role::Node;
-        let is_present = present.is_some_and(|present| present.certificate == chain[0]);
+        let is_present = in_use.is_some_and(|keys| keys.certificate == chain[0]);
         let renews_itself =
             CertificateFields::from_der(&chain[0]).is_ok_and(|issued| issued.is_auto_renewed);
         let mut is_revoked = false;
         match trust.check_own(&chain, is_node) {
             Ok(()) => {}
-            Err(InvalidCertificate(Revoked)) if is_present => {
-                is_revoked = true;
-            }
+            Err(InvalidCertificate(Revoked)) if is_present => is_revoked = true,
             Err(InvalidCertificate(ExpiredContext { .. })) if is_present => {}
             // An invited node or proxy must still start, to get a new certificate or to replace the CA.
             Err(InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }))
                 if renews_itself && (is_node || identity.role == Role::Proxy) => {}
             Err(error @ Error::InvalidCertRevocationList(_)) => {
-                return Err(SecurityError::invalid(&self.lists(), words::own_cert_problem(&error)));
+                return Err(SecurityError::refused(&self.lists(), &error));
             }
-            Err(error) => {
-                return Err(self.refused_certificate_error(&error, &identity, renews_itself));
-            }
+            Err(error) => return Err(self.explain_refusal(&error, &identity, renews_itself)),
         }
         let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
-        let invalid_key =
-            |error: Error| SecurityError::invalid(&self.key, words::own_cert_problem(&error));
+        let invalid_key = |error: Error| SecurityError::refused(&self.key, &error);
         let authorities = certificates(&self.ca)?;
         let entry =
             is_node.then(|| super::entry::server(&trust, &chain, &authorities, key.clone_key()));
@@ -139,12 +134,7 @@ impl PemFilePaths {
         })
     }
 
-    fn refused_certificate_error(
-        &self,
-        error: &Error,
-        owner: &Identity,
-        is_invited: bool,
-    ) -> SecurityError {
+    fn explain_refusal(&self, error: &Error, owner: &Identity, is_invited: bool) -> SecurityError {
         let why = words::own_cert_problem(error);
         let replacement = renewal_advice_for(owner, is_invited);
         let remedy = match error {
@@ -219,14 +209,12 @@ pub fn load_trust_store(
     let mut roots = RootCertStore::empty();
     let authorities = certificates(ca)?;
     for authority in &authorities {
-        roots
-            .add(authority.clone())
-            .map_err(|error| SecurityError::invalid(ca, words::own_cert_problem(&error)))?;
+        roots.add(authority.clone()).map_err(|error| SecurityError::refused(ca, &error))?;
     }
     let path = ca.with_file_name(CRL_FILE_NAME);
     let lists = lists::newest(&path, &[&authorities, chain].concat())?;
     let trust = TrustStore::new(roots, lists.lists_in_use)
-        .map_err(|error| SecurityError::Invalid { path, why: words::own_cert_problem(&error) })?;
+        .map_err(|error| SecurityError::refused(&path, &error))?;
     Ok((trust, lists.unused_list_warnings))
 }
 

@@ -91,13 +91,14 @@ impl TransportSecurity {
                 Err(HandshakeError::Unexpected)
             }
             TransportSecurity::Tls { keys, .. } if is_tls => {
-                let begun = LazyConfigAcceptor::new(Acceptor::default(), stream)
-                    .await
-                    .map_err(HandshakeError::from_io_error)?;
+                let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await;
+                let begun = begun.map_err(HandshakeError::from_io_error)?;
                 let asks_for_entry = begun
                     .client_hello()
                     .alpn()
-                    .is_some_and(|mut names| names.any(|name| name == entry::PROTOCOL));
+                    .into_iter()
+                    .flatten()
+                    .any(|name| name == entry::PROTOCOL);
                 let is_entry = asks_for_entry && keys.accepts_enrolment.load(Ordering::Relaxed);
                 let keys = keys.get();
                 let config = if is_entry { &keys.enrolment_server_config } else { &keys.server };

@@ -54,9 +54,9 @@ impl Role {
     }
 
     fn from_name(name: &str) -> Option<Role> {
-        [Role::Client, Role::Proxy, Role::Viewer, Role::Operator, Role::Admin, Role::Node]
-            .into_iter()
-            .find(|role| role.name() == name)
+        let all =
+            [Role::Client, Role::Proxy, Role::Viewer, Role::Operator, Role::Admin, Role::Node];
+        all.into_iter().find(|role| role.name() == name)
     }
 }
 
@@ -107,12 +107,11 @@ fn is_valid_name(text: &str) -> bool {
 /// Checks that a name can be used in a certificate. `what` is named in the error.
 pub fn check_name(what: &str, name: &str) -> Result<()> {
     if is_valid_name(name) {
-        Ok(())
-    } else {
-        Err(SecurityError::Name(format!(
-            "{name:?} cannot be the name of {what} in a certificate: use 1 to 64 letters, digits, '-', '_', '.' or '@'"
-        )))
+        return Ok(());
     }
+    Err(SecurityError::Name(format!(
+        "{name:?} cannot be the name of {what} in a certificate: use 1 to 64 letters, digits, '-', '_', '.' or '@'"
+    )))
 }
 
 /// The cluster of a CA, whose certificate names `spiffe://CLUSTER`.
@@ -130,10 +129,7 @@ pub fn authority_uri(cluster: &str) -> String {
 
 /// The earliest end of validity in a chain, in seconds since 1970.
 pub fn earliest_expiry_s(chain: &[CertificateDer<'_>]) -> Option<u64> {
-    chain
-        .iter()
-        .filter_map(|certificate| u64::try_from(expiry_unix_s(certificate).ok()?).ok())
-        .min()
+    chain.iter().filter_map(|der| u64::try_from(expiry_unix_s(der).ok()?).ok()).min()
 }
 
 /// The end of a certificate's validity, in seconds since 1970.

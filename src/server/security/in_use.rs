@@ -55,11 +55,8 @@ impl CertFilesStamp {
 impl ReloadableTlsCredentials {
     pub fn open(files: PemFilePaths) -> Result<ReloadableTlsCredentials> {
         let credentials = RwLock::new(Arc::new(files.load()?));
-        Ok(ReloadableTlsCredentials {
-            files,
-            credentials,
-            accepts_enrolment: AtomicBool::new(false),
-        })
+        let accepts_enrolment = AtomicBool::new(false);
+        Ok(ReloadableTlsCredentials { files, credentials, accepts_enrolment })
     }
 
     pub(crate) fn enable_enrolment(&self) {

@@ -81,17 +81,13 @@ impl CertificateFields {
     }
 
     /// Checks a certificate as of its last valid second. So it may have expired, but it may not be forged or revoked.
-    pub fn check_ignoring_time(
-        text: &str,
-        keys: &LoadedTlsCredentials,
-    ) -> Result<CertificateFields> {
+    pub fn check_ignoring_time(text: &str, keys: &LoadedTlsCredentials) -> Result<Self> {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
         let issued = CertificateFields::from_der(&der)?;
         let end = UnixTime::since_unix_epoch(Duration::from_secs(issued.expires_s.unsigned_abs()));
         let checked = keys.trust.check(&[der], end);
-        checked
-            .map(|()| issued)
-            .map_err(|error| SecurityError::Name(words::own_cert_problem(&error)))
+        checked.map_err(|error| SecurityError::Name(words::own_cert_problem(&error)))?;
+        Ok(issued)
     }
 
     pub fn is_issued_by(&self, root: &CaCertificate) -> bool {
@@ -101,6 +97,7 @@ impl CertificateFields {
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct CaCertificate {
+    /// The beginning of its validity, in seconds since 1970.
     pub since: i64,
     pub fingerprint: Vec<u8>,
     subject: Vec<u8>,
@@ -219,10 +216,8 @@ impl TrustBundle {
 
     /// The serial numbers, in hexadecimal, that the newest CA has revoked according to these lists.
     pub fn revoked_serials_in(&self, lists: &str) -> Result<Vec<String>> {
-        let theirs = TrustBundle::from_der(
-            vec![self.newest().der.clone().into()],
-            parse_pem_blocks(lists)?,
-        )?;
+        let newest = self.newest().der.clone().into();
+        let theirs = TrustBundle::from_der(vec![newest], parse_pem_blocks(lists)?)?;
         let serials = theirs.revocation_lists.iter().flat_map(|list| &list.serials);
         Ok(serials.map(|serial| HEXLOWER.encode(serial)).collect())
     }
@@ -340,9 +335,8 @@ impl Authority {
     pub(crate) fn revoke_hex_serials(&self, serials: &[String]) -> Result<()> {
         let list = TrustBundle::read(&self.directory)?.revocation_lists.pop();
         let known = list.map(|list| list.serials).unwrap_or_default();
-        let serials = BTreeSet::from_iter(
-            serials.iter().filter_map(|serial| HEXLOWER.decode(serial.as_bytes()).ok()),
-        );
+        let serials = serials.iter().filter_map(|serial| HEXLOWER.decode(serial.as_bytes()).ok());
+        let serials = BTreeSet::from_iter(serials);
         if serials.is_subset(&known) { Ok(()) } else { self.revoke_serials(&serials).map(drop) }
     }
 }

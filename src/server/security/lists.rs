@@ -28,9 +28,8 @@ pub fn all(path: &Path) -> Result<Vec<List>> {
         return Ok(Vec::new());
     }
     let all = Some(pem::read_pem_blocks(path)?).filter(|all| !all.is_empty());
-    all.ok_or_else(|| {
-        SecurityError::invalid(path, "there is no revocation list in PEM format in it")
-    })
+    let why = "there is no revocation list in PEM format in it";
+    all.ok_or_else(|| SecurityError::invalid(path, why))
 }
 
 /// The newest list of each CA. `authorities` are the CAs that this side knows.
@@ -55,11 +54,8 @@ pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Selecte
         let point = extensions.find(|found| found.oid == OID_X509_EXT_ISSUER_DISTRIBUTION_POINT);
         let scope = (issuer.as_raw().to_vec(), point.map(|found| found.value.to_vec()));
         // Two lists issued in the same second may have the same number.
-        let age = (
-            made.timestamp(),
-            parsed.crl_number().cloned(),
-            parsed.iter_revoked_certificates().count(),
-        );
+        let revoked_count = parsed.iter_revoked_certificates().count();
+        let age = (made.timestamp(), parsed.crl_number().cloned(), revoked_count);
         by_scope.entry(scope).or_default().push((age, name, list.clone()));
     }
     let mut lists_in_use = Vec::new();

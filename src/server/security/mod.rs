@@ -45,8 +45,7 @@ pub use records::TlsRecordCodec;
 pub use revoke::{revoke_removed, revoke_replaced_disk_cert};
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
-pub(crate) use words::is_ca_mismatch;
-pub(crate) use words::turn_away_cause;
+pub(crate) use words::{is_ca_mismatch, turn_away_cause};
 
 /// What is wrong with a certificate, a key or their files. The text says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -70,6 +69,11 @@ pub enum SecurityError {
 type Result<T, E = SecurityError> = std::result::Result<T, E>;
 
 impl SecurityError {
+    /// The file at `path` is one that TLS refuses with `error`.
+    fn refused(path: &Path, error: &rustls::Error) -> SecurityError {
+        SecurityError::invalid(path, words::own_cert_problem(error))
+    }
+
     fn invalid(path: &Path, why: impl Into<String>) -> SecurityError {
         SecurityError::Invalid { path: path.to_owned(), why: why.into() }
     }

@@ -26,11 +26,9 @@ pub fn read_pem_blocks<T: PemObject>(path: &Path) -> Result<Vec<T>> {
             let text = String::from_utf8_lossy(&bytes)
                 .replace('\u{feff}', "")
                 .replace("-----BEGIN ", "\n-----BEGIN ");
-            match T::pem_slice_iter(text.as_bytes()).collect() {
-                Ok(all) => return Ok(all),
-                // The parser's text may quote the file, which may contain a key.
-                Err(_) => return Err(SecurityError::invalid(path, "it is not in PEM format")),
-            }
+            let blocks = T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>();
+            // The parser's text may quote the file, which may contain a key.
+            return blocks.map_err(|_| SecurityError::invalid(path, "it is not in PEM format"));
         }
     };
     Err(unread(why.to_owned()))

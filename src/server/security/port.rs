@@ -25,6 +25,8 @@ use super::{
     SecurityError, words,
 };
 
+use AcceptedCallerKind::{Administrators, Clients};
+
 /// The PEM files of a port, as the configuration names them.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(deny_unknown_fields)]
@@ -80,37 +82,23 @@ impl PortFiles {
             self.ca.as_deref().map(|ca| load_trust_store(ca, &chain)).transpose()?.unzip();
         let verifier = match (&trust, callers) {
             (None, _) => WebPkiClientVerifier::no_client_auth(),
-            (Some(trust), AcceptedCallerKind::Clients) => trust.clients.clone(),
-            (Some(trust), AcceptedCallerKind::Administrators) => {
-                trust.optional_client_verifier.clone()
-            }
+            (Some(trust), Clients) => trust.clients.clone(),
+            (Some(trust), Administrators) => trust.optional_client_verifier.clone(),
         };
         let server = verify::server(verifier, chain, read_private_key(&self.key)?)
-            .map_err(|error| SecurityError::invalid(&self.key, words::own_cert_problem(&error)))?;
-        let unused_lists = unused_lists.unwrap_or_default();
-        Ok(Arc::new(LoadedConfig {
-            server,
-            trust,
-            expiry_unix_s,
-            unused_crl_warnings: unused_lists,
-            files_stamp,
-        }))
+            .map_err(|error| SecurityError::refused(&self.key, &error))?;
+        let unused_crl_warnings = unused_lists.unwrap_or_default();
+        let config =
+            LoadedConfig { server, trust, expiry_unix_s, unused_crl_warnings, files_stamp };
+        Ok(Arc::new(config))
     }
 }
 
 impl PortTls {
-    pub fn open(
-        files: &PortFiles,
-        accepted_callers: AcceptedCallerKind,
-        cluster: &str,
-    ) -> Result<PortTls> {
-        let current_config = RwLock::new(files.load(accepted_callers)?);
-        Ok(PortTls {
-            files: files.clone(),
-            accepted_callers,
-            cluster: cluster.to_owned(),
-            current_config,
-        })
+    pub fn open(files: &PortFiles, callers: AcceptedCallerKind, cluster: &str) -> Result<PortTls> {
+        let current_config = RwLock::new(files.load(callers)?);
+        let cluster = cluster.to_owned();
+        Ok(PortTls { files: files.clone(), accepted_callers: callers, cluster, current_config })
     }
 
     pub fn files(&self) -> &PortFiles {
@@ -151,10 +139,8 @@ impl PortTls {
         let peer = peer.map_err(|why| HandshakeError::Refused(why.to_string()))?;
         let Some(identity) = peer else { return Ok((socket, None)) };
         let (fits, wanted, verb) = match self.accepted_callers {
-            AcceptedCallerKind::Clients => {
-                (identity.role == Role::Client, "a client", "client NAME")
-            }
-            AcceptedCallerKind::Administrators => {
+            Clients => (identity.role == Role::Client, "a client", "client NAME"),
+            Administrators => {
                 (identity.role.is_administrator(), "an administrator", "admin NAME --role viewer")
             }
         };

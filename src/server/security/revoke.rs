@@ -77,17 +77,12 @@ impl CertificateSubject {
                 )));
             }
         };
-        CertificateSubject::from_certificate(
-            pem::read_certificate_chain(&path)?.swap_remove(0),
-            is_file,
-        )
+        let certificate = pem::read_certificate_chain(&path)?.swap_remove(0);
+        CertificateSubject::from_certificate(certificate, is_file)
     }
 
     /// The owner of `certificate`; with `is_single`, only this certificate of that owner.
-    fn from_certificate(
-        certificate: CertificateDer<'static>,
-        is_single: bool,
-    ) -> Result<CertificateSubject> {
+    fn from_certificate(certificate: CertificateDer<'static>, is_single: bool) -> Result<Self> {
         let validity = parse(&certificate)?.validity().clone();
         let validity_s = validity.not_after.timestamp() - validity.not_before.timestamp();
         let identity = Identity::of(&certificate)?;
@@ -191,7 +186,7 @@ impl Authority {
     }
 }
 
-/// Revokes the certificates of a removed member, if the CA in `directory` has issued one of these `serials_to_revoke`, which are
+/// Revokes the certificates of a removed member, if the CA in `directory` has issued one of these `serials`, which are
 /// those of the cluster's nodes. Returns the file of the new list; None if the directory has no such CA.
 pub fn revoke_removed(
     directory: &Path,
@@ -205,10 +200,8 @@ pub fn revoke_removed(
         return Ok(None);
     }
     let file = super::certificate_of(directory, super::Role::Node, member).cert;
-    let owner = CertificateSubject {
-        certificate: None,
-        ..CertificateSubject::find(directory, &file.to_string_lossy())?
-    };
+    let mut owner = CertificateSubject::find(directory, &file.to_string_lossy())?;
+    owner.certificate = None;
     Authority::open(directory)?.revoke(&owner)?;
     Ok(Some(directory.join(CRL_FILE_NAME)))
 }

@@ -31,14 +31,12 @@ use super::identity::{Identity, Role, expiry_unix_s};
 /// library that has one, aws-lc, would be a second library of ciphers in this program.
 #[expect(deprecated)]
 pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
-    use ring::cipher_suite::{
-        TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
-    };
+    use ring::cipher_suite as suite;
     Arc::new(CryptoProvider {
         cipher_suites: vec![
-            TLS13_AES_128_GCM_SHA256,
-            TLS13_AES_256_GCM_SHA384,
-            TLS13_CHACHA20_POLY1305_SHA256,
+            suite::TLS13_AES_128_GCM_SHA256,
+            suite::TLS13_AES_256_GCM_SHA384,
+            suite::TLS13_CHACHA20_POLY1305_SHA256,
         ],
         kx_groups: vec![ring::kx_group::X25519, ring::kx_group::SECP256R1],
         ..ring::default_provider()
@@ -74,13 +72,7 @@ impl TrustStore {
         let clients = builder.clone().build().map_err(invalid)?;
         let optional_client_verifier = builder.allow_unauthenticated().build().map_err(invalid)?;
         let algorithms = crypto_provider().signature_verification_algorithms;
-        Ok(TrustStore {
-            roots,
-            clients,
-            optional_client_verifier,
-            has_revocation_lists,
-            algorithms,
-        })
+        Ok(Self { roots, clients, optional_client_verifier, has_revocation_lists, algorithms })
     }
 
     /// Checks a certificate, followed by intermediate ones, as that of a connecting side.
@@ -93,13 +85,13 @@ impl TrustStore {
     fn check_node(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let (own, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         let parsed = ParsedCertificate::try_from(own)?;
-        let algorithms = self.algorithms.all;
+        let TrustStore { roots, algorithms, .. } = self;
         verify_server_cert_signed_by_trust_anchor(
             &parsed,
-            &self.roots,
+            roots,
             intermediates,
             now,
-            algorithms,
+            algorithms.all,
         )
     }
 

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use rustls::{AlertDescription, CertRevocationListError, CertificateError, Error, OtherError};
+use rustls::AlertDescription as Alert;
+use rustls::{CertRevocationListError, CertificateError, Error, OtherError};
 
 use super::verify::WrongName;
 use packmaster_core::admin::maintenance::rfc3339_whole_seconds;
@@ -16,18 +17,15 @@ pub fn explain(error: &io::Error) -> Option<String> {
 
 /// Whether a handshake has failed because one side does not trust the CA of the other.
 pub(crate) fn is_ca_mismatch(error: &io::Error) -> bool {
-    matches!(
-        error.get_ref().and_then(|inner| inner.downcast_ref()),
-        Some(
-            Error::InvalidCertificate(CertificateError::UnknownIssuer)
-                | Error::AlertReceived(AlertDescription::UnknownCA)
-        )
-    )
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidCertificate(why)) => matches!(why, CertificateError::UnknownIssuer),
+        Some(Error::AlertReceived(alert)) => *alert == Alert::UnknownCA,
+        _ => false,
+    }
 }
 
 /// The cause of a failed handshake, as nodes report it to each other.
 pub(crate) fn turn_away_cause(error: &io::Error) -> OddityKind {
-    use AlertDescription as Alert;
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::AlertReceived(Alert::CertificateExpired)) => OddityKind::RefusesAsExpired,
         Some(Error::AlertReceived(
@@ -145,22 +143,22 @@ fn describe_cert_path_error(why: &webpki::Error) -> String {
     words.to_owned()
 }
 
-fn describe_alert(alert: AlertDescription) -> String {
+fn describe_alert(alert: Alert) -> String {
     match alert {
         // `DecryptError` occurs when another CA has the same name.
-        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+        Alert::UnknownCA | Alert::DecryptError => {
             format!("{CERTIFICATE_REFUSED}, which was not issued by a CA that it trusts")
         }
-        AlertDescription::CertificateExpired => {
+        Alert::CertificateExpired => {
             format!(
                 "{CERTIFICATE_REFUSED}{REFUSED_AS_EXPIRED}, unless the clock of its host is wrong"
             )
         }
-        AlertDescription::CertificateRevoked => {
+        Alert::CertificateRevoked => {
             format!("{CERTIFICATE_REFUSED}, which was revoked")
         }
-        AlertDescription::CertificateRequired => "it requires a certificate".to_owned(),
-        AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
+        Alert::CertificateRequired => "it requires a certificate".to_owned(),
+        Alert::BadCertificate | Alert::CertificateUnknown => {
             format!("{CERTIFICATE_REFUSED}; its log has the reason")
         }
         other => format!("it closed the TLS connection: {other:?}"),

@@ -24,8 +24,8 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
-const FORBIDDEN_MESSAGE: &str = "This page is for administrators. Add your address to http.administrators in the node's \
-    configuration, or show an administrator's certificate (guides/security.md).\n";
+const FORBIDDEN_MESSAGE: &str = "This page is for administrators. Add your address to http.administrators in the \
+    node's configuration, or show an administrator's certificate (guides/security.md).\n";
 
 /// What the connection establishes about an HTTP client. No header of a request changes it.
 #[derive(Clone, Copy)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Query, State};
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::MethodRouter;
 use packmaster_core::admin::model::Status;
@@ -26,6 +26,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::monitor::NodeTelemetryState;
 use super::page::{self as html, StatusPageContent};
+
+type Result<T> = std::result::Result<T, NoStatus>;
 
 /// Load balancers ask often and give up early, so a core that needs longer counts as failed.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -58,42 +60,24 @@ where
     let front = move |State(send): State<A>, Query(query): Query<PageQuery>| {
         front_page(send, monitor, query.minutes)
     };
+    let script = async || ([(CONTENT_TYPE, "text/javascript; charset=utf-8")], PAGE_SCRIPT);
+    let stylesheet = async || ([(CONTENT_TYPE, "text/css")], PAGE_STYLESHEET);
+    let master = async |State(send): State<A>| probe_response(for_balancers(send, is_master).await);
+    let ready = async |State(send): State<A>| probe_response(for_balancers(send, is_ready).await);
+    let health = async |State(send): State<A>| answer_probe(send, is_sound).await;
+    let slave = async |State(send): State<A>, Query(wanted): Query<LagQuery>| {
+        answer_probe(send, move |status| is_slave(status, wanted.lag_bytes)).await
+    };
     Router::new()
         .route("/", get_route(front))
-        .route(
-            "/page.js",
-            get_route(async || {
-                ([(header::CONTENT_TYPE, "text/javascript; charset=utf-8")], PAGE_SCRIPT)
-            }),
-        )
-        .route(
-            "/page.css",
-            get_route(async || ([(header::CONTENT_TYPE, "text/css")], PAGE_STYLESHEET)),
-        )
+        .route("/page.js", get_route(script))
+        .route("/page.css", get_route(stylesheet))
         .route("/status", get_route(async |State(send): State<A>| status_json_response(send).await))
         .route("/metrics", get_route(metrics))
-        .route(
-            "/master",
-            get_route(async |State(send): State<A>| {
-                probe_response(for_balancers(send, is_master).await)
-            }),
-        )
-        .route(
-            "/ready",
-            get_route(async |State(send): State<A>| {
-                probe_response(for_balancers(send, is_ready).await)
-            }),
-        )
-        .route(
-            "/health",
-            get_route(async |State(send): State<A>| answer_probe(send, is_sound).await),
-        )
-        .route(
-            "/slave",
-            get_route(async |State(send): State<A>, Query(wanted): Query<LagQuery>| {
-                answer_probe(send, move |status| is_slave(status, wanted.lag_bytes)).await
-            }),
-        )
+        .route("/master", get_route(master))
+        .route("/ready", get_route(ready))
+        .route("/health", get_route(health))
+        .route("/slave", get_route(slave))
         .with_state(send)
 }
 
@@ -135,7 +119,7 @@ pub enum NoStatus {
 pub(crate) async fn for_balancers(
     send: impl RequestFn,
     question: fn(&Status) -> Judgement,
-) -> Result<Judgement, NoStatus> {
+) -> Result<Judgement> {
     let began = Instant::now();
     loop {
         let in_time =
@@ -153,7 +137,7 @@ async fn answer_probe(send: impl RequestFn, judge: impl FnOnce(&Status) -> Judge
     probe_response(request_status(send).await.map(|status| judge(&status)))
 }
 
-fn probe_response(answer: Result<Judgement, NoStatus>) -> Response {
+fn probe_response(answer: Result<Judgement>) -> Response {
     match answer {
         Ok(Ok(word)) => (StatusCode::OK, format!("{word}\n")).into_response(),
         Ok(Err(why)) => unavailable_response(why),
@@ -167,7 +151,7 @@ fn unavailable_response(why: impl Display) -> Response {
 
 async fn status_json_response(send: impl RequestFn) -> Response {
     match request_from_core(send, Verb::Status(admin::Status {})).await {
-        Ok(reply) => ([(header::CONTENT_TYPE, "application/json")], reply.json).into_response(),
+        Ok(reply) => ([(CONTENT_TYPE, "application/json")], reply.json).into_response(),
         Err(why) => unavailable_response(why),
     }
 }
@@ -176,7 +160,7 @@ async fn metrics_page(send: impl RequestFn, monitor: Arc<NodeTelemetryState>) ->
     match request_status(send).await {
         Ok(status) => {
             let text = monitor.render_metrics(Some(&status));
-            ([(header::CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], text).into_response()
+            ([(CONTENT_TYPE, PROMETHEUS_CONTENT_TYPE)], text).into_response()
         }
         Err(why) => unavailable_response(why),
     }
@@ -203,19 +187,16 @@ async fn front_page(
     }
 }
 
-pub(super) async fn request_status(send: impl RequestFn) -> Result<Status, NoStatus> {
+pub(super) async fn request_status(send: impl RequestFn) -> Result<Status> {
     request_json(send, Verb::Status(admin::Status {})).await
 }
 
-async fn request_json<T: DeserializeOwned>(
-    send: impl RequestFn,
-    verb: Verb,
-) -> Result<T, NoStatus> {
+async fn request_json<T: DeserializeOwned>(send: impl RequestFn, verb: Verb) -> Result<T> {
     let json = request_from_core(send, verb).await?.json;
     serde_json::from_slice(&json).map_err(NoStatus::Unreadable)
 }
 
-async fn request_from_core(send: impl RequestFn, verb: Verb) -> Result<AdminReply, NoStatus> {
+async fn request_from_core(send: impl RequestFn, verb: Verb) -> Result<AdminReply> {
     let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
     let in_time = tokio::time::timeout(STATUS_TIMEOUT, send(request)).await;
     let reply = in_time.map_err(|_| NoStatus::NoAnswer)?;

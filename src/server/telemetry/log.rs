@@ -64,12 +64,8 @@ impl SharedLogState {
     pub fn new(node: &str, level: Level) -> Arc<SharedLogState> {
         let levels = Levels::new(level);
         let tail = Mutex::new(Tail::new(super::wall_us()));
-        Arc::new(SharedLogState {
-            node: node.to_owned(),
-            levels,
-            rate_limiter: Mutex::default(),
-            tail,
-        })
+        let rate_limiter = Mutex::default();
+        Arc::new(SharedLogState { node: node.to_owned(), levels, rate_limiter, tail })
     }
 
     /// Whether any component may log at debug level. Takes no lock.

@@ -41,12 +41,12 @@ impl NodeTelemetryState {
         let node = &config.me().name;
         let monitor = NodeTelemetryState::new(control.clone(), log.clone(), more);
         metrics::install_fsync_observer();
-        let event_metrics = monitor.event_metrics.clone();
-        let dropped = &event_metrics.spans_dropped;
+        let metrics = monitor.event_metrics.clone();
+        let dropped = &metrics.spans_dropped;
         let export =
             |otlp| Exporter::start(otlp, &config.cluster, node, dropped.clone(), log.clone());
         let traces = config.log.otlp.as_ref().map(export).transpose()?;
-        Ok((monitor, Observer::new(node, TelemetrySinks { event_metrics, log, control, traces })))
+        Ok((monitor, Observer::new(node, TelemetrySinks { metrics, log, control, traces })))
     }
 
     pub(super) fn new(
@@ -72,11 +72,8 @@ impl NodeTelemetryState {
     ) {
         while tokio::time::timeout(SAMPLE_INTERVAL, &mut ends).await.is_err() {
             if let Ok(status) = http::request_status(&send).await {
-                lock(&self.timeline).add_sample(
-                    wall_us(),
-                    &status,
-                    self.event_metrics.take_latency(),
-                );
+                let mut timeline = lock(&self.timeline);
+                timeline.add_sample(wall_us(), &status, self.event_metrics.take_latency());
             }
         }
     }
@@ -111,7 +108,8 @@ impl NodeTelemetryState {
         }
         (self.add_extra_metrics)(&mut out);
         crate::metrics! { out;
-            "log_suppressed_total", "Log lines that a rate limit has dropped." => self.log_state.suppressed_line_count();
+            "log_suppressed_total", "Log lines that a rate limit has dropped."
+                => self.log_state.suppressed_line_count();
         }
         metrics::process::add_process_metrics(self.event_metrics.started_wall_us, &mut out);
         out.text(&*self.event_metrics)

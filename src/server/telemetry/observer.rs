@@ -35,7 +35,7 @@ pub struct Observer {
 }
 
 pub(super) struct TelemetrySinks {
-    pub event_metrics: Arc<EventMetrics>,
+    pub metrics: Arc<EventMetrics>,
     pub log: Logger,
     pub control: Arc<SharedLogState>,
     pub traces: Option<Exporter>,
@@ -46,16 +46,14 @@ impl Default for Observer {
     fn default() -> Observer {
         let log = Logger::root(slog::Discard, slog::o!());
         let control = SharedLogState::new("", Level::Info);
-        Observer::new(
-            "",
-            TelemetrySinks { event_metrics: Arc::default(), log, control, traces: None },
-        )
+        let sinks = TelemetrySinks { metrics: Arc::default(), log, control, traces: None };
+        Observer::new("", sinks)
     }
 }
 
 impl Observer {
     pub(super) fn new(node: &str, sinks: TelemetrySinks) -> Observer {
-        let decisions = DecisionLogger::new(node, sinks.event_metrics.started_wall_us);
+        let decisions = DecisionLogger::new(node, sinks.metrics.started_wall_us);
         let commits = CommitTracer::default();
         Observer { sinks, steps: Vec::new(), commits, decisions, unreported_proxy_metrics: None }
     }
@@ -67,7 +65,7 @@ impl Observer {
     /// Records a step in which the core has handled an input of this kind, and the milestones of that step.
     pub fn on_step(&mut self, input: &'static str, began: Now, ended: Now) {
         let at = self.steps.iter().position(|(kind, _)| *kind == input).unwrap_or_else(|| {
-            self.steps.push((input, self.sinks.event_metrics.step(input)));
+            self.steps.push((input, self.sinks.metrics.step(input)));
             self.steps.len() - 1
         });
         self.steps[at].1.observe(seconds_between(began, ended));
@@ -82,17 +80,17 @@ impl Observer {
         let Observer { sinks, commits, decisions, .. } = self;
         match milestone {
             Milestone::Answered(DurusCommandKind::Load(objects), since) => {
-                sinks.event_metrics.load.observe(seconds_between(since, ended));
-                sinks.event_metrics.loads.inc_by(objects as u64);
+                sinks.metrics.load.observe(seconds_between(since, ended));
+                sinks.metrics.loads.inc_by(objects as u64);
             }
             Milestone::Answered(DurusCommandKind::Sync, since) => {
-                sinks.event_metrics.sync.observe(seconds_between(since, ended))
+                sinks.metrics.sync.observe(seconds_between(since, ended))
             }
             Milestone::Answered(DurusCommandKind::Commit(id, seq), since) => {
                 commits.on_answered(id, seq, (since, ended), sinks)
             }
             Milestone::Proxied(measured) => {
-                proxied::add_proxy_measurements(&measured, commits.is_master, &sinks.event_metrics)
+                proxied::add_to_metrics(&measured, commits.is_master, &sinks.metrics)
             }
             Milestone::Arrived(id) => commits.on_arrived(id, began),
             Milestone::Appended(id, seq) => commits.on_appended(id, seq, ended, sinks),
@@ -134,7 +132,7 @@ mod tests {
             let now = Now { mono_us: second * 1_000_000, wall_us: 0 };
             observer.on_milestone(milestone, now, now);
         }
-        let text = Exposition::default().text(&*observer.sinks.event_metrics);
+        let text = Exposition::default().text(&*observer.sinks.metrics);
         for line in expected {
             assert!(
                 text.contains(&format!("\npackmaster_{line}\n")),

@@ -219,10 +219,8 @@ impl OtlpHttpClient {
 }
 
 fn attributes_to_json(pairs: &[(&str, impl AsRef<str>)]) -> Value {
-    pairs
-        .iter()
-        .map(|(key, value)| json!({"key": key, "value": {"stringValue": value.as_ref()}}))
-        .collect()
+    let to_json = |key, value: &str| json!({"key": key, "value": {"stringValue": value}});
+    pairs.iter().map(|(key, value)| to_json(key, value.as_ref())).collect()
 }
 
 #[cfg(test)]

@@ -44,8 +44,10 @@ impl StatusPageContent {
                 (nodes::render_node_cards(status))
                 div.columns {
                     (charts::render_charts(self, &events))
-                    div { (render_proxies(status)) (render_backups(status)) (packs::render_pack_section(self)) (events::render_events(&events,
-                        self.wall_us)) }
+                    div {
+                        (render_proxies(status)) (render_backups(status))
+                        (packs::render_pack_section(self)) (events::render_events(&events, self.wall_us))
+                    }
                 }
             }
             footer {
@@ -103,16 +105,16 @@ fn render_verdict(status: &Status) -> Markup {
                 @if status.pack.is_some() { ", packing" } }
             p { (summary) }
             dl.facts {
-                (render_labelled_value("Master", status.master.as_deref().unwrap_or("none")))
+                (render_fact("Master", status.master.as_deref().unwrap_or("none")))
                 @if status.master.is_some() && status.nodes.len() > 1 {
-                    (render_labelled_value("If the master fails", successor.unwrap_or("nobody").to_owned() + " takes over"))
+                    (render_fact("If the master fails", successor.unwrap_or("nobody").to_owned() + " takes over"))
                 }
-                (render_labelled_value("Durability", &status.durability))
-                (render_labelled_value("Epoch", status.epoch))
-                @if let Some(generation) = &status.generation { (render_labelled_value("Generation", generation.number)) }
-                (render_labelled_value("Raft leader", status.raft_leader.as_deref().unwrap_or("none")))
+                (render_fact("Durability", &status.durability))
+                (render_fact("Epoch", status.epoch))
+                @if let Some(generation) = &status.generation { (render_fact("Generation", generation.number)) }
+                (render_fact("Raft leader", status.raft_leader.as_deref().unwrap_or("none")))
                 @if status.has_durability(Durability::Local) {
-                    (render_labelled_value("Transactions at risk", fate.transactions_at_risk)) }
+                    (render_fact("Transactions at risk", fate.transactions_at_risk)) }
             }
             @if !status.has_durability(Durability::Majority) { p.note { (status.durability_now.permits) } }
             @for loss in &status.durability_now.losses {
@@ -177,7 +179,7 @@ fn render_advice(status: &Status) -> Markup {
     }
 }
 
-fn render_labelled_value(name: &str, value: impl maud::Render) -> Markup {
+fn render_fact(name: &str, value: impl maud::Render) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
 }
 

@@ -125,9 +125,9 @@ impl Levels {
     /// Raises the level of `room` until the time `until`. Without a `room`, applies to all rooms except `libraries`.
     pub fn raise_level_until(&self, room: Option<&str>, level: Level, until: Instant) {
         let mut raised = lock(&self.raised_levels);
-        for name in
-            names().filter(|name| room.map_or(*name != LIBRARIES_COMPONENT, |room| room == *name))
-        {
+        let is_meant =
+            |name: &&str| room.map_or(*name != LIBRARIES_COMPONENT, |room| room == *name);
+        for name in names().filter(is_meant) {
             if self.is_enabled_by_config(name, level) {
                 raised.remove(name)
             } else {

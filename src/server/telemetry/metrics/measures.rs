@@ -166,7 +166,8 @@ impl EventMetrics {
             "load_duration_seconds", "Loads of one or many objects, from the command to the last answer" => self.load;
             "sync_duration_seconds", "Syncs of clients, with which their transactions begin" => self.sync;
             "fsync_duration_seconds", "Calls of fdatasync, by file: data, raft or other" => FSYNC_DURATIONS;
-            "step_duration_seconds", "Steps of the event loop, during which a node does nothing else" => self.step_durations;
+            "step_duration_seconds", "Steps of the event loop, during which a node does nothing else"
+                => self.step_durations;
             "failover_duration_seconds", "How long clients waited for a new master, planned or not" => self.failover;
             "commits", "Stored commits of the clients of this node and its proxies" => self.commits;
             "loads", "Objects that the clients of this node and its proxies have asked for" => self.loads;

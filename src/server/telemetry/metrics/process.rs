@@ -12,10 +12,8 @@ const TICKS_PER_S: f64 = 100.0;
 
 /// Adds the build info and the metrics of the process. Values that /proc does not provide are left out.
 pub(crate) fn add_process_metrics(started_wall_us: u64, out: &mut Exposition) {
-    out.family(
-        "packmaster_build_info",
-        "The version and the build of packmaster; the value is always 1.",
-    );
+    let help = "The version and the build of packmaster; the value is always 1.";
+    out.family("packmaster_build_info", help);
     let version = env!("CARGO_PKG_VERSION");
     let arch = std::env::consts::ARCH;
     out.sample(&[("version", version), ("profile", BUILD_PROFILE), ("arch", arch)], 1.0);

@@ -143,11 +143,8 @@ fn add_cluster_metrics(status: &Status, out: &mut Exposition) {
 
 fn add_own_node_metrics(status: &Status, own: &NodeStatus, out: &mut Exposition) {
     out.family("packmaster_node_info", "Which node this is; the value is always 1.");
-    out.sample(
-        &[("cluster", &status.cluster), ("node", &own.name), ("version", &own.version)],
-        1.0,
-    );
-    let NodeStatus { lag, disk, rot, files, .. } = own;
+    let NodeStatus { name, version, lag, disk, rot, files, .. } = own;
+    out.sample(&[("cluster", &status.cluster), ("node", name), ("version", version)], 1.0);
     metrics! { out;
         "is_master", "1: this node is the serving master." => status.master.as_ref() == Some(&own.name);
         "is_raft_leader", "1: this node leads Raft." => own.is_raft_leader();

@@ -54,7 +54,7 @@ impl CommitTracer {
 
     pub fn on_conflict(&mut self, id: CommitId, why: ConflictCause, sinks: &TelemetrySinks) {
         self.arrival_times.remove(&id);
-        sinks.event_metrics.conflict(why).inc();
+        sinks.metrics.conflict(why).inc();
     }
 
     pub fn on_appended(&mut self, id: CommitId, seq: Seq, now: Now, sinks: &TelemetrySinks) {
@@ -77,39 +77,31 @@ impl CommitTracer {
 
     pub fn on_durable(&mut self, upto: Seq, now: Now, sinks: &TelemetrySinks) {
         let from = self.unacknowledged_commits.partition_point(|open| open.durable_at.is_some());
-        for open in
-            self.unacknowledged_commits.range_mut(from..).take_while(|open| open.seq <= upto)
-        {
+        let unsynced = self.unacknowledged_commits.range_mut(from..);
+        for open in unsynced.take_while(|open| open.seq <= upto) {
             open.durable_at = Some(now);
         }
         while let Some(SlaveCommitTrace { id, seq, appended_at }) =
             self.unsynced_slave_commits.pop_front_if(|copy| copy.seq <= upto)
         {
-            debug!(sinks.log, "commit: copied"; "trace" => %id, "seq" => seq.0, "disk_us" => micros_between(appended_at, now));
+            debug!(sinks.log, "commit: copied"; "trace" => %id, "seq" => seq.0,
+                "disk_us" => micros_between(appended_at, now));
             export_commit_span(id, Some(seq), "copy", (appended_at, now), sinks);
         }
     }
 
     pub fn on_acknowledged(&mut self, seq: Seq, now: Now, sinks: &TelemetrySinks) {
         let at = self.unacknowledged_commits.binary_search_by_key(&seq, |open| open.seq).ok();
-        let Some(CommitTrace {
-            id,
-            arrived_at: arrived,
-            appended_at: appended,
-            durable_at: durable,
-            ..
-        }) = at.and_then(|at| self.unacknowledged_commits.remove(at))
-        else {
-            return;
-        };
+        let Some(commit) = at.and_then(|at| self.unacknowledged_commits.remove(at)) else { return };
+        let CommitTrace { id, arrived_at: arrived, appended_at: appended, .. } = commit;
         // The slaves can be a majority before the master's own disk is done.
-        let durable = durable.unwrap_or(now);
+        let durable = commit.durable_at.unwrap_or(now);
         let times = [(arrived, appended), (appended, durable), (durable, now)];
-        for ((part, histogram), (from, until)) in sinks.event_metrics.parts.iter().zip(times) {
+        for ((part, histogram), (from, until)) in sinks.metrics.parts.iter().zip(times) {
             histogram.observe(seconds_between(from, until));
             export_commit_span(id, Some(seq), part, (from, until), sinks);
         }
-        sinks.event_metrics.note_latency(micros_between(arrived, now));
+        sinks.metrics.note_latency(micros_between(arrived, now));
         if sinks.control.is_debug_enabled() {
             debug!(sinks.log, "commit: acknowledged";
                 "trace" => %id, "seq" => seq.0, "queue_us" => micros_between(arrived, appended),
@@ -125,13 +117,13 @@ impl CommitTracer {
         sinks: &TelemetrySinks,
     ) {
         if seq.is_some() {
-            sinks.event_metrics.commits.inc();
-            sinks.event_metrics.commit.observe(seconds_between(since, now));
+            sinks.metrics.commits.inc();
+            sinks.metrics.commit.observe(seconds_between(since, now));
             if self.is_master {
                 // The commit was counted when acknowledged, but may have waited for an election before it arrived.
-                sinks.event_metrics.note_slowest(micros_between(since, now))
+                sinks.metrics.note_slowest(micros_between(since, now))
             } else {
-                sinks.event_metrics.note_latency(micros_between(since, now))
+                sinks.metrics.note_latency(micros_between(since, now))
             }
         }
         if sinks.control.is_debug_enabled() {

@@ -33,8 +33,9 @@ impl DecisionLogger {
     }
 
     pub fn on_decided(&mut self, decided: &DecisionMilestone, now: Now, sinks: &TelemetrySinks) {
+        use DecisionKind::{Elect, Fence, Generation, Opened, PackCancel, PackInterrupted};
         let kind = DecisionKind::of(&decided.what);
-        if kind == DecisionKind::Fence {
+        if kind == Fence {
             self.current_election = Some(ElectionTrace {
                 trace_id: u128::from(decided.wall_us) << 64 | u128::from(decided.epoch.0),
                 reason: decided.reason.unwrap_or_default(),
@@ -46,35 +47,29 @@ impl DecisionLogger {
         if decided.wall_us < self.started_wall_us {
             return;
         }
-        let election = self
-            .current_election
-            .as_mut()
-            .filter(|election| election.fence_decision.epoch == decided.epoch);
+        let election = self.current_election.as_mut();
+        let election = election.filter(|election| election.fence_decision.epoch == decided.epoch);
         log_decision(decided, election.as_deref(), sinks);
         match (kind, election) {
-            (DecisionKind::Fence, Some(election)) => {
-                _ = sinks.event_metrics.election(election.reason).inc()
-            }
-            (DecisionKind::Elect, Some(election)) => election.elected_wall_us = now.wall_us,
-            (DecisionKind::Opened, Some(election)) => {
+            (Fence, Some(election)) => _ = sinks.metrics.election(election.reason).inc(),
+            (Elect, Some(election)) => election.elected_wall_us = now.wall_us,
+            (Opened, Some(election)) => {
                 if election.reason != Reason::Bootstrap {
-                    sinks.event_metrics.failover.observe(decided.clients_waited_us as f64 / 1e6);
+                    sinks.metrics.failover.observe(decided.clients_waited_us as f64 / 1e6);
                 }
                 election.export(decided, decided.node.as_ref() == Some(&self.node), now, sinks);
                 self.current_election = None;
             }
             // The first generation comes from no pack.
-            (DecisionKind::Generation, Some(ElectionTrace { reason: Reason::Bootstrap, .. })) => {}
-            (DecisionKind::Generation, _) => _ = sinks.event_metrics.pack("done").inc(),
-            (DecisionKind::PackCancel, _) => _ = sinks.event_metrics.pack("cancelled").inc(),
-            (DecisionKind::PackInterrupted, _) => _ = sinks.event_metrics.pack("interrupted").inc(),
+            (Generation, Some(ElectionTrace { reason: Reason::Bootstrap, .. })) => {}
+            (Generation, _) => _ = sinks.metrics.pack("done").inc(),
+            (PackCancel, _) => _ = sinks.metrics.pack("cancelled").inc(),
+            (PackInterrupted, _) => _ = sinks.metrics.pack("interrupted").inc(),
             _ => {}
         }
         match kind {
-            DecisionKind::Generation | DecisionKind::PackCancel => {
-                _ = sinks.event_metrics.pack_interruptions.set(0)
-            }
-            DecisionKind::PackInterrupted => _ = sinks.event_metrics.pack_interruptions.inc(),
+            Generation | PackCancel => _ = sinks.metrics.pack_interruptions.set(0),
+            PackInterrupted => _ = sinks.metrics.pack_interruptions.inc(),
             _ => {}
         }
     }
@@ -117,13 +112,8 @@ impl ElectionTrace {
                 ("packmaster.why", self.fence_decision.why.clone()),
             ];
             let is_root = name == "failover";
-            traces.enqueue_span(Span {
-                trace_id: self.trace_id,
-                name,
-                is_root,
-                wall_us,
-                attributes,
-            });
+            let trace_id = self.trace_id;
+            traces.enqueue_span(Span { trace_id, name, is_root, wall_us, attributes });
         };
         if is_master {
             let began_us = now.wall_us.saturating_sub(opened.clients_waited_us).min(self.fenced_us);

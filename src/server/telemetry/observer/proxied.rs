@@ -65,11 +65,7 @@ fn add_to_bucket(buckets: &mut Vec<Durations>, us: u64) {
 
 /// Adds a proxy's measures to the node's. A master has already timed these commits for the status page, though not
 /// their wait for an election.
-pub(super) fn add_proxy_measurements(
-    measured: &Measured,
-    is_master: bool,
-    measures: &EventMetrics,
-) {
+pub(super) fn add_to_metrics(measured: &Measured, is_master: bool, measures: &EventMetrics) {
     let commits = replay_into_histogram(&measured.commits, &measures.commit);
     replay_into_histogram(&measured.loads, &measures.load);
     replay_into_histogram(&measured.syncs, &measures.sync);
@@ -117,7 +113,7 @@ mod tests {
         unreported.add_milestone(&Milestone::Answered(DurusCommandKind::Load(7), at(0)), at(5));
         unreported
             .add_milestone(&Milestone::Conflict(CommitId::NONE, ConflictCause::Aborted), at(0));
-        add_proxy_measurements(&unreported.take().unwrap(), false, &measures);
+        add_to_metrics(&unreported.take().unwrap(), false, &measures);
         assert_eq!(unreported.take(), None);
         let text = Exposition::default().text(&measures);
         for line in [

@@ -34,11 +34,8 @@ pub fn render_charts(page: &StatusPageContent, events: &[Event]) -> Markup {
     let known_us =
         page.samples.first().map_or(0, |first| page.wall_us.saturating_sub(first.wall_us));
     let fitting = AXIS_MINUTES_CHOICES.into_iter().find(|minutes| minutes * MINUTE_US >= known_us);
-    let minutes = page
-        .minutes
-        .filter(|chosen| AXIS_MINUTES_CHOICES.contains(chosen))
-        .or(fitting)
-        .unwrap_or(60);
+    let chosen = page.minutes.filter(|chosen| AXIS_MINUTES_CHOICES.contains(chosen));
+    let minutes = chosen.or(fitting).unwrap_or(60);
     let axis = TimeAxis::new(page, events, minutes);
     let lag = axis.points.iter().map(|point| point.max_lag_transactions).max().unwrap_or(0);
     html! {
@@ -113,10 +110,8 @@ impl<'a> TimeAxis<'a> {
         let step_us = (length_us / POINTS_PER_CHART).max(SAMPLE_INTERVAL.as_micros() as u64);
         let visible =
             &page.samples[page.samples.partition_point(|sample| sample.wall_us < from_us)..];
-        let points = visible
-            .chunk_by(|a, b| a.wall_us / step_us == b.wall_us / step_us)
-            .map(merge_samples)
-            .collect();
+        let steps = visible.chunk_by(|a, b| a.wall_us / step_us == b.wall_us / step_us);
+        let points = steps.map(merge_samples).collect();
         let events =
             events.iter().filter(|event| event.ended_us.is_none_or(|end| end >= from_us)).collect();
         TimeAxis { from_us, length_us, step_us, points, events }
@@ -201,7 +196,9 @@ impl<'a> TimeAxis<'a> {
                         title { (verdict.as_str()) " from about " (clock(from_us)) }
                     }
                 }
-                @for at in ticks { text x=(percent(self.x_fraction(at))) y="84" text-anchor="middle" { (&clock(at)[..digits]) } }
+                @for at in ticks {
+                    text x=(percent(self.x_fraction(at))) y="84" text-anchor="middle" { (&clock(at)[..digits]) }
+                }
             }
         }
     }
@@ -213,9 +210,9 @@ impl<'a> TimeAxis<'a> {
             line.grid x2="100%" y1=(y) y2=(y) {}
             @for (at, event) in events.iter().enumerate() {
                 @let (x, width) = self.event_x_and_width(event);
-                @let has_room = events.get(at + 1).is_none_or(|next| self.x_fraction(next.began_us) - self.x_fraction(event.began_us) >=
-                    LABEL_DISTANCE_MIN);
-                @let half = 6 + 3 * event.first_decision_number.to_string().len();
+                @let has_room = events.get(at + 1).is_none_or(|next|
+                    self.x_fraction(next.began_us) - self.x_fraction(event.began_us) >= LABEL_DISTANCE_MIN);
+                @let half = 6 + 3 * event.decision_number.to_string().len();
                 g.(kind) {
                     title { (clock(event.began_us)) " " (event.title) ": " (event.cause) }
                     rect x=(x) width=(width) y=(y - 3) height="6" {}
@@ -223,7 +220,7 @@ impl<'a> TimeAxis<'a> {
                     @if has_room {
                         rect x=(x) y=(y - 9) width=(2 * half) height="18" rx="9" transform={ "translate(-" (half) ")" }
                             {}
-                        text x=(x) y=(y + 4) text-anchor="middle" { (event.first_decision_number) }
+                        text x=(x) y=(y + 4) text-anchor="middle" { (event.decision_number) }
                     }
                 }
             }

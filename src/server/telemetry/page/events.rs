@@ -13,7 +13,8 @@ const UNFOLDED_EVENTS_MAX: usize = 4;
 /// An election or a pack, as the status page shows it.
 #[derive(Debug)]
 pub struct Event {
-    pub first_decision_number: u64,
+    /// The number of the decision that began the event.
+    pub decision_number: u64,
     /// "election" or "pack".
     pub kind: &'static str,
     pub began_us: u64,
@@ -58,11 +59,8 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
             } else {
                 format!("asked for by {}", first.asked_by)
             };
-            let end = next(&[
-                DecisionKind::Generation,
-                DecisionKind::PackCancel,
-                DecisionKind::PackInterrupted,
-            ]);
+            use DecisionKind::{Generation, PackCancel, PackInterrupted};
+            let end = next(&[Generation, PackCancel, PackInterrupted]);
             let title = match end {
                 None => "Pack in progress",
                 Some(end) if end.kind() == DecisionKind::Generation => "Pack done",
@@ -77,7 +75,7 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
     };
     let began_us = parse_rfc3339_us(first.time.as_deref())?;
     let ended_us = end.and_then(|end| parse_rfc3339_us(end.time.as_deref()));
-    Some(Event { first_decision_number: first.number, kind, began_us, ended_us, title, cause })
+    Some(Event { decision_number: first.number, kind, began_us, ended_us, title, cause })
 }
 
 pub fn render_events(events: &[Event], wall_us: u64) -> Markup {
@@ -86,9 +84,13 @@ pub fn render_events(events: &[Event], wall_us: u64) -> Markup {
         section.card.events aria-labelledby="events" {
             h2 #events { "Elections and packs" }
             (render_event_list(newest, wall_us))
-            @if !older.is_empty() { details { summary { (older.len()) " earlier" } (render_event_list(older, wall_us)) } }
+            @if !older.is_empty() {
+                details { summary { (older.len()) " earlier" } (render_event_list(older, wall_us)) }
+            }
             @match events.last() {
-                Some(last) => { p.note { "More: " code { "packmaster ctl history --explain " (last.first_decision_number) } } }
+                Some(last) => {
+                    p.note { "More: " code { "packmaster ctl history --explain " (last.decision_number) } }
+                }
                 None => { p.note { "None in the history." } }
             }
         }
@@ -101,11 +103,13 @@ fn render_event_list(events: &[Event], wall_us: u64) -> Markup {
             @for event in events.iter().rev() {
                 @let age = wall_us.saturating_sub(event.began_us) / 1_000_000;
                 li.(event.kind) {
-                    span.number { span.unseen { "decision " } (event.first_decision_number) }
+                    span.number { span.unseen { "decision " } (event.decision_number) }
                     div {
                         p.title {
                             b { (event.title) }
-                            span.note { @if age < 7200 { (clock(event.began_us)) } @else { (format_duration(age)) " ago" } }
+                            span.note {
+                                @if age < 7200 { (clock(event.began_us)) } @else { (format_duration(age)) " ago" }
+                            }
                         }
                         p.note { (event.cause) }
                     }

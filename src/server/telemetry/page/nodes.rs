@@ -5,7 +5,7 @@ use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::words::NodeRole;
 
-use super::{format_duration, format_with_commas, percent, render_labelled_value};
+use super::{format_duration, format_with_commas, percent, render_fact};
 
 /// The share of a bar that stands for the base. The rest is for the transactions since the last pack, to the same scale
 /// for all nodes.
@@ -54,10 +54,10 @@ fn render_node_card(node: &NodeStatus, status: &Status) -> Markup {
             @if !node.is(NodeRole::Witness) && node.seen_ms_ago.is_some() {
                 (render_position_bar(node, status))
                 dl.facts {
-                    (render_labelled_value("Clients", format_with_commas(node.clients)))
-                    (render_labelled_value("File", bytes(node.disk.file_bytes)))
-                    (render_labelled_value("Free", bytes(node.disk.free_bytes)))
-                    (render_labelled_value("Address", node.addresses.for_people()))
+                    (render_fact("Clients", format_with_commas(node.clients)))
+                    (render_fact("File", bytes(node.disk.file_bytes)))
+                    (render_fact("Free", bytes(node.disk.free_bytes)))
+                    (render_fact("Address", node.addresses.for_people()))
                 }
             }
             @if let Some(certificate) =
@@ -85,9 +85,12 @@ fn render_position_bar(node: &NodeStatus, status: &Status) -> Markup {
     html! {
         svg.position role="img" aria-label=(label) {
             rect.base.old[is_old] width=(percent(BASE_WIDTH_FRACTION - 0.01)) height="100%" rx="4" {}
-            text x=(percent(BASE_WIDTH_FRACTION / 2.0 - 0.005)) y="15" text-anchor="middle" { "generation " (node.generation) }
-            rect.track x=(percent(BASE_WIDTH_FRACTION)) width=(percent(1.0 - BASE_WIDTH_FRACTION)) y="7" height="8" rx="4" {}
-            rect.tail x=(percent(BASE_WIDTH_FRACTION)) width=(percent(share * (1.0 - BASE_WIDTH_FRACTION))) y="7" height="8" rx="4" {}
+            text x=(percent(BASE_WIDTH_FRACTION / 2.0 - 0.005)) y="15" text-anchor="middle"
+                { "generation " (node.generation) }
+            rect.track x=(percent(BASE_WIDTH_FRACTION)) width=(percent(1.0 - BASE_WIDTH_FRACTION))
+                y="7" height="8" rx="4" {}
+            rect.tail x=(percent(BASE_WIDTH_FRACTION)) width=(percent(share * (1.0 - BASE_WIDTH_FRACTION)))
+                y="7" height="8" rx="4" {}
         }
         p.title.note {
             span { "transaction " b { (format_with_commas(node.seq)) } }
