@@ -62,7 +62,7 @@ pub struct ClockJumpFilter {
     /// The clock's present offset if it differs from `believed`, and when it was first seen.
     jump: Option<(i64, Now)>,
     /// Since this process started, the clock has agreed with `believed` at least once.
-    has_matched_clock: bool,
+    has_ever_matched_clock: bool,
 }
 
 impl ClockJumpFilter {
@@ -73,7 +73,7 @@ impl ClockJumpFilter {
             known_us => known_us.saturating_add(START_GRACE_US),
         };
         let believed = clock_offset_us(Now { wall_us: now.wall_us.min(limit), ..now });
-        ClockJumpFilter { believed, jump: None, has_matched_clock: false }
+        ClockJumpFilter { believed, jump: None, has_ever_matched_clock: false }
     }
 
     /// Takes a reading of the clock.
@@ -83,7 +83,7 @@ impl ClockJumpFilter {
         let has_held = now.since_ms(since) * 1000
             >= present.abs_diff(self.believed).min(JUMP_ACCEPTED_AFTER_US_MAX);
         if agree(present, self.believed) || has_held {
-            *self = ClockJumpFilter { believed: present, jump: None, has_matched_clock: true };
+            *self = ClockJumpFilter { believed: present, jump: None, has_ever_matched_clock: true };
         } else {
             self.jump = Some((present, since));
         }
@@ -99,10 +99,10 @@ impl ClockJumpFilter {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ClusterClockEstimator {
     /// This node's own clock in the present step.
-    own: Now,
+    own_reading: Now,
     /// The clocks of the other nodes, and when each was reported.
-    others: BTreeMap<NodeId, (i64, Now)>,
-    last_comparison: Option<Now>,
+    offsets_by_peer: BTreeMap<NodeId, (i64, Now)>,
+    last_compared_at: Option<Now>,
     /// The offset of the clock in use; `None` if that is this node's own clock.
     chosen_offset_us: Option<i64>,
     last_agreed_offset_us: Option<i64>,
@@ -117,7 +117,7 @@ pub(crate) struct ClusterClockEstimator {
 
 impl ClusterClockEstimator {
     pub fn own_wall_us(&self) -> u64 {
-        self.own.wall_us
+        self.own_reading.wall_us
     }
 
     pub fn set_last_run_trusted_us(&mut self, believed_us: u64) {
@@ -125,16 +125,16 @@ impl ClusterClockEstimator {
     }
 
     pub fn on_peer_clock(&mut self, from: NodeId, wall_us: u64) {
-        let offset_us = clock_offset_us(Now { wall_us, ..self.own });
-        if self.others.insert(from, (offset_us, self.own)).is_none() {
-            self.last_comparison = None;
+        let offset_us = clock_offset_us(Now { wall_us, ..self.own_reading });
+        if self.offsets_by_peer.insert(from, (offset_us, self.own_reading)).is_none() {
+            self.last_compared_at = None;
         }
     }
 
     /// Begins a step. Returns whether `choose_majority_clock` must be called.
     pub fn set_own_clock(&mut self, own: Now) -> bool {
-        self.own = own;
-        self.last_comparison.is_none_or(|last| {
+        self.own_reading = own;
+        self.last_compared_at.is_none_or(|last| {
             own.since_ms(last) >= COMPARE_EVERY_MS
                 || !agree(clock_offset_us(last), clock_offset_us(own))
         })
@@ -142,12 +142,12 @@ impl ClusterClockEstimator {
 
     /// Compares the voters' clocks, and chooses one to use. `last_us` is the time of this node's newest transaction.
     pub fn choose_majority_clock(&mut self, me: NodeId, voters: &[NodeId], last_us: u64) {
-        let now = self.own;
-        let own = clock_offset_us(self.own);
-        self.last_comparison = Some(now);
-        self.others.retain(|_, (_, at)| now.since_ms(*at) < SAMPLE_VALID_MS);
+        let now = self.own_reading;
+        let own = clock_offset_us(self.own_reading);
+        self.last_compared_at = Some(now);
+        self.offsets_by_peer.retain(|_, (_, at)| now.since_ms(*at) < SAMPLE_VALID_MS);
         let clock_of =
-            |id: &NodeId| if *id == me { Some(own) } else { Some(self.others.get(id)?.0) };
+            |id: &NodeId| if *id == me { Some(own) } else { Some(self.offsets_by_peer.get(id)?.0) };
         let votes = Vec::from_iter(voters.iter().filter_map(clock_of));
         let candidates = || [own].into_iter().chain(votes.iter().copied());
         let agreed = candidates().find(|clock| {
@@ -176,9 +176,10 @@ impl ClusterClockEstimator {
 
     /// The time of the present step.
     pub fn now(&self) -> Now {
-        let wall_us =
-            self.chosen_offset_us.map_or(self.own.wall_us, |clock| wall_us(clock, self.own));
-        Now { wall_us, ..self.own }
+        let wall_us = self
+            .chosen_offset_us
+            .map_or(self.own_reading.wall_us, |clock| wall_us(clock, self.own_reading));
+        Now { wall_us, ..self.own_reading }
     }
 
     /// The time for a transaction whose predecessor has the time `last_us`. A node that has not seen another clock
@@ -194,7 +195,7 @@ impl ClusterClockEstimator {
     }
 
     /// The creation time to record for something new. A recent backward jump of the clock does not make it look older.
-    pub fn creation_time_us(&self) -> u64 {
+    pub fn wall_us_for_new_item(&self) -> u64 {
         let now = self.now();
         let jumped = self.jump_filter.filter(|filter| filter.jump.is_some());
         now.wall_us.max(jumped.map_or(0, |filter| wall_us(filter.believed, now)))
@@ -204,7 +205,7 @@ impl ClusterClockEstimator {
         if self.is_disputed {
             return Some("no majority of the nodes' clocks agrees".to_owned());
         }
-        let filter = self.jump_filter.filter(|filter| filter.has_matched_clock)?;
+        let filter = self.jump_filter.filter(|filter| filter.has_ever_matched_clock)?;
         let seconds = filter.jump?.0.saturating_sub(filter.believed) / 1_000_000;
         Some(format!("the clock has jumped by {seconds:+} s"))
     }
@@ -282,7 +283,7 @@ mod tests {
             "the clock has jumped by +31536000 s"
         );
         assert_eq!(node.after(60, &[-DAY]), (-DAY, -DAY));
-        assert_eq!(node.clock.creation_time_us() / SECOND, (START + node.passed) as u64);
+        assert_eq!(node.clock.wall_us_for_new_item() / SECOND, (START + node.passed) as u64);
         assert_eq!(node.after(1, &[0]), (0, 0));
         assert_eq!(node.after(1, &[2 * DAY]), (2 * DAY, 0));
         assert_eq!(node.after(DAY - 1, &[2 * DAY]), (2 * DAY, 0));

@@ -4,7 +4,7 @@
 //! It only lists what was reached. The shell takes the list after each step and adds the time (`telemetry::observer`).
 //!
 //! Like the counter of `work`, the list belongs to the thread, and the core never reads it. A thread that has not
-//! called [`listen`], such as the simulator's, keeps nothing.
+//! called [`start_collecting`], such as the simulator's, keeps nothing.
 
 use std::cell::{Cell, RefCell};
 
@@ -105,7 +105,7 @@ thread_local! {
 }
 
 /// Keeps the milestones of this thread from now on. The caller must call [`drain_milestones`] after each step.
-pub fn listen() {
+pub fn start_collecting() {
     REACHED.set(Some(Vec::new()));
 }
 
@@ -119,7 +119,7 @@ pub fn drain_milestones(each: impl FnMut(Milestone)) {
 }
 
 /// From now on, calls `watcher` with the bytes done and the total bytes of each pass of this thread.
-pub fn watch_passes(watcher: Option<fn(WholeFilePassKind, u64, u64)>) {
+pub fn set_file_pass_watcher(watcher: Option<fn(WholeFilePassKind, u64, u64)>) {
     WATCHER.set(watcher);
 }
 

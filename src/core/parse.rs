@@ -21,8 +21,8 @@ pub enum ParseError {
     Duration,
     #[error("a duration must be less than 100 years")]
     TooLong,
-    #[error("M may mean minutes or months: write {minutes} or {months}")]
-    MinutesOrMonths { minutes: String, months: String },
+    #[error("M may mean minutes or months: write {text_as_minutes} or {text_as_months}")]
+    MinutesOrMonths { text_as_minutes: String, text_as_months: String },
     #[error("the unit is missing: write {0}ms, {0}s, {0}min or {0}h")]
     NoUnit(u64),
     #[error(
@@ -75,7 +75,10 @@ pub fn duration(text: &str) -> Result<Duration, ParseError> {
             let pieces = pieces().map(|piece| if piece == b"M" { unit.as_bytes() } else { piece });
             String::from_utf8_lossy(&pieces.collect::<Vec<_>>().concat()).into_owned()
         };
-        return Err(ParseError::MinutesOrMonths { minutes: with("min"), months: with("months") });
+        return Err(ParseError::MinutesOrMonths {
+            text_as_minutes: with("min"),
+            text_as_months: with("months"),
+        });
     }
     if time > DURATION_MAX { Err(ParseError::TooLong) } else { Ok(time) }
 }

@@ -164,16 +164,17 @@ impl Serialize for SerializeAsBytes<'_> {
 
 // ---- types that serde cannot derive ----
 
-/// A constant text in a recorded type. Its field needs `#[serde(deserialize_with = "replay_log::literal")]`.
+/// A constant text in a recorded type.
+/// Its field needs `#[serde(deserialize_with = "replay_log::deserialize_literal")]`.
 pub type Literal = &'static str;
 
 /// Deserializes a `Literal` by leaking it. Only replays call this, so the leak is bounded by a recording.
-pub fn literal<'de, D: Deserializer<'de>>(from: D) -> Result<Literal, D::Error> {
+pub fn deserialize_literal<'de, D: Deserializer<'de>>(from: D) -> Result<Literal, D::Error> {
     Ok(String::deserialize(from)?.leak())
 }
 
 /// A logger that discards everything, for deserialized state. A replay sets its own logger.
-pub fn no_log() -> slog::Logger {
+pub fn discarding_logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
 
@@ -195,7 +196,7 @@ pub mod io_error {
 }
 
 /// Serializes a possibly long `Vec<u8>` as one byte string, so that exceeding the log's limit is noticed at once.
-pub fn at_once<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+pub fn serialize_as_byte_string<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
     to.serialize_bytes(bytes)
 }
 

@@ -3,7 +3,7 @@
 pub mod ctl {
     pub use packmaster_cli::ctl::{
         Args, Failure, GROUPS, InviteArgs, OutputFormat as Output, OutputFormat, StatusArgs,
-        member_as_argument, run,
+        rewrite_pause_node_flag as member_as_argument, run,
     };
     pub mod client {
         pub use packmaster_cli::ctl::client::{Client, Failure};
@@ -23,14 +23,15 @@ pub mod tools {
     }
     pub mod manual {
         pub use packmaster_cli::tools::manual::{
-            CompletionsArgs, ManArgs, completions, fitted, fitted_in_groups, man,
+            CompletionsArgs, ManArgs, fitted_in_groups, print_completions as completions,
+            with_wrapped_help as fitted, write_man_pages as man,
         };
     }
     pub mod playground {
         pub use packmaster_cli::tools::playground::{Args, run};
     }
     pub mod replay {
-        pub use packmaster_cli::tools::replay::{Args, run, trace};
+        pub use packmaster_cli::tools::replay::{Args, replay_and_write_trace as trace, run};
     }
     pub mod replicate {
         pub use packmaster_cli::tools::replicate::{Args, run};
@@ -55,13 +56,17 @@ pub mod tools {
     pub mod shelf {
         pub use packmaster_cli::tools::shelf::{
             Args, FileDiagnosis as Examined, FileDiagnosis, OutputFormat as Output, OutputFormat,
-            SuggestedRemedy as Next, SuggestedRemedy, examine, run,
+            SuggestedRemedy as Next, SuggestedRemedy, run, verify_named_file as examine,
         };
         pub mod export {
-            pub use packmaster_cli::tools::shelf::export::{Args, export, run, write};
+            pub use packmaster_cli::tools::shelf::export::{
+                Args, export, run_build_job as run, write,
+            };
         }
         pub mod import {
-            pub use packmaster_cli::tools::shelf::import::{Args, import, write};
+            pub use packmaster_cli::tools::shelf::import::{
+                Args, import, import_into_plain_file as write,
+            };
         }
     }
 }

@@ -28,7 +28,9 @@ pub mod admin {
         };
     }
     pub mod dispatch {
-        pub use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of, make_printable};
+        pub use packmaster_core::admin::dispatch::{
+            AdminHandlerKind, handler_of, sanitize_reason as make_printable,
+        };
     }
     pub mod durability {
         pub use packmaster_core::admin::durability::{DurabilityStatus, LossStatus};
@@ -42,7 +44,8 @@ pub mod admin {
         pub use packmaster_core::admin::generations::{
             GenerationFile, GenerationFile as Kept, GenerationListing,
             GenerationListing as Generations, NodeGenerations, RetainedFiles as HeldBack,
-            RetainedFiles, files_kept_for_lagging_members as held_back, generations,
+            RetainedFiles, files_kept_for_lagging_members as held_back,
+            generation_listing as generations,
         };
     }
     pub mod glance {
@@ -85,14 +88,15 @@ pub mod admin {
         pub use packmaster_core::admin::readiness::{
             IsolationReason as Isolation, IsolationReason, Judgement, ReadinessFailure,
             ReadinessFailure as Unavailable, ReadinessInputs as Readiness, ReadinessInputs,
-            is_master, is_ready, is_slave, is_sound,
+            check_is_slave as is_slave, check_own_health as is_sound, is_master, is_ready,
         };
     }
     pub mod render {
         pub use packmaster_core::admin::render::{
-            bytes, check_code, details, explain_decision as explain, generations, history, line,
-            members, milliseconds, pack_line, pack_nodes, pack_nodes_line, plain_table, seconds,
-            short_status, shorten, status,
+            bytes, check_code, explain_decision as explain, format_ms_whole as seconds, history,
+            members, milliseconds, one_line_status as line, pack_line, pack_nodes_line,
+            pack_progress_table as pack_nodes, plain_table, render_details as details,
+            render_full_status as status, render_generations as generations, short_status, shorten,
         };
     }
     pub mod secrets {
@@ -125,7 +129,7 @@ pub mod admin {
     }
     pub mod wrap {
         pub use packmaster_core::admin::wrap::{
-            advice, example, indented, labelled, paragraph, split_advice,
+            example, indented, labelled, paragraph, split_advice, wrap_advice as advice,
         };
     }
 }
@@ -136,7 +140,7 @@ pub mod control {
         ElectionPhase, ElectionPhase as Phase, GenerationRecord, INSTALL_NEWER, MEMBERS_MAX,
         Mastership, Member, MemberConfig as Configured, MemberConfig, PROVISIONAL_ID_MIN, Reason,
         Refusal, Role, Settings, State, StateError, VOTES_MIN, check_name, check_setting, command,
-        disk_of, is_successor,
+        disk_uuid_after_rescue as disk_of, is_successor,
     };
 }
 
@@ -182,8 +186,9 @@ pub mod durus {
     };
     pub mod wire {
         pub use packmaster_core::durus::wire::{
-            Command, INVALID, KEY_ERROR, OKAY, PROTOCOL_VERSION, RECORD_HEADER_BYTES, invalid_oids,
-            more_oids, new_oids, put_record_header, split_records, take_command, take_commit_data,
+            Command, INVALID, KEY_ERROR, OKAY, PROTOCOL_VERSION, RECORD_HEADER_BYTES,
+            encode_more_oids as more_oids, encode_new_oids as new_oids, invalid_oids,
+            put_record_header, split_records, take_command, take_commit_data,
         };
     }
 }
@@ -192,7 +197,8 @@ pub mod milestones {
     pub use packmaster_core::milestones::{
         ConflictCause as Conflict, ConflictCause, DecisionMilestone as Decided, DecisionMilestone,
         DurusCommandKind as Command, DurusCommandKind, Milestone, WholeFilePassKind as Pass,
-        WholeFilePassKind, drain_milestones as take, listen, watch_passes,
+        WholeFilePassKind, drain_milestones as take, set_file_pass_watcher as watch_passes,
+        start_collecting as listen,
     };
 }
 
@@ -209,7 +215,8 @@ pub mod raft {
     };
     pub mod convert {
         pub use packmaster_core::raft::convert::{
-            MessageError, conf_state, message_from_raft, message_to_raft, plain_members,
+            MessageError, conf_state, message_from_raft, message_to_raft,
+            non_joint_conf_state as plain_members,
         };
     }
 }
@@ -217,7 +224,8 @@ pub mod raft {
 pub mod recorder {
     pub use packmaster_core::recorder::{
         Outcome, Recorder, Recording, RecordingHeader as Head, RecordingHeader, ReplayError,
-        Replayed, StepDescription as Shown, StepDescription, describe_task, file, recorded,
+        Replayed, StepDescription as Shown, StepDescription, assemble_file as file, describe_task,
+        recorded,
     };
 }
 
@@ -243,5 +251,7 @@ pub mod types {
 }
 
 pub mod work {
-    pub use packmaster_core::work::{StepCostCounters, StepCostCounters as Work, take};
+    pub use packmaster_core::work::{
+        StepCostCounters, StepCostCounters as Work, take_step_cost as take,
+    };
 }

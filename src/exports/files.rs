@@ -30,7 +30,7 @@ pub mod replica {
         Options, Origin, Provenance, Replica, ReplicaError, ReplicaFile as Held, ReplicaFile,
         Report, SharedSource as Shared, SharedSource, Source, SourceError, TAIL_BYTES,
         UpdateMethod, UpdateMethod as Way, base_of, file_at, first_state, locked, note_name,
-        part_name, seal_of,
+        partial_file_name as part_name, seal_of,
     };
 }
 
@@ -52,7 +52,8 @@ pub mod shelf {
         UncachedReadRequest as Prefetch, UncachedReadRequest, UncachedReadResult as Prefetched,
         UncachedReadResult, adopt, announced_len, build, check_chain, check_record, end_tip,
         find_flipped_bit, find_flipped_bit as turned_bit, parse, parse_chain_record, rechain, refs,
-        repair, repair_uncut, split_transactions, trailing_zeros, verify,
+        repair, repair_keeping_torn_tail as repair_uncut, split_transactions, trailing_zeros,
+        verify,
     };
     pub mod reconstruct {
         pub use packmaster_core::shelf::reconstruct::{
@@ -60,7 +61,7 @@ pub mod shelf {
             Differences, FilePatches, FilePatches as Restored, MergeOutcome,
             MergeOutcome as Merged, Patches, RESTORED, ReconstructJob, ReconstructJob as Work,
             ReconstructOutcome as Done, ReconstructOutcome, ReconstructTarget as Damaged,
-            ReconstructTarget, from_copies,
+            ReconstructTarget, reconstruct_and_save as from_copies,
         };
     }
     pub mod testing {
@@ -82,7 +83,9 @@ pub mod storage {
         };
     }
     pub mod checked {
-        pub use packmaster_core::storage::checked::{CheckedDisk, IMPORTED, is_data};
+        pub use packmaster_core::storage::checked::{
+            CheckedDisk, IMPORTED, is_data_file_name as is_data,
+        };
     }
     pub mod disk_space {
         pub use packmaster_core::storage::disk_space::{
@@ -93,7 +96,7 @@ pub mod storage {
     pub mod file_check {
         pub use packmaster_core::storage::file_check::{
             AGAIN, ConstantFile, ConstantFile as Kept, ExpectedFiles as Expected, ExpectedFiles,
-            FileCheckFindings, FileCheckFindings as Looked, PIECE, copy,
+            FileCheckFindings, FileCheckFindings as Looked, PIECE, copy_and_verify as copy,
             remove_unfinished_copies as clear, restore_missing_files as look,
         };
     }
@@ -121,12 +124,14 @@ pub mod storage {
     pub mod synced {
         pub use packmaster_core::storage::synced::{
             SYNCED, SyncedPosition as Note, SyncedPosition, begin, clear_clean_exit as not_clean,
-            forget, lower, read, record_clean_exit as end, recorded_offset as noted, write,
+            lower_offset_to as lower, read, record_clean_exit as end, recorded_offset as noted,
+            reset_to_zero as forget, write,
         };
     }
     pub mod table_file {
         pub use packmaster_core::storage::table_file::{
-            BadBlocks, DataFileIdentity, DataFileIdentity as Identity, is_table, name_of, sums,
+            BadBlocks, DataFileIdentity, DataFileIdentity as Identity, is_table, sums,
+            table_name_for as name_of,
         };
     }
     pub mod task {

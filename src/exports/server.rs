@@ -28,7 +28,8 @@ pub mod disk {
     pub use packmaster_server::disk::HashBehind;
     pub mod destination {
         pub use packmaster_server::disk::destination::{
-            check_file, check_local, check_new_file, names_directory,
+            check_file_path as check_file, check_local_path as check_local,
+            check_new_file_path as check_new_file, has_trailing_slash as names_directory,
         };
     }
     pub mod last {
@@ -39,7 +40,7 @@ pub mod disk {
     }
     pub mod private {
         pub use packmaster_server::disk::private::{
-            create_dir, create_file, is_unsupported, parent, sync_dir,
+            create_dir, create_file, is_unsupported_error as is_unsupported, parent, sync_dir,
         };
     }
 }
@@ -50,8 +51,8 @@ pub mod enrolment {
     pub mod address {
         pub use packmaster_server::enrolment::address::{
             HTTP_PLUS, LOOPBACK, NODE_PORTS, PEER_PORT_OFFSET as PEER_PLUS, PROXY_PORTS,
-            advertised_host, format_host_port as joined, free_port,
-            listen_address_for as listening,
+            first_free_port as free_port, format_host_port as joined,
+            listen_address_for as listening, parse_advertised_host as advertised_host,
         };
     }
     pub mod findable {
@@ -83,7 +84,9 @@ pub mod enrolment {
         };
     }
     pub mod redeem {
-        pub use packmaster_server::enrolment::redeem::{belongs_to, has_redeemed, redeem};
+        pub use packmaster_server::enrolment::redeem::{
+            has_redeemed, is_invitees_directory as belongs_to, redeem,
+        };
     }
     pub mod token {
         pub use packmaster_server::enrolment::token::{
@@ -102,12 +105,13 @@ pub mod security {
         Principal, Principal as Shown, ReloadableTlsCredentials as KeysInUse,
         ReloadableTlsCredentials, Role, SecurityError, Stream, TlsOption,
         TlsRecordCodec as Records, TlsRecordCodec, TransportSecurity as Guard, TransportSecurity,
-        certificate_of, explain, playground_cert_directory as published, revoke_removed, run,
+        explain, owner_pem_paths as certificate_of, playground_cert_directory as published,
+        revoke_removed_member as revoke_removed, run,
     };
     pub mod entry {
         pub use packmaster_server::security::entry::{
-            PROTOCOL, any_name, certified_client_config as certified,
-            invited_client_config as invited, sha256,
+            PROTOCOL, certified_client_config as certified, invited_client_config as invited,
+            placeholder_server_name as any_name, sha256,
         };
     }
 }
@@ -118,7 +122,7 @@ pub mod telemetry {
     };
     pub mod access {
         pub use packmaster_server::telemetry::access::{
-            HttpClientPrivilege, HttpClientPrivilege as Reader, protect,
+            HttpClientPrivilege, HttpClientPrivilege as Reader, with_access_check as protect,
         };
     }
     pub mod http {
@@ -133,7 +137,7 @@ pub mod telemetry {
         pub mod rooms {
             pub use packmaster_server::telemetry::log::rooms::{
                 LEVELS, RaisedLevel as Raised, RaisedLevel, UnknownLogNameError as Unknown,
-                UnknownLogNameError, names,
+                UnknownLogNameError, component_names as names,
             };
         }
     }

@@ -33,19 +33,19 @@ const SCAN_STEP_BYTES: u64 = 1 << 20;
 #[error(
     "the state at that time is unknown: either the commits from then on have timestamps from a wrong clock ({time}), \
      or this host's clock is wrong. Choose the state with --at-seq {first_seq} (the last commit with a trusted time) \
-     up to --at-seq {last}, or a later seq if a pack or a restore has followed. `packmaster ctl history --commits` and \
-     `packmaster shelf log` list the commits",
+     up to --at-seq {last_suspect_seq}, or a later seq if a pack or a restore has followed. `packmaster ctl history \
+     --commits` and `packmaster shelf log` list the commits",
     time = rfc3339(*wrong_time_us).unwrap_or_default()
 )]
 pub struct UntrustedTimesError {
     first_seq: u64,
-    last: u64,
+    last_suspect_seq: u64,
     wrong_time_us: u64,
 }
 
 impl UntrustedTimesError {
-    fn up_to(first_seq: u64, last: TxTime) -> UntrustedTimesError {
-        UntrustedTimesError { first_seq, last: last.seq, wrong_time_us: last.time_us }
+    fn for_suspect_range(first_seq: u64, last: TxTime) -> UntrustedTimesError {
+        UntrustedTimesError { first_seq, last_suspect_seq: last.seq, wrong_time_us: last.time_us }
     }
 }
 
@@ -69,7 +69,7 @@ struct TimeChecker {
     time_frozen_since_seq: Option<u64>,
     /// The last transaction before the most recent pause that is as long as `end_in_future_by_us`.
     last_before_clock_jump: Option<TxTime>,
-    around_requested_time: Option<(TxTime, TxTime)>,
+    txs_around_request: Option<(TxTime, TxTime)>,
     found_error: Option<UntrustedTimesError>,
     is_done: bool,
 }
@@ -89,13 +89,13 @@ impl TimeChecker {
         if self.end_in_future_by_us.is_some_and(|ahead_us| pause_us >= ahead_us) {
             self.last_before_clock_jump = Some(previous);
         }
-        if self.around_requested_time.is_none() && this.time_us > self.requested_time_us {
-            self.around_requested_time = Some((previous, this));
+        if self.txs_around_request.is_none() && this.time_us > self.requested_time_us {
+            self.txs_around_request = Some((previous, this));
             self.found_error = self.frozen_time_error(previous, this.time_us);
         }
         let still_held = if pause_us <= 1 { self.time_frozen_since_seq } else { None };
         self.time_frozen_since_seq = still_held.or(is_held.then_some(previous.seq));
-        let Some((before, after)) = self.around_requested_time else { return };
+        let Some((before, after)) = self.txs_around_request else { return };
         let gap_us = after.time_us - before.time_us;
         let is_near = gap_us > CLOCK_SKEW_US_MAX
             && this.time_us - after.time_us < gap_us.min(CLOCK_JUMP_WINDOW_US);
@@ -103,14 +103,14 @@ impl TimeChecker {
             let first_seq = self.found_error.as_ref().map_or(before.seq, |found| found.first_seq);
             let wrong_time_us = after.time_us;
             self.found_error =
-                Some(UntrustedTimesError { first_seq, last: this.seq, wrong_time_us });
+                Some(UntrustedTimesError { first_seq, last_suspect_seq: this.seq, wrong_time_us });
         }
         self.is_done = !is_near && self.end_in_future_by_us.is_none();
     }
 
     /// Commits that were held back may have been made at any time until the next one, which is at `next_us`.
     fn frozen_time_error(&self, last: TxTime, next_us: u64) -> Option<UntrustedTimesError> {
-        let error = UntrustedTimesError::up_to(self.time_frozen_since_seq?, last);
+        let error = UntrustedTimesError::for_suspect_range(self.time_frozen_since_seq?, last);
         (next_us.saturating_sub(last.time_us) > CLOCK_SKEW_US_MAX).then_some(error)
     }
 
@@ -120,10 +120,10 @@ impl TimeChecker {
             // If no clock jump was found in this file, all its timestamps count as too far ahead.
             let trusted = self.last_before_clock_jump.unwrap_or_default();
             if trusted.time_us <= self.requested_time_us {
-                return Some(UntrustedTimesError::up_to(trusted.seq, last));
+                return Some(UntrustedTimesError::for_suspect_range(trusted.seq, last));
             }
         }
-        match self.around_requested_time {
+        match self.txs_around_request {
             Some(_) => self.found_error,
             None => self.frozen_time_error(last, now_us),
         }
@@ -207,7 +207,7 @@ mod tests {
             wanted_us,
             now_us,
         );
-        found.map(|found| (found.first_seq, found.last))
+        found.map(|found| (found.first_seq, found.last_suspect_seq))
     }
 
     #[test]

@@ -28,9 +28,9 @@ enum Value {
     Tuple(Vec<Id>),
     Set(Vec<Id>),
     Dict(Vec<(Id, Id)>),
-    /// The call of `made_by` that would create the object, and the states that would be set.
+    /// The call of `callable` that would create the object, and the states that would be set.
     Object {
-        made_by: Id,
+        callable: Id,
         with: Vec<Id>,
         states: Vec<Id>,
     },
@@ -219,24 +219,24 @@ impl Reader {
             b'R' | 0x81 => {
                 let with = self.pop()?;
                 let made_by = self.pop()?;
-                self.call_result(made_by, with)
+                self.value_of_call(made_by, with)
             }
             0x92 => {
                 let named = self.pop()?;
                 let with = self.pop()?;
                 let made_by = self.pop()?;
-                Value::Object { made_by, with: vec![with, named], states: Vec::new() }
+                Value::Object { callable: made_by, with: vec![with, named], states: Vec::new() }
             }
             b'o' => {
                 let mut with = self.pop_to_mark()?;
                 let made_by = (!with.is_empty()).then(|| with.remove(0))?;
-                Value::Object { made_by, with, states: Vec::new() }
+                Value::Object { callable: made_by, with, states: Vec::new() }
             }
             b'i' => {
                 let made_by =
                     Value::Plain(format!("{}.{}", input.read_line()?, input.read_line()?));
                 let with = self.pop_to_mark()?;
-                Value::Object { made_by: self.store_value(made_by), with, states: Vec::new() }
+                Value::Object { callable: self.store_value(made_by), with, states: Vec::new() }
             }
             _ => return None,
         })
@@ -315,14 +315,14 @@ impl Reader {
         Some(())
     }
 
-    fn call_result(&self, made_by: Id, with: Id) -> Value {
+    fn value_of_call(&self, callable: Id, with: Id) -> Value {
         let with = match &self.values[with] {
             Value::Tuple(values) => values.clone(),
             _ => vec![with],
         };
-        match self.bytes_from_codecs_call(made_by, &with) {
+        match self.bytes_from_codecs_call(callable, &with) {
             Some(bytes) => Value::Bytes(bytes),
-            None => Value::Object { made_by, with, states: Vec::new() },
+            None => Value::Object { callable, with, states: Vec::new() },
         }
     }
 
@@ -421,8 +421,8 @@ impl Reader {
                 }
                 out.push('}');
             }
-            Value::Object { made_by, with, states } => {
-                self.write_value(*made_by, out, depth + 1);
+            Value::Object { callable, with, states } => {
+                self.write_value(*callable, out, depth + 1);
                 list(out, with, "(", ")");
                 for state in states {
                     out.push_str(" with ");

@@ -37,7 +37,7 @@ pub fn note_needs_owner_of(path: &Path) {
 }
 
 /// Advises root in place of an owner, for a command that changes system services.
-pub fn prefer_root() {
+pub fn suggest_root_in_hint() {
     if let Some(user) = lock(&NEEDED_UID).as_mut() {
         *user = ROOT_UID;
     }
@@ -57,7 +57,7 @@ pub fn sudo_hint() -> Option<String> {
     if geteuid().is_root() || geteuid().as_raw() == permitted {
         return None;
     }
-    let as_user = match Account::with_uid(permitted) {
+    let as_user = match Account::lookup_by_uid(permitted) {
         Some(account) if permitted != ROOT_UID => format!("-u {} ", quoted(&account.name)),
         _ => String::new(),
     };

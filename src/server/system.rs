@@ -28,7 +28,7 @@ pub fn wall_us() -> u64 {
 }
 
 /// Microseconds since the host has booted, including the time in which it was suspended.
-pub fn boot_time_us() -> u64 {
+pub fn us_since_boot() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
@@ -77,11 +77,11 @@ pub struct Account {
 }
 
 impl Account {
-    pub fn with_uid(uid: u32) -> Option<Account> {
+    pub fn lookup_by_uid(uid: u32) -> Option<Account> {
         User::from_uid(uid.into()).ok().flatten().map(Account::from_user)
     }
 
-    pub fn with_name(name: &str) -> Option<Account> {
+    pub fn lookup_by_name(name: &str) -> Option<Account> {
         User::from_name(name).ok().flatten().map(Account::from_user)
     }
 
@@ -92,5 +92,5 @@ impl Account {
 
 /// The name of the user with this uid, or the number if the user has no name.
 pub fn user_name(uid: u32) -> String {
-    Account::with_uid(uid).map_or_else(|| uid.to_string(), |account| account.name)
+    Account::lookup_by_uid(uid).map_or_else(|| uid.to_string(), |account| account.name)
 }

@@ -90,7 +90,7 @@ impl DurusClient<Stream> {
     pub fn from_admin_session(stream: Stream) -> io::Result<Self> {
         let mut client = DurusClient::new(BufReader::new(stream));
         client.is_packmaster_node = true;
-        client.sync()?;
+        client.sync_invalidations()?;
         Ok(client)
     }
 }
@@ -158,7 +158,7 @@ impl<S: Read + Write> DurusClient<S> {
     }
 
     /// Returns the objects that have become invalid.
-    pub fn sync(&mut self) -> io::Result<Vec<u64>> {
+    pub fn sync_invalidations(&mut self) -> io::Result<Vec<u64>> {
         self.write_and_flush(b"S")?;
         self.read_invalidated_oids()
     }

@@ -27,7 +27,7 @@ impl FakeNode {
         FakeNode { address }
     }
 
-    pub fn done(id: u64, message: &str) -> AdminReply {
+    pub fn success_reply(id: u64, message: &str) -> AdminReply {
         let outcome = Outcome::Done.into();
         AdminReply { id, outcome, message: message.to_owned(), ..AdminReply::default() }
     }

@@ -56,7 +56,7 @@ type GreetingResult = (String, Result<Stream, GreetingError>);
 pub(super) struct GreetingRace<'a> {
     client: &'a Client,
     pub(super) ungreeted_nodes: VecDeque<String>,
-    under_way: Vec<String>,
+    pending_nodes: Vec<String>,
     result_sender: mpsc::Sender<GreetingResult>,
     result_receiver: mpsc::Receiver<GreetingResult>,
     deadline: Instant,
@@ -74,7 +74,7 @@ impl<'a> GreetingRace<'a> {
         GreetingRace {
             client,
             ungreeted_nodes: first.into_iter().chain(later).collect(),
-            under_way: Vec::new(),
+            pending_nodes: Vec::new(),
             result_sender,
             result_receiver,
             deadline,
@@ -94,14 +94,14 @@ impl<'a> GreetingRace<'a> {
                 let deadline = self.deadline;
                 let address = node.clone();
                 let client = self.client.clone();
-                self.under_way.push(node);
+                self.pending_nodes.push(node);
                 thread::spawn(move || {
                     let greeted = client.greet(&address, deadline);
                     // Fails if the caller no longer waits.
                     let _ = sender.send((address, greeted));
                 });
             }
-            if self.under_way.is_empty() {
+            if self.pending_nodes.is_empty() {
                 return None;
             }
             let is_last = self.ungreeted_nodes.is_empty();
@@ -112,11 +112,11 @@ impl<'a> GreetingRace<'a> {
                 }
                 continue;
             };
-            let place = self.under_way.iter().position(|pending| *pending == node).unwrap_or(0);
-            self.under_way.remove(place);
+            let place = self.pending_nodes.iter().position(|pending| *pending == node).unwrap_or(0);
+            self.pending_nodes.remove(place);
             match greeted {
                 Ok(stream) => {
-                    let overtaken = self.under_way.iter().take(place).cloned();
+                    let overtaken = self.pending_nodes.iter().take(place).cloned();
                     lock(&self.client.slow_nodes).extend(overtaken);
                     return Some((node, stream));
                 }

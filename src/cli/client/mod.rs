@@ -149,7 +149,7 @@ impl Client {
         self.has_met_starting_node.load(Ordering::Relaxed)
     }
 
-    pub(super) fn has_one_node(&self) -> bool {
+    pub(super) fn has_one_address(&self) -> bool {
         self.node_addresses.len() == 1
     }
 
@@ -211,7 +211,7 @@ impl Client {
             GreetingError::Unreachable(why) => Absent(why),
             other => Running(other.to_string()),
         })?;
-        let reply = self.ask_one(stream, Verb::Status(admin::Status {}), false, deadline);
+        let reply = self.request_on_stream(stream, Verb::Status(admin::Status {}), false, deadline);
         let reply = reply.map_err(|(NotSent(why) | Unanswered(why))| Running(why))?;
         let reply = require_success(reply).map_err(|failure| Running(failure.to_string()))?;
         parse_status(&reply.json).map_err(|error| Running(not_understood(error).to_string()))
@@ -241,7 +241,7 @@ impl Client {
             |status: &serde_json::Value| status["verdict"] != Verdict::Unavailable.as_str();
         let rank = |status: &serde_json::Value| (status["epoch"].as_u64(), is_available(status));
         let mut best = self.raw(status())?;
-        if is_available(&best) || self.has_one_node() {
+        if is_available(&best) || self.has_one_address() {
             return Ok(best);
         }
         for other in self.query_all_nodes(&status()) {
@@ -287,7 +287,7 @@ impl Client {
         let mut redirection = None;
         let mut race = GreetingRace::new(self, deadline);
         while let Some((node, stream)) = race.next_answering_node(&mut troubles) {
-            match self.ask_one(stream, verb.clone(), is_change, deadline) {
+            match self.request_on_stream(stream, verb.clone(), is_change, deadline) {
                 Ok(reply) if reply.outcome() == Outcome::Elsewhere => {
                     redirection.get_or_insert(reply);
                 }
@@ -363,7 +363,7 @@ impl Client {
         AdminRequest { id: 1, asked_by: self.asked_by.clone(), verb: Some(verb) }
     }
 
-    fn ask_one(
+    fn request_on_stream(
         &self,
         mut stream: Stream,
         verb: Verb,

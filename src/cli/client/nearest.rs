@@ -29,11 +29,11 @@ struct LocalNodeCandidate {
 
 impl LocalNodeCandidate {
     fn from_socket(socket_address: String) -> LocalNodeCandidate {
-        LocalNodeCandidate { directory: directory_of_listener(&socket_address), socket_address }
+        LocalNodeCandidate { directory: node_dir_of_listener(&socket_address), socket_address }
     }
 
     /// The origin of the node's cluster. `None` if the node does not know it yet, or does not answer.
-    fn fetch_cluster_origin(&self) -> Option<Bytes> {
+    fn fetch_cluster_id(&self) -> Option<Bytes> {
         let hello =
             greeting::fetch_local_hello(&self.socket_address, Instant::now() + HELLO_TIMEOUT)?;
         Some(hello.origin).filter(|origin| !origin.is_empty())
@@ -44,15 +44,15 @@ impl LocalNodeCandidate {
     }
 
     fn is_in_cluster_of(&self, other: &LocalNodeCandidate) -> bool {
-        let is_origin_of_other = |origin| Some(origin) == other.fetch_cluster_origin();
+        let is_origin_of_other = |origin| Some(origin) == other.fetch_cluster_id();
         self.socket_address == other.socket_address
             || other.directory.as_ref().is_some_and(|home| self.has_same_ca_as(home))
-            || self.fetch_cluster_origin().is_some_and(is_origin_of_other)
+            || self.fetch_cluster_id().is_some_and(is_origin_of_other)
     }
 }
 
 /// The directory of the process that listens at this socket, taken from its `--config` argument.
-fn directory_of_listener(address: &str) -> Option<EnrolmentDirectory> {
+fn node_dir_of_listener(address: &str) -> Option<EnrolmentDirectory> {
     let pid = rustix::net::sockopt::socket_peercred(here::connect(address).ok()?).ok()?.pid;
     let process = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
     let line = std::fs::read(process.join("cmdline")).ok()?;
@@ -83,7 +83,7 @@ fn nearby_directories() -> Vec<PathBuf> {
 
 /// The sockets of the nodes of the working directory; empty if it has none. It is an error if they belong to several
 /// clusters.
-pub(crate) fn sockets_of_working_directory() -> Result<Vec<String>> {
+pub(crate) fn sockets_of_nearby_nodes() -> Result<Vec<String>> {
     let directories = nearby_directories();
     let is_here = |node: &LocalNodeCandidate| {
         node.directory.as_ref().is_some_and(|home| directories.iter().any(|dir| dir == home.path()))

@@ -20,7 +20,7 @@ fn pause() -> Verb {
 fn the_next_address_is_tried_when_one_refuses() {
     let node = FakeNode::start(|request| {
         assert!(request.asked_by.contains('@'));
-        Some(FakeNode::done(request.id, "so be it"))
+        Some(FakeNode::success_reply(request.id, "so be it"))
     });
     let reply = client(&[&closed_port(), &node.address]).change(pause()).unwrap();
     assert_eq!(reply.message, "so be it");
@@ -28,7 +28,7 @@ fn the_next_address_is_tried_when_one_refuses() {
 
 #[test]
 fn a_node_that_accepts_but_does_not_answer_is_skipped() {
-    let node = FakeNode::start(|request| Some(FakeNode::done(request.id, "here")));
+    let node = FakeNode::start(|request| Some(FakeNode::success_reply(request.id, "here")));
     let (stuck, also) = (stuck_port(), stuck_port());
     let nodes = vec![stuck.1, also.1, node.address.clone()];
     let client = Client::new(nodes, PATIENCE);
@@ -51,7 +51,7 @@ fn other_nodes_are_asked_if_one_calls_the_cluster_unavailable() {
     let node = |epoch: u64, verdict: &'static str| {
         FakeNode::start(move |request| {
             let json = format!(r#"{{"epoch":{epoch},"verdict":"{verdict}"}}"#);
-            Some(AdminReply { json: json.into(), ..FakeNode::done(request.id, "") })
+            Some(AdminReply { json: json.into(), ..FakeNode::success_reply(request.id, "") })
         })
     };
     let told = |nodes: &[&FakeNode]| {
@@ -73,7 +73,7 @@ fn nobody_else_is_asked_if_a_node_calls_the_cluster_healthy() {
         FakeNode::start(move |request| {
             requests.fetch_add(1, Ordering::SeqCst);
             let json = br#"{"epoch":5,"verdict":"healthy"}"#.to_vec();
-            Some(AdminReply { json: json.into(), ..FakeNode::done(request.id, "") })
+            Some(AdminReply { json: json.into(), ..FakeNode::success_reply(request.id, "") })
         })
     });
     assert_eq!(client(&[&one.address, &two.address]).status_raw().unwrap()["epoch"], 5);
@@ -93,9 +93,12 @@ fn a_change_without_an_answer_is_unknown_and_never_sent_twice() {
 fn nodes_that_cannot_know_are_skipped() {
     let lost = FakeNode::start(|request| {
         let outcome = Outcome::Elsewhere.into();
-        Some(AdminReply { outcome, ..FakeNode::done(request.id, "it has lost its memory") })
+        Some(AdminReply {
+            outcome,
+            ..FakeNode::success_reply(request.id, "it has lost its memory")
+        })
     });
-    let other = FakeNode::start(|request| Some(FakeNode::done(request.id, "here")));
+    let other = FakeNode::start(|request| Some(FakeNode::success_reply(request.id, "here")));
     let reply = client(&[&lost.address, &other.address]).change(pause()).unwrap();
     assert_eq!(reply.message, "here");
     let failure = client(&[&lost.address]).change(pause()).unwrap_err();
@@ -107,7 +110,7 @@ fn a_question_without_an_answer_goes_to_the_next() {
     let mute = FakeNode::start(|_| None);
     let other = FakeNode::start(|request| {
         let json = br#"{"version":1,"cluster":"c","decisions":[]}"#.to_vec();
-        Some(AdminReply { json: json.into(), ..FakeNode::done(request.id, "") })
+        Some(AdminReply { json: json.into(), ..FakeNode::success_reply(request.id, "") })
     });
     let history = client(&[&mute.address, &other.address]).history(0).unwrap();
     assert_eq!(history.cluster, "c");
@@ -118,7 +121,7 @@ fn a_refusal_gives_status_1_and_no_other_node_is_asked() {
     let node = FakeNode::start(|request| {
         let message = "no such node: see `packmaster ctl status`".to_owned();
         let outcome = Outcome::Refused.into();
-        Some(AdminReply { outcome, message, ..FakeNode::done(request.id, "") })
+        Some(AdminReply { outcome, message, ..FakeNode::success_reply(request.id, "") })
     });
     let failure = client(&[&node.address]).change(pause()).unwrap_err();
     assert_eq!((failure.code(), failure.to_string().starts_with("no such node")), (1, true));
@@ -151,7 +154,7 @@ impl Read for InterruptedOnce {
 
 #[test]
 fn an_interrupted_wait_for_a_reply_continues() {
-    let (reply, mut sent) = (FakeNode::done(7, "accepted"), Vec::new());
+    let (reply, mut sent) = (FakeNode::success_reply(7, "accepted"), Vec::new());
     frame::send(&mut sent, &reply).unwrap();
     let mut stream = InterruptedOnce(false).chain(&sent[..]);
     assert_eq!(frame::receive::<AdminReply>(&mut stream).unwrap(), reply);
@@ -165,7 +168,7 @@ fn refusing(refusals: usize, code: RefusalCode) -> FakeNode {
             let refusal = packmaster_core::admin::refusal(request.id, "not now");
             AdminReply { refusal_code: code.into(), ..refusal }
         } else {
-            FakeNode::done(request.id, "accepted")
+            FakeNode::success_reply(request.id, "accepted")
         })
     })
 }

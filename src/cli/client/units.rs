@@ -74,8 +74,11 @@ pub(crate) fn installed() -> Vec<SystemdUnit> {
 impl SystemdUnit {
     /// The unit for `home`. The units of the user who owns that directory are searched too.
     pub fn find_for_directory(home: &EnrolmentDirectory) -> Option<SystemdUnit> {
-        let owner =
-            home.path().metadata().ok().and_then(|directory| Account::with_uid(directory.uid()));
+        let owner = home
+            .path()
+            .metadata()
+            .ok()
+            .and_then(|directory| Account::lookup_by_uid(directory.uid()));
         let theirs = owner
             .map(|owner| read_units_in(&owner.home.join(".config/systemd/user"), Some(owner.name)));
         let mut units = installed().into_iter().chain(theirs.into_iter().flatten());
@@ -117,7 +120,11 @@ impl SystemdUnit {
 
     /// The user whose instance of systemd has this unit, unless that is the one who runs this command.
     fn other_owner_account(&self) -> Option<Account> {
-        if self.belongs_to_other_user() { Account::with_name(self.user.as_ref()?) } else { None }
+        if self.belongs_to_other_user() {
+            Account::lookup_by_name(self.user.as_ref()?)
+        } else {
+            None
+        }
     }
 
     /// The `systemctl` command line for `verb`, as the user would have to run it.

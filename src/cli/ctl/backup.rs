@@ -25,7 +25,7 @@ use name::BackupFreshness;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{
-    Options, Replica, ReplicaError, Report, SharedSource, note_name, part_name,
+    Options, Replica, ReplicaError, Report, SharedSource, note_name, partial_file_name,
 };
 use packmaster_core::storage::view::ReadOnlyFileAdapter;
 use packmaster_core::storage::{Disk, DiskError};
@@ -45,10 +45,10 @@ use unnamed::UnnamedFile;
 
 use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
-use crate::tools::destination::{check_local, check_new_file, names_directory};
+use crate::tools::destination::{check_local_path, check_new_file_path, has_trailing_slash};
 use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::serve;
-use crate::tools::{progress_callback, split_dir_and_name};
+use crate::tools::{progress_bar_callback, split_dir_and_name};
 
 mod damage;
 mod lineage;
@@ -109,7 +109,7 @@ pub(super) fn run(
 ) -> Result<CtlOutput, Failure> {
     args.state.at.refuse_if_clocks_disagree(client)?;
     let answer = write_backup(client, args, output)?;
-    if args.state.at.moment().is_none() && !args.state.allow_stale {
+    if args.state.at.requested_moment().is_none() && !args.state.allow_stale {
         // The notice only updates the time of the last backup in the status, so a failure is ignored. Nodes of 0.2.0
         // refuse it.
         let _ = client.look(Verb::NoteBackup(NoteBackup {}));
@@ -132,11 +132,11 @@ fn write_backup(client: &Client, args: &Args, output: OutputFormat) -> Result<Ct
         }
         return Ok(CtlOutput::empty());
     }
-    check_local(dest).map_err(refused)?;
+    check_local_path(dest).map_err(refused)?;
     if dest.is_dir() {
         return back_up_to_directory(client, &transfer, dest, args.retention);
     }
-    if rotates || names_directory(dest) {
+    if rotates || has_trailing_slash(dest) {
         let dir = dest.to_string_lossy();
         let needs = if rotates { "--keep needs a directory, and " } else { "" };
         return Err(refused(format!(
@@ -144,7 +144,7 @@ fn write_backup(client: &Client, args: &Args, output: OutputFormat) -> Result<Ct
             quoted(&dir)
         )));
     }
-    check_new_file(dest).map_err(refused)?;
+    check_new_file_path(dest).map_err(refused)?;
     let (part, copied) = transfer.copy_to_new_writer(|_| PartialBackupFile::create_locked(dest))?;
     part.sync_and_rename()?;
     Ok(backup_output(&dest.to_string_lossy(), &copied))
@@ -179,7 +179,7 @@ fn back_up_to_directory(
     let (part, copied) = transfer.copy_to_new_writer(|plan: &TransferPlan| {
         let origin = plan.provenance.origin;
         if plan.provenance.confirmed {
-            cleared.extend(rotation::clear_unfinished(dir, &before, origin));
+            cleared.extend(rotation::remove_abandoned_parts(dir, &before, origin));
         }
         PartialBackupFile::create_with_dated_name(dir, origin, BackupFreshness::from_plan(plan))
     })?;
@@ -248,14 +248,14 @@ fn backup_output(file: &str, copied: &VerifiedCopy) -> CtlOutput {
     let json = json!({
         "outcome": "done", "file": file, "bytes": len, "seq": seq.0, "time": rfc3339(*time_us),
         "node": plan.provenance.node, "stale": !plan.provenance.confirmed,
-        "stale_seconds": max_staleness(copied).map(|age| age.as_secs()),
+        "stale_seconds": staleness_upper_bound(copied).map(|age| age.as_secs()),
         "removed": [], "cleared": [], "unproved": [], "incomplete": [], "discarded": [], "misdated": [],
     });
     CtlOutput { text, json, exit_code: 0 }
 }
 
 /// For how long the cluster may have made commits that the copy is missing. `None` if it is current, or if unknown.
-fn max_staleness(copied: &VerifiedCopy) -> Option<Duration> {
+fn staleness_upper_bound(copied: &VerifiedCopy) -> Option<Duration> {
     let since_us = copied.plan.newest_transaction.time_us;
     let is_known = !copied.plan.provenance.confirmed && since_us > 0;
     is_known.then(|| Duration::from_secs(wall_us().saturating_sub(since_us).div_ceil(1_000_000)))
@@ -263,7 +263,7 @@ fn max_staleness(copied: &VerifiedCopy) -> Option<Duration> {
 
 fn stale_warning(copied: &VerifiedCopy) -> Option<String> {
     let provenance = &copied.plan.provenance;
-    let age = max_staleness(copied).map_or_else(
+    let age = staleness_upper_bound(copied).map_or_else(
         || "of any age".to_owned(),
         |age| format!("up to {} old", humantime::format_duration(age)),
     );
@@ -280,7 +280,7 @@ impl CtlOutput {
     fn add_rotation_result(&mut self, rotated: &rotation::RotationResult) {
         self.add_file_list("removed", "removed", &rotated.removed_backups);
         let label = "left alone, since nothing proves them to be earlier states of this database";
-        self.add_file_list("unproved", label, &rotated.kept_as_unverified);
+        self.add_file_list("unproved", label, &rotated.kept_as_maybe_foreign);
         let label = "left alone, since they have commits that a restore has discarded";
         self.add_file_list("discarded", label, &rotated.kept_for_discarded_commits);
         let label = "left alone, since a wrong clock has dated them";
@@ -307,10 +307,10 @@ pub(super) fn copy_source_to_file(
     let refused = |error: anyhow::Error| ReplicaError::Refused(format!("{error:#}"));
     let (dir, name) = split_dir_and_name(dest).map_err(refused)?;
     let disk = Arc::new(PosixDisk::new(dir).for_copies().writing_behind());
-    let mut replica =
-        Replica::new(disk.clone(), name, options, progress_callback()).hashed_by(HashBehind::start);
+    let mut replica = Replica::new(disk.clone(), name, options, progress_bar_callback())
+        .hashed_by(HashBehind::start);
     let round = replica.round(source);
-    let part = part_name(name);
+    let part = partial_file_name(name);
     let left = match round {
         Ok(_) => vec![note_name(name)],
         Err(_) => vec![note_name(&part), part],

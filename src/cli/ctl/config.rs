@@ -133,7 +133,7 @@ mod tests {
                     data_reply(request.id, &show("c", &ControlState::default(), 1))
                 }
                 Ask::ConfigSet(set) => {
-                    FakeNode::done(request.id, &format!("{} is {:?}", set.name, set.value))
+                    FakeNode::success_reply(request.id, &format!("{} is {:?}", set.name, set.value))
                 }
                 _ => panic!("not asked for by config"),
             })

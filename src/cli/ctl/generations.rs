@@ -15,7 +15,7 @@ Example: packmaster ctl generations";
 
 pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
     let listing: GenerationListing = client.read(Verb::Generations(admin::Generations {}))?;
-    let text = render::generations(&listing).trim_end().to_owned();
+    let text = render::render_generations(&listing).trim_end().to_owned();
     let json = serde_json::to_value(&listing).expect("generations are always representable");
     Ok(CtlOutput { text, json, exit_code: 0 })
 }

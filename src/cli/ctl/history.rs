@@ -14,7 +14,7 @@ use packmaster_server::node::admin::restore::plan::ListedCommit;
 use serde_json::json;
 
 use super::CtlOutput;
-use super::restore::plan::first_preview;
+use super::restore::plan::preview_from_any_voter;
 use crate::client::{Client, Failure};
 use crate::tools::moments::{PastTime, parse_date_or_time_ago};
 use crate::tools::try_print_line;
@@ -59,13 +59,13 @@ pub(super) fn run(
         let older =
             history.decisions.iter().take_while(|decision| time_of(decision) < Some(since)).count();
         if older == 0 {
-            warn_if_decisions_dropped(&history, 0);
+            warn_if_history_trimmed(&history, 0);
         }
         history.decisions.drain(..older);
     }
     if args.follow {
         // An error means that standard output is closed.
-        let _ = print_new_decisions(client, history.decisions, newest, output);
+        let _ = follow_decisions(client, history.decisions, newest, output);
         return Ok(CtlOutput::empty());
     }
     let text = match args.explain {
@@ -80,12 +80,19 @@ pub(super) fn run(
 }
 
 fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
-    let commits =
-        first_preview(client, State::CommitsSinceWallUs(since_us))?.given_up.unwrap_or_default();
+    let commits = preview_from_any_voter(client, State::CommitsSinceWallUs(since_us))?
+        .discarded_commits
+        .unwrap_or_default();
     let left_out = commits.count - commits.listed.len() as u64;
     let mut text = format!("{:>10}  {:24}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
     let mut rows = Vec::new();
-    for ListedCommit { at, objects, classes, is_given_up } in commits.listed {
+    for ListedCommit {
+        seq_and_time: at,
+        object_count: objects,
+        classes,
+        is_already_discarded: is_given_up,
+    } in commits.listed
+    {
         let time = rfc3339(at.time_us).unwrap_or_default();
         rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes,
             "given_up": is_given_up}));
@@ -104,7 +111,7 @@ fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
 }
 
 /// Prints `new`, and then all decisions after `last_number`.
-fn print_new_decisions(
+fn follow_decisions(
     client: &Client,
     mut new: Vec<Decision>,
     mut last_number: u64,
@@ -132,7 +139,7 @@ fn print_new_decisions(
         let was_lost = std::mem::replace(&mut is_lost, answer.is_err());
         match answer {
             Ok(history) => {
-                warn_if_decisions_dropped(&history, last_number);
+                warn_if_history_trimmed(&history, last_number);
                 new = history.decisions;
                 new.retain(|decision| decision.number > last_number);
             }
@@ -142,7 +149,7 @@ fn print_new_decisions(
     }
 }
 
-fn warn_if_decisions_dropped(history: &History, last_number: u64) {
+fn warn_if_history_trimmed(history: &History, last_number: u64) {
     let next = last_number + 1;
     if let Some(oldest) = history.decisions.first().filter(|oldest| oldest.number > next) {
         errln!("decisions {next} to {} are no longer kept", oldest.number - 1);

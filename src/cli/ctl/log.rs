@@ -29,7 +29,7 @@ pub struct Args {
     #[arg(value_name = "NODE")]
     target: Option<String>,
     /// Show only this component of the program
-    #[arg(long, value_parser = PossibleValuesParser::new(rooms::names()))]
+    #[arg(long, value_parser = PossibleValuesParser::new(rooms::component_names()))]
     room: Option<String>,
     /// Make the nodes log at this level (never less than configured), and hide less important lines
     #[arg(long, value_parser = rooms::LEVELS)]
@@ -89,7 +89,7 @@ pub(super) fn run(
     for (source, result) in sources.iter().zip(results) {
         match result {
             Ok(excerpt) => {
-                notes.extend(describe_raised_levels(&source.node_name, &excerpt.raised));
+                notes.extend(describe_log_overrides(&source.node_name, &excerpt.raised));
                 lines.extend(excerpt.lines);
             }
             Err(failure) if !answered.contains(&true) => return Err(failure),
@@ -181,7 +181,7 @@ impl NodeLogReader {
     }
 }
 
-fn describe_raised_levels(node: &str, rooms: &[rooms::RaisedLevel]) -> Vec<String> {
+fn describe_log_overrides(node: &str, rooms: &[rooms::RaisedLevel]) -> Vec<String> {
     let alike = rooms.chunk_by(|a, b| (&a.level, a.seconds_left) == (&b.level, b.seconds_left));
     let notes = alike.map(|rooms| {
         let left = humantime::format_duration(Duration::from_secs(rooms[0].seconds_left));

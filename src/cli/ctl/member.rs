@@ -208,7 +208,7 @@ pub(super) fn run(
             let role = role.map(cli_value_name).unwrap_or_default();
             let add = admin::AddMember { node, peer, dry_run, role, reason };
             let reply = request(client, Request::AddMember(add), common.wait)?;
-            wait_if_wanted(client, common, reply, "is a member and in sync", has_settled)
+            wait_if_wanted(client, common, reply, "is a member and in sync", is_in_sync_in_role)
         }
         Verb::Set(args) => change_member(client, args),
         Verb::Remove(args) => remove_member(client, args, certificate),
@@ -216,7 +216,7 @@ pub(super) fn run(
     }
 }
 
-fn has_settled(row: Option<&NodeStatus>) -> bool {
+fn is_in_sync_in_role(row: Option<&NodeStatus>) -> bool {
     row.is_some_and(NodeStatus::has_its_role)
 }
 
@@ -286,9 +286,9 @@ fn replace_member_disk(
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
     let mut answer =
-        wait_if_wanted(client, common, reply, "is in sync on its new disk", has_settled)?;
+        wait_if_wanted(client, common, reply, "is in sync on its new disk", is_in_sync_in_role)?;
     if !dry_run {
-        let outcome = revocation::revoke_old_disk(client, &common.node, &before, certificate);
+        let outcome = revocation::revoke_old_disk_cert(client, &common.node, &before, certificate);
         add_revocation_outcome(&mut answer, outcome);
     }
     Ok(answer)
@@ -351,7 +351,7 @@ fn wait_if_wanted(
             }
             let is_silent = row.is_some_and(|row| !row.answering && !row.is(NodeRole::Leaving));
             if is_silent && disk_checked.elapsed() >= SHOW_EVERY {
-                fail_if_disk_is_unknown(client, node)?;
+                fail_if_disk_not_admitted(client, node)?;
                 disk_checked = Instant::now();
             }
             last_reply_time = Instant::now();
@@ -372,7 +372,7 @@ fn wait_if_wanted(
 }
 
 /// Fails if the node runs on another disk than the cluster knows, since it then never gets in sync by itself.
-fn fail_if_disk_is_unknown(client: &Client, node: &str) -> Result<(), Failure> {
+fn fail_if_disk_not_admitted(client: &Client, node: &str) -> Result<(), Failure> {
     let dry_run =
         admin::ReplaceDisk { node: node.into(), dry_run: true, force: true, reason: String::new() };
     if client.change(Request::ReplaceDisk(dry_run)).is_err() {

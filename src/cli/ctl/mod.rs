@@ -42,7 +42,7 @@ use packmaster_proto::admin::AdminReply;
 pub use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
 use packmaster_server::system::print_error_and_fail;
-pub use pause::member_as_argument;
+pub use pause::rewrite_pause_node_flag;
 use serde_json::json;
 
 use self::options::Options;

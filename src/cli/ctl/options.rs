@@ -60,7 +60,7 @@ impl Options {
         if !given.is_empty() {
             return Ok(given);
         }
-        let near = nearest::sockets_of_working_directory()?;
+        let near = nearest::sockets_of_nearby_nodes()?;
         if !near.is_empty() {
             return Ok(near);
         }

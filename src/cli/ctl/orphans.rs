@@ -21,7 +21,7 @@ use serde_json::json;
 use super::CtlOutput;
 use super::backup::copy_source_to_file;
 use crate::client::{Client, Failure, refused};
-use crate::tools::destination::check_new_file;
+use crate::tools::destination::check_new_file_path;
 use crate::tools::replicate::remote::{READ_REQUEST_BYTES, RemoteSource};
 use crate::tools::shelf::past::class_name;
 
@@ -114,8 +114,8 @@ impl OrphanFileOnNode {
 
     fn transactions(&self, client: &Client, cut: &OrphanFileHeader) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
-        while cut.header_bytes + (bytes.len() as u64) < self.length_bytes {
-            let offset = cut.header_bytes + bytes.len() as u64;
+        while cut.header_len + (bytes.len() as u64) < self.length_bytes {
+            let offset = cut.header_len + bytes.len() as u64;
             bytes.extend(self.fetch_bytes(client, offset, READ_REQUEST_BYTES)?);
         }
         Ok(bytes)
@@ -135,9 +135,9 @@ impl OrphanFileOnNode {
             Some(cut) => format!(
                 "seq {} to {} of generation {}, cut off for {}",
                 cut.after.0 + 1,
-                cut.last_cut_seq,
+                cut.last_orphaned_seq,
                 cut.generation,
-                cut.cut_for_master
+                cut.new_master_name
             ),
             None if kept.starts_with("rot-") => {
                 "damaged blocks as they were before the repair".to_owned()
@@ -241,7 +241,7 @@ fn show_orphan_transactions(client: &Client, name: &str) -> Result<CtlOutput, Fa
 
 fn export_state_before_cut(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure> {
     // The nodes are tried one after the other, and a bad destination must not look like the fault of each.
-    check_new_file(dest).map_err(refused)?;
+    check_new_file_path(dest).map_err(refused)?;
     let (orphan, cut) = find(client, name)?;
     let tail = orphan.transactions(client, &cut)?;
     let mut troubles = Vec::new();
@@ -254,7 +254,7 @@ fn export_state_before_cut(client: &Client, name: &str, dest: &Path) -> Result<C
         match taken {
             Ok(report) => {
                 let file = quoted(&dest.display().to_string());
-                let seq = cut.last_cut_seq;
+                let seq = cut.last_orphaned_seq;
                 let text = format!(
                     "{file}: the database as {} had it at seq {seq}, {} bytes. To compare it with the present one:\n\
                      next: packmaster ctl backup today.durus\n\
@@ -338,9 +338,9 @@ mod tests {
         let head = b"packmaster orphan 1\ngeneration 2\nbase_hash 00\nafter epoch 3 seq 12 offset 4567 chain ab\n\
             to epoch 4 seq 14 offset 5000 chain cd\ncut_for epoch 5 of node 2\ncut_at_wall_us 1700000000000000\n\n\0\0";
         let cut = OrphanFileHeader::parse(head).expect("a header");
-        assert_eq!((cut.generation, cut.after, cut.last_cut_seq), (2, (12, 4567), 14));
+        assert_eq!((cut.generation, cut.after, cut.last_orphaned_seq), (2, (12, 4567), 14));
         assert_eq!(
-            (cut.header_bytes as usize, cut.cut_for_master.as_str()),
+            (cut.header_len as usize, cut.new_master_name.as_str()),
             (head.len() - 2, "epoch 5 of node 2")
         );
         assert!(OrphanFileHeader::parse(b"packmaster orphan 1\ngeneration 2\n\n").is_none());

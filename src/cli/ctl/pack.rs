@@ -68,8 +68,8 @@ struct PackProgressWatcher {
     initial_status: Status,
     /// Number of the newest decision seen so far. A status with a lower number is out of date.
     newest_decision_number: u64,
-    last_report_time: Instant,
-    last_printed_text: String,
+    pack_last_seen_at: Instant,
+    last_printed_state: String,
     /// The time at which the last progress line was printed. Used only if there is no terminal.
     last_line_time: Instant,
     progress_bar: ProgressBar,
@@ -81,8 +81,8 @@ impl PackProgressWatcher {
         PackProgressWatcher {
             newest_decision_number: initial_status.decisions,
             initial_status,
-            last_report_time: now,
-            last_printed_text: String::new(),
+            pack_last_seen_at: now,
+            last_printed_state: String::new(),
             last_line_time: now,
             progress_bar: ProgressBar::new_spinner().with_style(bar_style("{msg}")),
         }
@@ -96,7 +96,7 @@ impl PackProgressWatcher {
             {
                 return Ok(answer);
             }
-            if self.last_report_time.elapsed() > client.timeout().max(Duration::from_secs(1)) {
+            if self.pack_last_seen_at.elapsed() > client.timeout().max(Duration::from_secs(1)) {
                 return Err(unknown_outcome("No node has reported on the pack for too long."));
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -151,7 +151,7 @@ impl PackProgressWatcher {
             bytes(old),
             bytes(new)
         );
-        let how = newest_pack_durations(client);
+        let how = fetch_step_durations_text(client);
         text.extend(how.as_ref().map(|how| format!("; {how}")));
         let waited = waited_ms.map(milliseconds);
         text.extend(waited.map(|waited| format!("; clients waited {waited} for the switch")));
@@ -185,38 +185,38 @@ impl PackProgressWatcher {
     /// intervals.
     fn print_progress(&mut self, pack: &PackStatus) {
         // The pack is alive as long as a status shows it.
-        self.last_report_time = Instant::now();
+        self.pack_last_seen_at = Instant::now();
         if !self.progress_bar.is_hidden() {
             let line = render::pack_line(pack);
-            let nodes = render::pack_nodes(pack);
+            let nodes = render::pack_progress_table(pack);
             self.progress_bar.set_message(format!("{line}{nodes}"));
             return;
         }
         let phases: Vec<&str> = pack.nodes.iter().map(|node| node.phase.as_str()).collect();
         let last_text = format!("{} {}", pack.phase, phases.join(" "));
-        if self.last_printed_text != last_text || self.last_line_time.elapsed() >= LINE_EVERY {
-            self.last_printed_text = last_text;
+        if self.last_printed_state != last_text || self.last_line_time.elapsed() >= LINE_EVERY {
+            self.last_printed_state = last_text;
             self.last_line_time = Instant::now();
             errln!("{}: {}", pack.phase, render::pack_nodes_line(pack));
         }
     }
 
     fn print_message(&mut self, text: &str) {
-        self.last_report_time = Instant::now();
-        if self.last_printed_text == text {
+        self.pack_last_seen_at = Instant::now();
+        if self.last_printed_state == text {
             return;
         }
-        self.last_printed_text = text.to_owned();
+        self.last_printed_state = text.to_owned();
         if self.progress_bar.is_hidden() {
             errln!("{text}");
         } else {
-            self.progress_bar.set_message(self.last_printed_text.clone());
+            self.progress_bar.set_message(self.last_printed_state.clone());
         }
     }
 }
 
 /// The summary of the newest pack, such as "mark 1.2 s, build 8.0 s, ...".
-fn newest_pack_durations(client: &Client) -> Option<String> {
+fn fetch_step_durations_text(client: &Client) -> Option<String> {
     let history = client.history(0).ok()?;
     let newest =
         history.decisions.iter().rfind(|decision| decision.kind() == DecisionKind::Generation)?;
@@ -295,7 +295,9 @@ mod tests {
                     status_reply(request.id, view)
                 }
                 Verb::History(ask) => history_reply(request.id, "c", &view.state, ask.number),
-                Verb::Pack(_) => FakeNode::done(request.id, "pack to generation 2 started"),
+                Verb::Pack(_) => {
+                    FakeNode::success_reply(request.id, "pack to generation 2 started")
+                }
                 _ => panic!("not asked for by pack"),
             })
         });

@@ -47,7 +47,7 @@ pub(super) fn resume_elections(client: &Client, args: ResumeArgs) -> Result<CtlO
 
 /// Turns `ctl pause --node n2` into `ctl pause n2`. Everywhere else `--node` has the addresses to ask. If clap parsed
 /// the name as that option, it would replace the addresses, and the request could go to another cluster.
-pub fn member_as_argument(mut words: Vec<OsString>) -> Vec<OsString> {
+pub fn rewrite_pause_node_flag(mut words: Vec<OsString>) -> Vec<OsString> {
     let is_name =
         |word: &str| !word.is_empty() && !word.starts_with('-') && !word.contains([':', '/', ',']);
     let is_ctl = words.get(1).is_some_and(|word| word == "ctl");
@@ -79,7 +79,7 @@ mod tests {
             ("p ctl --node db1 pause", "p ctl --node db1 pause"),
             ("p ctl verify --node n2", "p ctl verify --node n2"),
         ] {
-            assert_eq!(member_as_argument(words(typed)), words(meant));
+            assert_eq!(rewrite_pause_node_flag(words(typed)), words(meant));
         }
     }
 }

@@ -4,7 +4,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_slave, is_sound};
+use packmaster_core::admin::readiness::{
+    Judgement, check_is_slave, check_own_health, is_master, is_ready,
+};
 use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
 use packmaster_server::telemetry::http::{ASK_AGAIN, NoStatus};
 
@@ -36,7 +38,7 @@ enum ProbeKind {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     // Otherwise another node would answer for a dead one.
-    if !client.has_one_node() {
+    if !client.has_one_address() {
         return Err(refused(
             "probe asks one node: name exactly one with --node HOST:PORT. The default is the node on this host, once \
              it has opened its socket",
@@ -47,10 +49,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         Ok(judgement_output(&status, question(&status)))
     };
     let answer = match args.question {
-        ProbeKind::Health => judge(is_sound),
+        ProbeKind::Health => judge(check_own_health),
         ProbeKind::Ready => probe_with_balancer_timeouts(client, is_ready),
         ProbeKind::Master => probe_with_balancer_timeouts(client, is_master),
-        ProbeKind::Slave => judge(|status| is_slave(status, None)),
+        ProbeKind::Slave => judge(|status| check_is_slave(status, None)),
     };
     match answer {
         // The HTTP pages of a starting node answer 503.
@@ -61,7 +63,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
 }
 
-/// Answers `question` with the same time limits as `http::for_balancers`.
+/// Answers `question` with the same time limits as `http::judge_with_retries`.
 fn probe_with_balancer_timeouts(
     client: &Client,
     question: fn(&Status) -> Judgement,

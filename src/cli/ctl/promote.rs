@@ -39,7 +39,7 @@ pub struct Args {
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
-    if let Some(verb) = args.when.request(&args.node, args.dry_run, &args.reason) {
+    if let Some(verb) = args.when.to_request(&args.node, args.dry_run, &args.reason) {
         return client.change(verb).map(success_output);
     }
     let started = Instant::now();
@@ -70,7 +70,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         if let Some(answer) = output_if_promote_ended(client, args, &before, &now)? {
             return Ok(answer);
         }
-        let Some(promote) = find_own_promote(args, &before, &now) else { continue };
+        let Some(promote) = find_requested_promote(args, &before, &now) else { continue };
         last_progress = Instant::now();
         if !has_printed_notice {
             has_printed_notice = true;
@@ -88,7 +88,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
 }
 
 /// This promote, as the Raft leader reports it.
-fn find_own_promote<'a>(
+fn find_requested_promote<'a>(
     args: &Args,
     before: &Status,
     now: &'a Status,
@@ -107,7 +107,7 @@ fn output_if_promote_ended(
     let target = &args.node;
     let new_master = if now.epoch > before.epoch { now.master.as_deref() } else { None };
     let Some(master) = new_master else {
-        let promote = find_own_promote(args, before, now);
+        let promote = find_requested_promote(args, before, now);
         let Some(PromoteStatus { called_off: Some(why), .. }) = promote else { return Ok(None) };
         return Err(Failure::Refused(format!(
             "the promote was cancelled: {why}. The master continues, and nothing is lost. See the progress of \
@@ -188,7 +188,7 @@ mod tests {
                 Verb::Promote(ask) if ask.node == "n9" => refusal(request.id, "no such node: n9"),
                 Verb::Promote(ask) => {
                     asked = (!ask.dry_run).then_some(0);
-                    FakeNode::done(request.id, "on its way")
+                    FakeNode::success_reply(request.id, "on its way")
                 }
                 Verb::Status(_) => {
                     asked = asked.map(|count| count + 1);
@@ -239,7 +239,7 @@ mod tests {
             Some(match request.verb.unwrap() {
                 Verb::Promote(_) => {
                     asked = Some(0);
-                    FakeNode::done(request.id, "on its way")
+                    FakeNode::success_reply(request.id, "on its way")
                 }
                 Verb::Status(_) => {
                     asked = asked.map(|count| count + 1);
@@ -292,7 +292,7 @@ mod tests {
         let node = FakeNode::start(|request| {
             Some(match request.verb.unwrap() {
                 Verb::Status(_) => status_reply(request.id, &view(1, 7)),
-                _ => FakeNode::done(request.id, "on its way"),
+                _ => FakeNode::success_reply(request.id, "on its way"),
             })
         });
         let client = Client::new(vec![node.address.clone()], Duration::from_millis(300));

@@ -13,7 +13,7 @@ use packmaster_server::disk::private;
 
 use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
-use crate::tools::destination::check_file;
+use crate::tools::destination::check_file_path;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -68,7 +68,7 @@ pub(super) fn fetch_recording(node: &Client) -> Result<Vec<u8>, Failure> {
     loop {
         let reply = node.look(Verb::Record(Record { recording, offset: file.len() as u64 }))?;
         if reply.data.is_empty() {
-            return Ok(packmaster_core::recorder::file(&[file.into()]));
+            return Ok(packmaster_core::recorder::assemble_file(&[file.into()]));
         }
         file.extend_from_slice(&reply.data);
         recording = recording_id(reply);
@@ -77,7 +77,7 @@ pub(super) fn fetch_recording(node: &Client) -> Result<Vec<u8>, Failure> {
 
 /// Creates a new file with the same restricted permissions as a copy of the database.
 pub(super) fn create_private_file(path: &Path) -> Result<File, Failure> {
-    check_file(path).map_err(refused)?;
+    check_file_path(path).map_err(refused)?;
     private::create_file(path).map_err(|error| {
         refused(format!("cannot create {}: {error}. Name another file with --to", path.display()))
     })

@@ -72,14 +72,14 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
     if !found.unreachable_members.is_empty() {
         text += &format!("\nno answer from {}", found.unreachable_members.join(", "));
     }
-    for SilentNode { name, status_error: why, .. } in &found.silent_nodes {
+    for SilentNode { name, status_error: why, .. } in &found.running_without_status {
         text += &format!("\n{name} is running, but cannot be asked: {why}");
     }
     let mut loss = serde_json::Value::Null;
     let mut next = None;
     let best = remains.member_with_newest_data();
     let tip = best.and_then(|best| best.tip).unwrap_or_default();
-    text += &describe_orphans_after(remains, tip.seq);
+    text += &describe_orphans_past_seq(remains, tip.seq);
     match best {
         _ if remains.running_node_with_master().is_some() => {
             text += "\nThe cluster has a master: no rescue is needed.";
@@ -87,7 +87,7 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
         _ if remains.can_continue_old_cluster() => {
             text += "\nThese nodes are a majority: the cluster continues when they are running. No rescue is needed.";
         }
-        None if remains.with_newest_data().is_some() => {
+        None if remains.newest_data_survivor().is_some() => {
             text += "\nOnly a node that was removed from the cluster has data. ";
             text += REMOVED_NODE_ADVICE;
         }
@@ -105,7 +105,7 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
                 text += "\nMake sure that the missing nodes are gone: a node of version 0.2.0 also refuses connections \
                     while it verifies its file at the start.";
             }
-            let command = apply_command_line(remains, best, &lost);
+            let command = rescue_apply_command(remains, best, &lost);
             if let SurvivorRunState::Running { .. } = best.run_state {
                 text += &format!("\nStop {} first, and run this command on its host.", best.name);
             }
@@ -123,7 +123,7 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
 }
 
 /// A line for each orphan file with transactions after `seq`.
-fn describe_orphans_after(remains: &Survivors, seq: Seq) -> String {
+fn describe_orphans_past_seq(remains: &Survivors, seq: Seq) -> String {
     let mut text = String::new();
     for Survivor { name, orphan_files, .. } in &remains.survivors {
         for (file, to) in orphan_files.iter().filter(|(_, to)| *to > seq) {
@@ -134,7 +134,7 @@ fn describe_orphans_after(remains: &Survivors, seq: Seq) -> String {
     text
 }
 
-fn apply_command_line(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String {
+fn rescue_apply_command(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String {
     let dir = match &chosen.run_state {
         SurvivorRunState::Stopped(_) => chosen.location.clone(),
         SurvivorRunState::Running { data_dir, .. } => {
@@ -142,11 +142,11 @@ fn apply_command_line(remains: &Survivors, chosen: &Survivor, loss: &MissingData
         }
     };
     // Running nodes are found automatically, so the command need not list them.
-    let stopped = remains.survivors.iter().filter(|survivor| survivor.stopped_files().is_some());
+    let stopped = remains.survivors.iter().filter(|survivor| survivor.files_if_stopped().is_some());
     let others =
         stopped.map(|survivor| &survivor.location).filter(|place| **place != chosen.location);
     let places: Vec<String> = [&dir].into_iter().chain(others).map(|place| quoted(place)).collect();
-    let figure = loss.figure_to_accept();
+    let figure = loss.accept_loss_text();
     format!("packmaster ctl rescue apply {} --accept-loss {figure}", places.join(" "))
 }
 
@@ -181,7 +181,7 @@ fn survivor_json(survivor: &Survivor) -> serde_json::Value {
     let orphan = |(name, to): &(String, Seq)| json!({"name": name, "to_seq": to.0});
     let orphans: Vec<_> = survivor.orphan_files.iter().map(orphan).collect();
     json!({
-        "name": survivor.name, "place": survivor.location, "running": survivor.stopped_files().is_none(),
+        "name": survivor.name, "place": survivor.location, "running": survivor.files_if_stopped().is_none(),
         "generation": survivor.generation.0, "epoch": survivor.tip.map(|tip| tip.epoch.0),
         "seq": survivor.tip.map(|tip| tip.seq.0), "time": survivor.tip_time,
         "verified_bytes": survivor.tip.map(|tip| tip.offset), "troubles": survivor.problems, "orphans": orphans
@@ -195,7 +195,7 @@ fn write_rescue_decision(
 ) -> Result<CtlOutput, Failure> {
     let chosen = &remains.survivors[0];
     let place = &chosen.location;
-    let Some(files) = chosen.stopped_files() else {
+    let Some(files) = chosen.files_if_stopped() else {
         return Err(refused(format!(
             "{place} is a running node: stop it, and give its data directory, on its own host"
         )));
@@ -216,13 +216,13 @@ fn write_rescue_decision(
         return Err(refused(format!("{place} has no usable data file: {problems}")));
     };
     let loss = remains.loss_if_chosen(chosen, shelf.tip())?;
-    let accepted_loss = loss.figure_to_accept();
+    let accepted_loss = loss.accept_loss_text();
     if accepted != Some(&accepted_loss) {
         return Err(Failure::Refused(format!(
             "if a new cluster is created from {}, {}\nTo accept that, run: {}",
             chosen.name,
             loss.describe(),
-            apply_command_line(remains, chosen, &loss)
+            rescue_apply_command(remains, chosen, &loss)
         )));
     }
     let new_cluster_id = identity::new_uuid().map_err(refused)?;

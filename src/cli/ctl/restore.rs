@@ -26,7 +26,7 @@ use crate::client::{Client, Failure, refused};
 use crate::tools::archive::{FolderUpToPiece, RestorePoint, SecretKeyFileArg};
 use crate::tools::from_archive::restore_archive_to_file;
 use crate::tools::shelf::past::PointInTime;
-use crate::tools::{error_text, own_command_with_flag};
+use crate::tools::{command_line_with_flag, error_text};
 
 const PROGRESS_PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -37,9 +37,9 @@ const PROGRESS_PRINT_INTERVAL: Duration = Duration::from_secs(5);
         restore --release",
     after_help = "\
 Shows what would change, and asks for confirmation. All later commits are discarded, including those made while it \
-runs. Clients stay connected, and their next transaction sees the restored state. Members and settings do not change. \
-The previous state is kept for a day, so the restore can be undone. Ctrl-C cancels a restore that has not taken \
-effect yet. This needs the role admin.
+runs. The next transaction of each client sees the restored state; some restores disconnect the clients for that. \
+Members and settings do not change. The previous state is kept for a day, so the restore can be undone. Ctrl-C \
+cancels a restore that has not taken effect yet. This needs the role admin.
 
 Examples:
   packmaster ctl restore --at-time 1h --dry-run
@@ -81,8 +81,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let dry_run = Restore { source: Some(Default::default()), dry_run: true, release: false };
     client.look(Verb::Restore(dry_run))?;
     args.at.refuse_if_clocks_disagree(client)?;
-    let in_cluster = |state| PreparedRestore::from_cluster_state(client, state);
-    let mut planned = match (&args.from, args.at.moment()) {
+    let in_cluster = |state| PreparedRestore::from_cluster_history(client, state);
+    let mut planned = match (&args.from, args.at.requested_moment()) {
         (Some(from), _) => plan_from_file_or_archive(client, from, args, &interrupt)?,
         (None, Some(Moment::Seq(seq))) => in_cluster(State::AtSeq(seq.0))?,
         (None, Some(Moment::Time(time_us))) => in_cluster(State::AtWallUs(time_us))?,
@@ -93,7 +93,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut json = planned.preview_json();
     json["dry_run"] = args.dry_run.into();
     if planned.has_no_effect() {
-        let state = planned.state_description();
+        let state = planned.target_description();
         let text = format!("nothing to restore: the present state is the same as {state}");
         json["generation"] = status.generation.map(|current| current.number).into();
         json["message"] = text.clone().into();
@@ -127,7 +127,7 @@ fn plan_from_file_or_archive(
     interrupt: &InterruptGuard,
 ) -> Result<PreparedRestore, Failure> {
     let place = from.strip_prefix("archive:").unwrap_or(from);
-    let moment = args.at.moment();
+    let moment = args.at.requested_moment();
     if place == from && !place.contains("://") && !Path::new(place).is_dir() {
         return PreparedRestore::from_file(client, Path::new(from), moment, from, None, interrupt);
     }
@@ -146,7 +146,7 @@ fn prompt_for_confirmation() -> Result<(), Failure> {
         return Err(refused(format!(
             "nothing was restored, since there is no terminal to confirm on. To restore without confirmation:\nnext: \
              {}",
-            own_command_with_flag("--yes")
+            command_line_with_flag("--yes")
         )));
     }
     errln!("Restore this state? Type yes:");

@@ -142,9 +142,9 @@ fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOu
             )));
         }
     }
-    let finding = salvage::examine(&disk, usize::MAX).map_err(refused)?;
-    let mut listing = SalvageLossPreview::from_report(name, &finding.report);
-    if finding.report.damage.is_empty() {
+    let finding = salvage::examine_damage(&disk, usize::MAX).map_err(refused)?;
+    let mut listing = SalvageLossPreview::from_report(name, &finding.damage_report);
+    if finding.damage_report.damage.is_empty() {
         return Ok(listing.not_needed_output("No salvage is needed: start the node."));
     }
     if !others.is_empty() {
@@ -156,7 +156,7 @@ fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOu
         return Ok(answer);
     }
     let decision = build_salvage_decision(client, (node.0, name), &listing.figure, vec![&finding])?;
-    salvage::decide(&PosixDisk::new(dir), &decision).map_err(refused)?;
+    salvage::store_decision(&PosixDisk::new(dir), &decision).map_err(refused)?;
     let mut text = format!(
         "{}\nStart {name}: it salvages its file, and keeps the damaged one in orphans/.",
         listing.text
@@ -177,9 +177,9 @@ fn build_salvage_decision(
         |of: fn(&SalvageReport) -> u64| findings.iter().copied().map(of).max().unwrap_or(0);
     let rescue = Rescue {
         id: identity::new_uuid().map_err(refused)?.to_vec().into(),
-        epoch: first_epoch_after_rescue(Epoch(greatest(|finding| finding.epoch))).0,
+        epoch: first_epoch_after_rescue(Epoch(greatest(|finding| finding.highest_epoch))).0,
         oid_limit: greatest(|finding| finding.oid_limit) + SKIPPED_OIDS,
-        last_node: greatest(|finding| finding.last_node) + SKIPPED_MEMBER_IDS,
+        last_node: greatest(|finding| finding.highest_node_id) + SKIPPED_MEMBER_IDS,
         why: format!("the damaged file of {name} is salvaged; accepted loss of objects: {figure}"),
         asked_by: client.asked_by().to_owned(),
         ..Rescue::default()
@@ -191,17 +191,18 @@ impl MembersByReachability {
     /// Chooses the master, which has every acknowledged commit; or else the most advanced node that loses least.
     fn choose_salvage_source(&self) -> Result<&ReachableMember, Failure> {
         // After an interrupted salvage, a master that the others have left still reports itself as master.
-        let mut members = self.with_data();
+        let mut members = self.reachable_data_members();
         let is_resumed =
             members.any(|member| member.damage_report().is_aside && !member.knows_cluster());
         let rank = |member: &&ReachableMember| {
             let report = member.damage_report();
-            let lost = (report.affected, report.may_be_affected, !report.damage.is_empty());
+            let lost =
+                (report.affected_count, report.maybe_affected_count, !report.damage.is_empty());
             let end = (report.epoch, report.seq);
             (member.is_master && !is_resumed, end, member.knows_cluster(), std::cmp::Reverse(lost))
         };
         let nobody = || refused("no node with data answers: start one, or give its data directory");
-        self.with_data().max_by_key(rank).ok_or_else(nobody)
+        self.reachable_data_members().max_by_key(rank).ok_or_else(nobody)
     }
 
     /// Whether each damaged place of `chosen` is undamaged in the file of another node.
@@ -211,11 +212,11 @@ impl MembersByReachability {
             let overlaps = |other: &Damage| other.from < place.to && place.from < other.to;
             !theirs.is_aside
                 && theirs.generation == ours.generation
-                && theirs.bytes >= place.to
+                && theirs.file_bytes >= place.to
                 && !theirs.damage.iter().any(overlaps)
         };
         let is_intact_elsewhere =
-            |place| self.with_data().any(|other| has(other.damage_report(), place));
+            |place| self.reachable_data_members().any(|other| has(other.damage_report(), place));
         ours.damage.iter().all(is_intact_elsewhere)
     }
 }
@@ -227,7 +228,7 @@ impl SalvageLossPreview {
         SalvageLossPreview {
             text: report.to_text(&format!("The file of {name}")),
             json,
-            figure: report.accept_loss.clone(),
+            figure: report.loss_to_confirm.clone(),
             is_lossless: !report.has_loss(),
         }
     }

@@ -21,7 +21,7 @@ pub struct PromoteScheduleArgs {
 
 impl PromoteScheduleArgs {
     /// The request that schedules or cancels a promote. `None` if the promote is to begin now.
-    pub(super) fn request(&self, node: &str, dry_run: bool, reason: &str) -> Option<Verb> {
+    pub(super) fn to_request(&self, node: &str, dry_run: bool, reason: &str) -> Option<Verb> {
         let request = SchedulePromote {
             node: node.into(),
             at_wall_us: self.at.unwrap_or(0),

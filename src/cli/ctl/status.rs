@@ -73,7 +73,7 @@ pub(super) fn run(
     }
     let (status, json) = fetch_status(client)?;
     if args.check {
-        let (exit_code, text) = render::check(&status);
+        let (exit_code, text) = render::exit_code_and_line(&status);
         return Ok(CtlOutput { text, json, exit_code });
     }
     if output == OutputFormat::Json {
@@ -86,7 +86,7 @@ pub(super) fn run(
 }
 
 fn status_text(status: &Status, all: bool) -> String {
-    if all { render::status(status) } else { render::short_status(status) }
+    if all { render::render_full_status(status) } else { render::short_status(status) }
 }
 
 pub(super) fn fetch_status(client: &Client) -> Result<(Status, serde_json::Value), Failure> {

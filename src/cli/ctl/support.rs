@@ -84,7 +84,7 @@ fn collect_node_files(node: &Client, with_data: bool) -> Vec<Part> {
     ];
     if let Ok(recording) = &recording {
         let mut trace = Vec::new();
-        let replayed = replay::trace(recording.clone(), false, &mut trace);
+        let replayed = replay::replay_and_write_trace(recording.clone(), false, &mut trace);
         parts.push(("trace.txt", replayed.map(|_| trace).map_err(refused)));
     }
     if with_data || recording.is_err() {

@@ -76,7 +76,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let objects = sum_object_counts(&tops);
     let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects,
         "missing": missing});
-    Ok(CtlOutput { text: text(&tops, &objects, args.rows.into()), json, exit_code: 0 })
+    Ok(CtlOutput { text: render_report(&tops, &objects, args.rows.into()), json, exit_code: 0 })
 }
 
 /// The objects' counts summed over all nodes, with the most conflicts first.
@@ -93,7 +93,7 @@ fn sum_object_counts(tops: &[NodeActivityReport]) -> Vec<TopObject> {
     all
 }
 
-fn text(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize) -> String {
+fn render_report(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize) -> String {
     let mut total = ActivityCounts::default();
     tops.iter().for_each(|top| total += top.total);
     let ActivityCounts { commits, conflicts, loads } = total;

@@ -107,7 +107,7 @@ fn detect_concurrent_changes(
             undo.obstacle_by_oid.insert(*oid, format!("oid {oid}, {why}"));
         }
     }
-    for (oid, from) in &undo.referred {
+    for (oid, from) in &undo.referrer_by_oid {
         if session.load(oid.0)? == LoadResponse::Missing {
             undo.obstacle_by_oid.insert(*oid, search::removed_by_pack_message(*oid, *from));
         }

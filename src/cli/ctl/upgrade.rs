@@ -32,12 +32,14 @@ Example: ./packmaster-new ctl upgrade check")]
 #[derive(Debug, Serialize)]
 struct UpgradeCheckReport {
     /// The version of this program.
-    program: String,
+    #[serde(rename = "program")]
+    target_version: String,
     /// Whether the first node of `order` may be restarted with this program now.
     may_proceed: bool,
     obstacles: Vec<String>,
     /// The nodes that run another version, in the best order.
-    order: Vec<String>,
+    #[serde(rename = "order")]
+    nodes_to_upgrade: Vec<String>,
     nodes: Vec<NodeVersionRow>,
 }
 
@@ -96,10 +98,10 @@ fn check_upgrade(status: &Status, program: &str) -> UpgradeCheckReport {
         version: Some(printable(&node.version)).filter(|version| !version.is_empty()),
     };
     UpgradeCheckReport {
-        program: program.to_owned(),
+        target_version: program.to_owned(),
         may_proceed: obstacles.is_empty(),
         obstacles,
-        order: others.iter().map(|node| node.name.clone()).collect(),
+        nodes_to_upgrade: others.iter().map(|node| node.name.clone()).collect(),
         nodes: status.nodes.iter().map(node).collect(),
     }
 }
@@ -162,8 +164,8 @@ fn health_obstacle(status: &Status) -> Option<String> {
 }
 
 fn render(check: &UpgradeCheckReport, status: &Status) -> String {
-    let program = &check.program;
-    let mut text = match &check.order[..] {
+    let program = &check.target_version;
+    let mut text = match &check.nodes_to_upgrade[..] {
         [] if check.may_proceed => format!("All nodes run {program}.\n"),
         [] => format!("All nodes last reported {program}, but the cluster needs attention.\n"),
         _ if !check.may_proceed => format!("Do not install {program} now.\n"),
@@ -177,11 +179,11 @@ fn render(check: &UpgradeCheckReport, status: &Status) -> String {
         text += &format!("\n{name:width$}  {role:8} {}", version.as_deref().unwrap_or("unknown"));
     }
     if check.may_proceed
-        && let Some(first) = check.order.first()
+        && let Some(first) = check.nodes_to_upgrade.first()
     {
         text += &format!(
             "\n\nOrder: {}. Install {program} on the host of {first}, restart that node, and run this check again.",
-            check.order.join(", ")
+            check.nodes_to_upgrade.join(", ")
         );
         if status.survives_failures == 0 {
             text += "\nThis cluster survives no failure, so commits wait while a voter restarts.";
@@ -230,11 +232,11 @@ mod tests {
             "{first:?}"
         );
         let all = check_upgrade(&running(["0.2.0"; 3]), "0.3.0");
-        assert!(all.may_proceed && all.order == ["n3", "n2", "n1"], "{all:?}");
+        assert!(all.may_proceed && all.nodes_to_upgrade == ["n3", "n2", "n1"], "{all:?}");
         let back = check_upgrade(&running(["0.3.1", "0.2.0", "0.2.0"]), "0.2.0");
-        assert!(back.may_proceed && back.order == ["n1"], "{back:?}");
+        assert!(back.may_proceed && back.nodes_to_upgrade == ["n1"], "{back:?}");
         let none = check_upgrade(&running(["0.2.0"; 3]), "0.2.0");
-        assert!(none.may_proceed && none.order.is_empty(), "{none:?}");
+        assert!(none.may_proceed && none.nodes_to_upgrade.is_empty(), "{none:?}");
         let crashed = Status { verdict: Verdict::Degraded, ..running(["0.2.0"; 3]) };
         assert!(!check_upgrade(&crashed, "0.2.0").may_proceed, "the last node has not come back");
     }
@@ -250,7 +252,7 @@ mod tests {
                 _ => {}
             }
             let json = serde_json::to_vec(&status).unwrap().into();
-            Some(AdminReply { json, ..FakeNode::done(request.id, "") })
+            Some(AdminReply { json, ..FakeNode::success_reply(request.id, "") })
         });
         let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));
         let answer = run(&client, &Verb::Check).unwrap();

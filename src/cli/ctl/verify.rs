@@ -218,7 +218,7 @@ mod tests {
         let node = FakeNode::start(move |request| match request.verb.unwrap() {
             Verb::Verify(_) => {
                 asked = true;
-                Some(FakeNode::done(request.id, "reads and proves"))
+                Some(FakeNode::success_reply(request.id, "reads and proves"))
             }
             Verb::Status(_) => {
                 statuses += u64::from(asked);

@@ -46,7 +46,7 @@ struct ScreenState {
     last_request_error: Option<String>,
     decisions: Vec<Decision>,
     /// For each second, the newest first: the greatest latency of a node in microseconds; None without commits.
-    latency_samples_us: VecDeque<Option<u64>>,
+    peak_us_per_second: VecDeque<Option<u64>>,
     lower_pane: WatchLowerPane,
     scroll: u16,
 }
@@ -105,8 +105,8 @@ fn run_screen_loop(mut terminal: DefaultTerminal, news: &Receiver<WatchEvent>) -
     loop {
         while sampled.elapsed() >= Duration::from_secs(1) {
             sampled += Duration::from_secs(1);
-            state.latency_samples_us.push_front(None);
-            state.latency_samples_us.truncate(LATENCY_SAMPLES_MAX);
+            state.peak_us_per_second.push_front(None);
+            state.peak_us_per_second.truncate(LATENCY_SAMPLES_MAX);
         }
         for news in news.try_iter() {
             match news {
@@ -134,7 +134,7 @@ impl ScreenState {
     fn on_status(&mut self, status: Status) {
         let slowest =
             status.nodes.iter().filter_map(recent_latency_ms).map(|ms| (ms * 1000.0) as u64).max();
-        if let Some(newest) = self.latency_samples_us.front_mut() {
+        if let Some(newest) = self.peak_us_per_second.front_mut() {
             *newest = slowest.max(*newest);
         }
         self.status = Some(status);

@@ -68,13 +68,18 @@ enum WhatIfScenario {
 /// The result of the simulation. The JSON output has these fields.
 #[derive(Serialize)]
 struct Forecast {
-    simulation: bool,
-    master: Option<String>,
+    #[serde(rename = "simulation")]
+    is_simulation: bool,
+    #[serde(rename = "master")]
+    final_master: Option<String>,
     summary: String,
-    survives_failures: u32,
+    #[serde(rename = "survives_failures")]
+    tolerable_failures: u32,
     decisions: Vec<String>,
-    clients: Vec<client::ClientObservations>,
-    at_risk: Vec<String>,
+    #[serde(rename = "clients")]
+    client_observations: Vec<client::ClientObservations>,
+    #[serde(rename = "at_risk")]
+    risk_messages: Vec<String>,
     assumed: Vec<String>,
 }
 
@@ -199,8 +204,8 @@ fn simulate_scenario(
     let history: History =
         serde_json::from_slice(&world.request(at, Verb::History(admin::History::default()))?.json)?;
     let new = history.decisions.iter().filter(|decision| decision.number > before.decisions);
-    let master = after.master.clone().filter(|name| world.is_running(world.node_index(name)));
-    let lost = master.as_ref().map(|name| world.count_lost_commits(world.node_index(name)));
+    let final_master = after.master.clone().filter(|name| world.is_running(world.node_index(name)));
+    let lost = final_master.as_ref().map(|name| world.count_lost_commits(world.node_index(name)));
     let durability = &live.durability;
     at_risk.push(match lost.transpose()? {
         None => "without a master, no commit is discarded".into(),
@@ -211,19 +216,19 @@ fn simulate_scenario(
             "{lost} acknowledged commits of the simulated clients are lost; durability is {durability}"
         ),
     });
-    let clients = world.client_observations();
-    if clients.iter().all(|client| client.still_waiting || client.disconnected) {
+    let client_observations = world.client_observations();
+    if client_observations.iter().all(|client| client.still_waiting || client.disconnected) {
         let risk = "no commit is accepted until nodes return or an administrator acts";
         at_risk.insert(0, risk.into());
     }
     Ok(Forecast {
-        simulation: true,
-        master,
+        is_simulation: true,
+        final_master,
         summary: after.summary,
-        survives_failures: after.survives_failures,
+        tolerable_failures: after.survives_failures,
         decisions: new.map(|decision| decision_line(decision, began_us)).collect(),
-        clients,
-        at_risk,
+        client_observations,
+        risk_messages: at_risk,
         assumed: Vec::new(),
     })
 }
@@ -241,12 +246,12 @@ fn decision_line(decision: &Decision, began_us: u64) -> String {
 }
 
 fn render_forecast(forecast: &Forecast, live: &Status) -> String {
-    let master = match &forecast.master {
+    let master = match &forecast.final_master {
         None => "none".into(),
-        Some(name) if forecast.master == live.master => format!("{name} stays"),
+        Some(name) if forecast.final_master == live.master => format!("{name} stays"),
         Some(name) => format!("{name} is elected"),
     };
-    let clients = forecast.clients.iter().map(|client| {
+    let clients = forecast.client_observations.iter().map(|client| {
         let node = &client.node;
         if client.disconnected {
             format!("at {node}: disconnected")
@@ -260,7 +265,7 @@ fn render_forecast(forecast: &Forecast, live: &Status) -> String {
     let rows = [
         ("master", vec![master]),
         ("clients", clients.collect()),
-        ("at risk", forecast.at_risk.clone()),
+        ("at risk", forecast.risk_messages.clone()),
         ("decisions", forecast.decisions.clone()),
         ("status", sentences.map(|sentence| sentence.trim_end().to_owned()).collect()),
         ("assumed", forecast.assumed.clone()),

@@ -17,7 +17,7 @@ use packmaster_server::errln;
 use serde_json::json;
 
 use crate::tools::replicate::ReplicateOutputFormat;
-use crate::tools::{error_text, print, progress_callback};
+use crate::tools::{error_text, print, progress_bar_callback};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -77,7 +77,7 @@ fn read_inventory(
 ) -> Result<RestorableInventory, String> {
     let keys = identity.keys().map_err(|error| error_text(&error))?;
     let store = open(place, false, keys).map_err(|error| error.to_string())?;
-    let inventory = inspect_archive(&store, reads_all, &mut progress_callback());
+    let inventory = inspect_archive(&store, reads_all, &mut progress_bar_callback());
     inventory.map_err(|error| format!("{place}: {error}"))
 }
 
@@ -165,7 +165,7 @@ fn inventory_as_json(inventory: &RestorableInventory, reads_all: bool) -> serde_
         json!({
             "encrypted": range.recipients != FolderRecipients::To(Vec::new()), "recipients": recipients,
             "folder": range.folder, "timeline": range.timeline, "cluster": range.cluster,
-            "origin": range.cluster_origin,
+            "origin": range.cluster_id,
             "first_seq": first.map(|first| first.seq), "first_time": time(first),
             "last_seq": last.map(|last| last.seq), "last_time": time(last),
             "current_at": range.up_to_date_at_us.map(words::format_time),

@@ -126,7 +126,7 @@ fn run_benchmark(args: &Args) -> Result<()> {
     let mut clients = Vec::new();
     for (_, address) in (0..args.clients).zip(args.address.iter().cycle()) {
         let mut client = connect(address)?;
-        client.sync()?;
+        client.sync_invalidations()?;
         clients.push(client.into_nonblocking_socket()?);
     }
     let (done, seconds) = run_timed_clients(args, clients, &oids)?;
@@ -248,7 +248,7 @@ fn run_client_thread(
     let count = |outcome: RequestResult, took: Duration| {
         let us = u64::try_from(took.as_micros()).unwrap_or(RECORDED_LATENCY_US_MAX);
         total.object_count += outcome.object_count;
-        total.record_bytes += outcome.bytes;
+        total.record_bytes += outcome.record_bytes;
         total.conflict_count += u64::from(outcome.is_conflict);
         total.latency_us.record(us.clamp(1, RECORDED_LATENCY_US_MAX)).map_err(std::io::Error::other)
     };

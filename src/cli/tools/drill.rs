@@ -79,7 +79,7 @@ pub fn run(args: Args) -> ExitCode {
 
 fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
     let python = Python::find_with_durus(&args.python)?;
-    let pre_upgrade_binary_path = args.from.as_deref().map(validate_old_binary).transpose()?;
+    let pre_upgrade_binary_path = args.from.as_deref().map(checked_old_binary_path).transpose()?;
     let in_s3 = args.archive.as_deref().map(ArchiveLocations::in_s3).transpose()?;
     site::ensure_ports_are_free(args.port_base)?;
     let stop = StopSignalCount::install_signal_handlers()?;
@@ -96,13 +96,13 @@ fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
         site: DrillDeployment::new(home.path(), args.port_base, &stop)?,
         archive_locations: in_s3.unwrap_or_else(|| ArchiveLocations::in_directory(home.path())),
         scale: if args.short { SHORT_DRILL_SCALE } else { LONG_DRILL_SCALE },
-        this_program: std::env::current_exe().context("cannot find the path of this program")?,
+        own_binary_path: std::env::current_exe().context("cannot find the path of this program")?,
         pre_upgrade_binary_path,
     };
     errln!("Running the drill on its own cluster in {}. Ctrl-C ends it.\n", home.path().display());
     let mut report = run_all_steps(drill, args.short, durus_version);
     if report.verdict == DrillVerdict::Failed || args.data.is_some() {
-        report.directory = Some(home.keep_after_exit().display().to_string());
+        report.kept_directory = Some(home.keep_after_exit().display().to_string());
     }
     errln!("");
     print(&match args.output {
@@ -116,7 +116,7 @@ fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
     Ok(report.verdict)
 }
 
-fn validate_old_binary(given: &Path) -> Result<PathBuf> {
+fn checked_old_binary_path(given: &Path) -> Result<PathBuf> {
     let unusable = || {
         format!("--from needs the path of a packmaster binary, but {} is not one", given.display())
     };
@@ -127,8 +127,8 @@ fn validate_old_binary(given: &Path) -> Result<PathBuf> {
 }
 
 /// Runs the steps until one fails. All processes have exited when this returns.
-fn run_all_steps(mut drill: Drill, short: bool, durus_version: String) -> Report {
-    let began = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+fn run_all_steps(mut drill: Drill, is_short_drill: bool, durus_version: String) -> Report {
+    let started_at = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let clock = Instant::now();
     let mut steps = Vec::new();
     let mut verdict = DrillVerdict::Passed;
@@ -142,25 +142,25 @@ fn run_all_steps(mut drill: Drill, short: bool, durus_version: String) -> Report
             break;
         }
     }
-    let total = drill.clients.statistics_since(0);
+    let client_totals = drill.clients.statistics_since(0);
     Report {
         verdict,
-        summary: report::summarize_verdict(verdict, &steps, &total),
-        version: env!("CARGO_PKG_VERSION"),
+        summary: report::summarize_verdict(verdict, &steps, &client_totals),
+        packmaster_version: env!("CARGO_PKG_VERSION"),
         durus_version,
-        short,
-        began,
+        is_short_drill,
+        started_at,
         seconds: clock.elapsed().as_secs_f64(),
-        total,
-        not_run: STEPS[steps.len()..].iter().map(|step| step.name).collect(),
+        client_totals,
+        steps_not_run: STEPS[steps.len()..].iter().map(|step| step.name).collect(),
         steps,
-        directory: None,
-        archive: drill.archive_locations.used_s3_prefix(),
+        kept_directory: None,
+        archive_s3_prefix: drill.archive_locations.used_s3_prefix(),
     }
 }
 
 fn run_and_check_step(drill: &mut Drill, step: &Step) -> (StepReport, DrillVerdict) {
-    let from = drill.clients.checked_until;
+    let from = drill.clients.checked_until_ns;
     let began = Instant::now();
     let mut what_happened = None;
     let mut result = drill.spread_clients_over_nodes().and_then(|()| {
@@ -174,7 +174,7 @@ fn run_and_check_step(drill: &mut Drill, step: &Step) -> (StepReport, DrillVerdi
     let tally = drill.clients.statistics_since(from);
     let result = result.and_then(|()| {
         let may_break = matches!(step.allowed_impact, Connections | Commits);
-        let errors = &tally.errors;
+        let errors = &tally.disconnects_by_error;
         ensure!(may_break || errors.is_empty(), "clients have lost connections: {errors:?}");
         Ok(())
     });

@@ -13,7 +13,7 @@ use packmaster_server::errln;
 use packmaster_server::system::lock;
 
 use super::archive::{self, Reader, RestoreError, RestorePoint, SecretKeyFileArg};
-use super::{own_command_replacing, progress_callback, split_dir_and_name};
+use super::{own_command_replacing, progress_bar_callback, split_dir_and_name};
 
 /// Writes the state to `file`, and returns what the archive says about its cluster. `command` prefixes the messages.
 pub(crate) fn restore_archive_to_file(
@@ -30,18 +30,20 @@ pub(crate) fn restore_archive_to_file(
     let disk = Arc::new(PosixDisk::new(directory).for_copies().writing_behind());
     let options = Options { until, ..Options::default() };
     let mut replica =
-        Replica::new(disk, name, options, progress_callback()).hashed_by(HashBehind::start);
+        Replica::new(disk, name, options, progress_bar_callback()).hashed_by(HashBehind::start);
     match archive::restore(&reader, &mut replica, &mut |why| errln!("packmaster {command}: {why}"))
     {
         Ok(_) => drop(replica),
         Err(RestoreError::Other(error)) => return Err(anyhow!("{error}")),
-        Err(RestoreError::Lacks { whole: None, .. }) => bail!(
+        Err(RestoreError::Lacks { fallback_state: None, .. }) => bail!(
             "nothing was restored. To see what can be restored:\nnext: packmaster archive list {}",
             quoted(archive)
         ),
-        Err(RestoreError::Lacks { whole: Some(whole), .. }) => {
-            let again =
-                own_command_replacing(&["--at-seq", "--at-time", "--up-to"], &whole.options());
+        Err(RestoreError::Lacks { fallback_state: Some(whole), .. }) => {
+            let again = own_command_replacing(
+                &["--at-seq", "--at-time", "--up-to"],
+                &whole.restore_options_text(),
+            );
             bail!(
                 "nothing was restored. The newest complete state before that is {whole}. To restore it:\nnext: {again}"
             )
@@ -49,7 +51,7 @@ pub(crate) fn restore_archive_to_file(
     }
     // Nobody keeps this file up to date.
     let _ = std::fs::remove_file(directory.join(note_name(name)));
-    if let Some(remark) = lock(&reader).warning_about_state() {
+    if let Some(remark) = lock(&reader).stale_state_warning() {
         errln!("packmaster {command}: {remark}");
     }
     Ok(lock(&reader).chosen_folder_summary())

@@ -27,7 +27,7 @@ pub struct ManArgs {
     dir: PathBuf,
 }
 
-pub fn completions(args: CompletionsArgs, mut command: Command) -> ExitCode {
+pub fn print_completions(args: CompletionsArgs, mut command: Command) -> ExitCode {
     // The generator would panic at a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "packmaster", &mut script);
@@ -40,7 +40,7 @@ pub fn completions(args: CompletionsArgs, mut command: Command) -> ExitCode {
     }
 }
 
-pub fn man(ManArgs { dir }: ManArgs, command: Command) -> ExitCode {
+pub fn write_man_pages(ManArgs { dir }: ManArgs, command: Command) -> ExitCode {
     let write_pages = |()| clap_mangen::generate_to(with_example_paragraphs(command), &dir);
     let Err(error) = fs::create_dir_all(&dir).and_then(write_pages) else {
         return ExitCode::SUCCESS;
@@ -62,9 +62,9 @@ fn with_example_paragraphs(command: Command) -> Command {
 const WIDTH: usize = 80;
 
 /// Formats the help of a command and of all its subcommands to fit a terminal.
-pub fn fitted(command: clap::Command) -> clap::Command {
+pub fn with_wrapped_help(command: clap::Command) -> clap::Command {
     let after_help = command.get_after_help().map(|text| reflow_help_text(&text.to_string()));
-    let command = command.max_term_width(WIDTH).mut_subcommands(fitted);
+    let command = command.max_term_width(WIDTH).mut_subcommands(with_wrapped_help);
     match after_help {
         Some(text) => command.after_help(text),
         None => command,
@@ -75,7 +75,7 @@ pub fn fitted(command: clap::Command) -> clap::Command {
 #[doc(hidden)]
 pub fn fitted_in_groups(program: Command, groups: &[Group], ctl_groups: &[Group]) -> Command {
     let program = program.mut_subcommand("ctl", |ctl| with_grouped_help(ctl, ctl_groups, WIDTH));
-    fitted(with_grouped_help(program, groups, WIDTH))
+    with_wrapped_help(with_grouped_help(program, groups, WIDTH))
 }
 
 /// Joins the lines of a sentence, which clap then breaks. Examples are broken here, so that they can still be pasted.

@@ -75,7 +75,7 @@ fn exit_code_of(command: &str, result: Result<()>) -> ExitCode {
 }
 
 /// The command line of this process with `flag` added, so that a suggested command keeps the user's other flags.
-pub(crate) fn own_command_with_flag(flag: &str) -> String {
+pub(crate) fn command_line_with_flag(flag: &str) -> String {
     own_command_replacing(&[], flag)
 }
 
@@ -111,7 +111,7 @@ pub(crate) fn bar_style(template: &'static str) -> ProgressStyle {
 }
 
 /// A progress bar in the form of a callback that takes the bytes done and the total.
-pub(crate) fn progress_callback() -> Box<dyn FnMut(u64, u64) + Send> {
+pub(crate) fn progress_bar_callback() -> Box<dyn FnMut(u64, u64) + Send> {
     let bar = progress_bar();
     Box::new(move |done, whole| {
         bar.set_length(whole);

@@ -1,7 +1,7 @@
 //! Parses points in time on the command line. Each parser prints to standard error how it has understood its text.
 
 use anyhow::{Result, bail};
-use packmaster_core::admin::render::seconds;
+use packmaster_core::admin::render::format_ms_whole;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::parse::{TimeDirection, point_in_time_us};
 use packmaster_server::errln;
@@ -42,7 +42,7 @@ impl PastTime {
         let corrected_us = self.time_us.saturating_add(cluster_us).saturating_sub(own_us);
         errln!(
             "this host's clock differs from the cluster's by {}; by the cluster's clock, that time is {}",
-            seconds(own_us.abs_diff(cluster_us) / 1000),
+            format_ms_whole(own_us.abs_diff(cluster_us) / 1000),
             format_rfc3339(corrected_us)
         );
         corrected_us
@@ -54,11 +54,11 @@ pub(crate) fn parse_date_or_time_ago(text: &str) -> Result<PastTime> {
     let now = wall_us();
     let time = point_in_time_us(text, now, TimeDirection::Past)?;
     let is_relative = point_in_time_us(text, now + 1, TimeDirection::Past)? != time;
-    Ok(PastTime { time_us: print_interpreted_time(text, time, now), is_relative })
+    Ok(PastTime { time_us: print_and_return_time(text, time, now), is_relative })
 }
 
 /// Parses the time of an earlier state. Rejects a future time, whose state is not known yet.
-pub(crate) fn parse_past_time(text: &str) -> Result<PastTime> {
+pub(crate) fn parse_time_refusing_future(text: &str) -> Result<PastTime> {
     let now = wall_us();
     let time = point_in_time_us(text, now, TimeDirection::Past)?;
     if time > now {
@@ -72,11 +72,11 @@ pub(crate) fn parse_past_time(text: &str) -> Result<PastTime> {
 pub(crate) fn parse_future_time_us(text: &str) -> Result<u64> {
     let now = wall_us();
     let time = point_in_time_us(text, now, TimeDirection::Future)?;
-    Ok(print_interpreted_time(text, time, now).max(1))
+    Ok(print_and_return_time(text, time, now).max(1))
 }
 
-fn print_interpreted_time(text: &str, time: u64, now: u64) -> u64 {
-    let distance = seconds(now.abs_diff(time) / 1000);
+fn print_and_return_time(text: &str, time: u64, now: u64) -> u64 {
+    let distance = format_ms_whole(now.abs_diff(time) / 1000);
     let side = if time > now { "from now" } else { "ago" };
     errln!("{text:?} means {}, which is {distance} {side}", format_rfc3339(time));
     time
@@ -104,7 +104,7 @@ mod tests {
                 let time = ClusterTime { wall_us: cluster_us, ..ClusterTime::default() };
                 Some(AdminReply {
                     data: time.encode_to_vec().into(),
-                    ..FakeNode::done(request.id, "")
+                    ..FakeNode::success_reply(request.id, "")
                 })
             });
             let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
@@ -117,10 +117,12 @@ mod tests {
 
     #[test]
     fn an_earlier_state_cannot_be_in_the_future() {
-        assert!(parse_past_time("0s").unwrap().is_relative);
-        assert!(!parse_past_time("2020-01-01").unwrap().is_relative);
+        assert!(parse_time_refusing_future("0s").unwrap().is_relative);
+        assert!(!parse_time_refusing_future("2020-01-01").unwrap().is_relative);
         for text in ["2999-01-01", "in 1h"] {
-            assert!(parse_past_time(text).unwrap_err().to_string().contains("in the future"));
+            assert!(
+                parse_time_refusing_future(text).unwrap_err().to_string().contains("in the future")
+            );
         }
     }
 }

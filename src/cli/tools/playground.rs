@@ -201,7 +201,7 @@ impl Supervisor<'_> {
                 self.status_line.show_stopping();
                 return ended;
             }
-            self.report_slow_start();
+            self.report_if_start_is_slow();
             std::thread::sleep(PROCESS_CHECK_INTERVAL);
         }
         self.status_line.show_stopping();
@@ -240,12 +240,12 @@ impl Supervisor<'_> {
     fn restart_if_dead(&mut self, node: &mut Node) -> Result<()> {
         if let Some(how) = node.poll_new_exit()? {
             let name = &node.plan.name;
-            if !self.has_started_serving && !node.removed {
+            if !self.has_started_serving && !node.is_removed_from_cluster {
                 let log = node.plan.log_path.display();
                 let last = node.log_tail();
                 bail!("{name} died during the start ({how}). The end of its log {log}:\n{last}");
             }
-            if node.removed {
+            if node.is_removed_from_cluster {
                 let event = format!("{name} was removed from the cluster, and has exited");
                 self.status_line.print_event(&event);
                 return Ok(());
@@ -262,7 +262,7 @@ impl Supervisor<'_> {
         let is_awaited = self.chaos_messages.is_some() && self.stop_signals.is_stop_requested();
         let after = if is_awaited { Some(Duration::ZERO) } else { self.args.restart_after.0 };
         let is_due = after.is_some_and(|after| node.time_since_exit() >= Some(after));
-        if is_due && !node.removed && !node.is_data_directory_locked() {
+        if is_due && !node.is_removed_from_cluster && !node.is_data_directory_locked() {
             let is_news = !node.killed_on_purpose;
             node.restart()?;
             if is_news {
@@ -302,7 +302,7 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    fn report_slow_start(&mut self) {
+    fn report_if_start_is_slow(&mut self) {
         let is_due = self.last_waiting_message_time.elapsed() > WAITING_MESSAGE_INTERVAL;
         if !self.has_started_serving && is_due {
             self.last_waiting_message_time = Instant::now();
@@ -317,7 +317,7 @@ impl Supervisor<'_> {
 struct StatusLine {
     bar: ProgressBar,
     /// Identifies the last line that was written outside a terminal.
-    last_printed_key: String,
+    last_change_key: String,
 }
 
 impl StatusLine {
@@ -326,11 +326,11 @@ impl StatusLine {
         let target =
             if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target(None, target).with_style(bar_style("{wide_msg}"));
-        StatusLine { bar, last_printed_key: String::new() }
+        StatusLine { bar, last_change_key: String::new() }
     }
 
     fn show_status(&mut self, status: &Status) {
-        let line = packmaster_core::admin::render::line(status);
+        let line = packmaster_core::admin::render::one_line_status(status);
         self.update_line(&line, &words::status_change_key(status));
     }
 
@@ -339,8 +339,8 @@ impl StatusLine {
         if !self.bar.is_hidden() {
             self.bar.set_message(line.to_owned());
             self.bar.tick();
-        } else if self.last_printed_key != gist {
-            self.last_printed_key = gist.to_owned();
+        } else if self.last_change_key != gist {
+            self.last_change_key = gist.to_owned();
             errln!("{line}");
         }
     }

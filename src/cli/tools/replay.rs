@@ -34,7 +34,7 @@ pub fn run(args: &Args) -> ExitCode {
     let path = &args.recording;
     let file = std::fs::read(path).with_context(|| format!("read {}", path.display()));
     let output = || EscapingWriter(io::BufWriter::new(io::stdout()));
-    match file.and_then(|file| trace(file, args.all, &mut output())) {
+    match file.and_then(|file| replay_and_write_trace(file, args.all, &mut output())) {
         Ok(Outcome::Same | Outcome::Survived) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => print_error_and_fail("packmaster replay", format!("{error:#}")),
@@ -42,7 +42,11 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 /// Writes the trace of a recording. It is no error if the reader has gone (`| head`).
-pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Outcome> {
+pub fn replay_and_write_trace(
+    file: Vec<u8>,
+    all: bool,
+    to: &mut dyn Write,
+) -> anyhow::Result<Outcome> {
     let recording = Recording::parse(file.into())?;
     let mut line = |text: String| _ = writeln!(to, "{}", printable(&text));
     let head = &recording.head;

@@ -26,10 +26,10 @@ use serde_json::json;
 use crate::tools::archive::{
     self, ArchiveEncryptionKeys, FolderUpToPiece, Reader, RestorePoint, SecretKeyFileArg,
 };
-use crate::tools::destination::check_file;
+use crate::tools::destination::check_file_path;
 use crate::tools::shelf::past::PointInTime;
 use crate::tools::{
-    error_text, own_command_with_flag, print, progress_callback, split_dir_and_name,
+    command_line_with_flag, error_text, print, progress_bar_callback, split_dir_and_name,
 };
 
 mod archiving;
@@ -175,7 +175,7 @@ pub fn run(mut args: Args) -> ExitCode {
     let unchanged = format!(
         "{} was not changed. To copy the source anyway, and keep the current replica beside the new one:\nnext: {}",
         args.dest.display(),
-        own_command_with_flag("--rebase")
+        command_line_with_flag("--rebase")
     );
     let ended = match build_replica_and_archiver(&args) {
         Ok((replica, archiver)) if args.follow => follow::run(args, replica, archiver),
@@ -205,7 +205,7 @@ fn parse_archive_interval(text: &str) -> anyhow::Result<Duration> {
 }
 
 fn validate_arguments(args: &Args) -> anyhow::Result<()> {
-    check_file(&args.dest)?;
+    check_file_path(&args.dest)?;
     if args.dest.is_symlink() {
         bail!(
             "{} is a link to a file that does not exist: mount the disk that it points to, or name the target file \
@@ -218,7 +218,7 @@ fn validate_arguments(args: &Args) -> anyhow::Result<()> {
         let dir = dir.display();
         bail!("{dir} is the data directory of a node: choose another directory for the replica");
     }
-    if args.at.moment().is_some() && (args.follow || args.dest.exists()) {
+    if args.at.requested_moment().is_some() && (args.follow || args.dest.exists()) {
         bail!(
             "--at-time and --at-seq need a new replica and no --follow: give the name of a file that does not exist"
         );
@@ -240,7 +240,7 @@ fn validate_arguments(args: &Args) -> anyhow::Result<()> {
     if args.allow_stale && !is_from_cluster {
         bail!("--allow-stale needs a cluster as the source: -s node:HOST:PORT");
     }
-    if args.archive.is_some() && (args.at.moment().is_some() || args.up_to.is_some()) {
+    if args.archive.is_some() && (args.at.requested_moment().is_some() || args.up_to.is_some()) {
         bail!(
             "an archive holds the current database: leave out --archive when you copy an earlier state"
         );
@@ -256,9 +256,9 @@ fn validate_arguments(args: &Args) -> anyhow::Result<()> {
 fn build_replica_and_archiver(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
     validate_arguments(args)?;
     let (dir, name) = split_dir_and_name(&args.dest)?;
-    let progress = if args.follow { Box::new(|_, _| {}) } else { progress_callback() };
+    let progress = if args.follow { Box::new(|_, _| {}) } else { progress_bar_callback() };
     let Args { rebase, verify_all, .. } = *args;
-    let options = Options { rebase, verify_all, until: args.at.moment() };
+    let options = Options { rebase, verify_all, until: args.at.requested_moment() };
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let dest = args.dest.clone();
     let replica = Replica::new(Arc::new(disk), name, options, progress)
@@ -299,7 +299,7 @@ fn source_archive_location(args: &Args) -> Option<&str> {
 fn open_archive_reader(args: &Args, place: &str) -> Result<Arc<Mutex<Reader>>, SourceError> {
     let has_older = args.follow || args.dest.exists();
     let restore_point =
-        RestorePoint { moment: args.at.moment(), up_to: args.up_to.clone(), has_older };
+        RestorePoint { moment: args.at.requested_moment(), up_to: args.up_to.clone(), has_older };
     let keys = args.identity.keys().map_err(|error| SourceError::Refused(error_text(&error)))?;
     Ok(Reader::new(archive::open(place, false, keys)?, place, restore_point))
 }

@@ -30,7 +30,7 @@ use crate::client::units::SystemdUnit;
 /// Returns the exit status of a command that changes system services, for which the advice should be to run as root.
 fn exit_code_advising_root(command: &str, result: Result<()>) -> ExitCode {
     let code = exit_code_of(command, result);
-    packmaster_server::sudo::prefer_root();
+    packmaster_server::sudo::suggest_root_in_hint();
     code
 }
 
@@ -49,7 +49,7 @@ fn directories_to_be_created(home: &EnrolmentDirectory) -> Vec<PathBuf> {
 }
 
 /// Removes the directories that a failed command has created, if they have nothing but the lock file.
-fn remove_unused(created: &[PathBuf]) {
+fn remove_unused_new_dirs(created: &[PathBuf]) {
     let Some(data) = created.first() else { return };
     let mut entries = std::fs::read_dir(data).into_iter().flatten().flatten();
     if !entries.all(|entry| entry.file_name() == "lock") {
@@ -72,9 +72,9 @@ fn check_addresses(home: &EnrolmentDirectory, raw: &RawConfig, as_service: bool)
 
 /// Creates the directory, and locks it against nodes and other commands. `exec` releases the lock.
 fn create_and_lock_directory(home: &EnrolmentDirectory) -> Result<DirLock> {
-    packmaster_server::node::datadir::prepare::make_private(home.path()).with_context(|| {
-        format!("cannot create {}: name another directory with --data", home.path().display())
-    })?;
+    packmaster_server::node::datadir::prepare::create_private_dir(home.path()).with_context(
+        || format!("cannot create {}: name another directory with --data", home.path().display()),
+    )?;
     Ok(PosixDisk::new(home.path()).private().lock()?)
 }
 
@@ -97,7 +97,7 @@ fn claim_to_start(home: &EnrolmentDirectory, as_service: bool) -> Result<Option<
 /// Refuses a start that would harm this directory's service, or a directory unfit for a service. Changes nothing.
 fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Result<()> {
     let Some(unit) = SystemdUnit::find_for_directory(home) else {
-        return if as_service { service::check_directory_fits_service(home) } else { Ok(()) };
+        return if as_service { service::refuse_mixed_or_copied_dir(home) } else { Ok(()) };
     };
     if let Some(problem) = unit.missing_directory_message() {
         anyhow::bail!("{problem}");
@@ -117,12 +117,12 @@ fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Resul
 }
 
 fn refuse_if_node_was_removed(home: &EnrolmentDirectory) -> Result<()> {
-    refuse_if_left(home)?;
+    refuse_after_leave(home)?;
     let Some(notice) = home.removal_notice() else { return Ok(()) };
     anyhow::bail!("{notice}\nTo move it away: {}", imported::move_away_command(home))
 }
 
-fn refuse_if_left(home: &EnrolmentDirectory) -> Result<()> {
+fn refuse_after_leave(home: &EnrolmentDirectory) -> Result<()> {
     home.check_access()?;
     anyhow::ensure!(
         !home.left().exists(),

@@ -36,7 +36,7 @@ pub(crate) mod verify;
 mod versions;
 
 pub use packmaster_server::config::OutputFormat;
-pub use verify::{FileDiagnosis, SuggestedRemedy, examine};
+pub use verify::{FileDiagnosis, SuggestedRemedy, verify_named_file};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -121,11 +121,11 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Log(args) => log::list_transactions(&args).map(|()| 0),
         Verb::Repair(args) => repair::repair_damaged_file(&args).map(|()| 0),
         Verb::Salvage(args) => salvage::salvage_damaged_file(&args).map(|()| 0),
-        Verb::Adopt { file, cut_torn } => adopt::adopt(&file, cut_torn).map(|()| 0),
+        Verb::Adopt { file, cut_torn } => adopt::add_hash_chain(&file, cut_torn).map(|()| 0),
         Verb::Pack { file } => pack::pack_file_offline(&file).map(|()| 0),
         Verb::Show(args) => versions::print_object_state(&args).map(|()| 0),
         Verb::History(args) => versions::print_object_history(&args).map(|()| 0),
-        Verb::Blame(args) => versions::print_line_origins(&args).map(|()| 0),
+        Verb::Blame(args) => versions::print_blame(&args).map(|()| 0),
         Verb::Diff(args) => diff::print_object_differences(&args).map(|()| 0),
         Verb::Export(args) => export::export(&args).map(|()| 0),
         Verb::Import(args) => import::import(&args).map(|()| 0),
@@ -144,13 +144,13 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Scans a file up to a point in time, with a progress bar.
-fn scan_at(
+fn scan_up_to(
     file: &Arc<dyn DiskFile>,
     at: &PointInTime,
     bar: &ProgressBar,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<(Scan, ScanResult)> {
-    let mut scan = Scan::new(file.clone(), None)?.at_moment(at.moment());
+    let mut scan = Scan::new(file.clone(), None)?.at_moment(at.requested_moment());
     bar.set_length(scan.position().1);
     let end = loop {
         match scan.step(PROGRESS_STEP_BYTES, visit)? {

@@ -22,7 +22,7 @@ pub use commands::recreate_cluster_command;
 pub(super) use lost::is_replaced_by_rescue;
 use lost::{advise_accepting_loss, advise_rescue};
 use node::most_urgent_node_advice;
-pub(super) use signs::{TWIN_SEEN_S_MAX, advise_stop_twin, endless_pack};
+pub(super) use signs::{TWIN_SEEN_S_MAX, advise_on_endless_pack, advise_stop_twin};
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,7 +5,7 @@ mod handover;
 use packmaster_proto::control::{ClockReading, EnrolmentReport};
 use serde::{Deserialize, Serialize};
 
-pub use self::handover::{KeyHandover, lost_key_holder_commands, plan_ca_key_handover};
+pub use self::handover::{KeyHandover, ca_key_loss_commands, plan_ca_key_handover};
 use super::model::{NodeStatus, Status};
 use super::shell::printable;
 use super::view::ClusterView;

@@ -3,7 +3,7 @@
 use packmaster_proto::control::ArchiveReport;
 use serde::{Deserialize, Serialize};
 
-use super::render::seconds;
+use super::render::format_ms_whole;
 use super::view::ClusterView;
 use super::{non_empty, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
@@ -89,7 +89,7 @@ pub(super) fn backup_status(view: &ClusterView) -> Backups {
 }
 
 pub(super) fn age(seconds_ago: f64) -> String {
-    seconds((seconds_ago * 1000.0) as u64)
+    format_ms_whole((seconds_ago * 1000.0) as u64)
 }
 
 impl Backups {

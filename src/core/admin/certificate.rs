@@ -32,7 +32,7 @@ pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
 pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateStatus> {
     let report = match view.beat(id) {
         Some(beat) => beat.report().certificate.as_ref()?,
-        None => view.former_certificates.get(&id)?,
+        None => view.certs_before_restart.get(&id)?,
     };
     let seconds = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let days_left = days_left(seconds(report.expires_s), seconds(view.now_wall_us / 1_000_000));

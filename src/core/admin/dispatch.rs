@@ -75,7 +75,7 @@ pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
 }
 
 /// Escapes a request's reason. In the history and logs, control characters could forge lines or control a terminal.
-pub fn make_printable(request: &mut AdminRequest) {
+pub fn sanitize_reason(request: &mut AdminRequest) {
     let reason = match &mut request.verb {
         Some(Verb::Promote(promote)) => &mut promote.reason,
         Some(Verb::Restore(Restore { source: Some(source), .. })) => &mut source.what,

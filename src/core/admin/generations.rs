@@ -12,7 +12,7 @@ use super::view::ClusterView;
 use super::{rfc3339, to_hex};
 use crate::control::{ARCHIVE_URL, Settings};
 use crate::policy::keep::{
-    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, release_text, why_kept,
+    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept, why_was_kept_text,
 };
 use crate::types::NodeId;
 
@@ -41,7 +41,8 @@ pub struct NodeGenerations {
     pub generations: Vec<GenerationFile>,
     /// The last files that the node has removed for lack of disk space since its start, oldest first.
     #[serde(default)]
-    pub released: Vec<ReleasedGeneration>,
+    #[serde(rename = "released")]
+    pub deleted_for_space: Vec<ReleasedGeneration>,
 }
 
 /// A file that a node would have kept, but has removed because its disk was short of space.
@@ -52,11 +53,14 @@ pub struct ReleasedGeneration {
     /// Length of the file.
     pub bytes: u64,
     /// When it was removed, in RFC 3339.
-    pub at: Option<String>,
+    #[serde(rename = "at")]
+    pub deleted_at: Option<String>,
     /// What it was kept for: `settings` (by number or age), `member`, `archive` or `restore`.
-    pub kept_for: String,
+    #[serde(rename = "kept_for")]
+    pub retention_class: String,
     /// The same for people.
-    pub why: String,
+    #[serde(rename = "why")]
+    pub why_it_was_kept: String,
 }
 
 /// The data file of one generation on a node's disk, and why it is there.
@@ -88,7 +92,7 @@ pub struct RetainedFiles {
 }
 
 /// For `ctl generations`. Nodes that do not answer are shown as they last reported.
-pub fn generations(view: &ClusterView) -> GenerationListing {
+pub fn generation_listing(view: &ClusterView) -> GenerationListing {
     let node = |member: &Member| {
         let beat = view.beat(NodeId(member.id));
         let released_files = beat.into_iter().flat_map(|beat| &beat.report().released_files);
@@ -96,7 +100,7 @@ pub fn generations(view: &ClusterView) -> GenerationListing {
             name: member.name.clone(),
             answering: view.fresh_beat(NodeId(member.id)).is_some(),
             generations: beat.map_or(Vec::new(), |beat| files_of_node(view, member, beat)),
-            released: released_files.map(released_generation_row).collect(),
+            deleted_for_space: released_files.map(released_generation_row).collect(),
         }
     };
     GenerationListing {
@@ -117,9 +121,9 @@ fn released_generation_row(file: &ReleasedFile) -> ReleasedGeneration {
     ReleasedGeneration {
         number: file.generation,
         bytes: file.bytes,
-        at: rfc3339(file.wall_us),
-        kept_for: kept_for.to_owned(),
-        why: release_text(file.class()).to_owned(),
+        deleted_at: rfc3339(file.wall_us),
+        retention_class: kept_for.to_owned(),
+        why_it_was_kept: why_was_kept_text(file.class()).to_owned(),
     }
 }
 
@@ -191,7 +195,7 @@ fn keep_reasons(
         view.state.generations.iter().map(|record| (record.number, record.since_wall_us)).collect();
     let rules = RetentionInputs {
         settings: &Settings::from_texts(&view.state.settings),
-        keep_generations: beat.report().keep_generations,
+        keep_count_from_config: beat.report().keep_generations,
         members,
         generation_start_wall_us: &since,
         now_wall_us: view.now_wall_us,
@@ -275,7 +279,7 @@ mod tests {
 
     #[test]
     fn each_node_lists_its_generations_and_the_reasons() {
-        let listing = generations(&view());
+        let listing = generation_listing(&view());
         let of = &listing.nodes[1].generations;
         let why: Vec<&str> = of.iter().map(|kept| kept.why.as_str()).collect();
         assert_eq!(why, ["about to be removed", "by number (keep.generations)", "current"]);
@@ -290,7 +294,7 @@ mod tests {
         let mut view = view();
         let report = view.heard.get_mut(&NodeId(2)).unwrap().beat.report.as_mut().unwrap();
         report.old_files.insert(0, OldFile { generation: 1, bytes: 7 });
-        let listing = generations(&view);
+        let listing = generation_listing(&view);
         let files = listing.nodes[1].generations.iter().map(|file| (file.number, file.bytes));
         assert_eq!(Vec::from_iter(files), [(1, 107), (2, 200), (3, 300)]);
     }
@@ -300,7 +304,7 @@ mod tests {
         let mut late = view();
         let beat = &mut late.heard.get_mut(&NodeId(3)).unwrap().beat;
         beat.position.as_mut().unwrap().generation = 1;
-        let listing = generations(&late);
+        let listing = generation_listing(&late);
         assert_eq!(listing.nodes[0].generations[0].why, "needed by n3");
         assert_eq!(listing.held_back_by, ["n3"]);
         // One of the two would be kept anyway.
@@ -310,7 +314,7 @@ mod tests {
             Some(RetainedFiles { by, generations: 1, bytes: 100 })
         );
         late.heard.remove(&NodeId(3));
-        assert_eq!(generations(&late).nodes[2].generations, []);
+        assert_eq!(generation_listing(&late).nodes[2].generations, []);
         assert_eq!(
             files_kept_for_lagging_members(&late).unwrap().by,
             ["n3"],
@@ -323,14 +327,14 @@ mod tests {
         let mut view = view();
         view.heard.remove(&NodeId(3));
         view.state.settings.insert("keep.bytes".into(), "250".into());
-        let listing = generations(&view);
+        let listing = generation_listing(&view);
         let why: Vec<&str> =
             listing.nodes[0].generations.iter().map(|kept| kept.why.as_str()).collect();
         assert_eq!(why, ["about to be removed", "needed by n3", "current"]);
         assert_eq!(files_kept_for_lagging_members(&view), None, "that file would be kept anyway");
         view.state.settings.insert("keep.bytes".into(), "1".into());
         assert!(
-            generations(&view).held_back_by.is_empty()
+            generation_listing(&view).held_back_by.is_empty()
                 && files_kept_for_lagging_members(&view).is_none()
         );
     }

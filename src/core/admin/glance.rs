@@ -2,7 +2,7 @@
 
 use super::backups;
 use super::model::{NodeStatus, Status, Verdict};
-use super::render::{milliseconds, seconds};
+use super::render::{format_ms_whole, milliseconds};
 use super::sentences::parse_host_from_advice;
 use super::shell::printable;
 use super::summary::{has_single_data_voter, is_majority_damaged, learners_apart};
@@ -75,7 +75,7 @@ pub fn row(node: &NodeStatus, age_ms: u64) -> [String; 8] {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let age = |ms: u64| match ms.saturating_add(age_ms) {
         ms @ ..9950 => format!("{:.1} s", ms as f64 / 1000.0),
-        ms => seconds(ms),
+        ms => format_ms_whole(ms),
     };
     [
         printable(&node.name),

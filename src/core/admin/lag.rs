@@ -18,7 +18,7 @@ pub(super) fn compute_lag(view: &ClusterView, node: NodeId, beat: &Beat) -> Lag 
     if transactions == 0 {
         return Lag::default();
     }
-    let behind_us = oldest_missing_commit_us(view, node, beat)
+    let behind_us = first_missing_wall_us(view, node, beat)
         .map_or(0, |time_us| view.now_wall_us.saturating_sub(time_us));
     let ends = beats().map(reported_position).filter(|other| other.generation == own.generation);
     let end = ends.filter_map(|other| Some(other.tip?.offset)).max().unwrap_or(0);
@@ -27,7 +27,7 @@ pub(super) fn compute_lag(view: &ClusterView, node: NodeId, beat: &Beat) -> Lag 
 }
 
 /// The time of the oldest transaction that the node is missing, as reported by the nodes that have it.
-fn oldest_missing_commit_us(view: &ClusterView, node: NodeId, beat: &Beat) -> Option<u64> {
+fn first_missing_wall_us(view: &ClusterView, node: NodeId, beat: &Beat) -> Option<u64> {
     let next = reported_tip(beat).seq.saturating_add(1);
     let reported = view.heard.iter().flat_map(|(by, heard)| {
         // A node that catches up is a little further than the others have last heard.

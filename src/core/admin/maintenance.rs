@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::advice::Advice;
-use super::render::seconds;
+use super::render::format_ms_whole;
 use super::rfc3339;
 use super::view::ClusterView;
 use crate::types::NodeId;
@@ -99,7 +99,7 @@ impl DueTime {
     fn text(&self) -> String {
         match self.seconds_left {
             0 => format!("{} (overdue)", self.time),
-            left => format!("{} (in {})", self.time, seconds(left.saturating_mul(1000))),
+            left => format!("{} (in {})", self.time, format_ms_whole(left.saturating_mul(1000))),
         }
     }
 }

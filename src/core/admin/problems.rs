@@ -78,7 +78,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("many_conflicts", Info, load::find_many_conflicts),
     problem_kind("import_doubtful", Info, data::find_suspicious_import),
     problem_kind("needed_file_released", Info, space::find_removed_needed_files),
-    problem_kind("restore_states_deleted", Info, data::find_deleted_restore_states),
+    problem_kind("restore_states_deleted", Info, data::find_lost_pre_restore_files),
     problem_kind("clock_jumped", Info, clocks::find_clock_jump),
     problem_kind("commits_misdated", Info, clocks::find_future_dated_commits),
     problem_kind("implausible_message", Info, peers::find_implausible_messages),

@@ -193,7 +193,7 @@ pub fn is_master(status: &Status) -> Judgement {
 }
 
 /// Whether this node follows the master, at most `lag_bytes` behind it.
-pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
+pub fn check_is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     let own = require_own_row(status)?;
     if is_master_per_status(status) {
         return Err(ReadinessFailure::IsMaster);
@@ -230,7 +230,7 @@ pub fn is_ready(status: &Status) -> Judgement {
 }
 
 /// Whether this node itself works, whatever the state of the cluster.
-pub fn is_sound(status: &Status) -> Judgement {
+pub fn check_own_health(status: &Status) -> Judgement {
     let own = require_own_row(status)?;
     match own.quarantined.as_ref().or(own.failing.as_ref()) {
         Some(_) => Err(ReadinessFailure::Unsound(own.state_in_words().to_owned())),

@@ -11,8 +11,8 @@ mod status;
 
 pub use history::{explain_decision, history};
 pub use status::{
-    check, check_code, details, line, members, pack_line, pack_nodes, pack_nodes_line,
-    short_status, status, summary,
+    check_code, exit_code_and_line, members, one_line_status, pack_line, pack_nodes_line,
+    pack_progress_table, render_details, render_full_status, short_status, summary,
 };
 
 /// The width of `ctl status`.
@@ -28,7 +28,7 @@ pub fn plain_table() -> Table {
 }
 
 /// The output of `ctl generations`; ends in a newline.
-pub fn generations(listing: &GenerationListing) -> String {
+pub fn render_generations(listing: &GenerationListing) -> String {
     let mut table = plain_table();
     let header = ["node", "generation", "base", "cut", "since (UTC)", "size", "why it is kept"];
     table.set_header(header);
@@ -53,14 +53,14 @@ pub fn generations(listing: &GenerationListing) -> String {
     }
     let mut out = format!("{table}\n");
     for node in &listing.nodes {
-        for file in &node.released {
+        for file in &node.deleted_for_space {
             out.push_str(&format!(
                 "{} was short of disk space at {}, and removed generation {} ({}). It was kept {}.\n",
                 node.name,
-                file.at.as_deref().unwrap_or("?"),
+                file.deleted_at.as_deref().unwrap_or("?"),
                 file.number,
                 bytes(file.bytes),
-                file.why
+                file.why_it_was_kept
             ));
         }
     }
@@ -80,7 +80,7 @@ pub fn milliseconds(ms: f64) -> String {
 }
 
 /// Formats a duration in whole units, such as "12 ms", "61 s", "3 min" or "2 h".
-pub fn seconds(ms: u64) -> String {
+pub fn format_ms_whole(ms: u64) -> String {
     match ms / 1000 {
         0 => format!("{ms} ms"),
         s @ 1..120 => format!("{s} s"),

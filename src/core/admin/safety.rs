@@ -40,7 +40,7 @@ pub(super) enum DegradedReason {
     /// A voter is in sync but far behind.
     Behind { node: NodeId, transactions: u64, bytes: u64 },
     /// The node has damaged blocks that are not repaired.
-    Damaged { node: NodeId, blocks: u64 },
+    Damaged { node: NodeId, block_count: u64 },
     /// The last verification of the node's file found something wrong.
     Scrub { node: NodeId, found: String },
     /// The node's certificate has expired or was revoked, or cannot be replaced.
@@ -100,9 +100,9 @@ pub(super) fn degraded_reasons(view: &ClusterView) -> Vec<DegradedReason> {
     found.extend(witnesses.filter(|id| !view.in_step(*id)).map(DegradedReason::NotInStep));
     for (member, beat) in view.fresh_beats() {
         let node = NodeId(member.id);
-        let blocks: u64 = beat.rot.iter().flat_map(|rot| &rot.bad).map(|bad| bad.blocks).sum();
-        if blocks > 0 {
-            found.push(DegradedReason::Damaged { node, blocks });
+        let block_count: u64 = beat.rot.iter().flat_map(|rot| &rot.bad).map(|bad| bad.blocks).sum();
+        if block_count > 0 {
+            found.push(DegradedReason::Damaged { node, block_count });
         }
         if let Some(scrub) = beat.report().scrub.as_ref().filter(|scrub| !scrub.found.is_empty()) {
             found.push(DegradedReason::Scrub { node, found: scrub.found.clone() });
@@ -286,7 +286,7 @@ fn candidate_rank(
         requested,
         priority: member.priority,
         is_master: view.state.mastership.as_ref().is_some_and(|elect| elect.master == member.id),
-        passed_over: false,
+        is_last_resort: false,
     }
     .with_maintenance(view.state.maintenance())
 }

@@ -165,7 +165,7 @@ fn node_status(view: &ClusterView, member: &Member) -> NodeStatus {
         may_be_master: member.may_be_master && Role::of(member) == Some(Role::Voter),
         tip_time: rfc3339(beat.report().tip_wall_us),
         certificate: certificate::certificate(view, id),
-        copy_address: view.copies.get(&id).cloned(),
+        duplicate_address: view.duplicate_addresses.get(&id).cloned(),
         can_use_archive: problems::archive_directory::can_use_directory(view, beat.report()),
         data_dir: beat.report().process.as_ref().and_then(|process| non_empty(&process.data_dir)),
     }
@@ -311,7 +311,7 @@ fn role_name(view: &ClusterView, member: &Member) -> String {
     let role = match Role::of(member) {
         _ if elected => NodeRole::Master,
         _ if view.state.leaving.contains(&member.id) => NodeRole::Leaving,
-        Some(Role::Learner) if has_vote(view, member.id) => NodeRole::BecomingLearner,
+        Some(Role::Learner) if is_data_or_raft_voter(view, member.id) => NodeRole::BecomingLearner,
         Some(Role::Voter) if is_dropped_voter(view, NodeId(member.id)) => NodeRole::Dropped,
         Some(Role::Voter) if !view.voters().contains(&NodeId(member.id)) => NodeRole::Joining,
         Some(Role::Voter) => NodeRole::Slave,
@@ -325,7 +325,7 @@ fn is_dropped_voter(view: &ClusterView, id: NodeId) -> bool {
     view.may_drop_data_voters() && view.raft_voters().contains(&id) && !view.voters().contains(&id)
 }
 
-fn has_vote(view: &ClusterView, id: u64) -> bool {
+fn is_data_or_raft_voter(view: &ClusterView, id: u64) -> bool {
     view.voters().contains(&NodeId(id)) || view.state.raft_voters.contains(&id)
 }
 

@@ -60,7 +60,7 @@ fn postponed_election_sentence(view: &ClusterView, status: &Status) -> Option<St
     let can_work = |node: &&NodeStatus| {
         node.eligible
             && node.id != master.0
-            && view.connectivity().reached_by(NodeId(node.id), &others) >= view.majority()
+            && view.connectivity().count_voters_reached(NodeId(node.id), &others) >= view.majority()
     };
     let name = quoted(&status.nodes.iter().find(can_work)?.name);
     Some(format!(
@@ -71,7 +71,7 @@ fn postponed_election_sentence(view: &ClusterView, status: &Status) -> Option<St
 
 fn interrupted_pack_sentence(view: &ClusterView) -> Option<String> {
     let count = view.pack_interruption_count();
-    let seconds = patience::master_silence_limit_ms(count)?.max(view.silence_ms) as f64 / 1000.0;
+    let seconds = patience::extended_silence_limit_ms(count)?.max(view.silence_ms) as f64 / 1000.0;
     Some(format!(
         " Elections have interrupted the pack {count} times, so until it finishes a silent master is replaced only \
          after {seconds} s."
@@ -153,10 +153,10 @@ pub(super) fn degraded_reason_text(
             let bytes = render::bytes(*bytes);
             format!("{} is {transactions} transactions behind ({bytes})", name(node))
         }
-        Damaged { node, blocks: 1 } => {
+        Damaged { node, block_count: 1 } => {
             format!("a damaged block of {}'s file is not repaired", name(node))
         }
-        Damaged { node, blocks } => {
+        Damaged { node, block_count: blocks } => {
             format!("{blocks} damaged blocks of {}'s file are not repaired", name(node))
         }
         Scrub { node, found } => format!("the verification of {} found: {found}", name(node)),

@@ -38,9 +38,9 @@ pub struct ClusterView {
     /// Members that believe they are the only member: their directory is new, or from before the cluster grew.
     pub believe_to_be_alone: BTreeSet<NodeId>,
     /// Members at whose address the last attempt to connect has met a certificate of another CA.
-    pub other_authorities: BTreeSet<NodeId>,
+    pub members_with_other_ca: BTreeSet<NodeId>,
     /// The certificates that members have reported before their last restart.
-    pub former_certificates: BTreeMap<NodeId, CertificateReport>,
+    pub certs_before_restart: BTreeMap<NodeId, CertificateReport>,
     /// A member that has a Raft leader knows the answering node by a different disk.
     pub own_disk_is_strange: bool,
     /// Nodes that ask to join, as they describe themselves.
@@ -48,7 +48,7 @@ pub struct ClusterView {
     /// Members that report that they have moved, with their new addresses. They wait for an administrator.
     pub moved: BTreeMap<NodeId, String>,
     /// For members of which a second process has run beside the first: the peer address of that process.
-    pub copies: BTreeMap<NodeId, String>,
+    pub duplicate_addresses: BTreeMap<NodeId, String>,
     /// The Raft leader; `None` if this node knows of none.
     pub raft_leader: Option<NodeId>,
     /// A member that was not heard from for longer than this does not count, in milliseconds.
@@ -86,7 +86,7 @@ impl ClusterView {
         let settled = &self.state.settled_voters;
         EligibilityFacts {
             role: Role::of(member).unwrap_or(Role::Learner),
-            is_settled_voter: settled.is_empty() || settled.contains(&member.id),
+            is_current_data_voter: settled.is_empty() || settled.contains(&member.id),
             may_be_master: member.may_be_master,
             is_only_member: self.state.members.len() <= 1,
             agreed_file: self.agreed_generation_and_base(),
@@ -132,7 +132,7 @@ impl ClusterView {
     pub(super) fn pack_interruption_count(&self) -> usize {
         let is_wanted = self.state.pack.is_some() || !self.state.pack_again.is_empty();
         let kinds = self.state.history.iter().map(|entry| &*entry.what);
-        if is_wanted { patience::interruptions(kinds) } else { 0 }
+        if is_wanted { patience::count_pack_interruptions(kinds) } else { 0 }
     }
 
     /// Pairs of Raft voters that both answer, and of which one does not hear the other or gets no data from it. The
@@ -193,7 +193,7 @@ impl ClusterView {
     /// Whether the process at this member's address seems to belong to another database, since it has another CA. With
     /// certificates that were issued by hand, a wrong file is the likelier cause.
     pub(super) fn has_other_database_at(&self, id: NodeId) -> bool {
-        self.other_authorities.contains(&id)
+        self.members_with_other_ca.contains(&id)
             && self.accepting.contains(&id)
             && self.fresh_beat(id).is_none()
             && super::authority::report(self, self.own).is_some()

@@ -31,7 +31,7 @@ pub fn split_advice(line: &str) -> (&str, &str) {
 }
 
 /// Labels and wraps an entry of `next`. What follows the label can still be pasted into a shell.
-pub fn advice(line: &str, width: usize) -> String {
+pub fn wrap_advice(line: &str, width: usize) -> String {
     let line = format!("next    {}", printable(line));
     if line.chars().count() <= width {
         return line + "\n";
@@ -103,6 +103,6 @@ mod tests {
         # on h: n3's port refuses
         # connections
 ";
-        assert_eq!(advice(line, 40), broken);
+        assert_eq!(wrap_advice(line, 40), broken);
     }
 }

@@ -14,7 +14,7 @@ use super::DecisionKind;
 use super::apply::{CommandResult, refuse_if};
 use super::member_set::with_reason;
 use super::refusal::Remedy;
-use super::rescue::disk_of;
+use super::rescue::disk_uuid_after_rescue;
 use super::state::{Role, State};
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
@@ -51,7 +51,7 @@ impl State {
         let unused = self.hash_of_disk_uuids();
         let others = self.data_members().map(|member| member.id).filter(|id| *id != node);
         for other in others.collect::<Vec<_>>() {
-            self.replace_disk(other, disk_of(unused, other, node));
+            self.replace_disk(other, disk_uuid_after_rescue(unused, other, node));
         }
         self.settled_voters = vec![node];
         self.clear_proxy_enrollments();

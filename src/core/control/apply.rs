@@ -109,13 +109,13 @@ impl State {
             self.count_legacy_ready_as_build(ready);
         }
         match completed.as_ref().unwrap_or(kind) {
-            Kind::MemberUp(up) => self.on_member_up(at, up),
+            Kind::MemberUp(up) => self.on_member_started(at, up),
             Kind::Fence(fence) => self.on_fence(at, fence),
             Kind::Elect(elect) => self.on_elect(at, elect),
             Kind::Opened(opened) => self.on_master_opened(at, opened),
             Kind::PackStart(start) => self.on_pack_start(at, start),
             Kind::PackSeal(seal) => self.on_pack_seal(at, seal),
-            Kind::PackBase(base) => self.on_pack_base(at, base),
+            Kind::PackBase(base) => self.on_base_built(at, base),
             Kind::RestoreStart(start) => self.on_restore_start(at, start),
             Kind::RestoreSeal(seal) => self.on_restore_seal(at, seal),
             Kind::ArchiverNamed(named) => self.on_archiver_named(at, named),
@@ -130,12 +130,12 @@ impl State {
             Kind::NodeDrain(drain) => self.on_node_drain(at, drain),
             Kind::PromoteSchedule(schedule) => self.on_promote_schedule(at, schedule),
             Kind::Setting(setting) => self.on_setting_changed(at, setting),
-            Kind::Barrier(barrier) => self.on_barrier(at, barrier),
+            Kind::Barrier(barrier) => self.on_promise_barrier(at, barrier),
             Kind::Rejoin(rejoin) => self.on_rejoin(at, rejoin),
             Kind::DiskReplaced(replaced) => self.on_disk_replaced(at, replaced),
             Kind::MemberAdded(added) => self.on_member_added(at, added),
             Kind::MemberLeaves(leaves) => self.on_member_leaves(at, leaves),
-            Kind::MemberStep(step) => self.on_member_step(at, step),
+            Kind::MemberStep(step) => self.on_membership_step(at, step),
             Kind::MemberSet(set) => self.on_member_set(at, set),
             Kind::LossAccepted(accepted) => self.on_loss_accepted(at, accepted),
             Kind::TailLost(lost) => self.on_tail_lost(at, lost),
@@ -155,12 +155,12 @@ impl State {
             number: self.history_entry_count,
             wall_us,
             epoch: self.epoch,
-            what: kind.name().to_owned(),
+            kind_name: kind.name().to_owned(),
             why: truncate_text(why),
             asked_by: truncate_text(asked_by),
             node,
             clients_waited_us: 0,
-            index: self.applied_index,
+            raft_index: self.applied_index,
         });
         while self.history.len() > HISTORY_MAX {
             self.history.pop_front();
@@ -179,7 +179,7 @@ impl State {
         }
     }
 
-    /// Records that a node without a Raft log rejoins. Like `on_barrier`, it changes nothing but the history.
+    /// Records that a node without a Raft log rejoins. Like `on_promise_barrier`, it changes nothing but the history.
     fn on_rejoin(&mut self, at: u64, rejoin: &pb::Rejoin) -> CommandResult {
         let node = NodeId(rejoin.node);
         self.check_is_member(node)?;
@@ -191,7 +191,7 @@ impl State {
     }
 
     /// The command itself changes nothing but the history. What counts is its place in the log.
-    fn on_barrier(&mut self, at: u64, barrier: &pb::Barrier) -> CommandResult {
+    fn on_promise_barrier(&mut self, at: u64, barrier: &pb::Barrier) -> CommandResult {
         let node = NodeId(barrier.node);
         self.check_is_member(node)?;
         let name = self.member_name(node);
@@ -203,7 +203,7 @@ impl State {
 
     pub(super) fn on_fence(&mut self, at: u64, fence: &pb::FenceCommand) -> CommandResult {
         let mut fencing = decode_fence(fence)?;
-        fencing.why = truncate_text(&fencing.why);
+        fencing.reason_text = truncate_text(&fencing.reason_text);
         fencing.asked_by = truncate_text(&fencing.asked_by);
         let epoch = fencing.epoch;
         let present = self.epoch;
@@ -228,7 +228,13 @@ impl State {
         self.packs_on_low_space_by_default |= bootstrap && fence.packs_on_low_space;
         self.epoch = epoch;
         self.last_fence_wall_us = at;
-        self.add_history(at, DecisionKind::Fence, fencing.target, &fencing.asked_by, &fencing.why);
+        self.add_history(
+            at,
+            DecisionKind::Fence,
+            fencing.target,
+            &fencing.asked_by,
+            &fencing.reason_text,
+        );
         self.pending_election = Some(fencing);
         Ok(())
     }
@@ -241,7 +247,7 @@ impl State {
         refuse_if(!fenced, || format!("epoch {epoch} is not being fenced"))?;
         self.check_elected_master(&mastership)?;
         self.check_enough_reports(&mastership, elect.lives)?;
-        let switched = self.check_generation(&mastership.generation)?;
+        let switched = self.check_is_new_generation(&mastership.generation)?;
         let asked_by = self.pending_election.take().expect("just looked at").asked_by;
         let master = Some(mastership.master);
         self.add_history(at, DecisionKind::Elect, master, &asked_by, &mastership.why);
@@ -317,7 +323,7 @@ impl State {
     }
 
     /// Checks that this generation may be elected. Returns whether it is a new one.
-    fn check_generation(&self, record: &GenerationRecord) -> Result<bool, Refusal> {
+    fn check_is_new_generation(&self, record: &GenerationRecord) -> Result<bool, Refusal> {
         let number = record.number;
         let absurd = number.0 >= COUNTER_MAX;
         refuse_if(absurd, || format!("generation number {number} is impossibly large"))?;
@@ -339,9 +345,9 @@ impl State {
         let agreed = GenerationRecord {
             number,
             base_hash,
-            pack_seq: seal.pack_seq,
+            pack_seq: seal.mark_start_seq,
             cut_seq: seal.cut_seq,
-            cut_chain: seal.cut_chain,
+            cut_chain: seal.chain_at_base_end,
             since_wall_us: 0,
             block_root: pack.block_root,
         };
@@ -357,7 +363,7 @@ impl State {
             format!("generation {} with base {} is current", record.number, record.base_hash);
         if let Some(pack) = &pack {
             why.push_str(&finished_pack_summary(pack, at));
-            self.last_pack_end = LastPackEnd { since_wall_us: at, failed: false };
+            self.last_pack_end = LastPackEnd { ended_wall_us: at, failed: false };
             self.last_pack_change_index = self.applied_index;
         }
         let asked_by = pack.map_or(AUTOMATIC.into(), |pack| pack.asked_by);

@@ -46,8 +46,8 @@ pub enum StateError {
 /// What is wrong with a command, or with a part of the state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidField {
-    #[error("{what} has {len} bytes, not 20")]
-    Hash { what: &'static str, len: usize },
+    #[error("{field_name} has {len} bytes, not 20")]
+    Hash { field_name: &'static str, len: usize },
     #[error("disk uuid has {0} bytes")]
     DiskUuid(usize),
     #[error("unknown role {0:?}")]
@@ -95,12 +95,12 @@ impl State {
             pause_changed: self.last_maintenance_change_index,
             settings_changed: self.settings_changed.clone(),
             odd_builds: self.outvoted_builds.iter().map(encode_outvoted_build).collect(),
-            rested_wall_us: self.last_pack_end.since_wall_us,
+            rested_wall_us: self.last_pack_end.ended_wall_us,
             rested_failed: self.last_pack_end.failed,
             garbage_permille: self.garbage_permille,
             alone: self.alone_masters.iter().map(|(epoch, node)| (epoch.0, node.0)).collect(),
             losses: self.lost_tails.iter().map(encode_lost_tail).collect(),
-            lost_transactions: self.lost_transactions,
+            lost_transactions: self.lost_transaction_count,
             promises: self.promises.iter().map(|(node, epoch)| (node.0, epoch.0)).collect(),
             applied: self.applied_index,
             settled_voters: self.settled_voters.iter().map(|id| id.0).collect(),
@@ -152,7 +152,7 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
     let restart_id = pack_id_or_legacy_id(state.pack_again_id, state.fenced_wall_us);
     let restart = PackToRestart { id: restart_id, asked_by: state.pack_again };
     let last_pack_end =
-        LastPackEnd { since_wall_us: state.rested_wall_us, failed: state.rested_failed };
+        LastPackEnd { ended_wall_us: state.rested_wall_us, failed: state.rested_failed };
     let has_replacements = state.replacements.is_some();
     let mut state = State {
         promises: promises.collect(),
@@ -180,7 +180,7 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
         garbage_permille: state.garbage_permille.min(1000),
         alone_masters: alone_masters.collect(),
         lost_tails: lost_tails.collect::<Result<_, InvalidField>>()?,
-        lost_transactions: state.lost_transactions,
+        lost_transaction_count: state.lost_transactions,
         last_pack_end,
         applied_index: state.applied,
         settled_voters: state.settled_voters.iter().copied().map(NodeId).collect(),
@@ -254,7 +254,7 @@ fn check_state_invariants(state: &State) -> Result<(), InvalidField> {
     must(votes, "a Raft voter, or a member that leaves, is not a member")?;
     let given = state.members.keys().all(|id| *id <= state.last_node);
     must(given && state.last_node.0 < COUNTER_MAX, "a member has an id that was never given")?;
-    let planned = super::maintenance::nodes_with_plans(&state.maintenance).all(|id| known(&id));
+    let planned = super::maintenance::nodes_in_maintenance(&state.maintenance).all(|id| known(&id));
     must(planned, "maintenance is arranged for a node that is not a member")?;
     let builders = state.pack.iter().flat_map(|pack| pack.built_bases.keys());
     let members = builders.chain(state.outvoted_builds.keys()).all(known);
@@ -284,8 +284,8 @@ fn pack_id_or_legacy_id(id: u64, wall_us: u64) -> PackId {
     PackId(if id != 0 { id } else { wall_us.clamp(1, COUNTER_MAX - 1) })
 }
 
-pub(super) fn decode_chain(what: &'static str, bytes: &[u8]) -> Result<Chain, InvalidField> {
-    Chain::from_slice(bytes).ok_or(InvalidField::Hash { what, len: bytes.len() })
+pub(super) fn decode_chain(field_name: &'static str, bytes: &[u8]) -> Result<Chain, InvalidField> {
+    Chain::from_slice(bytes).ok_or(InvalidField::Hash { field_name, len: bytes.len() })
 }
 
 pub(super) fn decode_uuid(bytes: &[u8]) -> Result<[u8; 16], InvalidField> {
@@ -364,7 +364,7 @@ fn encode_pending_election(fencing: &PendingElection) -> pb::FenceCommand {
         reason: fencing.reason as i32,
         target: encode_node_id(fencing.target),
         asked_by: fencing.asked_by.clone(),
-        why: fencing.why.clone(),
+        why: fencing.reason_text.clone(),
         pack: fencing.switch_pack_id.0,
         // Only needed when the command is applied.
         scheduled: 0,
@@ -380,7 +380,7 @@ pub(super) fn decode_fence(fence: &pb::FenceCommand) -> Result<PendingElection, 
         reason: reason.ok_or(InvalidField::Reason(fence.reason))?,
         target: decode_node_id(fence.target),
         asked_by: fence.asked_by.clone(),
-        why: fence.why.clone(),
+        reason_text: fence.why.clone(),
         switch_pack_id: PackId(fence.pack),
         new_voters: fence.voters.iter().copied().map(NodeId).collect(),
     })
@@ -470,13 +470,13 @@ fn encode_pack(pack: &Pack) -> pb::PackState {
     let seal = pack.mark_result.as_ref().map(|seal| pb::PackSeal {
         replaced_bytes: 0,
         generation: pack.generation.0,
-        pack_seq: seal.pack_seq.0,
+        pack_seq: seal.mark_start_seq.0,
         cut_seq: seal.cut_seq.0,
-        cut_chain: put_chain(seal.cut_chain),
+        cut_chain: put_chain(seal.chain_at_base_end),
         dead_count: seal.dead_count,
         file_bytes: seal.file_bytes,
         kept_bytes: seal.kept_bytes,
-        tail_bytes: seal.tail_bytes,
+        tail_bytes: seal.bytes_since_last_pack,
         pack: pack.id.0,
     });
     let builds = pack.built_bases.iter().map(|(node, built)| encode_built_base(pack, *node, built));
@@ -558,13 +558,13 @@ fn decode_outvoted_build(odd: &pb::OddBuild) -> Result<(NodeId, OutvotedBuild), 
 
 pub(super) fn decode_mark_result(seal: &pb::PackSeal) -> Result<PackMarkResult, InvalidField> {
     Ok(PackMarkResult {
-        pack_seq: Seq(seal.pack_seq),
+        mark_start_seq: Seq(seal.pack_seq),
         cut_seq: Seq(seal.cut_seq),
-        cut_chain: decode_chain("the cut's chain", &seal.cut_chain)?,
+        chain_at_base_end: decode_chain("the cut's chain", &seal.cut_chain)?,
         dead_count: seal.dead_count,
         file_bytes: seal.file_bytes,
         kept_bytes: seal.kept_bytes,
-        tail_bytes: seal.tail_bytes,
+        bytes_since_last_pack: seal.tail_bytes,
     })
 }
 
@@ -573,12 +573,12 @@ fn encode_history_entry(decision: &HistoryEntry) -> pb::Decision {
         number: decision.number,
         wall_us: decision.wall_us,
         epoch: decision.epoch.0,
-        what: decision.what.clone(),
+        what: decision.kind_name.clone(),
         why: decision.why.clone(),
         asked_by: decision.asked_by.clone(),
         node: encode_node_id(decision.node),
         clients_waited_us: decision.clients_waited_us,
-        index: decision.index,
+        index: decision.raft_index,
     }
 }
 
@@ -587,11 +587,11 @@ fn decode_history_entry(decision: pb::Decision) -> HistoryEntry {
         number: decision.number,
         wall_us: decision.wall_us,
         epoch: Epoch(decision.epoch),
-        what: decision.what,
+        kind_name: decision.what,
         why: decision.why,
         asked_by: decision.asked_by,
         node: decode_node_id(decision.node),
         clients_waited_us: decision.clients_waited_us,
-        index: decision.index,
+        raft_index: decision.index,
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn required_command_level(kind: &Kind) -> u32 {
     match kind {
         Kind::Fence(fence) if fence.packs_on_low_space => LOW_SPACE_LEVEL,
         Kind::Fence(fence) if fence.reason() == Reason::Recover => RECOVER_FENCE_COMMAND_LEVEL,
-        Kind::Setting(setting) => definition(&setting.name).map_or(0, |known| known.level),
+        Kind::Setting(setting) => definition(&setting.name).map_or(0, |known| known.command_level),
         Kind::RestoreStart(_) | Kind::RestoreSeal(_) | Kind::ArchiverNamed(_) => 2,
         Kind::MemberUp(_)
         | Kind::Fence(_)

@@ -60,14 +60,22 @@ impl State {
 
     pub(super) fn on_tail_lost(&mut self, at: u64, lost: &pb::TailLost) -> CommandResult {
         let loss = self.may_be_lost(lost)?;
-        let LostTail { transactions, epoch, after, to, kept, node, .. } = &loss;
+        let LostTail {
+            transaction_count: transactions,
+            epoch,
+            last_kept_seq,
+            last_lost_seq: to,
+            kept,
+            node,
+            ..
+        } = &loss;
         let why = format!(
             "up to {transactions} transactions are lost: this node alone acknowledged them in epoch {epoch} \
              (durability local): seq {} to {to}, kept in {kept}",
-            after.next()
+            last_kept_seq.next()
         );
         self.add_history(at, DecisionKind::TransactionsLost, Some(*node), AUTOMATIC, &why);
-        self.lost_transactions = self.lost_transactions.saturating_add(*transactions);
+        self.lost_transaction_count = self.lost_transaction_count.saturating_add(*transactions);
         self.lost_tails.push_back(loss);
         while self.lost_tails.len() > LOSSES_MAX {
             self.lost_tails.pop_front();
@@ -92,9 +100,9 @@ pub(super) fn decode_lost_tail(lost: &pb::TailLost) -> Result<LostTail, InvalidF
     Ok(LostTail {
         node: NodeId(lost.node),
         epoch: Epoch(lost.epoch),
-        transactions: lost.transactions,
-        after: Seq(lost.after_seq),
-        to: Seq(lost.to_seq),
+        transaction_count: lost.transactions,
+        last_kept_seq: Seq(lost.after_seq),
+        last_lost_seq: Seq(lost.to_seq),
         kept: lost.kept.clone(),
         at_wall_us: lost.at_wall_us,
     })
@@ -104,9 +112,9 @@ pub(super) fn encode_lost_tail(loss: &LostTail) -> pb::TailLost {
     pb::TailLost {
         node: loss.node.0,
         epoch: loss.epoch.0,
-        transactions: loss.transactions,
-        after_seq: loss.after.0,
-        to_seq: loss.to.0,
+        transactions: loss.transaction_count,
+        after_seq: loss.last_kept_seq.0,
+        to_seq: loss.last_lost_seq.0,
         kept: loss.kept.clone(),
         at_wall_us: loss.at_wall_us,
     }
@@ -142,7 +150,7 @@ mod tests {
         let entry = state.history.back().unwrap();
         let why = &entry.why;
         assert!(why.contains("up to 3 transactions") && why.contains("seq 11 to 14"), "{why}");
-        assert_eq!((entry.node, state.lost_transactions), (Some(NodeId(1)), 3));
+        assert_eq!((entry.node, state.lost_transaction_count), (Some(NodeId(1)), 3));
         assert!(
             state
                 .on_tail_lost(0, &lost(4, "orphans/a"))
@@ -162,7 +170,7 @@ mod tests {
         let other = pb::TailLost { node: 2, ..lost(4, "orphans/b") };
         assert!(state.on_tail_lost(0, &other).unwrap_err().reason.0.contains("nothing alone"));
         state.on_tail_lost(0, &lost(4, "orphans/b")).unwrap();
-        assert_eq!((state.losses().count(), state.lost_transactions), (2, 6));
+        assert_eq!((state.losses().count(), state.lost_transaction_count), (2, 6));
         assert_eq!(State::decode(&state.encode()), Ok(state));
     }
 

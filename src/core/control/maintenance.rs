@@ -18,7 +18,7 @@ use super::state::{Member, Role, State};
 use crate::types::NodeId;
 
 /// The nodes that are paused, drained, or the target of a scheduled promote.
-pub(super) fn nodes_with_plans(plans: &pb::Maintenance) -> impl Iterator<Item = NodeId> {
+pub(super) fn nodes_in_maintenance(plans: &pb::Maintenance) -> impl Iterator<Item = NodeId> {
     let target = plans.promote.as_ref().map(|promote| &promote.target);
     plans.paused.keys().chain(plans.drained.keys()).chain(target).copied().map(NodeId)
 }
@@ -44,7 +44,7 @@ impl State {
 
     pub(super) fn on_pause(&mut self, at: u64, pause: &pb::Pause) -> CommandResult {
         let present = self.are_elections_paused.then_some(self.maintenance.pause_until_wall_us);
-        let until = self.change_pause(at, None, present, pause)?;
+        let until = self.check_and_record_pause(at, None, present, pause)?;
         self.are_elections_paused = until.is_some();
         self.maintenance.pause_until_wall_us = until.unwrap_or(0);
         Ok(())
@@ -55,7 +55,7 @@ impl State {
         let pause = command.pause.as_ref().ok_or("the command has no pause")?;
         self.check_is_member(node)?;
         let present = self.maintenance.paused.get(&node.0).copied();
-        match self.change_pause(at, Some(node), present, pause)? {
+        match self.check_and_record_pause(at, Some(node), present, pause)? {
             Some(until) => self.maintenance.paused.insert(node.0, until),
             None => self.maintenance.paused.remove(&node.0),
         };
@@ -63,7 +63,7 @@ impl State {
     }
 
     /// Checks and records a pause or resume. `present` and the result are the pause's end time, or None if not paused.
-    fn change_pause(
+    fn check_and_record_pause(
         &mut self,
         at: u64,
         node: Option<NodeId>,
@@ -79,7 +79,7 @@ impl State {
         refuse_if(wanted == present, || already.into())?;
         self.check_plans_unchanged(pause.after)?;
         let why = match wanted {
-            Some(until @ 1..) => format!("for {}", duration_text(at, until)),
+            Some(until @ 1..) => format!("for {}", time_between_text(at, until)),
             None if pause.asked_by == AUTOMATIC => "the pause has expired".into(),
             _ => String::new(),
         };
@@ -134,7 +134,7 @@ impl State {
         }
         let when = match at_wall_us {
             0 => "when no client commits".into(),
-            _ => format!("in {}", duration_text(at, at_wall_us)),
+            _ => format!("in {}", time_between_text(at, at_wall_us)),
         };
         let why = with_reason(&when, reason);
         self.record_planned_work(at, DecisionKind::PromoteScheduled, Some(node), asked_by, &why);
@@ -191,7 +191,7 @@ impl State {
 }
 
 /// The duration between two points in time, in whole seconds, such as "1h 30m".
-fn duration_text(from_us: u64, to_us: u64) -> humantime::FormattedDuration {
+fn time_between_text(from_us: u64, to_us: u64) -> humantime::FormattedDuration {
     let seconds = to_us.saturating_sub(from_us).div_ceil(1_000_000);
     humantime::format_duration(Duration::from_secs(seconds))
 }

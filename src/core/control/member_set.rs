@@ -36,15 +36,15 @@ impl Member {
     }
 
     /// Records the values of a new member as those of its configuration.
-    pub(super) fn with_values_as_configured(self) -> Member {
+    pub(super) fn with_config_recorded(self) -> Member {
         let configured = Some(MemberConfig::from_member(&self));
         Member { configured, moved: false, ..self }
     }
 
     fn merge_reported_config(&self, reported: Member) -> Member {
-        let reported = Member { role: self.role, ..reported.with_values_as_configured() };
+        let reported = Member { role: self.role, ..reported.with_config_recorded() };
         let Some(before) = &self.configured else {
-            return Member { moved: self.has_moved_with_address(&reported.peer), ..reported };
+            return Member { moved: self.is_moved_given_peer(&reported.peer), ..reported };
         };
         let text = |reported: String, before: &String, present: &String| {
             if reported == *before { present.clone() } else { reported }
@@ -58,7 +58,7 @@ impl Member {
             name: text(reported.name, &before.name, &self.name),
             durus: text(reported.durus, &before.durus, &self.durus),
             http: text(reported.http, &before.http, &self.http),
-            moved: self.has_moved_with_address(&peer),
+            moved: self.is_moved_given_peer(&peer),
             peer,
             priority,
             may_be_master,
@@ -88,7 +88,7 @@ impl Member {
             name: text(&change.name, &self.name),
             durus: text(&change.durus, &self.durus),
             http: text(&change.http, &self.http),
-            moved: self.has_moved_with_address(&peer),
+            moved: self.is_moved_given_peer(&peer),
             peer,
             priority: change.priority.unwrap_or(self.priority),
             may_be_master: change.may_be_master.unwrap_or(self.may_be_master),
@@ -96,7 +96,7 @@ impl Member {
         })
     }
 
-    fn has_moved_with_address(&self, peer: &str) -> bool {
+    fn is_moved_given_peer(&self, peer: &str) -> bool {
         self.moved || (self.disk_uuid.is_some() && !self.peer.is_empty() && self.peer != peer)
     }
 
@@ -132,7 +132,7 @@ impl Member {
 
 impl State {
     /// Merges the configuration that a member has reported. Returns the updated member.
-    pub(super) fn apply_reported_config(&mut self, at: u64, reported: Member) -> Member {
+    pub(super) fn merge_member_report(&mut self, at: u64, reported: Member) -> Member {
         let present = &self.members[&reported.id];
         let role = if self.mastership.is_none() { reported.role } else { present.role };
         let mut member = Member { role, ..present.merge_reported_config(reported) };

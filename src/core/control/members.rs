@@ -48,7 +48,7 @@ impl State {
         Sha1::digest(disks)[..16].try_into().expect("SHA-1 has 20 bytes")
     }
 
-    pub(super) fn on_member_up(&mut self, at: u64, up: &pb::MemberUp) -> CommandResult {
+    pub(super) fn on_member_started(&mut self, at: u64, up: &pb::MemberUp) -> CommandResult {
         let member = decode_clipped_member(up.member.as_ref())?;
         let id = member.id;
         let name = member.name.clone();
@@ -75,7 +75,7 @@ impl State {
                 self.add_history(at, DecisionKind::MemberUp, Some(id), AUTOMATIC, &why);
             }
         }
-        let member = self.apply_reported_config(at, member);
+        let member = self.merge_member_report(at, member);
         self.members.insert(id, member);
         Ok(())
     }
@@ -144,7 +144,7 @@ impl State {
         }
         let why = with_reason(&format!("{name} joins as a {}", member.role.name()), &added.reason);
         self.last_node = id;
-        self.members.insert(id, member.with_values_as_configured());
+        self.members.insert(id, member.with_config_recorded());
         self.last_member_change_index = self.applied_index;
         self.add_history(at, DecisionKind::MemberAdded, Some(id), &added.asked_by, &why);
         Ok(())
@@ -167,7 +167,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn on_member_step(&mut self, at: u64, step: &pb::MemberStep) -> CommandResult {
+    pub(super) fn on_membership_step(&mut self, at: u64, step: &pb::MemberStep) -> CommandResult {
         self.check_members_unchanged(step.after)?;
         let node = NodeId(step.node);
         self.check_is_member(node)?;

@@ -80,7 +80,7 @@ pub(crate) use proxies::PROXIES_MAX;
 pub(crate) use refusal::{CommandRefusal, Remedy};
 pub use refusal::{ELECTION_REFUSALS, Refusal};
 pub(crate) use refusal::{NO_MASTER, NO_SUCCESSOR, TOO_FEW_IN_SYNC};
-pub use rescue::{disk_of, is_successor};
+pub use rescue::{disk_uuid_after_rescue, is_successor};
 pub use settings::{
     ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check as check_setting,
 };

@@ -13,7 +13,7 @@ impl State {
     /// Counts a `PackReady` as a build: before `COMMAND_FORMAT` 2, a node with the agreed base sent no `PackBase`.
     pub(super) fn count_legacy_ready_as_build(&mut self, ready: &pb::PackReady) {
         if let Some(pack) = &mut self.pack
-            && let Some(agreed) = pack.agreed()
+            && let Some(agreed) = pack.agreed_base()
         {
             pack.built_bases.entry(NodeId(ready.node)).or_insert(agreed);
         }
@@ -72,7 +72,7 @@ impl State {
     }
 
     /// The pack in progress, if it has this identity and belongs to the present epoch.
-    fn checked_running_pack(&mut self, id: u64, generation: u64) -> Result<&mut Pack, Refusal> {
+    fn matching_pack_mut(&mut self, id: u64, generation: u64) -> Result<&mut Pack, Refusal> {
         let epoch = self.epoch;
         let is_unnamed = id == 0 && !mutant!(PackIdentityNotChecked) && !mutant!(LateSealBuilt);
         refuse_if(is_unnamed, || "the command does not say which pack".into())?;
@@ -98,14 +98,19 @@ impl State {
 
     pub(super) fn seal_pack(&mut self, at: u64, command: &pb::PackSeal) -> CommandResult {
         let seal = decode_mark_result(command)?;
-        let counts =
-            [seal.cut_seq.0, seal.dead_count, seal.file_bytes, seal.kept_bytes, seal.tail_bytes];
+        let counts = [
+            seal.cut_seq.0,
+            seal.dead_count,
+            seal.file_bytes,
+            seal.kept_bytes,
+            seal.bytes_since_last_pack,
+        ];
         let absurd = counts.iter().any(|number| *number >= COUNTER_MAX);
         refuse_if(absurd, || "the seal has impossibly large numbers".into())?;
         let base = self.generation().map_or(Seq(0), |record| record.cut_seq);
-        let pack = self.checked_running_pack(command.pack, command.generation)?;
+        let pack = self.matching_pack_mut(command.pack, command.generation)?;
         refuse_if(pack.mark_result.is_some(), || "the pack is sealed already".into())?;
-        let p = seal.pack_seq;
+        let p = seal.mark_start_seq;
         let f = seal.cut_seq;
         let ordered = base <= p && p <= f;
         refuse_if(!ordered, || format!("P {p} and F {f} are not in order after {base}"))?;
@@ -113,8 +118,8 @@ impl State {
         let why = format!("P {p}, F {f}, {} objects dead", seal.dead_count);
         let garbage = u128::from(seal.file_bytes.saturating_sub(seal.kept_bytes));
         let unreachable = garbage.saturating_sub(command.replaced_bytes.into());
-        let share = unreachable * 1000 / u128::from(seal.tail_bytes.max(1));
-        let garbage_permille = (seal.tail_bytes != 0).then_some(share.min(1000) as u64);
+        let share = unreachable * 1000 / u128::from(seal.bytes_since_last_pack.max(1));
+        let garbage_permille = (seal.bytes_since_last_pack != 0).then_some(share.min(1000) as u64);
         pack.mark_result = Some(seal);
         pack.sealed_wall_us = at;
         self.garbage_permille = garbage_permille.unwrap_or(self.garbage_permille);
@@ -124,11 +129,11 @@ impl State {
 
     /// Records a node's report of the base that it has built. The first reported base is agreed until two nodes have
     /// built a different base. So a node with a broken disk fails alone, and the pack continues.
-    pub(super) fn on_pack_base(&mut self, at: u64, base: &pb::PackBase) -> CommandResult {
+    pub(super) fn on_base_built(&mut self, at: u64, base: &pb::PackBase) -> CommandResult {
         let built = decode_built_base(base)?;
         let node = NodeId(base.node);
         self.check_is_member(node)?;
-        let pack = self.checked_running_pack(base.pack, base.generation)?;
+        let pack = self.matching_pack_mut(base.pack, base.generation)?;
         refuse_if(pack.mark_result.is_none(), || "the pack is not sealed".into())?;
         let is_repeated = pack.built_bases.insert(node, built) == Some(built);
         refuse_if(is_repeated, || format!("node {node} has already reported this base"))?;
@@ -155,7 +160,9 @@ impl State {
             pack.set_agreed_base(base, at);
             pack.ready.retain(|node| pack.built_bases.get(node) == Some(&base));
         }
-        let Some(agreed) = pack.agreed().filter(|agreed| pack.votes(agreed) >= VOTES_MIN) else {
+        let Some(agreed) =
+            pack.agreed_base().filter(|agreed| pack.count_builders_of(agreed) >= VOTES_MIN)
+        else {
             return;
         };
         let generation = pack.generation;
@@ -187,8 +194,8 @@ impl State {
         let node = NodeId(ready.node);
         let has = decode_chain("the base hash", &ready.base_hash)?;
         self.check_is_member(node)?;
-        let pack = self.checked_running_pack(ready.pack, ready.generation)?;
-        let agreed = pack.agreed().ok_or("no base is agreed")?;
+        let pack = self.matching_pack_mut(ready.pack, ready.generation)?;
+        let agreed = pack.agreed_base().ok_or("no base is agreed")?;
         let built = pack.built_bases.get(&node);
         let right = has == agreed.base_hash && built == Some(&agreed);
         refuse_if(!right, || {
@@ -216,7 +223,7 @@ impl State {
         self.pack = None;
         self.pack_to_restart = None;
         self.last_pack_change_index = self.applied_index;
-        self.last_pack_end = LastPackEnd { since_wall_us: at, failed: true };
+        self.last_pack_end = LastPackEnd { ended_wall_us: at, failed: true };
 
         let why = format!("{} (pack {present})", cancel.why);
         let restore = self.restores.running.take();

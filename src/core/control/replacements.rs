@@ -31,16 +31,16 @@ impl State {
     /// Derives the record from the history, for a state that 0.2.0 has written.
     pub(super) fn derive_disk_replacements(&self) -> Replacements {
         let oldest = self.history.front().filter(|entry| entry.number > 1);
-        let complete_after = oldest.map_or(0, |entry| entry.index);
+        let complete_after = oldest.map_or(0, |entry| entry.raft_index);
         let mut found = Replacements { disks: Vec::new(), complete_after };
-        for HistoryEntry { what, node, index, .. } in &self.history {
-            let is_replaced = |id: &NodeId| match DecisionKind::of(what) {
+        for HistoryEntry { kind_name, node, raft_index, .. } in &self.history {
+            let is_replaced = |id: &NodeId| match DecisionKind::of(kind_name) {
                 DecisionKind::DiskReplaced => Some(*id) == *node,
                 DecisionKind::LossAccepted => Some(*id) != *node && !self.is_witness(*id),
                 _ => false,
             };
             for id in self.members.keys().copied().filter(is_replaced) {
-                found.push(id, Bytes::new(), *index);
+                found.push(id, Bytes::new(), *raft_index);
             }
         }
         found

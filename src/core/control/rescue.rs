@@ -68,7 +68,7 @@ impl State {
         own.role = Role::Voter;
         own.may_be_master = true;
         for member in self.members.values_mut() {
-            member.disk_uuid = Some(disk_of(id, member.id, node));
+            member.disk_uuid = Some(disk_uuid_after_rescue(id, member.id, node));
         }
         let same = |record: &GenerationRecord| file.same_file(record.number, record.base_hash);
         match self.generations.iter().rposition(same) {
@@ -137,7 +137,7 @@ impl Member {
 }
 
 /// A member's disk uuid after a rescue: the rescue's id for the rescued node, and an id that no disk has for others.
-pub fn disk_of(mut rescue: [u8; 16], member: NodeId, rescued: NodeId) -> [u8; 16] {
+pub fn disk_uuid_after_rescue(mut rescue: [u8; 16], member: NodeId, rescued: NodeId) -> [u8; 16] {
     let other = (member.0 ^ rescued.0).to_be_bytes();
     rescue[8..].iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other);
     rescue

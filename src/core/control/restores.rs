@@ -54,7 +54,7 @@ impl State {
         self.on_pack_start(at, start)?;
         let source = pb::RestoreSource { what: truncate_text(&source.what), ..source.clone() };
         let entry = self.history.back_mut().expect("the start was recorded");
-        entry.what = DecisionKind::RestoreStart.name().into();
+        entry.kind_name = DecisionKind::RestoreStart.name().into();
         entry.why = truncate_text(&format!("{}, of {}", entry.why, source.what));
         let generation = start.generation;
         let source = Some(source);

@@ -76,7 +76,7 @@ pub struct SettingDefinition {
     pub name: &'static str,
     /// The command level that has introduced the setting (`levels`). A new setting needs a new level, since an older
     /// member would refuse its name while the others apply it.
-    pub level: u32,
+    pub command_level: u32,
     pub kind: SettingValueType,
     pub unit: &'static str,
     /// In the form that `check` returns, so sizes are in bytes. `keep.generations` has none: its default is in each
@@ -92,7 +92,7 @@ macro_rules! settings {
         $(=> $field:ident: $type:ty = $convert:expr)?;)*) => {
         /// All settings, in the order in which they are shown.
         pub const TABLE: [SettingDefinition; [$($name),*].len()] =
-            [$(SettingDefinition { name: $name, level: $level, kind: $kind,
+            [$(SettingDefinition { name: $name, command_level: $level, kind: $kind,
                 unit: $unit, default: $default, help: $help }),*];
 
         /// All settings, typed. A field's name has its unit if that is not the unit of the setting.
@@ -132,7 +132,7 @@ settings! {
     "pack.master", level 0, SettingValueType::Choice(&["last", HAND_OVER_CHOICE]), "", "last",
         "last: the master builds after the slaves, and stays master; hand_over: a slave becomes master of the new \
          generation, and the old master builds afterwards"
-        => hand_over: bool = |given| given.word() == HAND_OVER_CHOICE;
+        => hand_over: bool = |given| given.chosen_word() == HAND_OVER_CHOICE;
     "pack.rate", level 0, SettingValueType::Bytes, "bytes a second", "0",
         "limit for what a pack reads and writes on each node; 0: no limit"
         => rate: u64 = |given| given.number();
@@ -157,12 +157,13 @@ settings! {
     "repair.replace_after", level 0, SettingValueType::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is admitted automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
-            |given| (given.other(REPLACED_DISK_SETTING).word() == AUTOMATIC).then(|| given.number() * 1000);
+            |given| (given.for_setting(REPLACED_DISK_SETTING).chosen_word() == AUTOMATIC)
+                .then(|| given.number() * 1000);
     DURABILITY, level 0, SettingValueType::Choice(&DURABILITIES), "", "majority",
         "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
          local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves"
-        => durability: Durability = |given| Durability::from_name(given.word()).unwrap_or(Durability::Majority);
+        => durability: Durability = |given| Durability::from_name(given.chosen_word()).unwrap_or(Durability::Majority);
     "turn.max", level 3, SettingValueType::Duration, "time", "1h",
         "longest time for which commits wait for one turn of another client; 0s: no turns. A turn also ends after half \
          of the master's limits.wait_max"
@@ -219,7 +220,7 @@ impl SettingLookup<'_> {
     }
 
     /// Another setting among the same texts.
-    fn other(self, name: &'static str) -> Self {
+    fn for_setting(self, name: &'static str) -> Self {
         SettingLookup { name, ..self }
     }
 
@@ -238,7 +239,7 @@ impl SettingLookup<'_> {
         }
     }
 
-    fn word(self) -> &'static str {
+    fn chosen_word(self) -> &'static str {
         if let Some(SettingValue::Choice(word)) = self.value() { word } else { "" }
     }
 

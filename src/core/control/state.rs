@@ -99,7 +99,7 @@ pub struct PendingElection {
     pub reason: Reason,
     pub target: Option<NodeId>,
     pub asked_by: String,
-    pub why: String,
+    pub reason_text: String,
     /// For a generation switch, its pack; otherwise 0.
     pub switch_pack_id: PackId,
     /// The data voters of the new epoch, if they change; otherwise empty.
@@ -206,7 +206,7 @@ pub const VOTES_MIN: usize = 2;
 
 impl Pack {
     /// The agreed base; None until a node has built one.
-    pub fn agreed(&self) -> Option<BuiltBase> {
+    pub fn agreed_base(&self) -> Option<BuiltBase> {
         let Pack { block_root, base_len, .. } = *self;
         Some(BuiltBase { base_hash: self.base_hash?, block_root, base_len })
     }
@@ -219,32 +219,32 @@ impl Pack {
     }
 
     /// How many nodes have built this base.
-    pub fn votes(&self, base: &BuiltBase) -> usize {
+    pub fn count_builders_of(&self, base: &BuiltBase) -> usize {
         self.built_bases.values().filter(|built| *built == base).count()
     }
 
     /// Whether the node's base differs from the agreed base, and it is not yet known which is right.
     pub fn has_disputed_base(&self, node: NodeId) -> bool {
         let differs =
-            self.built_bases.get(&node).is_some_and(|built| self.agreed() != Some(*built));
+            self.built_bases.get(&node).is_some_and(|built| self.agreed_base() != Some(*built));
         differs && !self.is_outvoted(node)
     }
 
     /// Whether the node's base differs from an agreed base that at least `VOTES_MIN` nodes have built.
     pub fn is_outvoted(&self, node: NodeId) -> bool {
-        let Some(agreed) = self.agreed() else { return false };
+        let Some(agreed) = self.agreed_base() else { return false };
         self.built_bases.get(&node).is_some_and(|built| *built != agreed)
-            && self.votes(&agreed) >= VOTES_MIN
+            && self.count_builders_of(&agreed) >= VOTES_MIN
     }
 
     /// The base that must replace the agreed base: at least `VOTES_MIN` nodes have built it, and it has more votes
     /// than the agreed base.
     pub(super) fn base_outvoting_agreed(&self) -> Option<BuiltBase> {
-        let agreed = self.agreed()?;
+        let agreed = self.agreed_base()?;
         let others = self.built_bases.values().filter(|built| **built != agreed);
-        let best = others.max_by_key(|built| (self.votes(built), built.base_hash))?;
-        let votes = self.votes(best);
-        (votes >= VOTES_MIN && votes > self.votes(&agreed)).then_some(*best)
+        let best = others.max_by_key(|built| (self.count_builders_of(built), built.base_hash))?;
+        let votes = self.count_builders_of(best);
+        (votes >= VOTES_MIN && votes > self.count_builders_of(&agreed)).then_some(*best)
     }
 }
 
@@ -268,24 +268,24 @@ pub struct OutvotedBuild {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PackMarkResult {
     /// P, the transaction at which the pack began to mark.
-    pub pack_seq: Seq,
+    pub mark_start_seq: Seq,
     /// F, the transaction up to which the base has the objects.
     pub cut_seq: Seq,
     /// Chain of the present generation at F.
-    pub cut_chain: Chain,
+    pub chain_at_base_end: Chain,
     pub dead_count: u64,
     /// Length of the file up to F in bytes, and about how much of it are records that the pack keeps; 0: not reported.
     pub file_bytes: u64,
     pub kept_bytes: u64,
     /// The part of `file_bytes` that was committed since the last pack.
-    pub tail_bytes: u64,
+    pub bytes_since_last_pack: u64,
 }
 
 /// How and when the last pack ended, by its proposer's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LastPackEnd {
     /// When the pack ended; 0 if no pack has ended yet.
-    pub since_wall_us: u64,
+    pub ended_wall_us: u64,
     pub failed: bool,
 }
 
@@ -297,19 +297,19 @@ pub struct HistoryEntry {
     pub wall_us: u64,
     pub epoch: Epoch,
     /// The name of its [`DecisionKind`].
-    pub what: String,
+    pub kind_name: String,
     pub why: String,
     pub asked_by: String,
     pub node: Option<NodeId>,
     /// For "opened": how long clients have waited.
     pub clients_waited_us: u64,
     /// Raft index of the command; 0 if an older version recorded it. For "pack start" it is the pack's id.
-    pub index: u64,
+    pub raft_index: u64,
 }
 
 impl HistoryEntry {
     pub fn kind(&self) -> DecisionKind {
-        DecisionKind::of(&self.what)
+        DecisionKind::of(&self.kind_name)
     }
 }
 
@@ -320,10 +320,10 @@ pub struct LostTail {
     /// The epoch in which they were written.
     pub epoch: Epoch,
     /// An upper bound on the number of lost transactions.
-    pub transactions: u64,
+    pub transaction_count: u64,
     /// The last transaction that was kept, and the last one that was cut off.
-    pub after: Seq,
-    pub to: Seq,
+    pub last_kept_seq: Seq,
+    pub last_lost_seq: Seq,
     /// The file in the node's data directory that has them now.
     pub kept: String,
     pub at_wall_us: u64,
@@ -385,7 +385,7 @@ pub struct State {
     /// Epochs in which durability was `local` at some time, with their masters. The oldest are forgotten.
     pub(super) alone_masters: BTreeMap<Epoch, NodeId>,
     pub(super) lost_tails: VecDeque<LostTail>,
-    pub(super) lost_transactions: u64,
+    pub(super) lost_transaction_count: u64,
     /// Members whose votes and acknowledgements count in Raft. The others only learn.
     pub(super) raft_voters: BTreeSet<NodeId>,
     pub(super) leaving_members: BTreeSet<NodeId>,

@@ -100,7 +100,7 @@ pub struct DiskIdentity {
 }
 
 /// Reads the identity, or creates it in a new directory with `new_uuid`. Refuses the identity of another node.
-pub fn read_or_make(
+pub fn rewrite_or_create(
     disk: &dyn Disk,
     cluster: &str,
     node: NodeId,
@@ -265,7 +265,7 @@ mod tests {
     }
 
     fn make(disk: &MemDisk, cluster: &str, node: u64) -> Result<DiskIdentity, IdentityError> {
-        read_or_make(disk, cluster, NodeId(node), new_uuid)
+        rewrite_or_create(disk, cluster, NodeId(node), new_uuid)
     }
 
     #[test]
@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn either_file_restores_the_other_and_a_mixture_is_refused() {
         let (disk, other) = (MemDisk::new(), MemDisk::new());
-        let make = |disk| read_or_make(disk, "shop", NodeId(1), new_uuid);
+        let make = |disk| rewrite_or_create(disk, "shop", NodeId(1), new_uuid);
         let known = make(&disk).unwrap();
         for name in [NAME, COPY_NAME, NAME] {
             disk.remove(name).unwrap();
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn one_wrong_bit_anywhere_does_no_harm() {
         let disk = MemDisk::new();
-        let make = || read_or_make(&disk, "shop", NodeId(1), new_uuid);
+        let make = || rewrite_or_create(&disk, "shop", NodeId(1), new_uuid);
         let known = make().unwrap();
         mark_first_start_complete(&disk, "shop", NodeId(1), known).unwrap();
         let whole = get(&disk, NAME);

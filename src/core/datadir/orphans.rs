@@ -8,15 +8,15 @@ pub const HEADER_BYTES_MAX: u32 = 64 << 10;
 /// The header of a file with transactions that were cut off.
 pub struct OrphanFileHeader {
     /// Length of the header in bytes.
-    pub header_bytes: u64,
+    pub header_len: u64,
     /// The generation of the file from which the transactions were cut off.
     pub generation: u64,
     /// Seq and offset of the last transaction before the cut.
     pub after: (u64, u64),
     /// Seq of the last transaction that was cut off.
-    pub last_cut_seq: u64,
+    pub last_orphaned_seq: u64,
     /// The master for which the transactions were cut off.
-    pub cut_for_master: String,
+    pub new_master_name: String,
     /// The time of the cut, in microseconds since 1970.
     pub cut_time_us: u64,
 }
@@ -34,11 +34,11 @@ impl OrphanFileHeader {
             words.next()?.parse::<u64>().ok()
         };
         Some(OrphanFileHeader {
-            header_bytes: end as u64 + 2,
+            header_len: end as u64 + 2,
             generation: field("generation")?.parse().ok()?,
             after: (tip("after", "seq")?, tip("after", "offset")?),
-            last_cut_seq: tip("to", "seq")?,
-            cut_for_master: field("cut_for")?.to_owned(),
+            last_orphaned_seq: tip("to", "seq")?,
+            new_master_name: field("cut_for")?.to_owned(),
             cut_time_us: field("cut_at_wall_us")?.parse().ok()?,
         })
     }

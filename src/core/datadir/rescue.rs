@@ -115,13 +115,14 @@ fn refuse_newer_log_format(
 
 /// The last state of the cluster that a directory knows, also while a rescue is carried out there.
 pub fn known_state(disk: &dyn Disk) -> Result<Option<State>, RescueError> {
-    let aside =
-        read_decision(disk)?.map(|rescue| last_state(disk, &prefix(&rescue))).transpose()?;
+    let aside = read_decision(disk)?
+        .map(|rescue| last_state(disk, &aside_name_prefix(&rescue)))
+        .transpose()?;
     Ok(aside.flatten().or(last_state(disk, "")?).map(|(state, ..)| state))
 }
 
 /// The prefix of the names under which the old cluster's files are kept.
-pub fn prefix(rescue: &Rescue) -> String {
+pub fn aside_name_prefix(rescue: &Rescue) -> String {
     let first: [u8; 4] = rescue.id[..4].try_into().expect("checked by `decided`");
     format!("orphans/rescue-{:08x}-", u32::from_be_bytes(first))
 }
@@ -146,7 +147,7 @@ pub fn carry_out(
 ) -> Result<(), RescueError> {
     let Some(rescue) = read_decision(&**disk)? else { return Ok(()) };
     let id: [u8; 16] = rescue.id[..].try_into().expect("checked above");
-    let prefix = prefix(&rescue);
+    let prefix = aside_name_prefix(&rescue);
     if !rescue.is_aside {
         move_old_cluster_aside(&**disk, &prefix, &rescue, me)?;
     }
@@ -233,7 +234,7 @@ pub fn move_metadata_files_aside(disk: &dyn Disk, rescue: &Rescue) -> Result<(),
 fn move_files_aside(disk: &dyn Disk, names: &[&str], rescue: &Rescue) -> Result<(), DiskError> {
     for name in names {
         if disk.exists(name)? {
-            disk.rename(name, &format!("{}{name}", prefix(rescue)))?;
+            disk.rename(name, &format!("{}{name}", aside_name_prefix(rescue)))?;
         }
     }
     disk.sync_dir()
@@ -253,7 +254,7 @@ fn open_and_make_current(
     }
     let (OpenedShelf { mut shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
     // The rescue discards what is missing from the file, so startup must not report it as lost.
-    synced::lower(disk, shelf.tip().offset)?;
+    synced::lower_offset_to(disk, shelf.tip().offset)?;
     if let Some(torn) = torn {
         let keep_as = format!("{prefix}{name}-from-{}", torn.offset);
         warn!(log, "rescue: the end of the file does not verify, and is cut off";

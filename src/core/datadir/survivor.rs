@@ -75,7 +75,7 @@ pub struct StoppedNodeFiles {
     /// The rescue was decided, and the node was not started since.
     pub has_pending_rescue: bool,
     /// The node was removed from its cluster, so the cluster has continued without it.
-    pub is_removed: bool,
+    pub was_member_removed: bool,
 }
 
 /// What a survivor knows of its cluster.
@@ -111,11 +111,11 @@ impl Survivor {
 
     /// Whether this is the directory of a node that was removed from its cluster.
     pub fn is_removed(&self) -> bool {
-        self.stopped_files().is_some_and(|files| files.is_removed)
+        self.files_if_stopped().is_some_and(|files| files.was_member_removed)
     }
 
     /// The node's data directory; None if the node is running.
-    pub fn stopped_files(&self) -> Option<&StoppedNodeFiles> {
+    pub fn files_if_stopped(&self) -> Option<&StoppedNodeFiles> {
         match &self.run_state {
             SurvivorRunState::Stopped(directory) => Some(directory),
             SurvivorRunState::Running { .. } => None,
@@ -212,11 +212,17 @@ fn read_stopped_node(place: &str, disk: &dyn Disk) -> Result<Survivor, RescueRef
     }
     let tip = shelf.as_ref().map(Shelf::tip);
     let own = node.and_then(|node| state.as_ref()?.member(node));
-    let is_removed = state.as_ref().zip(node).is_some_and(|(state, node)| was_removed(state, node));
+    let was_member_removed =
+        state.as_ref().zip(node).is_some_and(|(state, node)| was_removed(state, node));
     let epochs = [state.as_ref().map(State::epoch), promised, tip.map(|tip| tip.epoch)];
     let name = own.map_or_else(|| place.to_owned(), |own| own.name.clone());
-    let files =
-        StoppedNodeFiles { file, shelf, last_cluster_state: state, has_pending_rescue, is_removed };
+    let files = StoppedNodeFiles {
+        file,
+        shelf,
+        last_cluster_state: state,
+        has_pending_rescue,
+        was_member_removed,
+    };
     Ok(Survivor {
         location: place.to_owned(),
         name,
@@ -247,7 +253,7 @@ fn list_orphan_files(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
     let mut found = Vec::new();
     for name in disk.list()?.into_iter().filter(|name| name.starts_with(ORPHANS_DIRECTORY)) {
         let head = whole::read_prefix(&*disk.open(&name)?, HEADER_BYTES_MAX.into())?;
-        found.extend(OrphanFileHeader::parse(&head).map(|cut| (name, Seq(cut.last_cut_seq))));
+        found.extend(OrphanFileHeader::parse(&head).map(|cut| (name, Seq(cut.last_orphaned_seq))));
     }
     Ok(found)
 }

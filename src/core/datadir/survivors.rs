@@ -34,7 +34,7 @@ pub struct Survivors {
 
 /// The data that is lost if the new cluster is created from a certain survivor.
 pub struct MissingData {
-    transactions: Vec<MissingTransaction>,
+    txs_on_other_survivors: Vec<MissingTransaction>,
     /// Number of further transactions that must have existed, but that no survivor has.
     unavailable_tx_count: u64,
     why_more_may_be_lost: Option<String>,
@@ -71,13 +71,13 @@ impl Survivors {
     }
 
     /// The survivor with the newest data.
-    pub fn with_newest_data(&self) -> Option<&Survivor> {
+    pub fn newest_data_survivor(&self) -> Option<&Survivor> {
         let usable = self.survivors.iter().filter(|node| node.tip.is_some());
         // Among equals, the first one that was given.
         usable.rev().max_by_key(|node| node.tip.map(|tip| tip.order()))
     }
 
-    /// Like `with_newest_data`, but leaves out the nodes that were removed from the cluster.
+    /// Like `newest_data_survivor`, but leaves out the nodes that were removed from the cluster.
     pub fn member_with_newest_data(&self) -> Option<&Survivor> {
         let usable = self.survivors.iter().filter(|node| node.tip.is_some() && !node.is_removed());
         usable.rev().max_by_key(|node| node.tip.map(|tip| tip.order()))
@@ -90,13 +90,13 @@ impl Survivors {
         tip: Tip,
     ) -> Result<MissingData, RescueRefusal> {
         let others = || self.survivors.iter().filter(|node| node.location != chosen.location);
-        let own = chosen.stopped_files().and_then(|directory| directory.shelf.as_ref());
+        let own = chosen.files_if_stopped().and_then(|directory| directory.shelf.as_ref());
         let mut transactions: Vec<MissingTransaction> = Vec::new();
         let mut greatest = tip.seq;
         for other in others() {
-            let shelf = other.stopped_files().and_then(|directory| directory.shelf.as_ref());
+            let shelf = other.files_if_stopped().and_then(|directory| directory.shelf.as_ref());
             if let (Some(shelf), Some(own)) = (shelf, own) {
-                let missing = find_missing_transactions(own, shelf, &other.name);
+                let missing = transactions_only_in_other(own, shelf, &other.name);
                 for lost in missing.map_err(refusal_from_error)? {
                     greatest = greatest.max(lost.meta.seq);
                     let is_known = transactions.iter().any(|known| known.meta == lost.meta);
@@ -114,7 +114,11 @@ impl Survivors {
         let seqs = newer.map(|tip| tip.seq).chain(had).max().unwrap_or_default();
         let unavailable_tx_count = seqs.0.saturating_sub(greatest.0);
         let why_more_may_be_lost = self.why_more_may_be_lost();
-        Ok(MissingData { transactions, unavailable_tx_count, why_more_may_be_lost })
+        Ok(MissingData {
+            txs_on_other_survivors: transactions,
+            unavailable_tx_count,
+            why_more_may_be_lost,
+        })
     }
 
     /// Builds the decision to create a new cluster from `chosen`. New oids begin `oids_ahead` after the known oids.
@@ -124,11 +128,12 @@ impl Survivors {
         RescueConsent { new_cluster_id, accepted_loss: figure, asked_by }: RescueConsent,
         oids_ahead: u64,
     ) -> Result<Rescue, RescueRefusal> {
-        let Some(StoppedNodeFiles { file, shelf: Some(shelf), .. }) = chosen.stopped_files() else {
+        let Some(StoppedNodeFiles { file, shelf: Some(shelf), .. }) = chosen.files_if_stopped()
+        else {
             let why = format!("{} is not a directory with a usable data file", chosen.location);
             return Err(RescueRefusal(why));
         };
-        let stopped = || self.survivors.iter().filter_map(Survivor::stopped_files);
+        let stopped = || self.survivors.iter().filter_map(Survivor::files_if_stopped);
         let states = || stopped().filter_map(|files| files.last_cluster_state.as_ref());
         let epoch =
             self.survivors.iter().map(|other| other.newest_known_epoch).max().unwrap_or_default();
@@ -171,9 +176,9 @@ impl Survivors {
             )));
         }
         // Running nodes without a master have just started, or are in an election.
-        let runs = |node: &Survivor| node.stopped_files().is_none();
+        let runs = |node: &Survivor| node.files_if_stopped().is_none();
         match self.survivors.iter().find(|node| runs(node)) {
-            Some(node) if self.is_majority_among(runs) => Err(RescueRefusal(format!(
+            Some(node) if self.has_quorums_among(runs) => Err(RescueRefusal(format!(
                 "the running nodes are a majority, and could elect their own master beside the new cluster. See \
                  `packmaster ctl status --node {}`. To abandon those nodes anyway, stop them first",
                 node.location
@@ -190,10 +195,10 @@ impl Survivors {
 
     /// Whether the survivors can continue the old cluster.
     pub fn can_continue_old_cluster(&self) -> bool {
-        self.is_majority_among(|_| true)
+        self.has_quorums_among(|_| true)
     }
 
-    fn is_majority_among(&self, counts: fn(&Survivor) -> bool) -> bool {
+    fn has_quorums_among(&self, counts: fn(&Survivor) -> bool) -> bool {
         let ClusterKnowledge { data_voters: voters, witnesses, .. } =
             self.newest_cluster_knowledge();
         let needed =
@@ -239,8 +244,8 @@ impl Survivors {
 
 impl MissingData {
     /// The loss figure that an administrator has to enter to accept the loss.
-    pub fn figure_to_accept(&self) -> String {
-        let known = self.transactions.len() as u64 + self.unavailable_tx_count;
+    pub fn accept_loss_text(&self) -> String {
+        let known = self.txs_on_other_survivors.len() as u64 + self.unavailable_tx_count;
         match (&self.why_more_may_be_lost, known) {
             (None, known) => known.to_string(),
             (Some(_), 0) => "unknown".to_owned(),
@@ -250,7 +255,7 @@ impl MissingData {
 
     /// Describes the loss for people.
     pub fn describe(&self) -> String {
-        let count = self.transactions.len() as u64 + self.unavailable_tx_count;
+        let count = self.txs_on_other_survivors.len() as u64 + self.unavailable_tx_count;
         let mut text = match (count, &self.why_more_may_be_lost) {
             (0, None) => "nothing is lost".to_owned(),
             (0, Some(_)) => "it is not known whether anything is lost".to_owned(),
@@ -260,7 +265,7 @@ impl MissingData {
             let more = if count == 0 { "" } else { "; there may be more" };
             let _ = write!(text, "{more}: {why}");
         }
-        let listed = self.transactions.iter().take(LISTED_TRANSACTIONS_MAX);
+        let listed = self.txs_on_other_survivors.iter().take(LISTED_TRANSACTIONS_MAX);
         for MissingTransaction { meta, objects, survivor_name: at } in listed {
             let time = rfc3339(meta.time_us).unwrap_or_default();
             let seq = meta.seq;
@@ -270,7 +275,7 @@ impl MissingData {
                 "\n  seq {seq} of {time}, {objects} objects, commit {id}: only {at} has it"
             );
         }
-        let hidden = self.transactions.len().saturating_sub(LISTED_TRANSACTIONS_MAX);
+        let hidden = self.txs_on_other_survivors.len().saturating_sub(LISTED_TRANSACTIONS_MAX);
         if hidden > 0 {
             let _ = write!(text, "\n  and {hidden} more that other survivors have");
         }
@@ -287,14 +292,14 @@ impl MissingData {
             json!({"seq": meta.seq.0, "epoch": meta.epoch.0, "time": rfc3339(meta.time_us),
                 "commit_id": meta.commit_id.to_string(), "objects": objects, "only_on": survivor_name})
         };
-        let transactions: Vec<_> = self.transactions.iter().map(lost).collect();
-        json!({"accept_loss": self.figure_to_accept(), "transactions": transactions,
+        let transactions: Vec<_> = self.txs_on_other_survivors.iter().map(lost).collect();
+        json!({"accept_loss": self.accept_loss_text(), "transactions": transactions,
             "more": self.unavailable_tx_count, "may_be_more": self.why_more_may_be_lost})
     }
 }
 
 /// The last transactions of `theirs` that are missing from `ours`. Packs preserve their epoch, seq and commit id.
-fn find_missing_transactions(
+fn transactions_only_in_other(
     ours: &Shelf,
     theirs: &Shelf,
     at: &str,

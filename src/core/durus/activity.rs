@@ -149,7 +149,7 @@ struct LatencyWindow {
     first_commit_time: Now,
     last_commit_time: Now,
     sum_us: u64,
-    commits: u64,
+    commit_count: u64,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -165,13 +165,13 @@ impl RecentCommitLatency {
 
     fn add_many(&mut self, commits: u32, sum_us: u64, now: Now) {
         let window = &mut self.current_window;
-        if window.commits == 0 || now.since_ms(window.first_commit_time) >= LATENCY_WINDOW_MS {
+        if window.commit_count == 0 || now.since_ms(window.first_commit_time) >= LATENCY_WINDOW_MS {
             self.previous_window = *window;
             *window = LatencyWindow { first_commit_time: now, ..LatencyWindow::default() };
         }
         window.last_commit_time = now;
         window.sum_us = window.sum_us.saturating_add(sum_us);
-        window.commits = window.commits.saturating_add(commits.into());
+        window.commit_count = window.commit_count.saturating_add(commits.into());
     }
 
     /// The mean latency and the time of its last commit: of the last complete window if recent, else of the present
@@ -179,9 +179,9 @@ impl RecentCommitLatency {
     fn mean_us(&self, now: Now) -> Option<(u64, Now)> {
         let previous = self.previous_window;
         let age_ms = now.since_ms(previous.last_commit_time);
-        let is_recent = previous.commits > 0 && age_ms < LATENCY_WINDOW_MS;
+        let is_recent = previous.commit_count > 0 && age_ms < LATENCY_WINDOW_MS;
         let window = if is_recent { previous } else { self.current_window };
-        Some((window.sum_us.checked_div(window.commits)?, window.last_commit_time))
+        Some((window.sum_us.checked_div(window.commit_count)?, window.last_commit_time))
     }
 }
 
@@ -247,7 +247,7 @@ impl Sessions {
     }
 
     /// On a node: adds the objects that a proxy has counted.
-    pub fn add_proxy_activity(&mut self, objects: &[HotObject]) {
+    pub fn add_proxy_hot_objects(&mut self, objects: &[HotObject]) {
         let Some(activity) = &mut self.activity_counters else { return };
         let by = |count: fn(&HotObject) -> u32| {
             objects.iter().map(move |object| (Oid(object.oid), count(object)))
@@ -272,7 +272,7 @@ impl Sessions {
     }
 
     /// The mean latency of the newest commits in microseconds, and the time of the last of them.
-    pub fn commit_latency_us(&self, now: Now) -> Option<(u64, Now)> {
+    pub fn mean_commit_latency(&self, now: Now) -> Option<(u64, Now)> {
         self.commit_latency.mean_us(now)
     }
 }

@@ -30,8 +30,8 @@ impl Sessions {
                 self.on_sync_answer(id, seq, now, view, out);
             }
             MasterAnswer::Committed(seq) => self.on_committed_answer(id, *seq, now, view, out),
-            MasterAnswer::Conflict { dead, changed_by, .. } => {
-                self.on_conflict_answer(id, dead, *changed_by, now, view, out);
+            MasterAnswer::Conflict { packed_away_oids, conflicting_seq, .. } => {
+                self.on_conflict_answer(id, packed_away_oids, *conflicting_seq, now, view, out);
             }
             MasterAnswer::NoSpace => self.on_no_space_answer(id, now, view, out),
             MasterAnswer::SendTouched => self.resend_commit_with_read_set(id, out),
@@ -84,7 +84,7 @@ impl Sessions {
                     CommandAwaitingSeq::Sync => std::mem::take(&mut session.next_sync_awaits_seq),
                     _ => Seq(0),
                 };
-                session.held_at = (after > seq).then_some(seq);
+                session.fallback_seq = (after > seq).then_some(seq);
                 let seq = seq.max(after);
                 self.awaiting_visible_seq.insert((seq, conn));
                 Some(WaitState::Visible(seq, reading))
@@ -92,15 +92,15 @@ impl Sessions {
             // A client that leaves during a sync leaves no session behind.
             other => unreachable!("session {conn} waited for a sync, now for {other:?}"),
         };
-        if session.held_at.is_some() {
+        if session.fallback_seq.is_some() {
             self.update_timeout_and_memory(conn);
         }
     }
 
     /// Handles a change of master, after which the transactions that sessions wait for may never become visible.
     pub fn on_new_master(&mut self) {
-        self.has_new_master = true;
-        let held = self.sessions.iter().filter(|(_, session)| session.held_at.is_some());
+        self.must_request_turns_again = true;
+        let held = self.sessions.iter().filter(|(_, session)| session.fallback_seq.is_some());
         let held: Vec<ConnId> = held.map(|(conn, _)| *conn).collect();
         held.into_iter().for_each(|conn| self.stop_awaiting_uncommitted(conn));
     }
@@ -108,7 +108,7 @@ impl Sessions {
     /// Stops the session's wait for an uncommitted transaction. Its command is answered at the next wake.
     pub(super) fn stop_awaiting_uncommitted(&mut self, conn: ConnId) {
         let session = self.sessions.get_mut(&conn).expect("the session exists");
-        let Some(synced) = session.held_at.take() else { return };
+        let Some(synced) = session.fallback_seq.take() else { return };
         let at = if synced <= self.change_log.last_seq() { Seq(0) } else { synced };
         if let Some(WaitState::Visible(seq, _)) = &mut session.wait_state {
             self.awaiting_visible_seq.remove(&(*seq, conn));
@@ -133,7 +133,7 @@ impl Sessions {
             self.awaiting_visible_seq.pop_first();
             self.resume_session_after_visible(conn, now, view, out);
         }
-        let acknowledged = applied.min(view.acknowledged_seq());
+        let acknowledged = applied.min(view.acknowledgeable_seq());
         while let Some(&(seq, conn)) = self.awaiting_acknowledged_seq.first()
             && seq <= acknowledged
         {
@@ -156,7 +156,7 @@ impl Sessions {
                     session.has_synced = true;
                     session.take_snapshot(&self.change_log, now);
                 }
-                session.held_at = None;
+                session.fallback_seq = None;
                 self.answer_from_visible_state(conn, reading, now, view, out)
             }
             Some(WaitState::Commit(commit)) => {
@@ -168,7 +168,7 @@ impl Sessions {
                     activity.count_stored_commit(conn, &commit);
                 }
                 self.send_commit_outcome(conn, commit, wire::OKAY, now, out);
-                self.close_if_revoked(conn, out);
+                self.close_if_oid_revoked(conn, out);
                 Ok(())
             }
             other => unreachable!("session {conn} waited for a transaction, now for {other:?}"),
@@ -300,7 +300,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         session.unused_oids.on_commit_refused(&commit.records);
         self.send_commit_outcome(conn, commit, wire::INVALID, now, out);
-        self.close_if_revoked(conn, out);
+        self.close_if_oid_revoked(conn, out);
         self.resume_delayed_syncs(now, out);
         self.run_buffered_commands(conn, now, view, out);
     }
@@ -330,7 +330,7 @@ impl Sessions {
         let done = if oids.len() == count as usize {
             session.unused_oids.add_granted(oids);
             session.invalid.on_new_oids_granted(conn, oids, &self.change_log);
-            session.send(conn, wire::new_oids(oids), out);
+            session.send(conn, wire::encode_new_oids(oids), out);
             Ok(())
         } else {
             Err(CloseReason::Answer(format!("{} oids instead of {count}", oids.len())))

@@ -52,7 +52,7 @@ pub(super) struct StarvationTracker {
     /// How long the next turn lasts, if that is longer than `RESERVATION_MS`.
     next_turn_ms: u64,
     present: TransactionAttempt,
-    streak: FailureStreak,
+    failure_streak: FailureStreak,
 }
 
 /// One attempt of a client to run and commit a transaction.
@@ -81,7 +81,7 @@ impl TransactionAttempt {
 struct FailureStreak {
     failures: u32,
     /// The time of the first failure.
-    first: Now,
+    first_failure_time: Now,
     last_failure_time: Now,
     syncs_since_failure: u32,
     /// Objects that others have changed, and that the client will load again.
@@ -95,9 +95,10 @@ struct FailureStreak {
 impl StarvationTracker {
     /// Whether the next attempt needs a turn.
     pub fn is_starving(&self) -> bool {
-        let FailureStreak { failures, first, last_failure_time, .. } = self.streak;
-        let is_costly =
-            self.is_last_commit_large || last_failure_time.since_ms(first) >= STARVING_MS;
+        let FailureStreak { failures, first_failure_time, last_failure_time, .. } =
+            self.failure_streak;
+        let is_costly = self.is_last_commit_large
+            || last_failure_time.since_ms(first_failure_time) >= STARVING_MS;
         (failures >= FAILURES_MAX || failures > 0 && is_costly) && !mutant!(StarvingNotReserved)
     }
 
@@ -106,7 +107,7 @@ impl StarvationTracker {
     pub fn starves_since_us(&self, limits: &Limits, now: Now) -> Option<u64> {
         let tries = now.since_ms(self.present.start_time) <= limits.command_max_ms;
         (self.is_starving() && tries && !self.is_last_commit_large)
-            .then_some(self.streak.first.mono_us)
+            .then_some(self.failure_streak.first_failure_time.mono_us)
     }
 
     /// How long the turn must last.
@@ -117,10 +118,10 @@ impl StarvationTracker {
 
     /// The objects that others must not change during the attempt; None: all. `touched`: what the client may have read.
     pub fn objects_to_protect(&self, touched: &RoaringTreemap) -> Option<RoaringTreemap> {
-        if self.streak.must_protect_all_objects {
+        if self.failure_streak.must_protect_all_objects {
             return None;
         }
-        let mut objects = self.streak.contested_oids.clone();
+        let mut objects = self.failure_streak.contested_oids.clone();
         if touched.serialized_size() <= PROTECTED_SET_BYTES_MAX {
             objects |= touched;
         }
@@ -130,9 +131,9 @@ impl StarvationTracker {
     /// The client has sent `S`.
     pub fn on_sync(&mut self, now: Now) {
         self.present = TransactionAttempt::new(now);
-        self.streak.syncs_since_failure += 1;
-        if self.streak.syncs_since_failure > SYNCS_BETWEEN_ATTEMPTS_MAX {
-            self.streak = FailureStreak::default();
+        self.failure_streak.syncs_since_failure += 1;
+        if self.failure_streak.syncs_since_failure > SYNCS_BETWEEN_ATTEMPTS_MAX {
+            self.failure_streak = FailureStreak::default();
         }
     }
 
@@ -145,11 +146,11 @@ impl StarvationTracker {
 
     /// The commit was refused for lack of disk space. A turn would not help the next attempt.
     pub fn on_no_space(&mut self) {
-        self.streak = FailureStreak::default();
+        self.failure_streak = FailureStreak::default();
     }
 
     /// Records that the session asks for, gets, or continues without a turn. Waiting is not part of the attempt.
-    pub fn set_has_turn(&mut self, has_turn: bool, now: Now) {
+    pub fn restart_attempt_clock(&mut self, has_turn: bool, now: Now) {
         self.present.has_turn = has_turn;
         self.present.start_time = now;
         self.present.is_overtaken = false;
@@ -173,25 +174,25 @@ impl StarvationTracker {
         touched: &RoaringTreemap,
         commits: bool,
     ) {
-        if (commits || self.streak.failures > 0) && !invalid.is_disjoint(touched) {
+        if (commits || self.failure_streak.failures > 0) && !invalid.is_disjoint(touched) {
             self.present.has_read_changed_objects = commits;
-            self.streak.contested_oids |= invalid & touched;
-            self.limit_contested_set();
+            self.failure_streak.contested_oids |= invalid & touched;
+            self.protect_all_if_too_many();
         }
     }
 
     pub fn on_invalid_load(&mut self, oid: Oid, limits: &Limits, now: Now) {
         if self.has_ever_begun_commit {
-            self.streak.contested_oids.insert(oid.0);
-            self.limit_contested_set();
+            self.failure_streak.contested_oids.insert(oid.0);
+            self.protect_all_if_too_many();
             self.on_attempt_failed(limits, now);
         }
     }
 
-    fn limit_contested_set(&mut self) {
-        if self.streak.contested_oids.serialized_size() > PROTECTED_SET_BYTES_MAX {
-            self.streak.contested_oids.clear();
-            self.streak.must_protect_all_objects = true;
+    fn protect_all_if_too_many(&mut self) {
+        if self.failure_streak.contested_oids.serialized_size() > PROTECTED_SET_BYTES_MAX {
+            self.failure_streak.contested_oids.clear();
+            self.failure_streak.must_protect_all_objects = true;
         }
     }
 
@@ -200,7 +201,7 @@ impl StarvationTracker {
         if self.present.has_read_changed_objects {
             self.on_attempt_failed(limits, now);
         } else {
-            self.streak = FailureStreak::default();
+            self.failure_streak = FailureStreak::default();
         }
         self.present.has_turn = false;
     }
@@ -218,12 +219,12 @@ impl StarvationTracker {
         let next = TransactionAttempt { has_failed: true, ..TransactionAttempt::new(now) };
         let TransactionAttempt { start_time, has_turn, is_overtaken, was_longest_starving, .. } =
             std::mem::replace(&mut self.present, next);
-        if self.streak.failures == 0 {
-            self.streak.first = now;
+        if self.failure_streak.failures == 0 {
+            self.failure_streak.first_failure_time = now;
         }
-        self.streak.failures = self.streak.failures.saturating_add(1);
-        self.streak.last_failure_time = now;
-        self.streak.syncs_since_failure = 0;
+        self.failure_streak.failures = self.failure_streak.failures.saturating_add(1);
+        self.failure_streak.last_failure_time = now;
+        self.failure_streak.syncs_since_failure = 0;
         if is_overtaken && !was_longest_starving {
             self.next_turn_ms = 0;
             return;
@@ -232,18 +233,18 @@ impl StarvationTracker {
             return;
         }
         let took_ms = now.since_ms(start_time);
-        let waits_for_itself = self.streak.is_turn_doubled
+        let waits_for_itself = self.failure_streak.is_turn_doubled
             && !self.is_last_commit_large
             && took_ms >= self.needed_turn_ms();
         if waits_for_itself || took_ms > self.turn_ms_max(limits) {
             self.next_turn_ms = 0;
-            self.streak = FailureStreak::default();
+            self.failure_streak = FailureStreak::default();
             return;
         }
         // The turn was long enough, so it did not cover the right objects.
-        self.streak.must_protect_all_objects |= has_turn && took_ms < self.needed_turn_ms();
+        self.failure_streak.must_protect_all_objects |= has_turn && took_ms < self.needed_turn_ms();
         self.next_turn_ms = self.next_turn_ms.max(self.sufficient_turn_ms(took_ms, limits));
-        self.streak.is_turn_doubled = self.next_turn_ms >= 2 * took_ms;
+        self.failure_streak.is_turn_doubled = self.next_turn_ms >= 2 * took_ms;
     }
 
     pub fn on_commit_stored(&mut self, limits: &Limits, now: Now) {
@@ -255,7 +256,7 @@ impl StarvationTracker {
             self.next_turn_ms / 2
         };
         self.present = TransactionAttempt::new(now);
-        self.streak = FailureStreak::default();
+        self.failure_streak = FailureStreak::default();
     }
 
     fn sufficient_turn_ms(&self, took_ms: u64, limits: &Limits) -> u64 {

@@ -19,7 +19,7 @@ fn served(node: &mut Node, command: &[u8]) -> Option<Wanted> {
     node.sync_all();
     let wanted = node.asked().into_iter().find_map(|action| match action {
         SessionAction::Ask { id, ask: RequestToMaster::Turn(turn) } => {
-            Some((id, Wanted { hold_ms: turn.hold_ms, oids: turn.objects }))
+            Some((id, Wanted { hold_ms: turn.hold_ms, oids: turn.protected_oids }))
         }
         _ => None,
     });
@@ -93,7 +93,11 @@ fn a_starving_sync_waits_for_its_turn_and_for_the_changes_before_it() {
     let SessionAction::Ask { id, ask: RequestToMaster::Turn(turn) } = node.asked_one() else {
         panic!()
     };
-    assert_eq!(turn.objects, Some([1].into()), "the client has dropped it, and will load it again");
+    assert_eq!(
+        turn.protected_oids,
+        Some([1].into()),
+        "the client has dropped it, and will load it again"
+    );
     node.later(5000);
     node.turn(id, node.store.applied.0 + 1);
     node.sync_all();

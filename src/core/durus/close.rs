@@ -130,8 +130,8 @@ impl CloseReason {
 pub enum MalformedCommitError {
     #[error("data ends inside a record's header at byte {0}")]
     Header(usize),
-    #[error("record at byte {at} has length {len}, {left} bytes are left")]
-    Length { at: usize, len: u32, left: usize },
+    #[error("record at byte {offset} has length {len}, {remaining_bytes} bytes are left")]
+    Length { offset: usize, len: u32, remaining_bytes: usize },
     #[error("record of oid {oid}: {why}")]
     Record { oid: Oid, why: RecordError },
     #[error("oid {0} twice in one commit")]

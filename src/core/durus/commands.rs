@@ -12,7 +12,7 @@ use super::requests::{ForwardedCommit, RequestToMaster};
 use super::session::{
     CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
-use super::sessions::{CommittedSeqWaiter, Sessions, find_open_session};
+use super::sessions::{CommittedSeqWaiter, Sessions, open_session_mut};
 use super::waiting_notice::is_thread_marker;
 use super::wire::{self, Command};
 use crate::milestones::{self, ConflictCause, DurusCommandKind, Milestone};
@@ -37,7 +37,7 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else { return };
+        let Some(session) = open_session_mut(&mut self.sessions, conn) else { return };
         work::count_copied_bytes(bytes.len());
         if session.buffer.is_empty() {
             session.command_start_and_bytes = (now, 0);
@@ -47,7 +47,7 @@ impl Sessions {
         session.last_activity_time = now;
         // Input while a command waits means that the client does not wait for answers. While `Commands` waits, the
         // input may belong to an incomplete command; `run_next_command` finds out.
-        session.pipelines |= !matches!(session.wait_state, None | Some(WaitState::Commands));
+        session.is_pipelining |= !matches!(session.wait_state, None | Some(WaitState::Commands));
         let ahead = session.buffer.len() as u64;
         let waits = session.wait_state.is_some() && !session.awaits_work_share_or_disk();
         if waits && ahead > self.limits.input_buffered_bytes_max {
@@ -84,9 +84,9 @@ impl Sessions {
     }
 
     fn end_work_share(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else { return };
+        let Some(session) = open_session_mut(&mut self.sessions, conn) else { return };
         session.work_budget_used = WorkBudgetUsed::default();
-        if session.draining.is_none() && session.must_drain(&self.limits) {
+        if session.draining.is_none() && session.must_pause_for_output(&self.limits) {
             session.draining = Some(session.undelivered_bytes);
             out.push(SessionAction::Drain { conn });
         }
@@ -99,7 +99,7 @@ impl Sessions {
             session.awaits_work_share_or_disk() && session.buffer.len() > PIPELINED_INPUT_BYTES_MAX;
         if unread != session.is_reading_paused {
             session.is_reading_paused = unread;
-            out.push(SessionAction::Read { conn, on: !unread });
+            out.push(SessionAction::Read { conn, is_enabled: !unread });
         }
     }
 
@@ -121,14 +121,14 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<bool, CloseReason> {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else { return Ok(false) };
+        let Some(session) = open_session_mut(&mut self.sessions, conn) else { return Ok(false) };
         if session.wait_state.is_some() {
             return Ok(false);
         }
         if let Some((command, since)) = session.command_being_timed.take() {
             milestones::record_milestone(Milestone::Answered(command, since));
         }
-        let held = session.draining.is_some() || session.must_drain(&self.limits);
+        let held = session.draining.is_some() || session.must_pause_for_output(&self.limits);
         if (held || session.work_budget_used.is_exhausted()) && !session.buffer.is_empty() {
             session.wait_state = Some(WaitState::Commands);
             return Ok(false);
@@ -146,7 +146,7 @@ impl Sessions {
                 Err(CloseReason::ReadOnly)
             }
             Some(command) => {
-                session.pipelines |= !session.buffer.is_empty();
+                session.is_pipelining |= !session.buffer.is_empty();
                 session.work_budget_used.commands += 1;
                 session.command_start_and_bytes = (now, session.buffer.len() as u64);
                 session.command_being_timed = match &command {
@@ -187,7 +187,7 @@ impl Sessions {
             }
             Command::NewOids(0) => {}
             Command::NewOids(count) => self.on_new_oids_command(conn, count.into(), now, out)?,
-            Command::Load(REFUSAL_CAUSE_MARKER_OID) => self.send_refusal_cause(conn, out),
+            Command::Load(REFUSAL_CAUSE_MARKER_OID) => self.answer_no_space_query(conn, out),
             Command::Load(oid) if is_thread_marker(oid) => {
                 self.answer_thread_marker(conn, oid, out)
             }
@@ -268,7 +268,7 @@ impl Sessions {
         let has_read = !session.read_set.is_empty();
         match reading {
             CommandAwaitingSeq::Load(Oid::ROOT) if !has_read && !view.has_root() => {
-                self.request_root_creation(conn, now, out);
+                self.ask_who_creates_root(conn, now, out);
             }
             CommandAwaitingSeq::Load(oid) => {
                 self.load(conn, Cow::Borrowed(&[oid]), now, view, out)?
@@ -282,14 +282,14 @@ impl Sessions {
             CommandAwaitingSeq::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
             CommandAwaitingSeq::Sync => self.send_invalidations(conn, None, now, out),
             CommandAwaitingSeq::Commit => {
-                self.send_commit_invalidations(conn, view.uncommitted_tail(), now, out)
+                self.answer_commit_command(conn, view.uncommitted_tail(), now, out)
             }
         }
         Ok(())
     }
 
     /// Answers `C`: tells the client of the visible changes, and of those in `ahead`.
-    pub(super) fn send_commit_invalidations(
+    pub(super) fn answer_commit_command(
         &mut self,
         conn: ConnId,
         ahead: Option<UncommittedTail>,
@@ -299,7 +299,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.restart_input_timeout(now);
         session.commit_base_seq = Some(self.change_log.last_seq());
-        session.commit_answered_time = now;
+        session.commit_data_awaited_since = now;
         self.send_invalidations(conn, ahead, now, out);
     }
 
@@ -311,7 +311,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let Some(conn) = self.work_queue.pop_front() else { return };
-        let Some(session) = find_open_session(&mut self.sessions, conn) else { return };
+        let Some(session) = open_session_mut(&mut self.sessions, conn) else { return };
         session.is_queued_for_work = false;
         self.run_work_share(conn, now, view, out);
     }
@@ -339,7 +339,7 @@ impl Sessions {
 
     /// Lets the session wait for its next share instead of the disk. False if the session is gone.
     fn end_prefetch_wait(&mut self, conn: ConnId) -> bool {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else { return false };
+        let Some(session) = open_session_mut(&mut self.sessions, conn) else { return false };
         session.wait_state = match session.wait_state.take() {
             Some(WaitState::Prefetch(bulk)) => Some(WaitState::Bulk(bulk)),
             other => unreachable!("session {conn} waited for the disk, now for {other:?}"),
@@ -420,13 +420,13 @@ impl Sessions {
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         if session.unused_oids.len() + u64::from(count) > self.limits.unused_oids_max {
-            let Some(oids) = session.unused_oids.take_forgotten(count) else {
+            let Some(oids) = session.unused_oids.take_abandoned(count) else {
                 let unused = session.unused_oids.len();
                 let what = format!("{count} more oids requested while {unused} are unused");
                 let limit = self.limits.unused_oids_max;
                 return Err(CloseReason::limit_exceeded("unused_oids_max", limit, what));
             };
-            session.send(conn, wire::new_oids(&oids), out);
+            session.send(conn, wire::encode_new_oids(&oids), out);
             return Ok(());
         }
         session.may_hold_oids_on_master = true;
@@ -444,7 +444,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         self.session_by_request_id.insert(id, conn);
-        self.set_wait_state(conn, WaitState::NewOids { id, count }, now);
+        self.set_wait_state(conn, WaitState::NewOids { request_id: id, count }, now);
         let ask = RequestToMaster::NewOids { session: conn.0, count };
         out.push(SessionAction::Ask { id, ask });
     }
@@ -462,8 +462,8 @@ impl Sessions {
         let base = session.commit_base_seq.take().expect("C was answered");
         let known_uncommitted_tip = session.known_uncommitted_tip.take();
         let base = if !mutant!(BaseMoved) { base } else { self.change_log.last_seq() };
-        let after_ms = now.since_ms(session.commit_answered_time);
-        session.contention.on_commit_data(after_ms, view.is_only_node());
+        let after_ms = now.since_ms(session.commit_data_awaited_since);
+        session.contention.record_client_delay(after_ms, view.is_only_node());
         let touches = std::mem::take(&mut session.has_read_uncommitted_oids);
         if data.is_empty() {
             if let Some(activity) = &mut self.activity_counters {
@@ -538,16 +538,16 @@ impl Sessions {
         let Some(WaitState::Commit(commit)) = &session.wait_state else {
             unreachable!("session {conn} waits for a commit")
         };
-        let touched = session.read_set_if_small(touched_bytes_max.max(commit.data_bytes as usize));
+        let read_set = session.read_set_if_small(touched_bytes_max.max(commit.data_bytes as usize));
         let forwarded = ForwardedCommit {
             commit_id: self.commit_id_of_request(commit.request_id),
             session: conn.0,
-            base: commit.base_seq,
-            ahead: commit.known_uncommitted_tip,
+            client_synced_seq: commit.base_seq,
+            known_uncommitted_tip: commit.known_uncommitted_tip,
             records: commit.records.clone(),
-            touched,
+            read_set,
             claimed: Vec::new(),
-            thread: session.thread,
+            client_thread: session.thread,
         };
         let ask = RequestToMaster::Commit(Arc::new(forwarded));
         out.push(SessionAction::Ask { id: commit.request_id, ask });

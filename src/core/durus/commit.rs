@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::close::MalformedCommitError;
 use super::oids::{ExistsFn, OidOwnership, OidPool, SessionKey};
-use super::stateless::is_stateless;
+use super::stateless::has_none_as_state;
 use crate::milestones::{self, ConflictCause};
 use crate::shelf::{self, ParsedTx, RecordError, ShelfError};
 use crate::types::{CommitId, Oid, Seq};
@@ -42,7 +42,7 @@ pub struct CommitRequest<'a> {
     pub commit_id: CommitId,
     pub session: SessionKey,
     /// The client was told of all changes up to this seq.
-    pub base_seq: Seq,
+    pub client_synced_seq: Seq,
     /// The client was also told of uncommitted changes up to this seq. The caller has checked that this chain has it.
     pub known_uncommitted_seq: Option<Seq>,
     pub records: &'a [(Oid, Bytes)],
@@ -55,17 +55,17 @@ pub type RecordReader<'a> = &'a dyn Fn(Oid) -> Result<Option<Bytes>, ShelfError>
 /// What the decision depends on, apart from recent transactions.
 pub struct CommitContext<'a> {
     /// The newest transaction that may be acknowledged to the requesting node's clients.
-    pub acknowledged_seq: Seq,
+    pub acknowledgeable_seq: Seq,
     pub object_exists: ExistsFn<'a>,
     pub oid_pool: &'a OidPool,
     /// Objects that the pack in progress will drop.
-    pub dead_oids: Option<&'a RoaringTreemap>,
+    pub oids_pack_will_drop: Option<&'a RoaringTreemap>,
     /// Reads the committed record of an object.
     pub read_committed_record: RecordReader<'a>,
     /// The transaction that a client must have been told of to know of the newest restore; 0 without a restore.
     pub last_restore_seq: Seq,
     /// Unused oids that the restore in progress will give back to their objects.
-    pub revived_oids: Option<&'a RoaringTreemap>,
+    pub oids_restore_revives: Option<&'a RoaringTreemap>,
 }
 
 /// What to do with a commit.
@@ -105,7 +105,7 @@ pub struct CommitChecker {
     #[serde(skip)]
     remembered_oid_count: usize,
     /// All changes after this seq are in `changes`.
-    changes_after: Seq,
+    changes_known_after: Seq,
     /// The transactions in `changes` that change a stateless object, each with one such object.
     #[serde(skip)]
     stateless_changes: VecDeque<(Seq, Oid)>,
@@ -117,7 +117,7 @@ pub struct CommitChecker {
     #[serde(skip)]
     commit_ids_in_order: VecDeque<(Seq, CommitId)>,
     /// All commits after this seq are in `seq_by_commit_id`.
-    ids_after: Seq,
+    ids_known_after: Seq,
     last_seq: Seq,
     #[serde(skip)]
     conflicted_commit_ids: BTreeSet<CommitId>,
@@ -128,7 +128,12 @@ pub struct CommitChecker {
 impl CommitChecker {
     /// A checker that knows no transaction up to `last_seq`, and must be given all later ones.
     pub fn new(last_seq: Seq) -> CommitChecker {
-        CommitChecker { changes_after: last_seq, ids_after: last_seq, last_seq, ..Self::default() }
+        CommitChecker {
+            changes_known_after: last_seq,
+            ids_known_after: last_seq,
+            last_seq,
+            ..Self::default()
+        }
     }
 
     /// Records the next transaction of the chain, committed or not. `exists` may ignore objects that were created by
@@ -136,7 +141,7 @@ impl CommitChecker {
     pub fn on_transaction_appended(&mut self, tx: &ParsedTx, bytes: &[u8], exists: ExistsFn<'_>) {
         let oids = Vec::from_iter(tx.records.iter().map(|record| record.oid));
         self.record_transaction(tx.meta.seq, tx.meta.commit_id, &oids);
-        for record in tx.records.iter().filter(|record| is_stateless(record.record(bytes))) {
+        for record in tx.records.iter().filter(|record| has_none_as_state(record.record(bytes))) {
             self.record_stateless_write(record.oid, exists(record.oid));
         }
     }
@@ -153,9 +158,9 @@ impl CommitChecker {
         let last = self.last_seq;
         assert!(seq == last.next(), "transaction {seq} appended after {last}");
         self.last_seq = seq;
-        (self.changes_after, self.ids_after) = replay_log::record_or_replay(|| {
+        (self.changes_known_after, self.ids_known_after) = replay_log::record_or_replay(|| {
             self.add_to_window_and_evict(seq, commit_id, oids);
-            (self.changes_after, self.ids_after)
+            (self.changes_known_after, self.ids_known_after)
         });
     }
 
@@ -172,14 +177,14 @@ impl CommitChecker {
             && let Some((dropped, oids)) = self.changes.pop_front()
         {
             self.remembered_oid_count -= oids.len();
-            self.changes_after = dropped;
+            self.changes_known_after = dropped;
             self.stateless_changes.pop_front_if(|(seq, _)| *seq == dropped);
         }
         while self.commit_ids_in_order.len() > REMEMBERED_COMMIT_IDS_MAX
             && let Some((dropped, id)) = self.commit_ids_in_order.pop_front()
         {
             self.seq_by_commit_id.remove(&id);
-            self.ids_after = dropped;
+            self.ids_known_after = dropped;
         }
     }
 
@@ -195,8 +200,8 @@ impl CommitChecker {
             }
         }
         self.last_seq = self.last_seq.min(seq);
-        self.changes_after = self.changes_after.min(seq);
-        self.ids_after = self.ids_after.min(seq);
+        self.changes_known_after = self.changes_known_after.min(seq);
+        self.ids_known_after = self.ids_known_after.min(seq);
     }
 
     /// Starts over, because the node has switched to another file, which ends at `last`.
@@ -207,7 +212,7 @@ impl CommitChecker {
     /// The objects that the chain stores after `seq`. None if nothing follows, `seq` is too old, or there are too many.
     pub fn oids_changed_after(&self, seq: Seq) -> Option<RoaringTreemap> {
         let is_too_much = self.last_seq.0.saturating_sub(seq.0) > UNCOMMITTED_TAIL_OIDS_MAX as u64;
-        if seq >= self.last_seq || seq < self.changes_after || is_too_much {
+        if seq >= self.last_seq || seq < self.changes_known_after || is_too_much {
             return None;
         }
         replay_log::record_or_replay(|| {
@@ -230,7 +235,7 @@ impl CommitChecker {
 
     /// The commit id and the objects of a transaction. None if it is not remembered.
     pub fn commit_id_and_oids_at(&self, seq: Seq) -> Option<(CommitId, Arc<[Oid]>)> {
-        if seq <= self.changes_after.max(self.ids_after) || seq > self.last_seq {
+        if seq <= self.changes_known_after.max(self.ids_known_after) || seq > self.last_seq {
             return None;
         }
         Some(replay_log::record_or_replay(|| {
@@ -286,19 +291,19 @@ impl CommitChecker {
         if let Some(seq) = self.seq_of_commit(request.commit_id)
             && !mutant!(CommitIdNotChecked)
         {
-            if seq <= context.acknowledged_seq || mutant!(ToldWhenInFlight) {
+            if seq <= context.acknowledgeable_seq || mutant!(ToldWhenInFlight) {
                 return Ok(CommitVerdict::AlreadyCommitted(seq));
             }
             return Ok(CommitVerdict::InFlight(seq));
         }
-        let base = request.base_seq;
+        let base = request.client_synced_seq;
         let last = self.last_seq;
         let id = request.commit_id;
         if replay_log::record_or_replay(|| self.conflicted_commit_ids.contains(&id)) {
             return Ok(conflict_verdict("an earlier copy of this request had a conflict", Seq(0)));
         }
-        if base < self.ids_after {
-            let after = self.ids_after;
+        if base < self.ids_known_after {
+            let after = self.ids_known_after;
             let why =
                 format!("outcome unknown: based on {base}, commits are remembered after {after}");
             return Ok(CommitVerdict::Refused(why));
@@ -316,7 +321,7 @@ impl CommitChecker {
             let why = "an earlier state was restored since its base";
             return Ok(conflict_verdict(why, context.last_restore_seq));
         }
-        if context.revived_oids.is_some_and(|revived| !revived.is_disjoint(&oids)) {
+        if context.oids_restore_revives.is_some_and(|revived| !revived.is_disjoint(&oids)) {
             let why = "it uses an oid that a restore gives back to its former object";
             return Ok(CommitVerdict::Refused(why.into()));
         }
@@ -349,10 +354,10 @@ impl CommitChecker {
         request: &CommitRequest<'_>,
         writes: &RoaringTreemap,
     ) -> Option<CommitVerdict> {
-        let base = request.base_seq.max(request.known_uncommitted_seq.unwrap_or(Seq(0)));
-        if base < self.changes_after {
+        let base = request.client_synced_seq.max(request.known_uncommitted_seq.unwrap_or(Seq(0)));
+        if base < self.changes_known_after {
             milestones::record_conflict(request.commit_id, ConflictCause::TooOld);
-            let after = self.changes_after;
+            let after = self.changes_known_after;
             let why = format!("based on {base}, changes are remembered after {after}");
             return Some(conflict_verdict(&why, Seq(0)));
         }
@@ -419,7 +424,7 @@ fn find_packed_away_oids(
     writes: &RoaringTreemap,
     context: &CommitContext<'_>,
 ) -> Result<Vec<Oid>, CommitUndecidedError> {
-    let CommitContext { oid_pool: pool, object_exists, dead_oids: dead, .. } = *context;
+    let CommitContext { oid_pool: pool, object_exists, oids_pack_will_drop: dead, .. } = *context;
     let is_dead =
         |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0)) && !mutant!(DeadNotRefused);
     let session = request.session;

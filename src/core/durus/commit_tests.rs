@@ -11,7 +11,8 @@ use crate::durus::oids::FileOidBounds;
 use crate::shelf::{self, ShelfError};
 use crate::types::{BootId, CommitId, ConnId, Epoch, Generation, NodeId, Now, Oid, Seq};
 
-const S1: SessionKey = SessionKey { host: crate::durus::SessionHost::Node(NodeId(1)), session: 1 };
+const S1: SessionKey =
+    SessionKey { host: crate::durus::SessionHost::Node(NodeId(1)), conn_number: 1 };
 const BOOT: BootId = BootId(3);
 
 fn id(count: u64) -> CommitId {
@@ -74,7 +75,7 @@ fn judge_on(
     let request = CommitRequest {
         commit_id: ask.commit_id,
         session: S1,
-        base_seq: Seq(ask.base),
+        client_synced_seq: Seq(ask.base),
         known_uncommitted_seq: ask.ahead.map(Seq),
         records: &ask.records,
         read_set: ask.touched.as_ref(),
@@ -84,15 +85,15 @@ fn judge_on(
 
 fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitVerdict {
     let mut pool = OidPool::default();
-    pool.register(S1.host, BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
-    let acknowledged_seq = Seq(102);
+    pool.register_host_oids(S1.host, BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
+    let acknowledgeable_seq = Seq(102);
     let context = CommitContext {
         last_restore_seq: Seq(0),
-        revived_oids: None,
-        acknowledged_seq,
+        oids_restore_revives: None,
+        acknowledgeable_seq,
         object_exists: &exists,
         oid_pool: &pool,
-        dead_oids: None,
+        oids_pack_will_drop: None,
         read_committed_record: &stored,
     };
     judge_on(checker, ask, &context)
@@ -231,19 +232,19 @@ fn removed_objects_cannot_be_used_again() {
     };
     let mut pool = OidPool::new(base, Oid(40));
     pool.add_block(Oid(30), Oid(40));
-    pool.register(S1.host, BOOT, &[(1, vec![Oid(12)]), (2, vec![Oid(13)])], &exists);
+    pool.register_host_oids(S1.host, BOOT, &[(1, vec![Oid(12)]), (2, vec![Oid(13)])], &exists);
     let dead = set(&[4, 7]);
-    let acknowledged_seq = Seq(103);
+    let acknowledgeable_seq = Seq(103);
     let context = CommitContext {
         last_restore_seq: Seq(0),
-        revived_oids: None,
-        acknowledged_seq,
+        oids_restore_revives: None,
+        acknowledgeable_seq,
         object_exists: &exists,
         oid_pool: &pool,
-        dead_oids: None,
+        oids_pack_will_drop: None,
         read_committed_record: &stored,
     };
-    let during = CommitContext { dead_oids: Some(&dead), ..context };
+    let during = CommitContext { oids_pack_will_drop: Some(&dead), ..context };
     let refers = |base, oids: &[u64]| Asked { records: vec![record(5, 0, oids)], ..ask(base, &[]) };
     let gone = |verdict| match verdict {
         CommitVerdict::Conflict { dead, .. } => dead.iter().map(|oid| oid.0).collect::<Vec<_>>(),
@@ -290,11 +291,11 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
     let before = |oid: Oid| Ok((oid.0 == 5).then(|| record(5, 0, &[1, 10]).1));
     let context = CommitContext {
         last_restore_seq: Seq(0),
-        revived_oids: None,
-        acknowledged_seq: Seq(103),
+        oids_restore_revives: None,
+        acknowledgeable_seq: Seq(103),
         object_exists: &exists,
         oid_pool: &pool,
-        dead_oids: None,
+        oids_pack_will_drop: None,
         read_committed_record: &before,
     };
     let refers =
@@ -357,7 +358,7 @@ impl CommittedStateView for Shown<'_> {
     fn visible_seq(&self) -> Seq {
         self.1
     }
-    fn acknowledged_seq(&self) -> Seq {
+    fn acknowledgeable_seq(&self) -> Seq {
         self.1
     }
     fn has_root(&self) -> bool {
@@ -447,27 +448,34 @@ impl Bank {
                 asking.sessions.on_sync_answer(id, self.committed, now, &shown, &mut out);
             }
             SessionAction::Ask { id, ask: RequestToMaster::Commit(commit) } => {
-                let ForwardedCommit { commit_id, session, base, ahead, records, touched, .. } =
-                    (*commit).clone();
+                let ForwardedCommit {
+                    commit_id,
+                    session,
+                    client_synced_seq,
+                    known_uncommitted_tip,
+                    records,
+                    read_set,
+                    ..
+                } = (*commit).clone();
                 let request = CommitRequest {
                     commit_id,
                     session: SessionKey {
                         host: crate::durus::SessionHost::Node(NodeId(member as u64 + 1)),
-                        session,
+                        conn_number: session,
                     },
-                    base_seq: base,
-                    known_uncommitted_seq: ahead.map(|(_, seq)| seq),
+                    client_synced_seq,
+                    known_uncommitted_seq: known_uncommitted_tip.map(|(_, seq)| seq),
                     records: &records,
-                    read_set: touched.as_ref(),
+                    read_set: read_set.as_ref(),
                 };
                 let exists = |oid: Oid| oid.0 < ACCOUNTS + 4;
                 let context = CommitContext {
                     last_restore_seq: Seq(0),
-                    revived_oids: None,
-                    acknowledged_seq: self.committed,
+                    oids_restore_revives: None,
+                    acknowledgeable_seq: self.committed,
                     object_exists: &exists,
                     oid_pool: &self.pool,
-                    dead_oids: None,
+                    oids_pack_will_drop: None,
                     read_committed_record: &stored,
                 };
                 match self.checker.check_commit(&request, &context).unwrap() {

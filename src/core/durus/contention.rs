@@ -37,8 +37,8 @@ impl LastCollision {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Contention {
     /// How many further commits take a turn, unless the client's cache is changed again.
-    turns_left: u32,
-    /// What the last refusal has set `turns_left` to; 0 before the first one.
+    commits_left_with_turn: u32,
+    /// What the last refusal has set `commits_left_with_turn` to; 0 before the first one.
     turns_after_refusal: u32,
     commits_without_turn: u32,
     /// How long the last commit has waited for its outcome.
@@ -52,19 +52,19 @@ impl Contention {
     pub fn on_commit_refused(&mut self) {
         self.turns_after_refusal = (TURN_COUNT_GROWTH_FACTOR * self.turns_after_refusal)
             .clamp(COMMITS_WITH_TURN_MIN, COMMITS_WITH_TURN_MAX);
-        self.turns_left = self.turns_after_refusal;
+        self.commits_left_with_turn = self.turns_after_refusal;
         self.commits_without_turn = 0;
     }
 
     /// Others have changed the client's cache, or may soon because the client is new.
-    pub fn on_cache_changed(&mut self, collision: LastCollision, now: Now) {
-        if self.turns_left > 0 || collision.is_recent(now) {
-            self.turns_left = self.turns_after_refusal.max(COMMITS_WITH_TURN_MIN);
+    pub fn on_cache_invalidated(&mut self, collision: LastCollision, now: Now) {
+        if self.commits_left_with_turn > 0 || collision.is_recent(now) {
+            self.commits_left_with_turn = self.turns_after_refusal.max(COMMITS_WITH_TURN_MIN);
         }
     }
 
     /// The client has sent its data, or aborted, `after_ms` after the answer to `C`.
-    pub fn on_commit_data(&mut self, after_ms: u64, is_only_node: bool) {
+    pub fn record_client_delay(&mut self, after_ms: u64, is_only_node: bool) {
         self.is_client_too_slow_for_turn = after_ms >= self.turn_duration_ms(is_only_node);
     }
 
@@ -73,10 +73,10 @@ impl Contention {
     }
 
     /// Counts a commit that begins. Returns the length of its turn, if it takes one.
-    pub fn next_turn_ms(&mut self, is_only_node: bool) -> Option<u64> {
-        let is_contended = self.turns_left > 0;
+    pub fn take_commit_turn_ms(&mut self, is_only_node: bool) -> Option<u64> {
+        let is_contended = self.commits_left_with_turn > 0;
         if is_contended {
-            self.turns_left -= 1;
+            self.commits_left_with_turn -= 1;
         } else {
             self.commits_without_turn = (self.commits_without_turn + 1) % COMMITS_WITH_TURN_MAX;
             if self.commits_without_turn == 0 {

@@ -43,7 +43,7 @@ impl RecentWrites {
     }
 
     /// Records a sync. Returns whether the client is likely to write, and to conflict with other writers.
-    pub fn on_sync(&mut self, now: Now) -> bool {
+    pub fn take_is_busy_writer(&mut self, now: Now) -> bool {
         std::mem::take(&mut self.has_written_since_sync)
             && self.last_conflict_time.is_some_and(|at| now.since_ms(at) < CONTENTION_MS)
     }
@@ -64,7 +64,7 @@ impl Sessions {
     }
 
     /// Whether this request is a commit whose transaction is visible, so that only its acknowledgement is missing.
-    pub fn is_commit_stored(&self, id: u64) -> bool {
+    pub fn is_commit_visible(&self, id: u64) -> bool {
         self.awaited_commit(id).is_some() && self.undecided(id).is_none()
     }
 

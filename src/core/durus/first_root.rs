@@ -101,7 +101,7 @@ impl<A: Copy + PartialEq> RootCreationArbiter<A> {
 
 impl Sessions {
     /// Asks the master about the missing root, which a client requests before it has read anything else.
-    pub(super) fn request_root_creation(
+    pub(super) fn ask_who_creates_root(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -109,7 +109,7 @@ impl Sessions {
     ) {
         let id = self.next_request_id();
         self.session_by_request_id.insert(id, conn);
-        self.set_wait_state(conn, WaitState::FirstRoot { id }, now);
+        self.set_wait_state(conn, WaitState::FirstRoot { request_id: id }, now);
         // So that the master is told when this session ends.
         self.sessions.get_mut(&conn).expect("an open session").may_hold_oids_on_master = true;
         out.push(SessionAction::Ask { id, ask: RequestToMaster::FirstRoot { session: conn.0 } });
@@ -150,8 +150,8 @@ mod tests {
         Now { mono_us: ms * 1000, ..Now::default() }
     }
 
-    fn session(session: u64) -> SessionKey {
-        SessionKey { host: crate::durus::SessionHost::Node(NodeId(1)), session }
+    fn session(conn_number: u64) -> SessionKey {
+        SessionKey { host: crate::durus::SessionHost::Node(NodeId(1)), conn_number }
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_session_waits_while_another_one_of_a_proxy_holds_the_oid() {
-        let holder = SessionKey { host: SessionHost::Proxy(BootId(8)), session: 1 };
+        let holder = SessionKey { host: SessionHost::Proxy(BootId(8)), conn_number: 1 };
         let mut root = RootCreationArbiter::default();
         root.enqueue_request(1, holder, at(0));
         assert_eq!(root.grant_next_creator(at(0)), Some(1));

@@ -82,7 +82,7 @@ impl Sessions {
     pub fn on_visible_seq_jumped(&mut self, to: Seq) {
         self.change_log.skip_to_seq(to);
         for session in self.sessions.values_mut() {
-            session.invalid.invalidate_all_after_gap(to);
+            session.invalid.invalidate_everything(to);
         }
     }
 
@@ -143,7 +143,7 @@ impl Sessions {
             if session.commit_base_seq.is_some() && session.requested_turn.is_some() {
                 self.last_collision.record_collision(now);
             }
-            session.contention.on_cache_changed(self.last_collision, now);
+            session.contention.on_cache_invalidated(self.last_collision, now);
         }
         if let Some(activity) = &mut self.activity_counters {
             activity.on_invalidations_sent(conn, &changed, &session.read_set);
@@ -158,7 +158,7 @@ impl Sessions {
             session.wait_state = Some(WaitState::Invalidations(changed));
         }
         if before != after {
-            self.decrement_generation_count(before);
+            self.uncount_session_at(before);
             *self.generation_counts.entry(after).or_default() += 1;
             self.report_pack_seen_to_master(out);
         }
@@ -178,15 +178,15 @@ impl Sessions {
     ) {
         let at_once = self.invalidations_per_share();
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.send(conn, wire::more_oids(&mut rest, at_once), out);
+        session.send(conn, wire::encode_more_oids(&mut rest, at_once), out);
         // If this answers `C`, the client has the complete answer only now.
-        session.commit_answered_time = now;
+        session.commit_data_awaited_since = now;
         if !rest.is_empty() {
             session.wait_state = Some(WaitState::Invalidations(rest));
         }
     }
 
-    pub(super) fn decrement_generation_count(&mut self, generation: Generation) {
+    pub(super) fn uncount_session_at(&mut self, generation: Generation) {
         let count =
             self.generation_counts.get_mut(&generation).expect("every open session is counted");
         *count -= 1;

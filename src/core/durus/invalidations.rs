@@ -52,7 +52,7 @@ pub(super) struct ChangeLog {
     last_visible_seq: Seq,
     trim_pass: Option<ChangeLogTrimPass>,
     /// Oids that idle sessions have dropped from their sets. Cleared when no session depends on it any more.
-    oids_dropped_by_idle_sessions: RoaringTreemap,
+    idle_sessions_changed_oids: RoaringTreemap,
     /// Removed objects that some session has not reported yet; oldest first.
     pack_removals: VecDeque<PackRemovedOids>,
     generation: Generation,
@@ -74,9 +74,9 @@ struct ChangeLogTrimPass {
     /// The last session that was brought forward; the order is that of their numbers.
     last_advanced_session: Option<ConnId>,
     /// Work that is due in this round, in pushed oids times sessions.
-    accumulated_work: usize,
-    /// Some session depends on `ChangeLog::oids_dropped_by_idle_sessions`.
-    is_dropped_set_needed: bool,
+    work_due: usize,
+    /// Some session depends on `ChangeLog::idle_sessions_changed_oids`.
+    needs_idle_changed_oids: bool,
 }
 
 impl ChangeLog {
@@ -89,7 +89,7 @@ impl ChangeLog {
         SavedChangeLog {
             last_visible_seq: self.last_visible_seq,
             generation: self.generation,
-            oids_dropped_by_idle_sessions: self.oids_dropped_by_idle_sessions.clone(),
+            idle_sessions_changed_oids: self.idle_sessions_changed_oids.clone(),
             pack_removals: removals.collect(),
         }
     }
@@ -97,7 +97,7 @@ impl ChangeLog {
     pub fn restore(saved: SavedChangeLog) -> ChangeLog {
         let removed = |(generation, oids)| PackRemovedOids { generation, oids };
         ChangeLog {
-            oids_dropped_by_idle_sessions: saved.oids_dropped_by_idle_sessions,
+            idle_sessions_changed_oids: saved.idle_sessions_changed_oids,
             pack_removals: saved.pack_removals.into_iter().map(removed).collect(),
             ..ChangeLog::new(saved.last_visible_seq, saved.generation)
         }
@@ -129,9 +129,9 @@ impl ChangeLog {
             self.begin_trim_pass();
         }
         let Some(round) = &mut self.trim_pass else { return (0, None) };
-        round.accumulated_work += (TRANSACTION_COST_IN_OIDS + oids) * sessions;
-        let turns = round.accumulated_work / (LOG_OIDS_MAX / 2);
-        round.accumulated_work %= LOG_OIDS_MAX / 2;
+        round.work_due += (TRANSACTION_COST_IN_OIDS + oids) * sessions;
+        let turns = round.work_due / (LOG_OIDS_MAX / 2);
+        round.work_due %= LOG_OIDS_MAX / 2;
         (turns, round.last_advanced_session)
     }
 
@@ -150,8 +150,8 @@ impl ChangeLog {
             last_seq: self.last_visible_seq,
             changed_oids,
             last_advanced_session: None,
-            accumulated_work: 0,
-            is_dropped_set_needed: false,
+            work_due: 0,
+            needs_idle_changed_oids: false,
         });
     }
 
@@ -181,23 +181,23 @@ impl ChangeLog {
         invalid.has_loaded_recently = false;
         invalid.memory_bytes = invalid.invalid_oids.serialized_size() as u64;
         if is_idle && invalid.memory_bytes > bytes_max {
-            if !invalid.invalid_oids.is_subset(&self.oids_dropped_by_idle_sessions) {
-                self.oids_dropped_by_idle_sessions |= &invalid.invalid_oids;
+            if !invalid.invalid_oids.is_subset(&self.idle_sessions_changed_oids) {
+                self.idle_sessions_changed_oids |= &invalid.invalid_oids;
             }
             invalid.invalid_oids &= touched;
-            invalid.has_dropped_idle_changes = true;
+            invalid.uses_idle_changed_oids = true;
             invalid.memory_bytes = invalid.invalid_oids.serialized_size() as u64;
         }
         if let Some(round) = &mut self.trim_pass {
-            round.is_dropped_set_needed |= invalid.has_dropped_idle_changes;
+            round.needs_idle_changed_oids |= invalid.uses_idle_changed_oids;
         }
     }
 
     /// Ends the round once all sessions have been brought forward, and drops the part of the log that it covered.
     pub fn end_trim_pass(&mut self) {
         let Some(round) = self.trim_pass.take() else { return };
-        if !round.is_dropped_set_needed {
-            self.oids_dropped_by_idle_sessions.clear();
+        if !round.needs_idle_changed_oids {
+            self.idle_sessions_changed_oids.clear();
         }
         let read = self.changes.partition_point(|change| change.seq <= round.last_seq);
         let read = self.changes.drain(..read);
@@ -209,7 +209,7 @@ impl ChangeLog {
         self.changes.clear();
         self.logged_oid_count = 0;
         self.trim_pass = None;
-        self.oids_dropped_by_idle_sessions.clear();
+        self.idle_sessions_changed_oids.clear();
     }
 
     /// Moves the log to `to` without knowing the changes up to there.
@@ -247,8 +247,8 @@ pub(super) struct SessionInvalidations {
     memory_bytes: u64,
     /// The client has loaded something since the session was last brought forward.
     has_loaded_recently: bool,
-    /// Objects in `ChangeLog::oids_dropped_by_idle_sessions` that the client has not touched count as changed.
-    has_dropped_idle_changes: bool,
+    /// Objects in `ChangeLog::idle_sessions_changed_oids` that the client has not touched count as changed.
+    uses_idle_changed_oids: bool,
     /// Any object may have changed.
     is_everything_invalid: bool,
 }
@@ -274,7 +274,7 @@ impl SessionInvalidations {
         SavedInvalidations {
             invalid_oids: self.invalid_oids.clone(),
             known_generation: self.known_generation,
-            has_dropped_idle_changes: self.has_dropped_idle_changes,
+            uses_idle_changed_oids: self.uses_idle_changed_oids,
             is_everything_invalid: self.is_everything_invalid,
         }
     }
@@ -283,7 +283,7 @@ impl SessionInvalidations {
         SessionInvalidations {
             invalid_oids: saved.invalid_oids,
             known_generation: saved.known_generation,
-            has_dropped_idle_changes: saved.has_dropped_idle_changes,
+            uses_idle_changed_oids: saved.uses_idle_changed_oids,
             is_everything_invalid: saved.is_everything_invalid,
             ..SessionInvalidations::new(log)
         }
@@ -294,7 +294,7 @@ impl SessionInvalidations {
         self.log_read_up_to_seq = self.log_read_up_to_seq.max(seq);
         self.invalid_oids.clear();
         self.memory_bytes = 0;
-        self.has_dropped_idle_changes = false;
+        self.uses_idle_changed_oids = false;
         self.is_everything_invalid = false;
     }
 
@@ -335,7 +335,7 @@ impl SessionInvalidations {
     }
 
     /// Records a gap in the log, after which everything that the client knows may be out of date.
-    pub fn invalidate_all_after_gap(&mut self, to: Seq) {
+    pub fn invalidate_everything(&mut self, to: Seq) {
         self.is_everything_invalid = true;
         self.log_read_up_to_seq = to;
     }
@@ -370,9 +370,9 @@ impl SessionInvalidations {
         self.catch_up_with_log(conn, log);
         self.has_loaded_recently = true;
         self.is_everything_invalid
-            || self.has_dropped_idle_changes
+            || self.uses_idle_changed_oids
                 && !touched.contains(oid.0)
-                && log.oids_dropped_by_idle_sessions.contains(oid.0)
+                && log.idle_sessions_changed_oids.contains(oid.0)
             || self.invalid_oids.contains(oid.0)
             || self.unreported_removals(log).any(|removal| removal.oids.contains(oid.0))
     }
@@ -396,8 +396,8 @@ impl SessionInvalidations {
     ) -> RoaringTreemap {
         let mut changed = if self.is_everything_invalid {
             referenced.clone()
-        } else if self.has_dropped_idle_changes {
-            (&log.oids_dropped_by_idle_sessions & &*referenced) - touched
+        } else if self.uses_idle_changed_oids {
+            (&log.idle_sessions_changed_oids & &*referenced) - touched
         } else {
             RoaringTreemap::new()
         };
@@ -429,7 +429,7 @@ impl SessionInvalidations {
             self.invalid_oids |= touched;
         }
         self.memory_bytes = 0;
-        self.has_dropped_idle_changes = false;
+        self.uses_idle_changed_oids = false;
         self.is_everything_invalid = false;
         self.known_generation = log.generation;
         std::mem::take(&mut self.invalid_oids)

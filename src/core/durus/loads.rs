@@ -42,7 +42,7 @@ impl Sessions {
                     && invalid.check_load_is_invalid(conn, *oid, read_set, &self.change_log)
             });
         }
-        let mut optional_bytes = read_ahead::read_ahead_byte_limit(&oids);
+        let mut read_ahead_bytes_left = read_ahead::read_ahead_byte_limit(&oids);
         let log = &self.change_log;
         let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadReplyBuffer| {
             let Session { invalid, read_set, .. } = session;
@@ -53,7 +53,8 @@ impl Sessions {
             }
             answers.append_visible_record(session, oid, view)
         };
-        let loaded = load_share(session, &oids, 0, &mut optional_bytes, &self.limits, &mut find)?;
+        let loaded =
+            load_share(session, &oids, 0, &mut read_ahead_bytes_left, &self.limits, &mut find)?;
         let (done, waits_for_disk) = match loaded {
             LoadBatchOutcome::Answers(answers, done) => {
                 self.outcomes.current_period_mut(now).conflicts += u64::from(answers.has_conflict);
@@ -82,7 +83,7 @@ impl Sessions {
                 as_of_seq: snapshot.unwrap_or(view.visible_seq()),
                 generation: self.change_log.generation(),
                 invalid_oids,
-                optional_bytes,
+                read_ahead_bytes_left,
             };
             if waits_for_disk {
                 self.prefetch_and_suspend_load(conn, bulk, now, out)
@@ -101,12 +102,12 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let has_marker = bulk.optional_bytes.is_some();
+        let has_marker = bulk.read_ahead_bytes_left.is_some();
         let end = bulk.oids.len() - usize::from(has_marker);
         let next = bulk.oids[bulk.answered_count..end].iter().take(OIDS_PER_WORK_SHARE);
         let oids = next.copied().filter(|oid| !bulk.invalid_oids.contains(oid.0)).collect();
         let are_optional = has_marker && bulk.answered_count > 0;
-        out.push(SessionAction::Prefetch { conn, oids, as_of: bulk.as_of_seq, are_optional });
+        out.push(SessionAction::Prefetch { conn, oids, as_of_seq: bulk.as_of_seq, are_optional });
         self.set_wait_state(conn, WaitState::Prefetch(bulk), now);
     }
 
@@ -147,7 +148,7 @@ impl Sessions {
         };
         self.unfinished_bulk_loads.remove(&(as_of, conn));
         let first = bulk.answered_count;
-        let optional_bytes = &mut bulk.optional_bytes;
+        let optional_bytes = &mut bulk.read_ahead_bytes_left;
         match load_share(session, &bulk.oids, first, optional_bytes, &self.limits, &mut find)? {
             LoadBatchOutcome::Answers(answers, done) => {
                 answers.send(conn, out);
@@ -294,7 +295,7 @@ fn load_share(
             answers.append_error_status(session, wire::KEY_ERROR);
             break;
         }
-        let over = session.work_budget_used.is_exhausted() || session.must_drain(limits);
+        let over = session.work_budget_used.is_exhausted() || session.must_pause_for_output(limits);
         if done > first && over {
             return Ok(LoadBatchOutcome::Answers(answers, done));
         }

@@ -31,12 +31,12 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         session.last_commit_lacked_space = true;
         session.starvation.on_no_space();
-        session.strict_syncs_left = STRICT_SYNCS_AFTER_CONFLICT;
+        session.master_syncs_left = STRICT_SYNCS_AFTER_CONFLICT;
         self.answer_refused_commit(conn, commit, now, view, out);
     }
 
     /// Answers a load of the cause marker.
-    pub(super) fn send_refusal_cause(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+    pub(super) fn answer_no_space_query(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let status =
             if session.last_commit_lacked_space { NO_SPACE_STATUS } else { wire::KEY_ERROR };

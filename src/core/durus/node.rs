@@ -32,7 +32,7 @@ pub trait CommittedStateView {
     /// Seq of the newest visible transaction.
     fn visible_seq(&self) -> Seq;
     /// The seq up to which visible transactions may be acknowledged to clients.
-    fn acknowledged_seq(&self) -> Seq;
+    fn acknowledgeable_seq(&self) -> Seq;
     /// Whether the root object exists; without one, the file is empty.
     fn has_root(&self) -> bool;
     /// What this node's file contains after the visible transactions; None if there is nothing, or too much to tell a
@@ -75,7 +75,7 @@ pub enum SessionAction {
     /// has enough input.
     Read {
         conn: ConnId,
-        on: bool,
+        is_enabled: bool,
     },
     /// Call [`Sessions::on_output_drained`](super::Sessions::on_output_drained) when the client has received all that
     /// was sent so far.
@@ -87,7 +87,7 @@ pub enum SessionAction {
     Prefetch {
         conn: ConnId,
         oids: Vec<Oid>,
-        as_of: Seq,
+        as_of_seq: Seq,
         /// The client only reads these objects ahead, so the load can do without them.
         are_optional: bool,
     },

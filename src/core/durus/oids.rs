@@ -51,7 +51,7 @@ pub const BLOCK_OIDS_MAX: u32 = 1024;
 pub struct SessionKey {
     pub host: SessionHost,
     /// The number of the session in that process.
-    pub session: u64,
+    pub conn_number: u64,
 }
 
 pub type ExistsFn<'a> = &'a dyn Fn(Oid) -> bool;
@@ -87,7 +87,7 @@ pub enum OidAllocationOutcome {
 #[derive(Default, Serialize, Deserialize)]
 struct HostOidHoldings {
     boot: BootId,
-    held: BTreeMap<u64, SessionOids>,
+    oids_by_session: BTreeMap<u64, SessionOids>,
     /// Sessions that have ended. Late requests in their names get nothing.
     ended_sessions: RoaringTreemap,
 }
@@ -141,7 +141,7 @@ pub struct OidPool {
     are_all_hosts_registered: bool,
     are_holes_usable: bool,
     /// Removed objects that clients may still have in their caches, if some client has not synced since the last pack.
-    cached: Option<RoaringTreemap>,
+    still_cached_oids: Option<RoaringTreemap>,
     /// The oids in `cached` that were skipped when they would have been given out.
     skipped_cached_oids: RoaringTreemap,
     bounds_at_epoch_start: OidBoundsAtEpochStart,
@@ -197,7 +197,7 @@ impl OidPool {
             + left(self.are_holes_usable, &self.earlier)
     }
 
-    /// Sets which sources may be used. `is_everybody_known`: the oids of all sessions in the cluster are registered.
+    /// Sets which sources may be used. `are_all_hosts_registered`: the oids of all sessions in the cluster are known.
     /// `holes`: it is also known which removed objects their clients may still have.
     pub fn set_usable_sources(&mut self, is_everybody_known: bool, holes: bool) {
         self.are_all_hosts_registered = is_everybody_known;
@@ -210,10 +210,10 @@ impl OidPool {
             cached.as_ref().map(|cached| &self.skipped_cached_oids & cached).unwrap_or_default();
         self.holes.give_back(&self.skipped_cached_oids - &still);
         self.skipped_cached_oids = still;
-        self.cached = cached;
+        self.still_cached_oids = cached;
     }
 
-    pub fn is_everybody_known(&self) -> bool {
+    pub fn are_all_hosts_registered(&self) -> bool {
         self.are_all_hosts_registered
     }
 
@@ -228,7 +228,7 @@ impl OidPool {
 
     /// Registers the oids that the node's sessions hold. A repeated registration of the same process adds to the
     /// earlier one; that of another process replaces it. Returns the oids that belong to others, by session.
-    pub fn register(
+    pub fn register_host_oids(
         &mut self,
         node: SessionHost,
         boot: BootId,
@@ -241,7 +241,7 @@ impl OidPool {
         }
         let mut revoked = Vec::new();
         for (session, oids) in pools {
-            let key = SessionKey { host: node, session: *session };
+            let key = SessionKey { host: node, conn_number: *session };
             if self.has_session_ended(key) {
                 continue;
             }
@@ -279,7 +279,7 @@ impl OidPool {
     /// Forgets a node or proxy whose sessions have all ended, and frees their oids.
     pub fn unregister_host(&mut self, holder: SessionHost) {
         let Some(holdings) = self.holdings.remove(&holder) else { return };
-        for held in holdings.held.into_values() {
+        for held in holdings.oids_by_session.into_values() {
             self.return_to_pool(held.oids);
         }
     }
@@ -287,12 +287,12 @@ impl OidPool {
     /// Transfers to the session those of these oids that are in its proxy's block.
     pub fn claim_from_proxy_block(&mut self, key: SessionKey, oids: &[Oid]) {
         let is_of_proxy = matches!(key.host, SessionHost::Proxy(_));
-        if !is_of_proxy || key.session == BLOCK_SESSION_ID || self.has_session_ended(key) {
+        if !is_of_proxy || key.conn_number == BLOCK_SESSION_ID || self.has_session_ended(key) {
             return;
         }
         for oid in oids {
             let proxy = self.holdings.get_mut(&key.host);
-            let block = proxy.and_then(|proxy| proxy.held.get_mut(&BLOCK_SESSION_ID));
+            let block = proxy.and_then(|proxy| proxy.oids_by_session.get_mut(&BLOCK_SESSION_ID));
             if block.is_some_and(|block| block.oids.remove(oid.0)) {
                 self.assign_to_session(key, *oid);
             }
@@ -300,14 +300,16 @@ impl OidPool {
     }
 
     fn has_session_ended(&self, key: SessionKey) -> bool {
-        self.holdings.get(&key.host).is_some_and(|node| node.ended_sessions.contains(key.session))
+        self.holdings
+            .get(&key.host)
+            .is_some_and(|node| node.ended_sessions.contains(key.conn_number))
     }
 
     fn assign_to_session(&mut self, key: SessionKey, oid: Oid) {
         self.returned_oids.remove(oid.0);
         self.session_by_oid.insert(oid, key);
         let node = self.holdings.get_mut(&key.host).expect("a registered node");
-        node.held.entry(key.session).or_default().oids.insert(oid.0);
+        node.oids_by_session.entry(key.conn_number).or_default().oids.insert(oid.0);
     }
 
     fn return_to_pool(&mut self, oids: RoaringTreemap) {
@@ -329,11 +331,13 @@ impl OidPool {
         let Some(node) = self.holdings.get(&key.host) else {
             return OidAllocationOutcome::RegisterFirst;
         };
-        if node.ended_sessions.contains(key.session) {
+        if node.ended_sessions.contains(key.conn_number) {
             return OidAllocationOutcome::Gone;
         }
-        let granted =
-            node.held.get(&key.session).and_then(|held| held.last_granted_request.as_ref());
+        let granted = node
+            .oids_by_session
+            .get(&key.conn_number)
+            .and_then(|held| held.last_granted_request.as_ref());
         if let Some((_, oids)) = granted.filter(|(granted, _)| *granted == id) {
             return OidAllocationOutcome::Granted(oids.clone());
         }
@@ -349,7 +353,7 @@ impl OidPool {
             oids.push(oid);
         }
         let node = self.holdings.get_mut(&key.host).expect("looked up above");
-        let held = node.held.entry(key.session).or_default();
+        let held = node.oids_by_session.entry(key.conn_number).or_default();
         held.oids.extend(oids.iter().map(|oid| oid.0));
         held.last_granted_request = Some((id, oids.clone()));
         OidAllocationOutcome::Granted(oids)
@@ -367,7 +371,7 @@ impl OidPool {
         }
         // Many holes may have been used under earlier masters. The next request continues after these.
         for _ in 0..HOLES_TRIED_PER_OID {
-            let Some(oid) = self.take_removed(OidPool::take_hole) else { break };
+            let Some(oid) = self.take_reusable_oid(OidPool::take_hole) else { break };
             if self.is_oid_free(oid, exists) {
                 self.returned_oids.remove(oid.0);
                 return Some(oid);
@@ -401,13 +405,13 @@ impl OidPool {
     }
 
     /// The next usable oid from a source that may contain oids of removed objects.
-    fn take_removed(&mut self, source: fn(&mut OidPool) -> Option<Oid>) -> Option<Oid> {
+    fn take_reusable_oid(&mut self, source: fn(&mut OidPool) -> Option<Oid>) -> Option<Oid> {
         if !self.are_holes_usable {
             return None;
         }
         loop {
             let oid = source(self)?;
-            if self.cached.as_ref().is_none_or(|cached| !cached.contains(oid.0)) {
+            if self.still_cached_oids.as_ref().is_none_or(|cached| !cached.contains(oid.0)) {
                 return Some(oid);
             }
             self.skipped_cached_oids.insert(oid.0);
@@ -415,14 +419,14 @@ impl OidPool {
     }
 
     fn take_hole(&mut self) -> Option<Oid> {
-        if self.cached.is_some() && self.holes.count() <= HOLES_HELD_BACK_UNTIL_SYNC {
+        if self.still_cached_oids.is_some() && self.holes.count() <= HOLES_HELD_BACK_UNTIL_SYNC {
             return None;
         }
         self.holes.take_next_hole()
     }
 
     fn take_leftover_oid(&mut self) -> Option<Oid> {
-        let earlier = self.take_removed(|pool| pool.earlier.take_next_oid());
+        let earlier = self.take_reusable_oid(|pool| pool.earlier.take_next_oid());
         if earlier.is_some() || !self.are_all_hosts_registered {
             return earlier;
         }
@@ -474,7 +478,7 @@ impl OidPool {
             let owner = self.session_by_oid.remove(&oid);
             if let Some(key) = owner
                 && let Some(node) = self.holdings.get_mut(&key.host)
-                && let Some(held) = node.held.get_mut(&key.session)
+                && let Some(held) = node.oids_by_session.get_mut(&key.conn_number)
             {
                 held.oids.remove(oid.0);
             }
@@ -487,8 +491,8 @@ impl OidPool {
     /// Frees the unused oids of a session that has ended.
     pub fn free_session_oids(&mut self, key: SessionKey) {
         let Some(node) = self.holdings.get_mut(&key.host) else { return };
-        node.ended_sessions.insert(key.session);
-        if let Some(held) = node.held.remove(&key.session) {
+        node.ended_sessions.insert(key.conn_number);
+        if let Some(held) = node.oids_by_session.remove(&key.conn_number) {
             self.return_to_pool(held.oids);
         }
     }

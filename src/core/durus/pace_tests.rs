@@ -24,7 +24,7 @@ fn is_sent(sent: &[u8], expected: &[u8]) {
 /// The new setting for reading from A, if there is one.
 fn reads(node: &mut Node) -> Option<bool> {
     match node.asked()[..] {
-        [SessionAction::Read { conn: A, on }] => Some(on),
+        [SessionAction::Read { conn: A, is_enabled }] => Some(is_enabled),
         [] => None,
         ref other => panic!("{other:?}"),
     }
@@ -184,7 +184,7 @@ fn a_client_that_does_not_take_its_answers_is_sent_4_mib() {
             node.later(3_600_000);
             let drain = SessionAction::Drain { conn: A };
             let said = node.out.iter().filter(|action| **action != drain).cloned();
-            let expected = read.map(|on| SessionAction::Read { conn: A, on });
+            let expected = read.map(|is_enabled| SessionAction::Read { conn: A, is_enabled });
             assert_eq!(said.collect::<Vec<_>>(), Vec::from_iter(expected));
             assert!(!node.sessions.has_queued_work());
         }
@@ -305,7 +305,7 @@ fn long_lists_of_invalid_oids_are_sent_in_shares() {
         has(&mut node, &removed | &RoaringTreemap::from_iter([2]));
         let generation = node.sessions.change_log.generation().next();
         node.sessions.on_objects_packed_away(generation, &removed, &mut node.out);
-        work::take();
+        work::take_step_cost();
         node.send(A, command);
         node.sync_all();
         let mut sent = node.sent(A);
@@ -315,7 +315,7 @@ fn long_lists_of_invalid_oids_are_sent_in_shares() {
         }
         node.others_change(&[2]);
         for share in 1..3 {
-            assert_eq!(work::take().told_oids, SHARE, "share {share}");
+            assert_eq!(work::take_step_cost().told_oids, SHARE, "share {share}");
             assert_eq!(sent.len() as u64, 4 + 8 * share * SHARE);
             node.send(B, &load(1));
             is_sent(&node.sent(B), &answers([1].into_iter()));

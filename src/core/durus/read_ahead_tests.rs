@@ -35,7 +35,7 @@ fn neither_a_skipped_object_nor_the_marker_counts_as_read() {
     let mut node = Node::with_two();
     node.send(A, &[limited(&[0, 1, 2, 3], RECORD_BYTES), limited(&[0], 0)].concat());
     node.send(A, &[&b"C"[..], &commit_data(&[(0, record(0, b"new"))])].concat());
-    assert_eq!(Vec::from_iter(node.asked_commit().1.touched.unwrap()), [0, 1]);
+    assert_eq!(Vec::from_iter(node.asked_commit().1.read_set.unwrap()), [0, 1]);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn the_limit_holds_across_a_read_from_the_disk() {
     node.send(A, &limited(&[0, 1, 2, 3], 2 * RECORD_BYTES));
     node.run_queued_work();
     let oids = vec![Oid(2), Oid(3)];
-    let wanted = SessionAction::Prefetch { conn: A, oids, as_of: Seq(10), are_optional: true };
+    let wanted = SessionAction::Prefetch { conn: A, oids, as_of_seq: Seq(10), are_optional: true };
     assert_eq!(node.asked_one(), wanted);
     node.prefetched(A);
     assert_eq!(node.sent(A), answer(&[0, 1, 2], b"S"));

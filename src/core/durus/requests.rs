@@ -20,11 +20,11 @@ pub enum RequestToMaster {
     /// A `Sync` that also confirms the master's epoch, so the master need not ask this node for a confirmation.
     ConfirmedSync,
     /// Asks to store a commit. Answer: `Committed`, `Conflict`, `NoSpace`, `SendTouched` or `Refused`. After
-    /// `SendTouched`, the same commit is sent again with `touched`.
+    /// `SendTouched`, the same commit is sent again with `read_set`.
     Commit(Arc<ForwardedCommit>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
     /// `SendRecords`. `copy` says how often the whole commit was sent before.
-    CommitAgain { commit_id: CommitId, copy: u32 },
+    CommitAgain { commit_id: CommitId, full_send_count: u32 },
     /// Asks for `count` unused oids. Answer: `Oids` or `Refused`.
     NewOids { session: u64, count: u32 },
     /// Asks for a turn. Answer: `Turn`.
@@ -49,15 +49,15 @@ pub struct ForwardedCommit {
     pub commit_id: CommitId,
     pub session: u64,
     /// The client was told of all changes up to this seq.
-    pub base: Seq,
+    pub client_synced_seq: Seq,
     /// The newest uncommitted transaction that the client was also told of. It counts if the master's file contains it.
-    pub ahead: Option<(Epoch, Seq)>,
+    pub known_uncommitted_tip: Option<(Epoch, Seq)>,
     pub records: Arc<Vec<(Oid, Bytes)>>,
     /// All objects that the client may have read, if the set is small or the master has asked for it.
-    pub touched: Option<RoaringTreemap>,
+    pub read_set: Option<RoaringTreemap>,
     /// Oids that a proxy has given to the session from its own block.
     pub claimed: Vec<Oid>,
-    pub thread: Option<ClientThread>,
+    pub client_thread: Option<ClientThread>,
 }
 
 impl ForwardedCommit {
@@ -84,12 +84,12 @@ pub enum MasterAnswer {
     Synced(Seq),
     /// The commit is stored as this transaction, and may be acknowledged to the client.
     Committed(Seq),
-    /// The commit is not stored and never will be. `dead`: the objects it uses that a pack drops. `changed_by`: a
-    /// transaction that it conflicts with, committed or not; 0 if there is none.
+    /// The commit is not stored and never will be. `packed_away_oids`: the objects it uses that a pack drops.
+    /// `conflicting_seq`: a transaction that it conflicts with, committed or not; 0 if there is none.
     Conflict {
         why: String,
-        dead: Vec<Oid>,
-        changed_by: Seq,
+        packed_away_oids: Vec<Oid>,
+        conflicting_seq: Seq,
     },
     /// The commit is not stored and never will be, because too few voters have disk space for it.
     NoSpace,

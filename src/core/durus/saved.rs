@@ -37,7 +37,7 @@ pub struct SavedThreads(Vec<(ConnId, ClientThread)>);
 pub(super) struct SavedChangeLog {
     pub last_visible_seq: Seq,
     pub generation: Generation,
-    pub oids_dropped_by_idle_sessions: RoaringTreemap,
+    pub idle_sessions_changed_oids: RoaringTreemap,
     pub pack_removals: Vec<(Generation, RoaringTreemap)>,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct SavedChangeLog {
 pub(super) struct SavedInvalidations {
     pub invalid_oids: RoaringTreemap,
     pub known_generation: Generation,
-    pub has_dropped_idle_changes: bool,
+    pub uses_idle_changed_oids: bool,
     pub is_everything_invalid: bool,
 }
 
@@ -94,7 +94,7 @@ impl Sessions {
             unused_oids: session.unused_oids.save(),
             has_synced: session.has_synced,
             has_sent_version: session.has_sent_version,
-            pipelines_commands: session.pipelines,
+            pipelines_commands: session.is_pipelining,
             may_hold_oids_on_master: session.may_hold_oids_on_master,
         };
         let sessions = self.sessions.iter_mut().map(saved).collect();
@@ -115,14 +115,14 @@ impl Sessions {
     }
 
     /// Saves the threads that clients have named, which [`Sessions::save`] leaves out.
-    pub fn save_threads(&self) -> SavedThreads {
+    pub fn save_client_threads(&self) -> SavedThreads {
         let threads =
             self.sessions.iter().filter_map(|(conn, session)| Some((*conn, session.thread?)));
         SavedThreads(threads.collect())
     }
 
     /// Loads the saved threads. To be called after [`Sessions::restore`].
-    pub fn restore_threads(&mut self, saved: SavedThreads) {
+    pub fn restore_client_threads(&mut self, saved: SavedThreads) {
         for (conn, thread) in saved.0 {
             self.sessions.entry(conn).and_modify(|session| session.thread = Some(thread));
         }
@@ -143,7 +143,7 @@ impl Sessions {
             session.read_set = stored.read_set;
             session.has_synced = stored.has_synced;
             session.has_sent_version = stored.has_sent_version;
-            session.pipelines = stored.pipelines_commands;
+            session.is_pipelining = stored.pipelines_commands;
             session.may_hold_oids_on_master = stored.may_hold_oids_on_master;
             *self.generation_counts.entry(session.invalid.known_generation()).or_default() += 1;
             self.sessions.insert(stored.conn, session);

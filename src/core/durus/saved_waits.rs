@@ -26,21 +26,21 @@ enum SavedWaitingCommand {
     /// The fields of `BulkLoadProgress`.
     Load {
         oids: Vec<Oid>,
-        done: u64,
+        answered_count: u64,
         as_of: Seq,
         generation: Generation,
-        invalid: RoaringTreemap,
+        invalid_oids: RoaringTreemap,
     },
     NewOids {
-        id: u64,
+        request_id: u64,
         count: u32,
     },
     /// `closed`: the client is gone, but the session's oids are not free before the outcome is known.
     Commit {
-        id: u64,
-        base: Seq,
+        request_id: u64,
+        base_seq: Seq,
         records: Vec<(Oid, Bytes)>,
-        closed: bool,
+        is_client_gone: bool,
     },
 }
 
@@ -71,10 +71,9 @@ impl Sessions {
     pub fn can_be_saved(&self) -> bool {
         use WaitState::{Commit, FirstRoot, NewOids, Prefetch, Sync, Turn, Visible};
         let mut waits = self.sessions.values().flat_map(|session| &session.wait_state);
-        waits.all(|waiting| match waiting {
-            Sync(_) | Visible(..) | Turn { .. } | FirstRoot { .. } => true,
-            Prefetch(_) | NewOids { .. } | Commit(_) => true,
-            _ => false,
+        waits.all(|waiting| {
+            matches!(waiting, Sync(_) | Visible(..) | Turn { .. } | FirstRoot { .. })
+                || matches!(waiting, Prefetch(_) | NewOids { .. } | Commit(_))
         })
     }
 
@@ -84,19 +83,19 @@ impl Sessions {
             let wait = match session.wait_state.as_ref()? {
                 WaitState::Prefetch(bulk) => SavedWaitingCommand::Load {
                     oids: bulk.oids.clone(),
-                    done: bulk.answered_count as u64,
+                    answered_count: bulk.answered_count as u64,
                     as_of: bulk.as_of_seq,
                     generation: bulk.generation,
-                    invalid: bulk.invalid_oids.clone(),
+                    invalid_oids: bulk.invalid_oids.clone(),
                 },
-                WaitState::NewOids { id, count } => {
-                    SavedWaitingCommand::NewOids { id: *id, count: *count }
+                WaitState::NewOids { request_id, count } => {
+                    SavedWaitingCommand::NewOids { request_id: *request_id, count: *count }
                 }
                 WaitState::Commit(commit) => SavedWaitingCommand::Commit {
-                    id: commit.request_id,
-                    base: commit.base_seq,
+                    request_id: commit.request_id,
+                    base_seq: commit.base_seq,
                     records: commit.records.to_vec(),
-                    closed: session.is_closed,
+                    is_client_gone: session.is_closed,
                 },
                 _ => return None,
             };
@@ -111,26 +110,32 @@ impl Sessions {
         let now = Now::default();
         for (conn, wait) in saved.0 {
             match wait {
-                SavedWaitingCommand::Load { oids, done, as_of, generation, invalid } => {
-                    let optional_bytes = read_ahead::read_ahead_byte_limit(&oids);
+                SavedWaitingCommand::Load {
+                    oids,
+                    answered_count,
+                    as_of,
+                    generation,
+                    invalid_oids,
+                } => {
+                    let read_ahead_bytes_left = read_ahead::read_ahead_byte_limit(&oids);
                     let bulk = BulkLoadProgress {
                         oids,
-                        answered_count: done as usize,
+                        answered_count: answered_count as usize,
                         as_of_seq: as_of,
                         generation,
-                        invalid_oids: invalid,
-                        optional_bytes,
+                        invalid_oids,
+                        read_ahead_bytes_left,
                     };
                     self.set_wait_state(conn, WaitState::Bulk(bulk), now);
                 }
-                SavedWaitingCommand::NewOids { id, count } => {
-                    self.send_oid_request(conn, id, count, now, out)
+                SavedWaitingCommand::NewOids { request_id, count } => {
+                    self.send_oid_request(conn, request_id, count, now, out)
                 }
-                SavedWaitingCommand::Commit { id, base, records, closed } => {
+                SavedWaitingCommand::Commit { request_id, base_seq, records, is_client_gone } => {
                     let data_bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
                     let commit = CommitInFlight {
-                        request_id: id,
-                        base_seq: base,
+                        request_id,
+                        base_seq,
                         known_uncommitted_tip: None,
                         records: Arc::new(records),
                         data_bytes,
@@ -138,7 +143,7 @@ impl Sessions {
                         has_master_answered: false,
                     };
                     self.start_commit_request(conn, commit, now, out);
-                    if closed {
+                    if is_client_gone {
                         self.on_connection_closed(conn, out);
                     }
                 }

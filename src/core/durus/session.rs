@@ -14,7 +14,7 @@ use super::invalidations::{ChangeLog, SessionInvalidations};
 use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
 use super::snapshots::Snapshot;
-use super::stateless::is_stateless;
+use super::stateless::has_none_as_state;
 use super::taking_turns::{CommandAwaitingTurn, RequestedTurn};
 use super::unused::UnusedOids;
 use super::waiting_notice::ClientThread;
@@ -61,7 +61,7 @@ pub(super) enum WaitState {
     },
     /// The master's answer to whether another client creates the first root.
     FirstRoot {
-        id: u64,
+        request_id: u64,
     },
     /// The next share of work, to continue a load.
     Bulk(BulkLoadProgress),
@@ -74,7 +74,7 @@ pub(super) enum WaitState {
     /// The repair of damaged data.
     Repair(CommandToRepeat),
     NewOids {
-        id: u64,
+        request_id: u64,
         count: u32,
     },
     Commit(CommitInFlight),
@@ -114,7 +114,7 @@ pub(super) struct BulkLoadProgress {
     /// Those of `oids` that were invalid for the client at that time.
     pub invalid_oids: RoaringTreemap,
     /// If the load has a limit marker: how many bytes the remaining optional records may have (`read_ahead`).
-    pub optional_bytes: Option<usize>,
+    pub read_ahead_bytes_left: Option<usize>,
 }
 
 /// The work done for a session in its present share.
@@ -166,9 +166,9 @@ pub(super) struct Session {
     /// A transaction that made the last commit fail and may not be visible yet: the next sync waits for it.
     pub next_sync_awaits_seq: Seq,
     /// While a command waits for a transaction that may never be committed: the seq that it really needs.
-    pub held_at: Option<Seq>,
+    pub fallback_seq: Option<Seq>,
     /// When the client's commit command (`C`) was answered.
-    pub commit_answered_time: Now,
+    pub commit_data_awaited_since: Now,
     pub requested_turn: Option<RequestedTurn>,
     pub contention: Contention,
     /// The thread that uses the connection, if the client has named it.
@@ -179,7 +179,7 @@ pub(super) struct Session {
     pub last_commit_lacked_space: bool,
     pub has_synced: bool,
     /// This many further syncs ask the master, even if local reads are allowed.
-    pub strict_syncs_left: u32,
+    pub master_syncs_left: u32,
     pub recent_writes: RecentWrites,
     pub invalid: SessionInvalidations,
     /// The objects that the client loaded, looked for or stored, without those that it was later told to be invalid.
@@ -203,7 +203,7 @@ pub(super) struct Session {
     /// The client has sent `V`.
     pub has_sent_version: bool,
     /// The client has sent a command before the previous one was answered.
-    pub pipelines: bool,
+    pub is_pipelining: bool,
     /// Oids that the session was given and has not used.
     pub unused_oids: UnusedOids,
     /// Oids in `unused_oids` that belong to others, according to the master. A commit in progress may show that they do
@@ -230,8 +230,8 @@ impl Session {
             last_activity_time: now,
             command_start_and_bytes: (now, 0),
             waiting_since: now,
-            commit_answered_time: now,
-            strict_syncs_left: 1,
+            commit_data_awaited_since: now,
+            master_syncs_left: 1,
             invalid: SessionInvalidations::new(log),
             ..Session::default()
         }
@@ -250,7 +250,7 @@ impl Session {
         if mutant!(ReferencedNotTold) {
             return;
         }
-        let own = is_stateless(record).then_some(oid);
+        let own = has_none_as_state(record).then_some(oid);
         for oid in shelf::refs(record).into_iter().flatten().chain(own) {
             self.oids_added_since_measured += u64::from(self.referenced.insert(oid.0));
         }
@@ -275,7 +275,7 @@ impl Session {
 
     /// Records a conflict: a load was invalid, or a commit was aborted or refused.
     pub fn on_conflict(&mut self, now: Now) {
-        self.strict_syncs_left = STRICT_SYNCS_AFTER_CONFLICT;
+        self.master_syncs_left = STRICT_SYNCS_AFTER_CONFLICT;
         self.recent_writes.on_conflict(now);
     }
 
@@ -304,7 +304,7 @@ impl Session {
 
     /// Whether the client behaves like a stock client, which stops reading a bulk load at its first failure.
     pub fn is_stock_client(&self) -> bool {
-        self.has_sent_version && !self.pipelines
+        self.has_sent_version && !self.is_pipelining
     }
 
     /// Whether the session only waits for its next share of work.
@@ -350,7 +350,7 @@ impl Session {
 
     /// Whether the session must pause until the client has received its answers. `session_bytes_max` must leave space
     /// for one more record.
-    pub fn must_drain(&self, limits: &Limits) -> bool {
+    pub fn must_pause_for_output(&self, limits: &Limits) -> bool {
         if mutant!(AnswersPileUp) {
             return false;
         }

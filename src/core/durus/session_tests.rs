@@ -239,8 +239,8 @@ fn a_commit_carries_what_its_client_may_have_read() {
     node.send(A, &[load(2), load(3), load(88), b"C".to_vec()].concat());
     node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
     let (_, commit) = node.asked_commit();
-    assert_eq!((commit.base, commit.session), (Seq(11), 1));
-    let touched: Vec<u64> = commit.touched.expect("small sets are sent along").iter().collect();
+    assert_eq!((commit.client_synced_seq, commit.session), (Seq(11), 1));
+    let touched: Vec<u64> = commit.read_set.expect("small sets are sent along").iter().collect();
     assert_eq!(touched, [1, 2, 88], "3 was answered with I: it was not read");
 }
 
@@ -257,7 +257,7 @@ fn invalidated_objects_do_not_count_as_read() {
     node.send(A, &[load(3), b"C".to_vec()].concat());
     node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
     let (_, commit) = node.asked_commit();
-    let touched: Vec<u64> = commit.touched.expect("small sets are sent along").iter().collect();
+    let touched: Vec<u64> = commit.read_set.expect("small sets are sent along").iter().collect();
     assert_eq!(touched, [1, 3], "3 was loaded again; 2 and 4 were not");
 }
 
@@ -272,8 +272,11 @@ fn the_answer_to_c_includes_uncommitted_changes() {
     assert_eq!(node.sent(A), told(&[2, 9]));
     node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
     let (id, commit) = node.asked_commit();
-    assert_eq!((commit.base, commit.ahead), (Seq(10), Some((Epoch(7), Seq(12)))));
-    let touched: Vec<u64> = commit.touched.unwrap().iter().collect();
+    assert_eq!(
+        (commit.client_synced_seq, commit.known_uncommitted_tip),
+        (Seq(10), Some((Epoch(7), Seq(12))))
+    );
+    let touched: Vec<u64> = commit.read_set.unwrap().iter().collect();
     assert_eq!(touched, [1, 3]);
     node.store.ahead.clear();
     node.others_change(&[2]);
@@ -327,10 +330,10 @@ fn a_large_read_set_is_sent_when_the_master_asks() {
     node.sent(A);
     node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
     let (id, commit) = node.asked_commit();
-    assert_eq!(commit.touched, None);
+    assert_eq!(commit.read_set, None);
     node.sessions.resend_commit_with_read_set(id, &mut node.out);
     let (again, commit) = node.asked_commit();
-    assert_eq!((again, commit.touched.expect("with the set now").len()), (id, 601));
+    assert_eq!((again, commit.read_set.expect("with the set now").len()), (id, 601));
 }
 
 #[test]
@@ -733,7 +736,7 @@ fn a_stock_client_gets_no_answers_after_the_first_miss_of_a_bulk_load() {
     node.send(A, b"C");
     node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
     let (_, commit) = node.asked_commit();
-    let touched: Vec<u64> = commit.touched.expect("small sets are sent along").iter().collect();
+    let touched: Vec<u64> = commit.read_set.expect("small sets are sent along").iter().collect();
     assert_eq!(touched, [1, 77]);
 }
 
@@ -899,7 +902,7 @@ fn damage_that_is_not_repaired_closes_the_session_with_its_own_reason() {
 
 fn wants(conn: ConnId, oids: &[u64], as_of: u64) -> SessionAction {
     let oids = oids.iter().copied().map(Oid).collect();
-    SessionAction::Prefetch { conn, oids, as_of: Seq(as_of), are_optional: false }
+    SessionAction::Prefetch { conn, oids, as_of_seq: Seq(as_of), are_optional: false }
 }
 
 #[test]

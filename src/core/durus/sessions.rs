@@ -73,7 +73,7 @@ pub struct Sessions {
     pub(super) last_attempt_turn_holder: Option<ConnId>,
     pub(super) last_collision: LastCollision,
     /// The master has changed since the last tick, and knows no turns.
-    pub(super) has_new_master: bool,
+    pub(super) must_request_turns_again: bool,
     /// For how long a snapshot can be read. None: snapshot reads are off.
     pub(super) snapshot_age_ms_max: Option<u64>,
     pub(super) open_connection_count: usize,
@@ -114,7 +114,7 @@ pub struct Sessions {
 }
 
 /// The session, unless its connection is closed. This takes the map, so that callers can borrow the other fields.
-pub(super) fn find_open_session(
+pub(super) fn open_session_mut(
     sessions: &mut BTreeMap<ConnId, Session>,
     conn: ConnId,
 ) -> Option<&mut Session> {
@@ -161,7 +161,7 @@ impl Sessions {
             return;
         }
         let mut session = Session::new(access, now, &self.change_log);
-        session.contention.on_cache_changed(self.last_collision, now);
+        session.contention.on_cache_invalidated(self.last_collision, now);
         *self.generation_counts.entry(session.invalid.known_generation()).or_default() += 1;
         let before = self.sessions.insert(conn, session);
         assert!(before.is_none(), "connection {conn} opened twice");
@@ -204,14 +204,14 @@ impl Sessions {
         for (conn, oids) in revoked {
             if let Some(session) = self.sessions.get_mut(&ConnId(*conn)) {
                 session.revoked_oids.extend(oids);
-                self.close_if_revoked(ConnId(*conn), out);
+                self.close_if_oid_revoked(ConnId(*conn), out);
             }
         }
     }
 
     /// Closes the session if it holds a revoked oid. If its commit in progress stores the oid, that commit may be what
     /// made the oid an object. Then the outcome decides.
-    pub(super) fn close_if_revoked(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+    pub(super) fn close_if_oid_revoked(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         session.revoked_oids.retain(|oid| session.unused_oids.contains(*oid));
         let stores = |commit: &CommitInFlight| {
@@ -278,7 +278,7 @@ impl Sessions {
         self.continue_removed_oid_scan(out);
         self.resume_delayed_syncs(now, out);
         self.send_shared_sync_request(out);
-        if std::mem::take(&mut self.has_new_master) {
+        if std::mem::take(&mut self.must_request_turns_again) {
             self.request_turns_from_new_master(now, out);
         }
         while let Some(&(due_us, conn)) = self.session_timeouts.first()
@@ -297,7 +297,7 @@ impl Sessions {
             Some(WaitState::Turn { then, .. }) => {
                 return self.continue_without_turn(conn, then, now, out);
             }
-            _ if session.held_at.is_some() => return self.stop_awaiting_uncommitted(conn),
+            _ if session.fallback_seq.is_some() => return self.stop_awaiting_uncommitted(conn),
             None if silent_ms < self.limits.command_max_ms => {
                 return self.enforce_minimum_input_rate(conn, now, out);
             }
@@ -336,7 +336,7 @@ impl Sessions {
         let at = match (&session.wait_state, inside) {
             _ if session.is_closed => None,
             (Some(WaitState::Turn { wait_ms, .. }), _) => Some((session.waiting_since, *wait_ms)),
-            (Some(_), _) if session.held_at.is_some() => {
+            (Some(_), _) if session.fallback_seq.is_some() => {
                 Some((session.waiting_since, CONFLICT_SHOWN_MS.min(self.limits.wait_max_ms / 2)))
             }
             // No timeout: this delay is caused by this node.
@@ -434,7 +434,7 @@ impl Sessions {
     /// Ends the session of a connection that the client or this node has closed. The session remains only if the
     /// outcome of its commit is not known.
     pub fn on_connection_closed(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
-        let Some(session) = find_open_session(&mut self.sessions, conn) else { return };
+        let Some(session) = open_session_mut(&mut self.sessions, conn) else { return };
         session.is_closed = true;
         session.buffer = BytesMut::new();
         let generation = session.invalid.known_generation();
@@ -449,8 +449,8 @@ impl Sessions {
                 }
                 _ => awaits_outcome = true,
             },
-            Some(WaitState::NewOids { id, .. } | WaitState::FirstRoot { id }) => {
-                self.session_by_request_id.remove(id);
+            Some(WaitState::NewOids { request_id, .. } | WaitState::FirstRoot { request_id }) => {
+                self.session_by_request_id.remove(request_id);
             }
             Some(WaitState::Visible(seq, _)) => _ = self.awaiting_visible_seq.remove(&(*seq, conn)),
             Some(WaitState::Repair(_)) => _ = self.awaiting_repair.remove(&conn),
@@ -463,7 +463,7 @@ impl Sessions {
         self.release_turn(conn, out);
         self.update_timeout_and_memory(conn);
         self.open_connection_count -= 1;
-        self.decrement_generation_count(generation);
+        self.uncount_session_at(generation);
         if self.open_connection_count == 0 {
             self.change_log.clear();
         }

@@ -28,8 +28,8 @@ const NONE_STATE_PICKLE_ENDINGS: [&[u8]; 10] = [
 ];
 
 /// Whether the state in this record is `None`.
-pub(crate) fn is_stateless(record: &[u8]) -> bool {
-    let Some(data) = shelf::record_data(record) else { return false };
+pub(crate) fn has_none_as_state(record: &[u8]) -> bool {
+    let Some(data) = shelf::record_pickles(record) else { return false };
     // Every load runs this, and for nearly all records the last two bytes decide without a function call.
     let last = data.last_chunk::<2>();
     let mut endings = NONE_STATE_PICKLE_ENDINGS.iter();
@@ -44,7 +44,7 @@ mod tests {
     const CLASS: &[u8] = b"\x80\x02cshop\nTotal\nq\x00.";
 
     fn has_no_state(state: &[u8]) -> bool {
-        is_stateless(&record(7, &[CLASS, state].concat()))
+        has_none_as_state(&record(7, &[CLASS, state].concat()))
     }
 
     /// A zlib stream with one block that is not compressed (RFC 1950 and 1951).
@@ -70,6 +70,6 @@ mod tests {
         for state in [&b"\x80\x02}q\x01."[..], b"\x80\x02}X\x01\0\0\0aNs.", b"\x80\x02KN."] {
             assert!(!has_no_state(state) && !has_no_state(&zlib_stored(state)), "{state:?}");
         }
-        assert!(!is_stateless(&referring(7, &[0x02d4_00ff])) && !is_stateless(b".N."));
+        assert!(!has_none_as_state(&referring(7, &[0x02d4_00ff])) && !has_none_as_state(b".N."));
     }
 }

@@ -46,9 +46,9 @@ impl Sessions {
         self.release_turn(conn, out);
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.starvation.on_sync(now);
-        let is_strict = session.strict_syncs_left > 0 && !mutant!(LocalReadWhenStrict);
-        session.strict_syncs_left = session.strict_syncs_left.saturating_sub(1);
-        let is_busy_writer = session.recent_writes.on_sync(now);
+        let is_strict = session.master_syncs_left > 0 && !mutant!(LocalReadWhenStrict);
+        session.master_syncs_left = session.master_syncs_left.saturating_sub(1);
+        let is_busy_writer = session.recent_writes.take_is_busy_writer(now);
         if session.starvation.is_starving() {
             self.request_attempt_turn(conn, CommandAwaitingTurn::Sync, now, out);
         } else if is_busy_writer {
@@ -63,9 +63,9 @@ impl Sessions {
     }
 
     /// Makes the next sync of every session ask the master, even if local reads are allowed.
-    pub fn require_strict_syncs(&mut self) {
+    pub fn require_master_syncs(&mut self) {
         for session in self.sessions.values_mut() {
-            session.strict_syncs_left = session.strict_syncs_left.max(1);
+            session.master_syncs_left = session.master_syncs_left.max(1);
         }
     }
 
@@ -93,7 +93,7 @@ impl Sessions {
             return Ok(());
         }
         let is_only_node = view.is_only_node();
-        let Some(hold_ms) = session.contention.next_turn_ms(is_only_node) else {
+        let Some(hold_ms) = session.contention.take_commit_turn_ms(is_only_node) else {
             return self.read(conn, CommandAwaitingSeq::Commit, now, view, out);
         };
         // On the only node, exactness comes first. No other node can be slow to use or release a turn.
@@ -113,8 +113,8 @@ impl Sessions {
             session: conn.0,
             kind: TurnKind::Commit,
             hold_ms,
-            objects: session.read_set_if_small(ATTACHED_READ_SET_BYTES_MAX),
-            changes_after: Some(self.change_log.last_seq()),
+            protected_oids: session.read_set_if_small(ATTACHED_READ_SET_BYTES_MAX),
+            report_changes_after: Some(self.change_log.last_seq()),
             thread: session.thread,
         }
     }
@@ -127,13 +127,13 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.starvation.set_has_turn(true, now);
+        session.starvation.restart_attempt_clock(true, now);
         let request = TurnRequest {
             session: conn.0,
             kind: TurnKind::Attempt,
             hold_ms: session.starvation.needed_turn_ms(),
-            objects: session.starvation.objects_to_protect(&session.read_set),
-            changes_after: (then == CommandAwaitingTurn::Commit)
+            protected_oids: session.starvation.objects_to_protect(&session.read_set),
+            report_changes_after: (then == CommandAwaitingTurn::Commit)
                 .then_some(self.change_log.last_seq()),
             thread: session.thread,
         };
@@ -163,7 +163,7 @@ impl Sessions {
     pub(super) fn request_turns_from_new_master(&mut self, now: Now, out: &mut Vec<SessionAction>) {
         for (conn, session) in &self.sessions {
             let left_ms =
-                COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_answered_time));
+                COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_data_awaited_since));
             let Some(RequestedTurn { request_id: id, kind }) = session.requested_turn else {
                 continue;
             };
@@ -192,7 +192,7 @@ impl Sessions {
         let Some(WaitState::Turn { then, .. }) = session.wait_state else { return };
         session.wait_state = None;
         if turn.kind == TurnKind::Attempt {
-            session.starvation.set_has_turn(true, now);
+            session.starvation.restart_attempt_clock(true, now);
             self.record_attempt_turn_holder(conn, now);
         }
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
@@ -203,10 +203,10 @@ impl Sessions {
             self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out);
         } else if grant.seq <= visible_seq || grant.tail.is_some() {
             let tail = if grant.seq <= visible_seq { None } else { grant.tail.clone() };
-            self.send_commit_invalidations(conn, tail, now, out);
+            self.answer_commit_command(conn, tail, now, out);
             return self.run_buffered_commands(conn, now, view, out);
         } else {
-            session.held_at = Some(visible_seq);
+            session.fallback_seq = Some(visible_seq);
             self.defer_commit_until_visible(conn, grant.seq, now);
         }
         self.update_timeout_and_memory(conn);
@@ -221,7 +221,7 @@ impl Sessions {
     /// Records that `conn` has the attempt turn now, so that the session before it is overtaken.
     fn record_attempt_turn_holder(&mut self, conn: ConnId, now: Now) {
         // The master lets a session continue without a turn, if another session of its thread has one.
-        if self.starving_session_of_thread(conn).is_some() {
+        if self.same_thread_turn_holder(conn).is_some() {
             return;
         }
         let Some(before) = self.last_attempt_turn_holder.replace(conn) else { return };
@@ -238,7 +238,7 @@ impl Sessions {
     }
 
     /// The session with the attempt turn, if it is another session of the thread that uses `conn`.
-    fn starving_session_of_thread(&self, conn: ConnId) -> Option<ConnId> {
+    fn same_thread_turn_holder(&self, conn: ConnId) -> Option<ConnId> {
         let thread = self.sessions[&conn].thread?;
         let other = self.last_attempt_turn_holder?;
         let session = self.sessions.get(&other)?;
@@ -252,7 +252,7 @@ impl Sessions {
         conn: ConnId,
         oids: impl Iterator<Item = Oid>,
     ) {
-        let Some(other) = self.starving_session_of_thread(conn) else { return };
+        let Some(other) = self.same_thread_turn_holder(conn) else { return };
         let session = self.sessions.get_mut(&other).expect("just seen");
         if !session.read_set.is_disjoint(&RoaringTreemap::from_iter(oids.map(|oid| oid.0))) {
             session.starvation.on_overtaken(false);
@@ -268,7 +268,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
-        session.starvation.set_has_turn(false, now);
+        session.starvation.restart_attempt_clock(false, now);
         self.release_turn(conn, out);
         match then {
             CommandAwaitingTurn::Sync => self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out),

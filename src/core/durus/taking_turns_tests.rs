@@ -78,7 +78,10 @@ fn a_turn_tells_the_client_of_changes_that_are_not_here_yet() {
     node.send(A, &[load(2), b"C".to_vec()].concat());
     node.sent(A);
     let (id, turn) = asked_turn(&mut node);
-    assert_eq!((turn.objects, turn.changes_after), (Some([1, 2].into()), Some(Seq(10))));
+    assert_eq!(
+        (turn.protected_oids, turn.report_changes_after),
+        (Some([1, 2].into()), Some(Seq(10)))
+    );
     let tail = UncommittedTail { epoch: Epoch(7), seq: Seq(11), oids: [2].into() };
     let grant = TurnGrant { seq: Seq(11), tail: Some(tail) };
     for _ in 0..2 {
@@ -88,7 +91,10 @@ fn a_turn_tells_the_client_of_changes_that_are_not_here_yet() {
     let mine = [(1, record(1, b"mine"))];
     node.send(A, &commit_data(&mine));
     let (id, commit) = node.asked_commit();
-    assert_eq!((commit.ahead, commit.touched), (Some((Epoch(7), Seq(11))), Some([1].into())));
+    assert_eq!(
+        (commit.known_uncommitted_tip, commit.read_set),
+        (Some((Epoch(7), Seq(11))), Some([1].into()))
+    );
     node.others_change(&[2]);
     node.apply(&mine, commit.commit_id);
     node.committed(id, 12);

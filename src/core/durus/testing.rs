@@ -53,7 +53,7 @@ impl CommittedStateView for Store {
         self.applied
     }
 
-    fn acknowledged_seq(&self) -> Seq {
+    fn acknowledgeable_seq(&self) -> Seq {
         self.acknowledged.unwrap_or(self.applied)
     }
 

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::oids::{ExistsFn, SessionKey};
 use super::requests::ForwardedCommit;
-use super::stateless::is_stateless;
+use super::stateless::has_none_as_state;
 use super::waiting_notice::ClientThread;
 use crate::delays::RESERVATION_MS;
 use crate::types::{Now, Oid, Seq};
@@ -46,9 +46,9 @@ pub struct TurnRequest {
     /// How long the turn lasts at most, once it is granted.
     pub hold_ms: u64,
     /// The objects that others must not change meanwhile. None: all objects.
-    pub objects: Option<RoaringTreemap>,
+    pub protected_oids: Option<RoaringTreemap>,
     /// The answer should name the objects that have changed after this transaction.
-    pub changes_after: Option<Seq>,
+    pub report_changes_after: Option<Seq>,
     pub thread: Option<ClientThread>,
 }
 
@@ -69,9 +69,9 @@ impl<A> QueuedTurn<A> {
     }
 
     fn protects_any_record(&self, records: &[(Oid, Bytes)], exists: ExistsFn<'_>) -> bool {
-        let Some(objects) = &self.request.objects else { return true };
+        let Some(objects) = &self.request.protected_oids else { return true };
         let is_protected =
-            |oid: Oid, record| objects.contains(oid.0) || is_stateless(record) && exists(oid);
+            |oid: Oid, record| objects.contains(oid.0) || has_none_as_state(record) && exists(oid);
         records.iter().any(|(oid, record)| is_protected(*oid, record))
     }
 }
@@ -234,7 +234,7 @@ impl<A> TurnQueue<A> {
     ) -> bool {
         self.running_turns(now).any(|GrantedTurn { turn, .. }| {
             turn.session != session
-                && !turn.is_of_thread(commit.thread)
+                && !turn.is_of_thread(commit.client_thread)
                 && turn.protects_any_record(&commit.records, exists)
         })
     }

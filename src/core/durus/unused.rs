@@ -82,7 +82,7 @@ impl UnusedOids {
     }
 
     /// Takes `count` forgotten oids, to give them to the client again; None if there are fewer.
-    pub fn take_forgotten(&mut self, count: u32) -> Option<Vec<Oid>> {
+    pub fn take_abandoned(&mut self, count: u32) -> Option<Vec<Oid>> {
         if self.forgotten.len() < u64::from(count) {
             return None;
         }

@@ -157,9 +157,9 @@ fn split_record(data: &Bytes, at: usize) -> Result<(Oid, Bytes, usize), Malforme
         .and_then(read_be_u64)
         .map(Oid)
         .ok_or(MalformedCommitError::Header(at))?;
-    let left = data.len() - at - 4;
-    if len < 8 || len as usize > left {
-        return Err(MalformedCommitError::Length { at, len, left });
+    let remaining_bytes = data.len() - at - 4;
+    if len < 8 || len as usize > remaining_bytes {
+        return Err(MalformedCommitError::Length { offset: at, len, remaining_bytes });
     }
     let next = at + 4 + len as usize;
     let record = data.slice(header..next);
@@ -168,7 +168,7 @@ fn split_record(data: &Bytes, at: usize) -> Result<(Oid, Bytes, usize), Malforme
 }
 
 /// The answer to `S` and the first answer to `C`: count:4 and the oids, ascending. Moves at most `max` oids out of
-/// `oids` into the answer; [`more_oids`] encodes the others.
+/// `oids` into the answer; [`encode_more_oids`] encodes the others.
 pub fn invalid_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
     let count = u32::try_from(oids.len()).expect("more invalid oids than the protocol can say");
     let mut answer = BytesMut::with_capacity(4 + 8 * max.min(count as usize));
@@ -178,7 +178,7 @@ pub fn invalid_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
 }
 
 /// The next part of an answer that `invalid_oids` has begun.
-pub fn more_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
+pub fn encode_more_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
     let mut answer = BytesMut::with_capacity(8 * max);
     move_oids_into_answer(oids, max, &mut answer);
     answer.freeze()
@@ -198,7 +198,7 @@ fn move_oids_into_answer(oids: &mut RoaringTreemap, max: usize, answer: &mut Byt
 }
 
 /// The answer to `N` and `M`: the oids one after the other.
-pub fn new_oids(oids: &[Oid]) -> Bytes {
+pub fn encode_new_oids(oids: &[Oid]) -> Bytes {
     let mut answer = BytesMut::with_capacity(8 * oids.len());
     oids.iter().for_each(|oid| answer.put_u64(oid.0));
     answer.freeze()

@@ -37,7 +37,7 @@ impl ArchiverFitness {
         }
     }
 
-    fn reason_text(self) -> &'static str {
+    fn why_replaced_text(self) -> &'static str {
         match self {
             ArchiverFitness::Silent => "does not answer",
             ArchiverFitness::Behind => "is not in sync",
@@ -76,7 +76,7 @@ impl Controller {
             if must_wait || mutant!(ArchiverNotReplaced) {
                 return;
             }
-            why += &format!(", since {} {}", member_name(view, id), fitness.reason_text());
+            why += &format!(", since {} {}", member_name(view, id), fitness.why_replaced_text());
         }
         let named = ArchiverNamed { node: node.0, after: view.state.archiver_changed(), why };
         self.propose(view, Kind::ArchiverNamed(named), out);

@@ -14,7 +14,7 @@ use super::election::{self, ElectionOutcome, VoterPositionReport};
 use super::health::FailureVotes;
 use super::hold_down::ElectionRateLimiter;
 use super::maintenance::MaintenanceTimers;
-pub use super::maintenance::check_drain_allowed;
+pub use super::maintenance::check_successor_for_drain;
 use super::packs::PackScheduler;
 pub use super::packs::preflight;
 pub use super::progress::PromoteRequest;
@@ -47,8 +47,8 @@ pub enum ControllerAction {
     },
     /// A pack is due but cannot begin.
     PackWaits {
-        cause: String,
-        why: String,
+        why_due: String,
+        why_blocked: String,
     },
     /// The election cannot continue until a person acts.
     Alarm(String),
@@ -77,7 +77,7 @@ pub struct Controller {
     last_proposal: Option<(Kind, RetryTimer)>,
     pending_promotion: Option<PendingPromotion>,
     /// The present election, until its master opens.
-    opening_progress: Option<OpeningProgress>,
+    master_opening_progress: Option<OpeningProgress>,
     /// Since when a node has reported that it left this epoch, although the epoch is open.
     epoch_abandoned_since: Option<(Epoch, Now)>,
     pub(super) epoch_open_since: Option<(Epoch, Now)>,
@@ -171,7 +171,7 @@ impl Controller {
     ///
     /// The fence may never be committed, and then another election must end the promised epoch. So this is done only
     /// for a master that a majority has lost anyway. It is safe only for the very next epoch (model `early_promise`).
-    pub fn request_promises_early(
+    pub fn ask_voters_before_fence(
         &mut self,
         fence: &FenceCommand,
         view: &ControllerView<'_>,
@@ -208,7 +208,7 @@ impl Controller {
     ) {
         for voter in view.state.voters() {
             let report = self.position_reports.get(&voter);
-            if report.is_some_and(|report| report.counts(view.state)) {
+            if report.is_some_and(|report| report.counts_for_majority(view.state)) {
                 continue;
             }
             let timer = self.fence_request_timers.entry(voter).or_default();
@@ -289,8 +289,8 @@ impl Controller {
 
     fn await_master_opening(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let epoch = view.state.epoch();
-        if self.opening_progress.as_ref().is_none_or(|election| election.epoch != epoch) {
-            self.opening_progress = Some(OpeningProgress::new(epoch, view.now));
+        if self.master_opening_progress.as_ref().is_none_or(|election| election.epoch != epoch) {
+            self.master_opening_progress = Some(OpeningProgress::new(epoch, view.now));
         }
         let (master, boot) = view.state.master().expect("a master was elected");
         if let Some(beat) = view.heartbeat(master).filter(|beat| beat.boot == boot.0)
@@ -304,14 +304,14 @@ impl Controller {
             self.propose(view, Kind::Opened(opened), out);
             return;
         }
-        if self.drop_absent_voters(view, master, out) {
+        if self.shrink_voters_if_no_majority(view, master, out) {
             return;
         }
         let restarted = restarted_master_heartbeat(view).is_some();
         let votes = count_failure_votes(view, master, view.timing.silence_ms);
-        let dead =
-            votes.refused >= reports_needed(view.state.voters().len(), view.state.may_shrink());
-        let election = self.opening_progress.as_mut().expect("just set");
+        let dead = votes.connect_refused_count
+            >= reports_needed(view.state.voters().len(), view.state.may_shrink());
+        let election = self.master_opening_progress.as_mut().expect("just set");
         let stuck = election.why_master_is_stuck(view, master);
         let why = match (restarted, dead, stuck) {
             (true, ..) => "restarted before it began serving".to_string(),
@@ -352,9 +352,9 @@ impl Controller {
             return;
         }
         if !view.state.paused()
-            && (self.drop_absent_voters(view, master, out)
+            && (self.shrink_voters_if_no_majority(view, master, out)
                 || (!is_master_paused && self.replace_unhealthy_master(view, master, out))
-                || self.end_abandoned_epoch(view, master, out)
+                || self.fence_if_epoch_abandoned(view, master, out)
                 || self.fence_for_recovered_node(view, master, out)
                 || self.advance_member_change(view, master, out))
         {
@@ -397,7 +397,7 @@ impl Controller {
     /// nobody; if it is a slave, it accepts nothing from the master. Neither shows as a closed connection or as
     /// silence, so the node's own heartbeats count, if they say so long enough that they cannot be out of date. Returns
     /// true if it made a decision.
-    fn end_abandoned_epoch(
+    fn fence_if_epoch_abandoned(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,
@@ -460,7 +460,7 @@ impl Controller {
         let patient_ms = view.timing.silence_limit_during_pack_ms(view.state);
         let silence_ms = patient_ms.unwrap_or(view.timing.silence_ms);
         let who = member_name(view, master);
-        let FailureVotes { refused, silent_count, overdue_count, .. } =
+        let FailureVotes { connect_refused_count: refused, silent_count, overdue_count, .. } =
             count_failure_votes(view, master, silence_ms);
         let unheard = refused + silent_count;
         let total = voters.len();
@@ -500,7 +500,7 @@ impl Controller {
             return false;
         }
         // The election would cancel the pack that is about to free space.
-        if view.state.pack().is_some() && commit_space::is_only_nearly_full(beat) {
+        if view.state.pack().is_some() && commit_space::is_low_disk_sole_failure(beat) {
             return false;
         }
         let why = format!("{} reports: {}", member_name(view, master), beat.failing);

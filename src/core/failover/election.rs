@@ -30,7 +30,7 @@ use packmaster_proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 
 use crate::control::{PendingElection, State};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::{CandidateRank, best, is_meant_to_lead, is_position_compared};
+use crate::policy::eligible::{CandidateRank, best, is_allowed_as_master, is_position_compared};
 use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::majority;
 use crate::replication::wire::{Position, encode_block_root, encode_position, put_chain};
@@ -53,7 +53,7 @@ pub struct VoterPositionReport {
     /// No object was ever stored in the voter's file.
     pub is_file_blank: bool,
     /// False if the voter is shutting down. Whether it is meant to be master is in the replicated state.
-    pub may_be_master: bool,
+    pub is_not_stopping: bool,
     /// The voter reports a failure, such as a full disk: any other candidate is better.
     pub is_failing: bool,
     /// The voter's file has unrepaired damage from this byte on. Its position is still an upper bound for what it has
@@ -64,7 +64,7 @@ pub struct VoterPositionReport {
 impl VoterPositionReport {
     /// Whether the report counts for a majority. A quarantined voter does not count, nor does one with an older
     /// generation until it has rebased.
-    pub fn counts(&self, state: &State) -> bool {
+    pub fn counts_for_majority(&self, state: &State) -> bool {
         (self.quarantined.is_none() || mutant!(SuspectCounted))
             && state.generation().is_none_or(|current| {
                 self.position.same_file(current.number, current.base_hash)
@@ -104,7 +104,7 @@ pub fn decide_election(
 ) -> ElectionOutcome {
     let voters = state.voters();
     let mut counted = BTreeMap::from_iter(reports.iter().map(|(id, report)| (*id, report)));
-    counted.retain(|_, report| report.counts(state));
+    counted.retain(|_, report| report.counts_for_majority(state));
     if state.generation().is_none() {
         return decide_first_election(state, fence, &counted);
     }
@@ -149,20 +149,20 @@ pub fn decide_election(
     });
     let Some(winner) = choose_winner(state, fence, &candidates, &greatest) else {
         // A node that is shutting down may become master after its restart.
-        if counted.keys().any(|id| is_meant_to_lead(state, *id)) {
+        if counted.keys().any(|id| is_allowed_as_master(state, *id)) {
             return ElectionOutcome::Wait;
         }
         return ElectionOutcome::Alarm("none of the voters that reported may be master".into());
     };
     let generation =
-        switch.or_else(|| state.generation().map(record_message)).expect("checked above");
+        switch.or_else(|| state.generation().map(encode_generation_record)).expect("checked above");
     let mut elect = elect(state, fence, winner, generation, holder, &greatest, &counted);
     elect.voters = next.iter().map(|id| id.0).collect();
     if next != voters {
         let names: Vec<String> = next.iter().map(|id| state.member_name(*id)).collect();
         elect.why.push_str(&format!("; data voters: {}", names.join(", ")));
     }
-    add_quorum_proof(&mut elect, proof, state, reports);
+    add_proof_to_command(&mut elect, proof, state, reports);
     ElectionOutcome::Elect(elect)
 }
 
@@ -184,7 +184,7 @@ fn choose_winner(
     best(&ranks, fence.reason).map(|winner| winner.node)
 }
 
-fn add_quorum_proof(
+fn add_proof_to_command(
     elect: &mut Elect,
     proof: QuorumProof,
     state: &State,
@@ -252,7 +252,7 @@ fn shrink_to_reporting_half<'a>(
 }
 
 fn may_lead(state: &State, id: NodeId, report: &VoterPositionReport) -> bool {
-    report.may_be_master && is_meant_to_lead(state, id)
+    report.is_not_stopping && is_allowed_as_master(state, id)
 }
 
 /// Whether the voter's file counts as undamaged. A single voter has no peer to repair it, so its file always does.
@@ -380,9 +380,9 @@ fn generation_to_switch_to(
     let next = GenerationRecord {
         number: pack.generation.0,
         base_hash: put_chain(pack.base_hash?),
-        pack_seq: seal.pack_seq.0,
+        pack_seq: seal.mark_start_seq.0,
         cut_seq: seal.cut_seq.0,
-        cut_chain: put_chain(seal.cut_chain),
+        cut_chain: put_chain(seal.chain_at_base_end),
         since_wall_us: 0,
         block_root: encode_block_root(pack.block_root),
     };
@@ -394,7 +394,7 @@ fn generation_to_switch_to(
     (holds_all && ready.count() >= majority(voters)).then_some(next)
 }
 
-fn record_message(record: &crate::control::GenerationRecord) -> GenerationRecord {
+fn encode_generation_record(record: &crate::control::GenerationRecord) -> GenerationRecord {
     GenerationRecord {
         number: record.number.0,
         base_hash: put_chain(record.base_hash),

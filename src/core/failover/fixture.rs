@@ -30,10 +30,10 @@ pub(super) fn bytes20(fill: u8) -> Bytes {
 
 impl ControllerFixture {
     pub(super) fn new() -> ControllerFixture {
-        ControllerFixture::of(3)
+        ControllerFixture::with_node_count(3)
     }
 
-    pub(super) fn of(nodes: u64) -> ControllerFixture {
+    pub(super) fn with_node_count(nodes: u64) -> ControllerFixture {
         let member = |id: u64| Member {
             id: NodeId(id),
             name: format!("n{id}"),
@@ -59,18 +59,18 @@ impl ControllerFixture {
         let state = State::new((1..=nodes).map(member));
         let controller = Controller::default();
         let mut fixture = ControllerFixture { state, index: 0, beats, controller, now };
-        fixture.beat(1).open = true;
-        fixture.elect(1);
+        fixture.heartbeat_mut(1).open = true;
+        fixture.elect_node_1_in_epoch(1);
         fixture.decide();
-        fixture.later(5_000_000);
+        fixture.advance_us(5_000_000);
         fixture
     }
 
-    pub(super) fn beat(&mut self, id: u64) -> &mut Beat {
+    pub(super) fn heartbeat_mut(&mut self, id: u64) -> &mut Beat {
         self.beats.get_mut(&NodeId(id)).unwrap()
     }
 
-    pub(super) fn elect(&mut self, epoch: u64) {
+    pub(super) fn elect_node_1_in_epoch(&mut self, epoch: u64) {
         let reason = if epoch == 1 { Reason::Bootstrap } else { Reason::MasterDead };
         let fence = pb::FenceCommand { epoch, reason: reason.into(), ..Default::default() };
         self.ok(Kind::Fence(fence));
@@ -104,18 +104,18 @@ impl ControllerFixture {
         self.controller.on_state_changed();
     }
 
-    pub(super) fn set(&mut self, name: &str, value: &str) {
+    pub(super) fn apply_setting(&mut self, name: &str, value: &str) {
         let name = name.to_string();
         let value = value.to_string();
         self.ok(Kind::Setting(pb::Setting { name, value, asked_by: "ann".into(), after: 0 }));
     }
 
-    pub(super) fn later(&mut self, us: u64) {
+    pub(super) fn advance_us(&mut self, us: u64) {
         self.now.mono_us += us;
         self.now.wall_us += us;
     }
 
-    pub(super) fn view<T>(
+    pub(super) fn with_view<T>(
         &mut self,
         look: impl FnOnce(&mut Controller, &ControllerView<'_>) -> T,
     ) -> T {
@@ -134,6 +134,6 @@ impl ControllerFixture {
     }
 
     pub(super) fn decide(&mut self) -> Vec<ControllerAction> {
-        self.view(|controller, view| controller.decide_next_actions(view))
+        self.with_view(|controller, view| controller.decide_next_actions(view))
     }
 }

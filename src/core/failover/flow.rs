@@ -70,7 +70,7 @@ struct LinkStallState {
     last_probe_arrival: RetryTimer,
     /// If the peer is the master and this node is behind it: this node's position, and for how many milliseconds that
     /// position has not changed.
-    behind: Option<(ReceivedPosition, u64)>,
+    stuck_position_and_ms: Option<(ReceivedPosition, u64)>,
     /// A link stays stalled as long as it is suspected, even if the original symptom is gone.
     is_stalled: bool,
 }
@@ -99,7 +99,8 @@ pub struct LinkCheckInput {
 impl LinkStallState {
     fn longest_wait_for_data_ms(&self) -> u64 {
         let quiet_ms = if !mutant!(QuietLaneIgnored) { self.lane_silence_ms } else { [0; 3] };
-        let others = [self.probe_ms.unwrap_or(0), self.behind.map_or(0, |(_, ms)| ms)];
+        let others =
+            [self.probe_ms.unwrap_or(0), self.stuck_position_and_ms.map_or(0, |(_, ms)| ms)];
         quiet_ms.into_iter().chain(others).max().unwrap_or(0)
     }
 
@@ -133,7 +134,7 @@ impl StallDetector {
             link.last_probe_arrival = RetryTimer::since(now);
         }
         if keepalive.is_partial && keepalive.lane() == Lane::Live {
-            link.behind = None;
+            link.stuck_position_and_ms = None;
         }
     }
 
@@ -155,7 +156,7 @@ impl StallDetector {
             && link.last_probe_arrival.is_due(PROBE_VALID_MS, now)
             && !mutant!(LinksNotProbed);
         link.probe_ms = link.probe_ms.map(|ms| ms + elapsed_ms).or(wants_probe.then_some(0));
-        link.behind = match (observed.expected_data, link.behind) {
+        link.stuck_position_and_ms = match (observed.expected_data, link.stuck_position_and_ms) {
             (DataExpectedFromMaster::Nothing, _) => None,
             (DataExpectedFromMaster::AsBefore, behind) => behind,
             (DataExpectedFromMaster::DataAfter(at), Some((before, ms))) if at == before => {
@@ -172,7 +173,7 @@ impl StallDetector {
     }
 
     /// The probe for a peer that asks for one, if it is due.
-    pub fn take_due_probe(&mut self, peer: NodeId, now: Now) -> Option<Keepalive> {
+    pub fn probe_to_send_if_due(&mut self, peer: NodeId, now: Now) -> Option<Keepalive> {
         let is_due =
             self.probe_send_timers.entry(peer).or_default().take_if_due(PROBE_EVERY_MS, now);
         let padding = PROBE_PADDING[..].into();
@@ -270,7 +271,7 @@ mod tests {
         let mut flow = StallDetector::default();
         let sent = [0, PROBE_EVERY_MS - 1, PROBE_EVERY_MS].map(|ms| {
             flow.retain_peers(|_| false);
-            flow.take_due_probe(PEER, Now { mono_us: 1000 * ms, wall_us: 0 }).is_some()
+            flow.probe_to_send_if_due(PEER, Now { mono_us: 1000 * ms, wall_us: 0 }).is_some()
         });
         assert_eq!(sent, [true, false, true]);
     }
@@ -284,7 +285,7 @@ mod tests {
             );
             assert!(fixture.is_stalled_after(60_000, &FINE));
             if !restarts {
-                let probe = fixture.flow.take_due_probe(PEER, fixture.now).unwrap();
+                let probe = fixture.flow.probe_to_send_if_due(PEER, fixture.now).unwrap();
                 fixture.flow.on_keepalive(PEER, &probe, fixture.now);
             }
             assert!(!fixture.is_stalled_after(

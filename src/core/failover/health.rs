@@ -32,7 +32,7 @@ pub struct PeerHealthRecord {
     pub last_heard: Now,
     pub beat: Option<(Beat, Now)>,
     /// The certificate in the heartbeat of an ended process. A new disk is not heard before it is admitted.
-    pub former_certificate: Option<CertificateReport>,
+    pub ended_process_certificate: Option<CertificateReport>,
     /// The greatest epoch that the peer has reported as durably promised.
     pub promised_epoch: u64,
     /// (epoch, seq): the greatest seq that the peer has durably, in the history of that epoch's master.
@@ -49,7 +49,7 @@ impl PeerHealthRecord {
     fn forget_ended_process(&mut self) {
         let Some(refused) = self.connection_refused_at else { return };
         if let Some((beat, _)) = self.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us) {
-            self.former_certificate.clone_from(&beat.report().certificate);
+            self.ended_process_certificate.clone_from(&beat.report().certificate);
         }
     }
 }
@@ -138,11 +138,11 @@ impl PeerHealthTable {
     }
 
     /// How long masters have lately taken to answer this node, in milliseconds.
-    pub fn round_trip_ms(&self, now: Now) -> u64 {
+    pub fn master_round_trip_ms(&self, now: Now) -> u64 {
         self.master_round_trip.current_ms(now)
     }
 
-    pub fn on_client_traffic(&mut self, id: NodeId) {
+    pub fn on_master_served_clients(&mut self, id: NodeId) {
         self.master_watch.on_client_traffic(id);
     }
 
@@ -182,7 +182,7 @@ impl PeerHealthTable {
         for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.is_overdue) {
             let Some(pulses) = &peer.keepalive_timing else { continue };
             let own = &self.own_timer_delays;
-            let exceeded = pulses.exceeded_silence_limit_ms(peer.last_heard, own, timing, now);
+            let exceeded = pulses.limit_ms_if_overdue(peer.last_heard, own, timing, now);
             if let Some(limit_ms) = exceeded {
                 peer.is_overdue = true;
                 newly_overdue.push((*id, limit_ms));
@@ -376,7 +376,7 @@ impl PeerHealthTable {
                 self.liveness_seen_by(voter, whom, silence_ms, now)
             };
             match liveness {
-                Some(PeerLiveness::Refused) => votes.refused += 1,
+                Some(PeerLiveness::Refused) => votes.connect_refused_count += 1,
                 Some(PeerLiveness::Silent { ms }) => {
                     votes.silent_count += 1;
                     votes.longest_silence_ms = votes.longest_silence_ms.max(ms);
@@ -398,7 +398,7 @@ impl PeerHealthTable {
 /// How the voters see one of them. Each voter is counted at most once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FailureVotes {
-    pub refused: usize,
+    pub connect_refused_count: usize,
     pub silent_count: usize,
     pub longest_silence_ms: u64,
     /// Number of voters for which the node is overdue, but not yet silent for `silence_ms`.
@@ -429,10 +429,16 @@ mod tests {
         assert!(health.on_disconnected(NodeId(3), true, at(0)));
         assert!(!health.on_disconnected(NodeId(3), true, at(0)), "no news");
         let alone = health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(10));
-        assert_eq!((alone.refused, alone.silent_count), (1, 0));
+        assert_eq!((alone.connect_refused_count, alone.silent_count), (1, 0));
         health.on_heartbeat(NodeId(2), beat_about(3, true, 10), at(10));
-        assert_eq!(health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(20)).refused, 2);
-        assert_eq!(health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(1200)).refused, 1);
+        assert_eq!(
+            health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(20)).connect_refused_count,
+            2
+        );
+        assert_eq!(
+            health.count_votes(NodeId(1), NodeId(3), &IDS, 500, at(1200)).connect_refused_count,
+            1
+        );
     }
 
     /// (Regression: for some milliseconds a restarted node was in step because its last process had been.)

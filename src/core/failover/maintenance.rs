@@ -27,9 +27,9 @@ pub(super) struct MaintenanceTimers {
 }
 
 /// Checks that another node can take over the work of `node` now.
-pub fn check_drain_allowed(view: &ControllerView<'_>, node: NodeId) -> Result<(), Refusal> {
+pub fn check_successor_for_drain(view: &ControllerView<'_>, node: NodeId) -> Result<(), Refusal> {
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
-    if is_master && view.best_in_sync(node, |id| view.is_in_service(id)).is_none() {
+    if is_master && view.best_in_sync(node, |id| view.is_free_of_maintenance(id)).is_none() {
         return Err(format!(
             "{NO_SUCCESSOR} from {} now: a node must be in sync, and neither drained nor paused. See \
              `packmaster ctl status`",
@@ -73,7 +73,7 @@ impl MaintenanceTimers {
     /// The fence with which a drained master hands over, if another node can take over now.
     fn drained(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<FenceCommand> {
         let by = view.state.maintenance().drained.get(&master.0)?;
-        let fits = |id| view.is_in_service(id) && lacks_little(view, id, master);
+        let fits = |id| view.is_free_of_maintenance(id) && lacks_little(view, id, master);
         let target = view.best_in_sync(master, fits)?;
         // A new drain need not wait because of an earlier one.
         let drain = view.state.pause_changed();

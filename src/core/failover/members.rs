@@ -22,7 +22,7 @@ const BAD_BLOCK_BYTES: u64 = 4096;
 impl Controller {
     /// In a cluster with a witness: lets a master that cannot reach a majority continue with half of its voters. The
     /// others come back like new members. Returns true if it made a decision.
-    pub(super) fn drop_absent_voters(
+    pub(super) fn shrink_voters_if_no_majority(
         &mut self,
         view: &ControllerView<'_>,
         master: NodeId,

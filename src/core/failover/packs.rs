@@ -47,16 +47,16 @@ struct ActivePackSchedule {
     /// Since when no remaining node has been able to build, although too few nodes are ready.
     no_builder_left_since: Option<Now>,
     /// Since when the master, whose base was outvoted, has had no node to hand over to.
-    no_transfer_target_since: Option<Now>,
+    no_successor_since: Option<Now>,
     /// Since when the master has been told to hold commits for the handover.
     handover_started_at: Option<Now>,
-    hold_commits_timer: RetryTimer,
+    hold_order_resend_timer: RetryTimer,
 }
 
 /// One node's turn to build the base: when the leader last told it to build, and its last progress.
 #[derive(Debug, Serialize, Deserialize)]
 struct NodeBuildProgress {
-    build_order_timer: RetryTimer,
+    order_resend_timer: RetryTimer,
     /// The last progress of the node, and when it was made.
     phase_and_done_bytes: (String, u64),
     last_progress_time: Now,
@@ -65,7 +65,7 @@ struct NodeBuildProgress {
 impl ActivePackSchedule {
     /// The node that becomes master of the new generation instead of the present master, if the setting asks for a
     /// handover or the master cannot build. None if a handover was tried for too long.
-    fn handover_target(&self, view: &ControllerView<'_>, pack: &Pack) -> Option<NodeId> {
+    fn successor_of_master(&self, view: &ControllerView<'_>, pack: &Pack) -> Option<NodeId> {
         let tried_ms = self.handover_started_at.map_or(0, |since| view.now.since_ms(since));
         let (master, _) = view.state.master()?;
         let hands_over = Settings::of(view.state).hand_over || pack.is_outvoted(master);
@@ -73,7 +73,9 @@ impl ActivePackSchedule {
             return None;
         }
         let stays = view.state.maintenance().is_paused(master);
-        view.best_in_sync(master, |id| pack.ready.contains(&id) && view.is_in_service(id) && !stays)
+        view.best_in_sync(master, |id| {
+            pack.ready.contains(&id) && view.is_free_of_maintenance(id) && !stays
+        })
     }
 
     fn update_build_progress(&mut self, view: &ControllerView<'_>, pack: &Pack) {
@@ -124,7 +126,7 @@ impl Controller {
         self.pack_scheduler.active_pack.update_build_progress(view, pack);
         if pack.mark_result.is_none()
             || self.cancel_hopeless_pack(view, pack, out)
-            || self.switch_generation_if_ready(view, pack, out)
+            || self.fence_for_switch_if_ready(view, pack, out)
         {
             return;
         }
@@ -141,7 +143,7 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let why = why_too_many_builds_failed(view, pack)
-            .or_else(|| why_no_base_is_trusted(view, pack))
+            .or_else(|| why_all_bases_differ(view, pack))
             .or_else(|| why_restore_is_impossible(view, pack))
             .or_else(|| self.why_no_transfer_target(view, pack))
             .or_else(|| self.why_no_builder_is_left(view, pack));
@@ -170,7 +172,7 @@ impl Controller {
         if view.now.since_ms(since) < view.straggler_ms() {
             return None;
         }
-        let causes = others.iter().map(|&id| match build_failure(view, pack, id) {
+        let causes = others.iter().map(|&id| match why_build_failed(view, pack, id) {
             Some(why) => format!("{}: {why}", member_name(view, id)),
             None if pack.has_disputed_base(id) => {
                 format!("{} built another base", member_name(view, id))
@@ -190,11 +192,11 @@ impl Controller {
     fn why_no_transfer_target(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let (master, _) = view.state.master()?;
         let running = &mut self.pack_scheduler.active_pack;
-        if !pack.is_outvoted(master) || running.handover_target(view, pack).is_some() {
-            running.no_transfer_target_since = None;
+        if !pack.is_outvoted(master) || running.successor_of_master(view, pack).is_some() {
+            running.no_successor_since = None;
             return None;
         }
-        let since = *running.no_transfer_target_since.get_or_insert(view.now);
+        let since = *running.no_successor_since.get_or_insert(view.now);
         (view.now.since_ms(since) >= view.straggler_ms()).then(|| {
             let who = member_name(view, master);
             format!("{who} is master and built another base than the others, and no node can take over from it")
@@ -204,7 +206,7 @@ impl Controller {
     /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
     /// the slow nodes had their time. A node that still makes progress is waited for. Returns true if the election is
     /// due, even if it still waits for the end of a pause or for the handover.
-    fn switch_generation_if_ready(
+    fn fence_for_switch_if_ready(
         &mut self,
         view: &ControllerView<'_>,
         pack: &Pack,
@@ -223,14 +225,14 @@ impl Controller {
         let waited_ms = view.now.since_ms(since);
         let running = &mut self.pack_scheduler.active_pack;
         let transfer_target =
-            if is_ready(&master) { None } else { running.handover_target(view, pack) };
+            if is_ready(&master) { None } else { running.successor_of_master(view, pack) };
         if transfer_target.is_none() && !is_ready(&master) {
             return false;
         }
         let is_done = |id: &NodeId| {
             is_ready(id)
                 || pack.is_outvoted(*id)
-                || build_failure(view, pack, *id).is_some()
+                || why_build_failed(view, pack, *id).is_some()
                 || !view.is_alive(*id)
                 || (transfer_target.is_some() && *id == master)
         };
@@ -248,7 +250,7 @@ impl Controller {
                 && view.heartbeat(master).is_some_and(|beat| beat.drained_for == target.0);
             if !is_drained {
                 running.handover_started_at.get_or_insert(view.now);
-                if running.hold_commits_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
+                if running.hold_order_resend_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
                     out.push(pack_turn(pack, master, Some(target)));
                 }
                 return true;
@@ -274,7 +276,7 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) {
         let hands_over = self.pack_scheduler.active_pack.majority_ready_since.is_some()
-            && self.pack_scheduler.active_pack.handover_target(view, pack).is_some();
+            && self.pack_scheduler.active_pack.successor_of_master(view, pack).is_some();
         let builders = Settings::of(view.state).builders;
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();
@@ -312,11 +314,11 @@ impl Controller {
     ) -> bool {
         let turns = &mut self.pack_scheduler.active_pack.build_progress_by_node;
         let turn = turns.entry(node).or_insert_with(|| NodeBuildProgress {
-            build_order_timer: RetryTimer::default(),
+            order_resend_timer: RetryTimer::default(),
             phase_and_done_bytes: build_phase_and_bytes(view, pack, node),
             last_progress_time: view.now,
         });
-        if turn.build_order_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
+        if turn.order_resend_timer.take_if_due(PACK_TURN_AGAIN_MS, view.now) {
             out.push(pack_turn(pack, node, None));
         }
         self.pack_scheduler.active_pack.makes_progress(view, node)
@@ -358,7 +360,7 @@ impl Controller {
             Ok(()) => self.propose_pack_start(view, format!("{AUTOMATIC}, {cause}"), out),
             Err(Refusal(why)) if self.pack_scheduler.last_reported_obstacle != why => {
                 self.pack_scheduler.last_reported_obstacle.clone_from(&why);
-                out.push(ControllerAction::PackWaits { cause, why });
+                out.push(ControllerAction::PackWaits { why_due: cause, why_blocked: why });
             }
             Err(_) => {}
         }
@@ -398,10 +400,10 @@ impl Controller {
     /// The time since the end of the last pack, which is endless before the first one.
     fn ms_since_last_pack(&self, view: &ControllerView<'_>) -> Option<u64> {
         let (rested, seen) = self.pack_scheduler.last_pack_end?;
-        if rested.since_wall_us == 0 {
+        if rested.ended_wall_us == 0 {
             return Some(u64::MAX);
         }
-        let before_ms = seen.wall_us.saturating_sub(rested.since_wall_us) / 1000;
+        let before_ms = seen.wall_us.saturating_sub(rested.ended_wall_us) / 1000;
         Some(before_ms.saturating_add(view.now.since_ms(seen)))
     }
 
@@ -435,14 +437,14 @@ fn damage_of(view: &ControllerView<'_>, id: NodeId) -> Option<DamageContent> {
     view.heartbeat(id).and_then(eligible::damage).map(|bad| bad.content())
 }
 
-fn damage_of_master(view: &ControllerView<'_>) -> Option<DamageContent> {
+fn master_damage_content(view: &ControllerView<'_>) -> Option<DamageContent> {
     damage_of(view, view.state.master()?.0)
 }
 
 /// Whether the master has damage that holds only garbage, and a majority can build in spite of their own damage. If
 /// only other nodes are damaged, the master repairs them.
 fn would_pack_remove_damage(view: &ControllerView<'_>) -> bool {
-    if damage_of_master(view) != Some(DamageContent::Garbage) {
+    if master_damage_content(view) != Some(DamageContent::Garbage) {
         return false;
     }
     let voters = view.state.voters();
@@ -453,12 +455,12 @@ fn would_pack_remove_damage(view: &ControllerView<'_>) -> bool {
 }
 
 /// Refuses a pack of damaged files if it would wait forever for nodes whose older version cannot skip damage.
-fn check_versions_skip_damage(view: &ControllerView<'_>) -> Result<(), Refusal> {
+fn check_versions_can_pack_damage(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let voters = view.state.voters();
     let is_old = |id: &&NodeId| damage_of(view, **id) == Some(DamageContent::NotExamined);
     let old: Vec<String> = voters.iter().filter(is_old).map(|id| member_name(view, *id)).collect();
     let is_lasting =
-        matches!(damage_of_master(view), Some(DamageContent::Garbage | DamageContent::Needed));
+        matches!(master_damage_content(view), Some(DamageContent::Garbage | DamageContent::Needed));
     if is_lasting && voters.len() - old.len() < majority(voters.len()) {
         return Err(format!(
             "the files of {} are damaged, and their packmaster version cannot pack a damaged file; see `packmaster ctl \
@@ -475,7 +477,7 @@ fn why_too_many_builds_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<
     let (master, _) = view.state.master().expect("a master is open");
     let voters = view.state.voters();
     let failed: Vec<(NodeId, &str)> =
-        voters.iter().filter_map(|id| Some((*id, build_failure(view, pack, *id)?))).collect();
+        voters.iter().filter_map(|id| Some((*id, why_build_failed(view, pack, *id)?))).collect();
     // A master whose base was outvoted hands over to a node with the right base.
     let by_master = failed.iter().any(|(id, _)| *id == master) && !pack.is_outvoted(master);
     let causes = failed.iter().map(|(id, why)| format!("{}: {why}", member_name(view, *id)));
@@ -488,11 +490,11 @@ fn why_too_many_builds_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<
 }
 
 /// The reason to cancel a pack when all nodes have built and no two bases are equal: none of them can be trusted.
-fn why_no_base_is_trusted(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
+fn why_all_bases_differ(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     let voters = view.state.voters();
     let built: Vec<_> =
         voters.iter().filter_map(|id| Some((*id, pack.built_bases.get(id)?))).collect();
-    let none_twice = built.iter().all(|(_, base)| pack.votes(base) == 1);
+    let none_twice = built.iter().all(|(_, base)| pack.count_builders_of(base) == 1);
     if built.len() < voters.len() || built.len() < 2 || !none_twice {
         return None;
     }
@@ -527,7 +529,7 @@ fn reported_progress<'a>(
     view.heartbeat(id)?.pack.as_ref().filter(|report| report.pack == pack.id.0)
 }
 
-fn build_failure<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
+fn why_build_failed<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
     match PackObstacle::parse_from_phase(&reported_progress(view, pack, id)?.phase)? {
         PackObstacle::Failed(why) => Some(why),
         PackObstacle::LacksState(_) => None,
@@ -543,7 +545,7 @@ fn build_phase_and_bytes(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> 
 /// for others.
 fn still_has_to_build(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
     let has_built = pack.ready.contains(&id) || pack.has_disputed_base(id) || pack.is_outvoted(id);
-    !has_built && build_failure(view, pack, id).is_none() && view.is_alive(id)
+    !has_built && why_build_failed(view, pack, id).is_none() && view.is_alive(id)
 }
 
 /// Checks that a pack can begin now: the cluster's state, the voters and their disk space.
@@ -594,7 +596,7 @@ fn check_no_second_voter_awaited(view: &ControllerView<'_>) -> Result<(), Refusa
         member.role == Role::Voter && !voters.contains(&member.id) && !state.is_leaving(member.id)
     };
     // If the master's file is damaged, there may be no second copy without a pack.
-    let is_sound = matches!(damage_of_master(view), None | Some(DamageContent::NotExamined));
+    let is_sound = matches!(master_damage_content(view), None | Some(DamageContent::NotExamined));
     if voters.len() == 1
         && is_sound
         && let Some(Member { name, .. }) = state.members().find(is_awaited)
@@ -614,7 +616,7 @@ fn check_majority_in_sync(view: &ControllerView<'_>) -> Result<(), Refusal> {
         let why = format!("only {healthy} of {total}; `packmaster ctl status` shows why");
         return Err(format!("{TOO_FEW_IN_SYNC}: {why}").into());
     }
-    check_versions_skip_damage(view)
+    check_versions_can_pack_damage(view)
 }
 
 #[cfg(test)]

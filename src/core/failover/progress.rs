@@ -7,7 +7,7 @@ use packmaster_proto::control::{Beat, PromoteProgress};
 use serde::{Deserialize, Serialize};
 
 use super::controller::ControllerView;
-use crate::policy::eligible::{is_fit_to_take_over, is_meant_to_lead};
+use crate::policy::eligible::{is_allowed_as_master, is_fit_to_take_over};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Now};
 
@@ -20,7 +20,7 @@ pub const PROMOTE_LAG_TRANSACTIONS_MAX: u64 = 5000;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct LastProgress {
     transferred_bytes: u64,
-    time: Now,
+    progressed_at: Now,
 }
 
 impl LastProgress {
@@ -33,9 +33,9 @@ impl LastProgress {
         now: Now,
     ) -> bool {
         if transferred_bytes >= self.transferred_bytes.saturating_add(bytes_min.max(1)) {
-            *self = LastProgress { transferred_bytes, time: now };
+            *self = LastProgress { transferred_bytes, progressed_at: now };
         }
-        now.since_ms(self.time) < patience_ms
+        now.since_ms(self.progressed_at) < patience_ms
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) struct OpeningProgress {
 
 impl OpeningProgress {
     pub(super) fn new(epoch: Epoch, now: Now) -> OpeningProgress {
-        let last_progress = LastProgress { transferred_bytes: 0, time: now };
+        let last_progress = LastProgress { transferred_bytes: 0, progressed_at: now };
         OpeningProgress { epoch, elected_at: now, last_progress }
     }
 
@@ -74,7 +74,7 @@ impl OpeningProgress {
         if view.now.since_ms(self.elected_at) < patience_ms {
             return None;
         }
-        let other = self.other_node_with_floor(view, master)?;
+        let other = self.other_node_able_to_open(view, master)?;
         Some(format!(
             "is not serving after {patience_ms} ms, and {} already has the data that it is still fetching",
             view.state.member_name(other)
@@ -82,7 +82,7 @@ impl OpeningProgress {
     }
 
     /// A node that could open at once, while the elected master is still fetching data.
-    fn other_node_with_floor(&self, view: &ControllerView<'_>, master: NodeId) -> Option<NodeId> {
+    fn other_node_able_to_open(&self, view: &ControllerView<'_>, master: NodeId) -> Option<NodeId> {
         let floor = view.state.mastership()?;
         let floor = wire::decode_position("floor", Some(&floor.floor)).ok()?;
         let has_floor = |beat: &Beat| {
@@ -98,7 +98,7 @@ impl OpeningProgress {
         let could_open = |id: &NodeId| {
             let beat = view.live_heartbeat(*id);
             let is_fit = beat.is_some_and(|beat| is_fit_to_take_over(beat) && has_floor(beat));
-            *id != master && is_meant_to_lead(view.state, *id) && is_fit
+            *id != master && is_allowed_as_master(view.state, *id) && is_fit
         };
         view.state.voters().into_iter().find(could_open)
     }
@@ -197,7 +197,7 @@ impl PendingPromotion {
         }
         let transferred_bytes = distance.map_or(0, |distance| distance.received_end_offset);
         let is_new = self.catch_up_progress.is_none();
-        let first = LastProgress { transferred_bytes, time: view.now };
+        let first = LastProgress { transferred_bytes, progressed_at: view.now };
         let progress = self.catch_up_progress.get_or_insert(first);
         let timing = view.timing;
         let patience_ms = view.phase_limit_ms(timing.promote_patience_ms);

@@ -104,7 +104,7 @@ impl KeepaliveTiming {
 
     /// The limit in milliseconds, if the peer has been silent for longer. `heard`: when its last other message arrived.
     /// `own`: the delays of this node's timer. While this node stalls, all others seem silent.
-    pub fn exceeded_silence_limit_ms(
+    pub fn limit_ms_if_overdue(
         &self,
         heard: Now,
         own: &WorstDelay,
@@ -142,7 +142,7 @@ mod tests {
         let last_ms = pulses.last_pulse_time.mono_us / 1000;
         (0..2000).find(|ms| {
             pulses
-                .exceeded_silence_limit_ms(pulses.last_pulse_time, own, timing, at(last_ms + ms))
+                .limit_ms_if_overdue(pulses.last_pulse_time, own, timing, at(last_ms + ms))
                 .is_some()
         })
     }
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn a_busy_core_is_not_overdue_nor_one_whose_pulses_are_held_up() {
         let (pulses, own, timing) = (pulses(10, 0), WorstDelay::default(), Timing::default());
-        assert_eq!(pulses.exceeded_silence_limit_ms(at(9600), &own, &timing, at(10_040)), None);
-        assert_eq!(pulses.exceeded_silence_limit_ms(at(11_000), &own, &timing, at(11_400)), None);
+        assert_eq!(pulses.limit_ms_if_overdue(at(9600), &own, &timing, at(10_040)), None);
+        assert_eq!(pulses.limit_ms_if_overdue(at(11_000), &own, &timing, at(11_400)), None);
     }
 }

@@ -24,25 +24,25 @@ const MEASUREMENT_AGE_MS_MAX: u64 = 60_000;
 /// The syncs and round trips that something needs, one after the other.
 #[derive(Clone, Copy)]
 pub struct Steps {
-    syncs: u64,
+    disk_sync_count: u64,
     round_trips: u64,
 }
 
 impl Steps {
     /// A Raft election: two syncs at the candidate and two at a voter, and half as much again to spare.
-    pub const RAFT_ELECTION: Steps = Steps { syncs: 6, round_trips: 2 };
+    pub const RAFT_ELECTION: Steps = Steps { disk_sync_count: 6, round_trips: 2 };
     /// A commit that waits behind another one.
-    pub const COMMIT: Steps = Steps { syncs: 4, round_trips: 2 };
+    pub const COMMIT: Steps = Steps { disk_sync_count: 4, round_trips: 2 };
     /// The disk task with the most syncs, which is to cut a file back.
-    pub const DISK_TASK: Steps = Steps { syncs: 5, round_trips: 0 };
+    pub const DISK_TASK: Steps = Steps { disk_sync_count: 5, round_trips: 0 };
     /// One phase of an election or a pack, with its Raft command.
-    pub const ELECTION_OR_PACK_PHASE: Steps = Steps { syncs: 8, round_trips: 4 };
+    pub const ELECTION_OR_PACK_PHASE: Steps = Steps { disk_sync_count: 8, round_trips: 4 };
 }
 
 /// The time of a sync and of a round trip for the fastest majority of the running voters, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ClusterSpeed {
-    sync_ms: u64,
+    disk_sync_ms: u64,
     round_trip_ms: u64,
 }
 
@@ -68,7 +68,7 @@ impl ClusterSpeed {
         });
         let of_data =
             ClusterSpeed::of_fastest_majority((me, own), &voters, health, silence_ms, now);
-        ClusterSpeed { sync_ms: of_all.sync_ms.max(of_data.sync_ms), ..of_all }
+        ClusterSpeed { disk_sync_ms: of_all.disk_sync_ms.max(of_data.disk_sync_ms), ..of_all }
     }
 
     /// `own` is the speed of this node, `me`. A voter counts as running if its last heartbeat is at most `silence_ms`
@@ -97,14 +97,14 @@ impl ClusterSpeed {
             times.last().copied().unwrap_or(0)
         };
         ClusterSpeed {
-            sync_ms: of_majority(|speed| speed.sync_ms).min(SYNC_MS_MAX),
+            disk_sync_ms: of_majority(|speed| speed.sync_ms).min(SYNC_MS_MAX),
             round_trip_ms: of_majority(|speed| speed.round_trip_ms).min(ROUND_TRIP_MS_MAX),
         }
     }
 
     /// The time that these steps take at this speed, in milliseconds.
     pub fn duration_ms_of(self, steps: Steps) -> u64 {
-        steps.syncs * self.sync_ms + steps.round_trips * self.round_trip_ms
+        steps.disk_sync_count * self.disk_sync_ms + steps.round_trips * self.round_trip_ms
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) struct StallFailoverState {
     /// Since when the master of this epoch has worked beyond doubt.
     master_healthy_since: Option<(Epoch, Now)>,
     master_cut_off_since: Option<Now>,
-    acknowledged_seq_since: (u64, Now),
+    acked_seq_and_changed_at: (u64, Now),
 }
 
 impl StallFailoverState {
@@ -68,12 +68,12 @@ impl Controller {
         let Some(limits) = StallTimeouts::of(view.timing) else { return false };
         let stalls = &mut self.stall_failover;
         let acknowledged = view.heartbeat(master).map_or(0, |beat| beat.acknowledged_seq);
-        if acknowledged != stalls.acknowledged_seq_since.0 {
-            stalls.acknowledged_seq_since = (acknowledged, view.now);
+        if acknowledged != stalls.acked_seq_and_changed_at.0 {
+            stalls.acked_seq_and_changed_at = (acknowledged, view.now);
         }
         let links = view.connectivity();
-        let quorum = view.quorum_voters();
-        let works = links.reached_by(master, &quorum) >= majority(quorum.len());
+        let quorum = view.voters_master_depends_on();
+        let works = links.count_voters_reached(master, &quorum) >= majority(quorum.len());
         stalls.record_master_health(works, view.state.epoch(), view.now);
         stalls.master_cut_off_since =
             view.is_cut_off(master).then(|| stalls.master_cut_off_since.unwrap_or(view.now));
@@ -81,7 +81,7 @@ impl Controller {
         // With durability `local`, an election loses what the master has acknowledged alone.
         let has_stopped = || {
             (links.heartbeat_of)(master).is_some()
-                && view.now.since_ms(stalls.acknowledged_seq_since.1) >= limits.stalled_ms
+                && view.now.since_ms(stalls.acked_seq_and_changed_at.1) >= limits.stalled_ms
                 && view.state.members().any(|member| links.has_waiting_clients(member.id))
         };
         let is_spared = is_local(view) && !has_stopped() && !mutant!(LocalMasterReplaced);
@@ -111,7 +111,7 @@ fn is_local(view: &ControllerView<'_>) -> bool {
 fn can_other_voter_take_over(view: &ControllerView<'_>, master: NodeId) -> bool {
     let links = view.connectivity();
     let voters = view.state.voters();
-    let quorum = view.quorum_voters();
+    let quorum = view.voters_master_depends_on();
     let needed = reports_needed(voters.len(), view.state.may_shrink());
     let takes_part = |id: &NodeId| {
         *id != master && (links.heartbeat_of)(*id).is_some_and(|beat| beat.takes_part)
@@ -124,8 +124,8 @@ fn can_other_voter_take_over(view: &ControllerView<'_>, master: NodeId) -> bool 
         })
     };
     let can_work = |id: NodeId| {
-        links.reached_by(id, &others(&voters)) >= needed
-            && links.reached_by(id, &others(&quorum)) >= majority(quorum.len())
+        links.count_voters_reached(id, &others(&voters)) >= needed
+            && links.count_voters_reached(id, &others(&quorum)) >= majority(quorum.len())
     };
     let can_take_over = |id| can_lead(id) && (can_work(id) || mutant!(StallElectsInVain));
     others(&voters).into_iter().any(can_take_over)

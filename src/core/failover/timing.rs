@@ -58,8 +58,9 @@ impl Timing {
         if state.pack().is_none() || self.stall_ms.is_none() || mutant!(PackWithoutPatience) {
             return None;
         }
-        let interruptions = patience::interruptions(state.history().map(|entry| &*entry.what));
-        Some(patience::master_silence_limit_ms(interruptions)?.max(self.silence_ms))
+        let interruptions =
+            patience::count_pack_interruptions(state.history().map(|entry| &*entry.kind_name));
+        Some(patience::extended_silence_limit_ms(interruptions)?.max(self.silence_ms))
     }
 }
 

@@ -7,7 +7,7 @@ use super::speed::{ClusterSpeed, Steps};
 use super::timing::Timing;
 use crate::control::State;
 use crate::policy::commit_space;
-use crate::policy::eligible::{CandidateRank, is_fit_to_take_over, is_meant_to_lead};
+use crate::policy::eligible::{CandidateRank, is_allowed_as_master, is_fit_to_take_over};
 use crate::policy::links::MemberConnectivity;
 use crate::types::{NodeId, Now};
 
@@ -78,17 +78,17 @@ impl ControllerView<'_> {
     }
 
     /// The voters of which a master needs a majority in the long run. With a witness it can do without a slave.
-    pub(super) fn quorum_voters(&self) -> Vec<NodeId> {
+    pub(super) fn voters_master_depends_on(&self) -> Vec<NodeId> {
         if self.state.may_shrink() { self.state.raft_voters() } else { self.state.voters() }
     }
 
     /// Whether stalled links would keep this node from working as master.
     pub(super) fn is_cut_off(&self, id: NodeId) -> bool {
-        self.connectivity().is_cut_off(id, &self.quorum_voters())
+        self.connectivity().is_cut_off_by_stalls(id, &self.voters_master_depends_on())
     }
 
     /// Whether the node is neither drained nor paused.
-    pub(super) fn is_in_service(&self, id: NodeId) -> bool {
+    pub(super) fn is_free_of_maintenance(&self, id: NodeId) -> bool {
         let maintenance = self.state.maintenance();
         !maintenance.is_drained(id) && !maintenance.is_paused(id)
     }
@@ -126,7 +126,10 @@ impl ControllerView<'_> {
                 let is_undamaged = beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty());
                 beat.in_step && is_undamaged && fit(*id, beat)
             });
-            *id != master && is_meant_to_lead(self.state, *id) && is_fit && !self.is_cut_off(*id)
+            *id != master
+                && is_allowed_as_master(self.state, *id)
+                && is_fit
+                && !self.is_cut_off(*id)
         };
         // Positions do not count, since the node has everything before it takes over.
         let candidate = |node: NodeId| {

@@ -40,7 +40,7 @@ pub struct PeerActivity {
 #[derive(Debug, PartialEq, Eq)]
 pub enum WatchAction {
     Ask,
-    Overdue { limit_ms: u64 },
+    Overdue { silent_ms: u64 },
 }
 
 /// Probes a silent master, and decides when the master is overdue.
@@ -61,8 +61,8 @@ struct WatchedMaster {
     /// Number of unanswered questions in the present silence, and when the last one was sent.
     unanswered_probes: Option<(u64, Now)>,
     oldest_unanswered_probe_at: Option<Now>,
-    has_answered: bool,
-    round_trip_timer: RetryTimer,
+    has_ever_answered: bool,
+    periodic_probe_timer: RetryTimer,
 }
 
 /// A master that this node has found overdue.
@@ -115,7 +115,7 @@ impl MasterSilenceWatch {
     pub fn on_probe_answered(&mut self, id: NodeId, now: Now) -> Option<u64> {
         let master = self.watched_master_mut(id)?;
         let sent_at = master.oldest_unanswered_probe_at.take()?;
-        master.has_answered = true;
+        master.has_ever_answered = true;
         Some(now.since_ms(sent_at))
     }
 
@@ -131,7 +131,7 @@ impl MasterSilenceWatch {
         let master = self.master.as_mut()?;
         let answer_ms = ANSWER_TIMEOUT_MS_MIN.max(WORST_DELAY_FACTOR * activity.worst_delay_ms)
             + added_ms / UNANSWERED_PROBES_MAX;
-        let applies = master.has_answered && UNANSWERED_PROBES_MAX * answer_ms < silence_ms;
+        let applies = master.has_ever_answered && UNANSWERED_PROBES_MAX * answer_ms < silence_ms;
         let due_us = match master.unanswered_probes {
             Some((_, sent_at)) => sent_at.mono_us + answer_ms * 1000,
             None if master.has_client_traffic => {
@@ -144,24 +144,24 @@ impl MasterSilenceWatch {
             let unanswered =
                 master.unanswered_probes.map_or(0, |(before, _)| before + u64::from(is_on_time));
             if unanswered == UNANSWERED_PROBES_MAX {
-                let limit_ms = now.since_ms(activity.last_heard);
+                let silent_ms = now.since_ms(activity.last_heard);
                 self.overdue_master = Some(OverdueMaster {
                     id: master.id,
-                    false_alarm_deadline_us: now.mono_us + limit_ms * 1000,
+                    false_alarm_deadline_us: now.mono_us + silent_ms * 1000,
                     was_heard_again: false,
                 });
-                return Some(WatchAction::Overdue { limit_ms });
+                return Some(WatchAction::Overdue { silent_ms });
             }
             master.unanswered_probes = Some((unanswered, now));
             master.has_client_traffic = false;
             self.next_check_us = Some(now.mono_us + answer_ms * 1000);
         } else {
             self.next_check_us = applies.then_some(due_us);
-            if !master.round_trip_timer.is_due(MEASURE_ROUND_TRIP_EVERY_MS, now) {
+            if !master.periodic_probe_timer.is_due(MEASURE_ROUND_TRIP_EVERY_MS, now) {
                 return None;
             }
         }
-        master.round_trip_timer = RetryTimer::since(now);
+        master.periodic_probe_timer = RetryTimer::since(now);
         master.oldest_unanswered_probe_at.get_or_insert(now);
         Some(WatchAction::Ask)
     }

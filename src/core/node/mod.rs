@@ -19,7 +19,7 @@ pub(crate) use handlers::clients::startup_queue::StartupQueue;
 pub use handlers::generations::base_fetch::partial_name;
 pub use handlers::generations::file_name;
 pub use router::Core;
-pub use start::{StartError, start, start_with, untouched_file};
+pub use start::{StartError, start, start_with, take_file_if_untouched};
 pub use state::local_file::FETCH_BYTES_MAX;
 pub use state::local_file::FOLLOW_BYTES;
 pub use state::members::REMOVED;

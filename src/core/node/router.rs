@@ -53,7 +53,7 @@ const HANDLER_POLLS: [fn(&mut Core); 24] = [
     |core| local_file::emit_durable_event_if_due(&mut core.cx),
     Core::poll_raft,
     |core| voter::end_rollback_check_if_proved(&mut core.cx),
-    |core| voter::found_cluster_if_all_are_new(&mut core.cx),
+    |core| voter::form_cluster_if_all_new(&mut core.cx),
     |core| voter::propose_barrier_if_promise_lost(&mut core.cx),
     |core| voter::help_rejoining_members(&mut core.cx),
     |core| voter::mark_outdated_disk_for_rejoin(&mut core.cx),
@@ -71,9 +71,9 @@ const HANDLER_POLLS: [fn(&mut Core); 24] = [
         let is_fetching = core.generations.is_fetching_tail();
         core.with_master(|master, cx| master.poll(is_fetching, cx));
     },
-    |core| core.clients.poll_requests(&mut core.cx),
+    |core| core.clients.poll_sessions_and_requests(&mut core.cx),
     |core| {
-        let files = |extent, cx: &Context| core.generations.offered_files(extent, cx);
+        let files = |extent, cx: &Context| core.generations.files_tools_may_copy(extent, cx);
         core.copy_server.poll_list_requests(&files, &mut core.cx);
     },
     |core| {
@@ -119,7 +119,7 @@ pub struct Core {
     pub(super) indexer: Indexer,
     pub(super) file_checker: FilePresenceChecker,
     pub(super) controller_runner: ControllerRunner,
-    pub(super) heartbeats: heartbeats::HeartbeatSender,
+    pub(super) heartbeat_sender: heartbeats::HeartbeatSender,
     pub(super) admin: admin::AdminRequestHandler,
     pub(super) copy_server: copies::FileCopyServer,
 }
@@ -131,7 +131,7 @@ impl Core {
     }
 
     /// Whether the core's serialized form would contain everything that a replay needs.
-    pub(crate) fn can_be_recorded(&self) -> bool {
+    pub(crate) fn can_snapshot_for_replay(&self) -> bool {
         self.cx.raft.driver().is_at_rest()
     }
 
@@ -157,7 +157,7 @@ impl Core {
             return;
         }
         // Drops the work that this thread has counted since the last step.
-        work::take();
+        work::take_step_cost();
         mem::swap(&mut self.cx.actions, out);
         time::set_step_time(now, &mut self.cx);
         self.cx.file.shelf().keep_reads(true);
@@ -177,7 +177,7 @@ impl Core {
             self.cx.actions.push(end);
         }
         mem::swap(&mut self.cx.actions, out);
-        self.last_step_cost = work::take();
+        self.last_step_cost = work::take_step_cost();
     }
 
     fn on_input(&mut self, input: Input) {
@@ -254,7 +254,7 @@ impl Core {
         if let Some(link_message::Kind::Confirm(question)) = &message.kind {
             let reply = self.role.confirm_to_proxy(question, message.incarnation, &mut self.cx);
             let reply = link_message::Kind::ConfirmReply(reply);
-            return self.cx.actions.push(Action::send_on_link(link, 0, reply));
+            return self.cx.actions.push(Action::link_send(link, 0, reply));
         }
         if let Some((name, ping)) = self.proxies.as_ping(link, &message) {
             self.clients.add_proxy_activity(link, name, ping, &self.cx);
@@ -308,7 +308,7 @@ impl Core {
         local_file::measure_disk_space_if_due(0, &mut self.cx);
         self.role.resume_appends_if_space(&mut self.cx);
         self.file_checker.poll_file_check(&mut self.cx);
-        if self.heartbeats.prepare_if_due(&mut self.cx) {
+        if self.heartbeat_sender.prepare_if_due(&mut self.cx) {
             self.send_heartbeats();
         }
         stop::hand_over_and_exit_if_stopping(&mut self.cx);
@@ -325,7 +325,7 @@ impl Core {
     }
 
     pub(super) fn deliver_events(&mut self) {
-        while let Some(event) = self.cx.next_event() {
+        while let Some(event) = self.cx.pop_event() {
             let cx = &mut self.cx;
             match event {
                 Event::TakesPart => self.act_on_election_phase(None),
@@ -338,7 +338,7 @@ impl Core {
                     local_file::write_sync_marker_if_due(cx);
                     self.generations.resume_tail_fetch_after_write(cx);
                 }
-                Event::Committed => self.apply_committed(),
+                Event::Committed => self.make_committed_visible(),
                 Event::Open => self.with_master(Master::open_epoch),
                 Event::LacksFloor(floor, holder) => self.generations.fetch_floor(floor, holder, cx),
                 Event::Cut(seq) => {
@@ -384,7 +384,8 @@ impl Core {
             }
             Handler::Top { for_ms } => return self.clients.on_top_request(request, id, for_ms, cx),
             Handler::Copies => {
-                let files = |extent, cx: &Context| self.generations.offered_files(extent, cx);
+                let files =
+                    |extent, cx: &Context| self.generations.files_tools_may_copy(extent, cx);
                 let handled = self.copy_server.on_copy_request(request, &message, &files, cx);
                 return handled.expect("the request is about files");
             }
@@ -423,9 +424,11 @@ impl Core {
             Purpose::CutBack => cx.emit(Event::CutDone),
             Purpose::Flip => cx.request_heartbeat(),
             Purpose::BaseNamed => self.generations.on_base_renamed(task, cx),
-            Purpose::BaseFile { fetch } => self.generations.on_base_file_created(fetch, done, cx),
-            Purpose::BaseBlock { fetch, block } => {
-                self.generations.on_block_written(fetch, block, cx)
+            Purpose::BaseFile { fetch_id } => {
+                self.generations.on_base_file_created(fetch_id, done, cx)
+            }
+            Purpose::BaseBlock { fetch_id, block } => {
+                self.generations.on_block_written(fetch_id, block, cx)
             }
             Purpose::Recovered => self.role.on_recovered(cx),
             Purpose::Rejoined => voter::on_rejoining_marker_removed(cx),
@@ -446,7 +449,9 @@ impl Core {
         let cx = &mut self.cx;
         let Some(done) = jobs::handle_common_job_errors(job, result, cx) else { return };
         match cx.jobs.end_job(job) {
-            Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
+            Some(JobPurpose::Generations(purpose)) => {
+                self.generations.on_job_done(purpose, done, cx)
+            }
             Some(JobPurpose::Repair) => self.repair.on_verify_job_done(job, done.result, cx),
             Some(JobPurpose::Examine) => self.repair.on_examination_done(done, cx),
             Some(JobPurpose::ServeBlocks) => self.repair.on_blocks_read(job, done.result, cx),
@@ -463,7 +468,7 @@ impl Core {
     fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], message: PeerMessage) {
         match members::admit_peer_message(from, from_disk, message, &mut self.cx) {
             Ok(message) => self.route_peer_message(from, message),
-            Err(IgnoreReason::OtherDisk) => self.heartbeats.log_unknown_disk(from, &self.cx),
+            Err(IgnoreReason::OtherDisk) => self.heartbeat_sender.log_unknown_disk(from, &self.cx),
             Err(IgnoreReason::NoMember | IgnoreReason::InSuccessor) => {}
         }
     }
@@ -479,7 +484,7 @@ impl Core {
             Kind::FenceReport(report) => voter::on_fence_report(from, report, cx),
             Kind::Propose(propose) => consensus::on_propose(from, propose, cx),
             Kind::Rejoined(rejoined) => voter::on_rejoin_snapshot(from, rejoined, cx),
-            Kind::PackTurn(turn) => self.generations.on_pack_turn(turn, cx),
+            Kind::PackTurn(turn) => self.generations.on_build_or_hold_order(turn, cx),
             Kind::AdminForward(forward) => {
                 let own = heartbeat_with_report(self);
                 self.admin.on_admin_forward(from, forward, &own, &mut self.cx)
@@ -512,7 +517,7 @@ impl Core {
                 self.reconstruction.on_compare_request(from, request, cx)
             }
             Kind::CompareReply(reply) => self.reconstruction.on_compare_reply(from, reply, cx),
-            Kind::Confirm(question) => confirm::on_confirm(from, question, cx),
+            Kind::Confirm(question) => confirm::on_confirm_request(from, question, cx),
             Kind::ConfirmReply(reply) => {
                 self.route_to_master(|master, cx| master.on_confirm_reply(from, reply, cx))
             }
@@ -549,7 +554,7 @@ impl Core {
 
     fn deliver_loopback_messages(&mut self) -> bool {
         let mut has_delivered = false;
-        while let Some(message) = self.cx.next_loopback() {
+        while let Some(message) = self.cx.pop_loopback() {
             has_delivered = true;
             let me = self.cx.setup.id;
             match message {
@@ -567,7 +572,7 @@ impl Core {
 
     fn on_peer_up(&mut self, peer: NodeId) {
         self.cx.peers.health_mut().on_connected(peer);
-        self.heartbeats.on_peer_up(peer);
+        self.heartbeat_sender.on_peer_up(peer);
         self.cx.request_heartbeat();
         self.generations.on_fetch_connection_changed(peer, true);
         self.repair.repair_connection(peer, true, &mut self.cx);
@@ -575,7 +580,7 @@ impl Core {
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {
-        self.heartbeats.on_peer_down(peer, refused);
+        self.heartbeat_sender.on_peer_down(peer, refused);
         self.generations.on_fetch_connection_changed(peer, false);
         self.repair.repair_connection(peer, false, &mut self.cx);
         if is_news {
@@ -585,9 +590,9 @@ impl Core {
     }
 
     fn send_heartbeats(&mut self) {
-        let is_report_due = self.heartbeats.is_report_due(&self.cx);
+        let is_report_due = self.heartbeat_sender.is_report_due(&self.cx);
         let beat = if is_report_due { heartbeat_with_report(self) } else { basic_heartbeat(self) };
-        self.heartbeats.send_to_all_peers(&beat, &mut self.cx);
+        self.heartbeat_sender.send_to_all_peers(&beat, &mut self.cx);
     }
 }
 

@@ -148,8 +148,8 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
 }
 
 /// Like [`start`]. If `verified` is still the whole current file, that is not read again. It must come from
-/// [`untouched_file`], and be open on the same `Setup::disk`, which checks every later read. Otherwise `hashing`
-/// computes the hash of the file's base.
+/// [`take_file_if_untouched`], and be open on the same `Setup::disk`, which checks every later read. Otherwise
+/// `hashing` computes the hash of the file's base.
 pub fn start_with(
     setup: Setup,
     verified: Option<Shelf>,
@@ -251,9 +251,9 @@ fn assemble_core(
         Peers::new(control.members().map(|member| member.id).filter(|id| *id != setup.id), now);
     let is_verified = !shelf.has_doubts() && shelf.opened_by().is_none();
     let scrub = match shelf.opened_by() {
-        Some(index) => scrub::ScrubScheduler::after_unverified_start(index.tip.seq),
-        None if is_verified => scrub::ScrubScheduler::after_verified_start(now),
-        None => scrub::ScrubScheduler::after_damaged_start(),
+        Some(index) => scrub::ScrubScheduler::new_after_unverified_start(index.tip.seq),
+        None if is_verified => scrub::ScrubScheduler::new_after_verified_start(now),
+        None => scrub::ScrubScheduler::new_after_damaged_start(),
     };
     let mut file = LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us));
     if setup.disk.exists(reserve::FILE_NAME)? {
@@ -271,7 +271,7 @@ fn assemble_core(
         file_checker: file_check::FilePresenceChecker::new(now),
         has_more_work: false,
         controller_runner: ControllerRunner::default(),
-        heartbeats: heartbeats::HeartbeatSender::default(),
+        heartbeat_sender: heartbeats::HeartbeatSender::default(),
         admin: admin::AdminRequestHandler::default(),
         proxies: Default::default(),
         copy_server: copies::FileCopyServer::default(),
@@ -303,7 +303,7 @@ fn assemble_core(
 
 /// Takes the file of a core that has exited, if the file is exactly as the start verified it and no job can still be
 /// using it. That is the case when a node finds at its start that its disk is an older copy.
-pub fn untouched_file(core: Core) -> Option<Shelf> {
+pub fn take_file_if_untouched(core: Core) -> Option<Shelf> {
     let Context { jobs, file, .. } = core.cx;
     if jobs.has_never_started_a_job() { file.into_shelf_if_untouched() } else { None }
 }

@@ -101,7 +101,7 @@ impl BaseBlockHashes {
 pub struct BlockHasher {
     block_bytes: u64,
     /// Bytes hashed so far.
-    done: u64,
+    hashed_bytes: u64,
     block_hasher: Sha1,
     hashes: Vec<Hash>,
 }
@@ -110,16 +110,16 @@ impl BlockHasher {
     /// Begins at the start of a base. Panics if `block_bytes` is 0.
     pub fn new(block_bytes: u64) -> BlockHasher {
         assert!(block_bytes > 0, "blocks without bytes");
-        BlockHasher { block_bytes, done: 0, block_hasher: Sha1::new(), hashes: Vec::new() }
+        BlockHasher { block_bytes, hashed_bytes: 0, block_hasher: Sha1::new(), hashes: Vec::new() }
     }
 
     /// Hashes the next bytes, which need not end at a block's boundary.
     pub fn push(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let room = self.block_bytes - self.done % self.block_bytes;
+            let room = self.block_bytes - self.hashed_bytes % self.block_bytes;
             let (now, later) = bytes.split_at(bytes.len().min(room as usize));
             self.block_hasher.update(now);
-            self.done += now.len() as u64;
+            self.hashed_bytes += now.len() as u64;
             if now.len() as u64 == room {
                 self.hashes.push(self.block_hasher.finalize_reset().into());
             }
@@ -129,11 +129,11 @@ impl BlockHasher {
 
     /// Ends the list. Remaining bytes become a short last block.
     pub fn finish(mut self) -> BaseBlockHashes {
-        if !self.done.is_multiple_of(self.block_bytes) {
+        if !self.hashed_bytes.is_multiple_of(self.block_bytes) {
             self.hashes.push(self.block_hasher.finalize().into());
         }
-        let BlockHasher { block_bytes, done, hashes, .. } = self;
-        BaseBlockHashes { base_len: done, block_bytes, hashes }
+        let BlockHasher { block_bytes, hashed_bytes, hashes, .. } = self;
+        BaseBlockHashes { base_len: hashed_bytes, block_bytes, hashes }
     }
 }
 
@@ -142,8 +142,8 @@ impl BlockHasher {
 pub(crate) enum HashListPartError {
     #[error("{base_len} bytes in blocks of {block_bytes}")]
     Count { base_len: u64, block_bytes: u64 },
-    #[error("{bytes} bytes of hashes from block {first} on")]
-    Unfit { bytes: usize, first: u64 },
+    #[error("{part_len} bytes of hashes from block {first_block} on")]
+    Unfit { part_len: usize, first_block: u64 },
 }
 
 /// A list that arrives from another node in parts. Memory is used only for hashes that have arrived, not for the
@@ -173,13 +173,14 @@ impl PartialHashList {
     pub fn add_hashes(
         &mut self,
         base_len: u64,
-        first: u64,
+        first_block: u64,
         hashes: &[u8],
     ) -> Result<bool, HashListPartError> {
         let (parts, rest) = hashes.as_chunks::<HASH_LEN>();
-        let fits = base_len == self.base_len && first == self.next_missing() && rest.is_empty();
+        let fits =
+            base_len == self.base_len && first_block == self.next_missing() && rest.is_empty();
         if !fits || parts.is_empty() || self.next_missing() + parts.len() as u64 > self.count {
-            return Err(HashListPartError::Unfit { bytes: hashes.len(), first });
+            return Err(HashListPartError::Unfit { part_len: hashes.len(), first_block });
         }
         self.received_hashes.extend_from_slice(parts);
         Ok(self.next_missing() == self.count)
@@ -209,11 +210,11 @@ impl HashBlocksJob {
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let file = open_once(&mut self.file, disk, &self.file_name)?;
-        let mut piece = vec![0; STEP_BYTES.min(self.base_len - self.hasher.done) as usize];
-        file.read_at(self.hasher.done, &mut piece)?;
+        let mut piece = vec![0; STEP_BYTES.min(self.base_len - self.hasher.hashed_bytes) as usize];
+        file.read_at(self.hasher.hashed_bytes, &mut piece)?;
         self.hasher.push(&piece);
-        if self.hasher.done < self.base_len {
-            let permille = scale_progress(0, 1000, self.hasher.done, self.base_len);
+        if self.hasher.hashed_bytes < self.base_len {
+            let permille = scale_progress(0, 1000, self.hasher.hashed_bytes, self.base_len);
             return Ok(JobStepResult::More { permille });
         }
         let hasher = std::mem::replace(&mut self.hasher, BlockHasher::new(1));
@@ -236,21 +237,21 @@ pub struct CheckCopyJob {
     file_name: String,
     expected_hashes: Arc<BaseBlockHashes>,
     file: Option<Arc<dyn DiskFile>>,
-    is_block_valid: Vec<bool>,
+    validity_by_block: Vec<bool>,
 }
 
 impl CheckCopyJob {
     /// Prepares to compare the file with the expected hashes.
     pub fn new(file_name: String, expected_hashes: Arc<BaseBlockHashes>) -> CheckCopyJob {
-        CheckCopyJob { file_name, expected_hashes, file: None, is_block_valid: Vec::new() }
+        CheckCopyJob { file_name, expected_hashes, file: None, validity_by_block: Vec::new() }
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let file = open_once(&mut self.file, disk, &self.file_name)?;
         let blocks = &self.expected_hashes;
         let mut read = 0;
-        while (self.is_block_valid.len() as u64) < blocks.count() && read < STEP_BYTES {
-            let block = self.is_block_valid.len() as u64;
+        while (self.validity_by_block.len() as u64) < blocks.count() && read < STEP_BYTES {
+            let block = self.validity_by_block.len() as u64;
             let mut bytes = vec![0; blocks.len(block) as usize];
             // An unreadable block counts as missing, like one that was never written.
             let is_readable = file.read_at(blocks.offset(block), &mut bytes).is_ok();
@@ -260,16 +261,16 @@ impl CheckCopyJob {
             if is_valid && !mutant!(BelievedFromCache) {
                 file.write_at(blocks.offset(block), &bytes)?;
             }
-            self.is_block_valid.push(is_valid);
+            self.validity_by_block.push(is_valid);
             read += bytes.len() as u64;
         }
-        let done = self.is_block_valid.len() as u64;
+        let done = self.validity_by_block.len() as u64;
         if done < blocks.count() {
             let permille = scale_progress(0, 1000, done, blocks.count());
             return Ok(JobStepResult::More { permille });
         }
         file.sync()?;
-        let have = std::mem::take(&mut self.is_block_valid);
+        let have = std::mem::take(&mut self.validity_by_block);
         Ok(JobStepResult::Done(JobOutcome::Checked(CopyCheckResult { file, have })))
     }
 }

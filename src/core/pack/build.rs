@@ -39,7 +39,7 @@ pub struct BuildBaseJob {
     hash_block_bytes: Option<u64>,
     bytes_read_before_writing: u64,
     /// False for a plain file of stock Durus.
-    has_seal: bool,
+    writes_seal: bool,
     restore_params: Option<RestoreBuildParams>,
     stage: BuildStage,
 }
@@ -67,15 +67,15 @@ enum BuildStage {
     Rest(Box<BaseWriter>, Box<roaring::treemap::IntoIter>),
     Map {
         base: Box<BaseWriter>,
-        slot_values: SlotValueGenerator,
-        shape: OffsetMapLayout,
-        slot: u64,
+        slot_generator: SlotValueGenerator,
+        map_layout: OffsetMapLayout,
+        next_slot: u64,
     },
     Hash {
-        base: Box<BaseWriter>,
-        hash: BaseReadBackHasher,
+        writer: Box<BaseWriter>,
+        hashers: BaseReadBackHasher,
         reader: Reader,
-        at: u64,
+        hashed_bytes: u64,
     },
     Over,
 }
@@ -143,7 +143,7 @@ impl BuildBaseJob {
             output_name,
             hash_block_bytes: None,
             bytes_read_before_writing: 0,
-            has_seal: true,
+            writes_seal: true,
             restore_params: None,
             stage,
         }
@@ -152,7 +152,7 @@ impl BuildBaseJob {
     /// Like `whole`, but writes a plain file, byte for byte as stock Durus 4.3 packs. The base hash covers the whole
     /// file.
     pub fn plain(file: String, to: String) -> BuildBaseJob {
-        BuildBaseJob { has_seal: false, ..BuildBaseJob::whole(file, to) }
+        BuildBaseJob { writes_seal: false, ..BuildBaseJob::whole(file, to) }
     }
 
     pub(super) fn bytes_read_and_written(&self) -> u64 {
@@ -163,8 +163,8 @@ impl BuildBaseJob {
             BuildStage::Walk(base, _)
             | BuildStage::Rest(base, _)
             | BuildStage::Map { base, .. } => self.bytes_read_before_writing + base.io_bytes(),
-            BuildStage::Hash { base, at, .. } => {
-                self.bytes_read_before_writing + base.io_bytes() + at
+            BuildStage::Hash { writer: base, hashed_bytes, .. } => {
+                self.bytes_read_before_writing + base.io_bytes() + hashed_bytes
             }
         }
     }
@@ -186,11 +186,11 @@ impl BuildBaseJob {
             BuildStage::Mark(mark) => self.step_marking(mark, disk)?,
             BuildStage::Walk(base, walk) => self.write_reachable_objects(base, walk)?,
             BuildStage::Rest(base, rest) => self.write_other_kept_objects(base, rest)?,
-            BuildStage::Map { base, slot_values, shape, slot } => {
-                self.write_offset_map_slots(base, slot_values, shape, slot)?
+            BuildStage::Map { base, slot_generator, map_layout, next_slot } => {
+                self.write_offset_map_slots(base, slot_generator, map_layout, next_slot)?
             }
-            BuildStage::Hash { base, hash, reader, at } => {
-                match self.hash_written_file(base, hash, reader, at, disk)? {
+            BuildStage::Hash { writer: base, hashers, reader, hashed_bytes } => {
+                match self.hash_chunk_or_seal(base, hashers, reader, hashed_bytes, disk)? {
                     Ok(built) => return Ok(JobStepResult::Done(JobOutcome::Built(built))),
                     Err(permille) => permille,
                 }
@@ -226,10 +226,10 @@ impl BuildBaseJob {
             return Ok(scale_progress(0, 500, part, whole));
         }
         if !history.record_offsets.contains(Oid::ROOT) {
-            return Err(JobError::NoRoot { p: history.tip().0.seq });
+            return Err(JobError::NoRoot { p: history.tip_and_time_us().0.seq });
         }
         if let Some((wanted, chain)) = self.restore_params.and_then(|past| past.state)
-            && history.tip().0.chain != chain
+            && history.tip_and_time_us().0.chain != chain
         {
             return Err(JobError::NoSuchSeq { name: history.file.name().to_owned(), wanted });
         }
@@ -327,31 +327,36 @@ impl BuildBaseJob {
             return Err(JobError::MapTooLarge { name, oid: last.unwrap_or_default() });
         };
         base.output.push(&shape.head())?;
-        self.stage =
-            BuildStage::Map { base, slot_values: SlotValueGenerator::new(shape), shape, slot: 0 };
+        self.stage = BuildStage::Map {
+            base,
+            slot_generator: SlotValueGenerator::new(shape),
+            map_layout: shape,
+            next_slot: 0,
+        };
         Ok(())
     }
 
     fn write_offset_map_slots(
         &mut self,
         mut base: Box<BaseWriter>,
-        mut slot_values: SlotValueGenerator,
+        mut slot_generator: SlotValueGenerator,
         shape: OffsetMapLayout,
         mut slot: u64,
     ) -> Result<u32, JobError> {
         let until = shape.slots.min(slot + STEP_BYTES / shape.width);
         while slot < until {
-            slot_values.push(slot, base.index.get(Oid(slot)), base.output.buffer_with_space()?);
+            slot_generator.push(slot, base.index.get(Oid(slot)), base.output.buffer_with_space()?);
             slot += 1;
         }
         if slot < shape.slots {
-            self.stage = BuildStage::Map { base, slot_values, shape, slot };
+            self.stage =
+                BuildStage::Map { base, slot_generator, map_layout: shape, next_slot: slot };
             return Ok(scale_progress(800, 900, slot, shape.slots));
         }
         base.output.flush()?;
         assert_eq!(base.output.end(), shape.end(), "the offset map is not as long as it says");
         let length = shape.start - FIRST_RECORD_OFFSET;
-        let expected_hash = base.output.end_second_pass();
+        let expected_hash = base.output.take_second_pass_hash();
         if expected_hash.is_none() {
             base.output.file.write_at(BASE_LENGTH_OFFSET, &length.to_be_bytes())?;
             if self.restore_params.is_some() && !mutant!(RestoreBuiltOnce) {
@@ -363,15 +368,15 @@ impl BuildBaseJob {
         }
         let reader = Reader::new(base.output.file.clone(), base.output.end());
         let block_hasher = self.hash_block_bytes.map(BlockHasher::new);
-        let hash = BaseReadBackHasher { file_hasher: Sha1::new(), block_hasher, expected_hash };
-        self.stage = BuildStage::Hash { base, hash, reader, at: 0 };
+        let hashers = BaseReadBackHasher { file_hasher: Sha1::new(), block_hasher, expected_hash };
+        self.stage = BuildStage::Hash { writer: base, hashers, reader, hashed_bytes: 0 };
         Ok(900)
     }
 
     /// Hashes the next piece of the file. Returns the finished base, or else the progress in permille.
-    fn hash_written_file(
+    fn hash_chunk_or_seal(
         &mut self,
-        base: Box<BaseWriter>,
+        writer: Box<BaseWriter>,
         mut hash: BaseReadBackHasher,
         mut reader: Reader,
         at: u64,
@@ -386,15 +391,17 @@ impl BuildBaseJob {
         let at = at + piece;
         if at < reader.end() {
             let permille = scale_progress(900, 1000, at, reader.end());
-            self.stage = BuildStage::Hash { base, hash, reader, at };
+            self.stage = BuildStage::Hash { writer, hashers: hash, reader, hashed_bytes: at };
             return Ok(Err(permille));
         }
         let before = Chain(hash.file_hasher.finalize().into());
         if hash.expected_hash.is_some_and(|wanted| wanted != before) {
             return Err(JobError::BuildsDiffer);
         }
-        let generation = self.has_seal.then_some(self.generation);
-        base.seal_and_sync(before, hash.block_hasher, generation, self.restore_params, disk).map(Ok)
+        let generation = self.writes_seal.then_some(self.generation);
+        writer
+            .seal_and_sync(before, hash.block_hasher, generation, self.restore_params, disk)
+            .map(Ok)
     }
 }
 
@@ -457,7 +464,8 @@ impl BaseWriter {
         past: Option<RestoreBuildParams>,
         disk: &dyn Disk,
     ) -> Result<FinishedBase, JobError> {
-        let (cut, time_us) = past.map_or(self.history.tip(), |past| (past.cut, past.time_us));
+        let (cut, time_us) =
+            past.map_or(self.history.tip_and_time_us(), |past| (past.cut, past.time_us));
         let restored_seq = past.map(|past| past.state.map_or(Seq(0), |(seq, _)| seq));
         let mut chain = before;
         if let Some(generation) = generation {

@@ -26,7 +26,7 @@ pub struct ObjectLocations {
     file: Arc<dyn DiskFile>,
     record_offsets: OidMap,
     record_reader: IndexedRecordReader,
-    scan_end: ScanResumePoint,
+    resume_point: ScanResumePoint,
 }
 
 /// The result of arranging a base.
@@ -58,14 +58,14 @@ impl ObjectLocations {
         while let ScanStepResult::More = scan.step(READ_BYTES_PER_STEP, &mut index)? {
             progress(scan.position().0, scan.position().1);
         }
-        let scan_end = scan.reached().unwrap_or_default();
-        let record_reader = IndexedRecordReader::new(file.clone(), scan_end.end);
-        Ok(ObjectLocations { file, record_offsets, record_reader, scan_end })
+        let resume_point = scan.reached().unwrap_or_default();
+        let record_reader = IndexedRecordReader::new(file.clone(), resume_point.end);
+        Ok(ObjectLocations { file, record_offsets, record_reader, resume_point })
     }
 
     /// The end of the last transaction that was read.
     pub fn reached(&self) -> &ScanResumePoint {
-        &self.scan_end
+        &self.resume_point
     }
 
     /// All objects, ascending.

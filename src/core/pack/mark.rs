@@ -44,8 +44,8 @@ pub struct MarkJob {
     root_walk_seq: Seq,
     cut_seq: Seq,
     /// Length of the records that were visited from the root, and then from the objects that changed since P.
-    reached_bytes: u64,
-    touched_bytes: u64,
+    root_reachable_bytes: u64,
+    kept_since_walk_bytes: u64,
     earlier_mark_read_bytes: u64,
     finished_walks_read_bytes: u64,
     total_read_bytes: u64,
@@ -79,13 +79,13 @@ impl MarkJob {
         MarkJob::starting_with(file, p, f, MarkStage::Start)
     }
 
-    fn starting_with(file_name: String, p: Seq, f: Seq, stage: MarkStage) -> MarkJob {
+    fn starting_with(file_name: String, p: Seq, cut_seq: Seq, stage: MarkStage) -> MarkJob {
         MarkJob {
             file_name,
             root_walk_seq: p,
-            cut_seq: f,
-            reached_bytes: 0,
-            touched_bytes: 0,
+            cut_seq,
+            root_reachable_bytes: 0,
+            kept_since_walk_bytes: 0,
             earlier_mark_read_bytes: 0,
             finished_walks_read_bytes: 0,
             total_read_bytes: 0,
@@ -103,11 +103,11 @@ impl MarkJob {
     pub fn extend(file: String, marked: MarkResult, f: Seq) -> MarkJob {
         assert!(marked.f <= f, "a mark at {} cannot be extended to {f}", marked.f);
         let Some(history) = marked.source_scan else { return MarkJob::new(file, f) };
-        let reached_bytes = marked.reachable_bytes;
+        let root_reachable_bytes = marked.reachable_bytes;
         let earlier_mark_read_bytes = history.read_and_total_bytes().0;
         let stage = MarkStage::ReadOn(history, marked.reachable_oids);
         let job = MarkJob::starting_with(file, marked.p, f, stage);
-        MarkJob { reached_bytes, earlier_mark_read_bytes, ..job }
+        MarkJob { root_reachable_bytes, earlier_mark_read_bytes, ..job }
     }
 
     pub(super) fn bytes_read(&self) -> u64 {
@@ -170,7 +170,7 @@ impl MarkJob {
         mut records: IndexedRecordReader,
     ) -> Result<u32, JobError> {
         let is_finished =
-            walk_one_step(&history, &mut walk, &mut records, &mut self.reached_bytes)?;
+            walk_one_step(&history, &mut walk, &mut records, &mut self.root_reachable_bytes)?;
         self.update_read_bytes(&history, &records);
         if is_finished {
             self.finished_walks_read_bytes += records.bytes_read;
@@ -193,7 +193,7 @@ impl MarkJob {
             return Ok(850);
         }
         let mut walk = ReachabilityWalk::skipping_oids(reached.clone());
-        for oid in history.touched_oids.iter().flatten() {
+        for oid in history.stored_or_referred_oids.iter().flatten() {
             walk.enqueue_if_unseen(Oid(oid), &history.record_offsets);
         }
         let records = history.record_reader();
@@ -209,7 +209,7 @@ impl MarkJob {
         mut records: IndexedRecordReader,
     ) -> Result<Option<MarkResult>, JobError> {
         let is_finished =
-            walk_one_step(&history, &mut walk, &mut records, &mut self.touched_bytes)?;
+            walk_one_step(&history, &mut walk, &mut records, &mut self.kept_since_walk_bytes)?;
         self.update_read_bytes(&history, &records);
         if !is_finished {
             self.stage = MarkStage::Close(history, reachable_oids, walk, records);
@@ -217,8 +217,8 @@ impl MarkJob {
         }
         let kept = walk.seen_oids;
         let dead = history.record_offsets.oids() - &kept;
-        let reachable_bytes = self.reached_bytes;
-        let kept_bytes = reachable_bytes + self.touched_bytes;
+        let reachable_bytes = self.root_reachable_bytes;
+        let kept_bytes = reachable_bytes + self.kept_since_walk_bytes;
         let MarkJob { root_walk_seq: p, cut_seq: f, .. } = *self;
         let source_scan = Some(history);
         let marked = MarkResult {

@@ -86,7 +86,7 @@ impl PackOutputWriter {
     }
 
     /// After a flush: returns the hash of the second pass, if there was one. Writing continues at the end of the file.
-    pub fn end_second_pass(&mut self) -> Option<Chain> {
+    pub fn take_second_pass_hash(&mut self) -> Option<Chain> {
         let (hash, end) = self.second_pass_hash_and_end.take()?;
         self.buffer_start_offset = end;
         Some(Chain(hash.finalize().into()))

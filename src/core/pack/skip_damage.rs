@@ -72,13 +72,13 @@ enum DamageScanStage {
     },
     /// Scans the transactions before a gap.
     Stretch {
-        gap: usize,
+        next_gap_index: usize,
         scan: Box<Scan>,
     },
     /// Hashes the transactions of a gap. `valid`: the epoch of each one so far, if it matches its chain.
     Gap {
-        gap: usize,
-        valid: Vec<Option<Epoch>>,
+        gap_index: usize,
+        valid_tx_epochs: Vec<Option<Epoch>>,
     },
     /// Adds the object offsets that only the index of the open file knows.
     Places {
@@ -112,9 +112,9 @@ impl DamageSkippingScan {
     }
 
     /// The scan that continues after the damage. Its file must only be read where nothing is lost.
-    pub fn scan_after_damage(&self) -> Result<Scan, JobError> {
+    pub fn new_scan_after_damage(&self) -> Result<Scan, JobError> {
         let tip = self.damage_map.tip_after_damage();
-        Ok(self.scan_from(tip, self.damage_map.time_after_damage_us, self.file.len()?))
+        Ok(self.new_scan_at_tip(tip, self.damage_map.time_after_damage_us, self.file.len()?))
     }
 
     pub fn position(&self) -> u64 {
@@ -129,10 +129,12 @@ impl DamageSkippingScan {
                 self.index_unverified_base(reader, at, index)?
             }
             DamageScanStage::Map { block } => self.index_offset_map_block(block, index)?,
-            DamageScanStage::Stretch { gap, scan } => {
+            DamageScanStage::Stretch { next_gap_index: gap, scan } => {
                 self.scan_undamaged_stretch(gap, scan, index)?
             }
-            DamageScanStage::Gap { gap, valid } => self.verify_damaged_transactions(gap, valid)?,
+            DamageScanStage::Gap { gap_index: gap, valid_tx_epochs } => {
+                self.verify_damaged_transactions(gap, valid_tx_epochs)?
+            }
             DamageScanStage::Places { done } => self.index_damaged_records(done, index),
             DamageScanStage::Over => {
                 return Ok(Some(std::mem::take(&mut self.unverifiable_ranges)));
@@ -141,7 +143,7 @@ impl DamageSkippingScan {
         Ok(None)
     }
 
-    fn scan_from(&self, tip: Tip, time_us: u64, end: u64) -> Scan {
+    fn new_scan_at_tip(&self, tip: Tip, time_us: u64, end: u64) -> Scan {
         let reached = ScanResumePoint::after(self.damage_map.seal, tip, time_us);
         Scan::resume_from(self.file.clone(), end, &reached)
     }
@@ -234,7 +236,10 @@ impl DamageSkippingScan {
             return DamageScanStage::Places { done: 0 };
         };
         let tip = damaged_tx_ranges[..gap].last().map_or(*base_tip, |before| before.end_tip);
-        DamageScanStage::Stretch { gap, scan: Box::new(self.scan_from(tip, 0, next.from)) }
+        DamageScanStage::Stretch {
+            next_gap_index: gap,
+            scan: Box::new(self.new_scan_at_tip(tip, 0, next.from)),
+        }
     }
 
     fn scan_undamaged_stretch(
@@ -245,9 +250,9 @@ impl DamageSkippingScan {
     ) -> Result<DamageScanStage, JobError> {
         let DamagedTxRange { from, known_chains, .. } = &self.damage_map.damaged_tx_ranges[gap];
         if self.step_scan_towards_chain(&mut scan, known_chains[from], index)? {
-            return Ok(DamageScanStage::Gap { gap, valid: Vec::new() });
+            return Ok(DamageScanStage::Gap { gap_index: gap, valid_tx_epochs: Vec::new() });
         }
-        Ok(DamageScanStage::Stretch { gap, scan })
+        Ok(DamageScanStage::Stretch { next_gap_index: gap, scan })
     }
 
     fn verify_damaged_transactions(
@@ -260,7 +265,7 @@ impl DamageSkippingScan {
         if valid.len() < gap.tx_end_offsets.len() {
             valid.push(self.epoch_if_valid(gap, valid.len())?);
             self.furthest_offset = self.furthest_offset.max(gap.tx_end_offsets[valid.len() - 1]);
-            return Ok(DamageScanStage::Gap { gap: nth, valid });
+            return Ok(DamageScanStage::Gap { gap_index: nth, valid_tx_epochs: valid });
         }
         let mut epoch = gap.end_tip.epoch;
         let mut unproved = Vec::new();
@@ -304,7 +309,7 @@ impl DamageSkippingScan {
     }
 
     fn index_damaged_records(&self, done: usize, index: &mut OidMap) -> DamageScanStage {
-        let rest = &self.damage_map.damaged_record_offsets[done..];
+        let rest = &self.damage_map.records_in_damaged_parts[done..];
         if rest.is_empty() || mutant!(HiddenVersionSkipped) {
             return DamageScanStage::Over;
         }

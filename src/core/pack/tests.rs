@@ -313,7 +313,7 @@ fn a_node_syncs_a_base_regularly_and_a_tool_at_the_end() {
         loop {
             let step = job.step(&disk).unwrap();
             let written = if disk.exists("g").unwrap() { disk.contents("g") } else { Vec::new() };
-            let durable = disk.crashed(UnsyncedDataSurvival::Nothing, true);
+            let durable = disk.copy_after_crash(UnsyncedDataSurvival::Nothing, true);
             if let JobStepResult::Done(_) = step {
                 assert!(durable.contents("g") == written, "it is done before it is durable");
                 return (written, unsynced_max);

@@ -36,7 +36,7 @@ enum HashCheckStep {
     /// The current chain must be this one.
     End(Chain),
     /// A block of the base must have the hash in the list.
-    Block { blocks: Arc<BaseBlockHashes>, block: u64 },
+    Block { block_hashes: Arc<BaseBlockHashes>, block_number: u64 },
     /// An earlier step has failed. These bytes are only read, to find damaged blocks.
     Look { from: u64, to: u64 },
 }
@@ -68,7 +68,8 @@ impl HashCheckPlan {
             from / size..to.div_ceil(size)
         };
         let all: BTreeSet<u64> = starts.flat_map(of).collect();
-        let item = |block| HashCheckStep::Block { blocks: blocks.clone(), block };
+        let item =
+            |block_number| HashCheckStep::Block { block_hashes: blocks.clone(), block_number };
         self.steps.extend(all.into_iter().map(item));
     }
 
@@ -85,9 +86,9 @@ impl HashCheckPlan {
             HashCheckStep::Whole { from, to }
             | HashCheckStep::Transaction { from, to }
             | HashCheckStep::Look { from, to } => Some((*from, *to)),
-            HashCheckStep::Block { blocks, block } => {
-                let from = blocks.offset(*block);
-                Some((from, from + blocks.len(*block)))
+            HashCheckStep::Block { block_hashes, block_number } => {
+                let from = block_hashes.offset(*block_number);
+                Some((from, from + block_hashes.len(*block_number)))
             }
             HashCheckStep::Begin(_) | HashCheckStep::End(_) => None,
         };
@@ -114,7 +115,7 @@ pub struct BlockVerifier {
     file: Option<Arc<dyn DiskFile>>,
     remaining_steps: VecDeque<HashCheckStep>,
     /// The suspect blocks: offset and length. They are read at the beginning.
-    suspect_block_lengths: BTreeMap<u64, u64>,
+    suspect_len_by_offset: BTreeMap<u64, u64>,
     /// Bytes that replace blocks of the file, by offset.
     replacement_blocks: BTreeMap<u64, Bytes>,
     other_damaged_blocks: BTreeSet<u64>,
@@ -135,7 +136,7 @@ impl BlockVerifier {
         doubtful: BTreeMap<u64, u64>,
     ) -> BlockVerifier {
         let verifier = BlockVerifier::of_theirs(name, plan, BTreeMap::new());
-        BlockVerifier { suspect_block_lengths: doubtful, ..verifier }
+        BlockVerifier { suspect_len_by_offset: doubtful, ..verifier }
     }
 
     /// Checks the file with these blocks in place of its own.
@@ -148,7 +149,7 @@ impl BlockVerifier {
             file_name,
             file: None,
             remaining_steps: plan.steps,
-            suspect_block_lengths: BTreeMap::new(),
+            suspect_len_by_offset: BTreeMap::new(),
             replacement_blocks,
             other_damaged_blocks: BTreeSet::new(),
             has_hash_mismatch: false,
@@ -168,7 +169,7 @@ impl BlockVerifier {
             Some(file) => file.clone(),
             None => {
                 let file = self.file.insert(disk.open(&self.file_name)?).clone();
-                for (offset, len) in &self.suspect_block_lengths {
+                for (offset, len) in &self.suspect_len_by_offset {
                     let bytes = read_unchecked(&*file, *offset, *len as usize)?;
                     self.replacement_blocks.insert(*offset, bytes.into());
                 }
@@ -178,7 +179,7 @@ impl BlockVerifier {
         let until = self.total_read_bytes + STEP_BYTES;
         while self.total_read_bytes < until {
             let Some(item) = self.remaining_steps.front().cloned() else {
-                return Ok(self.finish_with_verdict(&*file));
+                return Ok(self.vouch_and_give_verdict(&*file));
             };
             match self.run_check_step(&item, &*file)? {
                 HashCheckOutcome::Part => {}
@@ -230,7 +231,7 @@ impl BlockVerifier {
                 self.current_chain = self.finish_hash();
                 outcome(stored[..] == self.current_chain.0)
             }
-            HashCheckStep::Block { blocks, block } => {
+            HashCheckStep::Block { block_hashes: blocks, block_number: block } => {
                 let from = blocks.offset(*block);
                 let bytes = self.read_with_replacements(from, blocks.len(*block), file)?;
                 outcome(blocks.proves(*block, &bytes))
@@ -319,13 +320,13 @@ impl BlockVerifier {
         self.hashed_up_to_offset = None;
     }
 
-    fn finish_with_verdict(&mut self, file: &dyn DiskFile) -> JobStepResult {
+    fn vouch_and_give_verdict(&mut self, file: &dyn DiskFile) -> JobStepResult {
         let right = !self.has_hash_mismatch;
         let rot = std::mem::take(&mut self.other_damaged_blocks);
         let mut verdict = BlockVerdict { right, rot, ..BlockVerdict::default() };
         if right {
             // Only the suspect blocks get new checksums: the hashes may not cover other damaged blocks completely.
-            for offset in self.suspect_block_lengths.keys() {
+            for offset in self.suspect_len_by_offset.keys() {
                 let bytes = &self.replacement_blocks[offset];
                 file.vouch(*offset, bytes);
                 let mut read_back = vec![0; bytes.len()];

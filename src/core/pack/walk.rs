@@ -28,7 +28,7 @@ pub(super) struct IndexBuildingScan {
     /// The offsets of all objects, as of the end of what was read.
     pub record_offsets: OidMap,
     /// After the first call of `extend_to_seq`: all oids that were stored or referred to since.
-    pub touched_oids: Option<RoaringTreemap>,
+    pub stored_or_referred_oids: Option<RoaringTreemap>,
     /// The last seq to read. None: read the whole file, which must not be growing, and may be a plain Durus file.
     last_seq_to_read: Option<Seq>,
     /// Whether transactions that stock Durus wrote after the last seal count too.
@@ -60,7 +60,7 @@ impl IndexBuildingScan {
         damage_map: Arc<DamageMap>,
     ) -> Result<IndexBuildingScan, JobError> {
         let damage_scan = DamageSkippingScan::new(disk.open(name)?, damage_map)?;
-        let mut scan = damage_scan.scan_after_damage()?;
+        let mut scan = damage_scan.new_scan_after_damage()?;
         scan.go_on(Some(until))?;
         Ok(IndexBuildingScan::from_scan(scan, Some(until), Some(damage_scan)))
     }
@@ -74,7 +74,7 @@ impl IndexBuildingScan {
             file: scan.file(),
             scan,
             record_offsets: OidMap::new(),
-            touched_oids: None,
+            stored_or_referred_oids: None,
             last_seq_to_read,
             accepts_unchained_tail: false,
             damage_scan,
@@ -84,8 +84,8 @@ impl IndexBuildingScan {
 
     /// Extends the read to `until`, using the file's present length, and records all oids stored or referred to.
     pub fn extend_to_seq(&mut self, until: Seq) -> Result<(), JobError> {
-        if self.touched_oids.is_none() || self.last_seq_to_read != Some(until) {
-            self.touched_oids.get_or_insert_default();
+        if self.stored_or_referred_oids.is_none() || self.last_seq_to_read != Some(until) {
+            self.stored_or_referred_oids.get_or_insert_default();
             self.last_seq_to_read = Some(until);
             self.scan.go_on(self.last_seq_to_read)?;
         }
@@ -93,7 +93,7 @@ impl IndexBuildingScan {
     }
 
     /// The tip of what was read, and its time in microseconds since 1970.
-    pub fn tip(&self) -> (Tip, u64) {
+    pub fn tip_and_time_us(&self) -> (Tip, u64) {
         (self.scan.sealed().map_or_else(Tip::default, |(_, tip)| tip), self.scan.time_us())
     }
 
@@ -116,7 +116,7 @@ impl IndexBuildingScan {
             }
             return Ok(false);
         }
-        let IndexBuildingScan { scan, record_offsets, touched_oids: touched, .. } = self;
+        let IndexBuildingScan { scan, record_offsets, stored_or_referred_oids: touched, .. } = self;
         let progress = scan.step(STEP_BYTES, &mut |found| {
             index_record_offsets(record_offsets, &found);
             if let (ScanItem::Chained { bytes, records, .. }, Some(touched)) =
@@ -149,7 +149,7 @@ impl IndexBuildingScan {
             }
         }
         match self.last_seq_to_read {
-            Some(wanted) if self.tip().0.seq != wanted => {
+            Some(wanted) if self.tip_and_time_us().0.seq != wanted => {
                 Err(JobError::NoSuchSeq { name: name(), wanted })
             }
             _ => Ok(true),

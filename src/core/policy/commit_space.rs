@@ -62,7 +62,7 @@ pub fn is_disk_full(beat: &Beat) -> bool {
 }
 
 /// Whether the node reports no other failure than a nearly full disk, on which commits still fit.
-pub fn is_only_nearly_full(beat: &Beat) -> bool {
+pub fn is_low_disk_sole_failure(beat: &Beat) -> bool {
     beat.space
         .is_some_and(|space| space.is_only_failure && !space.is_full && space.wanted_bytes == 0)
 }

@@ -49,7 +49,7 @@ pub(crate) fn room_bytes(beat: &Beat) -> u64 {
 }
 
 /// Free bytes that commits may need until a node has noticed a shortage of space and removed older files.
-pub fn needed_for_commits(file_bytes: u64) -> u64 {
+pub fn reserve_bytes_for_commits(file_bytes: u64) -> u64 {
     FREE_BYTES_MIN + (file_bytes / 8).clamp(5 << 20, 256 << 20)
 }
 

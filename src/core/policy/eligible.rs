@@ -1,6 +1,6 @@
 //! Decides which nodes may become master, and which of several does.
 //!
-//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_fit_to_take_over`] is the node's
+//! **Who may.** [`is_allowed_as_master`] is what administrators have set, and [`is_fit_to_take_over`] is the node's
 //! condition according to its heartbeat. An election checks the former, and takes the condition from the node's report,
 //! which is newer (`failover::election::VoterPositionReport`). [`check_electable`] checks the same for `ctl promote`
 //! and the status, and gives the reason.
@@ -46,16 +46,16 @@ pub enum IneligibleReason {
     Recovering(String),
     #[error("it is quarantined: {0}")]
     Quarantined(String),
-    #[error("its file is damaged: {blocks} blocks from offset {offset} on are not repaired")]
-    Damaged { blocks: u64, offset: u64 },
+    #[error("its file is damaged: {block_count} blocks from offset {offset} on are not repaired")]
+    Damaged { block_count: u64, offset: u64 },
     #[error("it is shutting down")]
     Leaving,
     #[error("it is failing: {0}")]
     Failing(String),
     #[error("it has not reported its position yet")]
     NoPosition,
-    #[error("it has generation {has}, but {current} is current: it must rebase first")]
-    OldGeneration { has: u64, current: u64 },
+    #[error("it has generation {node_generation}, but {current} is current: it must rebase first")]
+    OldGeneration { node_generation: u64, current: u64 },
     #[error("it has generation {has}, which was never agreed; {current} is current")]
     UnknownGeneration { has: u64, current: u64 },
     #[error("its generation {0} has another base")]
@@ -69,7 +69,7 @@ pub type AgreedFile = Option<(Generation, Option<Chain>)>;
 #[derive(Clone, Copy)]
 pub struct EligibilityFacts {
     pub role: Role,
-    pub is_settled_voter: bool,
+    pub is_current_data_voter: bool,
     pub may_be_master: bool,
     pub is_only_member: bool,
     pub agreed_file: AgreedFile,
@@ -80,7 +80,7 @@ impl EligibilityFacts {
         let generation = state.generation();
         EligibilityFacts {
             role: member.role,
-            is_settled_voter: state.voters().contains(&member.id),
+            is_current_data_voter: state.voters().contains(&member.id),
             may_be_master: member.may_be_master,
             is_only_member: state.members().count() == 1,
             agreed_file: generation.map(|current| (current.number, Some(current.base_hash))),
@@ -89,7 +89,7 @@ impl EligibilityFacts {
 }
 
 /// Whether this member may be elected at all. The replicated state decides, not the member's own view, which may lag.
-pub fn is_meant_to_lead(state: &State, id: NodeId) -> bool {
+pub fn is_allowed_as_master(state: &State, id: NodeId) -> bool {
     state.member(id).is_some_and(|member| member.may_be_master)
 }
 
@@ -130,7 +130,7 @@ pub fn check_electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), Ine
     match member.role {
         Role::Witness => return Err(IneligibleReason::Witness),
         Role::Learner => return Err(IneligibleReason::Learner),
-        Role::Voter if !member.is_settled_voter => return Err(IneligibleReason::NotCounted),
+        Role::Voter if !member.is_current_data_voter => return Err(IneligibleReason::NotCounted),
         Role::Voter if !member.may_be_master => return Err(IneligibleReason::Barred),
         Role::Voter => {}
     }
@@ -145,7 +145,7 @@ pub fn check_electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), Ine
     if !member.is_only_member
         && let Some(&BadBlocks { blocks, offset, .. }) = harmful_damage(beat)
     {
-        return Err(IneligibleReason::Damaged { blocks, offset });
+        return Err(IneligibleReason::Damaged { block_count: blocks, offset });
     }
     if beat.leaving {
         return Err(IneligibleReason::Leaving);
@@ -178,7 +178,7 @@ fn check_has_agreed_file(beat: &Beat, file: AgreedFile) -> Result<(), Ineligible
     let Some((Generation(current), base)) = file else { return Ok(()) };
     let has = position.generation;
     match has.cmp(&current) {
-        Ordering::Less => Err(IneligibleReason::OldGeneration { has, current }),
+        Ordering::Less => Err(IneligibleReason::OldGeneration { node_generation: has, current }),
         Ordering::Greater => Err(IneligibleReason::UnknownGeneration { has, current }),
         Ordering::Equal if base.is_none_or(|base| position.base_hash == base.0[..]) => Ok(()),
         Ordering::Equal => Err(IneligibleReason::OtherBase(current)),
@@ -205,7 +205,7 @@ pub struct CandidateRank {
     /// The node reports a failure, such as a full disk.
     pub is_failing: bool,
     /// The node is drained or paused (see [`CandidateRank::with_maintenance`]).
-    pub passed_over: bool,
+    pub is_last_resort: bool,
     /// The fence names this node.
     pub requested: bool,
     pub priority: i64,
@@ -218,7 +218,7 @@ impl Ord for CandidateRank {
             (
                 candidate.epoch_and_seq,
                 !candidate.is_failing,
-                !candidate.passed_over,
+                !candidate.is_last_resort,
                 candidate.requested,
                 candidate.priority,
                 candidate.is_master,
@@ -241,19 +241,19 @@ pub fn best(candidates: &[CandidateRank], reason: Reason) -> Option<&CandidateRa
     // everything, and after a master that never began to serve, clients have waited long enough.
     let may_fetch = !matches!(reason, Reason::GenerationSwitch | Reason::NotOpened);
     let has_choice = may_fetch
-        && candidates.iter().any(|candidate| !candidate.passed_over && !candidate.is_failing);
-    candidates.iter().filter(|candidate| !(has_choice && candidate.passed_over)).max()
+        && candidates.iter().any(|candidate| !candidate.is_last_resort && !candidate.is_failing);
+    candidates.iter().filter(|candidate| !(has_choice && candidate.is_last_resort)).max()
 }
 
 impl CandidateRank {
-    /// Fills in `passed_over`. A paused node may stay master, and may be promoted.
+    /// Fills in `is_last_resort`. A paused node may stay master, and may be promoted.
     pub fn with_maintenance(self, maintenance: &Maintenance) -> CandidateRank {
         let stays_slave = maintenance.is_paused(self.node) && !self.is_master && !self.requested;
-        CandidateRank { passed_over: stays_slave || maintenance.is_drained(self.node), ..self }
+        CandidateRank { is_last_resort: stays_slave || maintenance.is_drained(self.node), ..self }
     }
 
     pub fn why_ranked_below(&self, winner: &CandidateRank, winner_name: &str) -> String {
-        if self.passed_over && !winner.passed_over {
+        if self.is_last_resort && !winner.is_last_resort {
             "it is drained or paused, and elected only if no other node can be".to_owned()
         } else if self.epoch_and_seq != winner.epoch_and_seq {
             let behind = winner.epoch_and_seq.1.0.saturating_sub(self.epoch_and_seq.1.0);
@@ -291,7 +291,7 @@ mod tests {
         let agreed_file = Some((Generation(2), Some(Chain([7; 20]))));
         EligibilityFacts {
             role: Role::Voter,
-            is_settled_voter: true,
+            is_current_data_voter: true,
             may_be_master: true,
             is_only_member: false,
             agreed_file,

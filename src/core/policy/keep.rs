@@ -50,7 +50,7 @@ impl MemberGeneration {
 pub struct RetentionInputs<'a> {
     pub settings: &'a Settings,
     /// From this node's configuration.
-    pub keep_generations: u64,
+    pub keep_count_from_config: u64,
     pub members: &'a [MemberGeneration],
     pub generation_start_wall_us: &'a BTreeMap<u64, u64>,
     pub now_wall_us: u64,
@@ -64,7 +64,7 @@ pub struct RetentionInputs<'a> {
 pub enum KeepReason {
     /// These members do not have the current generation yet.
     Needed(Vec<String>),
-    /// Because of `keep.generations` or the configuration's `keep_generations`.
+    /// Because of `keep.generations` or the configuration's `keep_count_from_config`.
     Number,
     /// Because of `keep.age`.
     Age,
@@ -146,7 +146,7 @@ pub fn retention_class_of(
 }
 
 /// Why a released file had been kept, and what its removal means.
-pub fn release_text(class: RetentionClass) -> &'static str {
+pub fn why_was_kept_text(class: RetentionClass) -> &'static str {
     match class {
         RetentionClass::Spare => "by number or age",
         RetentionClass::Member => "for a member, which must now fetch the packed file",
@@ -159,7 +159,7 @@ pub fn release_text(class: RetentionClass) -> &'static str {
 
 impl RetentionInputs<'_> {
     fn generations_to_keep(&self) -> u64 {
-        self.settings.keep_generations.unwrap_or(self.keep_generations)
+        self.settings.keep_generations.unwrap_or(self.keep_count_from_config)
     }
 
     /// Whether the generation was replaced less than `keep.age` before this time.
@@ -191,7 +191,7 @@ mod tests {
         let members: Vec<_> = members.iter().map(other).collect();
         let rules = RetentionInputs {
             settings: &settings,
-            keep_generations: 1,
+            keep_count_from_config: 1,
             members: &members,
             generation_start_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
             now_wall_us: 6 * DAY_US,
@@ -226,7 +226,7 @@ mod tests {
         let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
         let rules = RetentionInputs {
             settings: &Settings::from_texts(&texts.into()),
-            keep_generations: 1,
+            keep_count_from_config: 1,
             members: &[],
             generation_start_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
             now_wall_us: 400 * DAY_US,
@@ -294,7 +294,7 @@ mod tests {
         let settings = Settings::from_texts(&texts.into_iter().collect());
         let rules = RetentionInputs {
             settings: &settings,
-            keep_generations: 1,
+            keep_count_from_config: 1,
             members: &[],
             generation_start_wall_us: &BTreeMap::new(),
             now_wall_us: 6 * DAY_US,

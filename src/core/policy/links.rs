@@ -50,14 +50,14 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
     }
 
     /// How many of `voters` exchange data with `node` over links that are not suspected, counting the node itself.
-    pub fn reached_by(&self, node: NodeId, voters: &[NodeId]) -> usize {
+    pub fn count_voters_reached(&self, node: NodeId, voters: &[NodeId]) -> usize {
         let works =
             |other: NodeId| self.is_connected(node, other) && !self.is_stall_suspected(node, other);
         voters.iter().filter(|other| **other == node || works(**other)).count()
     }
 
     /// Whether stalled links keep `node` from a majority of `voters`.
-    pub fn is_cut_off(&self, node: NodeId, voters: &[NodeId]) -> bool {
+    pub fn is_cut_off_by_stalls(&self, node: NodeId, voters: &[NodeId]) -> bool {
         let works = |other: NodeId| self.is_connected(node, other) && !self.is_stalled(node, other);
         let reached = || voters.iter().filter(|other| **other == node || works(**other)).count();
         voters.iter().any(|other| self.is_stalled(node, *other))
@@ -72,6 +72,6 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> MemberConnectivity<F> {
     /// Whether stalled links keep the master from serving. `is_local`: with durability `local` it acknowledges commits
     /// alone.
     pub fn blocks_master(&self, master: NodeId, voters: &[NodeId], is_local: bool) -> bool {
-        self.is_cut_off(master, voters) && (!is_local || self.has_waiting_clients(master))
+        self.is_cut_off_by_stalls(master, voters) && (!is_local || self.has_waiting_clients(master))
     }
 }

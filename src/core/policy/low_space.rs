@@ -53,12 +53,12 @@ impl SpaceFacts {
     }
 
     /// What a pack must free to be worth its work.
-    pub fn gain_needed_bytes(&self) -> u64 {
+    pub fn worthwhile_gain_bytes(&self) -> u64 {
         (self.live_bytes / WORTHWHILE_GAIN_DIVISOR).max(self.gain_bytes_min)
     }
 
     /// The room that a pack needs, plus the margin. The margin holds enough garbage for a pack to help.
-    fn pack_room_with_margin(&self) -> u64 {
+    fn needed_bytes_with_margin(&self) -> u64 {
         let usable =
             self.room_bytes().saturating_add(self.file_bytes).saturating_sub(FREE_BYTES_MIN);
         let for_garbage = self.live_bytes / 3 + self.gain_bytes_min * 3 / 2;
@@ -70,7 +70,7 @@ impl SpaceFacts {
     pub fn is_space_low(&self) -> bool {
         // During a pack, commits are written to both files.
         let growth_bytes = self.growth_during_pack_bytes.saturating_mul(2);
-        let wanted = self.pack_room_with_margin().saturating_add(growth_bytes);
+        let wanted = self.needed_bytes_with_margin().saturating_add(growth_bytes);
         // A pack at this time can still spare the files that others need.
         let is_last_chance_for_held =
             (needed_for_base(self.live_bytes)..wanted).contains(&self.spare_bytes);
@@ -80,13 +80,13 @@ impl SpaceFacts {
     /// Whether space would be low even right after a pack: the live data is too large for the disk.
     pub fn is_disk_too_small(&self) -> bool {
         let garbage = self.file_bytes.saturating_sub(self.live_bytes);
-        self.room_bytes().saturating_add(garbage) < self.pack_room_with_margin()
+        self.room_bytes().saturating_add(garbage) < self.needed_bytes_with_margin()
     }
 }
 
 /// About how long it takes from the finding that space is low to the end of the pack. `rate` is the setting
 /// `pack.rate`.
-pub fn pack_duration_ms(file_bytes: u64, live_bytes: u64, voters: u64, rate: u64) -> u64 {
+pub fn estimated_pack_ms(file_bytes: u64, live_bytes: u64, voters: u64, rate: u64) -> u64 {
     let marks = 2 * (file_bytes + live_bytes);
     let builds = voters * (file_bytes + 4 * live_bytes);
     let speed = if rate == 0 { PACK_BYTES_PER_S } else { rate.min(PACK_BYTES_PER_S) };
@@ -126,7 +126,7 @@ mod tests {
                 }
                 let helps = |file: &u64| {
                     let facts = disk(size, *file, live);
-                    facts.is_space_low() && (file - live) * MIB >= facts.gain_needed_bytes()
+                    facts.is_space_low() && (file - live) * MIB >= facts.worthwhile_gain_bytes()
                 };
                 let due = disk(size, (live..size).find(helps).unwrap(), live);
                 assert!(due.spare_bytes > needed_for_base(due.live_bytes), "{due:?}");
@@ -154,7 +154,9 @@ mod tests {
         let quiet = disk(100, 30, 20);
         let busy = SpaceFacts { growth_during_pack_bytes: 10 * MIB, ..quiet };
         assert!(!quiet.is_space_low() && busy.is_space_low() && !busy.is_disk_too_small());
-        assert!(pack_duration_ms(MIB << 10, MIB, 3, MIB) > pack_duration_ms(MIB << 10, MIB, 3, 0));
+        assert!(
+            estimated_pack_ms(MIB << 10, MIB, 3, MIB) > estimated_pack_ms(MIB << 10, MIB, 3, 0)
+        );
     }
 
     #[test]

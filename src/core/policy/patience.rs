@@ -10,7 +10,7 @@ pub const PACK_INTERRUPTIONS_ALARM_AT: usize = 4;
 
 /// How often elections have interrupted the pack that is in progress or about to start again. `history` has the `what`
 /// of each decision, oldest first.
-pub fn interruptions<'a>(history: impl DoubleEndedIterator<Item = &'a str>) -> usize {
+pub fn count_pack_interruptions<'a>(history: impl DoubleEndedIterator<Item = &'a str>) -> usize {
     let has_ended =
         |kind: &DecisionKind| matches!(kind, DecisionKind::Generation | DecisionKind::PackCancel);
     let of_this_pack = history.rev().map(DecisionKind::of).take_while(|kind| !has_ended(kind));
@@ -18,7 +18,7 @@ pub fn interruptions<'a>(history: impl DoubleEndedIterator<Item = &'a str>) -> u
 }
 
 /// The least time to wait for a silent master during the pack, in milliseconds. None: the usual timeout applies.
-pub fn master_silence_limit_ms(interruptions: usize) -> Option<u64> {
+pub fn extended_silence_limit_ms(interruptions: usize) -> Option<u64> {
     match interruptions {
         0 | 1 => None,
         2 => Some(2000),

@@ -97,7 +97,7 @@ impl FetchAheadPlanner {
             return Vec::new();
         }
         let recent = self.siblings_in_recent_parent(oid);
-        let candidates = recent.unwrap_or_else(|| self.following_older_references(oid));
+        let candidates = recent.unwrap_or_else(|| self.older_references_after(oid));
         let siblings =
             Vec::from_iter(candidates.into_iter().filter(|oid| !is_cached(*oid)).take(count));
         self.budget -= siblings.len() as i64 * RECORD_COST;
@@ -117,7 +117,7 @@ impl FetchAheadPlanner {
     }
 
     /// The references of older records that follow `oid`, if it is one of them.
-    fn following_older_references(&self, oid: Oid) -> Vec<Oid> {
+    fn older_references_after(&self, oid: Oid) -> Vec<Oid> {
         if !self.older_references.contains(oid.0) {
             return Vec::new();
         }

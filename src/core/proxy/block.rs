@@ -34,7 +34,7 @@ pub struct ProxyOidPool {
 struct SessionOidLoan {
     lent: RoaringTreemap,
     /// The id of the session's newest commit, and the oids that it claims. The session may send the same commit twice.
-    claim: (u64, Vec<Oid>),
+    last_commit_claim: (u64, Vec<Oid>),
 }
 
 impl ProxyOidPool {
@@ -100,7 +100,7 @@ impl ProxyOidPool {
         let take = |(session, borrower): (&u64, &mut SessionOidLoan)| {
             let mut held = &borrower.lent & &revived;
             borrower.lent -= &revived;
-            let claimed = borrower.claim.1.iter().map(|oid| oid.0);
+            let claimed = borrower.last_commit_claim.1.iter().map(|oid| oid.0);
             held.extend(claimed.filter(|oid| revived.contains(*oid)));
             (!held.is_empty()).then(|| (*session, held.iter().map(Oid).collect()))
         };
@@ -143,7 +143,7 @@ impl ProxyOidPool {
     }
 
     /// Converts the unused oids by session into the master's view, in which free and lent oids belong to the block.
-    pub fn pools(&self, mut pools: Vec<(u64, Vec<Oid>)>) -> Vec<(u64, Vec<Oid>)> {
+    pub fn oids_to_register(&self, mut pools: Vec<(u64, Vec<Oid>)>) -> Vec<(u64, Vec<Oid>)> {
         let mut own: RoaringTreemap = self.free_oids.iter().map(|oid| oid.0).collect();
         self.sessions.values().for_each(|borrower| own |= &borrower.lent);
         pools.iter_mut().for_each(|(_, oids)| oids.retain(|oid| !own.contains(oid.0)));
@@ -157,7 +157,7 @@ impl ProxyOidPool {
 
 impl SessionOidLoan {
     fn claim_oids_used_by_commit(&mut self, id: u64, commit: &ForwardedCommit) -> Vec<Oid> {
-        if self.claim.0 != id {
+        if self.last_commit_claim.0 != id {
             let mut claimed = Vec::new();
             for (oid, record) in commit.records.iter() {
                 for used in shelf::refs(record).into_iter().flatten().chain([*oid]) {
@@ -166,11 +166,11 @@ impl SessionOidLoan {
                     }
                 }
             }
-            self.claim = (id, claimed);
+            self.last_commit_claim = (id, claimed);
             if mutant!(ClaimedOidReturns) {
-                self.lent.extend(self.claim.1.iter().map(|oid| oid.0));
+                self.lent.extend(self.last_commit_claim.1.iter().map(|oid| oid.0));
             }
         }
-        self.claim.1.clone()
+        self.last_commit_claim.1.clone()
     }
 }

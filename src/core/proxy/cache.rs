@@ -27,7 +27,7 @@ const CACHE_TO_RECORD_RATIO_MIN: u64 = 8;
 pub struct FeedPosition {
     pub seq: Seq,
     pub generation: Generation,
-    pub acknowledged_seq: Seq,
+    pub acknowledgeable_seq: Seq,
     pub has_root: bool,
     /// The chain and commit id of transaction `seq`, if a node has sent them. When the proxy changes its node, the new
     /// node uses them to verify this position.
@@ -119,7 +119,7 @@ impl ProxyRecordCache {
             self.records.get_mut().pop(&oid).map_or(0, |(record, _)| entry_memory_bytes(&record));
     }
 
-    pub fn remove_all(&mut self, oids: &RoaringTreemap) {
+    pub fn remove_oids(&mut self, oids: &RoaringTreemap) {
         let cached = self.records.get_mut().iter().map(|(oid, _)| *oid);
         let gone: Vec<Oid> = cached.filter(|oid| oids.contains(oid.0)).collect();
         gone.into_iter().for_each(|oid| self.remove(oid));
@@ -194,8 +194,8 @@ impl CommittedStateView for SessionCacheView<'_> {
         self.position.seq
     }
 
-    fn acknowledged_seq(&self) -> Seq {
-        self.position.acknowledged_seq
+    fn acknowledgeable_seq(&self) -> Seq {
+        self.position.acknowledgeable_seq
     }
 
     fn has_root(&self) -> bool {

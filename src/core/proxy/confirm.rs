@@ -50,7 +50,7 @@ struct SyncConfirmRound {
 enum SyncRoundStage {
     /// The sync goes to the followed node at this time, in microseconds of the monotonic clock.
     Asking {
-        due_us: u64,
+        forward_at_us: u64,
     },
     /// The sync has gone to the followed node.
     Forwarded,
@@ -68,14 +68,14 @@ impl SyncConfirmRound {
     }
 
     fn timeout_due_us(&self) -> Option<u64> {
-        let SyncRoundStage::Asking { due_us } = self.stage else { return None };
-        Some(due_us)
+        let SyncRoundStage::Asking { forward_at_us } = self.stage else { return None };
+        Some(forward_at_us)
     }
 
     fn stop_waiting_for(&mut self, link: LinkId) {
         self.awaited_links.retain(|other| *other != link);
         if self.awaited_links.is_empty() && matches!(self.stage, SyncRoundStage::Asking { .. }) {
-            self.stage = SyncRoundStage::Asking { due_us: 0 };
+            self.stage = SyncRoundStage::Asking { forward_at_us: 0 };
         }
     }
 }
@@ -100,10 +100,10 @@ impl SyncConfirmer {
         let longest_us = chosen.iter().map(|node| node.round_trip_us).max()?;
         let links = Vec::from_iter(chosen.iter().map(|node| node.link));
         self.last_round_number += 1;
-        let due_us = now.mono_us + TIMEOUT_ROUND_TRIPS * longest_us + TIMEOUT_EXTRA_US;
+        let forward_at_us = now.mono_us + TIMEOUT_ROUND_TRIPS * longest_us + TIMEOUT_EXTRA_US;
         let round = SyncConfirmRound {
             request: request.clone(),
-            stage: SyncRoundStage::Asking { due_us },
+            stage: SyncRoundStage::Asking { forward_at_us },
             awaited_links: links.clone(),
             confirmed_by: std::mem::take(&mut self.previous_round_voters),
             master_position: None,

@@ -75,7 +75,7 @@ impl Proxy {
                 }
                 self.nodes.awaited_answers.on_loaded();
             }
-            Kind::RegisterReply(reply) if self.reset_probe.is_some() => {
+            Kind::RegisterReply(reply) if self.rollback_probe.is_some() => {
                 self.on_epoch_reset_probe_reply(&reply)
             }
             Kind::RegisterReply(reply) => self.on_register_reply(reply),
@@ -104,7 +104,7 @@ impl Proxy {
     }
 
     pub(super) fn send(&mut self, link: LinkId, kind: Kind) {
-        self.actions.push(Action::send_on_link(link, self.incarnation, kind));
+        self.actions.push(Action::link_send(link, self.incarnation, kind));
     }
 
     // ---- the choice of the node ----
@@ -140,7 +140,7 @@ impl Proxy {
         let pending = OutstandingProxyRequests {
             is_registered: self.nodes.epoch().is_some_and(|epoch| requests.is_registered(epoch)),
             oldest_request_and_load_ids: [forwarded, loads.oldest_load_id()],
-            is_oldest_commit_stored: forwarded.is_some_and(|id| sessions.is_commit_stored(id)),
+            is_oldest_commit_stored: forwarded.is_some_and(|id| sessions.is_commit_visible(id)),
             pending_commit_bytes: requests.iter().map(bytes).sum(),
             feed_seq: sessions.newest_visible_seq(),
         };
@@ -167,31 +167,31 @@ impl Proxy {
         if let Some(ChosenNode { name, why }) = self.nodes.choose_node_to_follow(self.now) {
             slog::info!(self.setup.log, "following a node";
                 "node" => name, "why" => why, "clients" => self.enrollment.sessions.len());
-            self.start_new_incarnation();
+            self.restart_following();
         }
     }
 
-    pub(super) fn start_new_incarnation(&mut self) {
+    pub(super) fn restart_following(&mut self) {
         self.incarnation += 1;
-        self.reset_probe = None;
+        self.rollback_probe = None;
         self.enrollment.replies_ahead_of_feed.clear();
         self.enrollment.requests.mark_all_as_unsent();
         self.enrollment.loads.requeue_sent_loads();
         self.sync_confirmer.retain_wanted_rounds(|_| false);
-        self.require_strict_syncs();
+        self.require_master_syncs();
         self.send_follow_request();
     }
 
-    fn require_strict_syncs(&mut self) {
+    fn require_master_syncs(&mut self) {
         self.staleness_tracker.reset();
-        self.enrollment.sessions.require_strict_syncs();
+        self.enrollment.sessions.require_master_syncs();
     }
 
     fn send_follow_request(&mut self) {
         let Some(link) = self.nodes.followed_link() else { return };
-        let ProxyRegistration { id, index, position, .. } = &self.enrollment;
+        let ProxyRegistration { id, index, feed_position, .. } = &self.enrollment;
         let FeedPosition { seq, generation, chain, commit_id, proved_from, .. } =
-            position.unwrap_or_default();
+            feed_position.unwrap_or_default();
         let follow = pb::Follow {
             proxy: id.0,
             enrolled: *index,
@@ -215,7 +215,7 @@ impl Proxy {
             .retain_wanted_rounds(|id| self.enrollment.sessions.is_request_outstanding(id));
         // Without a node to send it to, the sync is repeated later like any request.
         let overdue = self.sync_confirmer.take_overdue_sync(self.now);
-        if self.reset_probe.is_some() {
+        if self.rollback_probe.is_some() {
             return;
         }
         let Some(link) = self.nodes.followed_link() else { return };
@@ -271,7 +271,7 @@ impl Proxy {
     fn build_register_message(&self, epoch: Epoch) -> Register {
         let ProxyRegistration { id, index, sessions, oid_pool, .. } = &self.enrollment;
         let leaves = matches!(self.lifecycle, ProxyLifecycle::Leaving(_));
-        let pools = oid_pool.pools(sessions.unused_oids_by_session()).into_iter();
+        let pools = oid_pool.oids_to_register(sessions.unused_oids_by_session()).into_iter();
         Register {
             epoch: epoch.0,
             boot: id.0,
@@ -310,7 +310,7 @@ impl Proxy {
         let revived = revoked.iter().filter(|(session, _)| *session == BLOCK_SESSION_ID);
         let revived = Vec::from_iter(revived.flat_map(|(_, oids)| oids).copied());
         revoked.extend(self.enrollment.oid_pool.remove_revived_oids(&revived));
-        self.with_view(None, |sessions, _, _, actions| sessions.revoke(&revoked, actions));
+        self.call_sessions(None, |sessions, _, _, actions| sessions.revoke(&revoked, actions));
     }
 
     pub(super) fn on_enrollment_ended(&mut self) {
@@ -321,11 +321,11 @@ impl Proxy {
             "clients" => self.enrollment.sessions.len());
         self.end_all_sessions(&CloseReason::ProxyForgotten);
         self.enrollment = ProxyRegistration::new(self.enrollment.next_proxy_id(), &self.setup);
-        if let Some(max_ms) = self.snapshot_age_ms_max {
+        if let Some(max_ms) = self.snapshot_age_limit_ms {
             self.allow_snapshot_reads(max_ms);
         }
         self.cache.clear();
-        self.start_new_incarnation();
+        self.restart_following();
     }
 
     fn on_master_reply(&mut self, reply: ReplyEnvelope) {
@@ -351,7 +351,7 @@ impl Proxy {
             Some(MasterAnswer::Oids(oids)) if oid_pool.is_refill_request(id) => {
                 oid_pool.on_refill_granted(&oids)
             }
-            Some(answer) => self.with_view(None, |sessions, now, view, actions| {
+            Some(answer) => self.call_sessions(None, |sessions, now, view, actions| {
                 sessions.on_master_answer(id, &answer, now, view, actions)
             }),
             None => self.on_session_actions(actions),
@@ -364,7 +364,7 @@ impl Proxy {
         if let Some(gap) = feed.gap {
             self.on_feed_gap(gap)?;
         }
-        let ProxyRegistration { position, sessions, .. } = &mut self.enrollment;
+        let ProxyRegistration { feed_position: position, sessions, .. } = &mut self.enrollment;
         let position = position.as_mut().ok_or(LinkError::OutOfOrder)?;
         for change in feed.changes {
             let commit_id = wire::decode_commit_id(&change.commit_id)?;
@@ -381,7 +381,7 @@ impl Proxy {
             sessions.on_transaction_visible(position.seq, &oids, commit_id);
         }
         position.chain = Chain::from_slice(&feed.chain);
-        position.acknowledged_seq = position.acknowledged_seq.max(Seq(feed.acknowledged_seq));
+        position.acknowledgeable_seq = position.acknowledgeable_seq.max(Seq(feed.acknowledged_seq));
         if let Some(packed) = feed.packed {
             let generation = Generation(packed.generation);
             let removed = requests::decode_oid_set(&packed.removed)?;
@@ -389,13 +389,13 @@ impl Proxy {
                 return Err(LinkError::OutOfOrder);
             }
             position.generation = generation;
-            self.cache.remove_all(&removed);
+            self.cache.remove_oids(&removed);
             self.enrollment.oid_pool.drop_free_oids_after_pack();
-            self.with_view(None, |sessions, _, _, actions| {
+            self.call_sessions(None, |sessions, _, _, actions| {
                 sessions.on_objects_packed_away(generation, &removed, actions)
             });
         }
-        self.with_view(None, |sessions, now, view, out| sessions.wake_waiters(now, view, out));
+        self.call_sessions(None, |sessions, now, view, out| sessions.wake_waiters(now, view, out));
         let ProxyRegistration { replies_ahead_of_feed, sessions, .. } = &mut self.enrollment;
         let visible_seq = sessions.newest_visible_seq();
         let due: Vec<_> =
@@ -408,7 +408,7 @@ impl Proxy {
     fn on_feed_gap(&mut self, gap: pb::Gap) -> Result<(), LinkError> {
         let seq = Seq(gap.seq);
         let generation = Generation(gap.generation);
-        let before = self.enrollment.position.unwrap_or_default();
+        let before = self.enrollment.feed_position.unwrap_or_default();
         if seq < before.seq || generation < before.generation {
             return Err(LinkError::OutOfOrder);
         }
@@ -416,18 +416,18 @@ impl Proxy {
         let proved_from = before.proved_from.max(Seq(gap.proved_from));
         let after =
             FeedPosition { seq, generation, has_root, commit_id: None, proved_from, ..before };
-        if self.enrollment.position.replace(after).is_some() {
+        if self.enrollment.feed_position.replace(after).is_some() {
             slog::warn!(self.setup.log, "the node does not remember all changes since this proxy's position: clients \
                 will empty their caches"; "from_seq" => before.seq.0, "to_seq" => seq.0);
         }
         if generation > before.generation {
             self.enrollment.oid_pool.drop_free_oids_after_pack();
         }
-        self.require_strict_syncs();
+        self.require_master_syncs();
         if !mutant!(CacheOutlivesGap) {
             self.cache.clear();
         }
-        self.with_view(None, |sessions, _, _, actions| {
+        self.call_sessions(None, |sessions, _, _, actions| {
             sessions.on_visible_seq_jumped(seq);
             if generation > before.generation {
                 sessions.on_objects_packed_away(generation, &Default::default(), actions);
@@ -443,7 +443,7 @@ impl Proxy {
         }
         let Some((conn, arrived)) = self.enrollment.loads.on_load_reply(loaded) else { return };
         self.nodes.awaited_answers.on_loaded();
-        self.with_view(Some(&arrived), |sessions, now, view, actions| {
+        self.call_sessions(Some(&arrived), |sessions, now, view, actions| {
             sessions.on_prefetched(conn, now, view, actions)
         });
         self.cache.insert_loaded_records(&arrived);

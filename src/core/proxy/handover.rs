@@ -49,7 +49,7 @@ pub enum HandoverError {
 pub(super) struct HeldInputs {
     held_since: Now,
     inputs: Vec<Input>,
-    bytes: usize,
+    byte_count: usize,
     is_handover_requested: bool,
 }
 
@@ -59,7 +59,7 @@ struct SavedProxy {
     id: BootId,
     enrollment_index: u64,
     incarnation: u64,
-    cluster_origin: Bytes,
+    cluster_id: Bytes,
     epoch: Epoch,
     feed_seq: Seq,
     /// 0: there is no position, and `unread_client_input` has the clients that wait for one.
@@ -81,7 +81,7 @@ struct SavedProxyExtension {
     learned_addresses: Vec<String>,
     waiting_commands: SavedWaitingCommands,
     /// Unanswered requests that no session waits for: the id, and the session that has ended, or none for a pack.
-    pending_notifications: Vec<(u64, Option<u64>)>,
+    pending_master_notices: Vec<(u64, Option<u64>)>,
 }
 
 /// Reads a part that older versions do not write, and returns the bytes after it.
@@ -104,7 +104,7 @@ impl Proxy {
         let unread_client_input = self.unread_input_by_client();
         let own = &mut self.enrollment;
         let FeedPosition { seq, generation, has_root, chain, commit_id, proved_from, .. } =
-            own.position.unwrap_or_default();
+            own.feed_position.unwrap_or_default();
         let notices = own.requests.iter().filter_map(|(id, ask)| match ask {
             RequestToMaster::FreeSession { session } => Some((id, Some(*session))),
             RequestToMaster::Pack => Some((id, None)),
@@ -116,17 +116,17 @@ impl Proxy {
             verified_from_seq: proved_from,
             learned_addresses: self.nodes.learned_addresses(),
             waiting_commands: own.sessions.save_waiting_commands(),
-            pending_notifications: notices.collect(),
+            pending_master_notices: notices.collect(),
         };
         let (free_oids, lent_oids_by_session) = own.oid_pool.save();
-        let (cluster_origin, epoch) = self.nodes.cluster_origin_and_epoch();
+        let (cluster_id, epoch) = self.nodes.cluster_id_and_epoch();
         let references = own.sessions.save_references();
-        let threads = own.sessions.save_threads();
+        let threads = own.sessions.save_client_threads();
         let saved = SavedProxy {
             id: own.id,
             enrollment_index: own.index,
             incarnation: self.incarnation,
-            cluster_origin,
+            cluster_id,
             epoch,
             feed_seq: seq,
             generation,
@@ -143,7 +143,7 @@ impl Proxy {
     /// Fails unless version 0.2.0, which cannot take over waiting clients, can continue from what [`Proxy::save`]
     /// returns.
     pub fn check_at_rest(&self) -> Result<(), HandoverError> {
-        self.enrollment.position.ok_or(HandoverError::NotServing)?;
+        self.enrollment.feed_position.ok_or(HandoverError::NotServing)?;
         self.has_no_pending_work().then_some(()).ok_or(HandoverError::Busy)
     }
 
@@ -175,37 +175,37 @@ impl Proxy {
         let mut proxy = Proxy::new(Setup { id: saved.id, ..setup });
         proxy.incarnation = saved.incarnation;
         proxy.inherited_client_input = saved.unread_client_input;
-        if !saved.cluster_origin.is_empty() {
+        if !saved.cluster_id.is_empty() {
             proxy.nodes.add_learned_nodes(extension.learned_addresses);
         }
-        proxy.nodes.set_cluster_origin_and_epoch(saved.cluster_origin, saved.epoch);
+        proxy.nodes.set_cluster_id_and_epoch(saved.cluster_id, saved.epoch);
         let own = &mut proxy.enrollment;
         let position = FeedPosition {
             seq: saved.feed_seq,
             generation: saved.generation,
-            acknowledged_seq: Seq(0),
+            acknowledgeable_seq: Seq(0),
             has_root: saved.has_root,
             chain: extension.chain,
             commit_id: extension.commit_id,
             proved_from: extension.verified_from_seq,
         };
         own.index = saved.enrollment_index;
-        own.position = (saved.generation > Generation(0)).then_some(position);
+        own.feed_position = (saved.generation > Generation(0)).then_some(position);
         own.oid_pool.restore(saved.free_oids, saved.lent_oids_by_session);
         own.sessions.restore(saved.sessions);
         own.sessions.restore_references(references);
-        own.sessions.restore_threads(threads);
-        for (id, ended) in extension.pending_notifications {
+        own.sessions.restore_client_threads(threads);
+        for (id, ended) in extension.pending_master_notices {
             let free_session = ended.map(|session| RequestToMaster::FreeSession { session });
             own.requests.add(id, free_session.unwrap_or(RequestToMaster::Pack));
         }
-        proxy.with_view(None, |sessions, _, _, actions| {
+        proxy.call_sessions(None, |sessions, _, _, actions| {
             sessions.restore_waits(extension.waiting_commands, actions)
         });
         Ok(proxy)
     }
 
-    pub(super) fn set_input_hold(&mut self, on: bool) {
+    pub(super) fn hold_or_release_input(&mut self, on: bool) {
         if on {
             self.held_inputs
                 .get_or_insert(HeldInputs { held_since: self.now, ..HeldInputs::default() });
@@ -218,7 +218,7 @@ impl Proxy {
     pub(super) fn intercept_handover_input(&mut self, input: Input) -> Option<Input> {
         match (&input, &mut self.held_inputs) {
             (Input::ClientData { bytes, .. }, Some(hold)) => {
-                hold.bytes += bytes.len();
+                hold.byte_count += bytes.len();
                 hold.inputs.push(input);
             }
             (Input::ClientFinished { .. }, Some(hold)) => hold.inputs.push(input),
@@ -238,7 +238,7 @@ impl Proxy {
 
     fn resume_inherited_client(&mut self, conn: ConnId, access: ListenerPolicy) {
         let sent = self.inherited_client_input.remove(&conn).unwrap_or_default();
-        if self.enrollment.position.is_none() {
+        if self.enrollment.feed_position.is_none() {
             self.on_client_input(Input::ClientOpened { conn, access });
             if !sent.is_empty() {
                 self.on_client_input(Input::ClientData { conn, bytes: sent.into() });
@@ -246,7 +246,7 @@ impl Proxy {
             return;
         }
         if self.enrollment.sessions.is_open(conn) {
-            self.with_view(None, |sessions, now, view, actions| {
+            self.call_sessions(None, |sessions, now, view, actions| {
                 sessions.resume_restored_session(conn, access, &sent, now, view, actions)
             })
         } else {
@@ -268,7 +268,7 @@ impl Proxy {
 
     pub(super) fn is_handover_due(&self) -> bool {
         let is_over = |hold: &HeldInputs| {
-            hold.bytes > HELD_INPUT_BYTES_MAX
+            hold.byte_count > HELD_INPUT_BYTES_MAX
                 || self.now.since_ms(hold.held_since) >= HANDOVER_PATIENCE_MS
                 || self.has_no_pending_work()
                 || !self.nodes.is_followed_node_usable(self.now) && self.can_be_saved()
@@ -278,7 +278,7 @@ impl Proxy {
 
     /// Requests the handover when the hold is over. Called at the end of a tick, which is the last input of a round:
     /// the shell carries out no action after this one.
-    pub(super) fn request_handover_if_due(&mut self) {
+    pub(super) fn request_process_handover(&mut self) {
         if self.is_handover_due()
             && let Some(hold) = &mut self.held_inputs
         {
@@ -318,7 +318,7 @@ mod tests {
             sent,
         );
         let (name, nodes, limits, log) =
-            (String::new(), Vec::new(), Default::default(), crate::replay_log::no_log());
+            (String::new(), Vec::new(), Default::default(), crate::replay_log::discarding_logger());
         let setup = Setup {
             id: BootId(1),
             name,

@@ -34,7 +34,7 @@ struct PendingLoad {
 /// All loads that are not answered yet, by id.
 #[derive(Default)]
 pub struct PendingLoads {
-    last_id: u64,
+    last_load_id: u64,
     unsent: BTreeMap<u64, PendingLoad>,
     sent: BTreeMap<u64, PendingLoad>,
     /// Postponed loads: the node is repairing their first objects, or could not read them.
@@ -58,8 +58,8 @@ impl PendingLoads {
     }
 
     fn push(&mut self, wanted: PendingLoad) {
-        self.last_id += 1;
-        self.unsent.insert(self.last_id, wanted);
+        self.last_load_id += 1;
+        self.unsent.insert(self.last_load_id, wanted);
     }
 
     pub fn take_next_to_send(&mut self, sessions: &Sessions) -> Option<pb::Load> {

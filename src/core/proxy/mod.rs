@@ -92,7 +92,7 @@ pub struct Proxy {
     nodes: NodeSelector,
     incarnation: u64,
     enrollment: ProxyRegistration,
-    reset_probe: Option<reset::EpochResetProbe>,
+    rollback_probe: Option<reset::EpochResetProbe>,
     /// A node refuses this proxy because their clusters have different names.
     is_refused_by_other_cluster: bool,
     cache: ProxyRecordCache,
@@ -100,14 +100,14 @@ pub struct Proxy {
     forwarded_sync_count: u64,
     staleness_tracker: StalenessTracker,
     /// See [`Proxy::allow_snapshot_reads`].
-    snapshot_age_ms_max: Option<u64>,
+    snapshot_age_limit_ms: Option<u64>,
     /// Clients wait here until the proxy has a position.
     startup_queue: StartupQueue,
     ping_timer: RetryTimer,
     next_periodic_check_us: u64,
     lifecycle: ProxyLifecycle,
-    /// See [`Proxy::insist_on_leaving`].
-    insists_on_leaving: bool,
+    /// See [`Proxy::always_unenroll_on_stop`].
+    must_unenroll_on_stop: bool,
     held_inputs: Option<handover::HeldInputs>,
     /// Clients of the previous process that are not announced yet, with their input. No node is followed until all are.
     inherited_client_input: BTreeMap<ConnId, Vec<u8>>,
@@ -118,7 +118,7 @@ struct ProxyRegistration {
     id: BootId,
     /// The Raft index of the enrollment; 0 until a master has reported it.
     index: u64,
-    position: Option<FeedPosition>,
+    feed_position: Option<FeedPosition>,
     sessions: Sessions,
     requests: PendingMasterRequests,
     /// Answers that name a transaction after the position, by request. They wait for the feed, since only the feed's
@@ -144,7 +144,7 @@ impl ProxyRegistration {
         ProxyRegistration {
             id,
             index: 0,
-            position: None,
+            feed_position: None,
             sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0)),
             requests: PendingMasterRequests::default(),
             replies_ahead_of_feed: BTreeMap::new(),
@@ -167,18 +167,18 @@ impl Proxy {
             nodes: NodeSelector::new(&setup.nodes, setup.id.0),
             incarnation: 0,
             enrollment: ProxyRegistration::new(setup.id.for_proxy(), &setup),
-            reset_probe: None,
+            rollback_probe: None,
             is_refused_by_other_cluster: false,
             cache: ProxyRecordCache::new(setup.cache_bytes_max, setup.fetches_ahead),
             sync_confirmer: SyncConfirmer::default(),
             forwarded_sync_count: 0,
             staleness_tracker: StalenessTracker::default(),
-            snapshot_age_ms_max: None,
+            snapshot_age_limit_ms: None,
             startup_queue: StartupQueue::default(),
             ping_timer: RetryTimer::default(),
             next_periodic_check_us: 0,
             lifecycle: ProxyLifecycle::Serving,
-            insists_on_leaving: false,
+            must_unenroll_on_stop: false,
             held_inputs: None,
             inherited_client_input: BTreeMap::new(),
             setup,
@@ -200,14 +200,14 @@ impl Proxy {
     /// Lets a load of a changed object return the version that it had when the client's transaction began, if that was
     /// less than `max_ms` ago.
     pub fn allow_snapshot_reads(&mut self, max_ms: u64) {
-        self.snapshot_age_ms_max = Some(max_ms);
+        self.snapshot_age_limit_ms = Some(max_ms);
         self.enrollment.sessions.allow_snapshot_reads(max_ms);
     }
 
     /// Makes a stopping proxy try to leave the cluster also if its node has no master at that moment, or if a client
     /// does not finish its command. The proxy may then need `STOP_PATIENCE_MS` longer to exit.
-    pub fn insist_on_leaving(&mut self) {
-        self.insists_on_leaving = true;
+    pub fn always_unenroll_on_stop(&mut self) {
+        self.must_unenroll_on_stop = true;
     }
 
     /// Sets the present time on a monotonic clock that also runs while the host is suspended.
@@ -249,7 +249,7 @@ impl Proxy {
                 let reply = data_reply(message.id, &self.full_status());
                 self.actions.push(Action::AdminReply { request, reply });
             }
-            Input::Hold(on) => self.set_input_hold(on),
+            Input::Hold(on) => self.hold_or_release_input(on),
             Input::Stop => self.on_stop(),
             _ => {}
         }
@@ -262,7 +262,7 @@ impl Proxy {
             self.actions.push(Action::Connect { members: members.collect(), origin, last_node: 0 });
         }
         if is_tick {
-            self.request_handover_if_due();
+            self.request_process_handover();
         }
         std::mem::swap(&mut self.actions, out);
     }
@@ -280,7 +280,7 @@ impl Proxy {
     }
 
     fn on_tick(&mut self) {
-        self.with_view(None, |sessions, now, view, actions| {
+        self.call_sessions(None, |sessions, now, view, actions| {
             sessions.tick(now, actions);
             sessions.wake_waiters(now, view, actions);
             sessions.run_queued_work(now, view, actions);
@@ -319,7 +319,7 @@ impl Proxy {
             let reason = CloseReason::ProxyInOtherCluster.to_string();
             return self.actions.push(Action::ClientClose { conn, reason, limit: None });
         }
-        let has_position = self.enrollment.position.is_some();
+        let has_position = self.enrollment.feed_position.is_some();
         if is_stray && !has_position {
             return;
         }
@@ -327,7 +327,7 @@ impl Proxy {
             let limits = &self.setup.limits;
             return self.startup_queue.enqueue(input, 0, limits, self.now, &mut self.actions);
         }
-        self.with_view(None, |sessions, now, view, actions| match input {
+        self.call_sessions(None, |sessions, now, view, actions| match input {
             Input::ClientOpened { conn, access } => {
                 sessions.on_client_connected(conn, access, now, actions)
             }
@@ -342,12 +342,12 @@ impl Proxy {
     }
 
     /// Calls the sessions, and carries out their actions. Does nothing without a position, since there are no sessions.
-    fn with_view(
+    fn call_sessions(
         &mut self,
         load_answer: Option<&LoadAnswer>,
         call: impl FnOnce(&mut Sessions, Now, &SessionCacheView<'_>, &mut Vec<SessionAction>),
     ) {
-        let Some(position) = self.enrollment.position else { return };
+        let Some(position) = self.enrollment.feed_position else { return };
         let allows_local_sync = self.staleness_tracker.allows_local_reads();
         let view =
             SessionCacheView { position, cache: &self.cache, load_answer, allows_local_sync };
@@ -357,21 +357,21 @@ impl Proxy {
     }
 
     fn end_all_sessions(&mut self, reason: &CloseReason) {
-        self.with_view(None, |sessions, _, _, actions| sessions.end_all(reason, actions));
+        self.call_sessions(None, |sessions, _, _, actions| sessions.end_all(reason, actions));
     }
 
     fn on_session_actions(&mut self, actions: Vec<SessionAction>) {
         for action in actions {
-            let ProxyRegistration { requests, loads, oid_pool, position, .. } =
+            let ProxyRegistration { requests, loads, oid_pool, feed_position: position, .. } =
                 &mut self.enrollment;
             match Action::from_session_action(action) {
                 Ok(action) => self.actions.push(action),
-                Err(SessionAction::Prefetch { conn, mut oids, as_of, are_optional }) => {
+                Err(SessionAction::Prefetch { conn, mut oids, as_of_seq: as_of, are_optional }) => {
                     // The first oid is requested even if it is cached: the session then needs an earlier version.
                     let first = oids.first().copied();
                     let only = if oids.len() == 1 { first } else { None };
                     let is_present = position.is_some_and(|position| position.seq == as_of);
-                    if is_present || self.snapshot_age_ms_max.is_none() {
+                    if is_present || self.snapshot_age_limit_ms.is_none() {
                         oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
                     }
                     if are_optional {
@@ -406,7 +406,7 @@ impl Proxy {
     fn serve_oid_requests(&mut self) {
         for _ in 0..self.enrollment.oid_pool.waiting_request_count() {
             let Some((id, oids)) = self.enrollment.oid_pool.serve_next_request() else { break };
-            self.with_view(None, |sessions, now, view, actions| {
+            self.call_sessions(None, |sessions, now, view, actions| {
                 sessions.on_oids_granted(id, &oids, now, view, actions)
             });
         }
@@ -430,15 +430,15 @@ impl Proxy {
             ProxyLifecycle::Draining(since) => {
                 let over_ms = self.now.since_ms(since).checked_sub(self.setup.drain_ms);
                 if over_ms.is_some() {
-                    self.with_view(None, |sessions, _, _, actions| {
+                    self.call_sessions(None, |sessions, _, _, actions| {
                         sessions.close_idle_sessions(&CloseReason::ProxyStops, actions)
                     });
                 }
-                if self.insists_on_leaving && over_ms >= Some(STOP_PATIENCE_MS) {
+                if self.must_unenroll_on_stop && over_ms >= Some(STOP_PATIENCE_MS) {
                     self.end_all_sessions(&CloseReason::ProxyStops);
                 }
                 let may_reach_master = self.nodes.is_followed_node_usable(self.now)
-                    || self.insists_on_leaving && !self.nodes.open_links().is_empty();
+                    || self.must_unenroll_on_stop && !self.nodes.open_links().is_empty();
                 let has_clients = !self.enrollment.sessions.is_empty();
                 if self.enrollment.index == 0 || !has_clients && !may_reach_master {
                     self.exit_with_reason("asked to stop");

@@ -40,11 +40,11 @@ pub struct NodeSelector {
     known_nodes: Vec<KnownNode>,
     /// Spreads proxies over equally good nodes.
     tie_break_seed: u64,
-    followed: Option<usize>,
+    followed_index: Option<usize>,
     /// The origin of the first node that was followed. Clients must never end up in another database.
     origin: Bytes,
     /// `origin` was remembered from an earlier process, and no node has reported the same origin yet.
-    is_origin_unconfirmed: bool,
+    is_cluster_unconfirmed: bool,
     /// When a configured node first answered while the proxy had not chosen its cluster yet.
     first_cluster_answer_time: Option<Now>,
     /// Since when only nodes of another cluster are reached.
@@ -135,7 +135,7 @@ pub struct AwaitedAnswerTimes {
     fruitless_switch_count: u32,
     large_commit_allowance_ms: u64,
     /// The time that the cluster's slow disks and links may add to an answer, as its nodes report it.
-    reported_commit_ms: u64,
+    slow_cluster_extra_ms: u64,
     /// Since when the oldest request, the oldest load and the feed have not advanced, through whichever node.
     no_progress_since: [Option<(u64, Now)>; 3],
     is_data_overdue: bool,
@@ -171,7 +171,7 @@ impl AwaitedAnswerTimes {
                 .map(|id| unchanged.filter(|(before, _)| *before == id).unwrap_or((id, now)));
         }
         let limit_ms =
-            NO_DATA_TIMEOUT_MS + (pending.pending_commit_bytes >> 10) + self.reported_commit_ms;
+            NO_DATA_TIMEOUT_MS + (pending.pending_commit_bytes >> 10) + self.slow_cluster_extra_ms;
         let mut waits = self.no_progress_since.iter().flatten();
         self.is_data_overdue = waits.any(|(_, since)| now.since_ms(*since) >= limit_ms);
     }
@@ -196,8 +196,9 @@ impl AwaitedAnswerTimes {
             load.is_some().then(|| self.record_awaited_since.unwrap_or(now));
         let mut owed = [self.awaited_feed_seq_since, Some((newest, now))].into_iter().flatten();
         self.awaited_feed_seq_since = owed.find(|(seq, _)| *seq > pending.feed_seq);
-        let limit_ms = (NODE_STUCK_MS + self.large_commit_allowance_ms + self.reported_commit_ms)
-            << self.fruitless_switch_count.min(STUCK_TIMEOUT_DOUBLINGS_MAX);
+        let limit_ms =
+            (NODE_STUCK_MS + self.large_commit_allowance_ms + self.slow_cluster_extra_ms)
+                << self.fruitless_switch_count.min(STUCK_TIMEOUT_DOUBLINGS_MAX);
         let feed_awaited_since = self.awaited_feed_seq_since.map(|(_, since)| since);
         let waits = [self.answer_awaited_since, self.record_awaited_since, feed_awaited_since];
         waits.into_iter().flatten().any(|since| now.since_ms(since) >= limit_ms)
@@ -235,12 +236,12 @@ impl NodeSelector {
     }
 
     /// The origin, which is empty before the first contact, and the newest epoch.
-    pub fn cluster_origin_and_epoch(&self) -> (Bytes, Epoch) {
-        let origin = if self.is_origin_unconfirmed { Bytes::new() } else { self.origin.clone() };
+    pub fn cluster_id_and_epoch(&self) -> (Bytes, Epoch) {
+        let origin = if self.is_cluster_unconfirmed { Bytes::new() } else { self.origin.clone() };
         (origin, self.newest_epoch)
     }
 
-    pub fn set_cluster_origin_and_epoch(&mut self, origin: Bytes, epoch: Epoch) {
+    pub fn set_cluster_id_and_epoch(&mut self, origin: Bytes, epoch: Epoch) {
         self.origin = origin;
         self.newest_epoch = epoch;
     }
@@ -297,7 +298,7 @@ impl NodeSelector {
 
     pub fn on_pong(&mut self, link: LinkId, mut new: Pong, now: Now) {
         if new.sent_us > 0 {
-            self.watchdog.on_answer(link, now.mono_us.saturating_sub(new.sent_us) / 1000, now);
+            self.watchdog.on_pong(link, now.mono_us.saturating_sub(new.sent_us) / 1000, now);
         }
         let Some(node) = self.node_of_link_mut(link) else { return };
         let Some(link) = &mut node.link else { return };
@@ -318,7 +319,7 @@ impl NodeSelector {
     }
 
     fn followed_node(&self) -> Option<&KnownNode> {
-        self.followed.map(|at| &self.known_nodes[at])
+        self.followed_index.map(|at| &self.known_nodes[at])
     }
 
     fn better_than(&self, limit: NodeSuitability, now: Now) -> impl Iterator<Item = &KnownNode> {
@@ -375,7 +376,7 @@ impl NodeSelector {
     }
 
     /// Whether the followed node says that its master hears no majority of the voters.
-    pub fn lacks_majority(&self) -> bool {
+    pub fn master_lacks_majority(&self) -> bool {
         self.followed_node().is_some_and(|node| node.last_pong.lacks_majority)
     }
 
@@ -415,7 +416,7 @@ impl NodeSelector {
         let current = ours.filter(|node| node.state().epoch == self.newest_epoch.0);
         let announced = current.map(|node| node.last_pong.seq).max();
         let commit_ms = self.followed_node().map_or(0, |node| node.last_pong.commit_ms);
-        self.awaited_answers.reported_commit_ms = commit_ms.min(REPORTED_COMMIT_MS_MAX);
+        self.awaited_answers.slow_cluster_extra_ms = commit_ms.min(REPORTED_COMMIT_MS_MAX);
         self.awaited_answers.update_data_overdue(pending, Seq(announced.unwrap_or(0)), now);
         if !self.is_followed_node_usable(now) {
             self.awaited_answers.reset_timers();
@@ -426,7 +427,7 @@ impl NodeSelector {
     }
 
     pub fn avoid_followed(&mut self, now: Now) {
-        if let Some(at) = self.followed {
+        if let Some(at) = self.followed_index {
             self.known_nodes[at].avoided_until_us = now.mono_us + NODE_AVOIDED_MS * 1000;
             self.awaited_answers.reset_timers();
         }
@@ -480,7 +481,7 @@ impl NodeSelector {
         let best = (0..count)
             .min_by_key(|at| (rank(*at), (*at + self.tie_break_seed as usize % count) % count))?;
         let wanted = rank(best);
-        let present = self.followed.map(rank);
+        let present = self.followed_index.map(rank);
         // A master that has missed a whole election is cut off from the others.
         let is_replaced = self.followed_node().is_some_and(|node| {
             let state = node.state();
@@ -488,7 +489,7 @@ impl NodeSelector {
         });
         let wait_ms = match present {
             _ if wanted.0 >= NodeSuitability::OtherCluster => {
-                self.followed = None;
+                self.followed_index = None;
                 None
             }
             Some(present) if present == wanted => None,
@@ -506,7 +507,7 @@ impl NodeSelector {
     }
 
     fn switch_to_node(&mut self, at: usize, now: Now) -> ChosenNode {
-        let before = self.followed.replace(at).map(|old| &self.known_nodes[old]);
+        let before = self.followed_index.replace(at).map(|old| &self.known_nodes[old]);
         let before = before.map(|node| (&node.last_pong.name, self.suitability(node, now)));
         let why = match before {
             None => "it has answered first".to_owned(),
@@ -532,7 +533,7 @@ impl NodeSelector {
                 NodeSuitability::Fit if node.last_pong.lacks_majority => NO_MAJORITY.to_owned(),
                 health => health.text().to_owned(),
             },
-            followed: self.followed == Some(at),
+            followed: self.followed_index == Some(at),
             master: self.suitability(node, now) < NodeSuitability::NoMaster
                 && node.state().is_master,
             round_trip_us: node.round_trip_us(),

@@ -24,20 +24,20 @@ impl Proxy {
     pub(super) fn poll_epoch_reset_probe(&mut self) {
         let older = self.nodes.poll_outdated_master_epoch(self.now);
         let older = if matches!(self.lifecycle, ProxyLifecycle::Leaving(_)) { None } else { older };
-        if self.reset_probe.as_ref().is_some_and(|probe| Some(probe.probed_epoch) != older) {
-            return self.start_new_incarnation();
+        if self.rollback_probe.as_ref().is_some_and(|probe| Some(probe.probed_epoch) != older) {
+            return self.restart_following();
         }
         let Some((probed_epoch, link)) = older.zip(self.nodes.followed_link()) else { return };
         let id = self.enrollment.next_proxy_id().0;
-        if self.reset_probe.is_none() {
+        if self.rollback_probe.is_none() {
             self.incarnation += 1;
             let follow = Follow { proxy: id, name: self.setup.name.clone(), ..Follow::default() };
             self.send(link, Kind::Follow(follow));
         }
         let probe = EpochResetProbe { probed_epoch, resend_timer: RetryTimer::default() };
-        let probe = self.reset_probe.get_or_insert(probe);
+        let probe = self.rollback_probe.get_or_insert(probe);
         if probe.resend_timer.take_if_due(ASK_AGAIN_MS, self.now) {
-            self.register_without_sessions(link, probed_epoch, id, 0);
+            self.send_enroll_or_leave(link, probed_epoch, id, 0);
         }
     }
 
@@ -46,10 +46,10 @@ impl Proxy {
             (reply.epoch, reply.boot) == (probe.probed_epoch.0, self.enrollment.next_proxy_id().0)
                 && reply.enrolled != 0
         };
-        let Some(probe) = self.reset_probe.take_if(is_answer) else { return };
+        let Some(probe) = self.rollback_probe.take_if(is_answer) else { return };
         let epoch = probe.probed_epoch;
         slog::warn!(self.setup.log, "the cluster was put back to an earlier epoch"; "epoch" => epoch.0,
-            "before" => self.nodes.cluster_origin_and_epoch().1.0);
+            "before" => self.nodes.cluster_id_and_epoch().1.0);
         // Otherwise the cluster would wait for the old enrollment until it expires.
         let id = self.enrollment.id.0;
         let enrolled = self.enrollment.index;
@@ -58,14 +58,14 @@ impl Proxy {
         {
             self.incarnation += 1;
             self.send(link, Kind::Follow(Follow { proxy: id, ..Follow::default() }));
-            self.register_without_sessions(link, epoch, id, enrolled);
+            self.send_enroll_or_leave(link, epoch, id, enrolled);
         }
         self.nodes.roll_back_to_epoch(epoch);
         self.on_enrollment_ended();
     }
 
     /// Begins an enrollment, or ends the one with the index `enrolled`.
-    fn register_without_sessions(&mut self, link: LinkId, epoch: Epoch, id: u64, enrolled: u64) {
+    fn send_enroll_or_leave(&mut self, link: LinkId, epoch: Epoch, id: u64, enrolled: u64) {
         let incarnation = self.incarnation;
         let leaves = enrolled != 0;
         let proxy = Some(Enrollment { incarnation, enrolled, leaves, ..Enrollment::default() });

@@ -55,7 +55,8 @@ pub struct SyncStatus {
     pub max_staleness_us: Option<u64>,
     /// The key `snapshot_reads`; `null` if a load of a changed object is a conflict.
     #[serde(default)]
-    pub snapshot_reads_ms: Option<u64>,
+    #[serde(rename = "snapshot_reads_ms")]
+    pub snapshot_age_ms_max: Option<u64>,
     /// Syncs that were answered without asking the cluster.
     pub local: u64,
     /// Syncs that the master and other voters have confirmed directly.
@@ -118,7 +119,7 @@ impl Proxy {
     pub fn full_status(&self) -> FullStatus {
         let syncs = SyncStatus {
             max_staleness_us: self.staleness_tracker.max_staleness_us(),
-            snapshot_reads_ms: self.snapshot_age_ms_max,
+            snapshot_age_ms_max: self.snapshot_age_limit_ms,
             local: self.enrollment.sessions.local_sync_count(),
             direct: self.sync_confirmer.completed_round_count,
             forwarded: self.forwarded_sync_count,
@@ -127,17 +128,17 @@ impl Proxy {
     }
 
     /// Why the proxy's clients would have to wait at present; `None` if it can serve them.
-    pub fn trouble(&self) -> Option<Cause> {
+    pub fn why_clients_wait(&self) -> Option<Cause> {
         let own = &self.enrollment;
         let is_registered =
             self.nodes.epoch().is_some_and(|epoch| own.requests.is_registered(epoch));
         if !self.nodes.is_followed_node_usable(self.now) {
             Some(Cause::NoMaster)
-        } else if self.nodes.lacks_majority() {
+        } else if self.nodes.master_lacks_majority() {
             Some(Cause::NoMajority)
         } else if self.nodes.awaited_answers.is_data_overdue() {
             Some(Cause::NoData)
-        } else if !is_registered || own.position.is_none() {
+        } else if !is_registered || own.feed_position.is_none() {
             Some(Cause::NoMaster)
         } else {
             None
@@ -150,12 +151,12 @@ impl Proxy {
         let draining = self.lifecycle != ProxyLifecycle::Serving;
         Status {
             name: self.setup.name.clone(),
-            origin: format!("{:x}", self.nodes.cluster_origin_and_epoch().0),
-            ready: self.trouble().is_none() && !draining,
+            origin: format!("{:x}", self.nodes.cluster_id_and_epoch().0),
+            ready: self.why_clients_wait().is_none() && !draining,
             draining,
             other_cluster: self.nodes.reaches_only_other_cluster(self.now),
             clients: own.sessions.len() as u64,
-            seq: own.position.map(|position| position.seq.0),
+            seq: own.feed_position.map(|position| position.seq.0),
             node_changes: self.nodes.node_switch_count,
             cache: self.cache.status(),
             nodes: self.nodes.node_statuses(self.now),

@@ -14,9 +14,9 @@ fn seconds_until_exit(has_link: bool) -> u64 {
         block_oids: 1,
         sent_again_bytes_max: 0,
         drain_ms: 0,
-        log: crate::replay_log::no_log(),
+        log: crate::replay_log::discarding_logger(),
     });
-    proxy.insist_on_leaving();
+    proxy.always_unenroll_on_stop();
     proxy.enrollment.index = 5;
     let mut out = Vec::new();
     if has_link {

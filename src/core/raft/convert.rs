@@ -110,7 +110,7 @@ pub fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState 
 
 /// The members of a snapshot; None if it has no voters, or was taken during a change in two steps, which packmaster
 /// never makes.
-pub fn plain_members(state: &RaftConfState) -> Option<eraftpb::ConfState> {
+pub fn non_joint_conf_state(state: &RaftConfState) -> Option<eraftpb::ConfState> {
     let RaftConfState { voters, learners, voters_outgoing, learners_next, auto_leave: _ } = state;
     let mut all: Vec<&u64> = voters.iter().chain(learners).collect();
     all.sort_unstable();
@@ -124,7 +124,7 @@ pub fn plain_members(state: &RaftConfState) -> Option<eraftpb::ConfState> {
 
 pub(crate) fn snapshot_to_raft(snapshot: &RaftSnapshot) -> eraftpb::Snapshot {
     let metadata = eraftpb::SnapshotMetadata {
-        conf_state: snapshot.conf_state.as_ref().and_then(plain_members).into(),
+        conf_state: snapshot.conf_state.as_ref().and_then(non_joint_conf_state).into(),
         index: snapshot.index,
         term: snapshot.term,
         ..Default::default()
@@ -224,7 +224,7 @@ fn check_snapshot(snapshot: &RaftSnapshot, message: &RaftMessage) -> Result<(), 
         return Err(MessageError::Snapshot { index, term: snapshot_term });
     }
     // raft-rs ignores a snapshot without its receiver, and the sender would repeat it for ever.
-    let members = snapshot.conf_state.as_ref().and_then(plain_members);
+    let members = snapshot.conf_state.as_ref().and_then(non_joint_conf_state);
     let has_receiver = |members: &eraftpb::ConfState| {
         members.voters.contains(&message.to) || members.learners.contains(&message.to)
     };

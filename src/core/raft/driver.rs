@@ -76,8 +76,8 @@ pub enum DriverError {
     #[error("refused a Raft message from node {from}: {why}")]
     Refused { from: u64, why: String },
     /// The message was ignored, since a number in it is implausible (see `plausible`).
-    #[error("ignored an implausible Raft message from node {from}: {number}")]
-    Disbelieved { from: u64, number: ImplausibleNumber },
+    #[error("ignored an implausible Raft message from node {from}: {implausible_number}")]
+    Disbelieved { from: u64, implausible_number: ImplausibleNumber },
     /// The message was ignored, since a single message does not prove its claim. If the claim is confirmed, the caller
     /// passes the message to `step_claimed`.
     #[error("ignored a Raft message from node {from} until its claim is confirmed: {number}")]
@@ -138,7 +138,7 @@ impl PersistBatch {
     }
 
     /// Whether it has nothing to store but a new commit index.
-    fn is_commit_only(&self) -> bool {
+    fn has_only_commit_index(&self) -> bool {
         !self.must_sync_before_sending && self.record.snapshot.is_none()
     }
 }
@@ -180,7 +180,7 @@ impl Driver {
         let members = match &snapshot {
             None => convert::conf_state(founders, &[]),
             Some(snapshot) => {
-                let members = snapshot.conf_state.as_ref().and_then(convert::plain_members);
+                let members = snapshot.conf_state.as_ref().and_then(convert::non_joint_conf_state);
                 members
                     .ok_or_else(|| DriverError::Start("the log's snapshot has no members".into()))?
             }
@@ -298,7 +298,7 @@ impl Driver {
         self.check_numbers_plausible(message, claimed)?;
         let message = convert::message_to_raft(message);
         let message = message.map_err(|why| refused(why.to_string()))?;
-        self.refuse_panicking_message(&message)?;
+        self.check_wont_panic_raft(&message)?;
         if message.msg_type == MessageType::MsgTimeoutNow && !self.may_campaign() {
             return Ok(());
         }
@@ -449,7 +449,7 @@ impl Driver {
         }
         // Whether the commit index waits may depend on the commands that the caller is about to apply.
         let waits = self.defers_commit_index_write || !self.out.committed_commands.is_empty();
-        let is_due = self.has_unwritten() && !(waits && self.next_batch.is_commit_only());
+        let is_due = self.has_unwritten() && !(waits && self.next_batch.has_only_commit_index());
         if self.batch_being_written.is_none() && is_due {
             let batch = mem::take(&mut self.next_batch);
             self.last_record_number += 1;

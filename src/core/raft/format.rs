@@ -154,23 +154,23 @@ pub fn merge_log_copies<'a>(
                 contents.last_seq = seq;
                 contents.end_offset = end;
             }
-            [_, Bad] => return Err(contents.damage_at_end("both copies are damaged here")),
+            [_, Bad] => return Err(contents.error_at_end_offset("both copies are damaged here")),
             [_, _] => break,
         }
     }
     if contents.payloads.is_empty() {
-        return Err(contents.damage_at_end("the first record is missing in both copies"));
+        return Err(contents.error_at_end_offset("the first record is missing in both copies"));
     }
     if [a, b].iter().any(|file| has_record_after_end(file, &contents, generation)) {
         return Err(
-            contents.damage_at_end("both copies are damaged here, and valid records follow")
+            contents.error_at_end_offset("both copies are damaged here, and valid records follow")
         );
     }
     Ok(contents)
 }
 
 impl MergedLogRecords<'_> {
-    fn damage_at_end(&self, why: &'static str) -> UnreadableRecord {
+    fn error_at_end_offset(&self, why: &'static str) -> UnreadableRecord {
         UnreadableRecord { offset: self.end_offset as u64, why }
     }
 }

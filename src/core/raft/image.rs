@@ -13,12 +13,14 @@ const TERM_AND_INDEX_MAX: u64 = 1 << 62;
 /// A record that cannot follow the earlier ones.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImageError {
-    #[error("entry {found} neither follows nor replaces uncommitted entries of {first} to {last}")]
-    Gap { found: u64, first: u64, last: u64 },
+    #[error(
+        "entry {entry_index} neither follows nor replaces uncommitted entries of {first} to {last}"
+    )]
+    Gap { entry_index: u64, first: u64, last: u64 },
     #[error("entry {index} of term {term} follows one of term {previous}")]
     TermFell { index: u64, term: u64, previous: u64 },
-    #[error("snapshot at {found} is older than the one at {present}")]
-    OldSnapshot { found: u64, present: u64 },
+    #[error("snapshot at {offered_index} is older than the one at {current_index}")]
+    OldSnapshot { offered_index: u64, current_index: u64 },
     #[error("commit {commit} is beyond the last entry {last}")]
     CommitBeyond { commit: u64, last: u64 },
     #[error("term or commit went back: {0}")]
@@ -93,7 +95,10 @@ impl LogImage {
             return Err(ImageError::Bounds(snapshot.index.max(snapshot.term)));
         }
         if snapshot.index < present {
-            return Err(ImageError::OldSnapshot { found: snapshot.index, present });
+            return Err(ImageError::OldSnapshot {
+                offered_index: snapshot.index,
+                current_index: present,
+            });
         }
         if self.term_at_index(snapshot.index) == Some(snapshot.term) {
             let covered = usize::try_from(snapshot.index - present).expect("entries are in memory");
@@ -115,13 +120,13 @@ impl LogImage {
         }
         // Committed entries are never replaced. The commit index does not include a snapshot in the same record yet.
         if found <= self.hard_state.commit || found < first || found > last + 1 {
-            return Err(ImageError::Gap { found, first, last });
+            return Err(ImageError::Gap { entry_index: found, first, last });
         }
         self.entries.truncate(usize::try_from(found - first).expect("entries are in memory"));
         let mut previous = self.term_at_index(found - 1).expect("just truncated to there");
         for (entry, index) in entries.iter().zip(found..) {
             if entry.index != index {
-                return Err(ImageError::Gap { found: entry.index, first, last: index - 1 });
+                return Err(ImageError::Gap { entry_index: entry.index, first, last: index - 1 });
             }
             if entry.term < previous {
                 return Err(ImageError::TermFell { index, term: entry.term, previous });
@@ -197,15 +202,18 @@ mod tests {
         assert_eq!(of(&[entries(&[(1, u64::MAX)])]).unwrap_err(), ImageError::Bounds(u64::MAX));
         // Regression: entries before the snapshot were counted from it, and the subtraction wrapped around.
         let under = RaftRecord { entries: vec![entry(3, 1)], ..snapshot(5, 1) };
-        assert_eq!(of(&[under]).unwrap_err(), ImageError::Gap { found: 3, first: 6, last: 5 });
+        assert_eq!(
+            of(&[under]).unwrap_err(),
+            ImageError::Gap { entry_index: 3, first: 6, last: 5 }
+        );
         assert_eq!(of(&[snapshot(u64::MAX, 1)]).unwrap_err(), ImageError::Bounds(u64::MAX));
-        let gap = ImageError::Gap { found: 3, first: 1, last: 1 };
+        let gap = ImageError::Gap { entry_index: 3, first: 1, last: 1 };
         assert_eq!(of(&[entries(&[(1, 1)]), entries(&[(3, 1)])]).unwrap_err(), gap);
-        let gap = ImageError::Gap { found: 4, first: 1, last: 2 };
+        let gap = ImageError::Gap { entry_index: 4, first: 1, last: 2 };
         assert_eq!(of(&[entries(&[(1, 1), (2, 1), (4, 1)])]).unwrap_err(), gap);
         let fell = ImageError::TermFell { index: 2, term: 1, previous: 2 };
         assert_eq!(of(&[entries(&[(1, 2), (2, 1)])]).unwrap_err(), fell);
-        let old = ImageError::OldSnapshot { found: 4, present: 5 };
+        let old = ImageError::OldSnapshot { offered_index: 4, current_index: 5 };
         assert_eq!(of(&[snapshot(5, 1), snapshot(4, 1)]).unwrap_err(), old);
         let hard_state = Some(RaftHardState { term: 1, vote: 0, commit: 7 });
         let record = RaftRecord { hard_state, ..Default::default() };

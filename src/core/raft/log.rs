@@ -96,10 +96,10 @@ pub struct RaftLog {
     disk: Arc<dyn Disk>,
     /// The two copies; empty if the log is lost.
     files: Vec<Arc<dyn DiskFile>>,
-    generation: u64,
+    rewrite_number: u64,
     last_seq: u64,
     /// Length of both files in bytes.
-    end: u64,
+    file_len: u64,
     /// Length of both files after the last rewrite, in bytes.
     file_bytes_after_rewrite: u64,
     image: LogImage,
@@ -205,7 +205,7 @@ impl RaftLog {
         if let Err(error) = self.image.apply(record) {
             panic!("a record that does not fit the Raft log: {error}; record {record:?}");
         }
-        let large = self.end
+        let large = self.file_len
             > REWRITE_ABOVE_BYTES.max(REWRITE_GROWTH_FACTOR * self.file_bytes_after_rewrite);
         let done = if record.snapshot.is_some() || large {
             self.rewrite()
@@ -213,7 +213,7 @@ impl RaftLog {
             self.append_to_both_copies(record)
         };
         self.has_write_failed = done.is_err();
-        Ok(done.map_err(|error| disk_space::note_if_full(&*self.disk, error, 2 * self.end))?)
+        Ok(done.map_err(|error| disk_space::note_if_full(&*self.disk, error, 2 * self.file_len))?)
     }
 
     /// Rewrites both copies if one of them has lost its name while this process runs, or if another file has that name;
@@ -235,7 +235,7 @@ impl RaftLog {
         }
         let done = self.rewrite();
         self.has_write_failed = done.is_err();
-        done.map_err(|error| disk_space::note_if_full(&*self.disk, error, 2 * self.end))?;
+        done.map_err(|error| disk_space::note_if_full(&*self.disk, error, 2 * self.file_len))?;
         Ok(true)
     }
 
@@ -253,23 +253,23 @@ impl RaftLog {
 
     fn append_to_both_copies(&mut self, record: &RaftRecord) -> Result<(), DiskError> {
         let bytes =
-            format::encode_record(self.generation, self.last_seq + 1, &record.encode_to_vec());
+            format::encode_record(self.rewrite_number, self.last_seq + 1, &record.encode_to_vec());
         // This order distinguishes a torn write from corruption (see `format`).
         for file in &self.files {
-            reserve::retry_with_reserve(&*self.disk, || file.write_at(self.end, &bytes))?;
+            reserve::retry_with_reserve(&*self.disk, || file.write_at(self.file_len, &bytes))?;
             if !mutant!(RaftUnsynced) {
                 file.sync()?;
             }
         }
         self.last_seq += 1;
-        self.end += bytes.len() as u64;
+        self.file_len += bytes.len() as u64;
         Ok(())
     }
 
     fn rewrite(&mut self) -> Result<(), DiskError> {
         let disk = Arc::clone(&self.disk);
         let image = std::mem::take(&mut self.image);
-        *self = RaftLog::write_new_files(disk, image, self.generation + 1, self.last_seq + 1)?;
+        *self = RaftLog::write_new_files(disk, image, self.rewrite_number + 1, self.last_seq + 1)?;
         Ok(())
     }
 
@@ -303,17 +303,17 @@ impl RaftLog {
         disk: Arc<dyn Disk>,
         files: Vec<Arc<dyn DiskFile>>,
         image: LogImage,
-        generation: u64,
+        rewrite_number: u64,
         last_seq: u64,
-        end: u64,
+        file_len: u64,
     ) -> RaftLog {
         RaftLog {
             disk,
             files,
-            generation,
+            rewrite_number,
             last_seq,
-            end,
-            file_bytes_after_rewrite: end,
+            file_len,
+            file_bytes_after_rewrite: file_len,
             image,
             has_write_failed: false,
             file_check_count: 0,

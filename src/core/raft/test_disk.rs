@@ -15,13 +15,13 @@ struct Inner {
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
     /// The disk fails permanently after this many changes; None: never.
-    fails_in: Option<u64>,
+    changes_until_failure: Option<u64>,
 }
 
 #[derive(Clone, Default)]
 struct Inode {
     bytes: Vec<u8>,
-    durable: Vec<u8>,
+    synced_bytes: Vec<u8>,
 }
 
 /// Which unsynced data survives a crash.
@@ -41,15 +41,15 @@ impl TestDisk {
     }
 
     /// Lets `changes` more changes succeed, and fails every later one.
-    pub fn fail_in(&self, changes: u64) {
-        self.lock().fails_in = Some(changes);
+    pub fn fail_after_changes(&self, changes: u64) {
+        self.lock().changes_until_failure = Some(changes);
     }
 
     /// A copy of the disk as it would be found after a power failure. `self` stays unchanged.
-    pub fn crashed(&self, data: UnsyncedDataSurvival, names_survive: bool) -> TestDisk {
+    pub fn copy_after_crash(&self, data: UnsyncedDataSurvival, names_survive: bool) -> TestDisk {
         let inner = self.lock();
         let names = if names_survive { &inner.names } else { &inner.durable_names };
-        let files = inner.files.iter().map(|inode| inode.crashed(data)).collect();
+        let files = inner.files.iter().map(|inode| inode.copy_after_crash(data)).collect();
         TestDisk(Arc::new(Mutex::new(Inner {
             files,
             names: names.clone(),
@@ -65,29 +65,29 @@ impl TestDisk {
 
     pub fn put(&self, name: &str, bytes: &[u8]) {
         let mut inner = self.lock();
-        inner.files.push(Inode { bytes: bytes.to_vec(), durable: bytes.to_vec() });
+        inner.files.push(Inode { bytes: bytes.to_vec(), synced_bytes: bytes.to_vec() });
         let inode = inner.files.len() - 1;
         inner.names.insert(name.into(), inode);
         inner.durable_names.insert(name.into(), inode);
     }
 
-    fn change(&self) -> Result<MutexGuard<'_, Inner>, DiskError> {
+    fn lock_for_change(&self) -> Result<MutexGuard<'_, Inner>, DiskError> {
         let mut inner = self.lock();
-        if inner.fails_in == Some(0) {
+        if inner.changes_until_failure == Some(0) {
             let source = std::io::Error::other("told to fail");
             return Err(DiskError::Io { verb: "change", name: "test disk".into(), source });
         }
-        inner.fails_in = inner.fails_in.map(|left| left - 1);
+        inner.changes_until_failure = inner.changes_until_failure.map(|left| left - 1);
         Ok(inner)
     }
 }
 
 impl Inode {
-    fn crashed(&self, data: UnsyncedDataSurvival) -> Inode {
-        let old = self.durable.len();
+    fn copy_after_crash(&self, data: UnsyncedDataSurvival) -> Inode {
+        let old = self.synced_bytes.len();
         let new = self.bytes.len();
         let mut bytes = match data {
-            UnsyncedDataSurvival::Nothing => self.durable.clone(),
+            UnsyncedDataSurvival::Nothing => self.synced_bytes.clone(),
             UnsyncedDataSurvival::Half
             | UnsyncedDataSurvival::Zeros
             | UnsyncedDataSurvival::All => self.bytes.clone(),
@@ -97,7 +97,7 @@ impl Inode {
             UnsyncedDataSurvival::Zeros => bytes.iter_mut().skip(old).for_each(|byte| *byte = 0),
             UnsyncedDataSurvival::Nothing | UnsyncedDataSurvival::All => {}
         }
-        Inode { durable: bytes.clone(), bytes }
+        Inode { synced_bytes: bytes.clone(), bytes }
     }
 }
 
@@ -135,7 +135,7 @@ impl DiskFile for TestFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        let mut inner = self.disk.change()?;
+        let mut inner = self.disk.lock_for_change()?;
         let bytes = &mut inner.files[self.inode].bytes;
         let end = offset as usize + data.len();
         bytes.resize(bytes.len().max(end), 0);
@@ -144,14 +144,14 @@ impl DiskFile for TestFile {
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
-        self.disk.change()?.files[self.inode].bytes.resize(len as usize, 0);
+        self.disk.lock_for_change()?.files[self.inode].bytes.resize(len as usize, 0);
         Ok(())
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        let mut inner = self.disk.change()?;
+        let mut inner = self.disk.lock_for_change()?;
         let inode = &mut inner.files[self.inode];
-        inode.durable = inode.bytes.clone();
+        inode.synced_bytes = inode.bytes.clone();
         Ok(())
     }
 }
@@ -165,7 +165,7 @@ impl Disk for TestDisk {
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let mut inner = self.change()?;
+        let mut inner = self.lock_for_change()?;
         inner.files.push(Inode::default());
         let inode = inner.files.len() - 1;
         inner.names.insert(name.into(), inode);
@@ -177,7 +177,7 @@ impl Disk for TestDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut inner = self.change()?;
+        let mut inner = self.lock_for_change()?;
         let missing = DiskError::Missing { verb: "rename", name: from.into() };
         let inode = inner.names.remove(from).ok_or(missing)?;
         inner.names.insert(to.into(), inode);
@@ -185,7 +185,7 @@ impl Disk for TestDisk {
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let mut inner = self.change()?;
+        let mut inner = self.lock_for_change()?;
         let missing = DiskError::Missing { verb: "remove", name: name.into() };
         inner.names.remove(name).map(|_| ()).ok_or(missing)
     }
@@ -195,7 +195,7 @@ impl Disk for TestDisk {
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        let mut inner = self.change()?;
+        let mut inner = self.lock_for_change()?;
         inner.durable_names = inner.names.clone();
         Ok(())
     }

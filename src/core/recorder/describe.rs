@@ -39,7 +39,7 @@ fn append_checksum_input(output: &Action, to: &mut Vec<u8>) {
         to.extend((bytes.len() as u64).to_be_bytes());
         to.extend(&bytes[bytes.len().saturating_sub(CHECKSUMMED_TAIL_BYTES)..]);
     }
-    fn encoded(number: u64, message: &impl Message, to: &mut Vec<u8>) {
+    fn append_message(number: u64, message: &impl Message, to: &mut Vec<u8>) {
         let len = message.encoded_len();
         data(&[number, len as u64], &[], to);
         if len <= CHECKSUMMED_MESSAGE_BYTES_MAX {
@@ -60,10 +60,10 @@ fn append_checksum_input(output: &Action, to: &mut Vec<u8>) {
             Some(Kind::ClientRequest(request)) => {
                 data(&[node.0, request.epoch, request.id], &[], to)
             }
-            _ => encoded(node.0, message, to),
+            _ => append_message(node.0, message, to),
         },
-        Action::RaftPersist { number, record } => encoded(*number, record, to),
-        Action::AdminReply { request, reply } => encoded(*request, reply, to),
+        Action::RaftPersist { number, record } => append_message(*number, record, to),
+        Action::AdminReply { request, reply } => append_message(*request, reply, to),
         Action::ClientSend { conn, bytes } => data(&[conn.0], bytes, to),
         Action::Disk { work: DiskTask::Append { offset, bytes, .. }, .. } => {
             data(&[*offset], bytes, to)

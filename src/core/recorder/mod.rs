@@ -65,7 +65,7 @@ pub struct Recorder {
     open_segment: Option<ReplayLog>,
     /// Where the running step begins in its segment, which the thread's `replay_log` holds during the step.
     running_step_offset: Option<usize>,
-    next_segment_us: u64,
+    next_segment_from_us: u64,
     /// When the newest segment began.
     segment_start_us: u64,
     /// The memory of the open segment is prepared up to this length.
@@ -94,8 +94,8 @@ impl Recorder {
         self.step_count += 1;
         let open_len = self.open_segment.as_ref().map(|segment| segment.bytes.len());
         let is_due = open_len.is_none_or(|len| len >= self.bytes_max / 8);
-        let may_begin = self.bytes_max > 0 && now.mono_us >= self.next_segment_us;
-        if is_due && may_begin && core.can_be_recorded() {
+        let may_begin = self.bytes_max > 0 && now.mono_us >= self.next_segment_from_us;
+        if is_due && may_begin && core.can_snapshot_for_replay() {
             self.begin_segment(core, now);
         }
         let Some(mut open) = self.open_segment.take() else {
@@ -113,7 +113,7 @@ impl Recorder {
             && now.mono_us < self.segment_start_us + FLOOD_DETECTION_WINDOW_US
             && self.segments.back().is_some_and(|segment| segment.len() >= self.bytes_max / 8)
         {
-            self.next_segment_us = self.next_segment_us.max(now.mono_us + FLOOD_PAUSE_US);
+            self.next_segment_from_us = self.next_segment_from_us.max(now.mono_us + FLOOD_PAUSE_US);
         }
     }
 
@@ -134,7 +134,7 @@ impl Recorder {
     pub fn recording(&mut self, head: &RecordingHeader) -> Vec<Bytes> {
         self.end_step(PANICKED_STEP_CHECKSUM);
         self.end_segment();
-        self.next_segment_us = 0;
+        self.next_segment_from_us = 0;
         let mut first = ReplayLog::new(MAGIC.to_vec(), usize::MAX);
         let at = begin_frame(&mut first);
         first.append_value(head);
@@ -170,7 +170,7 @@ impl Recorder {
         let at = begin_frame(&mut open);
         open.append_value(&(self.step_count, core));
         end_frame(&mut open, at);
-        self.next_segment_us = now.mono_us
+        self.next_segment_from_us = now.mono_us
             + SEGMENT_INTERVAL_US_MIN.max(open.bytes.len() as u64 / STATE_ENCODING_BYTES_PER_US);
         if open.is_incomplete { self.spare = open.bytes } else { self.open_segment = Some(open) }
     }
@@ -188,7 +188,7 @@ impl Recorder {
 }
 
 /// The file that consists of these parts of a recording. This copies them, so it is not for the core's thread.
-pub fn file(parts: &[Bytes]) -> Vec<u8> {
+pub fn assemble_file(parts: &[Bytes]) -> Vec<u8> {
     let mut file = parts.concat();
     file.extend(crc32c::crc32c(&file).to_be_bytes());
     file

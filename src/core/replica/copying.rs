@@ -18,7 +18,7 @@ const PENDING_BYTES_MAX: usize = 64 << 20;
 /// A file of the source while it is copied.
 pub(super) struct FileCopy {
     source: SharedSource,
-    offered: FileOffer,
+    source_offer: FileOffer,
     local_file: Arc<dyn DiskFile>,
     progress: Mutex<FileCopyProgress>,
 }
@@ -26,9 +26,9 @@ pub(super) struct FileCopy {
 /// How far the copy has come.
 struct FileCopyProgress {
     /// The copy contains all bytes before this offset.
-    written: u64,
+    written_offset: u64,
     /// The bytes after `written`, as far as they were read.
-    pending: Vec<u8>,
+    unwritten_data: Vec<u8>,
     fetched_bytes: u64,
 }
 
@@ -38,11 +38,14 @@ impl FileCopy {
         source: &SharedSource,
         offered: &FileOffer,
         local_file: Arc<dyn DiskFile>,
-        written: u64,
+        written_offset: u64,
     ) -> FileCopy {
-        let progress =
-            Mutex::new(FileCopyProgress { written, pending: Vec::new(), fetched_bytes: 0 });
-        FileCopy { source: source.clone(), offered: offered.clone(), local_file, progress }
+        let progress = Mutex::new(FileCopyProgress {
+            written_offset,
+            unwritten_data: Vec::new(),
+            fetched_bytes: 0,
+        });
+        FileCopy { source: source.clone(), source_offer: offered.clone(), local_file, progress }
     }
 
     pub fn as_read_only_file(self: &Arc<FileCopy>) -> Arc<dyn DiskFile> {
@@ -61,15 +64,15 @@ impl FileCopy {
     /// Writes all bytes before `upto` into the copy, in one write if they are in memory. Not durable before `sync`.
     pub fn write_copy_up_to(&self, upto: u64) -> Result<(), DiskError> {
         let mut state = self.lock_progress();
-        while state.written < upto {
-            if state.pending.is_empty() {
-                let len = (upto - state.written).min(PENDING_BYTES_MAX as u64);
+        while state.written_offset < upto {
+            if state.unwritten_data.is_empty() {
+                let len = (upto - state.written_offset).min(PENDING_BYTES_MAX as u64);
                 self.fetch_into_pending(&mut state, len as usize)?;
             }
-            let len = (state.pending.len() as u64).min(upto - state.written) as usize;
-            self.local_file.write_at(state.written, &state.pending[..len])?;
-            state.pending.drain(..len);
-            state.written += len as u64;
+            let len = (state.unwritten_data.len() as u64).min(upto - state.written_offset) as usize;
+            self.local_file.write_at(state.written_offset, &state.unwritten_data[..len])?;
+            state.unwritten_data.drain(..len);
+            state.written_offset += len as u64;
         }
         Ok(())
     }
@@ -80,22 +83,23 @@ impl FileCopy {
         state: &mut FileCopyProgress,
         len: usize,
     ) -> Result<(), DiskError> {
-        let pending_len = state.pending.len();
-        let offset = state.written + state.pending.len() as u64;
-        state.pending.resize(pending_len + len, 0);
-        let read = self.read_from_source(offset, &mut state.pending[pending_len..]);
+        let pending_len = state.unwritten_data.len();
+        let offset = state.written_offset + state.unwritten_data.len() as u64;
+        state.unwritten_data.resize(pending_len + len, 0);
+        let read = self.read_from_source(offset, &mut state.unwritten_data[pending_len..]);
         match read {
             Ok(()) => state.fetched_bytes += len as u64,
-            Err(_) => state.pending.truncate(pending_len),
+            Err(_) => state.unwritten_data.truncate(pending_len),
         }
         read
     }
 
     fn read_from_source(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let read = locked(&self.source).read(self.offered.id, offset, buf, self.offered.len);
+        let read =
+            locked(&self.source).read(self.source_offer.id, offset, buf, self.source_offer.len);
         read.map_err(|error: SourceError| DiskError::Io {
             verb: "read",
-            name: self.offered.name.clone(),
+            name: self.source_offer.name.clone(),
             source: std::io::Error::other(error),
         })
     }
@@ -103,21 +107,21 @@ impl FileCopy {
 
 impl ReadableFile for Arc<FileCopy> {
     fn name(&self) -> &str {
-        &self.offered.name
+        &self.source_offer.name
     }
 
     fn size(&self) -> Result<u64, DiskError> {
-        Ok(self.offered.len)
+        Ok(self.source_offer.len)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let mut state = self.lock_progress();
         let wanted = buf.len() as u64;
         let end = offset.saturating_add(wanted);
-        if end > self.offered.len {
-            return Err(DiskError::Short { name: self.offered.name.clone(), offset, wanted });
+        if end > self.source_offer.len {
+            return Err(DiskError::Short { name: self.source_offer.name.clone(), offset, wanted });
         }
-        let in_copy = state.written.saturating_sub(offset).min(wanted) as usize;
+        let in_copy = state.written_offset.saturating_sub(offset).min(wanted) as usize;
         let (old, new) = buf.split_at_mut(in_copy);
         if !old.is_empty() {
             self.local_file.read_at(offset, old)?;
@@ -125,12 +129,12 @@ impl ReadableFile for Arc<FileCopy> {
         if new.is_empty() {
             return Ok(());
         }
-        let known = state.written + state.pending.len() as u64;
-        if end > known && offset <= known && state.pending.len() < PENDING_BYTES_MAX {
+        let known = state.written_offset + state.unwritten_data.len() as u64;
+        if end > known && offset <= known && state.unwritten_data.len() < PENDING_BYTES_MAX {
             self.fetch_into_pending(&mut state, (end - known) as usize)?;
         }
-        let from = (offset + in_copy as u64 - state.written) as usize;
-        match state.pending.get(from..from + new.len()) {
+        let from = (offset + in_copy as u64 - state.written_offset) as usize;
+        match state.unwritten_data.get(from..from + new.len()) {
             Some(bytes) => new.copy_from_slice(bytes),
             // Far beyond the bytes in memory: the scan is searching the rest of the file.
             None => {

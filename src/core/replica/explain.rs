@@ -93,7 +93,7 @@ pub(super) fn find_common_prefix(
     let Some(last) = common.checked_sub(1).map(|last| &ends[last]) else {
         return Ok(CommonPrefix { replica_only_tx_count, ..CommonPrefix::default() });
     };
-    let replica_has_all_of_source = !has_transaction_at(source, offer, last.offset)?;
+    let replica_has_all_of_source = !source_has_tx_at(source, offer, last.offset)?;
     let last_common_end = Some((last.offset, last.tip.map(|tip| tip.seq)));
     Ok(CommonPrefix { last_common_end, replica_only_tx_count, replica_has_all_of_source })
 }
@@ -154,7 +154,7 @@ fn count_common_transactions(
 }
 
 /// Whether the source has a complete transaction at `from`.
-fn has_transaction_at(
+fn source_has_tx_at(
     source: &SharedSource,
     offer: &FileOffer,
     from: u64,

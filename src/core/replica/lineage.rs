@@ -51,7 +51,7 @@ pub(super) fn determine_ancestry(
     }
     // Many clusters have the same first base. The time of their first election tells them apart.
     let is_own_base = match known(ours.generation.0).filter(|base| has_base(base.base_hash)) {
-        Some(base) if base.cut.0 == 0 && state.origin.is_none() => {
+        Some(base) if base.cut.0 == 0 && state.cluster_id.is_none() => {
             let mut scan = Scan::up_to(state.file.clone(), state.verified_end.end)
                 .skipping_base()
                 .at_moment(Some(Moment::Seq(first.seq.next())));
@@ -63,7 +63,7 @@ pub(super) fn determine_ancestry(
         }
         base => base.is_some(),
     };
-    Ok(match state.origin {
+    Ok(match state.cluster_id {
         Some(origin) if reported.origin == Some(origin) => Ancestry::Proved,
         None if is_own_base || same_cut == Some(true) => Ancestry::Likely,
         _ => Ancestry::Unknown,
@@ -72,7 +72,7 @@ pub(super) fn determine_ancestry(
 
 /// Whether the replica's cluster has discarded commits on purpose since the replica's last transaction.
 pub(super) fn has_cluster_rolled_back(state: &ReplicaState, reported: &Provenance) -> bool {
-    let is_own = state.origin.is_some() && state.origin == reported.origin;
+    let is_own = state.cluster_id.is_some() && state.cluster_id == reported.origin;
     let epoch = state.verified_end.sealed.map(|(_, tip)| tip.epoch);
     is_own
         && reported.confirmed
@@ -80,7 +80,7 @@ pub(super) fn has_cluster_rolled_back(state: &ReplicaState, reported: &Provenanc
 }
 
 /// The cut of the generation after this file, if the source is a node that remembers it.
-pub(super) fn next_generation_cut(
+pub(super) fn reported_next_cut_seq(
     source: &SharedSource,
     offer: &FileOffer,
 ) -> Result<Option<Seq>, ReplicaError> {

@@ -42,7 +42,7 @@ use std::time::Duration;
 pub use note::note_name;
 pub use provenance::{GenerationDescriptor, Origin, Provenance};
 pub use rebase::{base_of, file_at, first_state, seal_of};
-pub use round::{Options, Replica, Report, UpdateMethod, part_name};
+pub use round::{Options, Replica, Report, UpdateMethod, partial_file_name};
 pub use state::ReplicaFile;
 
 use crate::pack::JobError;

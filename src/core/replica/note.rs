@@ -29,17 +29,24 @@ pub(super) struct ReplicaResumeNote {
     /// Number of bytes of the replica that are durable.
     pub synced: u64,
     /// SHA-1 of the last bytes before `synced`, at most `TAIL_BYTES`: 40 hexadecimal digits.
-    tail: String,
+    #[serde(rename = "tail")]
+    tail_hash_hex: String,
     /// The end of the last complete transaction; absent if the copy ends inside the base.
-    end: Option<u64>,
+    #[serde(rename = "end")]
+    last_tx_end_offset: Option<u64>,
     /// Time of the newest chained transaction, in microseconds since 1970-01-01 UTC.
-    time_us: u64,
-    foreign: Option<u64>,
-    chained: Option<ChainEnd>,
+    #[serde(rename = "time_us")]
+    last_tx_time_us: u64,
+    #[serde(rename = "foreign")]
+    first_unchained_offset: Option<u64>,
+    #[serde(rename = "chained")]
+    chain_end: Option<ChainEnd>,
     /// The cluster's origin: 32 hexadecimal digits. Version 0.2.0 neither writes nor reads this and the next fields.
-    pub origin: Option<String>,
+    #[serde(rename = "origin")]
+    pub cluster_id_hex: Option<String>,
     /// What the file system said about the replica when it was last known to be sound.
-    pub stamp: Option<String>,
+    #[serde(rename = "stamp")]
+    pub file_change_stamp: Option<String>,
     /// As in `ReplicaFile::archived`.
     pub archived: Option<String>,
 }
@@ -48,8 +55,10 @@ pub(super) struct ReplicaResumeNote {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct ChainEnd {
     generation: u64,
-    cut: u64,
-    previous_chain: String,
+    #[serde(rename = "cut")]
+    base_cut_seq: u64,
+    #[serde(rename = "previous_chain")]
+    base_cut_chain: String,
     epoch: u64,
     seq: u64,
     offset: u64,
@@ -64,10 +73,10 @@ impl ReplicaResumeNote {
         synced: u64,
         reached: Option<&ScanResumePoint>,
     ) -> Result<ReplicaResumeNote, DiskError> {
-        let chained = reached.and_then(|reached| reached.sealed).map(|(info, tip)| ChainEnd {
+        let chain_end = reached.and_then(|reached| reached.sealed).map(|(info, tip)| ChainEnd {
             generation: info.generation.0,
-            cut: info.cut.0,
-            previous_chain: info.previous_chain.to_string(),
+            base_cut_seq: info.cut.0,
+            base_cut_chain: info.previous_chain.to_string(),
             epoch: tip.epoch.0,
             seq: tip.seq.0,
             offset: tip.offset,
@@ -77,13 +86,13 @@ impl ReplicaResumeNote {
             version: NOTE_FORMAT_VERSION,
             source: source.to_owned(),
             synced,
-            tail: tail_hash(file, synced)?.to_string(),
-            end: reached.map(|reached| reached.end),
-            time_us: reached.map_or(0, |reached| reached.time_us),
-            foreign: reached.and_then(|reached| reached.foreign),
-            chained,
-            origin: None,
-            stamp: None,
+            tail_hash_hex: tail_hash(file, synced)?.to_string(),
+            last_tx_end_offset: reached.map(|reached| reached.end),
+            last_tx_time_us: reached.map_or(0, |reached| reached.time_us),
+            first_unchained_offset: reached.and_then(|reached| reached.foreign),
+            chain_end,
+            cluster_id_hex: None,
+            file_change_stamp: None,
             archived: None,
         })
     }
@@ -102,7 +111,8 @@ impl ReplicaResumeNote {
     }
 
     pub fn matches_file(&self, file: &dyn DiskFile) -> Result<bool, DiskError> {
-        Ok(self.synced <= file.len()? && tail_hash(file, self.synced)?.to_string() == self.tail)
+        Ok(self.synced <= file.len()?
+            && tail_hash(file, self.synced)?.to_string() == self.tail_hash_hex)
     }
 
     /// Whether a file of the source has the bytes with which the replica ended when the note was written.
@@ -117,17 +127,22 @@ impl ReplicaResumeNote {
         let from = self.synced.saturating_sub(TAIL_BYTES);
         let mut bytes = vec![0; (self.synced - from) as usize];
         locked(source).read(offer.id, from, &mut bytes, self.synced)?;
-        Ok(Chain(Sha1::digest(&bytes).into()).to_string() == self.tail)
+        Ok(Chain(Sha1::digest(&bytes).into()).to_string() == self.tail_hash_hex)
     }
 
     /// The state of the scan; None if the copy ends inside the base, or if the note contradicts itself.
     pub fn resume_point(&self) -> Option<ScanResumePoint> {
-        let end = self.end.filter(|end| *end <= self.synced)?;
-        let sealed = match &self.chained {
+        let end = self.last_tx_end_offset.filter(|end| *end <= self.synced)?;
+        let sealed = match &self.chain_end {
             Some(chained) => Some(chained.to_seal_and_tip()?),
             None => None,
         };
-        Some(ScanResumePoint { end, sealed, time_us: self.time_us, foreign: self.foreign })
+        Some(ScanResumePoint {
+            end,
+            sealed,
+            time_us: self.last_tx_time_us,
+            foreign: self.first_unchained_offset,
+        })
     }
 }
 
@@ -135,8 +150,8 @@ impl ChainEnd {
     fn to_seal_and_tip(&self) -> Option<(SealInfo, Tip)> {
         let info = SealInfo {
             generation: Generation(self.generation),
-            cut: Seq(self.cut),
-            previous_chain: Chain::from_hex(&self.previous_chain)?,
+            cut: Seq(self.base_cut_seq),
+            previous_chain: Chain::from_hex(&self.base_cut_chain)?,
         };
         let tip = Tip {
             epoch: Epoch(self.epoch),

@@ -8,7 +8,7 @@ use super::rebase::file_at;
 use super::state::ReplicaState;
 use super::{
     FileOffer, Replica, ReplicaError, Report, SharedSource, TAIL_BYTES, UpdateMethod, locked,
-    part_name,
+    partial_file_name,
 };
 use crate::admin::rfc3339;
 use crate::shelf::{Moment, Scan, ScanItem, ScanResumePoint, ScanStepResult, hash_file_prefix};
@@ -38,7 +38,7 @@ pub(super) struct PullOutcome {
     pub fetched_bytes: u64,
     pub incomplete_tail_bytes: u64,
     /// The file has a transaction after the state that was asked for.
-    stopped_before_end: bool,
+    stopped_at_moment: bool,
 }
 
 impl PullOutcome {
@@ -68,7 +68,7 @@ impl PullOutcome {
                 "that time is before the source's first transaction: take its first state with --at-seq {}",
                 tip.seq
             )),
-            Moment::Time(_) if self.stopped_before_end || is_newest_file => None,
+            Moment::Time(_) if self.stopped_at_moment || is_newest_file => None,
             _ => Some(format!(
                 "the source lacks that point in time: the last state before it is {state}"
             )),
@@ -78,7 +78,7 @@ impl PullOutcome {
 
 impl Replica {
     pub(super) fn partial_copy_name(&self) -> String {
-        part_name(&self.file_name)
+        partial_file_name(&self.file_name)
     }
 
     pub(super) fn make_first_copy(
@@ -187,12 +187,12 @@ impl Replica {
             Some(reached) => Scan::resume_from(copying.as_read_only_file(), offer.len, reached),
             None => Scan::up_to(copying.as_read_only_file(), offer.len)
                 .expecting_chain()?
-                .hashed_by((self.new_hasher)()),
+                .hashed_by((self.hasher_factory)()),
         }
         .at_moment(stop_at_moment);
         let mut copied_tx_count = 0;
         let mut noted = already_copied_bytes;
-        let (reached, stopped_before_end) = loop {
+        let (reached, stopped_at_moment) = loop {
             let progress = scan.step(VERIFY_BYTES_PER_STEP, &mut |found| {
                 copied_tx_count +=
                     u64::from(matches!(found, ScanItem::Plain { .. } | ScanItem::Chained { .. }));
@@ -221,13 +221,13 @@ impl Replica {
             copy.truncate(reached.end)?;
         }
         copy.sync()?;
-        let incomplete_tail_bytes = if stopped_before_end { 0 } else { offer.len - reached.end };
+        let incomplete_tail_bytes = if stopped_at_moment { 0 } else { offer.len - reached.end };
         Ok(PullOutcome {
             resume_point: reached,
             copied_tx_count,
             fetched_bytes: copying.bytes_fetched(),
             incomplete_tail_bytes,
-            stopped_before_end,
+            stopped_at_moment,
         })
     }
 

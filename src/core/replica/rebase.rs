@@ -172,7 +172,7 @@ pub(super) fn evidence_from_seal(
 }
 
 /// The last transaction of the previous generation that this file contains; None if its seal does not name one.
-pub(super) fn source_file_cut(
+pub(super) fn source_base_cut_moment(
     source: &SharedSource,
     offer: &FileOffer,
 ) -> Result<Option<Moment>, ReplicaError> {

@@ -8,7 +8,9 @@ use super::explain;
 use super::lineage::{self, Ancestry};
 use super::note::tail_hash;
 use super::pull::CopyRange;
-use super::rebase::{RebasedFile, SameDatabaseEvidence, evidence_from_seal, source_file_cut};
+use super::rebase::{
+    RebasedFile, SameDatabaseEvidence, evidence_from_seal, source_base_cut_moment,
+};
 use super::state::{ReplicaFile, ReplicaState};
 use super::watch::ReplicaChangeDetector;
 use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
@@ -80,17 +82,17 @@ pub struct Replica {
     pub(super) options: Options,
     pub(super) open_state: Option<ReplicaState>,
     pub(super) on_progress: Box<dyn FnMut(u64, u64) + Send>,
-    pub(super) new_hasher: fn() -> Box<dyn IncrementalSha1>,
+    pub(super) hasher_factory: fn() -> Box<dyn IncrementalSha1>,
     pub(super) change_detector: ReplicaChangeDetector,
     /// How often the replica has been created or replaced by this object.
     pub(super) replacement_count: u64,
-    on_file_replaced: Box<dyn FnMut(ReplicaFile) + Send>,
+    before_file_replaced: Box<dyn FnMut(ReplicaFile) + Send>,
     /// Something unusual that a round has found and dealt with.
     pub(super) pending_remark: Option<String>,
 }
 
 /// The name of a new replica until it is complete.
-pub fn part_name(replica: &str) -> String {
+pub fn partial_file_name(replica: &str) -> String {
     format!("{replica}.part")
 }
 
@@ -102,24 +104,24 @@ impl Replica {
         options: Options,
         on_progress: Box<dyn FnMut(u64, u64) + Send>,
     ) -> Replica {
-        let new_hasher = || Box::new(Sha1::new()) as Box<dyn IncrementalSha1>;
+        let hasher_factory = || Box::new(Sha1::new()) as Box<dyn IncrementalSha1>;
         Replica {
             disk,
             file_name: name.to_owned(),
             options,
             open_state: None,
             on_progress,
-            new_hasher,
+            hasher_factory,
             change_detector: ReplicaChangeDetector::default(),
             replacement_count: 0,
-            on_file_replaced: Box::new(|_| {}),
+            before_file_replaced: Box::new(|_| {}),
             pending_remark: None,
         }
     }
 
-    /// Calls `on_file_replaced` with each file of the replica just before another one takes its name.
-    pub fn retiring_to(self, on_file_replaced: Box<dyn FnMut(ReplicaFile) + Send>) -> Replica {
-        Replica { on_file_replaced, ..self }
+    /// Calls `before_file_replaced` with each file of the replica just before another one takes its name.
+    pub fn retiring_to(self, before_file_replaced: Box<dyn FnMut(ReplicaFile) + Send>) -> Replica {
+        Replica { before_file_replaced, ..self }
     }
 
     /// A sentence for people, if rounds have found damage or a rollback since the last call.
@@ -127,9 +129,9 @@ impl Replica {
         self.pending_remark.take()
     }
 
-    /// Uses `new_hasher` to compute the hashes of copied bytes, for example on another thread.
-    pub fn hashed_by(self, new_hasher: fn() -> Box<dyn IncrementalSha1>) -> Replica {
-        Replica { new_hasher, ..self }
+    /// Uses `hasher_factory` to compute the hashes of copied bytes, for example on another thread.
+    pub fn hashed_by(self, hasher_factory: fn() -> Box<dyn IncrementalSha1>) -> Replica {
+        Replica { hasher_factory, ..self }
     }
 
     /// Brings the replica up to date with the present files of the source.
@@ -169,7 +171,7 @@ impl Replica {
             return Err(ReplicaError::Refused(format!(
                 "{}\n{} is unchanged. With --rebase the source is copied again, and the current file is kept under \
                  another name",
-                state.damage.unwrap_or_default(),
+                state.damage_reason.unwrap_or_default(),
                 self.file_name
             )));
         }
@@ -241,7 +243,7 @@ impl Replica {
         for (nth, offer) in offers.iter().enumerate().rev() {
             let ancestry = lineage::determine_ancestry(source, state, &tips, offer)?;
             if ancestry != Ancestry::Unknown {
-                let until = cut_of_next_generation(source, offers, nth)?;
+                let until = copy_stop_moment(source, offers, nth)?;
                 let (new, pulled) = self.copy_to_partial_file(source, offer, until)?;
                 report.moved += pulled.fetched_bytes;
                 return Ok((self.install_new_file(state, new, ancestry, report)?, nth));
@@ -262,7 +264,7 @@ impl Replica {
         mut report: Report,
     ) -> Result<Report, ReplicaError> {
         loop {
-            let until = cut_of_next_generation(source, offers, nth)?;
+            let until = copy_stop_moment(source, offers, nth)?;
             self.append_from_source(source, &offers[nth], &mut state, until, &mut report)?;
             if nth == 0 {
                 state.record_matching_source(source, &offers[0]);
@@ -284,7 +286,7 @@ impl Replica {
         report: &mut Report,
     ) -> Result<(), ReplicaError> {
         let cut = self.cut_incomplete_tail(source, offer, state)?;
-        if let Some(why) = state.damage.take() {
+        if let Some(why) = state.damage_reason.take() {
             self.pending_remark = Some(format!("{} was damaged or changed: {why}", self.file_name));
         }
         report.cut = cut.or(report.cut.take());
@@ -300,7 +302,7 @@ impl Replica {
             };
             let pulled = self.copy_transactions(source, offer, &state.file, wanted)?;
             state.verified_end = pulled.resume_point;
-            state.synced = pulled.resume_point.end;
+            state.synced_offset = pulled.resume_point.end;
             report.transactions += pulled.copied_tx_count;
             report.moved += pulled.fetched_bytes;
             report.unfinished = pulled.incomplete_tail_bytes;
@@ -351,13 +353,13 @@ impl Replica {
         ancestry: Ancestry,
         report: &mut Report,
     ) -> Result<ReplicaState, ReplicaError> {
-        if old.damage.is_none() {
-            (self.on_file_replaced)(old.to_replica_file(self.replacement_count));
+        if old.damage_reason.is_none() {
+            (self.before_file_replaced)(old.to_replica_file(self.replacement_count));
         }
         if ancestry == Ancestry::Unknown {
             self.replacement_count += 1;
         } else {
-            new.origin = old.origin;
+            new.cluster_id = old.cluster_id;
             new.archived_object_name = old.archived_object_name.clone();
         }
         if ancestry != Ancestry::Proved {
@@ -456,14 +458,14 @@ impl Replica {
 
 /// How far to copy `offers[nth]`: up to the cut of the next generation. Later transactions, if they were committed, are
 /// in the next generation's file.
-fn cut_of_next_generation(
+fn copy_stop_moment(
     source: &SharedSource,
     offers: &[FileOffer],
     nth: usize,
 ) -> Result<Option<Moment>, ReplicaError> {
     let Some(next) = nth.checked_sub(1) else { return Ok(None) };
-    match lineage::next_generation_cut(source, &offers[nth])? {
+    match lineage::reported_next_cut_seq(source, &offers[nth])? {
         Some(cut) => Ok(Some(Moment::Seq(cut))),
-        None => source_file_cut(source, &offers[next]),
+        None => source_base_cut_moment(source, &offers[next]),
     }
 }

@@ -35,14 +35,14 @@ pub(super) struct ReplicaState {
     pub source_identity: Option<String>,
     /// That source file, if the last round has found the replica to be a prefix of it.
     pub matching_source_file: Option<FileOffer>,
-    pub origin: Option<Origin>,
+    pub cluster_id: Option<Origin>,
     pub archived_object_name: Option<String>,
     /// The replica is certainly durable up to this offset.
-    pub synced: u64,
+    pub synced_offset: u64,
     /// Something else may have written to the replica, and it has not been compared with its source since.
     pub maybe_changed: bool,
     /// Why a part of the replica that was complete cannot be read any more.
-    pub damage: Option<String>,
+    pub damage_reason: Option<String>,
     /// The note found beside the replica, even if it does not match. Dropped after the first round.
     pub note_found_at_open: Option<ReplicaResumeNote>,
     last_written_note: Option<ReplicaResumeNote>,
@@ -73,7 +73,8 @@ impl Replica {
     pub fn undamaged_file(&self) -> Option<ReplicaFile> {
         // Only the source can tell whether a plain file has the right bytes.
         let is_sound = |state: &&ReplicaState| {
-            state.damage.is_none() && (!state.maybe_changed || state.verified_end.chain().is_some())
+            state.damage_reason.is_none()
+                && (!state.maybe_changed || state.verified_end.chain().is_some())
         };
         let state = self.open_state.as_ref().filter(is_sound)?;
         Some(state.to_replica_file(self.replacement_count))
@@ -96,18 +97,18 @@ impl Replica {
     /// Writes the note, unless it is up to date.
     pub fn keep_note(&mut self) -> Result<(), DiskError> {
         let is_known = |state: &&mut ReplicaState| {
-            state.synced == state.verified_end.end && state.damage.is_none()
+            state.synced_offset == state.verified_end.end && state.damage_reason.is_none()
         };
         let Some(state) = self.open_state.as_mut().filter(is_known) else { return Ok(()) };
         let stamp = if state.maybe_changed { None } else { self.change_detector.trusted_stamp() };
         let is_current = state.last_written_note.as_ref().is_some_and(|noted| {
-            (noted.synced, &noted.stamp, &noted.archived)
-                == (state.synced, &stamp, &state.archived_object_name)
-                && noted.origin == state.origin.map(|origin| origin.to_string())
+            (noted.synced, &noted.file_change_stamp, &noted.archived)
+                == (state.synced_offset, &stamp, &state.archived_object_name)
+                && noted.cluster_id_hex == state.cluster_id.map(|origin| origin.to_string())
         });
         if !is_current {
             let mut note = state.to_note()?;
-            note.stamp = stamp;
+            note.file_change_stamp = stamp;
             note.write(&*self.disk, &self.file_name)?;
             state.last_written_note = Some(note);
         }
@@ -129,8 +130,8 @@ impl Replica {
             Some(note) if note.matches_file(&*file)? => Some(note.clone()),
             _ => None,
         };
-        let stamp = fitting.as_ref().and_then(|note| note.stamp.as_deref());
-        let maybe_changed = self.change_detector.check_stamp_at_open(stamp);
+        let stamp = fitting.as_ref().and_then(|note| note.file_change_stamp.as_deref());
+        let maybe_changed = self.change_detector.must_reread_at_open(stamp);
         let noted = fitting.as_ref().and_then(ReplicaResumeNote::resume_point);
         let mut scan = match noted {
             Some(reached) if !maybe_changed && !self.options.verify_all => {
@@ -152,7 +153,7 @@ impl Replica {
             Some(_) => ScanResumePoint::default(),
         };
         let was_complete = note.as_ref().map_or(0, |note| note.synced.min(len));
-        let damage = (reached.end == 0 || reached.end < was_complete).then(|| match error {
+        let damage_reason = (reached.end == 0 || reached.end < was_complete).then(|| match error {
             Some(error) => error.to_string(),
             None => format!("the transaction at offset {} is not complete any more", reached.end),
         });
@@ -161,11 +162,11 @@ impl Replica {
             verified_end: reached,
             source_identity: fitting.as_ref().map(|note| note.source.clone()),
             matching_source_file: None,
-            origin: fitting.as_ref().and_then(parse_note_origin),
+            cluster_id: fitting.as_ref().and_then(parse_note_cluster_id),
             archived_object_name: fitting.as_ref().and_then(|note| note.archived.clone()),
-            synced: noted.map_or(0, |noted| noted.end.min(reached.end)),
+            synced_offset: noted.map_or(0, |noted| noted.end.min(reached.end)),
             maybe_changed,
-            damage,
+            damage_reason,
             note_found_at_open: note,
             last_written_note: fitting,
             running_scrub: None,
@@ -173,8 +174,8 @@ impl Replica {
     }
 }
 
-fn parse_note_origin(note: &ReplicaResumeNote) -> Option<Origin> {
-    Origin::from_hex(note.origin.as_deref()?)
+fn parse_note_cluster_id(note: &ReplicaResumeNote) -> Option<Origin> {
+    Origin::from_hex(note.cluster_id_hex.as_deref()?)
 }
 
 impl ReplicaState {
@@ -189,11 +190,11 @@ impl ReplicaState {
             verified_end,
             source_identity: Some(offer.identity.clone()),
             matching_source_file: None,
-            origin: None,
+            cluster_id: None,
             archived_object_name: None,
-            synced: verified_end.end,
+            synced_offset: verified_end.end,
             maybe_changed: false,
-            damage: None,
+            damage_reason: None,
             note_found_at_open: None,
             last_written_note: None,
             running_scrub: None,
@@ -203,7 +204,7 @@ impl ReplicaState {
     pub fn to_replica_file(&self, copy: u64) -> ReplicaFile {
         let archived = self.archived_object_name.clone();
         let end = self.verified_end.end;
-        ReplicaFile { file: self.file.clone(), end, origin: self.origin, copy, archived }
+        ReplicaFile { file: self.file.clone(), end, origin: self.cluster_id, copy, archived }
     }
 
     pub fn to_note(&self) -> Result<ReplicaResumeNote, DiskError> {
@@ -211,15 +212,15 @@ impl ReplicaState {
         let reached = &self.verified_end;
         let mut note =
             ReplicaResumeNote::for_file(&*self.file, source, reached.end, Some(reached))?;
-        note.origin = self.origin.map(|origin| origin.to_string());
+        note.cluster_id_hex = self.cluster_id.map(|origin| origin.to_string());
         note.archived = self.archived_object_name.clone();
         Ok(note)
     }
 
     pub fn record_matching_source(&mut self, source: &SharedSource, offer: &FileOffer) {
         self.matching_source_file = Some(offer.clone());
-        self.origin =
-            locked(source).provenance().and_then(|reported| reported.origin).or(self.origin);
+        self.cluster_id =
+            locked(source).provenance().and_then(|reported| reported.origin).or(self.cluster_id);
     }
 
     /// For a replica that is not a prefix of any of `offers`: describes its damage, if its note shows that the source
@@ -232,17 +233,18 @@ impl ReplicaState {
         let Some(note) = &self.note_found_at_open else { return Ok(None) };
         let is_plain = self.verified_end.chain().is_none();
         let may_differ = is_plain && self.maybe_changed && self.verified_end.end == note.synced;
-        if self.damage.is_none() && !may_differ {
+        if self.damage_reason.is_none() && !may_differ {
             return Ok(None);
         }
         let origin = locked(source).provenance().and_then(|reported| reported.origin);
-        let mut is_same =
-            self.damage.is_some() && origin.is_some() && origin == parse_note_origin(note);
+        let mut is_same = self.damage_reason.is_some()
+            && origin.is_some()
+            && origin == parse_note_cluster_id(note);
         for offer in offers {
             is_same = is_same || note.matches_source_file(source, offer)?;
         }
         let differs = || "its bytes differ from those of its source".to_owned();
-        Ok(is_same.then(|| self.damage.clone().unwrap_or_else(differs)))
+        Ok(is_same.then(|| self.damage_reason.clone().unwrap_or_else(differs)))
     }
 
     /// For a replica that is longer than `offer`: whether another program has appended the additional bytes.
@@ -255,9 +257,9 @@ impl ReplicaState {
     /// Writes the unsynced bytes again, durably. Bytes that an earlier run has written but not synced may be only in
     /// the page cache, even if they can be read (see `storage::again`).
     pub fn make_durable(&mut self) -> Result<(), DiskError> {
-        if self.synced < self.verified_end.end {
-            rewrite_and_sync_range(&*self.file, self.synced, self.verified_end.end)?;
-            self.synced = self.verified_end.end;
+        if self.synced_offset < self.verified_end.end {
+            rewrite_and_sync_range(&*self.file, self.synced_offset, self.verified_end.end)?;
+            self.synced_offset = self.verified_end.end;
         }
         Ok(())
     }

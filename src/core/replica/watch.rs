@@ -14,11 +14,11 @@ type Stamp = Box<dyn Fn() -> Option<String> + Send>;
 /// Detects changes that another program has made to the replica, and remembers whether the file is trusted.
 #[derive(Default)]
 pub(super) struct ReplicaChangeDetector {
-    read_stamp: Option<Stamp>,
+    stamp_reader: Option<Stamp>,
     own_stamp: Option<String>,
     /// Number of foreign changes that were seen, and how many of them came before the file was last found sound.
     external_change_count: u64,
-    verified_change_count: u64,
+    changes_at_last_verify: u64,
     /// The file has been found sound since this object was made.
     is_trusted: bool,
     has_scrub_found_damage: bool,
@@ -35,7 +35,7 @@ pub(super) struct ReplicaScrubPass {
 
 impl ReplicaChangeDetector {
     fn current_stamp(&self) -> Option<String> {
-        self.read_stamp.as_ref().and_then(|stamp| stamp())
+        self.stamp_reader.as_ref().and_then(|stamp| stamp())
     }
 
     /// Checks the stamp for foreign changes. To be called before the replica changes its own file.
@@ -50,24 +50,24 @@ impl ReplicaChangeDetector {
     }
 
     pub fn mark_verified(&mut self) {
-        self.verified_change_count = self.external_change_count;
+        self.changes_at_last_verify = self.external_change_count;
         self.is_trusted = true;
         self.has_scrub_found_damage = false;
     }
 
     /// Whether the file must be read when it is opened, if its note has this stamp.
-    pub fn check_stamp_at_open(&mut self, noted: Option<&str>) -> bool {
-        if self.has_scrub_found_damage || self.external_change_count > self.verified_change_count {
+    pub fn must_reread_at_open(&mut self, noted: Option<&str>) -> bool {
+        if self.has_scrub_found_damage || self.external_change_count > self.changes_at_last_verify {
             return true;
         }
         self.is_trusted |=
-            self.read_stamp.is_none() || (noted.is_some() && noted == self.own_stamp.as_deref());
+            self.stamp_reader.is_none() || (noted.is_some() && noted == self.own_stamp.as_deref());
         !self.is_trusted
     }
 
     /// The stamp for a note; None while the file may have been changed.
     pub fn trusted_stamp(&self) -> Option<String> {
-        let is_unchanged = self.external_change_count == self.verified_change_count;
+        let is_unchanged = self.external_change_count == self.changes_at_last_verify;
         if is_unchanged && !self.has_scrub_found_damage { self.own_stamp.clone() } else { None }
     }
 }
@@ -75,13 +75,13 @@ impl ReplicaChangeDetector {
 impl Replica {
     /// `stamp` returns a text that changes whenever anybody writes to the file with the replica's name.
     pub fn stamped_by(mut self, stamp: Box<dyn Fn() -> Option<String> + Send>) -> Replica {
-        self.change_detector.read_stamp = Some(stamp);
+        self.change_detector.stamp_reader = Some(stamp);
         self
     }
 
     /// Whether something else has written to the replica since it was last read.
     pub fn is_doubtful(&self) -> bool {
-        self.change_detector.external_change_count > self.change_detector.verified_change_count
+        self.change_detector.external_change_count > self.change_detector.changes_at_last_verify
     }
 
     /// Reads about `budget` more bytes of the replica; call it after a round. Returns whether that has ended a pass
@@ -121,8 +121,8 @@ impl Replica {
         }
         let is_over = pass.checked_offset == pass.end_offset;
         if is_over {
-            self.change_detector.verified_change_count =
-                self.change_detector.verified_change_count.max(pass.change_count_at_start);
+            self.change_detector.changes_at_last_verify =
+                self.change_detector.changes_at_last_verify.max(pass.change_count_at_start);
             state.running_scrub = None;
         }
         Ok(is_over)

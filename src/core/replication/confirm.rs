@@ -16,10 +16,10 @@ use crate::types::NodeId;
 pub struct ReadConfirmRounds<W> {
     me: NodeId,
     voters: BTreeSet<NodeId>,
-    round: u64,
+    last_round_number: u64,
     confirmed_by: BTreeSet<NodeId>,
-    in_round: Vec<W>,
-    next: Vec<W>,
+    reads_in_round: Vec<W>,
+    reads_for_next_round: Vec<W>,
 }
 
 impl<W> ReadConfirmRounds<W> {
@@ -27,15 +27,15 @@ impl<W> ReadConfirmRounds<W> {
         ReadConfirmRounds {
             me,
             voters: voters.into_iter().collect(),
-            round: 0,
+            last_round_number: 0,
             confirmed_by: BTreeSet::new(),
-            in_round: Vec::new(),
-            next: Vec::new(),
+            reads_in_round: Vec::new(),
+            reads_for_next_round: Vec::new(),
         }
     }
 
     /// Whether the master and this node are a majority of the voters, so that the node's own confirmation is enough.
-    pub fn is_majority_with(&self, node: NodeId) -> bool {
+    pub fn is_majority_with_master(&self, node: NodeId) -> bool {
         let pair = BTreeSet::from([self.me, node]);
         let count = pair.into_iter().filter(|id| self.is_voter(*id)).count();
         count >= self.majority_size() || mutant!(SenderIsMajority)
@@ -53,29 +53,29 @@ impl<W> ReadConfirmRounds<W> {
     /// A read has arrived. It takes part in the next round, not in the present one.
     pub fn queue_read(&mut self, waiter: W) {
         if mutant!(ReadJoinsRound) && self.round_in_progress().is_some() {
-            return self.in_round.push(waiter);
+            return self.reads_in_round.push(waiter);
         }
-        self.next.push(waiter);
+        self.reads_for_next_round.push(waiter);
     }
 
     /// Begins a round if a read waits and no round is in progress. The caller sends the returned number to every voter.
     pub fn begin_round_if_needed(&mut self) -> Option<u64> {
-        if self.next.is_empty() || !self.in_round.is_empty() {
+        if self.reads_for_next_round.is_empty() || !self.reads_in_round.is_empty() {
             return None;
         }
-        self.round += 1;
-        self.in_round = std::mem::take(&mut self.next);
+        self.last_round_number += 1;
+        self.reads_in_round = std::mem::take(&mut self.reads_for_next_round);
         self.confirmed_by = BTreeSet::from([self.me]);
-        Some(self.round)
+        Some(self.last_round_number)
     }
 
     pub fn round_in_progress(&self) -> Option<u64> {
-        (!self.in_round.is_empty()).then_some(self.round)
+        (!self.reads_in_round.is_empty()).then_some(self.last_round_number)
     }
 
     /// A voter has confirmed a round. Returns the reads that can be answered now.
     pub fn record_confirmation(&mut self, voter: NodeId, round: u64) -> Vec<W> {
-        let is_this_round = round == self.round || mutant!(OldRoundConfirms);
+        let is_this_round = round == self.last_round_number || mutant!(OldRoundConfirms);
         if is_this_round && self.voters.contains(&voter) {
             self.confirmed_by.insert(voter);
         }
@@ -85,7 +85,7 @@ impl<W> ReadConfirmRounds<W> {
     pub fn take_confirmed_reads(&mut self) -> Vec<W> {
         let votes = self.confirmed_by.intersection(&self.voters).count();
         let is_confirmed = votes >= self.majority_size() || mutant!(ConfirmSkipped);
-        if is_confirmed { std::mem::take(&mut self.in_round) } else { Vec::new() }
+        if is_confirmed { std::mem::take(&mut self.reads_in_round) } else { Vec::new() }
     }
 }
 
@@ -116,11 +116,14 @@ mod tests {
         confirm.begin_round_if_needed();
         assert!(confirm.take_confirmed_reads().is_empty());
         assert!(confirm.record_confirmation(NodeId(9), 1).is_empty());
-        assert!(confirm.is_majority_with(NodeId(2)));
-        assert!(!confirm.is_majority_with(NodeId(1)) && !confirm.is_majority_with(NodeId(9)));
+        assert!(confirm.is_majority_with_master(NodeId(2)));
+        assert!(
+            !confirm.is_majority_with_master(NodeId(1))
+                && !confirm.is_majority_with_master(NodeId(9))
+        );
         assert!(
             !ReadConfirmRounds::<()>::new(NodeId(1), (1..=5).map(NodeId))
-                .is_majority_with(NodeId(2))
+                .is_majority_with_master(NodeId(2))
         );
         let mut alone = ReadConfirmRounds::new(NodeId(1), [NodeId(1)]);
         alone.queue_read(());

@@ -59,7 +59,7 @@ pub enum AppendPayload {
     /// length.
     Whole { bytes_max: u64, one_at_least: bool },
     /// `bytes` of the transaction after `prev`, from `offset` on. With 0 bytes the append only names the transaction.
-    Piece { offset: u64, bytes: u64 },
+    Piece { offset: u64, byte_count: u64 },
 }
 
 /// A slave's reply to an append that it took. All positions in it are in the master's file as well.
@@ -76,11 +76,11 @@ pub struct AppendAck {
 struct InFlightAppend {
     number: u64,
     /// The last transaction in this append, or the one that it has a piece of.
-    seq: Seq,
-    bytes: u64,
+    last_seq: Seq,
+    byte_count: u64,
     /// The append is a piece other than the last. It counts as arrived once a reply covers its number.
-    is_piece: bool,
-    sent: Now,
+    is_non_final_piece: bool,
+    sent_at: Now,
 }
 
 /// A transaction that is being sent in pieces.
@@ -95,63 +95,63 @@ struct PiecewiseSendProgress {
 /// What the master knows about one slave in its epoch.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct FollowerProgress {
-    state: Mode,
+    mode: Mode,
     /// Everything up to here is in the slave's file or on its way.
-    sent: Tip,
+    sent_tip: Tip,
     /// Progress of the transaction after `sent`.
-    partial: Option<PiecewiseSendProgress>,
+    piecewise_send: Option<PiecewiseSendProgress>,
     /// The number of the append with the last piece, and its transaction. When that number is answered, the slave must
     /// have written the transaction.
-    finished: Option<(u64, Seq)>,
-    acked: Tip,
+    unacked_final_piece: Option<(u64, Seq)>,
+    acked_durable_tip: Tip,
     in_flight: VecDeque<InFlightAppend>,
     in_flight_bytes: u64,
     window: SendWindow,
     number: u64,
-    commit_sent: Seq,
+    announced_commit_seq: Seq,
     /// When a greater committed position that nobody waits for is announced, in microseconds of the monotonic clock.
-    announce_us: Option<u64>,
+    commit_notice_due_us: Option<u64>,
     /// When the slave last acknowledged something, or sending resumed.
-    progress: Now,
-    moved: TransferredBytesCounter,
+    last_progress_at: Now,
+    transfer_counter: TransferredBytesCounter,
 }
 
 impl FollowerProgress {
     /// A slave that probably has everything up to `guess`.
     pub fn new(guess: Tip, pacing: TransferSettings, now: Now) -> FollowerProgress {
         FollowerProgress {
-            state: Mode::Probing { last_probe: None, first: 1 },
-            sent: guess,
-            partial: None,
-            finished: None,
-            acked: Tip::default(),
+            mode: Mode::Probing { last_probe: None, first: 1 },
+            sent_tip: guess,
+            piecewise_send: None,
+            unacked_final_piece: None,
+            acked_durable_tip: Tip::default(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             window: SendWindow::new(pacing, now),
             number: 0,
-            commit_sent: Seq(0),
-            announce_us: None,
-            progress: now,
-            moved: TransferredBytesCounter::default(),
+            announced_commit_seq: Seq(0),
+            commit_notice_due_us: None,
+            last_progress_at: now,
+            transfer_counter: TransferredBytesCounter::default(),
         }
     }
 
     pub fn durable_tip(&self) -> Tip {
-        self.acked
+        self.acked_durable_tip
     }
 
     /// Whether the slave has confirmed that it takes appends.
     pub fn is_streaming(&self) -> bool {
-        self.state == Mode::Streaming
+        self.mode == Mode::Streaming
     }
 
     /// Whether the slave is being sent pieces. Then its replies must include what it has written.
     pub fn is_sending_pieces(&self) -> bool {
-        self.partial.is_some() || self.finished.is_some()
+        self.piecewise_send.is_some() || self.unacked_final_piece.is_some()
     }
 
     pub fn transferred_bytes(&self) -> u64 {
-        self.moved.total_bytes()
+        self.transfer_counter.total_bytes()
     }
 
     /// What to send now, if anything. The master's file ends at `tip`, and `end_of` returns the end of a transaction.
@@ -165,12 +165,12 @@ impl FollowerProgress {
         now: Now,
     ) -> Option<NextAppend> {
         let awaits_ack = self.is_streaming() && !self.in_flight.is_empty();
-        if awaits_ack && now.since_ms(self.progress) >= self.ack_timeout_ms() {
+        if awaits_ack && now.since_ms(self.last_progress_at) >= self.ack_timeout_ms() {
             self.restart_probing();
         }
-        let prev = self.sent;
+        let prev = self.sent_tip;
         let append_number = self.number + 1;
-        match self.state {
+        match self.mode {
             Mode::Probing { last_probe, .. } => {
                 if last_probe.is_some_and(|(at, tries)| now.since_ms(at) < PROBE_RETRY_MS << tries)
                 {
@@ -185,61 +185,64 @@ impl FollowerProgress {
                         AppendPayload::Whole { bytes_max, one_at_least: false }
                     }
                     // Only names the next transaction, so that a slave with another history notices the difference.
-                    Some(_) => AppendPayload::Piece { offset: 0, bytes: 0 },
+                    Some(_) => AppendPayload::Piece { offset: 0, byte_count: 0 },
                 };
                 Some(NextAppend { prev, append_number, payload, want_reply: true })
             }
             Mode::Streaming => {
                 let room = self.window.size_bytes().saturating_sub(self.in_flight_bytes);
-                let behind = self.sent.seq < tip.seq && room > 0;
+                let behind = self.sent_tip.seq < tip.seq && room > 0;
                 let payload = if behind {
-                    self.next_payload(room, end_of(self.sent.seq.next())?)
+                    self.next_payload(room, end_of(self.sent_tip.seq.next())?)
                 } else {
                     AppendPayload::Nothing
                 };
-                let is_due = behind || self.poll_commit_announcement(committed, awaited, now);
+                let is_due = behind || self.check_commit_notice_due(committed, awaited, now);
                 is_due.then_some(NextAppend { prev, append_number, payload, want_reply: false })
             }
         }
     }
 
     /// Whether the committed position needs an append of its own now.
-    fn poll_commit_announcement(&mut self, committed: Seq, awaited: Seq, now: Now) -> bool {
+    fn check_commit_notice_due(&mut self, committed: Seq, awaited: Seq, now: Now) -> bool {
         if !self.is_commit_unannounced(committed) {
             return false;
         }
-        let due_us = *self.announce_us.get_or_insert(now.mono_us + COMMIT_NOTICE_DELAY_US);
-        self.commit_sent < awaited || now.mono_us >= due_us
+        let due_us = *self.commit_notice_due_us.get_or_insert(now.mono_us + COMMIT_NOTICE_DELAY_US);
+        self.announced_commit_seq < awaited || now.mono_us >= due_us
     }
 
     pub fn is_commit_unannounced(&self, committed: Seq) -> bool {
-        committed > self.commit_sent
+        committed > self.announced_commit_seq
     }
 
     fn next_payload(&self, room: u64, end: u64) -> AppendPayload {
-        let len = end.saturating_sub(self.sent.offset);
-        match self.partial {
+        let len = end.saturating_sub(self.sent_tip.offset);
+        match self.piecewise_send {
             None if len <= self.window.unsplit_transaction_bytes_max() => {
                 AppendPayload::Whole { bytes_max: room.min(BATCH_BYTES), one_at_least: true }
             }
             partial => {
                 let offset = partial.map_or(0, |partial| partial.upto).min(len);
-                AppendPayload::Piece { offset, bytes: self.window.piece_bytes().min(len - offset) }
+                AppendPayload::Piece {
+                    offset,
+                    byte_count: self.window.piece_bytes().min(len - offset),
+                }
             }
         }
     }
 
     /// The caller has sent an append without a piece that ends at `upto`.
     pub fn on_append_sent(&mut self, upto: Tip, bytes: u64, committed: Seq, now: Now) {
-        self.count_append(committed);
-        match &mut self.state {
+        self.advance_append_number(committed);
+        match &mut self.mode {
             Mode::Probing { last_probe, .. } => {
                 let tries = last_probe.map_or(0, |(_, tries)| tries + 1);
                 *last_probe = Some((now, tries.min(PROBE_RETRY_DOUBLINGS_MAX)));
             }
             Mode::Streaming if bytes > 0 => {
                 self.add_in_flight_append(upto.seq, bytes, false, now);
-                self.sent = upto;
+                self.sent_tip = upto;
             }
             Mode::Streaming => {}
         }
@@ -248,114 +251,129 @@ impl FollowerProgress {
     /// The caller has sent `bytes` from `offset` on, of the transaction that ends at `end`.
     pub fn on_piece_sent(&mut self, end: Tip, offset: u64, bytes: u64, committed: Seq, now: Now) {
         if !self.is_streaming() {
-            return self.on_append_sent(self.sent, 0, committed, now);
+            return self.on_append_sent(self.sent_tip, 0, committed, now);
         }
-        self.count_append(committed);
+        self.advance_append_number(committed);
         let upto = offset + bytes;
-        let is_last = self.sent.offset + upto == end.offset;
+        let is_last = self.sent_tip.offset + upto == end.offset;
         self.add_in_flight_append(end.seq, bytes.max(1), !is_last, now);
         if is_last {
-            self.finished = Some((self.number, end.seq));
-            self.sent = end;
-            self.partial = None;
+            self.unacked_final_piece = Some((self.number, end.seq));
+            self.sent_tip = end;
+            self.piecewise_send = None;
         } else {
-            let since = self.partial.map_or(self.number, |partial| partial.since);
-            self.partial = Some(PiecewiseSendProgress { upto, since });
+            let since = self.piecewise_send.map_or(self.number, |partial| partial.since);
+            self.piecewise_send = Some(PiecewiseSendProgress { upto, since });
         }
     }
 
-    fn count_append(&mut self, committed: Seq) {
+    fn advance_append_number(&mut self, committed: Seq) {
         self.number += 1;
-        self.commit_sent = self.commit_sent.max(committed);
-        self.announce_us = None;
+        self.announced_commit_seq = self.announced_commit_seq.max(committed);
+        self.commit_notice_due_us = None;
     }
 
-    fn add_in_flight_append(&mut self, seq: Seq, bytes: u64, is_piece: bool, now: Now) {
+    fn add_in_flight_append(
+        &mut self,
+        last_seq: Seq,
+        byte_count: u64,
+        is_non_final_piece: bool,
+        now: Now,
+    ) {
         if self.in_flight.is_empty() {
-            self.progress = now;
+            self.last_progress_at = now;
             self.window.on_sending_resumed(now);
         }
         let number = self.number;
-        self.in_flight.push_back(InFlightAppend { number, seq, bytes, is_piece, sent: now });
-        self.in_flight_bytes += bytes;
+        self.in_flight.push_back(InFlightAppend {
+            number,
+            last_seq,
+            byte_count,
+            is_non_final_piece,
+            sent_at: now,
+        });
+        self.in_flight_bytes += byte_count;
     }
 
     pub fn on_ack(&mut self, ack: AppendAck, now: Now) {
         let position = ack.durable_tip.offset + ack.written_tip.offset + ack.partial_bytes;
-        self.moved.record_position(position);
+        self.transfer_counter.record_position(position);
         // Ignores a number that was never used.
         let number = if ack.last_append_number > self.number { 0 } else { ack.last_append_number };
-        if ack.durable_tip.seq > self.acked.seq {
-            self.acked = ack.durable_tip;
-            self.progress = now;
+        if ack.durable_tip.seq > self.acked_durable_tip.seq {
+            self.acked_durable_tip = ack.durable_tip;
+            self.last_progress_at = now;
         }
-        match self.state {
+        match self.mode {
             // What was sent before the probe is still on its way, and the answer to the probe comes after it.
             Mode::Probing { first, .. } if number < first => return,
             Mode::Probing { .. } => self.begin_streaming(&ack, now),
             Mode::Streaming => {}
         }
-        if ack.durable_tip.seq > self.sent.seq {
-            self.sent = ack.durable_tip;
-            self.partial = None;
+        if ack.durable_tip.seq > self.sent_tip.seq {
+            self.sent_tip = ack.durable_tip;
+            self.piecewise_send = None;
         }
         self.remove_acknowledged_appends(ack.durable_tip.seq, number, now);
         self.check_for_lost_pieces(&ack, number);
     }
 
     fn begin_streaming(&mut self, ack: &AppendAck, now: Now) {
-        self.state = Mode::Streaming;
-        self.sent = ack.written_tip;
-        self.commit_sent = Seq(0);
+        self.mode = Mode::Streaming;
+        self.sent_tip = ack.written_tip;
+        self.announced_commit_seq = Seq(0);
         if ack.written_tip.seq > ack.durable_tip.seq {
             // The slave has written this, so it is not sent again, but it is not acknowledged yet.
             let bytes = ack.written_tip.offset - ack.durable_tip.offset;
             self.add_in_flight_append(ack.written_tip.seq, bytes, false, now);
         }
         let since = self.number + 1;
-        self.partial = (ack.partial_bytes > 0)
+        self.piecewise_send = (ack.partial_bytes > 0)
             .then_some(PiecewiseSendProgress { upto: ack.partial_bytes, since });
     }
 
     fn remove_acknowledged_appends(&mut self, durable: Seq, number: u64, now: Now) {
         while let Some(first) = self.in_flight.front()
-            && (first.seq <= durable || (first.is_piece && first.number <= number))
+            && (first.last_seq <= durable || (first.is_non_final_piece && first.number <= number))
         {
-            let InFlightAppend { bytes, sent, .. } = *first;
-            self.window.resize_on_ack(bytes, self.in_flight_bytes, sent, now);
-            self.in_flight_bytes -= bytes;
+            let InFlightAppend { byte_count, sent_at, .. } = *first;
+            self.window.resize_on_ack(byte_count, self.in_flight_bytes, sent_at, now);
+            self.in_flight_bytes -= byte_count;
             self.in_flight.pop_front();
-            self.progress = now;
+            self.last_progress_at = now;
         }
     }
 
     /// Checks the slave's progress on a transaction that is sent in pieces, and arranges to resend what was lost.
     fn check_for_lost_pieces(&mut self, ack: &AppendAck, number: u64) {
-        if let Some((last, seq)) = self.finished
+        if let Some((last, seq)) = self.unacked_final_piece
             && number >= last
         {
-            self.finished = None;
+            self.unacked_final_piece = None;
             if ack.written_tip.seq < seq {
                 // The slave could not verify the transaction, or a piece was lost.
                 return self.restart_probing();
             }
         }
-        let Some(partial) = self.partial else { return };
-        if ack.written_tip.seq != self.sent.seq {
+        let Some(partial) = self.piecewise_send else { return };
+        if ack.written_tip.seq != self.sent_tip.seq {
             return;
         }
-        let on_its_way =
-            self.in_flight.iter().filter(|append| append.is_piece && append.number > number);
-        let on_its_way: u64 = on_its_way.map(|append| append.bytes).sum();
+        let on_its_way = self
+            .in_flight
+            .iter()
+            .filter(|append| append.is_non_final_piece && append.number > number);
+        let on_its_way: u64 = on_its_way.map(|append| append.byte_count).sum();
         let should_have = partial.upto.saturating_sub(on_its_way);
         if ack.partial_bytes > partial.upto {
-            self.partial = Some(PiecewiseSendProgress { upto: ack.partial_bytes, ..partial });
+            self.piecewise_send =
+                Some(PiecewiseSendProgress { upto: ack.partial_bytes, ..partial });
         } else if ack.partial_bytes < should_have && number >= partial.since {
             // Pieces after a gap are useless to the slave.
-            self.in_flight.retain(|append| !append.is_piece);
-            self.in_flight_bytes = self.in_flight.iter().map(|append| append.bytes).sum();
+            self.in_flight.retain(|append| !append.is_non_final_piece);
+            self.in_flight_bytes = self.in_flight.iter().map(|append| append.byte_count).sum();
             let since = self.number + 1;
-            self.partial = Some(PiecewiseSendProgress { upto: ack.partial_bytes, since });
+            self.piecewise_send = Some(PiecewiseSendProgress { upto: ack.partial_bytes, since });
         }
     }
 
@@ -363,15 +381,15 @@ impl FollowerProgress {
     /// Returns false, and changes nothing, if that probe is about to be sent or the refused append is older than the
     /// present probing.
     pub fn on_append_refused(&mut self, common: Tip, number: u64) -> bool {
-        let last_probe = match self.state {
-            Mode::Probing { last_probe: None, .. } if self.sent == common => return false,
+        let last_probe = match self.mode {
+            Mode::Probing { last_probe: None, .. } if self.sent_tip == common => return false,
             // A late refusal of something that was sent before the stream broke.
             Mode::Probing { first, .. } if number > 0 && number < first => return false,
             // One probe is enough for all refusals.
-            Mode::Probing { last_probe, .. } if self.sent == common => last_probe,
+            Mode::Probing { last_probe, .. } if self.sent_tip == common => last_probe,
             _ => None,
         };
-        self.moved.reset_position();
+        self.transfer_counter.reset_position();
         self.probe_from(common, last_probe);
         true
     }
@@ -384,7 +402,7 @@ impl FollowerProgress {
     /// Handles a new connection to the slave. A probe that was sent a moment ago is not repeated; otherwise a lossy
     /// network would get ever more messages.
     pub fn on_reconnected(&mut self, now: Now) {
-        match self.state {
+        match self.mode {
             Mode::Probing { last_probe: Some((at, _)), .. }
                 if now.since_ms(at) < PROBE_PAUSE_MS => {}
             _ => self.restart_probing(),
@@ -393,19 +411,23 @@ impl FollowerProgress {
 
     /// Returns to probing, since it is unknown which of the appends in flight have arrived.
     fn restart_probing(&mut self) {
-        let from = if self.acked.seq > Seq(0) { self.acked } else { self.sent };
+        let from = if self.acked_durable_tip.seq > Seq(0) {
+            self.acked_durable_tip
+        } else {
+            self.sent_tip
+        };
         self.probe_from(from, None);
     }
 
     fn probe_from(&mut self, from: Tip, last_probe: Option<(Now, u32)>) {
-        let first = match (self.state, last_probe) {
+        let first = match (self.mode, last_probe) {
             (Mode::Probing { first, .. }, Some(_)) => first,
             _ => self.number + 1,
         };
-        self.state = Mode::Probing { last_probe, first };
-        self.sent = from;
-        self.partial = None;
-        self.finished = None;
+        self.mode = Mode::Probing { last_probe, first };
+        self.sent_tip = from;
+        self.piecewise_send = None;
+        self.unacked_final_piece = None;
         self.in_flight.clear();
         self.in_flight_bytes = 0;
     }
@@ -418,15 +440,15 @@ impl FollowerProgress {
 
     /// The latest time to call `plan_next_append` again, in microseconds of the monotonic clock. None while streaming
     /// with nothing in flight and nothing to announce.
-    pub fn deadline_us(&self) -> Option<u64> {
-        match self.state {
+    pub fn next_send_due_us(&self) -> Option<u64> {
+        match self.mode {
             Mode::Probing { last_probe, .. } => Some(
                 last_probe.map_or(0, |(at, tries)| at.mono_us + (PROBE_RETRY_MS << tries) * 1000),
             ),
             Mode::Streaming => {
-                let stalls_us = self.progress.mono_us + self.ack_timeout_ms() * 1000;
+                let stalls_us = self.last_progress_at.mono_us + self.ack_timeout_ms() * 1000;
                 let stalls_us = (!self.in_flight.is_empty()).then_some(stalls_us);
-                stalls_us.into_iter().chain(self.announce_us).min()
+                stalls_us.into_iter().chain(self.commit_notice_due_us).min()
             }
         }
     }

@@ -43,7 +43,7 @@ pub fn sample_seqs_between(matched: Seq, mismatch: Seq) -> Vec<Seq> {
 pub struct NewestMatchingPoint {
     pub point: Tip,
     /// The oldest point above `point` that was sent and did not match.
-    pub newer_mismatch: Option<Tip>,
+    pub oldest_mismatch: Option<Tip>,
 }
 
 /// Returns the first of `points`, which are ordered newest first, that is in the file; `None` if none is.
@@ -51,12 +51,12 @@ pub fn find_newest_common_point<E>(
     points: &[Tip],
     mut is_mine: impl FnMut(&Tip) -> Result<bool, E>,
 ) -> Result<Option<NewestMatchingPoint>, E> {
-    let mut newer_mismatch = None;
+    let mut oldest_mismatch = None;
     for point in points {
         if is_mine(point)? {
-            return Ok(Some(NewestMatchingPoint { point: *point, newer_mismatch }));
+            return Ok(Some(NewestMatchingPoint { point: *point, oldest_mismatch }));
         }
-        newer_mismatch = Some(*point);
+        oldest_mismatch = Some(*point);
     }
     Ok(None)
 }
@@ -82,12 +82,14 @@ mod tests {
             let found =
                 find_newest_common_point(&points, |tip| Ok::<_, ()>(tip.chain == Chain::ZERO));
             let found = found.unwrap().expect("the seal is common");
-            let mismatch = found.newer_mismatch.map_or(Seq(tip + 1), |tip| tip.seq);
+            let mismatch = found.oldest_mismatch.map_or(Seq(tip + 1), |tip| tip.seq);
             if mismatch == found.point.seq.next() {
                 return (found.point.seq, round);
             }
-            let mismatch =
-                found.newer_mismatch.expect("the tip was shown, and something above the match").seq;
+            let mismatch = found
+                .oldest_mismatch
+                .expect("the tip was shown, and something above the match")
+                .seq;
             shown = sample_seqs_between(found.point.seq, mismatch);
         }
         unreachable!()

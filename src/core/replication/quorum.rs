@@ -86,12 +86,15 @@ pub fn majority(voters: usize) -> usize {
 pub(crate) struct QuorumAckTracker {
     acked: BTreeMap<NodeId, Option<Seq>>,
     /// The epoch start. Nothing commits before it.
-    start: Seq,
+    epoch_start_seq: Seq,
 }
 
 impl QuorumAckTracker {
-    pub fn new(voters: impl IntoIterator<Item = NodeId>, start: Seq) -> QuorumAckTracker {
-        QuorumAckTracker { acked: voters.into_iter().map(|voter| (voter, None)).collect(), start }
+    pub fn new(voters: impl IntoIterator<Item = NodeId>, epoch_start_seq: Seq) -> QuorumAckTracker {
+        QuorumAckTracker {
+            acked: voters.into_iter().map(|voter| (voter, None)).collect(),
+            epoch_start_seq,
+        }
     }
 
     /// Records that `voter` has everything up to `seq` durably, with the master's chain, in this epoch. Returns false
@@ -114,17 +117,17 @@ impl QuorumAckTracker {
     /// The newest committed transaction, once this epoch has committed anything.
     pub fn committed_seq(&self) -> Option<Seq> {
         let needed = majority(self.acked.len()) - usize::from(mutant!(CommitBelowMajority));
-        self.newest_seq_held_by(needed)
+        self.newest_seq_on_n_voters(needed)
     }
 
     /// The newest transaction whose client may be told that it is stored. None before the epoch has committed its
     /// start. It can be older than the committed one (`All`) or newer (`Local`).
-    pub fn acknowledged_seq(&self, durability: Durability, master: NodeId) -> Option<Seq> {
+    pub fn client_ack_seq(&self, durability: Durability, master: NodeId) -> Option<Seq> {
         let committed = self.committed_seq()?;
         match durability {
             Durability::Majority => Some(committed),
             Durability::All if mutant!(AllIsMajority) => Some(committed),
-            Durability::All => self.newest_seq_held_by(self.acked.len()),
+            Durability::All => self.newest_seq_on_n_voters(self.acked.len()),
             Durability::Local => self.durable_seq_of(master).max(Some(committed)),
         }
     }
@@ -134,11 +137,11 @@ impl QuorumAckTracker {
     }
 
     /// None unless that transaction is of this epoch.
-    fn newest_seq_held_by(&self, voters: usize) -> Option<Seq> {
+    fn newest_seq_on_n_voters(&self, voters: usize) -> Option<Seq> {
         let mut acked: Vec<Option<Seq>> = self.acked.values().copied().collect();
         acked.sort_unstable();
         let seq = acked.get(acked.len().checked_sub(voters)?).copied().flatten()?;
-        (seq >= self.start || mutant!(CommitByCounting)).then_some(seq)
+        (seq >= self.epoch_start_seq || mutant!(CommitByCounting)).then_some(seq)
     }
 }
 
@@ -163,7 +166,7 @@ mod tests {
     fn the_acknowledged_position_follows_the_setting_once_the_epoch_is_open() {
         let marks = |quorum: &QuorumAckTracker| {
             let all = [Durability::Majority, Durability::All, Durability::Local];
-            all.map(|durability| quorum.acknowledged_seq(durability, NodeId(1)).map(|seq| seq.0))
+            all.map(|durability| quorum.client_ack_seq(durability, NodeId(1)).map(|seq| seq.0))
         };
         let mut quorum = three();
         quorum.record_ack(NodeId(1), Seq(12));
@@ -187,8 +190,8 @@ mod tests {
             let mut quorum = QuorumAckTracker::new((1..=voters).map(NodeId), Seq(10));
             for voter in 1..=voters {
                 quorum.record_ack(NodeId(voter), Seq(9 + voter));
-                let all = quorum.acknowledged_seq(Durability::All, NodeId(1));
-                assert_eq!(all, quorum.acknowledged_seq(Durability::Majority, NodeId(1)));
+                let all = quorum.client_ack_seq(Durability::All, NodeId(1));
+                assert_eq!(all, quorum.client_ack_seq(Durability::Majority, NodeId(1)));
             }
             assert_eq!(quorum.committed_seq(), Some(Seq(10)));
         }
@@ -201,7 +204,7 @@ mod tests {
             quorum.record_ack(NodeId(voter), Seq(9));
         }
         assert_eq!(quorum.committed_seq(), None);
-        assert_eq!(quorum.acknowledged_seq(Durability::Local, NodeId(1)), None);
+        assert_eq!(quorum.client_ack_seq(Durability::Local, NodeId(1)), None);
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
         RequestToMaster::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
         RequestToMaster::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
         RequestToMaster::Commit(commit) => PbAsk::Commit(encode_commit(&commit)),
-        RequestToMaster::CommitAgain { commit_id, copy } => {
+        RequestToMaster::CommitAgain { commit_id, full_send_count: copy } => {
             let commit_id = Bytes::copy_from_slice(&commit_id.0);
             PbAsk::Commit(pb::Commit { commit_id, again: true, copy, ..pb::Commit::default() })
         }
@@ -52,11 +52,11 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
         }
         RequestToMaster::Turn(turn) => PbAsk::Reserve(pb::Reserve {
             session: turn.session,
-            touched: encode_touched_oids(turn.objects.as_ref()),
-            has_touched: turn.objects.is_some(),
+            touched: encode_touched_oids(turn.protected_oids.as_ref()),
+            has_touched: turn.protected_oids.is_some(),
             hold_ms: turn.hold_ms,
             is_for_commit: turn.kind == TurnKind::Commit,
-            changes_after: turn.changes_after.map(|seq| seq.0),
+            changes_after: turn.report_changes_after.map(|seq| seq.0),
             thread: turn.thread.map(|thread| thread.0),
         }),
         RequestToMaster::Release { session } => PbAsk::Release(pb::Release { session }),
@@ -80,16 +80,16 @@ fn encode_commit(commit: &ForwardedCommit) -> pb::Commit {
     pb::Commit {
         commit_id: Bytes::copy_from_slice(&commit.commit_id.0),
         session: commit.session,
-        base_seq: commit.base.0,
-        ahead_epoch: commit.ahead.map_or(0, |(epoch, _)| epoch.0),
-        ahead_seq: commit.ahead.map_or(0, |(_, seq)| seq.0),
+        base_seq: commit.client_synced_seq.0,
+        ahead_epoch: commit.known_uncommitted_tip.map_or(0, |(epoch, _)| epoch.0),
+        ahead_seq: commit.known_uncommitted_tip.map_or(0, |(_, seq)| seq.0),
         records: commit.records.iter().map(record).collect(),
-        has_touched: commit.touched.is_some(),
-        touched: encode_touched_oids(commit.touched.as_ref()),
+        has_touched: commit.read_set.is_some(),
+        touched: encode_touched_oids(commit.read_set.as_ref()),
         again: false,
         copy: 0,
         claimed: commit.claimed.iter().map(|oid| oid.0).collect(),
-        thread: commit.thread.map(|thread| thread.0),
+        thread: commit.client_thread.map(|thread| thread.0),
     }
 }
 
@@ -127,7 +127,7 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
         PbAsk::Sync(pb::Sync { sender_confirms: true }) => RequestToMaster::ConfirmedSync,
         PbAsk::Commit(commit) if commit.again => RequestToMaster::CommitAgain {
             commit_id: wire::decode_commit_id(&commit.commit_id)?,
-            copy: commit.copy,
+            full_send_count: commit.copy,
         },
         PbAsk::Commit(commit) => RequestToMaster::Commit(Arc::new(decode_commit(commit)?)),
         PbAsk::NewOids(pb::NewOids { session, count }) => {
@@ -153,8 +153,8 @@ fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
         session: turn.session,
         kind: if is_for_commit { TurnKind::Commit } else { TurnKind::Attempt },
         hold_ms: turn.hold_ms,
-        objects: decode_touched_oids(turn.has_touched, &turn.touched)?,
-        changes_after: turn.changes_after.map(Seq),
+        protected_oids: decode_touched_oids(turn.has_touched, &turn.touched)?,
+        report_changes_after: turn.changes_after.map(Seq),
         thread: turn.thread.map(ClientThread),
     })
 }
@@ -162,17 +162,17 @@ fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
 fn decode_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
     let records =
         commit.records.into_iter().map(|object| (Oid(object.oid), object.record)).collect();
-    let ahead =
+    let known_uncommitted_tip =
         (commit.ahead_seq != 0).then_some((Epoch(commit.ahead_epoch), Seq(commit.ahead_seq)));
     Ok(ForwardedCommit {
         commit_id: wire::decode_commit_id(&commit.commit_id)?,
         session: commit.session,
-        base: Seq(commit.base_seq),
-        ahead,
+        client_synced_seq: Seq(commit.base_seq),
+        known_uncommitted_tip,
         records: Arc::new(records),
-        touched: decode_touched_oids(commit.has_touched, &commit.touched)?,
+        read_set: decode_touched_oids(commit.has_touched, &commit.touched)?,
         claimed: commit.claimed.into_iter().map(Oid).collect(),
-        thread: commit.thread.map(ClientThread),
+        client_thread: commit.thread.map(ClientThread),
     })
 }
 
@@ -189,7 +189,7 @@ pub(crate) fn encode_reply(reply: ReplyEnvelope) -> pb::ClientReply {
     let answer = match answer {
         MasterAnswer::Synced(seq) => PbAnswer::SyncedSeq(seq.0),
         MasterAnswer::Committed(seq) => PbAnswer::CommittedSeq(seq.0),
-        MasterAnswer::Conflict { why, dead, changed_by } => {
+        MasterAnswer::Conflict { why, packed_away_oids: dead, conflicting_seq: changed_by } => {
             let dead = numbers(dead);
             let changed_by = changed_by.0;
             PbAnswer::Conflict(pb::Conflict { why, dead, changed_by, no_space: false })
@@ -223,9 +223,11 @@ pub fn decode_reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> 
         PbAnswer::SyncedSeq(seq) => MasterAnswer::Synced(Seq(seq)),
         PbAnswer::CommittedSeq(seq) => MasterAnswer::Committed(Seq(seq)),
         PbAnswer::Conflict(pb::Conflict { no_space: true, .. }) => MasterAnswer::NoSpace,
-        PbAnswer::Conflict(pb::Conflict { why, dead, changed_by, .. }) => {
-            MasterAnswer::Conflict { why, dead: oids(dead), changed_by: Seq(changed_by) }
-        }
+        PbAnswer::Conflict(pb::Conflict { why, dead, changed_by, .. }) => MasterAnswer::Conflict {
+            why,
+            packed_away_oids: oids(dead),
+            conflicting_seq: Seq(changed_by),
+        },
         PbAnswer::SendTouched(_) => MasterAnswer::SendTouched,
         PbAnswer::SendRecords(_) => MasterAnswer::SendRecords { copy: reply.copy },
         PbAnswer::Oids(grant) => MasterAnswer::Oids(oids(grant.oids)),
@@ -250,37 +252,37 @@ mod tests {
         let commit = ForwardedCommit {
             commit_id: CommitId([3; 16]),
             session: 4,
-            base: Seq(5),
-            ahead: Some((Epoch(6), Seq(7))),
+            client_synced_seq: Seq(5),
+            known_uncommitted_tip: Some((Epoch(6), Seq(7))),
             records: Arc::new(vec![(Oid(8), Bytes::from_static(b"record"))]),
-            touched: touched.clone(),
+            read_set: touched.clone(),
             claimed: vec![Oid(8)],
-            thread: Some(ClientThread(0)),
+            client_thread: Some(ClientThread(0)),
         };
         let turn = TurnRequest {
             session: 1,
             kind: TurnKind::Attempt,
             hold_ms: 240,
-            objects: None,
-            changes_after: None,
+            protected_oids: None,
+            report_changes_after: None,
             thread: None,
         };
         let asks = [
             RequestToMaster::Sync,
             RequestToMaster::ConfirmedSync,
             RequestToMaster::Commit(Arc::new(ForwardedCommit {
-                ahead: None,
-                touched: None,
+                known_uncommitted_tip: None,
+                read_set: None,
                 ..commit.clone()
             })),
             RequestToMaster::Commit(Arc::new(commit)),
-            RequestToMaster::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
+            RequestToMaster::CommitAgain { commit_id: CommitId([9; 16]), full_send_count: 2 },
             RequestToMaster::NewOids { session: 1, count: 2 },
             RequestToMaster::Turn(turn.clone()),
             RequestToMaster::Turn(TurnRequest {
                 kind: TurnKind::Commit,
-                objects: touched,
-                changes_after: Some(Seq(0)),
+                protected_oids: touched,
+                report_changes_after: Some(Seq(0)),
                 thread: Some(ClientThread(9)),
                 ..turn
             }),
@@ -302,7 +304,11 @@ mod tests {
         let answers = [
             MasterAnswer::Synced(Seq(1)),
             MasterAnswer::Committed(Seq(2)),
-            MasterAnswer::Conflict { why: "both".into(), dead: vec![Oid(3)], changed_by: Seq(4) },
+            MasterAnswer::Conflict {
+                why: "both".into(),
+                packed_away_oids: vec![Oid(3)],
+                conflicting_seq: Seq(4),
+            },
             MasterAnswer::NoSpace,
             MasterAnswer::SendTouched,
             MasterAnswer::SendRecords { copy: 2 },

@@ -40,19 +40,19 @@ pub struct BaseFetchSources {
 #[derive(Default, Serialize, Deserialize)]
 struct FetchSourceHealth {
     /// Whether the source has the base; None if it has not answered.
-    has: Option<bool>,
-    probed: RetryTimer,
-    probes: u32,
-    heard: Option<Now>,
-    patience_ms: u64,
+    has_base: Option<bool>,
+    probe_timer: RetryTimer,
+    sent_probe_count: u32,
+    last_reply_at: Option<Now>,
+    reply_timeout_ms: u64,
     refused_until_us: u64,
-    refusals: u32,
-    absent: u32,
+    ban_count: u32,
+    absent_block_streak: u32,
 }
 
 impl FetchSourceHealth {
     fn new() -> FetchSourceHealth {
-        FetchSourceHealth { patience_ms: SOURCE_PATIENCE_MS, ..Default::default() }
+        FetchSourceHealth { reply_timeout_ms: SOURCE_PATIENCE_MS, ..Default::default() }
     }
 }
 
@@ -70,19 +70,19 @@ impl BaseFetchSources {
     /// Begins a new attempt: all members are asked again. Refusals stay in force.
     pub fn reset_for_new_attempt(&mut self) {
         for source in self.peers.values_mut() {
-            let FetchSourceHealth { refused_until_us, refusals, .. } = *source;
-            *source = FetchSourceHealth { refused_until_us, refusals, ..FetchSourceHealth::new() };
+            let FetchSourceHealth { refused_until_us, ban_count, .. } = *source;
+            *source = FetchSourceHealth { refused_until_us, ban_count, ..FetchSourceHealth::new() };
         }
     }
 
     pub fn take_peers_to_probe(&mut self, now: Now) -> Vec<NodeId> {
         let due = |source: &FetchSourceHealth| {
-            source.has != Some(true) && source.probed.is_due(SOURCE_PROBE_AGAIN_MS, now)
+            source.has_base != Some(true) && source.probe_timer.is_due(SOURCE_PROBE_AGAIN_MS, now)
         };
         let mut probed = Vec::new();
         for (id, source) in self.peers.iter_mut().filter(|(_, source)| due(source)) {
-            source.probed = RetryTimer::since(now);
-            source.probes += 1;
+            source.probe_timer = RetryTimer::since(now);
+            source.sent_probe_count += 1;
             probed.push(*id);
         }
         probed
@@ -90,24 +90,24 @@ impl BaseFetchSources {
 
     pub(crate) fn on_probe_reply(&mut self, from: NodeId, has: bool, now: Now) {
         if let Some(source) = self.peers.get_mut(&from) {
-            source.has = Some(has);
-            source.heard = Some(now);
+            source.has_base = Some(has);
+            source.last_reply_at = Some(now);
         }
     }
 
     /// The connection to this peer was opened or closed. Requests may be lost, and it may be another process.
     pub fn on_connection_changed(&mut self, peer: NodeId, up: bool) {
         if let Some(source) = self.peers.get_mut(&peer) {
-            source.has = source.has.filter(|has| *has && up);
-            source.probed.reset();
-            source.probes = 0;
+            source.has_base = source.has_base.filter(|has| *has && up);
+            source.probe_timer.reset();
+            source.sent_probe_count = 0;
         }
     }
 
     /// The sources that have the base and are not refused, with the master last.
     pub fn usable_sources(&self, now: Now) -> Vec<NodeId> {
         let usable = |source: &FetchSourceHealth| {
-            source.has == Some(true) && source.refused_until_us <= now.mono_us
+            source.has_base == Some(true) && source.refused_until_us <= now.mono_us
         };
         let all = self.peers.iter().filter(|(_, source)| usable(source)).map(|(id, _)| *id);
         let (mut others, spared): (Vec<_>, Vec<_>) = all.partition(|id| Some(*id) != self.master);
@@ -117,50 +117,50 @@ impl BaseFetchSources {
 
     /// Whether no member has the base, as far as they answer. A refused source may be usable again later.
     pub fn all_lack_base_or_are_silent(&self) -> bool {
-        self.peers.values().all(|source| match source.has {
+        self.peers.values().all(|source| match source.has_base {
             Some(has) => !has,
-            None => source.probes >= UNANSWERED_PROBES_MAX,
+            None => source.sent_probe_count >= UNANSWERED_PROBES_MAX,
         })
     }
 
     /// Whether every member has said that it does not have the base. A missing answer does not count.
     pub fn all_report_lacking_base(&self) -> bool {
-        self.peers.values().all(|source| source.has == Some(false))
+        self.peers.values().all(|source| source.has_base == Some(false))
     }
 
     pub fn mark_as_lacking_base(&mut self, peer: NodeId) {
         if let Some(source) = self.peers.get_mut(&peer) {
-            source.has = Some(false);
+            source.has_base = Some(false);
         }
     }
 
     /// The peer sent wrong data. Returns for how many milliseconds it is not asked.
     pub fn ban_for_wrong_data(&mut self, peer: NodeId, now: Now) -> u64 {
         let Some(source) = self.peers.get_mut(&peer) else { return 0 };
-        let ms = (SOURCE_REFUSED_MS << source.refusals.min(10)).min(SOURCE_REFUSED_MS_MAX);
-        source.refusals += 1;
+        let ms = (SOURCE_REFUSED_MS << source.ban_count.min(10)).min(SOURCE_REFUSED_MS_MAX);
+        source.ban_count += 1;
         source.refused_until_us = now.mono_us + 1000 * ms;
         ms
     }
 
-    fn record_reply_time(&mut self, peer: NodeId, now: Now) {
+    fn mark_heard_from(&mut self, peer: NodeId, now: Now) {
         if let Some(source) = self.peers.get_mut(&peer) {
-            source.heard = Some(now);
-            source.patience_ms = SOURCE_PATIENCE_MS;
+            source.last_reply_at = Some(now);
+            source.reply_timeout_ms = SOURCE_PATIENCE_MS;
         }
     }
 
     /// Whether the peer has been silent for too long since it was asked at `requested_at`.
     pub fn has_timed_out(&self, peer: NodeId, requested_at: Now, now: Now) -> bool {
         self.peers.get(&peer).is_none_or(|source| {
-            let since = source.heard.map_or(requested_at, |heard| heard.max(requested_at));
-            now.since_ms(since) >= source.patience_ms
+            let since = source.last_reply_at.map_or(requested_at, |heard| heard.max(requested_at));
+            now.since_ms(since) >= source.reply_timeout_ms
         })
     }
 
     pub fn double_reply_timeout(&mut self, peer: NodeId) {
         if let Some(source) = self.peers.get_mut(&peer) {
-            source.patience_ms = (2 * source.patience_ms).min(SOURCE_PATIENCE_MS_MAX);
+            source.reply_timeout_ms = (2 * source.reply_timeout_ms).min(SOURCE_PATIENCE_MS_MAX);
         }
     }
 }
@@ -169,8 +169,8 @@ impl BaseFetchSources {
 enum BlockState {
     Missing,
     Requested {
-        of: NodeId,
-        at: Now,
+        source: NodeId,
+        requested_at: Now,
     },
     /// Verified and being written.
     Writing,
@@ -179,7 +179,7 @@ enum BlockState {
 
 impl BlockState {
     fn is_requested_from(self, peer: NodeId) -> bool {
-        matches!(self, BlockState::Requested { of, .. } if of == peer)
+        matches!(self, BlockState::Requested { source, .. } if source == peer)
     }
 }
 
@@ -194,15 +194,15 @@ pub struct BlockFetchRequest {
 #[derive(Default, Serialize, Deserialize)]
 pub struct BlockFetchScheduler {
     blocks: Vec<BlockState>,
-    cursor: usize,
-    /// Blocks that must be requested again. They go before the one at `cursor`.
-    again: BTreeSet<usize>,
+    next_new_block: usize,
+    /// Blocks that must be requested again. They go before the one at `next_new_block`.
+    blocks_to_retry: BTreeSet<usize>,
     /// By block: the sources that could not provide it.
-    failed: BTreeMap<usize, BTreeSet<NodeId>>,
+    failed_sources_by_block: BTreeMap<usize, BTreeSet<NodeId>>,
     under_way: BTreeSet<usize>,
-    have: usize,
+    stored_block_count: usize,
     bytes_per_s_max: Option<u64>,
-    next_at_us: u64,
+    throttled_until_us: u64,
 }
 
 impl BlockFetchScheduler {
@@ -211,11 +211,16 @@ impl BlockFetchScheduler {
         let count = have.iter().filter(|have| **have).count();
         let block = |have| if have { BlockState::Have } else { BlockState::Missing };
         let blocks = have.into_iter().map(block).collect();
-        BlockFetchScheduler { blocks, have: count, bytes_per_s_max, ..Default::default() }
+        BlockFetchScheduler {
+            blocks,
+            stored_block_count: count,
+            bytes_per_s_max,
+            ..Default::default()
+        }
     }
 
     pub fn is_complete(&self) -> bool {
-        self.have == self.blocks.len()
+        self.stored_block_count == self.blocks.len()
     }
 
     /// The next block to request, and from which source. `len` returns the length of a block.
@@ -225,50 +230,54 @@ impl BlockFetchScheduler {
         now: Now,
         len: impl Fn(u64) -> u64,
     ) -> Option<BlockFetchRequest> {
-        if self.under_way.len() >= BLOCKS_IN_FLIGHT_MAX || now.mono_us < self.next_at_us {
+        if self.under_way.len() >= BLOCKS_IN_FLIGHT_MAX || now.mono_us < self.throttled_until_us {
             return None;
         }
         let block = self.first_missing_block()?;
-        let of = self.choose_source(block, sources, now)?;
-        self.again.remove(&block);
+        let source = self.choose_source(block, sources, now)?;
+        self.blocks_to_retry.remove(&block);
         self.under_way.insert(block);
-        self.blocks[block] = BlockState::Requested { of, at: now };
+        self.blocks[block] = BlockState::Requested { source, requested_at: now };
         if let Some(max) = self.bytes_per_s_max {
-            let from = self.next_at_us.max(now.mono_us.saturating_sub(100_000));
-            self.next_at_us = from + len(block as u64) * 1_000_000 / max.max(1);
+            let from = self.throttled_until_us.max(now.mono_us.saturating_sub(100_000));
+            self.throttled_until_us = from + len(block as u64) * 1_000_000 / max.max(1);
         }
-        let has_failed_elsewhere = self.failed.contains_key(&block);
-        Some(BlockFetchRequest { source: of, block_index: block as u64, has_failed_elsewhere })
+        let has_failed_elsewhere = self.failed_sources_by_block.contains_key(&block);
+        Some(BlockFetchRequest { source, block_index: block as u64, has_failed_elsewhere })
     }
 
     /// The time at which the rate limit allows `next` to request another block. None if there is no rate limit, no
     /// block is left to request, or the greatest number of requests is under way.
     pub fn next_request_due_us(&self) -> Option<u64> {
         let waits = self.under_way.len() < BLOCKS_IN_FLIGHT_MAX
-            && self.have + self.under_way.len() < self.blocks.len();
-        (waits && self.bytes_per_s_max.is_some()).then_some(self.next_at_us)
+            && self.stored_block_count + self.under_way.len() < self.blocks.len();
+        (waits && self.bytes_per_s_max.is_some()).then_some(self.throttled_until_us)
     }
 
     fn first_missing_block(&mut self) -> Option<usize> {
-        if let Some(block) = self.again.first() {
+        if let Some(block) = self.blocks_to_retry.first() {
             return Some(*block);
         }
-        while self.blocks.get(self.cursor).is_some_and(|block| *block != BlockState::Missing) {
-            self.cursor += 1;
+        while self
+            .blocks
+            .get(self.next_new_block)
+            .is_some_and(|block| *block != BlockState::Missing)
+        {
+            self.next_new_block += 1;
         }
-        Some(self.cursor).filter(|block| *block < self.blocks.len())
+        Some(self.next_new_block).filter(|block| *block < self.blocks.len())
     }
 
     /// The source with the fewest open requests that has not failed to provide this block, the master only if there is
     /// no other. If all have failed, all are tried again.
     fn choose_source(&mut self, block: usize, from: &BaseFetchSources, now: Now) -> Option<NodeId> {
         let usable = from.usable_sources(now);
-        if let Some(failed) = self.failed.get(&block)
+        if let Some(failed) = self.failed_sources_by_block.get(&block)
             && usable.iter().all(|id| failed.contains(id))
         {
-            self.failed.remove(&block);
+            self.failed_sources_by_block.remove(&block);
         }
-        let failed = self.failed.get(&block);
+        let failed = self.failed_sources_by_block.get(&block);
         let able = |id: &NodeId| failed.is_none_or(|peers| !peers.contains(id));
         let able: Vec<NodeId> = usable.into_iter().filter(able).collect();
         let free = able.iter().filter(|id| able.len() == 1 || Some(**id) != from.master);
@@ -281,24 +290,24 @@ impl BlockFetchScheduler {
     }
 
     /// A source has sent this block. Returns whether it is still needed. A late answer is as good as any other.
-    pub fn on_reply(
+    pub fn note_reply_is_needed(
         &mut self,
         sources: &mut BaseFetchSources,
         from: NodeId,
         block: u64,
         now: Now,
     ) -> bool {
-        sources.record_reply_time(from, now);
+        sources.mark_heard_from(from, now);
         let block = self.blocks.get(block as usize);
         matches!(block, Some(BlockState::Missing | BlockState::Requested { .. }))
     }
 
     pub fn on_block_verified(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
         if let Some(source) = sources.peers.get_mut(&from) {
-            source.absent = 0;
+            source.absent_block_streak = 0;
         }
         let block = block as usize;
-        self.again.remove(&block);
+        self.blocks_to_retry.remove(&block);
         self.under_way.insert(block);
         self.blocks[block] = BlockState::Writing;
     }
@@ -307,8 +316,8 @@ impl BlockFetchScheduler {
         let block = block as usize;
         if self.under_way.remove(&block) {
             self.blocks[block] = BlockState::Have;
-            self.failed.remove(&block);
-            self.have += 1;
+            self.failed_sources_by_block.remove(&block);
+            self.stored_block_count += 1;
         }
     }
 
@@ -321,17 +330,17 @@ impl BlockFetchScheduler {
     pub fn on_block_absent(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
         self.record_failed_source(from, block);
         let Some(source) = sources.peers.get_mut(&from) else { return };
-        source.absent += 1;
-        if source.absent >= ABSENT_BLOCKS_IN_A_ROW_MAX {
-            source.absent = 0;
-            source.has = Some(false);
+        source.absent_block_streak += 1;
+        if source.absent_block_streak >= ABSENT_BLOCKS_IN_A_ROW_MAX {
+            source.absent_block_streak = 0;
+            source.has_base = Some(false);
             self.requeue_requests_to(from, true);
         }
     }
 
     fn record_failed_source(&mut self, from: NodeId, block: u64) {
         let block = block as usize;
-        self.failed.entry(block).or_default().insert(from);
+        self.failed_sources_by_block.entry(block).or_default().insert(from);
         if self.blocks[block].is_requested_from(from) {
             self.requeue_block(block);
         }
@@ -340,7 +349,7 @@ impl BlockFetchScheduler {
     fn requeue_block(&mut self, block: usize) {
         self.blocks[block] = BlockState::Missing;
         self.under_way.remove(&block);
-        self.again.insert(block);
+        self.blocks_to_retry.insert(block);
     }
 
     /// Frees the requests to this peer for other sources. `failed` says that it could not provide the blocks.
@@ -350,7 +359,7 @@ impl BlockFetchScheduler {
         for block in requested {
             self.requeue_block(block);
             if failed {
-                self.failed.entry(block).or_default().insert(peer);
+                self.failed_sources_by_block.entry(block).or_default().insert(peer);
             }
         }
     }
@@ -363,8 +372,10 @@ impl BlockFetchScheduler {
     ) -> Vec<NodeId> {
         let mut silent_peers = BTreeSet::new();
         for block in self.under_way.clone() {
-            let BlockState::Requested { of, at } = self.blocks[block] else { continue };
-            if sources.has_timed_out(of, at, now) {
+            let BlockState::Requested { source: of, requested_at } = self.blocks[block] else {
+                continue;
+            };
+            if sources.has_timed_out(of, requested_at, now) {
                 self.record_failed_source(of, block as u64);
                 silent_peers.insert(of);
             }

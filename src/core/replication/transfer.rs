@@ -65,7 +65,7 @@ impl TransactionKey {
         (follows && len > 0 && len <= TRANSACTION_BYTES_MAX).then_some(len)
     }
 
-    fn follows(&self, generation: Generation, base_hash: Chain, tip: &Tip) -> bool {
+    fn starts_at_tip(&self, generation: Generation, base_hash: Chain, tip: &Tip) -> bool {
         (self.generation, self.base_hash, self.prev) == (generation, base_hash, *tip)
     }
 }
@@ -74,8 +74,10 @@ impl TransactionKey {
 pub(crate) enum PieceError {
     #[error("there is no transaction from {prev} to {end}")]
     NoTransaction { prev: Tip, end: Tip },
-    #[error("a piece of {bytes} bytes at {offset} does not fit into a transaction of {len} bytes")]
-    TooLong { bytes: usize, offset: u64, len: u64 },
+    #[error(
+        "a piece of {piece_len} bytes at {offset} does not fit into a transaction of {transaction_len} bytes"
+    )]
+    TooLong { piece_len: usize, offset: u64, transaction_len: u64 },
 }
 
 /// The part of one long transaction that has arrived so far.
@@ -88,16 +90,20 @@ pub(crate) struct TransactionAssembler {
 #[derive(Serialize, Deserialize)]
 struct PartialTransaction {
     key: TransactionKey,
-    #[serde(serialize_with = "crate::replay_log::at_once")]
+    #[serde(serialize_with = "crate::replay_log::serialize_as_byte_string")]
     bytes: Vec<u8>,
     /// Computed as the pieces arrive, since hashing everything at the end would take too long for one step.
-    chain: ChainSoFar,
+    running_chain: ChainSoFar,
 }
 
 impl PartialTransaction {
     /// Holds the first `bytes` of a transaction whose total length is `len`.
     fn new(key: &TransactionKey, len: u64, bytes: Vec<u8>) -> PartialTransaction {
-        PartialTransaction { key: *key, bytes, chain: ChainSoFar::new(&key.prev.chain, len) }
+        PartialTransaction {
+            key: *key,
+            bytes,
+            running_chain: ChainSoFar::new(&key.prev.chain, len),
+        }
     }
 }
 
@@ -110,7 +116,7 @@ impl TransactionAssembler {
         tip: &Tip,
     ) -> Option<(Tip, u64)> {
         let PartialTransaction { key, bytes, .. } = self.held.as_ref()?;
-        key.follows(generation, base_hash, tip).then_some((key.end, bytes.len() as u64))
+        key.starts_at_tip(generation, base_hash, tip).then_some((key.end, bytes.len() as u64))
     }
 
     pub fn received_byte_count(&self, key: &TransactionKey) -> u64 {
@@ -118,7 +124,7 @@ impl TransactionAssembler {
         held.map_or(0, |held| held.bytes.len() as u64)
     }
 
-    pub fn is_free_for(&self, key: &TransactionKey) -> bool {
+    pub fn holds_no_other_than(&self, key: &TransactionKey) -> bool {
         self.held.as_ref().is_none_or(|held| held.key == *key)
     }
 
@@ -133,19 +139,21 @@ impl TransactionAssembler {
         let len =
             key.total_bytes().ok_or(PieceError::NoTransaction { prev: key.prev, end: key.end })?;
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= len);
-        let end = end.ok_or(PieceError::TooLong { bytes: data.len(), offset, len })?;
+        let end =
+            end.ok_or(PieceError::TooLong { piece_len: data.len(), offset, transaction_len: len })?;
         if self.received_byte_count(key) == 0 {
             if offset > 0 || data.is_empty() {
                 return Ok(());
             }
             self.held = Some(PartialTransaction::new(key, len, Vec::new()));
         }
-        let PartialTransaction { bytes, chain, .. } = self.held.as_mut().expect("of this key");
+        let PartialTransaction { bytes, running_chain, .. } =
+            self.held.as_mut().expect("of this key");
         let here = bytes.len() as u64;
         if offset <= here && end > here {
             work::count_copied_bytes((end - here) as usize);
             bytes.extend_from_slice(&data[(here - offset) as usize..]);
-            chain.hash_new_bytes(bytes);
+            running_chain.hash_new_bytes(bytes);
         }
         Ok(())
     }
@@ -156,7 +164,7 @@ impl TransactionAssembler {
         if key.total_bytes() != Some(self.received_byte_count(key)) {
             return None;
         }
-        let PartialTransaction { bytes, mut chain, .. } = self.held.take()?;
+        let PartialTransaction { bytes, running_chain: mut chain, .. } = self.held.take()?;
         chain.hash_new_bytes(&bytes);
         Some((bytes.into(), chain.finish()))
     }
@@ -175,31 +183,31 @@ impl TransactionAssembler {
 
     /// Drops the held data unless its transaction follows `tip`, the present end of the file.
     pub fn discard_unless_after(&mut self, generation: Generation, base_hash: Chain, tip: &Tip) {
-        self.held.take_if(|held| !held.key.follows(generation, base_hash, tip));
+        self.held.take_if(|held| !held.key.starts_at_tip(generation, base_hash, tip));
     }
 }
 
 /// Counts transferred bytes by the greatest position reached. Data that is transferred twice counts once.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct TransferredBytesCounter {
-    best: Option<u64>,
-    bytes: u64,
+    highest_position: Option<u64>,
+    byte_count: u64,
 }
 
 impl TransferredBytesCounter {
     pub fn record_position(&mut self, place: u64) {
-        let best = self.best.unwrap_or(place);
-        self.bytes += place.saturating_sub(best);
-        self.best = Some(best.max(place));
+        let best = self.highest_position.unwrap_or(place);
+        self.byte_count += place.saturating_sub(best);
+        self.highest_position = Some(best.max(place));
     }
 
     /// The transfer starts again from an earlier position. Data that is transferred again counts again.
     pub fn reset_position(&mut self) {
-        self.best = None;
+        self.highest_position = None;
     }
 
     pub fn total_bytes(&self) -> u64 {
-        self.bytes
+        self.byte_count
     }
 }
 
@@ -245,7 +253,7 @@ mod tests {
     fn another_transaction_at_the_same_position_starts_again() {
         let mut incoming = TransactionAssembler::default();
         incoming.add_piece(&key(6), 0, b"abcd").unwrap();
-        assert!(!incoming.is_free_for(&key(7)));
+        assert!(!incoming.holds_no_other_than(&key(7)));
         incoming.add_piece(&key(7), 4, b"xxxx").unwrap();
         assert_eq!(
             (incoming.received_byte_count(&key(6)), incoming.received_byte_count(&key(7))),

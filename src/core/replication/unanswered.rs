@@ -18,7 +18,7 @@ struct UnansweredRequest {
     sent: Option<(Epoch, Now)>,
     copies: u32,
     /// The master was asked whether the last copy has arrived.
-    is_questioned: bool,
+    is_outcome_query_sent: bool,
 }
 
 impl UnansweredRequest {
@@ -33,12 +33,15 @@ impl UnansweredRequest {
         let is_repeated = before.is_some_and(|(to, _)| to == epoch || !mutant!(SentInEachEpoch));
         match &self.ask {
             RequestToMaster::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
-                self.is_questioned = true;
-                RequestToMaster::CommitAgain { commit_id: commit.commit_id, copy: self.copies }
+                self.is_outcome_query_sent = true;
+                RequestToMaster::CommitAgain {
+                    commit_id: commit.commit_id,
+                    full_send_count: self.copies,
+                }
             }
             ask => {
                 self.copies = self.copies.saturating_add(1);
-                self.is_questioned = false;
+                self.is_outcome_query_sent = false;
                 ask.clone()
             }
         }
@@ -47,7 +50,8 @@ impl UnansweredRequest {
     /// Whether a `MasterAnswer::SendRecords` refers to the last copy of the commit. Several `CommitAgain` may have
     /// queued behind an earlier copy, and each gets that answer. A master of 0.1.0 does not name the copy: `copy` is 0.
     fn is_about_last_copy(&self, copy: u32) -> bool {
-        (self.is_questioned && [self.copies, 0].contains(&copy)) || mutant!(SentForEachAnswer)
+        (self.is_outcome_query_sent && [self.copies, 0].contains(&copy))
+            || mutant!(SentForEachAnswer)
     }
 }
 
@@ -56,23 +60,25 @@ impl UnansweredRequest {
 pub struct PendingMasterRequests {
     open: BTreeMap<u64, UnansweredRequest>,
     /// The epoch whose master knows the sessions.
-    registered: Option<Epoch>,
-    register_sent: Option<(Epoch, Now)>,
+    registered_epoch: Option<Epoch>,
+    last_registration_sent: Option<(Epoch, Now)>,
     may_have_unsent: bool,
     /// The last request for a pack. One at a time is enough for all clients.
-    pack: Option<u64>,
+    last_pack_request_id: Option<u64>,
 }
 
 impl PendingMasterRequests {
     pub fn add(&mut self, id: u64, ask: RequestToMaster) {
         if matches!(ask, RequestToMaster::Pack) {
-            if self.pack.is_some_and(|id| self.open.contains_key(&id)) {
+            if self.last_pack_request_id.is_some_and(|id| self.open.contains_key(&id)) {
                 return;
             }
-            self.pack = Some(id);
+            self.last_pack_request_id = Some(id);
         }
-        self.open
-            .insert(id, UnansweredRequest { ask, sent: None, copies: 0, is_questioned: false });
+        self.open.insert(
+            id,
+            UnansweredRequest { ask, sent: None, copies: 0, is_outcome_query_sent: false },
+        );
         self.may_have_unsent = true;
     }
 
@@ -102,12 +108,12 @@ impl PendingMasterRequests {
             return None;
         }
         let sent = self.open.values().filter_map(|open| open.sent).map(|(_, at)| at.mono_us).min();
-        let register = self.register_sent.map(|(_, at)| at.mono_us);
+        let register = self.last_registration_sent.map(|(_, at)| at.mono_us);
         sent.into_iter().chain(register).min().map(|at| at + ASK_AGAIN_MS * 1000)
     }
 
     pub fn is_registered(&self, epoch: Epoch) -> bool {
-        self.registered == Some(epoch)
+        self.registered_epoch == Some(epoch)
     }
 
     /// Whether the caller must send a registration now.
@@ -117,25 +123,25 @@ impl PendingMasterRequests {
         sessions: &mut Sessions,
         now: Now,
     ) -> bool {
-        if self.register_sent.is_none_or(|(to, _)| to < epoch) {
+        if self.last_registration_sent.is_none_or(|(to, _)| to < epoch) {
             sessions.on_new_master();
         }
         let is_recent = |(to, at)| to == epoch && now.since_ms(at) < ASK_AGAIN_MS;
-        let waits = self.register_sent.is_some_and(is_recent);
+        let waits = self.last_registration_sent.is_some_and(is_recent);
         if !waits {
-            self.register_sent = Some((epoch, now));
+            self.last_registration_sent = Some((epoch, now));
         }
         !waits
     }
 
     pub fn on_registered(&mut self, epoch: Epoch) {
-        self.registered = Some(epoch);
+        self.registered_epoch = Some(epoch);
         self.may_have_unsent = true;
     }
 
     pub fn forget_registration(&mut self) {
-        self.registered = None;
-        self.register_sent = None;
+        self.registered_epoch = None;
+        self.last_registration_sent = None;
     }
 
     /// Registers and sends all requests again, since everything that was sent may be lost.
@@ -144,7 +150,7 @@ impl PendingMasterRequests {
         self.open.values_mut().for_each(|open| open.sent = None);
     }
 
-    pub fn mark_requests_due(&mut self) {
+    pub fn set_may_have_unsent(&mut self) {
         self.may_have_unsent = true;
     }
 
@@ -182,7 +188,7 @@ impl PendingMasterRequests {
     /// Whether an answer of this master counts. A newer master already knows which oids the sessions hold. So answers
     /// of older masters, which may contain oids, come too late.
     pub fn is_answer_awaited(&self, epoch: Epoch, id: u64) -> bool {
-        let late = self.register_sent.is_some_and(|(to, _)| to > epoch);
+        let late = self.last_registration_sent.is_some_and(|(to, _)| to > epoch);
         !late && self.open.get(&id).and_then(|open| open.sent).is_some_and(|(to, _)| to == epoch)
     }
 
@@ -212,7 +218,7 @@ impl PendingMasterRequests {
                 }
             }
             MasterAnswer::SendTouched => {
-                if matches!(&request.ask, RequestToMaster::Commit(commit) if commit.touched.is_none())
+                if matches!(&request.ask, RequestToMaster::Commit(commit) if commit.read_set.is_none())
                 {
                     self.open.remove(&id);
                     sessions.resend_commit_with_read_set(id, out);

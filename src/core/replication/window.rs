@@ -22,11 +22,11 @@ const FASTEST_ACK_PERIOD_MS: u64 = 10_000;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SendWindow {
     pacing: TransferSettings,
-    bytes: u64,
-    /// The fastest acknowledgement since `period_start`, and the fastest one in the period before.
-    fastest_ms: u64,
-    fastest_before_ms: u64,
-    period_start: Now,
+    window_bytes: u64,
+    /// The fastest acknowledgement since `ack_period_started_at`, and the fastest one in the period before.
+    fastest_ack_ms: u64,
+    prior_fastest_ack_ms: u64,
+    ack_period_started_at: Now,
     shrunk_at: Now,
     last_ack_delay_ms: u64,
     last_ack_at: Now,
@@ -36,10 +36,10 @@ impl SendWindow {
     pub fn new(pacing: TransferSettings, now: Now) -> SendWindow {
         SendWindow {
             pacing,
-            bytes: pacing.window_start,
-            fastest_ms: u64::MAX,
-            fastest_before_ms: u64::MAX,
-            period_start: now,
+            window_bytes: pacing.window_start,
+            fastest_ack_ms: u64::MAX,
+            prior_fastest_ack_ms: u64::MAX,
+            ack_period_started_at: now,
             shrunk_at: now,
             last_ack_delay_ms: 0,
             last_ack_at: now,
@@ -47,7 +47,7 @@ impl SendWindow {
     }
 
     pub fn size_bytes(&self) -> u64 {
-        self.bytes
+        self.window_bytes
     }
 
     pub(crate) fn settings(&self) -> &TransferSettings {
@@ -56,11 +56,11 @@ impl SendWindow {
 
     /// Bytes in the next piece of a long transaction. Several pieces fill the window.
     pub fn piece_bytes(&self) -> u64 {
-        (self.bytes / 4).clamp(self.pacing.piece_min, self.pacing.piece_max)
+        (self.window_bytes / 4).clamp(self.pacing.piece_min, self.pacing.piece_max)
     }
 
     pub fn unsplit_transaction_bytes_max(&self) -> u64 {
-        self.bytes.min(self.pacing.piece_max)
+        self.window_bytes.min(self.pacing.piece_max)
     }
 
     /// How long the last acknowledgement took, in milliseconds; 0: none yet.
@@ -71,7 +71,7 @@ impl SendWindow {
     /// Notes that sending resumes with nothing in flight. After a long pause, this resets a grown window.
     pub fn on_sending_resumed(&mut self, now: Now) {
         if now.since_ms(self.last_ack_at) >= RESET_AFTER_IDLE_MS {
-            self.bytes = self.bytes.min(self.pacing.window_start);
+            self.window_bytes = self.window_bytes.min(self.pacing.window_start);
         }
     }
 
@@ -80,22 +80,22 @@ impl SendWindow {
         let took_ms = now.since_ms(sent);
         self.last_ack_delay_ms = took_ms;
         self.last_ack_at = now;
-        if now.since_ms(self.period_start) >= FASTEST_ACK_PERIOD_MS {
-            self.fastest_before_ms = self.fastest_ms;
-            self.fastest_ms = took_ms;
-            self.period_start = now;
+        if now.since_ms(self.ack_period_started_at) >= FASTEST_ACK_PERIOD_MS {
+            self.prior_fastest_ack_ms = self.fastest_ack_ms;
+            self.fastest_ack_ms = took_ms;
+            self.ack_period_started_at = now;
         }
-        self.fastest_ms = self.fastest_ms.min(took_ms);
-        let queued_ms = took_ms - self.fastest_ms.min(self.fastest_before_ms).min(took_ms);
+        self.fastest_ack_ms = self.fastest_ack_ms.min(took_ms);
+        let queued_ms = took_ms - self.fastest_ack_ms.min(self.prior_fastest_ack_ms).min(took_ms);
         if queued_ms <= GROW_BELOW_QUEUED_MS {
             // A window that is not used up does not show whether a larger one would be right.
-            if 2 * in_flight >= self.bytes {
-                self.bytes = (self.bytes + bytes).min(self.pacing.window_max);
+            if 2 * in_flight >= self.window_bytes {
+                self.window_bytes = (self.window_bytes + bytes).min(self.pacing.window_max);
             }
         } else if queued_ms >= SHRINK_FROM_QUEUED_MS && now.since_ms(self.shrunk_at) >= took_ms {
             // Everything that is acknowledged next was sent before this change, so the window shrinks only once for all
             // of it.
-            self.bytes = (self.bytes / 2).max(self.pacing.window_min);
+            self.window_bytes = (self.window_bytes / 2).max(self.pacing.window_min);
             self.shrunk_at = now;
         }
     }

@@ -11,8 +11,8 @@ use crate::types::{BlockRoot, Chain, CommitId, Epoch, Generation, Oid, Seq, Tip}
 pub(crate) enum WireError {
     #[error("{0} is missing")]
     Missing(&'static str),
-    #[error("{what} has {len} bytes instead of {wanted}")]
-    Length { what: &'static str, len: usize, wanted: usize },
+    #[error("{what} has {len} bytes instead of {expected_len}")]
+    Length { what: &'static str, len: usize, expected_len: usize },
     #[error("read a set of oids: {0}")]
     Oids(String),
 }
@@ -37,11 +37,15 @@ impl Position {
 
 /// Parses a chain. `what` names the field in the error, here and below.
 pub(crate) fn decode_chain(what: &'static str, bytes: &[u8]) -> Result<Chain, WireError> {
-    Chain::from_slice(bytes).ok_or(WireError::Length { what, len: bytes.len(), wanted: Chain::LEN })
+    Chain::from_slice(bytes).ok_or(WireError::Length {
+        what,
+        len: bytes.len(),
+        expected_len: Chain::LEN,
+    })
 }
 
 pub(crate) fn decode_commit_id(bytes: &[u8]) -> Result<CommitId, WireError> {
-    let wrong_length = WireError::Length { what: "commit id", len: bytes.len(), wanted: 16 };
+    let wrong_length = WireError::Length { what: "commit id", len: bytes.len(), expected_len: 16 };
     bytes.try_into().map(CommitId).map_err(|_| wrong_length)
 }
 
@@ -52,7 +56,7 @@ pub(crate) fn decode_tip(what: &'static str, tip: Option<&pb::Tip>) -> Result<Ti
 }
 
 /// The end of a transaction that arrives in pieces, and how many of its bytes have arrived.
-pub(crate) fn decode_incoming(incoming: &pb::Incoming) -> Result<(Tip, u64), WireError> {
+pub(crate) fn decode_piece_progress(incoming: &pb::Incoming) -> Result<(Tip, u64), WireError> {
     Ok((decode_tip("end of the incoming transaction", incoming.end.as_ref())?, incoming.bytes))
 }
 

@@ -65,7 +65,7 @@ impl EarlierVersions {
     }
 
     /// The offset of the object as of transaction `seq`, if a later transaction has stored it again.
-    pub fn offset_as_of(&self, oid: Oid, seq: Seq) -> Option<Option<u64>> {
+    pub fn replaced_offset_as_of(&self, oid: Oid, seq: Seq) -> Option<Option<u64>> {
         let mut later = self.replaced_offsets.range((oid, seq.next())..=(oid, Seq(u64::MAX)));
         later.next().map(|(_, place)| *place)
     }
@@ -82,7 +82,7 @@ mod tests {
         before.record_replaced_offset(Oid(1), Seq(8), Some(600));
         before.record_replaced_offset(Oid(2), Seq(7), Some(70));
         assert!(before.can_read_state_at(Seq(5)) && !before.can_read_state_at(Seq(4)));
-        let places = |seq| [1, 2, 3].map(|oid| before.offset_as_of(Oid(oid), Seq(seq)));
+        let places = |seq| [1, 2, 3].map(|oid| before.replaced_offset_as_of(Oid(oid), Seq(seq)));
         assert_eq!(places(5), [Some(None), Some(Some(70)), None]);
         assert_eq!(places(6), [Some(Some(600)), Some(Some(70)), None]);
         assert_eq!(places(7), [Some(Some(600)), None, None]);
@@ -98,9 +98,9 @@ mod tests {
         }
         before.forget_states_before(Seq(7));
         assert!(!before.can_read_state_at(Seq(6)) && before.can_read_state_at(Seq(7)));
-        assert_eq!(before.offset_as_of(Oid(1), Seq(7)), Some(Some(700)));
-        assert_eq!(before.offset_as_of(Oid(7), Seq(7)), None);
-        assert_eq!(before.offset_as_of(Oid(8), Seq(7)), Some(None));
+        assert_eq!(before.replaced_offset_as_of(Oid(1), Seq(7)), Some(Some(700)));
+        assert_eq!(before.replaced_offset_as_of(Oid(7), Seq(7)), None);
+        assert_eq!(before.replaced_offset_as_of(Oid(8), Seq(7)), Some(None));
         assert_eq!((before.replaced_offsets.len(), before.insertion_order.len()), (4, 4));
         before.forget_states_before(Seq(20));
         assert!(
@@ -128,7 +128,7 @@ mod tests {
             (before.insertion_order.len(), before.replaced_offsets.len()),
             (KEPT_OFFSETS_MAX, KEPT_OFFSETS_MAX)
         );
-        assert_eq!(before.offset_as_of(Oid(0), Seq(1)), Some(Some(1)));
+        assert_eq!(before.replaced_offset_as_of(Oid(0), Seq(1)), Some(Some(1)));
         before.forget_states_before(Seq(0));
         assert!(
             before.insertion_order.len() < KEPT_OFFSETS_MAX,

@@ -34,7 +34,7 @@ pub(crate) struct DamageMap {
     /// Time of `tip_after_damage`, in microseconds since 1970-01-01 UTC.
     pub time_after_damage_us: u64,
     /// The records in damaged parts that are the newest of their objects at `valid_from_offset` or later.
-    pub damaged_record_offsets: Vec<(Oid, u64)>,
+    pub records_in_damaged_parts: Vec<(Oid, u64)>,
     /// Only states at this offset or later can be read.
     pub valid_from_offset: u64,
 }
@@ -90,7 +90,7 @@ impl Shelf {
         let in_base = is_in_base.then_some(0..base.offset);
         let in_gaps = gaps.iter().map(|gap| gap.from..gap.end_tip.offset);
         let parts: Vec<Range<u64>> = in_base.into_iter().chain(in_gaps).collect();
-        let base_oids = || if is_in_base { index.base.clone() } else { RoaringTreemap::new() };
+        let base_oids = || if is_in_base { index.base_oids.clone() } else { RoaringTreemap::new() };
         let base_oids = record_or_replay(base_oids);
         let damaged_records = record_or_replay(|| index.records_in_ranges(&parts));
         Some(DamageMap {
@@ -102,7 +102,7 @@ impl Shelf {
             base_oids,
             damaged_tx_ranges: gaps,
             time_after_damage_us,
-            damaged_record_offsets: self.flag_unreadable_index_page(damaged_records).ok()?,
+            records_in_damaged_parts: self.flag_unreadable_index_page(damaged_records).ok()?,
             valid_from_offset,
         })
     }

@@ -32,7 +32,7 @@ const TX_OVERHEAD_BYTES: u64 = 8 + CHAIN_RECORD_LEN as u64;
 const OFFSET_BITS: u32 = 50;
 const MANTISSA_BITS: u32 = 8;
 
-fn pack_offset_and_len(offset: u64, len: u64) -> u64 {
+fn encode_entry(offset: u64, len: u64) -> u64 {
     assert!(offset >> OFFSET_BITS == 0, "a record at offset {offset} is beyond 1 PiB");
     let exponent = u64::from((u64::BITS - len.leading_zeros()).saturating_sub(MANTISSA_BITS));
     (((exponent << MANTISSA_BITS) | (len >> exponent)) << OFFSET_BITS) | offset
@@ -54,16 +54,20 @@ pub(super) struct ObjectIndex {
     saved: Option<Arc<SavedRecordOffsets>>,
     /// While the index is being saved: the objects that were stored after the prefix that the saved index will cover.
     oids_newer_than_save: Option<RoaringTreemap>,
-    pub base: RoaringTreemap,
+    pub base_oids: RoaringTreemap,
     pub garbage: u64,
     undo_log: IndexUndoLog,
 }
 
 impl ObjectIndex {
-    pub fn restored(saved: SavedRecordOffsets, base: RoaringTreemap, garbage: u64) -> ObjectIndex {
+    pub fn restored(
+        saved: SavedRecordOffsets,
+        base_oids: RoaringTreemap,
+        garbage: u64,
+    ) -> ObjectIndex {
         let undo_log = IndexUndoLog::beginning_at(saved.covered_tip.offset);
         let saved = Some(Arc::new(saved));
-        ObjectIndex { saved, base, garbage, undo_log, ..ObjectIndex::default() }
+        ObjectIndex { saved, base_oids, garbage, undo_log, ..ObjectIndex::default() }
     }
 
     pub fn saved_record_offsets(&self) -> Option<&Arc<SavedRecordOffsets>> {
@@ -102,7 +106,7 @@ impl ObjectIndex {
     }
 
     pub fn with_base_only(&self) -> ObjectIndex {
-        ObjectIndex { base: self.base.clone(), ..ObjectIndex::default() }
+        ObjectIndex { base_oids: self.base_oids.clone(), ..ObjectIndex::default() }
     }
 
     /// Adds a transaction that begins at `offset`.
@@ -113,7 +117,7 @@ impl ObjectIndex {
             self.garbage += TX_OVERHEAD_BYTES;
         }
         for record in records {
-            let entry = pack_offset_and_len(offset + record.offset, 8 + record.len);
+            let entry = encode_entry(offset + record.offset, 8 + record.len);
             let before = self.entries.insert(record.oid, entry);
             self.undo_log.record_stored_object(record.oid, before);
             if let Some(newer) = &mut self.oids_newer_than_save {
@@ -121,7 +125,8 @@ impl ObjectIndex {
             }
             if let Some(before) = before {
                 self.garbage += entry_record_len(before);
-            } else if self.base.contains(record.oid.0) || self.saved_with(record.oid).is_some() {
+            } else if self.base_oids.contains(record.oid.0) || self.saved_with(record.oid).is_some()
+            {
                 // The replaced record cannot have been longer than all the bytes that were in use.
                 self.garbage += (8 + record.len).min(offset.saturating_sub(self.garbage));
             }
@@ -199,7 +204,7 @@ impl ObjectIndex {
     }
 
     pub fn all_oids(&self) -> RoaringTreemap {
-        self.oids_after_base() | &self.base
+        self.oids_after_base() | &self.base_oids
     }
 
     pub fn oids_after_base(&self) -> RoaringTreemap {
@@ -226,7 +231,7 @@ impl ObjectIndex {
 
     /// Whether the object exists, in the base or after it.
     pub fn contains(&self, oid: Oid) -> bool {
-        self.is_stored_after_base(oid) || self.base.contains(oid.0)
+        self.is_stored_after_base(oid) || self.base_oids.contains(oid.0)
     }
 
     #[cfg(test)]
@@ -246,7 +251,7 @@ mod tests {
     #[test]
     fn replaced_records_and_chain_records_are_garbage() {
         let mut index =
-            ObjectIndex { base: [0, 1].into_iter().collect(), ..ObjectIndex::default() };
+            ObjectIndex { base_oids: [0, 1].into_iter().collect(), ..ObjectIndex::default() };
         index.add_transaction(1000, &[record(5, 92)]);
         assert_eq!(index.garbage, TX_OVERHEAD_BYTES, "a new object replaces nothing");
         index.add_transaction(2000, &[record(1, 92), record(5, 192)]);
@@ -255,14 +260,14 @@ mod tests {
         index.add_transaction(3000, &[]);
         assert_eq!(index.garbage, 2 * TX_OVERHEAD_BYTES + 100 + 100, "an epoch start");
         let again = index.with_base_only();
-        assert!(again.entries.is_empty() && again.base.len() == 2 && again.garbage == 0);
+        assert!(again.entries.is_empty() && again.base_oids.len() == 2 && again.garbage == 0);
     }
 
     #[test]
     fn a_large_record_is_garbage_only_when_it_is_replaced() {
         for first in [0, 1] {
             let mut index =
-                ObjectIndex { base: [0].into_iter().collect(), ..ObjectIndex::default() };
+                ObjectIndex { base_oids: [0].into_iter().collect(), ..ObjectIndex::default() };
             index.add_transaction(1000, &[record(first, 92)]);
             index.add_transaction(2000, &[record(0, 3_000_000)]);
             assert!(index.garbage <= 2000);

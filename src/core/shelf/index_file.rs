@@ -74,7 +74,7 @@ pub struct NewlySavedIndex {
 
 /// The contents of an index.
 pub(super) struct IndexFileContents {
-    pub extent: SavedIndexExtent,
+    pub covered_tip_and_size: SavedIndexExtent,
     pub resume_point: ScanResumePoint,
     pub seal_record: (TxMeta, Chain),
     pub tx_end_offsets: Vec<u64>,
@@ -142,7 +142,7 @@ fn write_index_contents(
     out.write_list(map.checksums(), u32::to_be_bytes)?;
     out.write_u64(shelf.records_in_base())?;
     out.write_u64(index.garbage)?;
-    write_oid_set(&mut out, &index.base)?;
+    write_oid_set(&mut out, &index.base_oids)?;
     match shelf.base_unused() {
         Some(unused) => write_oid_set(&mut out, unused)?,
         None => write_oid_set(&mut out, &map.unused()?)?,
@@ -212,7 +212,7 @@ pub(super) fn read(
     let places = SavedRecordOffsets { covered_tip: tip, oids, index_file, start, directory };
     let object_index = ObjectIndex::restored(places, used, garbage);
     (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| IndexFileContents {
-        extent: SavedIndexExtent { tip, bytes },
+        covered_tip_and_size: SavedIndexExtent { tip, bytes },
         resume_point: ScanResumePoint::after(info, tip, last.time_us),
         seal_record: seal,
         tx_end_offsets: ends,

@@ -67,7 +67,7 @@ pub use prefetch::{UncachedReadRequest, UncachedReadResult};
 pub use reader::Reader;
 pub(crate) use reader::hash_file_prefix;
 pub use record_cache::RECORD_CACHE_BYTES;
-pub use repair::{Repaired, find_flipped_bit, repair, repair_uncut};
+pub use repair::{Repaired, find_flipped_bit, repair, repair_keeping_torn_tail};
 pub(crate) use saved_places::is_unreadable_index_error;
 pub use scan::{
     IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanResumePoint, ScanStepResult, TornTail,
@@ -83,7 +83,7 @@ pub use transaction::{
     check_record, parse, parse_chain_record, rechain, refs, split_transactions, verify,
 };
 pub(crate) use transaction::{
-    RecordError, read_be_u64_at, record_data, verify_with_computed_chain,
+    RecordError, read_be_u64_at, record_pickles, verify_with_computed_chain,
 };
 pub use verify::FileChainVerifier;
 pub(crate) use verify::VerifySummary;
@@ -100,7 +100,7 @@ pub enum ShelfError {
         /// The file's name.
         name: String,
         /// What it is instead, as the rest of a sentence.
-        #[serde(deserialize_with = "crate::replay_log::literal")]
+        #[serde(deserialize_with = "crate::replay_log::deserialize_literal")]
         what: crate::replay_log::Literal,
     },
     /// The file has no seal, and must be adopted first.

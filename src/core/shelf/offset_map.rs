@@ -241,12 +241,12 @@ impl OffsetMap {
 
     /// Offset of the record of `oid` in the base.
     pub fn get(&self, oid: Oid) -> Result<Option<u64>, DiskError> {
-        self.get_with_reader(oid, |at, bytes| self.file.read_at(at, bytes))
+        self.record_offset_via(oid, |at, bytes| self.file.read_at(at, bytes))
     }
 
     /// Like `get`, but fails with `DiskError::NotCached` instead of waiting for the disk.
     pub fn get_cached(&self, oid: Oid) -> Result<Option<u64>, DiskError> {
-        self.get_with_reader(oid, |at, bytes| self.file.read_cached(at, bytes))
+        self.record_offset_via(oid, |at, bytes| self.file.read_cached(at, bytes))
     }
 
     /// Tells the disk that the slot of `oid` will be read soon.
@@ -256,7 +256,7 @@ impl OffsetMap {
         }
     }
 
-    fn get_with_reader(
+    fn record_offset_via(
         &self,
         oid: Oid,
         read: impl FnOnce(u64, &mut [u8]) -> Result<(), DiskError>,

@@ -126,10 +126,10 @@ pub struct ShelfLoader {
     scan: Scan,
     index: ObjectIndex,
     tx_ends: Vec<u64>,
-    recent: RecentChains,
+    recent_chain_records: RecentChains,
     seal: Option<(TxMeta, Chain)>,
     /// If the scan skipped a prefix: the saved index of that prefix, and what it says about the base.
-    skipped_prefix: Option<(SavedIndexExtent, BaseSummary)>,
+    saved_index_and_base: Option<(SavedIndexExtent, BaseSummary)>,
 }
 
 /// What is known about a base, beside the oids that it uses.
@@ -152,9 +152,9 @@ impl ShelfLoader {
             scan,
             index: ObjectIndex::default(),
             tx_ends: Vec::new(),
-            recent: RecentChains::new(),
+            recent_chain_records: RecentChains::new(),
             seal: None,
-            skipped_prefix: None,
+            saved_index_and_base: None,
         }
     }
 
@@ -170,9 +170,9 @@ impl ShelfLoader {
             scan: scan(prefix.block_checksums),
             index: prefix.object_index,
             tx_ends: prefix.tx_end_offsets,
-            recent: prefix.recent_chain_records,
+            recent_chain_records: prefix.recent_chain_records,
             seal: Some(prefix.seal_record),
-            skipped_prefix: Some((prefix.extent, prefix.base_summary)),
+            saved_index_and_base: Some((prefix.covered_tip_and_size, prefix.base_summary)),
         }
     }
 
@@ -188,7 +188,7 @@ impl ShelfLoader {
     ) -> Result<ShelfLoader, ShelfError> {
         let mut loader = ShelfLoader::new(disk, name)?;
         loader.scan = loader.scan.skipping_base();
-        map.for_each_used(|oid| _ = loader.index.base.insert(oid))?;
+        map.for_each_used(|oid| _ = loader.index.base_oids.insert(oid))?;
         Ok(loader)
     }
 
@@ -220,21 +220,21 @@ impl ShelfLoader {
         budget: u64,
         mut visit: impl FnMut(&ScanItem<'_>),
     ) -> Result<Option<ScanResult>, ShelfError> {
-        let ShelfLoader { scan, index, tx_ends: ends, recent, seal, .. } = self;
+        let ShelfLoader { scan, index, tx_ends: ends, recent_chain_records, seal, .. } = self;
         let progress = scan.step(budget, &mut |found| {
             visit(&found);
             match found {
-                ScanItem::Base { oid, .. } => _ = index.base.insert(oid.0),
+                ScanItem::Base { oid, .. } => _ = index.base_oids.insert(oid.0),
                 ScanItem::Plain { offset, records, .. } => index.add_transaction(offset, records),
                 ScanItem::Seal { meta, tip, .. } => {
                     *seal = Some((meta, tip.chain));
                     ends.clear();
                     ends.push(tip.offset);
-                    recent.clear();
+                    recent_chain_records.clear();
                 }
                 ScanItem::Chained { offset, records, meta, tip, .. } => {
                     ends.push(tip.offset);
-                    push_recent_chain_record(recent, meta, tip.chain);
+                    push_recent_chain_record(recent_chain_records, meta, tip.chain);
                     index.add_transaction(offset, records);
                 }
             }
@@ -273,7 +273,7 @@ impl ShelfLoader {
         };
         let file = self.scan.file();
         file.identify(DataFileIdentity { generation: info.generation, base_hash }, self.tx_ends[0]);
-        let (index_used_at_open, base) = self.skipped_prefix.take().unzip();
+        let (saved_index_at_open, base) = self.saved_index_and_base.take().unzip();
         let BaseSummary { map, record_count, unused_oids } =
             base.unwrap_or_else(|| self.summarize_scanned_base());
         Ok(Shelf::from_parts(LoadedShelfParts {
@@ -286,11 +286,11 @@ impl ShelfLoader {
             base_record_count: record_count,
             unused_base_oids: unused_oids,
             tx_end_offsets: std::mem::take(&mut self.tx_ends),
-            recent_chain_records: std::mem::take(&mut self.recent),
+            recent_chain_records: std::mem::take(&mut self.recent_chain_records),
             tip,
             tip_time_us: self.scan.time_us(),
             index: std::mem::take(&mut self.index),
-            index_used_at_open,
+            saved_index_at_open,
         }))
     }
 
@@ -298,7 +298,7 @@ impl ShelfLoader {
         let map = self.scan.map().expect("the map precedes the seal");
         // Read now, in a job or at the start, because a new master needs it while its clients wait.
         let unused_oids = map.unused().ok();
-        let record_count = self.scan.base_records_seen().max(self.index.base.len());
+        let record_count = self.scan.base_records_seen().max(self.index.base_oids.len());
         BaseSummary { map, record_count, unused_oids }
     }
 }

@@ -118,7 +118,8 @@ impl UncachedReadRequest {
         offset: u64,
     ) -> Result<Bytes, ShelfError> {
         let UncachedReadRequest { written_end_offset: limit, last_indexed_seq, .. } = *self;
-        let place = RecordLocation { name: &self.file_name, oid, offset, limit, last_indexed_seq };
+        let place =
+            RecordLocation { file_name: &self.file_name, oid, offset, limit, last_indexed_seq };
         place.read_record(|len| {
             let read = reads.read(&*self.file, offset, len, limit, MayWaitForDisk::Yes);
             Ok(read.expect("reads are kept")?)
@@ -144,7 +145,7 @@ fn read_with_lookahead<T, R>(
 
 /// The place of a record.
 pub(super) struct RecordLocation<'a> {
-    pub name: &'a str,
+    pub file_name: &'a str,
     pub oid: Oid,
     pub offset: u64,
     pub limit: u64,
@@ -161,7 +162,7 @@ impl RecordLocation<'_> {
     ) -> Result<Bytes, ShelfError> {
         let RecordLocation { oid, offset, limit, .. } = *self;
         let wrong =
-            |why: &str| Err(corruption_error(self.name, offset, self.last_indexed_seq, why));
+            |why: &str| Err(corruption_error(self.file_name, offset, self.last_indexed_seq, why));
         let mut bytes = read(FIRST_READ_BYTES.min(limit - offset))?;
         let Some((len, outer)) = read_be_u64_at(&bytes, 0).zip(read_be_u64_at(&bytes, 8)) else {
             return wrong("no record where one should be");

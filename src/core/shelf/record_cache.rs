@@ -33,34 +33,34 @@ pub(super) struct RecordCache {
     buffers: VecDeque<Vec<u8>>,
     dropped_buffer_count: u64,
     /// The size of each buffer, a power of two.
-    buffer_bytes: usize,
+    bytes_per_buffer: usize,
     buffers_max: usize,
 }
 
 impl RecordCache {
     /// An empty cache for at most `bytes_max` bytes of records. Its index needs some bytes more for each.
     pub fn new(bytes_max: usize) -> RecordCache {
-        let buffer_bytes = 1 << (bytes_max / BUFFERS_MIN).clamp(1, BUFFER_BYTES_MAX).ilog2();
-        let buffers_max = bytes_max / buffer_bytes;
-        RecordCache { buffer_bytes, buffers_max, ..RecordCache::default() }
+        let bytes_per_buffer = 1 << (bytes_max / BUFFERS_MIN).clamp(1, BUFFER_BYTES_MAX).ilog2();
+        let buffers_max = bytes_max / bytes_per_buffer;
+        RecordCache { bytes_per_buffer, buffers_max, ..RecordCache::default() }
     }
 
     pub fn get(&self, oid: Oid) -> Option<&[u8]> {
         let place = self.record_positions.get(oid)?;
-        let nth_buffer = (place >> self.buffer_bytes.ilog2()) - self.dropped_buffer_count;
+        let nth_buffer = (place >> self.bytes_per_buffer.ilog2()) - self.dropped_buffer_count;
         let buffer = &self.buffers[nth_buffer as usize];
-        Some(record_at(buffer, place as usize & (self.buffer_bytes - 1)))
+        Some(record_at(buffer, place as usize & (self.bytes_per_buffer - 1)))
     }
 
     /// Adds a record to the cache. `record` begins with `oid`, like every record.
     pub fn put(&mut self, oid: Oid, record: &[u8]) {
         let bytes = LEN_BYTES + record.len();
-        if record.len() > RECORD_BYTES_MAX || bytes > self.buffer_bytes {
+        if record.len() > RECORD_BYTES_MAX || bytes > self.bytes_per_buffer {
             return;
         }
-        if self.buffers.back().is_none_or(|newest| newest.len() + bytes > self.buffer_bytes) {
+        if self.buffers.back().is_none_or(|newest| newest.len() + bytes > self.bytes_per_buffer) {
             let empty = if self.buffers.len() < self.buffers_max {
-                Vec::with_capacity(self.buffer_bytes)
+                Vec::with_capacity(self.bytes_per_buffer)
             } else {
                 self.recycle_oldest_buffer()
             };
@@ -83,7 +83,7 @@ impl RecordCache {
     }
 
     fn buffer_start_position(&self, nth_buffer: usize) -> u64 {
-        (self.dropped_buffer_count + nth_buffer as u64) * self.buffer_bytes as u64
+        (self.dropped_buffer_count + nth_buffer as u64) * self.bytes_per_buffer as u64
     }
 
     /// Forgets the records of the oldest buffer, and returns it empty.

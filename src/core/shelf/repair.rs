@@ -61,7 +61,7 @@ pub fn repair(
 }
 
 /// Like `repair`, for a stopped node's file. A torn end stays: only the node can tell whether it was acknowledged.
-pub fn repair_uncut(
+pub fn repair_keeping_torn_tail(
     disk: &dyn Disk,
     name: &str,
     copy: Option<&Arc<dyn DiskFile>>,

@@ -125,7 +125,7 @@ pub(super) struct OffsetPageWriter<F> {
     page: Page,
     used_page_bytes: usize,
     /// Where the last run begins in the page, and its last oid.
-    current_run: Option<(usize, u64)>,
+    run_start_and_last_oid: Option<(usize, u64)>,
     page_directory: PageOidsAndChecksums,
 }
 
@@ -135,14 +135,14 @@ impl<F: FnMut(&[u8]) -> Result<(), DiskError>> OffsetPageWriter<F> {
             on_page_full,
             page: [0; PAGE_BYTES],
             used_page_bytes: 0,
-            current_run: None,
+            run_start_and_last_oid: None,
             page_directory: PageOidsAndChecksums::default(),
         }
     }
 
     /// Adds the offset of an object. Oids must ascend.
     pub fn push(&mut self, Oid(oid): Oid, offset: u64) -> Result<(), DiskError> {
-        let run = match self.current_run {
+        let run = match self.run_start_and_last_oid {
             Some((run, last)) if oid - 1 == last && self.used_page_bytes + 8 <= PAGE_BYTES => run,
             _ => self.begin_run(oid)?,
         };
@@ -150,7 +150,7 @@ impl<F: FnMut(&[u8]) -> Result<(), DiskError>> OffsetPageWriter<F> {
         self.used_page_bytes += 8;
         let count = ((self.used_page_bytes - run - RUN_HEADER_BYTES) / 8) as u16;
         self.page[run..][..2].copy_from_slice(&count.to_be_bytes());
-        self.current_run = Some((run, oid));
+        self.run_start_and_last_oid = Some((run, oid));
         Ok(())
     }
 

@@ -468,7 +468,7 @@ impl Scan {
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Option<ScanResult>, ShelfError> {
         if self.offset == self.reader.end() {
-            return self.end(None).map(Some);
+            return self.build_result(None).map(Some);
         }
         let Some(len) = self.next_transaction_len()? else {
             return self.classify_end(None, "its length runs past the end of the file").map(Some);
@@ -571,7 +571,7 @@ impl Scan {
         {
             // If the last sectors are missing, the end of the chain itself may be zeros.
             if self.are_last_sectors_missing(tip.offset)? {
-                return self.end(Some(offset)).map(Some);
+                return self.build_result(Some(offset)).map(Some);
             }
             return Err(self.corrupt(&why.to_string()));
         }

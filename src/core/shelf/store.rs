@@ -51,12 +51,12 @@ pub(super) fn push_recent_chain_record(recent: &mut RecentChains, meta: TxMeta, 
 /// Why a transaction may not follow the tip, although its chain is correct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxOrderViolation {
-    #[error("a seal, seq {seq}, after {after}")]
-    Seal { seq: Seq, after: Tip },
-    #[error("seq {seq} of epoch {epoch} after {after}")]
-    Seq { seq: Seq, epoch: Epoch, after: Tip },
-    #[error("time {time_us} of seq {seq} after {after}")]
-    Time { time_us: u64, seq: Seq, after: u64 },
+    #[error("a seal, seq {seq}, after {previous_tip}")]
+    Seal { seq: Seq, previous_tip: Tip },
+    #[error("seq {seq} of epoch {epoch} after {previous_tip}")]
+    Seq { seq: Seq, epoch: Epoch, previous_tip: Tip },
+    #[error("time {time_us} of seq {seq} after {previous_time_us}")]
+    Time { time_us: u64, seq: Seq, previous_time_us: u64 },
 }
 
 /// An open data file with its index. `tx_ends`, `index` and `record_cache` are large, so they are read through
@@ -98,7 +98,7 @@ pub struct Shelf {
     /// only while the token is unchanged.
     file_version_token: Arc<()>,
     has_unreadable_index_page: Cell<bool>,
-    index_used_at_open: Option<SavedIndexExtent>,
+    saved_index_at_open: Option<SavedIndexExtent>,
 }
 
 /// A transaction that was appended, but is not in the index yet.
@@ -137,7 +137,7 @@ pub(super) struct LoadedShelfParts {
     pub tip: Tip,
     pub tip_time_us: u64,
     pub index: ObjectIndex,
-    pub index_used_at_open: Option<SavedIndexExtent>,
+    pub saved_index_at_open: Option<SavedIndexExtent>,
 }
 
 /// The result of `Shelf::open`.
@@ -183,13 +183,13 @@ impl Shelf {
             record_cache: RefCell::default(),
             file_version_token: Arc::default(),
             has_unreadable_index_page: Cell::new(false),
-            index_used_at_open: parts.index_used_at_open,
+            saved_index_at_open: parts.saved_index_at_open,
         }
     }
 
     /// The saved index that was read in place of a prefix of the file. None if the whole file was read.
     pub fn opened_by(&self) -> Option<SavedIndexExtent> {
-        self.index_used_at_open
+        self.saved_index_at_open
     }
 
     pub(super) fn records_in_base(&self) -> u64 {
@@ -368,13 +368,17 @@ impl Shelf {
     pub fn check_next(&self, tx: &ParsedTx) -> Result<(), TxOrderViolation> {
         let TxMeta { kind, epoch, seq, time_us, .. } = tx.meta;
         if let transaction::TransactionKind::Seal(_) = kind {
-            return Err(TxOrderViolation::Seal { seq, after: self.tip });
+            return Err(TxOrderViolation::Seal { seq, previous_tip: self.tip });
         }
         if self.tip.seq.0.checked_add(1) != Some(seq.0) || epoch < self.tip.epoch {
-            return Err(TxOrderViolation::Seq { seq, epoch, after: self.tip });
+            return Err(TxOrderViolation::Seq { seq, epoch, previous_tip: self.tip });
         }
         if time_us < self.tip_time_us {
-            return Err(TxOrderViolation::Time { time_us, seq, after: self.tip_time_us });
+            return Err(TxOrderViolation::Time {
+                time_us,
+                seq,
+                previous_time_us: self.tip_time_us,
+            });
         }
         Ok(())
     }
@@ -540,7 +544,7 @@ impl Shelf {
             }
             let mut done = 0;
             for tx in transaction::split_transactions(&bytes).map_while(Result::ok) {
-                transaction::list_records(tx, &mut records)
+                transaction::list_object_records(tx, &mut records)
                     .map_err(|why| self.record_corruption(at, self.tip.seq, &why.to_string()))?;
                 index.add_transaction(at + done, &records);
                 done += tx.len() as u64;

@@ -150,8 +150,8 @@ impl ParsedTx {
 pub enum TxError {
     #[error("the transaction needs {wanted} bytes, but only {have} are present")]
     Short { wanted: u64, have: u64 },
-    #[error("a record at {at} in the transaction runs past its end")]
-    RecordLength { at: u64 },
+    #[error("a record at {offset_in_tx} in the transaction runs past its end")]
+    RecordLength { offset_in_tx: u64 },
     #[error("record {oid}: {why}")]
     Record { oid: Oid, why: RecordError },
     #[error("the transaction has no chain record")]
@@ -199,7 +199,7 @@ pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
 #[derive(Serialize, Deserialize)]
 pub struct TxBuilder {
     previous_chain: Chain,
-    #[serde(serialize_with = "crate::replay_log::at_once")]
+    #[serde(serialize_with = "crate::replay_log::serialize_as_byte_string")]
     bytes: Vec<u8>,
     chain_hasher: ChainSoFar,
     /// The number of the next record, and how many of its bytes are copied already.
@@ -309,15 +309,15 @@ fn compute_chain(prev: &Chain, data: &[u8]) -> Chain {
 #[derive(Serialize, Deserialize)]
 pub struct ChainSoFar {
     #[serde(with = "crate::replay_log::hasher")]
-    hash: Sha1,
+    hasher: Sha1,
     unhashed: Range<usize>,
 }
 
 impl ChainSoFar {
     /// Starts the hash for a transaction of `len` bytes that follows `prev`.
     pub fn new(prev: &Chain, len: u64) -> ChainSoFar {
-        let hash = Sha1::new_with_prefix(prev.0);
-        ChainSoFar { hash, unhashed: 8..(len as usize).saturating_sub(Chain::LEN) }
+        let hasher = Sha1::new_with_prefix(prev.0);
+        ChainSoFar { hasher, unhashed: 8..(len as usize).saturating_sub(Chain::LEN) }
     }
 
     /// Hashes the new part of `tx`, which holds all bytes of the transaction that have arrived so far.
@@ -325,7 +325,7 @@ impl ChainSoFar {
         let upto = self.unhashed.end.min(tx.len());
         if let Some(more) = tx.get(self.unhashed.start..upto) {
             work::count_hashed_bytes(more.len());
-            self.hash.update(more);
+            self.hasher.update(more);
             self.unhashed.start = upto;
         }
     }
@@ -337,7 +337,7 @@ impl ChainSoFar {
 
     /// Returns the chain after all bytes were added.
     pub fn finish(self) -> Chain {
-        Chain(self.hash.finalize().into())
+        Chain(self.hasher.finalize().into())
     }
 }
 
@@ -407,7 +407,7 @@ pub fn check_record(oid: Oid, record: &[u8]) -> Result<(), RecordError> {
 }
 
 /// The data of a pack-record: the pickles of its class and state. None if the record is too short.
-pub fn record_data(record: &[u8]) -> Option<&[u8]> {
+pub fn record_pickles(record: &[u8]) -> Option<&[u8]> {
     let (len, rest) = record.get(8..)?.split_first_chunk()?;
     rest.get(..u32::from_be_bytes(*len) as usize)
 }
@@ -463,7 +463,7 @@ pub fn parse_plain_into(bytes: &[u8], records: &mut Vec<TxRecordLocation>) -> Re
 }
 
 /// Lists the object records of a transaction that was checked before, chained or not.
-pub fn list_records(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<(), TxError> {
+pub fn list_object_records(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<(), TxError> {
     list_all_records(tx, records)?;
     records.retain(|record| record.oid != Oid::CHAIN);
     Ok(())
@@ -498,7 +498,7 @@ fn list_all_records(tx: &[u8], records: &mut Vec<TxRecordLocation>) -> Result<()
     records.clear();
     let mut at = 8;
     while at < tx.len() {
-        let bad = TxError::RecordLength { at: at as u64 };
+        let bad = TxError::RecordLength { offset_in_tx: at as u64 };
         let len = read_be_u64_at(tx, at).ok_or(bad)?;
         let oid = Oid(read_be_u64_at(tx, at + 8).ok_or(bad)?);
         if len < 8 || len > (tx.len() - at - 8) as u64 {

@@ -26,8 +26,8 @@ pub(super) struct IndexUndoLog {
 #[derive(Clone, Copy)]
 struct TxUndoEntry {
     offset: u64,
-    records: usize,
-    garbage_before: u64,
+    record_count: usize,
+    garbage_bytes_before: u64,
 }
 
 impl IndexUndoLog {
@@ -47,27 +47,32 @@ impl IndexUndoLog {
     }
 
     /// Completes the entry for the transaction at `offset`, after its records were passed to `record_stored_object`.
-    pub fn record_transaction(&mut self, offset: u64, records: usize, garbage_before: u64) {
-        self.transactions.push_back(TxUndoEntry { offset, records, garbage_before });
+    pub fn record_transaction(
+        &mut self,
+        offset: u64,
+        record_count: usize,
+        garbage_bytes_before: u64,
+    ) {
+        self.transactions.push_back(TxUndoEntry { offset, record_count, garbage_bytes_before });
         while self.transactions.len() > 1
             && self.transactions.len() + self.previous_offsets.len() > UNDO_ENTRIES_MAX
             && let Some(oldest) = self.transactions.pop_front()
         {
-            self.previous_offsets.drain(..oldest.records);
+            self.previous_offsets.drain(..oldest.record_count);
             self.oldest_undoable_offset = self.transactions[0].offset;
         }
     }
 
     pub fn forget_transactions_before(&mut self, offset: u64) {
         while let Some(oldest) = self.transactions.pop_front_if(|oldest| oldest.offset < offset) {
-            self.previous_offsets.drain(..oldest.records);
+            self.previous_offsets.drain(..oldest.record_count);
         }
         self.oldest_undoable_offset = self.oldest_undoable_offset.max(offset);
     }
 
     pub fn oids_stored_since(&self, offset: u64) -> impl Iterator<Item = u64> + '_ {
         let since = self.transactions.iter().rev().take_while(|tx| tx.offset >= offset);
-        let records = since.map(|tx| tx.records).sum();
+        let records = since.map(|tx| tx.record_count).sum();
         self.previous_offsets.iter().rev().take(records).map(|(oid, _)| oid.0)
     }
 
@@ -91,7 +96,7 @@ impl IndexUndoLog {
         offset: u64,
     ) -> Option<(impl Iterator<Item = (Oid, Option<u64>)> + '_, u64)> {
         let newest = self.transactions.pop_back_if(|newest| newest.offset >= offset)?;
-        let first = self.previous_offsets.len() - newest.records;
-        Some((self.previous_offsets.drain(first..).rev(), newest.garbage_before))
+        let first = self.previous_offsets.len() - newest.record_count;
+        Some((self.previous_offsets.drain(first..).rev(), newest.garbage_bytes_before))
     }
 }

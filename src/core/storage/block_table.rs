@@ -133,7 +133,7 @@ pub(super) struct BlockChecksumTable {
     /// Checksums by block. Undefined for blocks that are not completely known.
     block_checksums: Vec<u32>,
     /// One bit for each block: whether it is completely known.
-    whole: Vec<u64>,
+    whole_block_bitmap: Vec<u64>,
     /// Pieces of all other blocks, by offset. No piece crosses the end of a block.
     partial_sums: BTreeMap<u64, PartialBlockChecksum>,
 }
@@ -152,7 +152,7 @@ impl BlockChecksumTable {
         for block in range.start / CHECK_BLOCK..=(range.end - 1) / CHECK_BLOCK {
             let start = block * CHECK_BLOCK;
             let end = (block + 1) * CHECK_BLOCK;
-            match self.whole_sum(block) {
+            match self.whole_block_checksum(block) {
                 Some(sum) => out.push(PartialBlockChecksum { start, end, sum: Some(sum) }),
                 None if self.partial_sums.is_empty() => {}
                 None => {
@@ -168,7 +168,7 @@ impl BlockChecksumTable {
     pub fn consecutive_checksums_from(&self, block: u64, count: usize) -> &[u32] {
         let from = usize::try_from(block).unwrap_or(usize::MAX).min(self.block_checksums.len());
         let to = from.saturating_add(count).min(self.block_checksums.len());
-        let known = (from..to).position(|block| self.whole_sum(block as u64).is_none());
+        let known = (from..to).position(|block| self.whole_block_checksum(block as u64).is_none());
         &self.block_checksums[from..known.map_or(to, |gap| from + gap)]
     }
 
@@ -177,8 +177,8 @@ impl BlockChecksumTable {
         pieces.max(self.block_checksums.len() as u64 * CHECK_BLOCK)
     }
 
-    pub fn last_known_offset(&self) -> u64 {
-        let words = self.whole.iter().enumerate().rev().find(|(_, word)| **word != 0);
+    pub fn known_end_offset(&self) -> u64 {
+        let words = self.whole_block_bitmap.iter().enumerate().rev().find(|(_, word)| **word != 0);
         let whole = words.map_or(0, |(nth, word)| {
             (nth as u64 * 64 + u64::from(64 - word.leading_zeros())) * CHECK_BLOCK
         });
@@ -198,7 +198,7 @@ impl BlockChecksumTable {
     }
 
     /// Records that `bytes` were written at `offset`. `rests` are the remaining parts of the overwritten pieces.
-    pub fn write(&mut self, offset: u64, bytes: &[u8], rests: &[PartialBlockChecksum]) {
+    pub fn record_write(&mut self, offset: u64, bytes: &[u8], rests: &[PartialBlockChecksum]) {
         self.forget_range(offset..offset + bytes.len() as u64, rests);
         for (at, part) in split_at_block_boundaries(offset, bytes) {
             let end = at + part.len() as u64;
@@ -239,8 +239,8 @@ impl BlockChecksumTable {
         }
     }
 
-    fn whole_sum(&self, block: u64) -> Option<u32> {
-        let word = self.whole.get((block / 64) as usize)?;
+    fn whole_block_checksum(&self, block: u64) -> Option<u32> {
+        let word = self.whole_block_bitmap.get((block / 64) as usize)?;
         (word >> (block % 64) & 1 == 1).then(|| self.block_checksums[block as usize])
     }
 
@@ -252,7 +252,7 @@ impl BlockChecksumTable {
     fn remove_piece(&mut self, piece: PartialBlockChecksum) {
         if self.partial_sums.remove(&piece.start).is_none() {
             let block = piece.start / CHECK_BLOCK;
-            self.whole[(block / 64) as usize] &= !(1 << (block % 64));
+            self.whole_block_bitmap[(block / 64) as usize] &= !(1 << (block % 64));
         }
     }
 
@@ -279,10 +279,10 @@ impl BlockChecksumTable {
                 let block = (piece.start / CHECK_BLOCK) as usize;
                 if self.block_checksums.len() <= block {
                     self.block_checksums.resize(block + 1, 0);
-                    self.whole.resize(block / 64 + 1, 0);
+                    self.whole_block_bitmap.resize(block / 64 + 1, 0);
                 }
                 self.block_checksums[block] = sum;
-                self.whole[block / 64] |= 1 << (block % 64);
+                self.whole_block_bitmap[block / 64] |= 1 << (block % 64);
             }
             _ => _ = self.partial_sums.insert(piece.start, piece),
         }
@@ -325,7 +325,7 @@ mod tests {
             assert_eq!(piece.range(), range.start as u64..range.end as u64);
             assert!(piece.matches_bytes(&content[range]));
         }
-        assert_eq!(table.last_known_offset(), content.len() as u64);
+        assert_eq!(table.known_end_offset(), content.len() as u64);
     }
 
     #[test]
@@ -334,7 +334,7 @@ mod tests {
         for step in [1, 100, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK + 5] {
             let mut table = BlockChecksumTable::default();
             for at in (0..content.len()).step_by(step) {
-                table.write(at as u64, &content[at..content.len().min(at + step)], &[]);
+                table.record_write(at as u64, &content[at..content.len().min(at + step)], &[]);
             }
             expect_whole(&table, &content);
         }
@@ -348,7 +348,7 @@ mod tests {
             let at = nth * 1500;
             let end = content.len().min(at + 1500);
             match nth % 2 {
-                0 => table.write(at as u64, &content[at..end], &[]),
+                0 => table.record_write(at as u64, &content[at..end], &[]),
                 _ => table.add_verified_checksums(&BlockSums::of(at as u64, &content[at..end])),
             }
         }
@@ -360,7 +360,7 @@ mod tests {
     fn vouching_keeps_known_checksums_and_replaces_spoilt_pieces() {
         let content = bytes(2 * BLOCK);
         let mut table = BlockChecksumTable::default();
-        table.write(0, &content, &[]);
+        table.record_write(0, &content, &[]);
         let other = vec![7; 2 * BLOCK];
         table.add_verified_checksums(&BlockSums::of(0, &other));
         table.add_verified_checksums(&BlockSums::of(100, &other[..50]));
@@ -371,7 +371,7 @@ mod tests {
             .iter()
             .flat_map(|it| parts_outside_range(it, hole.clone()))
             .collect();
-        table.write(5000, &other[..1000], &rests);
+        table.record_write(5000, &other[..1000], &rests);
         let ranges: Vec<_> =
             known(&table, 4096..8192).iter().map(|it| (it.range(), it.sum.is_some())).collect();
         assert_eq!(ranges, [(4096..5000, false), (5000..6000, true), (6000..8192, false)]);
@@ -390,7 +390,7 @@ mod tests {
     fn a_cut_removes_its_entries() {
         let content = bytes(3 * BLOCK + 9);
         let mut table = BlockChecksumTable::default();
-        table.write(0, &content, &[]);
+        table.record_write(0, &content, &[]);
         let cut = 2 * BLOCK as u64 + 10;
         let rest = PartialBlockChecksum {
             start: 2 * CHECK_BLOCK,
@@ -408,7 +408,7 @@ mod tests {
             (1, 0)
         );
         expect_whole(&table, &content[..cut as usize]);
-        table.write(cut, &content[cut as usize..], &[]);
+        table.record_write(cut, &content[cut as usize..], &[]);
         expect_whole(&table, &content);
     }
 

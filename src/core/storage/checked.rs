@@ -42,7 +42,7 @@ pub const IMPORTED: &str = "import.partial";
 /// Name suffixes of complete data files, and of data files that are being written.
 const DATA_FILE_SUFFIXES: [&str; 2] = [".durus", ".durus.new"];
 /// Whether this is the name of a data file, complete or not.
-pub fn is_data(name: &str) -> bool {
+pub fn is_data_file_name(name: &str) -> bool {
     let flat = !name.contains('/');
     flat && (name == IMPORTED || DATA_FILE_SUFFIXES.iter().any(|end| name.ends_with(end)))
 }
@@ -102,7 +102,7 @@ impl CheckedDisk {
     }
 
     fn remove_saved_table(&self, data: &str) -> Result<(), DiskError> {
-        let name = table_file::name_of(data);
+        let name = table_file::table_name_for(data);
         if !self.disk.exists(&name)? {
             return Ok(());
         }
@@ -118,8 +118,8 @@ impl CheckedDisk {
     }
 
     /// The name of the data file itself, if `name` is one or the link to one.
-    fn data_name(&self, name: &str) -> Result<Option<String>, DiskError> {
-        if !is_data(name) {
+    fn resolve_data_file_name(&self, name: &str) -> Result<Option<String>, DiskError> {
+        if !is_data_file_name(name) {
             return Ok(None);
         }
         let target = if name == CURRENT { self.disk.read_link(name)? } else { None };
@@ -140,7 +140,7 @@ impl CheckedDisk {
 
 impl Disk for CheckedDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let Some(data) = self.data_name(name)? else { return self.disk.open(name) };
+        let Some(data) = self.resolve_data_file_name(name)? else { return self.disk.open(name) };
         let mut tables = self.lock_checksum_tables();
         let file = self.disk.open(name)?;
         let table = tables.entry(data.clone()).or_default().clone();
@@ -148,7 +148,7 @@ impl Disk for CheckedDisk {
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let Some(data) = self.data_name(name)? else { return self.disk.create(name) };
+        let Some(data) = self.resolve_data_file_name(name)? else { return self.disk.create(name) };
         let mut tables = self.lock_checksum_tables();
         let table = tables.entry(data.clone()).or_default().clone();
         // `create` empties an existing file, so its open handles stay valid and must keep sharing this table.
@@ -169,19 +169,19 @@ impl Disk for CheckedDisk {
         let table = tables.remove(from);
         tables.remove(to);
         if let Some(table) = table
-            && is_data(to)
+            && is_data_file_name(to)
         {
             table.mark_table_unsaved();
             tables.insert(to.to_owned(), table);
         }
-        if is_data(from) { self.remove_saved_table(from) } else { Ok(()) }
+        if is_data_file_name(from) { self.remove_saved_table(from) } else { Ok(()) }
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let mut tables = self.lock_checksum_tables();
         self.disk.remove(name)?;
         tables.remove(name);
-        if is_data(name) { self.remove_saved_table(name) } else { Ok(()) }
+        if is_data_file_name(name) { self.remove_saved_table(name) } else { Ok(()) }
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {

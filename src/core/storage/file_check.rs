@@ -159,7 +159,7 @@ fn restore_file_from_handle(
     // An earlier check may have redirected the handles to the copy, and failed after that.
     if !file.is_named(&copy_name)? {
         ensure_space_for_copy(disk, &copy_name, file.len()?)?;
-        copy(disk, file, &copy_name)?;
+        copy_and_verify(disk, file, &copy_name)?;
         file.lead_to(&copy_name)?;
     }
     if disk.exists(name)? {
@@ -184,7 +184,7 @@ fn ensure_space_for_copy(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), 
 }
 
 /// Copies the file and compares the copy. The content is durable when this returns, but not the name.
-pub fn copy(disk: &dyn Disk, file: &dyn DiskFile, to: &str) -> Result<(), DiskError> {
+pub fn copy_and_verify(disk: &dyn Disk, file: &dyn DiskFile, to: &str) -> Result<(), DiskError> {
     let copy = disk.create(to)?;
     let len = file.len()?;
     let pieces = || (0..len).step_by(PIECE as usize).map(|at| (at, PIECE.min(len - at) as usize));

@@ -83,7 +83,7 @@ pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskE
 /// acknowledged. So new damage does not increase what this node may have acknowledged: the earlier bound stays, even if
 /// it is unknown.
 pub fn write(disk: &dyn Disk, loss: LossBound) -> Result<(), DiskError> {
-    merge_and_write_record(disk, loss, &read_bytes_after_record(disk)?)
+    merge_and_write_record(disk, loss, &read_set_aside_bytes(disk)?)
 }
 
 /// Like `write`, and also records where the damaged file is kept.
@@ -91,7 +91,7 @@ pub fn write_with(disk: &dyn Disk, loss: LossBound, kept: &SetAsideFile) -> Resu
     merge_and_write_record(disk, loss, &kept.encode())
 }
 
-pub(super) fn read_bytes_after_record(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
+pub(super) fn read_set_aside_bytes(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
     if !disk.exists(RECOVERING)? {
         return Ok(Vec::new());
     }

@@ -37,7 +37,7 @@ struct MemFile {
 }
 
 impl MemFile {
-    fn bytes(&self) -> Arc<Mutex<Vec<u8>>> {
+    fn shared_buffer(&self) -> Arc<Mutex<Vec<u8>>> {
         lock(&self.content).clone()
     }
 }
@@ -136,14 +136,14 @@ impl DiskFile for MemFile {
 
     fn is_named(&self, name: &str) -> Result<bool, DiskError> {
         let there = self.disk.find_file_content(name).map(|content| lock(&content).clone());
-        Ok(there.is_some_and(|bytes| Arc::ptr_eq(&bytes, &self.bytes())))
+        Ok(there.is_some_and(|bytes| Arc::ptr_eq(&bytes, &self.shared_buffer())))
     }
 
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
         let missing = || DiskError::Missing { verb: "open", name: name.to_owned() };
         let content = self.disk.find_file_content(name).ok_or_else(missing)?;
         let bytes = lock(&content).clone();
-        let before = self.bytes();
+        let before = self.shared_buffer();
         // The names that still lead to this file keep the old bytes.
         for entry in lock(&self.disk.entries_by_name).values_mut() {
             if matches!(entry, MemDirEntry::File(content) if Arc::ptr_eq(content, &self.content)) {
@@ -155,11 +155,11 @@ impl DiskFile for MemFile {
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        Ok(lock(&self.bytes()).len() as u64)
+        Ok(lock(&self.shared_buffer()).len() as u64)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let bytes = self.bytes();
+        let bytes = self.shared_buffer();
         let bytes = lock(&bytes);
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..));
         let wanted = buf.len() as u64;
@@ -177,7 +177,7 @@ impl DiskFile for MemFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        let bytes = self.bytes();
+        let bytes = self.shared_buffer();
         let mut bytes = lock(&bytes);
         let start = offset as usize;
         let end = start + data.len();
@@ -189,7 +189,7 @@ impl DiskFile for MemFile {
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
-        lock(&self.bytes()).resize(len as usize, 0);
+        lock(&self.shared_buffer()).resize(len as usize, 0);
         Ok(())
     }
 

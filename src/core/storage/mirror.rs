@@ -14,18 +14,18 @@ type Written = Arc<Mutex<Vec<u8>>>;
 #[derive(Clone, Default)]
 pub struct ShadowCheckedDisk {
     pub under: MemDisk,
-    written: Arc<Mutex<BTreeMap<String, Written>>>,
+    shadows_by_name: Arc<Mutex<BTreeMap<String, Written>>>,
 }
 
 /// An open file of a [`ShadowCheckedDisk`], with the copy of the bytes that were written to it.
 struct ShadowCheckedFile {
     under: Arc<dyn DiskFile>,
-    written: Written,
+    shadow_data: Written,
 }
 
 impl ShadowCheckedDisk {
     /// Flips one bit of a file.
-    pub fn flip(&self, name: &str, offset: u64) {
+    pub fn flip_file_bit(&self, name: &str, offset: u64) {
         let file = self.under.open(name).unwrap();
         let mut byte = [0];
         file.read_at(offset, &mut byte).unwrap();
@@ -33,11 +33,11 @@ impl ShadowCheckedDisk {
     }
 
     /// Flips one bit of the remembered bytes, and leaves the file unchanged.
-    pub fn flip_table(&self, name: &str, offset: u64) {
-        self.written.lock().unwrap()[name].lock().unwrap()[offset as usize] ^= 0x10;
+    pub fn flip_shadow_bit(&self, name: &str, offset: u64) {
+        self.shadows_by_name.lock().unwrap()[name].lock().unwrap()[offset as usize] ^= 0x10;
     }
 
-    pub fn bytes(&self, name: &str) -> Vec<u8> {
+    pub fn read_file_unchecked(&self, name: &str) -> Vec<u8> {
         let file = self.under.open(name).unwrap();
         let mut bytes = vec![0; file.len().unwrap() as usize];
         file.read_at(0, &mut bytes).unwrap();
@@ -51,7 +51,7 @@ impl DiskLayer for ShadowCheckedDisk {
     }
 
     fn before(&self, call: DirectoryOperation<'_>) -> Result<(), DiskError> {
-        let mut written = self.written.lock().unwrap();
+        let mut written = self.shadows_by_name.lock().unwrap();
         if let DirectoryOperation::Create(name) = call {
             written.remove(name);
         } else if let DirectoryOperation::Rename(from, to) = call
@@ -64,14 +64,14 @@ impl DiskLayer for ShadowCheckedDisk {
 
     fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         let target = self.under.read_link(file.name()).unwrap().unwrap_or(file.name().to_owned());
-        let written = self.written.lock().unwrap().entry(target).or_default().clone();
-        Arc::new(ShadowCheckedFile { under: file, written })
+        let shadow_data = self.shadows_by_name.lock().unwrap().entry(target).or_default().clone();
+        Arc::new(ShadowCheckedFile { under: file, shadow_data })
     }
 }
 
 impl ShadowCheckedFile {
-    fn put(&self, offset: u64, bytes: &[u8]) {
-        let mut written = self.written.lock().unwrap();
+    fn write_shadow(&self, offset: u64, bytes: &[u8]) {
+        let mut written = self.shadow_data.lock().unwrap();
         let end = offset as usize + bytes.len();
         if written.len() < end {
             written.resize(end, 0);
@@ -86,7 +86,7 @@ impl FileLayer for ShadowCheckedFile {
     }
 
     fn on_read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let written = self.written.lock().unwrap();
+        let written = self.shadow_data.lock().unwrap();
         let end = offset + buf.len() as u64;
         let mut block = offset - offset % CHECK_BLOCK;
         while block < end.min(written.len() as u64) {
@@ -108,16 +108,16 @@ impl FileLayer for ShadowCheckedFile {
     fn on_vouch(&self, offset: u64, bytes: &[u8]) {
         // Only complete blocks.
         let whole = bytes.len() - bytes.len() % CHECK_BLOCK as usize;
-        self.put(offset, &bytes[..whole]);
+        self.write_shadow(offset, &bytes[..whole]);
     }
 
     fn on_write(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        self.put(offset, data);
+        self.write_shadow(offset, data);
         self.under.write_at(offset, data)
     }
 
     fn on_truncate(&self, len: u64) -> Result<(), DiskError> {
-        self.written.lock().unwrap().resize(len as usize, 0);
+        self.shadow_data.lock().unwrap().resize(len as usize, 0);
         self.under.truncate(len)
     }
 }

@@ -50,7 +50,7 @@ pub enum DiskError {
     #[error("{verb} {name}: {source}")]
     Io {
         /// The operation, such as "read".
-        #[serde(deserialize_with = "crate::replay_log::literal")]
+        #[serde(deserialize_with = "crate::replay_log::deserialize_literal")]
         verb: crate::replay_log::Literal,
         /// The file's name on the disk.
         name: String,
@@ -62,7 +62,7 @@ pub enum DiskError {
     #[error("{verb} {name}: no such file")]
     Missing {
         /// The operation, such as "read".
-        #[serde(deserialize_with = "crate::replay_log::literal")]
+        #[serde(deserialize_with = "crate::replay_log::deserialize_literal")]
         verb: crate::replay_log::Literal,
         /// The file's name on the disk.
         name: String,

@@ -85,7 +85,7 @@ impl SetAsideFile {
 /// The damaged file of the present loss. None if there is no loss, or nothing was put aside for it.
 pub fn read(disk: &dyn Disk) -> Result<Option<SetAsideFile>, DiskError> {
     let Some(loss) = loss::read(disk, Epoch(0))? else { return Ok(None) };
-    match SetAsideFile::decode(&loss::read_bytes_after_record(disk)?) {
+    match SetAsideFile::decode(&loss::read_set_aside_bytes(disk)?) {
         Some(kept) => Ok(Some(kept)),
         None => find_orphan_at_loss_bound(disk, &loss),
     }

@@ -62,7 +62,7 @@ enum SlotsToOverwrite {
 /// The newest record and its place.
 struct NewestSyncedRecord {
     slot: usize,
-    sequence_number: u64,
+    write_count: u64,
     position: SyncedPosition,
 }
 
@@ -83,13 +83,13 @@ pub fn begin(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(),
 }
 
 /// Lowers the record to `offset` before the current file is cut there and other bytes are written after the cut.
-pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
+pub fn lower_offset_to(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
     match read(disk)? {
         _ if mutant!(NoteOutlivesCut) => Ok(()),
         Some(note) if note.offset > offset => begin(disk, note.generation, offset),
         Some(_) => Ok(()),
         // The record is unreadable now, but may be readable later.
-        None if disk.exists(SYNCED)? => forget(disk),
+        None if disk.exists(SYNCED)? => reset_to_zero(disk),
         None => Ok(()),
     }
 }
@@ -113,7 +113,7 @@ pub fn clear_clean_exit(disk: &dyn Disk) -> Result<(), DiskError> {
 }
 
 /// Resets the record, because another file becomes the current one and nothing is known about that file.
-pub fn forget(disk: &dyn Disk) -> Result<(), DiskError> {
+pub fn reset_to_zero(disk: &dyn Disk) -> Result<(), DiskError> {
     begin(disk, Generation(0), 0)
 }
 
@@ -133,15 +133,15 @@ fn read_newest_record(disk: &dyn Disk) -> Result<Option<NewestSyncedRecord>, Dis
         return Ok(None);
     };
     if bytes.len() <= LEGACY_FILE_BYTES {
-        let record = |position| NewestSyncedRecord { slot: 0, sequence_number: 0, position };
+        let record = |position| NewestSyncedRecord { slot: 0, write_count: 0, position };
         return Ok(decode_legacy_record(&bytes).map(record));
     }
     let slots = bytes.chunks(SLOT_LEN).enumerate();
     let whole = slots.filter_map(|(slot, bytes)| {
-        let (sequence_number, position) = decode_slot(bytes)?;
-        Some(NewestSyncedRecord { slot, sequence_number, position })
+        let (write_count, position) = decode_slot(bytes)?;
+        Some(NewestSyncedRecord { slot, write_count, position })
     });
-    Ok(whole.max_by_key(|newest| newest.sequence_number))
+    Ok(whole.max_by_key(|newest| newest.write_count))
 }
 
 fn write_record(
@@ -150,7 +150,7 @@ fn write_record(
     slots: SlotsToOverwrite,
 ) -> Result<(), DiskError> {
     let newest = read_newest_record(disk)?;
-    let count = newest.as_ref().map_or(0, |newest| newest.sequence_number) + 1;
+    let count = newest.as_ref().map_or(0, |newest| newest.write_count) + 1;
     let has_both_slots = disk.exists(SYNCED)? && disk.open(SYNCED)?.len()? == 2 * SLOT_LEN as u64;
     let both = || [note.encode_slot(count), note.encode_slot(count + 1)].concat();
     if !has_both_slots {
@@ -218,10 +218,10 @@ mod tests {
         assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 400);
         // After a cut, neither slot may contain a greater offset.
         write(&disk, FIRST, 600).unwrap();
-        lower(&disk, 300).unwrap();
+        lower_offset_to(&disk, 300).unwrap();
         spoil_newest(&disk);
         assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 300);
-        lower(&disk, 350).unwrap();
+        lower_offset_to(&disk, 350).unwrap();
         assert_eq!(recorded_offset(&disk, FIRST).unwrap(), 300, "a cut never increases it");
     }
 

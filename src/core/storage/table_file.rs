@@ -35,7 +35,7 @@ const TABLE_NAME_SUFFIX: &str = ".crc";
 const BLOCKS_PER_READ: usize = 256;
 
 /// The name of a data file's table.
-pub fn name_of(data: &str) -> String {
+pub fn table_name_for(data: &str) -> String {
     format!("{data}{TABLE_NAME_SUFFIX}")
 }
 
@@ -140,12 +140,12 @@ pub(super) fn write(
     of: DataFileIdentity,
     sums: &[u32],
 ) -> Result<(), DiskError> {
-    whole::write(disk, &name_of(data), &encode(of, sums))
+    whole::write(disk, &table_name_for(data), &encode(of, sums))
 }
 
 /// Reads the saved table of the data file `data`. None if there is no readable table.
 pub(super) fn read(disk: &dyn Disk, data: &str) -> Result<Option<SavedChecksumTable>, DiskError> {
-    match disk.open(&name_of(data)) {
+    match disk.open(&table_name_for(data)) {
         Err(DiskError::Missing { .. }) => Ok(None),
         file => Ok(decode(&whole::read_prefix(&*file?, u64::MAX)?)),
     }
@@ -233,9 +233,9 @@ mod tests {
 
     #[test]
     fn table_names_are_not_names_of_data_files() {
-        assert_eq!(name_of("g00000001.durus"), "g00000001.durus.crc");
+        assert_eq!(table_name_for("g00000001.durus"), "g00000001.durus.crc");
         for name in ["g00000001.durus.crc", "g00000001.durus.crc.new"] {
-            assert!(is_table(name) && !crate::storage::checked::is_data(name));
+            assert!(is_table(name) && !crate::storage::checked::is_data_file_name(name));
         }
         assert!(!is_table("g00000001.durus") && !is_table("notes.crc"));
     }

@@ -353,7 +353,7 @@ fn save_tail_and_truncate(
         return Ok(());
     }
     // Other bytes will be written after the cut. The record must not say that they are synced.
-    synced::lower(disk, offset)?;
+    synced::lower_offset_to(disk, offset)?;
     if mutant!(OrphanNotKept) {
         file.truncate(offset)?;
         return file.sync();

@@ -70,18 +70,18 @@ pub(crate) mod testing {
     #[derive(Default)]
     pub struct RemovedDisk {
         pub disk: MemDisk,
-        left: AtomicU32,
+        uses_until_removal: AtomicU32,
     }
 
     impl RemovedDisk {
         /// Schedules the removal before the use of a name with this number: 1 is the next use, and 0 means never.
-        pub fn remove_before(&self, uses: u32) {
-            self.left.store(uses, Ordering::Relaxed);
+        pub fn remove_all_at_nth_use(&self, uses: u32) {
+            self.uses_until_removal.store(uses, Ordering::Relaxed);
         }
 
         /// Whether the scheduled removal has not happened yet.
-        pub fn is_to_come(&self) -> bool {
-            self.left.load(Ordering::Relaxed) > 0
+        pub fn is_removal_pending(&self) -> bool {
+            self.uses_until_removal.load(Ordering::Relaxed) > 0
         }
     }
 
@@ -91,8 +91,8 @@ pub(crate) mod testing {
         }
 
         fn before(&self, _: DirectoryOperation<'_>) -> Result<(), DiskError> {
-            let left = self.left.load(Ordering::Relaxed);
-            self.left.store(left.saturating_sub(1), Ordering::Relaxed);
+            let left = self.uses_until_removal.load(Ordering::Relaxed);
+            self.uses_until_removal.store(left.saturating_sub(1), Ordering::Relaxed);
             if left == 1 {
                 for name in self.disk.list()? {
                     self.disk.remove(&name).expect("it is there");
@@ -132,11 +132,11 @@ mod tests {
                     promise::write(&*disk, Epoch(1)).unwrap();
                     synced::write(&*disk, Generation(1), 1).unwrap();
                 }
-                disk.remove_before(uses.div_ceil(2));
+                disk.remove_all_at_nth_use(uses.div_ceil(2));
                 let (_, done) = perform(&*disk, vec![(1, task(loss))]).remove(0);
                 assert!(done.is_ok(), "task {number}, use {uses}: {:?}", done.err());
-                let is_over = disk.is_to_come();
-                disk.remove_before(0);
+                let is_over = disk.is_removal_pending();
+                disk.remove_all_at_nth_use(0);
                 if is_over {
                     let there = match number {
                         0 => promise::read(&*disk).unwrap() == Some(Epoch(4)),

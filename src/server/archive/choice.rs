@@ -55,7 +55,7 @@ pub struct VerifiedState {
 }
 
 impl VerifiedState {
-    pub fn options(&self) -> String {
+    pub fn restore_options_text(&self) -> String {
         let seq = self.last_tx.map(|last| format!(" --at-seq {}", last.seq));
         format!("--up-to {}{}", self.up_to, seq.unwrap_or_default())
     }
@@ -74,11 +74,11 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
     let Some(moment) = moment else {
         let newest = listing.folders.last_mut().expect("an archive has a folder");
         newest.load_head_and_pieces()?;
-        let fault = newest.why_incomplete().or(listing.doubt.clone());
+        let fault = newest.why_incomplete().or(listing.broken_link_error.clone());
         let Some(why) = fault else { return Ok(Ok(folders - 1)) };
         return Ok(Err(RestoreObstacle { why, folder_count: folders }));
     };
-    let folders = folder_count_at(listing, moment)?;
+    let folders = folders_begun_by(listing, moment)?;
     let mut obstacle: Option<(u32, RestoreObstacle)> = None;
     // Where the folder after the present one begins, and its timeline.
     let mut first = None::<TransactionRef>;
@@ -91,8 +91,8 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
             break;
         }
         folder.load_head_and_pieces()?;
-        let begins = folder.last_known_piece().1.first;
-        if begins.is_some_and(|begins| is_before(moment, begins)) {
+        let begins = folder.last_known_piece().1.first_tx;
+        if begins.is_some_and(|begins| is_moment_before_tx(moment, begins)) {
             first = begins;
             first_timeline = folder.name.timeline;
             continue;
@@ -106,7 +106,7 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
             return Ok(Ok(nth));
         }
         let is_intact = fault.is_none();
-        let why = if is_last { fault.or(listing.doubt.clone()) } else { fault };
+        let why = if is_last { fault.or(listing.broken_link_error.clone()) } else { fault };
         let why = why.unwrap_or_else(|| explain_missing_moment(folder, moment, first));
         obstacle
             .get_or_insert((folder.name.timeline, RestoreObstacle { why, folder_count: nth + 1 }));
@@ -122,7 +122,7 @@ pub fn choose(listing: &mut ArchiveListing, moment: Option<Moment>) -> Result<Ch
 
 /// The number of folders, from the oldest on, whose timelines had begun at `moment`. Until a rollback, the database
 /// still had the commits that the rollback discarded.
-fn folder_count_at(listing: &mut ArchiveListing, moment: Moment) -> Result<usize, SourceError> {
+fn folders_begun_by(listing: &mut ArchiveListing, moment: Moment) -> Result<usize, SourceError> {
     let Moment::Time(time_us) = moment else { return Ok(listing.folders.len()) };
     let mut folders = listing.folders.len();
     for nth in (1..folders).rev() {
@@ -133,7 +133,8 @@ fn folder_count_at(listing: &mut ArchiveListing, moment: Moment) -> Result<usize
         }
         earlier[nth - 1].load_head_and_pieces()?;
         let last = earlier[nth - 1].last_known_piece().1.last_transaction();
-        let since_us = earlier[nth - 1].read_next_link()?.ok().and_then(|next| next.since_us);
+        let since_us =
+            earlier[nth - 1].read_next_link()?.ok().and_then(|next| next.timeline_began_us);
         let since_us = since_us.or(last.map(|last| last.time_us + 1));
         if since_us.is_none_or(|since_us| since_us <= time_us) {
             break;
@@ -142,14 +143,19 @@ fn folder_count_at(listing: &mut ArchiveListing, moment: Moment) -> Result<usize
         let oldest = earlier.iter_mut().find(|folder| folder.name.timeline == timeline);
         let oldest = oldest.expect("the timeline has a folder");
         oldest.load_head_and_pieces()?;
-        if !oldest.last_known_piece().1.first.is_some_and(|first| is_before(moment, first)) {
+        if !oldest
+            .last_known_piece()
+            .1
+            .first_tx
+            .is_some_and(|first| is_moment_before_tx(moment, first))
+        {
             folders = nth;
         }
     }
     Ok(folders)
 }
 
-fn is_before(moment: Moment, point: TransactionRef) -> bool {
+fn is_moment_before_tx(moment: Moment, point: TransactionRef) -> bool {
     match moment {
         Moment::Seq(seq) => seq.0 < point.seq,
         Moment::Time(time_us) => time_us < point.time_us,
@@ -226,7 +232,7 @@ fn seq_of(point: Option<TransactionRef>) -> Option<u64> {
 pub fn restorable_state(folder: &Folder) -> Option<VerifiedState> {
     let summary = folder.summary();
     let state = summary.state.as_ref()?;
-    if folder.name.base.generation.is_some() && state.chained.is_none() {
+    if folder.name.base.generation.is_some() && state.seal_and_tip.is_none() {
         return None;
     }
     let piece = folder.file_pieces().last().copied();

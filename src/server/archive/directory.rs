@@ -61,7 +61,7 @@ impl DirectoryStore {
 }
 
 /// The names in a directory; none if it is missing.
-fn list_dir_names(dir: &Path) -> Result<Vec<String>, SourceError> {
+fn list_entry_names(dir: &Path) -> Result<Vec<String>, SourceError> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(to_source_error("list", dir))?,
@@ -85,7 +85,7 @@ impl Store for DirectoryStore {
     fn list(&self, folder: Option<&str>, found: OnObject<'_>) -> Result<(), SourceError> {
         let mut folders = match folder {
             Some(folder) => vec![folder.to_owned()],
-            None => list_dir_names(&self.root)?,
+            None => list_entry_names(&self.root)?,
         };
         // Other directories, such as lost+found, may not even be readable.
         folders.retain(|name| FolderName::is_archive_folder(name));
@@ -95,7 +95,7 @@ impl Store for DirectoryStore {
             if dir.is_file() {
                 continue;
             }
-            for name in list_dir_names(&dir)? {
+            for name in list_entry_names(&dir)? {
                 if name.starts_with('.') && name.ends_with(UNFINISHED_SUFFIX) {
                     self.remove_if_abandoned(&dir.join(name));
                 } else {

@@ -29,9 +29,9 @@ type Identity = Box<dyn age::Identity + Send + Sync>;
 #[derive(Default)]
 pub struct ArchiveEncryptionKeys {
     pub(super) recipients: Vec<Recipient>,
-    /// The name of each recipient (see `key_names`), sorted.
+    /// The name of each recipient (see `short_key_names`), sorted.
     pub(super) recipient_names: Vec<String>,
-    pub(super) identities: Vec<Identity>,
+    pub(super) secret_keys: Vec<Identity>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -43,7 +43,7 @@ pub struct SecretKeyFileArg {
 
 /// The sorted names of the public keys in a comma-separated list. A post-quantum key has two thousand characters, so
 /// its name has only the first and the last ones.
-pub(super) fn key_names(list: &str) -> Vec<String> {
+pub(super) fn short_key_names(list: &str) -> Vec<String> {
     let name = |key: &str| match (key.get(..20), key.get(key.len().saturating_sub(12)..)) {
         (Some(head), Some(tail)) if key.len() > 100 => format!("{head}...{tail}"),
         _ => key.to_owned(),
@@ -84,9 +84,9 @@ impl SecretKeyFileArg {
             !file.to_string_lossy().contains(SECRET_KEY_PREFIX),
             "--identity takes the name of a file, not the key itself"
         );
-        let identities =
+        let secret_keys =
             read_secret_keys(file).with_context(|| format!("cannot use {}", file.display()))?;
-        Ok(ArchiveEncryptionKeys { identities, ..ArchiveEncryptionKeys::default() })
+        Ok(ArchiveEncryptionKeys { secret_keys, ..ArchiveEncryptionKeys::default() })
     }
 }
 
@@ -110,8 +110,8 @@ impl ArchiveEncryptionKeys {
     /// Creates the keys of a writer. `list` is a comma-separated list of public keys, and may be empty.
     pub fn for_recipients(list: &str) -> Result<ArchiveEncryptionKeys> {
         let recipients = split_key_list(list).map(parse_public_key).collect::<Result<_>>()?;
-        let recipient_names = key_names(list);
-        let keys = ArchiveEncryptionKeys { recipients, recipient_names, identities: Vec::new() };
+        let recipient_names = short_key_names(list);
+        let keys = ArchiveEncryptionKeys { recipients, recipient_names, secret_keys: Vec::new() };
         keys.encode(&[]).map_err(|why| {
             anyhow!("age cannot encrypt to these keys together: use only post-quantum keys (age1pq1...), or only \
                 others ({why})")
@@ -148,7 +148,7 @@ impl ArchiveEncryptionKeys {
         let compressed = match encoding {
             PLAIN_ENCODING => return Ok(Some(payload)),
             COMPRESSED_ENCODING => payload,
-            ENCRYPTED_ENCODING if self.identities.is_empty() => return Ok(None),
+            ENCRYPTED_ENCODING if self.secret_keys.is_empty() => return Ok(None),
             ENCRYPTED_ENCODING => self.decrypt(name, &payload)?.into(),
             _ => return Err(unknown_encoding_error(name, encoding)),
         };
@@ -158,7 +158,7 @@ impl ArchiveEncryptionKeys {
 
     fn decrypt(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, ObjectError> {
         let damaged = || ObjectError::Damaged("it cannot be decrypted".to_owned());
-        let identities = self.identities.iter().map(|identity| &**identity as &dyn age::Identity);
+        let identities = self.secret_keys.iter().map(|identity| &**identity as &dyn age::Identity);
         let mut reader = age::Decryptor::new_buffered(payload).and_then(|object|
             object.decrypt(identities)).map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => SourceError::Refused(format!(

@@ -88,7 +88,7 @@ impl Fetcher {
         lock(&self.0.read_ahead).has_failed
     }
 
-    pub fn verified_prefix(&self) -> &[Piece] {
+    pub fn verified_pieces(&self) -> &[Piece] {
         &self.0.file_pieces[..lock(&self.0.read_ahead).verified_count]
     }
 

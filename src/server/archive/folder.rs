@@ -8,7 +8,7 @@ use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::ShelfError;
 use packmaster_core::types::Chain;
 
-use super::encoding::key_names;
+use super::encoding::short_key_names;
 use super::fetch::Fetcher;
 use super::names::{FolderName, HEAD_OBJECT, NEXT, Piece};
 use super::object::{
@@ -127,7 +127,7 @@ impl Folder {
     }
 
     pub fn head_piece(&self) -> Option<Piece> {
-        Piece::parse(&self.head()?.piece)
+        Piece::parse(&self.head()?.last_piece_name)
     }
 
     pub fn file_pieces(&self) -> &[Piece] {
@@ -162,7 +162,7 @@ impl Folder {
         }
         // No recipients are recorded. Derive them from the settings, which a cluster stores with each piece.
         let set = |summary: &PieceSummary| {
-            summary.settings.get(ARCHIVE_RECIPIENT).map(|list| key_names(list))
+            summary.settings.get(ARCHIVE_RECIPIENT).map(|list| short_key_names(list))
         };
         let Some((newest, first)) = set(last).zip(self.file_pieces.first()) else {
             return Ok(FolderRecipients::Unknown(Vec::new()));
@@ -257,7 +257,7 @@ impl Folder {
     }
 
     pub fn record_verified_pieces(&mut self, fetcher: &Fetcher) {
-        self.verified_pieces.extend(fetcher.verified_prefix());
+        self.verified_pieces.extend(fetcher.verified_pieces());
     }
 
     fn mark_piece_bad(&mut self, piece: Piece, why: String) {
@@ -305,14 +305,14 @@ impl Folder {
     }
 
     /// Forgets everything except `piece` and the pieces before it. Returns false if there is no such piece.
-    pub fn truncate_after_piece(&mut self, piece: &Piece) -> Result<bool, SourceError> {
+    pub fn forget_pieces_after(&mut self, piece: &Piece) -> Result<bool, SourceError> {
         if !self.pieces.contains(piece) {
             return Ok(false);
         }
         self.pieces.retain(|other| other == piece || other.to < piece.to);
         let summary = get_piece(&*self.store, &self.name, piece).map(|(summary, _)| summary);
         let summary = split_off_store_error(summary)?.unwrap_or_default();
-        self.head = Some(Ok(FolderHead { piece: piece.to_string(), summary }));
+        self.head = Some(Ok(FolderHead { last_piece_name: piece.to_string(), summary }));
         self.known_end_offset = 0;
         self.rebuild_file_pieces()?;
         self.conflicting_piece = None;
@@ -367,7 +367,7 @@ impl Folder {
 
     /// Whether the bytes up to a piece with this summary are readable: they are not encrypted, or there is an identity.
     pub fn can_decrypt(&self, summary: &PieceSummary) -> bool {
-        !summary.encrypted || !self.store.encryption_keys().identities.is_empty()
+        !summary.encrypted || !self.store.encryption_keys().secret_keys.is_empty()
     }
 
     fn read_summary(&self, fetcher: &Fetcher) -> ObjectResult<PieceSummary> {

@@ -9,7 +9,7 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_proto::control::ArchiveReport;
 
-use super::encoding::key_names;
+use super::encoding::short_key_names;
 use super::folder::{Folder, FolderRecipients};
 use super::inspect::{RestorableInventory, gap, inspect_listing};
 use super::names::FolderName;
@@ -72,7 +72,7 @@ impl InspectedListing {
     }
 
     /// Folder and name of the oldest piece, which a store's lifecycle rules would remove first.
-    pub fn oldest_piece(&self) -> Option<(String, String)> {
+    pub fn oldest_piece_location(&self) -> Option<(String, String)> {
         let folder = self.listing.folders.first()?;
         Some((folder.name.to_string(), folder.file_pieces().first()?.to_string()))
     }
@@ -85,7 +85,7 @@ pub(super) fn shortened(text: &str) -> String {
 impl ArchiveHealthTracker {
     /// `known` is the newest report of any node, and `recipients` the present setting.
     pub fn new(url: &str, mut known: ArchiveReport, recipients: &str) -> ArchiveHealthTracker {
-        let keys = key_names(recipients).join(",");
+        let keys = short_key_names(recipients).join(",");
         // Version 0.3.0 did not report its keys.
         if known.keys != keys && !known.folder.is_empty() {
             known.current_wall_us = 0;
@@ -140,7 +140,7 @@ impl ArchiveHealthTracker {
         std::mem::replace(&mut self.lock_report().error, shortened(why)).is_empty()
     }
 
-    fn reset_url_command(&self) -> String {
+    fn start_over_command(&self) -> String {
         format!("packmaster ctl config set archive.url {}", quoted(&self.url))
     }
 
@@ -148,7 +148,7 @@ impl ArchiveHealthTracker {
     pub fn record_directory_missing(&self, why: &str) -> String {
         let text = format!(
             "{why}, so nothing is written. Mount it on every node. If it is gone for good, start a new archive: {}",
-            self.reset_url_command()
+            self.start_over_command()
         );
         self.lock_report().missing = shortened(&text);
         text
@@ -169,7 +169,7 @@ impl ArchiveHealthTracker {
     }
 
     fn data_loss_message(&self, why: &str) -> String {
-        let command = self.reset_url_command();
+        let command = self.start_over_command();
         shortened(&format!("{why}. Earlier states may be lost. To accept that: {command}"))
     }
 

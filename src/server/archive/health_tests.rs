@@ -178,10 +178,10 @@ impl World {
         if !report.missing.is_empty() {
             return;
         }
-        let identities = vec![parse_secret_key(self.key.to_string().expose_secret()).unwrap()];
+        let secret_keys = vec![parse_secret_key(self.key.to_string().expose_secret()).unwrap()];
         let store = self
             .share
-            .with_keys(ArchiveEncryptionKeys { identities, ..ArchiveEncryptionKeys::default() });
+            .with_keys(ArchiveEncryptionKeys { secret_keys, ..ArchiveEncryptionKeys::default() });
         let state_at = |moment| {
             store
                 .restore(RestorePoint { moment, ..RestorePoint::default() })

@@ -23,7 +23,7 @@ pub struct RestorableRange {
     pub folder: String,
     pub timeline: u32,
     pub cluster: Option<String>,
-    pub cluster_origin: Option<String>,
+    pub cluster_id: Option<String>,
     pub first_tx: Option<TransactionRef>,
     /// The newest state of the range; None if nothing can be restored.
     pub newest_state: Option<VerifiedState>,
@@ -75,7 +75,8 @@ pub(super) fn inspect_listing(
     if listing.folders.is_empty() && listing.unfinished.is_empty() {
         return Err(SourceError::Refused(NOT_AN_ARCHIVE.to_owned()).into());
     }
-    let mut faults: Vec<_> = listing.tie().into_iter().chain(listing.doubt.clone()).collect();
+    let mut faults: Vec<_> =
+        listing.tie().into_iter().chain(listing.broken_link_error.clone()).collect();
     let mut remarks: Vec<_> = listing.unfinished.iter().map(Folder::why_unfinished).collect();
     if listing.folders.is_empty() {
         faults.append(&mut remarks);
@@ -86,7 +87,7 @@ pub(super) fn inspect_listing(
         folder.load_head_and_pieces()?;
         if reads_all {
             verify(folder, progress)?;
-            remarks.extend(damaged_spares(&**store, folder)?);
+            remarks.extend(unused_piece_damage(&**store, folder)?);
         }
         match folder.lists_next.then(|| folder.read_next_link()).transpose()? {
             Some(Ok(next)) if !names.contains(&next.folder) => {
@@ -100,8 +101,8 @@ pub(super) fn inspect_listing(
             folder: folder.name.to_string(),
             timeline: folder.name.timeline,
             cluster: known.cluster.as_deref().map(printable),
-            cluster_origin: known.origin.as_deref().map(printable),
-            first_tx: folder.summary().first,
+            cluster_id: known.origin.as_deref().map(printable),
+            first_tx: folder.summary().first_tx,
             newest_state: restorable_state(folder),
             up_to_date_at_us: folder.summary().current_us.filter(|current_us| *current_us > 0),
             why_incomplete: folder.why_incomplete(),
@@ -136,7 +137,7 @@ fn verify(folder: &mut Folder, progress: &mut dyn FnMut(u64, u64)) -> Result<(),
 }
 
 /// Reports damaged pieces outside the row: those after a gap, and those of concurrent writers.
-fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, SourceError> {
+fn unused_piece_damage(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, SourceError> {
     let mut damaged = Vec::new();
     let is_spare = |piece: &&Piece| folder.file_pieces().binary_search(piece).is_err();
     for piece in folder.pieces.iter().filter(is_spare) {

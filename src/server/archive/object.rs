@@ -33,7 +33,8 @@ pub enum ObjectError {
 #[derive(Serialize, Deserialize)]
 struct ObjectHeader<T> {
     /// FOLDER/NAME, so that an object in the wrong place is noticed.
-    name: String,
+    #[serde(rename = "name")]
+    object_path: String,
     encoding: String,
     #[serde(flatten)]
     fields: T,
@@ -46,7 +47,8 @@ pub struct PieceSummary {
     pub origin: Option<String>,
     pub cluster: Option<String>,
     /// The seq of the first seal, and the first time that is not 0.
-    pub first: Option<TransactionRef>,
+    #[serde(rename = "first")]
+    pub first_tx: Option<TransactionRef>,
     /// The last complete transaction; None if the piece ends inside the base.
     pub state: Option<LastCompleteTransaction>,
     /// At this time the database had no later commit; 0 if that is unknown. None unless the piece ends an upload.
@@ -76,15 +78,18 @@ pub struct LastCompleteTransaction {
     pub end: u64,
     /// The offset at which unchained transactions, written by stock Durus, begin after the last seal.
     pub foreign: Option<u64>,
-    pub chained: Option<SealAndChainTip>,
+    #[serde(rename = "chained")]
+    pub seal_and_tip: Option<SealAndChainTip>,
 }
 
 /// The last seal, and the newest chained transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SealAndChainTip {
     pub generation: u64,
-    pub cut: u64,
-    pub previous_chain: String,
+    #[serde(rename = "cut")]
+    pub pack_cut_seq: u64,
+    #[serde(rename = "previous_chain")]
+    pub old_file_chain: String,
     pub epoch: u64,
     pub seq: u64,
     pub time_us: u64,
@@ -96,7 +101,8 @@ pub struct SealAndChainTip {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FolderHead {
     /// Name of the last piece.
-    pub piece: String,
+    #[serde(rename = "piece")]
+    pub last_piece_name: String,
     #[serde(flatten)]
     pub summary: PieceSummary,
 }
@@ -106,12 +112,13 @@ pub struct FolderHead {
 pub struct NextFolder {
     pub folder: String,
     /// The time of the first transaction after the rollback. Set only if `folder` begins a timeline.
-    pub since_us: Option<u64>,
+    #[serde(rename = "since_us")]
+    pub timeline_began_us: Option<u64>,
 }
 
 impl PieceSummary {
     pub fn chain_tip(&self) -> Option<&SealAndChainTip> {
-        self.state.as_ref()?.chained.as_ref()
+        self.state.as_ref()?.seal_and_tip.as_ref()
     }
 
     pub fn last_transaction(&self) -> Option<TransactionRef> {
@@ -121,27 +128,27 @@ impl PieceSummary {
 
 impl LastCompleteTransaction {
     pub fn from_resume_point(reached: &ScanResumePoint) -> LastCompleteTransaction {
-        let chained = reached.sealed.map(|(seal, tip)| SealAndChainTip {
+        let seal_and_tip = reached.sealed.map(|(seal, tip)| SealAndChainTip {
             generation: seal.generation.0,
-            cut: seal.cut.0,
-            previous_chain: seal.previous_chain.to_string(),
+            pack_cut_seq: seal.cut.0,
+            old_file_chain: seal.previous_chain.to_string(),
             epoch: tip.epoch.0,
             seq: tip.seq.0,
             time_us: reached.time_us,
             offset: tip.offset,
             chain: tip.chain.to_string(),
         });
-        LastCompleteTransaction { end: reached.end, foreign: reached.foreign, chained }
+        LastCompleteTransaction { end: reached.end, foreign: reached.foreign, seal_and_tip }
     }
 
     /// The state from which a scan can continue; None if a hash is malformed.
     pub fn to_resume_point(&self) -> Option<ScanResumePoint> {
         let mut reached =
             ScanResumePoint { end: self.end, foreign: self.foreign, ..ScanResumePoint::default() };
-        if let Some(last) = &self.chained {
-            let previous_chain = Chain::from_hex(&last.previous_chain)?;
+        if let Some(last) = &self.seal_and_tip {
+            let previous_chain = Chain::from_hex(&last.old_file_chain)?;
             let generation = Generation(last.generation);
-            let seal = SealInfo { generation, cut: Seq(last.cut), previous_chain };
+            let seal = SealInfo { generation, cut: Seq(last.pack_cut_seq), previous_chain };
             let chain = Chain::from_hex(&last.chain)?;
             let tip =
                 Tip { epoch: Epoch(last.epoch), seq: Seq(last.seq), offset: last.offset, chain };
@@ -176,7 +183,7 @@ fn serialize_object(
     payload: &[u8],
 ) -> Bytes {
     let header =
-        ObjectHeader { name: format!("{folder}/{name}"), encoding: encoding.into(), fields };
+        ObjectHeader { object_path: format!("{folder}/{name}"), encoding: encoding.into(), fields };
     let header = serde_json::to_vec(&header).expect("a header is always representable");
     let mut bytes =
         Vec::with_capacity(MAGIC_LINE.len() + header.len() + 1 + payload.len() + Chain::LEN);
@@ -193,7 +200,7 @@ pub fn read_header_fields<T: DeserializeOwned>(
     folder: &FolderName,
     name: &str,
 ) -> ObjectResult<T> {
-    Ok(get_stored(store, folder, name)?.0.fields)
+    Ok(read_header_and_payload(store, folder, name)?.0.fields)
 }
 
 /// Reads the summary of a piece of version 2. This needs no key.
@@ -206,7 +213,7 @@ pub fn read_piece_summary(
 }
 
 /// Reads and checks an object. Returns its header, and its payload as it is stored.
-fn get_stored<T: DeserializeOwned>(
+fn read_header_and_payload<T: DeserializeOwned>(
     store: &dyn Store,
     folder: &FolderName,
     name: &str,
@@ -222,11 +229,11 @@ fn get_stored<T: DeserializeOwned>(
     let (header, payload) = rest.split_at(line.ok_or_else(|| damaged("it has no header"))? + 1);
     let header: ObjectHeader<T> =
         serde_json::from_slice(header).map_err(|_| damaged("its header is not valid"))?;
-    if header.name != format!("{folder}/{name}") {
+    if header.object_path != format!("{folder}/{name}") {
         return Err(damaged("it is a copy of another object"));
     }
     if !encoding::is_known_encoding(&header.encoding) {
-        return Err(encoding::unknown_encoding_error(&header.name, &header.encoding));
+        return Err(encoding::unknown_encoding_error(&header.object_path, &header.encoding));
     }
     Ok((header, bytes.slice_ref(payload)))
 }
@@ -243,7 +250,8 @@ pub fn get_piece(
         let bytes = store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?;
         (PieceSummary::default(), Some(bytes))
     } else {
-        let (ObjectHeader { name, encoding, fields }, payload) = get_stored(store, folder, &name)?;
+        let (ObjectHeader { object_path: name, encoding, fields }, payload) =
+            read_header_and_payload(store, folder, &name)?;
         (fields, store.encryption_keys().decode(&name, &encoding, payload, piece.len() as usize)?)
     };
     if bytes.as_ref().is_some_and(|bytes| !piece.matches_bytes(bytes)) {

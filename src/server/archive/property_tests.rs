@@ -306,7 +306,7 @@ impl World {
             Err(refusal) => refusal,
         };
         assert!(!must_succeed, "{moment:?} is refused: {refusal:?}");
-        if let RestoreError::Lacks { why, whole: Some(whole) } = refusal {
+        if let RestoreError::Lacks { why, fallback_state: Some(whole) } = refusal {
             let moment = whole.last_tx.map(|last| Moment::Seq(Seq(last.seq)));
             let restore_point =
                 RestorePoint { moment, up_to: Some(whole.up_to.clone()), has_older: false };

@@ -21,7 +21,7 @@ pub fn prune(
     since_us: u64,
 ) -> Result<Option<(usize, TransactionRef)>, ReplicaError> {
     let mut listing = ArchiveListing::from_store(store)?;
-    if listing.doubt.is_some() || listing.tie().is_some() {
+    if listing.broken_link_error.is_some() || listing.tie().is_some() {
         return Ok(None);
     }
     if ends_with_headless_upload(&mut listing.folders)? {
@@ -68,7 +68,7 @@ fn oldest_needed_folder(
 ) -> Result<Option<(usize, TransactionRef)>, SourceError> {
     for nth in (0..folders.len()).rev() {
         folders[nth].load_head_and_pieces()?;
-        let first = restorable_state(&folders[nth]).and(folders[nth].summary().first);
+        let first = restorable_state(&folders[nth]).and(folders[nth].summary().first_tx);
         let Some(first) = first.filter(|first| (1..=since_us).contains(&first.time_us)) else {
             continue;
         };
@@ -80,7 +80,7 @@ fn oldest_needed_folder(
         before.load_head_and_pieces()?;
         let summary = before.last_known_piece().1;
         let last_us = summary.last_transaction().map(|last| last.time_us).max(summary.current_us);
-        let rollback_us = before.read_next_link()?.ok().and_then(|next| next.since_us);
+        let rollback_us = before.read_next_link()?.ok().and_then(|next| next.timeline_began_us);
         if rollback_us.max(last_us).is_none_or(|ended_us| ended_us <= since_us) {
             return Ok(Some((nth, first)));
         }

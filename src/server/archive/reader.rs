@@ -37,10 +37,10 @@ pub struct RestorePoint {
 
 #[derive(Debug)]
 pub enum RestoreError {
-    /// The archive does not have the requested state. `whole` is the newest complete state before it.
+    /// The archive does not have the requested state. `fallback_state` is the newest complete state before it.
     Lacks {
         why: String,
-        whole: Option<Box<VerifiedState>>,
+        fallback_state: Option<Box<VerifiedState>>,
     },
     Other(ReplicaError),
 }
@@ -55,7 +55,7 @@ impl<E: Into<ReplicaError>> From<E> for RestoreError {
 pub struct Reader {
     store: Arc<dyn Store>,
     /// The location of the archive, as the user has named it.
-    place: String,
+    location: String,
     restore_point: RestorePoint,
     /// The last listing of the archive. If None, the next list of files comes from a new listing.
     listing: Option<ArchiveListing>,
@@ -68,7 +68,7 @@ impl Reader {
     pub fn new(store: Arc<dyn Store>, place: &str, point: RestorePoint) -> Arc<Mutex<Reader>> {
         Arc::new(Mutex::new(Reader {
             store,
-            place: place.to_owned(),
+            location: place.to_owned(),
             restore_point: point,
             listing: None,
             offered_folders: Vec::new(),
@@ -77,12 +77,12 @@ impl Reader {
     }
 
     fn refusal_with_location(&self, why: &str) -> SourceError {
-        SourceError::Refused(format!("{}: {why}", self.place))
+        SourceError::Refused(format!("{}: {why}", self.location))
     }
 
     fn add_location_to_error(&self, error: SourceError) -> SourceError {
         match error {
-            SourceError::Lost(why) => SourceError::Lost(format!("{}: {why}", self.place)),
+            SourceError::Lost(why) => SourceError::Lost(format!("{}: {why}", self.location)),
             SourceError::Refused(why) => self.refusal_with_location(&why),
         }
     }
@@ -96,9 +96,9 @@ impl Reader {
         }
         let Some(up_to) = &self.restore_point.up_to else { return Ok(listing) };
         listing.folders.retain(|folder| folder.name == up_to.folder);
-        listing.doubt = None;
+        listing.broken_link_error = None;
         let exists = match (listing.folders.first_mut(), &up_to.piece) {
-            (Some(folder), Some(piece)) => folder.truncate_after_piece(piece)?,
+            (Some(folder), Some(piece)) => folder.forget_pieces_after(piece)?,
             (folder, _) => folder.is_some(),
         };
         if exists { Ok(listing) } else { refused(format!("there is no {up_to}")) }
@@ -164,7 +164,7 @@ impl Reader {
     }
 
     /// A remark for the user about the state that was offered, if there is something to point out.
-    pub fn warning_about_state(&self) -> Option<String> {
+    pub fn stale_state_warning(&self) -> Option<String> {
         let listing = self.listing.as_ref()?;
         let chosen = &self.chosen_folder()?.name;
         let newest = &listing.folders.last()?.name;
@@ -204,11 +204,11 @@ pub fn restore(
     };
     replica.discard_part()?;
     let mut reader = lock(reader);
-    let why = format!("{}: {why}", reader.place);
+    let why = format!("{}: {why}", reader.location);
     on_refusal(&why);
     let listing = reader.listing.as_mut().expect("a survey has shown the lack");
     let whole = choice::newest_verified_state(&mut listing.folders[..folder_count])?;
-    Err(RestoreError::Lacks { why, whole: whole.map(Box::new) })
+    Err(RestoreError::Lacks { why, fallback_state: whole.map(Box::new) })
 }
 
 impl std::fmt::Display for VerifiedState {
@@ -226,7 +226,7 @@ impl Source for Reader {
         let folders = self.listing.as_ref().map_or(&[][..], |listing| &listing.folders);
         let offered = |(id, (nth, fetcher)): (usize, &(usize, Fetcher))| FileOffer {
             id: id as u32,
-            name: format!("{}/{}", self.place, folders[*nth].name),
+            name: format!("{}/{}", self.location, folders[*nth].name),
             identity: folders[*nth].name.to_string(),
             len: fetcher.len(),
         };

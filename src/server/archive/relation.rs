@@ -133,7 +133,7 @@ impl FileToArchive<'_> {
         let summary = folder.last_known_piece().1;
         // A chain covers all bytes before it, so those need no comparison.
         let chain_end = summary.state.as_ref().filter(|state| state.foreign.is_none());
-        let chain_end = chain_end.and_then(|state| Some(state.chained.as_ref()?.offset));
+        let chain_end = chain_end.and_then(|state| Some(state.seal_and_tip.as_ref()?.offset));
         let proved =
             chain_end.filter(|end| *end <= replica.end).map_or(0, |end| end.saturating_sub(20));
         let row = folder.file_pieces();

@@ -157,7 +157,11 @@ impl S3Store {
     }
 
     /// Like `block_on`, where every error of the store is a failure.
-    fn wait_for<T>(&self, bytes: u64, step: impl Future<Output = S3Result<T>>) -> Result<T> {
+    fn block_on_or_fail<T>(
+        &self,
+        bytes: u64,
+        step: impl Future<Output = S3Result<T>>,
+    ) -> Result<T> {
         self.block_on(bytes, step)?.map_err(|error| self.to_source_error(&error))
     }
 
@@ -233,7 +237,7 @@ impl Store for S3Store {
         let mut objects =
             self.client(false)?.list(Some(&prefix).filter(|path| !path.as_ref().is_empty()));
         let mut unseen = 0;
-        while let Some(object) = self.wait_for(unseen, objects.try_next())? {
+        while let Some(object) = self.block_on_or_fail(unseen, objects.try_next())? {
             let parts: Vec<_> =
                 object.location.prefix_match(&self.key_prefix).into_iter().flatten().collect();
             // Deeper objects belong to other archives.
@@ -250,7 +254,7 @@ impl Store for S3Store {
             return Ok(None);
         };
         let mut bytes = BytesMut::new();
-        while let Some(chunk) = self.wait_for(0, chunks.try_next())? {
+        while let Some(chunk) = self.block_on_or_fail(0, chunks.try_next())? {
             bytes.extend_from_slice(&chunk);
         }
         Ok(Some(bytes.freeze()))

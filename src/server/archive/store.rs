@@ -10,7 +10,7 @@ use reqwest::Url;
 use super::directory::DirectoryStore;
 use super::encoding::ArchiveEncryptionKeys;
 use super::s3::S3Store;
-use crate::disk::destination::check_local;
+use crate::disk::destination::check_local_path;
 
 /// Receives the folder and the name of a listed object.
 pub type OnObject<'a> = &'a mut dyn FnMut(&str, &str);
@@ -71,7 +71,7 @@ pub fn open(
         None if place != "-" => PathBuf::from(place),
         _ => return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX")),
     };
-    check_directory(&path, writes).map_err(|why| SourceError::Refused(why.to_string()))?;
+    check_archive_path(&path, writes).map_err(|why| SourceError::Refused(why.to_string()))?;
     Ok(Arc::new(DirectoryStore::new(path, writes, keys)))
 }
 
@@ -79,10 +79,10 @@ fn parse_url(place: &str) -> Option<Url> {
     if place.contains("://") { Url::parse(place).ok() } else { None }
 }
 
-fn check_directory(path: &Path, writes: bool) -> anyhow::Result<()> {
+fn check_archive_path(path: &Path, writes: bool) -> anyhow::Result<()> {
     // An archive that exists can be read, whatever its name looks like.
     if writes || !path.is_dir() {
-        check_local(path)?;
+        check_local_path(path)?;
     }
     if !path.is_dir() && (path.exists() || !writes) {
         anyhow::bail!("{} is not a directory", path.display());

@@ -20,7 +20,7 @@ pub struct ArchiveListing {
     pub unfinished: Vec<Folder>,
     pub object_count: usize,
     /// Why the last folder may not be the newest: it has a link to a successor that cannot be read.
-    pub doubt: Option<String>,
+    pub broken_link_error: Option<String>,
 }
 
 impl ArchiveListing {
@@ -47,13 +47,14 @@ impl ArchiveListing {
         let (unfinished, mut folders): (Vec<_>, Vec<_>) =
             found.into_values().filter(|folder| !is_empty(folder)).partition(Folder::is_unfinished);
         folders.sort_by(|one, other| one.name.cmp(&other.name));
-        let mut listing = ArchiveListing { folders, unfinished, object_count, doubt: None };
-        listing.add_lost_successor(store)?;
+        let mut listing =
+            ArchiveListing { folders, unfinished, object_count, broken_link_error: None };
+        listing.add_linked_successor(store)?;
         Ok(listing)
     }
 
     /// Adds the successor that the last folder names, if any. That folder was once complete, whatever is left of it.
-    fn add_lost_successor(&mut self, store: &Arc<dyn Store>) -> Result<(), SourceError> {
+    fn add_linked_successor(&mut self, store: &Arc<dyn Store>) -> Result<(), SourceError> {
         let Some(last) = self.folders.last().filter(|last| last.lists_next) else { return Ok(()) };
         let next = last.read_next_link()?.and_then(|next| {
             let name = FolderName::parse(&next.folder).filter(|name| *name > last.name);
@@ -67,7 +68,7 @@ impl ArchiveListing {
             }
             Err(why) => {
                 let last = &last.name;
-                self.doubt =
+                self.broken_link_error =
                     Some(format!("the folder after {last} is missing, and {NEXT} there {why}"));
             }
         }

@@ -88,7 +88,7 @@ impl MemStore {
             Replica::new(Arc::new(disk.clone()), "back", options, Box::new(|_, _| {}));
         let reader = Reader::new(self.clone(), "archive", restore_point);
         restore(&reader, &mut replica, &mut |_| {})?;
-        Ok((get(&disk, "back"), lock(&reader).warning_about_state()))
+        Ok((get(&disk, "back"), lock(&reader).stale_state_warning()))
     }
 }
 

@@ -276,11 +276,12 @@ fn archives_of_version_1_are_restored_and_continued() {
         gap.objects().retain(|(_, name), _| Piece::parse(name).unwrap().from != ends[0] as u64);
         damaged.flip(&site.keys().pop().unwrap(), 80);
         for (store, end) in [(gap, ends[0]), (damaged, ends[2])] {
-            let Err(RestoreError::Lacks { whole, .. }) = store.restore(RestorePoint::default())
+            let Err(RestoreError::Lacks { fallback_state, .. }) =
+                store.restore(RestorePoint::default())
             else {
                 panic!()
             };
-            assert_eq!(whole.unwrap().file_bytes, end as u64);
+            assert_eq!(fallback_state.unwrap().file_bytes, end as u64);
         }
         // The replica of that version meets a pack in its first run with this one.
         site.standby.follow(&site.database.source(1), 0);
@@ -503,12 +504,12 @@ fn an_encrypted_archive_is_written_and_checked_without_its_secret() {
             .contains("--archive-recipient")
     );
     site.store = written.with_keys(ArchiveEncryptionKeys {
-        identities: vec![read(&other)],
+        secret_keys: vec![read(&other)],
         ..ArchiveEncryptionKeys::default()
     });
     assert!(site.value(None).unwrap_err().contains("another key"));
     site.store = written.with_keys(ArchiveEncryptionKeys {
-        identities: vec![read(&other), read(&secret)],
+        secret_keys: vec![read(&other), read(&secret)],
         ..ArchiveEncryptionKeys::default()
     });
     assert_eq!(site.value(None), Ok(site.now_us - 10));

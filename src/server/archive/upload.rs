@@ -45,7 +45,7 @@ pub fn plan(
     // The states before and after the scan's last step.
     let mut before = scan.reached();
     let mut now = scan.reached();
-    let mut first = summary.first;
+    let mut first = summary.first_tx;
     let mut previous = after;
     // In a restored file, the transactions up to the seal's epoch are the previous file's history: no restore points.
     let restore = seal_of(&replica.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
@@ -74,7 +74,7 @@ pub fn plan(
             now = scan.reached();
         }
         let reached = [now, before].into_iter().flatten().find(|reached| reached.end <= to);
-        summary.first = first;
+        summary.first_tx = first;
         summary.state = reached.as_ref().map(LastCompleteTransaction::from_resume_point);
         let piece = Piece::new_after(previous.as_ref(), &read_file_range(replica, from, to)?);
         let current_us = if to == replica.end { summary.current_us } else { None };

@@ -43,20 +43,18 @@ pub fn summary_from_content(
     };
     let last = row.iter().rev().find(|piece| piece.len() < FULL_PIECE_BYTES).or(row.last());
     let end = last.map_or(0, |piece| piece.to);
-    let chained =
-        LastTransaction::read(end, |offset, buf| file.read_exact_at(offset, buf))?.map(|last| {
-            SealAndChainTip {
-                generation: name.base.generation.unwrap_or(1),
-                epoch: last.epoch.0,
-                seq: last.seq.0,
-                time_us: last.time_us,
-                offset: end,
-                chain: last.chain.to_string(),
-                ..SealAndChainTip::default()
-            }
+    let seal_and_tip = LastTransaction::read(end, |offset, buf| file.read_exact_at(offset, buf))?
+        .map(|last| SealAndChainTip {
+            generation: name.base.generation.unwrap_or(1),
+            epoch: last.epoch.0,
+            seq: last.seq.0,
+            time_us: last.time_us,
+            offset: end,
+            chain: last.chain.to_string(),
+            ..SealAndChainTip::default()
         });
-    let state = LastCompleteTransaction { end, foreign: None, chained };
+    let state = LastCompleteTransaction { end, foreign: None, seal_and_tip };
     let first = seal.map(|(_, meta, _)| TransactionRef { seq: meta.seq.0, time_us: meta.time_us });
-    let first = first.or(state.chained.as_ref().map(|_| TransactionRef::default()));
-    Ok(PieceSummary { first, state: Some(state), ..PieceSummary::default() })
+    let first = first.or(state.seal_and_tip.as_ref().map(|_| TransactionRef::default()));
+    Ok(PieceSummary { first_tx: first, state: Some(state), ..PieceSummary::default() })
 }

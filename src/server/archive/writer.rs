@@ -98,7 +98,7 @@ pub struct ExpectedArchiveEnd {
 
 impl ExpectedArchiveEnd {
     /// Why `listing` is not the expected archive. The loss of only some objects of the newest folder does not count.
-    fn why_missing(&self, listing: &ArchiveListing) -> Option<String> {
+    fn why_not_reached(&self, listing: &ArchiveListing) -> Option<String> {
         let Some(newest) = listing.folders.last() else {
             return Some("it is empty, although it was written before".to_owned());
         };
@@ -116,7 +116,7 @@ pub struct Writer {
     pub piece_bytes: u64,
     pub parallel_uploads: usize,
     /// Until an update has succeeded, all pieces of the newest folder are read, so that damaged ones are written again.
-    pub verifies_all: bool,
+    pub must_verify_all_pieces: bool,
     /// The cluster's settings, to be stored in the archive. If None, the archive keeps the settings that it has.
     pub cluster_settings: Option<BTreeMap<String, String>>,
     /// The database was restored from this archive, and may begin a timeline under any name.
@@ -125,13 +125,13 @@ pub struct Writer {
     /// empty or older archive again.
     pub expected_end: Option<ExpectedArchiveEnd>,
     /// The newest time in the archive when it was first listed.
-    initial_newest_time_us: Option<u64>,
+    archive_end_at_start_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
     prune_clock: Option<(ClockJumpFilter, Instant)>,
     /// The known state of the archive. If None, the next update lists the archive.
     cached_listing: Option<ArchiveListing>,
     /// The time at which the archive had everything in `cached_listing`.
-    listing_time: Instant,
+    listed_at: Instant,
     updates_since_listing: usize,
     was_last_update_undecided: bool,
     has_last_update_failed: bool,
@@ -162,14 +162,14 @@ impl Writer {
             store,
             piece_bytes: PIECE_BYTES,
             parallel_uploads: PARALLEL_UPLOADS,
-            verifies_all: false,
+            must_verify_all_pieces: false,
             cluster_settings: None,
             may_take_over_archive: false,
             expected_end: None,
-            initial_newest_time_us: None,
+            archive_end_at_start_us: None,
             prune_clock: None,
             cached_listing: None,
-            listing_time: Instant::now(),
+            listed_at: Instant::now(),
             updates_since_listing: 0,
             was_last_update_undecided: false,
             has_last_update_failed: false,
@@ -207,7 +207,7 @@ impl Writer {
     /// only as far as the times in the archive and that of the newest commit, `last_us`, confirm it.
     pub fn prune(&mut self, keep_us: u64, last_us: u64) -> Result<(), ReplicaError> {
         let mut now = Now { mono_us: 0, wall_us: wall_us() };
-        let first_seen_us = self.initial_newest_time_us.unwrap_or(0);
+        let first_seen_us = self.archive_end_at_start_us.unwrap_or(0);
         let (filter, zero) = self.prune_clock.get_or_insert_with(|| {
             (ClockJumpFilter::at_process_start(now, first_seen_us), Instant::now())
         });
@@ -259,7 +259,7 @@ impl Writer {
         let written =
             listing.and_then(|listing| self.update_from_listing(listing, update, idle_us));
         self.was_last_update_undecided = matches!(written, Ok(WriteOutcome::Undecided));
-        self.verifies_all &= !matches!(written, Ok(WriteOutcome::Added(_)));
+        self.must_verify_all_pieces &= !matches!(written, Ok(WriteOutcome::Added(_)));
         self.has_last_update_failed = matches!(written, Err(WriteError::Failed(_)));
         written
     }
@@ -272,32 +272,32 @@ impl Writer {
         self.updates_since_listing += 1;
         if let Some(mut listing) = self.cached_listing.take() {
             let is_later =
-                update.up_to_date_at.is_some_and(|current| current.instant > self.listing_time);
+                update.up_to_date_at.is_some_and(|current| current.instant > self.listed_at);
             if self.was_last_update_undecided && is_later {
                 return Ok(listing);
             }
             let is_due = self.updates_since_listing * LISTING_PAGE_OBJECTS >= listing.object_count;
             let may_refresh = !is_due && !self.was_last_update_undecided;
             if may_refresh && refresh_listing_from_head(&mut listing)? {
-                self.listing_time = Instant::now();
+                self.listed_at = Instant::now();
                 return Ok(listing);
             }
         }
         let mut listing = ArchiveListing::from_store(&self.store)?;
         if let Some(newest) = listing.folders.last_mut() {
             newest.load_head_and_pieces()?;
-            if self.verifies_all {
+            if self.must_verify_all_pieces {
                 newest.verify_all_pieces()?
             } else {
                 newest.verify_pieces_after_head()?
             }
         }
-        self.listing_time = Instant::now();
+        self.listed_at = Instant::now();
         self.updates_since_listing = 0;
         let summary = listing.folders.last().map(|newest| newest.last_known_piece().1);
         let last_us = summary.and_then(PieceSummary::last_transaction).map(|last| last.time_us);
         let current_us = summary.and_then(|summary| summary.current_us);
-        self.initial_newest_time_us.get_or_insert(current_us.max(last_us).unwrap_or(0));
+        self.archive_end_at_start_us.get_or_insert(current_us.max(last_us).unwrap_or(0));
         Ok(listing)
     }
 
@@ -309,7 +309,7 @@ impl Writer {
     ) -> Result<WriteOutcome, WriteError> {
         self.may_prune = false;
         let expected = self.expected_end.as_ref();
-        if let Some(why) = expected.and_then(|expected| expected.why_missing(&listing)) {
+        if let Some(why) = expected.and_then(|expected| expected.why_not_reached(&listing)) {
             return Err(WriteError::Missing(why));
         }
         let replica = &update.replica;
@@ -325,7 +325,7 @@ impl Writer {
         let Some(newest) = listing.folders.last() else {
             return self.start_archive(listing, &file, update);
         };
-        file.compared_to_offset = self.compared_end(newest);
+        file.compared_to_offset = self.compared_to_offset(newest);
         let summary = newest.last_known_piece().1;
         self.check_stays_encrypted(summary)?;
         let origins = replica.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
@@ -347,14 +347,14 @@ impl Writer {
                     .push("the recipients have changed, so a new full copy begins".to_owned());
                 return self.write_new_folder(listing, successor, update);
             }
-            Continues if !newest.name.is_version_1() && listing.doubt.is_none() => {
+            Continues if !newest.name.is_version_1() && listing.broken_link_error.is_none() => {
                 return self.append_to_newest_folder(listing, update, idle_us);
             }
             Follows if is_rolled_back => {}
             Continues | Follows => return self.write_new_folder(listing, successor, update),
             Older | GivenUp | Unproved => {}
         }
-        if update.up_to_date_at.is_none_or(|current| current.instant <= self.listing_time) {
+        if update.up_to_date_at.is_none_or(|current| current.instant <= self.listed_at) {
             self.cached_listing = Some(listing);
             return Ok(WriteOutcome::Undecided);
         }
@@ -408,7 +408,7 @@ impl Writer {
     }
 
     /// The offset up to which an earlier update has compared the present file with `newest`.
-    fn compared_end(&self, newest: &Folder) -> u64 {
+    fn compared_to_offset(&self, newest: &Folder) -> u64 {
         let Some(ArchivedPiece { folder, piece, .. }) = &self.last_archived_piece else { return 0 };
         let is_there = *folder == newest.name && newest.file_pieces().binary_search(piece).is_ok();
         if self.is_last_file_compared && is_there { piece.to } else { 0 }
@@ -544,7 +544,7 @@ impl Writer {
         let since_us =
             if is_rollback { plan.first_newer_time_us.or(summary.current_us) } else { None };
         if !is_rollback
-            && let Some((from, to)) = earlier.last_transaction().zip(summary.first)
+            && let Some((from, to)) = earlier.last_transaction().zip(summary.first_tx)
             && to.seq > from.seq + 1
         {
             let from = words::point(from);
@@ -556,7 +556,7 @@ impl Writer {
         let pieces: Vec<_> = plan.pieces.iter().map(|(piece, _)| *piece).collect();
         folder.extend(&pieces, summary, head);
         listing.folders.push(folder);
-        let is_doubtful = listing.doubt.take().is_some();
+        let is_doubtful = listing.broken_link_error.take().is_some();
         if let [.., before, _] = &mut listing.folders[..] {
             before.lists_next &= !is_doubtful;
         }
@@ -600,8 +600,8 @@ impl Writer {
 
     /// Writes the folder's head, unless another writer's head already reaches further.
     fn put_head(&self, folder: &Folder, last: &Piece, state: &PieceSummary) -> Result<FolderHead> {
-        let head = FolderHead { piece: last.to_string(), summary: state.clone() };
-        let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
+        let head = FolderHead { last_piece_name: last.to_string(), summary: state.clone() };
+        let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.last_piece_name));
         if there.is_none_or(|there| there.to <= last.to) {
             let object = object::encode_without_payload(&folder.name, HEAD_OBJECT, &head);
             object::write_and_read_back(&*self.store, &folder.name, HEAD_OBJECT, object)?;
@@ -615,12 +615,12 @@ impl Writer {
         &mut self,
         mut listing: ArchiveListing,
         update: &ArchiveUpdateRequest,
-        since_us: Option<u64>,
+        timeline_began_us: Option<u64>,
     ) -> Result<()> {
         if let [.., before, newest] = &mut listing.folders[..]
             && !before.lists_next
         {
-            let next = NextFolder { folder: newest.name.to_string(), since_us };
+            let next = NextFolder { folder: newest.name.to_string(), timeline_began_us };
             let object = object::encode_without_payload(&before.name, NEXT, &next);
             object::write_and_read_back(&*self.store, &before.name, NEXT, object)?;
             before.lists_next = true;
@@ -643,7 +643,7 @@ fn refresh_listing_from_head(listing: &mut ArchiveListing) -> Result<bool> {
     let head = folder.read_head()?;
     let Err(object::ObjectError::Missing) = folder.read_next_link()? else { return Ok(false) };
     let Ok(head) = head else { return Ok(false) };
-    match Piece::parse(&head.piece) {
+    match Piece::parse(&head.last_piece_name) {
         Some(piece) if folder.file_pieces().last() == Some(&piece) => Ok(true),
         // Another writer has appended. The chain in its head covers the pieces in between.
         Some(piece)

@@ -50,7 +50,8 @@ impl FromStr for DurusAddress {
             None if text.starts_with('/') => text,
             None => {
                 let address = with_port(text, DURUS_PORT);
-                check_tcp(&address).map_err(|_| AddressError::UnknownForm(text.to_owned()))?;
+                check_host_and_port(&address)
+                    .map_err(|_| AddressError::UnknownForm(text.to_owned()))?;
                 return Ok(DurusAddress::Tcp(address));
             }
         };
@@ -131,7 +132,7 @@ pub fn peer_addresses(lists: &[String]) -> Vec<String> {
     addresses.map(|address| with_port(&address, PEER_PORT)).collect()
 }
 
-pub(super) fn check_tcp(address: &str) -> Result<(), AddressError> {
+pub(super) fn check_host_and_port(address: &str) -> Result<(), AddressError> {
     host_and_port(address).map(drop).ok_or_else(|| AddressError::NotTcp(address.to_owned()))
 }
 

@@ -8,7 +8,7 @@ use packmaster_core::control::{self, MEMBERS_MAX};
 use packmaster_core::node::Timing;
 use packmaster_core::types::NodeId;
 
-use super::address::{AddressError, check_tcp, host_and_port};
+use super::address::{AddressError, check_host_and_port, host_and_port};
 use super::limits::check_limits;
 use super::{
     AllowedNetworksByPort, Config, ConfigError, CtlSocketConfig, DurusAddress, Listen, Log,
@@ -23,10 +23,10 @@ type Result<T> = std::result::Result<T, ConfigError>;
 
 impl RawConfig {
     pub fn check(self) -> Result<Config> {
-        self.with_default_ports().check_complete()
+        self.with_default_ports().into_checked_config()
     }
 
-    fn check_complete(self) -> Result<Config> {
+    fn into_checked_config(self) -> Result<Config> {
         check_name("cluster", &self.cluster)?;
         let members = check_members(&super::join::configured_members(&self)?, self.join.is_some())?;
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
@@ -310,7 +310,7 @@ fn check_name(key: &str, name: &str) -> Result<()> {
 }
 
 pub(super) fn check_address(key: &str, address: &str) -> Result<()> {
-    check_tcp(address).map_err(|why| bad_key(key, why.to_string()))
+    check_host_and_port(address).map_err(|why| bad_key(key, why.to_string()))
 }
 
 pub(super) fn check_busy_poll(key: &str, us: Option<u64>) -> Result<Option<u64>> {

@@ -62,13 +62,13 @@ macro_rules! declare {
 
         fn check_ranges(raw: RawLimits) -> Result<Limits> {
             let clients = durus::Limits {
-                $($field: checked_value(stringify!($key), written!($unit raw.$key), LimitUnit::$unit,
+                $($field: limit_or_default(stringify!($key), written!($unit raw.$key), LimitUnit::$unit,
                     stringify!($default), $range)? as $type,)*
                 $($flag: raw.$flag.unwrap_or($flag_default),)*
             };
             Ok(Limits { clients, $($own: match written!($own_unit raw.$own) {
                 $(Some($off) => $off,)?
-                given => checked_value(stringify!($own), given, LimitUnit::$own_unit, stringify!($own_default),
+                given => limit_or_default(stringify!($own), given, LimitUnit::$own_unit, stringify!($own_default),
                     $own_range)? as $own_type,
             },)* })
         }
@@ -108,7 +108,7 @@ pub(super) fn check_limits(raw: RawLimits, members: usize) -> Result<Limits> {
     Ok(limits)
 }
 
-fn checked_value(
+fn limit_or_default(
     key: &str,
     given: Option<u64>,
     unit: LimitUnit,

@@ -20,7 +20,12 @@ impl Config {
         host: &HostSystemFiles,
         found: &mut Vec<HostConfigProblem>,
     ) {
-        found.extend(all_exposed(&self.listen.durus, &self.listen.allow, &self.listeners, host));
+        found.extend(exposed_port_warnings(
+            &self.listen.durus,
+            &self.listen.allow,
+            &self.listeners,
+            host,
+        ));
         for listener in &self.listeners {
             if let Some(files) = &listener.tls {
                 let key = format!("listener \"{}\", tls", listener.address);
@@ -80,7 +85,7 @@ impl Config {
     }
 }
 
-pub(super) fn all_exposed(
+pub(super) fn exposed_port_warnings(
     plain: &[DurusAddress],
     allow: &AllowedNetworksByPort,
     listeners: &[Listener],

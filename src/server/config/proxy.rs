@@ -35,7 +35,8 @@ pub struct RawProxy {
     pub cache: Option<ByteSize>,
     pub drain: Option<DurationValue>,
     pub max_staleness: Option<DurationValue>,
-    pub snapshot_reads: Option<DurationValue>,
+    #[serde(rename = "snapshot_reads")]
+    pub snapshot_age_limit: Option<DurationValue>,
     pub busy_poll_us: Option<u64>,
     pub listen: RawListen,
     pub listener: Vec<RawListener>,
@@ -61,7 +62,7 @@ pub struct ProxyConfig {
     /// The maximum age of the state from which a client's sync is answered. None: the cluster confirms every sync.
     pub max_staleness: Option<Duration>,
     /// For how long a transaction can read the state in which it began. None: a load of a changed object is a conflict.
-    pub snapshot_read_time: Option<Duration>,
+    pub snapshot_age_limit: Option<Duration>,
     /// As `timing.busy_poll_us` of a node.
     pub busy_poll_us: Option<u64>,
     pub durus: Vec<DurusAddress>,
@@ -106,9 +107,9 @@ impl RawProxy {
             let why = "is longer than an hour: write a time such as \"100ms\", or \"0s\" to turn local reads off";
             return Err(bad_key("max_staleness", why));
         }
-        let snapshot_read_time =
-            self.snapshot_reads.map(|span| span.0).filter(|time| !time.is_zero());
-        if snapshot_read_time > Some(SNAPSHOT_READ_TIME_MAX) {
+        let snapshot_age_limit =
+            self.snapshot_age_limit.map(|span| span.0).filter(|time| !time.is_zero());
+        if snapshot_age_limit > Some(SNAPSHOT_READ_TIME_MAX) {
             let why = "is longer than a day: write a time such as \"10min\", or \"0s\" to turn snapshot reads off";
             return Err(bad_key("snapshot_reads", why));
         }
@@ -126,7 +127,7 @@ impl RawProxy {
             cache_bytes_max: self.cache.map_or(DEFAULT_CACHE_BYTES, |size| size.0),
             drain: self.drain.map_or(DEFAULT_DRAIN_TIME, |duration| duration.0),
             max_staleness,
-            snapshot_read_time,
+            snapshot_age_limit,
             busy_poll_us: check_busy_poll("busy_poll_us", self.busy_poll_us)?,
             listeners: ports::check_listeners(self.listener, &durus, &allow, &limits.clients)?,
             durus,
@@ -164,6 +165,6 @@ fn check_node_addresses(nodes: &[String]) -> Result<(), ConfigError> {
 impl ProxyConfig {
     /// Warnings about addresses that everybody can use.
     pub fn findings(&self, host: &HostSystemFiles) -> Vec<HostConfigProblem> {
-        protection::all_exposed(&self.durus, &self.allow, &self.listeners, host)
+        protection::exposed_port_warnings(&self.durus, &self.allow, &self.listeners, host)
     }
 }

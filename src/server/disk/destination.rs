@@ -7,8 +7,8 @@ use anyhow::{Result, bail};
 use packmaster_core::admin::shell::quoted;
 
 /// Refuses a path that cannot be the name of a new file.
-pub fn check_new_file(path: &Path) -> Result<()> {
-    check_file(path)?;
+pub fn check_new_file_path(path: &Path) -> Result<()> {
+    check_file_path(path)?;
     if path.symlink_metadata().is_ok() {
         bail!("{} already exists: choose another name, or move it away", path.display());
     }
@@ -16,13 +16,13 @@ pub fn check_new_file(path: &Path) -> Result<()> {
 }
 
 /// Refuses a path that cannot be the name of a file. The file may already exist.
-pub fn check_file(path: &Path) -> Result<()> {
-    check_local(path)?;
+pub fn check_file_path(path: &Path) -> Result<()> {
+    check_local_path(path)?;
     let text = path.to_string_lossy();
     if text == "-" {
         bail!("this command cannot write to standard output: give the name of a file");
     }
-    if path.is_dir() || names_directory(path) {
+    if path.is_dir() || has_trailing_slash(path) {
         let inside = path.join("site.durus");
         bail!("{text} names a directory: give the name of a file, such as {}", inside.display());
     }
@@ -30,14 +30,14 @@ pub fn check_file(path: &Path) -> Result<()> {
 }
 
 /// Whether the path is written as that of a directory. `Path` itself ignores such an ending.
-pub fn names_directory(path: &Path) -> bool {
+pub fn has_trailing_slash(path: &Path) -> bool {
     let text = path.to_string_lossy();
     text.ends_with('/') || text.ends_with("/.")
 }
 
 /// Refuses a path that looks like a place on another host, or whose directory does not exist. A missing directory is
 /// often a share that is not mounted.
-pub fn check_local(path: &Path) -> Result<()> {
+pub fn check_local_path(path: &Path) -> Result<()> {
     let text = path.to_string_lossy();
     if looks_remote(&text) {
         bail!(
@@ -90,11 +90,11 @@ mod tests {
             ("-", "standard output"),
             ("Cargo.toml", "already exists"),
         ] {
-            let error = check_new_file(Path::new(path)).unwrap_err().to_string();
+            let error = check_new_file_path(Path::new(path)).unwrap_err().to_string();
             assert!(error.contains(why), "{path}: {error}");
         }
         for path in ["site.durus", "./nas:site", "2026-12-19T14:00:00.durus", "disk/a:b"] {
-            check_new_file(Path::new(path)).unwrap();
+            check_new_file_path(Path::new(path)).unwrap();
         }
     }
 }

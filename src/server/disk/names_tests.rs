@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::file_check::{
-    AGAIN, ExpectedFiles, FileCheckFindings, PIECE, copy, remove_unfinished_copies,
+    AGAIN, ExpectedFiles, FileCheckFindings, PIECE, copy_and_verify, remove_unfinished_copies,
     restore_missing_files,
 };
 use packmaster_core::storage::loss::LossBound;
@@ -156,7 +156,7 @@ fn a_check_that_failed_after_the_copy_continues() {
     let file = begin(&disk);
     disk.remove(NAME).unwrap();
     let again = format!("{NAME}{AGAIN}");
-    copy(&disk, &*file, &again).unwrap();
+    copy_and_verify(&disk, &*file, &again).unwrap();
     file.lead_to(&again).unwrap();
     file.write_at(0, b"after that").unwrap();
     assert_eq!(restore_missing_files(&disk, &look_of(&file)), restored(&[NAME]));

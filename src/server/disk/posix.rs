@@ -53,7 +53,7 @@ const BACKGROUND_CLOSE_BYTES_MIN: u64 = 16 << 20;
 pub struct PosixDisk {
     root: PathBuf,
     read_only: bool,
-    writes_behind: bool,
+    writes_in_background: bool,
     permissions: CreationPermissions,
     shared: Arc<SharedDiskState>,
 }
@@ -78,7 +78,7 @@ struct SharedDiskState {
     dir_sync_error: Mutex<Option<String>>,
     /// For tests that control the order in which threads proceed.
     #[cfg(test)]
-    hook: std::sync::OnceLock<tests::Hook>,
+    test_hook: std::sync::OnceLock<tests::Hook>,
 }
 
 #[derive(Default)]
@@ -109,7 +109,7 @@ impl PosixDisk {
         let root: PathBuf = root.into();
         let shared = Arc::new(SharedDiskState { root: root.clone(), ..SharedDiskState::default() });
         let permissions = CreationPermissions::Umask;
-        PosixDisk { root, read_only: false, writes_behind: false, permissions, shared }
+        PosixDisk { root, read_only: false, writes_in_background: false, permissions, shared }
     }
 
     /// Only this user can use files and directories that are created from now on, whatever the umask permits.
@@ -148,7 +148,7 @@ impl PosixDisk {
 
     /// Created files are written on threads of their own (`write_behind`), for long work on an otherwise idle machine.
     pub fn writing_behind(self) -> PosixDisk {
-        PosixDisk { writes_behind: true, ..self }
+        PosixDisk { writes_in_background: true, ..self }
     }
 
     /// Locks the directory for this process. If another process uses it, this is an error.
@@ -171,7 +171,7 @@ impl PosixDisk {
 
     /// The path of a name that will be changed. Fails if read-only, and creates the directories in `name`. After the
     /// change, `mark_parent_dirs_dirty` must be called.
-    fn path_to_change(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
+    fn prepare_path_for_write(&self, verb: &'static str, name: &str) -> Result<PathBuf, DiskError> {
         if self.read_only {
             let why = io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "opened for reading only");
             return Err(to_disk_error(verb, &self.root.join(name))(why));
@@ -207,7 +207,7 @@ impl PosixDisk {
     /// thread's `sync_dir` could consume the record and sync the directory before the change. A `sync_dir` between the
     /// change and this call is harmless: the record remains for the caller's own `sync_dir`.
     fn mark_parent_dirs_dirty(&self, path: &Path) {
-        self.shared.reached(TestHookPoint::Changed, path);
+        self.shared.run_test_hook(TestHookPoint::Changed, path);
         let parents = path.ancestors().skip(1).take_while(|dir| *dir != self.root);
         self.shared.lock_open_files().dirty_dirs.extend(parents.map(Path::to_path_buf));
     }
@@ -251,7 +251,7 @@ impl PosixDisk {
     }
 
     fn may_ignore_error(&self, error: &io::Error) -> bool {
-        self.permissions == CreationPermissions::Copies && private::is_unsupported(error)
+        self.permissions == CreationPermissions::Copies && private::is_unsupported_error(error)
     }
 
     fn lock_file(&self, file: &File, name: &str) -> Result<(), DiskError> {
@@ -301,13 +301,17 @@ impl Disk for PosixDisk {
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let path = self.path_to_change("create", name)?;
+        let path = self.prepare_path_for_write("create", name)?;
         // An existing file is emptied only after it was locked.
         let file = self.create_file_options().read(true).open(&path);
         self.mark_parent_dirs_dirty(&path);
         let file =
             self.register_open_file(name, file.map_err(to_disk_error("create", &path))?, true)?;
-        Ok(if self.writes_behind { Arc::new(BackgroundWrittenFile::new(file)?) } else { file })
+        Ok(if self.writes_in_background {
+            Arc::new(BackgroundWrittenFile::new(file)?)
+        } else {
+            file
+        })
     }
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
@@ -316,8 +320,8 @@ impl Disk for PosixDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let source = self.path_to_change("rename", from)?;
-        let target = self.path_to_change("rename", to)?;
+        let source = self.prepare_path_for_write("rename", from)?;
+        let target = self.prepare_path_for_write("rename", to)?;
         if self.permissions == CreationPermissions::Copies {
             private::copy_mode_and_owner(&source, &target);
         }
@@ -328,7 +332,7 @@ impl Disk for PosixDisk {
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let path = self.path_to_change("remove", name)?;
+        let path = self.prepare_path_for_write("remove", name)?;
         let is_large =
             fs::symlink_metadata(&path).is_ok_and(|meta| meta.len() >= BACKGROUND_CLOSE_BYTES_MIN);
         let held = is_large.then(|| File::open(&path).ok()).flatten();
@@ -357,7 +361,7 @@ impl Disk for PosixDisk {
         }
         let changed = std::mem::take(&mut self.shared.lock_open_files().dirty_dirs);
         for dir in changed.iter().chain([&self.root]) {
-            self.shared.reached(TestHookPoint::Syncing, dir);
+            self.shared.run_test_hook(TestHookPoint::Syncing, dir);
             if let Err((is_lost, error)) = self.sync_one_dir(dir) {
                 // The directory was removed, with all the changes in it.
                 if error.kind() == io::ErrorKind::NotFound && *dir != self.root {
@@ -375,8 +379,8 @@ impl Disk for PosixDisk {
     }
 
     fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        let path = self.path_to_change("link", name)?;
-        let fresh = self.path_to_change("link", &format!("{name}.new"))?;
+        let path = self.prepare_path_for_write("link", name)?;
+        let fresh = self.prepare_path_for_write("link", &format!("{name}.new"))?;
         if let Err(error) = fs::remove_file(&fresh)
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -435,20 +439,20 @@ impl SharedDiskState {
     fn close_file(&self, file: Arc<File>) {
         let meta = file.metadata();
         if meta.is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= BACKGROUND_CLOSE_BYTES_MIN) {
-            self.reached(TestHookPoint::ClosingBehind, Path::new(""));
+            self.run_test_hook(TestHookPoint::ClosingBehind, Path::new(""));
             release::close_in_background(file);
         }
     }
 
     #[cfg(test)]
-    fn reached(&self, moment: TestHookPoint, path: &Path) {
-        if let Some(hook) = self.hook.get() {
+    fn run_test_hook(&self, moment: TestHookPoint, path: &Path) {
+        if let Some(hook) = self.test_hook.get() {
             hook(moment, path);
         }
     }
 
     #[cfg(not(test))]
-    fn reached(&self, _: TestHookPoint, _: &Path) {}
+    fn run_test_hook(&self, _: TestHookPoint, _: &Path) {}
 }
 
 /// One open file description, which all handles share.
@@ -495,7 +499,7 @@ impl SharedOpenFile {
 
 impl Drop for SharedOpenFile {
     fn drop(&mut self) {
-        self.disk_state.reached(TestHookPoint::Closing, Path::new(""));
+        self.disk_state.run_test_hook(TestHookPoint::Closing, Path::new(""));
         let opened = self.descriptor.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Some(file) = opened.file.take() {
             unlock(&file);

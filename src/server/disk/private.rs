@@ -62,7 +62,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Whether `error` means an unsupported call, such as a lock or a directory sync on an SMB or FUSE share.
-pub fn is_unsupported(error: &io::Error) -> bool {
+pub fn is_unsupported_error(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     let unsupported = [Errno::INVAL, Errno::NOTSUP, Errno::NOSYS, Errno::NOLCK, Errno::BADF];
     error.kind() == io::ErrorKind::Unsupported
@@ -72,7 +72,7 @@ pub fn is_unsupported(error: &io::Error) -> bool {
 /// Makes the names in a directory durable, where the file system can.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     match File::open(dir)?.sync_all() {
-        Err(error) if is_unsupported(&error) => Ok(()),
+        Err(error) if is_unsupported_error(&error) => Ok(()),
         synced => synced,
     }
 }

@@ -47,7 +47,7 @@ pub fn format_host_port(host: &str, port: u16) -> String {
 }
 
 /// Checks the value of `--advertise`, and returns it without brackets.
-pub fn advertised_host(text: &str) -> Result<String> {
+pub fn parse_advertised_host(text: &str) -> Result<String> {
     let host = text.trim().trim_start_matches('[').trim_end_matches(']');
     let is_name = |host: &str| {
         host.starts_with(|c: char| c.is_ascii_alphanumeric())
@@ -77,7 +77,7 @@ pub fn listen_address_for(host: &str, port: u16) -> String {
 }
 
 /// The first of these ports at which all `addresses` can be opened.
-pub fn free_port(
+pub fn first_free_port(
     ports: impl IntoIterator<Item = u16>,
     addresses: impl Fn(u16) -> Vec<String>,
 ) -> u16 {

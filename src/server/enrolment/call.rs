@@ -16,7 +16,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::EnrolmentError;
 use crate::net::frame::{self, FrameParseOutcome};
-use crate::security::entry::{PROTOCOL, any_name};
+use crate::security::entry::{PROTOCOL, placeholder_server_name};
 use crate::security::{Identity, SecurityError, explain, is_ca_mismatch};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -140,7 +140,7 @@ fn connect_with_tls(
     socket.set_read_timeout(Some(within))?;
     socket.set_write_timeout(Some(within))?;
     let mut connection =
-        ClientConnection::new(tls.clone(), any_name()).map_err(io::Error::other)?;
+        ClientConnection::new(tls.clone(), placeholder_server_name()).map_err(io::Error::other)?;
     // Nothing is sent before the other side has proved who it is.
     while connection.is_handshaking() {
         connection.complete_io(&mut socket)?;

@@ -16,7 +16,7 @@ pub struct LocalNode {
 }
 
 /// The abstract socket name for this process, without the leading @.
-pub(crate) fn name(cluster: &str, node: &str) -> String {
+pub(crate) fn abstract_socket_name(cluster: &str, node: &str) -> String {
     let pid = std::process::id();
     format!("{PREFIX}{cluster:.NAME_PART_CHARS_MAX$}/{node:.NAME_PART_CHARS_MAX$}/{pid}")
 }

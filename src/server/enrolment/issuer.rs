@@ -22,7 +22,9 @@ use super::renewal::CERT_REFRESH_INTERVAL;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::private::sync_dir;
-use crate::security::issuing::{CertificateFields, TrustBundle, check_name, own_key, replace_file};
+use crate::security::issuing::{
+    CertificateFields, TrustBundle, check_name, ensure_key_pair, replace_file,
+};
 use crate::security::{Authority, Role, SecurityError};
 use crate::system::{wall_us, with_suffix};
 
@@ -59,7 +61,7 @@ pub fn create_ca_and_first_cert(
     cluster: &str,
     node: &str,
 ) -> Result<()> {
-    let key = own_key(&home.tls())?;
+    let key = ensure_key_pair(&home.tls())?;
     create_new_ca(home, cluster, 0)?.write(&home.tls())?;
     let certificate = Authority::open(&home.authority())?.issue(Role::Node, node, &key, &[])?;
     Ok(replace_file(&home.files().cert, &certificate, 0o644)?)
@@ -139,7 +141,7 @@ impl Issuer {
     pub(crate) fn store_received_ca_key(&self, key: &str) -> Result<()> {
         let stored = if self.has_key() { Ok(()) } else { self.install_ca_key(key) };
         // No key may stay where the status does not show it.
-        let incoming = self.incoming();
+        let incoming = self.incoming_ca_dir();
         match std::fs::remove_dir_all(&incoming) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 stored.and(Err(file_error(&incoming, error)))
@@ -151,21 +153,21 @@ impl Issuer {
     fn install_ca_key(&self, key: &str) -> Result<()> {
         let directory = self.directory.authority();
         let trusted = TrustBundle::read(&self.directory.tls())?;
-        Authority::create_from_key(&self.incoming(), trusted, key)?;
+        Authority::create_from_key(&self.incoming_ca_dir(), trusted, key)?;
         move_old_ca_aside(&self.directory)?;
-        let renamed = std::fs::rename(self.incoming(), &directory)
+        let renamed = std::fs::rename(self.incoming_ca_dir(), &directory)
             .and_then(|()| sync_dir(self.directory.path()));
         renamed.map_err(|source| file_error(&directory, source))
     }
 
     /// The directory into which a received CA key is written, before it gets its final name.
-    fn incoming(&self) -> PathBuf {
+    fn incoming_ca_dir(&self) -> PathBuf {
         with_suffix(&self.directory.authority(), ".new")
     }
 
     /// Completes a `store_received_ca_key` that the end of the process has interrupted, or removes what that has left.
     pub(crate) fn resume_storing_ca_key(&self) -> Result<()> {
-        let incoming = self.incoming();
+        let incoming = self.incoming_ca_dir();
         if !incoming.exists() {
             return Ok(());
         }
@@ -244,8 +246,8 @@ impl Issuer {
             let invitation = Invitation {
                 name,
                 role: role.into(),
-                secret: sha256_hex(&secret),
-                expires_s: unix_time_s() + invite.valid_s,
+                secret_hash: sha256_hex(&secret),
+                expires_at_s: unix_time_s() + invite.valid_s,
                 asked_by: asked_by.to_owned(),
                 is_admitted: !is_node,
                 ..Invitation::default()
@@ -303,24 +305,24 @@ impl Issuer {
     pub fn redeem(&self, redeem: &Redeem) -> Result<Reply> {
         let (authority, bundle) = self.open_ca()?;
         let certificate = self.with_ledger(|ledger| {
-            let Invitation { name, role, secret, .. } =
+            let Invitation { name, role, secret_hash, .. } =
                 ledger.redeem(&redeem.secret, &redeem.public_key, unix_time_s())?;
             let role = entry::Role::try_from(role)
                 .or_else(|_| refuse("the role of this invitation is not known"))?;
             let certificate =
                 authority.issue(certified_role(role), &name, &redeem.public_key, &[])?;
             let issued = CertificateFields::parse(&certificate)?;
-            if bundle.has_revoked(&issued) || ledger.revoked.contains(&issued.serial_hex) {
+            if bundle.has_revoked(&issued) || ledger.revoked_serials.contains(&issued.serial_hex) {
                 return refuse(format!(
                     "the certificate of {name} was revoked: run `packmaster invite` for a new token"
                 ));
             }
-            let used = ledger.invitations.iter_mut().filter(|used| used.secret == secret);
-            used.for_each(|used| used.serial = Some(issued.serial_hex.clone()));
+            let used = ledger.invitations.iter_mut().filter(|used| used.secret_hash == secret_hash);
+            used.for_each(|used| used.cert_serial = Some(issued.serial_hex.clone()));
             ledger.issued.insert(issued.serial_hex, name);
             Ok(certificate)
         })?;
-        Ok(Reply { certificate, ..reply_with(&bundle) })
+        Ok(Reply { certificate, ..trust_bundle_reply(&bundle) })
     }
 
     /// The role for which a node was invited, and by whom; None if it has been admitted already.
@@ -354,7 +356,7 @@ impl Issuer {
     /// Answers a request for the current CAs and revocations, and renews the caller's certificate if it is due. If the
     /// caller is a member, its revocation `lists` are merged, since another holder of the CA key may have added
     /// entries.
-    pub(crate) fn refresh(
+    pub(crate) fn answer_refresh(
         &self,
         caller: &CertificateFields,
         lists: &str,
@@ -378,7 +380,7 @@ impl Issuer {
         let may_renew = if is_node { is_member } else { caller.is_auto_renewed };
         let certificate =
             if is_due && may_renew { authority.renew(caller)? } else { String::new() };
-        Ok(Reply { certificate, ..reply_with(&bundle) })
+        Ok(Reply { certificate, ..trust_bundle_reply(&bundle) })
     }
 
     /// Renews the expired certificate of a member or of an invited proxy, which the caller has checked. The request
@@ -393,7 +395,7 @@ impl Issuer {
             member_named_by_cert(status, old)
                 .is_some_and(|node| ledger.is_members_current_cert(node.id, &old.serial_hex))
         };
-        let is_revoked = ledger.revoked.contains(&old.serial_hex);
+        let is_revoked = ledger.revoked_serials.contains(&old.serial_hex);
         if !is_current || !old.is_issued_by(bundle.newest()) || is_revoked {
             return refuse(format!(
                 "this certificate cannot be renewed, because it is not known to belong to a member or a proxy. For a \
@@ -402,14 +404,15 @@ impl Issuer {
                 if is_proxy { " --role proxy" } else { "" }
             ));
         }
-        Ok(Reply { certificate: authority.renew_or_reuse(old)?, ..reply_with(&bundle) })
+        Ok(Reply { certificate: authority.renew_or_reuse(old)?, ..trust_bundle_reply(&bundle) })
     }
 
     /// Updates the ledger from the members in `status`. With the CA key, it also signs the revocations, and advances a
     /// change of the CA.
     pub(crate) fn sync_ledger_and_ca(&mut self, status: &Status) -> Result<()> {
         let opened = self.open_ca().ok();
-        let issued = opened.iter().map(|(authority, _)| authority.issued()).next().transpose()?;
+        let issued =
+            opened.iter().map(|(authority, _)| authority.read_issued_certs()).next().transpose()?;
         let ledger = self.with_ledger(|ledger| {
             ledger.update_from_status(status, unix_time_s());
             let issued = issued.into_iter().flatten();
@@ -418,12 +421,12 @@ impl Issuer {
         })?;
         let Some((authority, bundle)) = opened else { return Ok(()) };
         authority.store_owner_names(&ledger.issued)?;
-        authority.revoke_hex_serials(&Vec::from_iter(ledger.revoked.iter().cloned()))?;
+        authority.revoke_hex_serials(&Vec::from_iter(ledger.revoked_serials.iter().cloned()))?;
         let fingerprint = HEXLOWER.encode(&bundle.newest().fingerprint);
         let is_our_change =
             |ca: &&AuthorityStatus| bundle.has_older_roots() && ca.fingerprint == fingerprint;
         let change = status.authority.as_ref().filter(is_our_change);
-        let is_left = |name: &String| ledger.left_behind.contains(name);
+        let is_left = |name: &String| ledger.left_out_of_ca_change.contains(name);
         // The old CA may be the only reason why a revoked member is still accepted.
         let is_revoked =
             |name: &String| status.node(name).is_some_and(|node| ledger.has_revoked(node));
@@ -468,7 +471,7 @@ impl Issuer {
             ));
         }
         let ledger = EnrolmentLedger::read(&self.directory)?;
-        if ledger.revoked.contains(&own.serial_hex) {
+        if ledger.revoked_serials.contains(&own.serial_hex) {
             let why = "the certificate of this node was revoked: run this on another member's host";
             return refuse(why);
         }
@@ -486,7 +489,7 @@ impl Issuer {
             ));
         }
         self.with_ledger(|ledger| {
-            ledger.left_behind.clone_from(&left);
+            ledger.left_out_of_ca_change.clone_from(&left);
             // Withdraw the open invitations, because their tokens name the old CA.
             let open = ledger.invitations.iter_mut().filter(|open| open.is_open(unix_time_s()));
             open.for_each(|open| open.is_withdrawn = true);
@@ -503,6 +506,6 @@ impl Issuer {
     }
 }
 
-fn reply_with(bundle: &TrustBundle) -> Reply {
-    Reply { authorities: bundle.roots_pem(), lists: bundle.lists(), ..Reply::default() }
+fn trust_bundle_reply(bundle: &TrustBundle) -> Reply {
+    Reply { authorities: bundle.roots_pem(), lists: bundle.crls_pem(), ..Reply::default() }
 }

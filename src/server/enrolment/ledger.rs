@@ -29,17 +29,21 @@ pub(crate) struct EnrolmentLedger {
     pub invitations: Vec<Invitation>,
     /// The names of all past and present members, and of all who have used an invitation. By default they are not
     /// given out again.
-    pub names: BTreeSet<String>,
+    #[serde(rename = "names")]
+    pub used_names: BTreeSet<String>,
     /// Maps the serial number of each certificate, in hexadecimal, to the name of its owner.
     pub issued: BTreeMap<String, String>,
     /// Serial numbers that a member with the CA key must put on the revocation list.
-    pub revoked: BTreeSet<String>,
-    /// The serial numbers in `revoked` that belong to removed members.
-    pub removed: BTreeSet<String>,
+    #[serde(rename = "revoked")]
+    pub revoked_serials: BTreeSet<String>,
+    /// The serial numbers in `revoked_serials` that belong to removed members.
+    #[serde(rename = "removed")]
+    pub removed_member_serials: BTreeSet<String>,
     /// What this node has seen of the members, by their ids. It is not shared.
     members: BTreeMap<u64, MemberCertSerials>,
     /// The members that the last change of the CA by this node does not wait for. It is not shared.
-    pub left_behind: BTreeSet<String>,
+    #[serde(rename = "left_behind")]
+    pub left_out_of_ca_change: BTreeSet<String>,
 }
 
 /// The ledger's record of one invitation, whether it is open or not.
@@ -50,13 +54,16 @@ pub(crate) struct Invitation {
     /// The invited role, as the numeric value of an `entry::Role`.
     pub role: i32,
     /// SHA-256 of the invitation's secret, in hexadecimal.
-    pub secret: String,
-    pub expires_s: u64,
+    #[serde(rename = "secret")]
+    pub secret_hash: String,
+    #[serde(rename = "expires_s")]
+    pub expires_at_s: u64,
     pub asked_by: String,
     /// SHA-256 of the public key for which the invitation was redeemed, in hexadecimal.
     pub key: Option<String>,
     /// The serial number of the certificate that was issued for this invitation.
-    pub serial: Option<String>,
+    #[serde(rename = "serial")]
+    pub cert_serial: Option<String>,
     pub is_withdrawn: bool,
     /// The invitation was withdrawn before anybody saw its token, because its name might not have been unique.
     pub is_unsent: bool,
@@ -71,20 +78,22 @@ pub(crate) struct Invitation {
 struct MemberCertSerials {
     serials: BTreeSet<String>,
     /// The serial number that the member has last reported.
-    current: Option<String>,
+    #[serde(rename = "current")]
+    current_serial: Option<String>,
     /// The number of a cluster decision at which this node was a member.
     decision: u64,
     /// The member's disk, and the number of a cluster decision at which the member had it.
-    disk: Option<(String, u64)>,
+    #[serde(rename = "disk")]
+    disk_and_decision: Option<(String, u64)>,
 }
 
 impl MemberCertSerials {
     /// Follows the member's disk. Once a new disk has reported its certificate, returns the serial numbers of the
     /// member's other certificates.
-    fn follow_disk(&mut self, node: &NodeStatus, status: &Status) -> Option<Vec<String>> {
+    fn note_disk_change(&mut self, node: &NodeStatus, status: &Status) -> Option<Vec<String>> {
         let present = node.disk_id.as_ref()?;
         let (known, decision) =
-            self.disk.get_or_insert_with(|| (present.clone(), status.decisions));
+            self.disk_and_decision.get_or_insert_with(|| (present.clone(), status.decisions));
         // A node that replays its log sees earlier disks.
         if *known == *present || status.decisions <= *decision || !status.own_node()?.in_step {
             return None;
@@ -92,7 +101,7 @@ impl MemberCertSerials {
         let certificate =
             node.certificate.as_ref().filter(|certificate| certificate.disk_id == node.disk_id)?;
         let in_use = certificate.serial.as_ref()?;
-        self.disk = Some((present.clone(), status.decisions));
+        self.disk_and_decision = Some((present.clone(), status.decisions));
         Some(self.serials.iter().filter(|serial| *serial != in_use).cloned().collect())
     }
 }
@@ -126,16 +135,16 @@ pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
 
 impl Invitation {
     pub fn is_open(&self, now_s: u64) -> bool {
-        self.key.is_none() && !self.is_withdrawn && now_s < self.expires_s
+        self.key.is_none() && !self.is_withdrawn && now_s < self.expires_at_s
     }
 
     fn is_still_retained(&self, now_s: u64) -> bool {
         let awaits_admission = self.key.is_some() && !self.is_admitted;
-        awaits_admission || now_s < self.expires_s.saturating_add(KEEP_AFTER_EXPIRY_S)
+        awaits_admission || now_s < self.expires_at_s.saturating_add(KEEP_AFTER_EXPIRY_S)
     }
 
     pub fn expiry_rfc3339(&self) -> Option<String> {
-        rfc3339(self.expires_s.saturating_mul(1_000_000))
+        rfc3339(self.expires_at_s.saturating_mul(1_000_000))
     }
 
     pub fn state_name(&self, now_s: u64) -> &'static str {
@@ -181,17 +190,17 @@ impl EnrolmentLedger {
     pub fn to_shared_json(&self) -> Vec<u8> {
         let mut shared = self.clone();
         shared.members.clear();
-        shared.left_behind.clear();
+        shared.left_out_of_ca_change.clear();
         serde_json::to_vec(&shared).expect("texts are always representable")
     }
 
     /// Adds what another member knows.
     pub fn merge(&mut self, other: EnrolmentLedger, now_s: u64) {
         for theirs in other.invitations {
-            match self.invitations.iter_mut().find(|own| own.secret == theirs.secret) {
+            match self.invitations.iter_mut().find(|own| own.secret_hash == theirs.secret_hash) {
                 Some(own) => {
                     own.key = own.key.take().or(theirs.key);
-                    own.serial = own.serial.take().or(theirs.serial);
+                    own.cert_serial = own.cert_serial.take().or(theirs.cert_serial);
                     own.is_withdrawn |= theirs.is_withdrawn;
                     own.is_unsent |= theirs.is_unsent;
                     own.is_admitted |= theirs.is_admitted;
@@ -200,13 +209,14 @@ impl EnrolmentLedger {
                 None => {}
             }
         }
-        self.names.extend(other.names);
+        self.used_names.extend(other.used_names);
         self.issued.extend(other.issued);
-        self.revoked.extend(other.revoked);
-        self.removed.extend(other.removed);
+        self.revoked_serials.extend(other.revoked_serials);
+        self.removed_member_serials.extend(other.removed_member_serials);
         // One member may have withdrawn an invitation while another, which did not know that yet, accepted it.
         let withdrawn = self.invitations.iter().filter(|invitation| invitation.is_withdrawn);
-        self.revoked.extend(withdrawn.filter_map(|invitation| invitation.serial.clone()));
+        self.revoked_serials
+            .extend(withdrawn.filter_map(|invitation| invitation.cert_serial.clone()));
     }
 
     /// Withdraws the open invitations with this name. Returns whether there was one.
@@ -226,19 +236,19 @@ impl EnrolmentLedger {
         let owned = self.issued.iter().filter(|(_, owner)| *owner == name);
         let serials = Vec::from_iter(owned.map(|(serial, _)| serial.clone()));
         let is_known = self.withdraw_open_invitations(name, now_s) || !serials.is_empty();
-        self.revoked.extend(serials);
+        self.revoked_serials.extend(serials);
         is_known
     }
 
     /// Whether the certificate that this member is last known to have used is revoked.
     pub fn has_revoked(&self, node: &NodeStatus) -> bool {
-        let current = self.members.get(&node.id).and_then(|member| member.current.as_ref());
-        current.is_some_and(|serial| self.revoked.contains(serial))
+        let current = self.members.get(&node.id).and_then(|member| member.current_serial.as_ref());
+        current.is_some_and(|serial| self.revoked_serials.contains(serial))
     }
 
     /// Whether this is the certificate that the member with this id is last known to have used.
     pub fn is_members_current_cert(&self, id: u64, serial: &str) -> bool {
-        self.members.get(&id).is_some_and(|member| match &member.current {
+        self.members.get(&id).is_some_and(|member| match &member.current_serial {
             Some(current) => current == serial,
             None => member.serials.contains(serial),
         })
@@ -252,7 +262,7 @@ impl EnrolmentLedger {
         now_s: u64,
     ) -> Option<String> {
         names.find(|name| {
-            !self.names.contains(name)
+            !self.used_names.contains(name)
                 && status.node(name).is_none()
                 && !self.invitations.iter().any(|other| other.name == *name && other.is_open(now_s))
         })
@@ -281,7 +291,7 @@ impl EnrolmentLedger {
         const REMEDY: &str = "run `packmaster invite` for a new token";
         let secret = sha256_hex(secret);
         let key = sha256_hex(public_key);
-        let invitation = self.invitations.iter_mut().find(|known| known.secret == secret);
+        let invitation = self.invitations.iter_mut().find(|known| known.secret_hash == secret);
         let Some(invitation) = invitation else {
             return refuse(format!("this token is not known: {REMEDY}"));
         };
@@ -300,7 +310,7 @@ impl EnrolmentLedger {
             }
             _ => invitation.key = Some(key),
         }
-        self.names.insert(invitation.name.clone());
+        self.used_names.insert(invitation.name.clone());
         Ok(invitation.clone())
     }
 
@@ -308,15 +318,15 @@ impl EnrolmentLedger {
     /// old invitations.
     pub fn update_from_status(&mut self, status: &Status, now_s: u64) {
         for node in &status.nodes {
-            self.names.insert(node.name.clone());
+            self.used_names.insert(node.name.clone());
             self.mark_invitation_admitted(&node.name);
             let serial =
                 node.certificate.as_ref().and_then(|certificate| certificate.serial.clone());
             let member = self.member_serials_mut(node.id, status);
             member.serials.extend(serial.clone());
-            member.current = serial.or(member.current.take());
-            let replaced = member.follow_disk(node, status);
-            self.revoked.extend(replaced.into_iter().flatten());
+            member.current_serial = serial.or(member.current_serial.take());
+            let replaced = member.note_disk_change(node, status);
+            self.revoked_serials.extend(replaced.into_iter().flatten());
         }
         // A node that replays its log sees old states without the newer members, which must not count as removed.
         let is_current = status.own_node().is_some_and(|own| own.in_step);
@@ -327,10 +337,10 @@ impl EnrolmentLedger {
         let former_members = self.members.extract_if(.., is_removed);
         let mut removed = Vec::from_iter(former_members.flat_map(|(_, known)| known.serials));
         removed.retain(|serial| self.members.values().all(|known| !known.serials.contains(serial)));
-        self.revoked.extend(removed.iter().cloned());
-        self.removed.extend(removed);
+        self.revoked_serials.extend(removed.iter().cloned());
+        self.removed_member_serials.extend(removed);
         // The clock may be ahead for a while, so ages are measured at most up to the newest invitation's expiry.
-        let newest_s = self.invitations.iter().map(|invitation| invitation.expires_s).max();
+        let newest_s = self.invitations.iter().map(|invitation| invitation.expires_at_s).max();
         self.invitations.retain(|old| old.is_still_retained(now_s.min(newest_s.unwrap_or(0))));
     }
 

@@ -32,17 +32,18 @@ impl EnrolmentLedger {
     /// Whether another open invitation has the name of the one with this secret. If the name `must_be_new`, it also
     /// counts if somebody has had the name.
     pub fn is_invited_name_contested(&self, secret: &str, must_be_new: bool, now_s: u64) -> bool {
-        let Some(own) = self.invitations.iter().find(|own| own.secret == secret) else {
+        let Some(own) = self.invitations.iter().find(|own| own.secret_hash == secret) else {
             return true;
         };
         let is_rival = |other: &Invitation| {
-            other.secret != secret && other.name == own.name && other.is_open(now_s)
+            other.secret_hash != secret && other.name == own.name && other.is_open(now_s)
         };
-        self.invitations.iter().any(is_rival) || (must_be_new && self.names.contains(&own.name))
+        self.invitations.iter().any(is_rival)
+            || (must_be_new && self.used_names.contains(&own.name))
     }
 
     pub fn cancel_unsent_invitation(&mut self, secret: &str) {
-        for own in self.invitations.iter_mut().filter(|own| own.secret == secret) {
+        for own in self.invitations.iter_mut().filter(|own| own.secret_hash == secret) {
             own.is_withdrawn = true;
             own.is_unsent = true;
         }
@@ -95,8 +96,12 @@ mod tests {
                 return Vec::new();
             }
             if !self.has_written[me] {
-                let invitation =
-                    Invitation { name: "n4".into(), secret, expires_s: 9, ..Default::default() };
+                let invitation = Invitation {
+                    name: "n4".into(),
+                    secret_hash: secret,
+                    expires_at_s: 9,
+                    ..Default::default()
+                };
                 next.has_decided[me] = next.ledgers[me].add_invitation(invitation, 0).is_err();
                 next.has_written[me] = true;
                 return vec![next];

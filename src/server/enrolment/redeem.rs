@@ -17,7 +17,7 @@ use super::token::certified_role;
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::posix::PosixDisk;
 use crate::errln;
-use crate::security::issuing::{CertificateFields, TrustBundle, own_key, replace_file};
+use crate::security::issuing::{CertificateFields, TrustBundle, ensure_key_pair, replace_file};
 use crate::security::{PemFilePaths, Role, entry};
 
 /// How long to wait for a node that does not answer, as when all containers start at once.
@@ -30,7 +30,7 @@ pub fn has_redeemed(home: &EnrolmentDirectory, token: &Token) -> bool {
 }
 
 /// Whether this is the directory of the node or proxy that the token invites.
-pub fn belongs_to(home: &EnrolmentDirectory, token: &Token) -> bool {
+pub fn is_invitees_directory(home: &EnrolmentDirectory, token: &Token) -> bool {
     let is_named = |issued: CertificateFields| {
         issued.identity.name == token.name && issued.identity.cluster == token.cluster
     };
@@ -43,7 +43,7 @@ pub fn redeem(home: &EnrolmentDirectory, token: &Token) -> Result<()> {
     check_directory_fits_token(home, token)?;
     let invitation = sha256_hex(&token.secret);
     let pending = home.tls().join(format!("pending-{}", &invitation[..16]));
-    let public_key = own_key(&pending)?;
+    let public_key = ensure_key_pair(&pending)?;
     let redeem = Redeem { secret: token.secret.clone(), public_key: public_key.clone().into() };
     let (reply, own) = request_certificate(token, redeem).inspect_err(|error| {
         // After a refusal this key is of no use. A directory that has nothing else is not left behind.

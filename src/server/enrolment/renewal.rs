@@ -44,7 +44,7 @@ pub(crate) fn store_refresh_reply(home: &EnrolmentDirectory, reply: &Reply) -> R
 pub(crate) fn request_refresh(home: &EnrolmentDirectory, address: &str) -> CallResult<Reply> {
     let tls = entry::certified_client_config(&home.files().load()?);
     let lists =
-        if home.is_node() { TrustBundle::read(&home.tls())?.lists() } else { String::new() };
+        if home.is_node() { TrustBundle::read(&home.tls())?.crls_pem() } else { String::new() };
     Ok(call(address, &tls, Kind::Refresh(Refresh { lists }))?.0)
 }
 
@@ -117,7 +117,7 @@ pub fn renew_if_due(files: &PemFilePaths) -> Result<()> {
 pub(crate) fn keep(home: &EnrolmentDirectory, keys: &ReloadableTlsCredentials, log: &Logger) {
     let mut failures = FailureChangeLogger::default();
     loop {
-        let refreshed = match refresh_proxy(home, &keys.get()) {
+        let refreshed = match refresh_proxy_cert(home, &keys.get()) {
             Ok(is_new) => use_files(keys, is_new, log),
             Err(CallError::OtherAuthority(why)) => refuse(format!(
                 "{why}. If the CA was replaced while this proxy was away, it needs a new invitation. {}",
@@ -132,7 +132,7 @@ pub(crate) fn keep(home: &EnrolmentDirectory, keys: &ReloadableTlsCredentials, l
 
 /// Like `refresh`, but also renews a certificate that has expired, which the nodes refuse in a
 /// handshake.
-fn refresh_proxy(home: &EnrolmentDirectory, keys: &LoadedTlsCredentials) -> CallResult<bool> {
+fn refresh_proxy_cert(home: &EnrolmentDirectory, keys: &LoadedTlsCredentials) -> CallResult<bool> {
     if CertificateFields::read(&home.files().cert)?.is_valid_now() {
         return refresh(home, |address| request_refresh(home, address));
     }

@@ -7,7 +7,7 @@ use super::home::EnrolmentDirectory;
 use super::issuer::{Issuer, create_ca_and_first_cert};
 use super::ledger::{EnrolmentLedger, Invitation, OPEN_INVITATIONS_MAX, sha256_hex};
 use super::{address, token};
-use crate::security::issuing::{CertificateFields, TrustBundle, own_key};
+use crate::security::issuing::{CertificateFields, TrustBundle, ensure_key_pair};
 use crate::security::{self, Authority, DAY};
 
 fn founded() -> (TempDir, EnrolmentDirectory, Issuer, Status) {
@@ -54,8 +54,8 @@ fn an_invitation_works_for_one_key_until_it_expires_or_is_withdrawn() {
     let mut ledger = EnrolmentLedger::default();
     let invitation = |name: &str| Invitation {
         name: name.into(),
-        secret: sha256_hex(name.as_bytes()),
-        expires_s: 100,
+        secret_hash: sha256_hex(name.as_bytes()),
+        expires_at_s: 100,
         ..Invitation::default()
     };
     ["a", "b", "c"].iter().for_each(|name| ledger.add_invitation(invitation(name), 0).unwrap());
@@ -80,7 +80,7 @@ fn a_key_that_cannot_be_read_does_not_use_the_invitation_up() {
     let (dir, home, issuer, status) = founded();
     let (text, token) = invite(&issuer, Role::Proxy, &status);
     assert!(redeem(&issuer, &token, b"no key".to_vec()).is_err());
-    let issued = redeem(&issuer, &token, own_key(dir.path()).unwrap()).unwrap();
+    let issued = redeem(&issuer, &token, ensure_key_pair(dir.path()).unwrap()).unwrap();
     assert_eq!(issued.identity.to_string(), "proxy proxy1 of cluster shop");
     let stored = std::fs::read_to_string(home.tls().join("ledger.json")).unwrap();
     assert!(
@@ -95,8 +95,10 @@ fn only_members_and_those_who_were_invited_renew() {
     let renewed = |role, name| {
         let made = authority.certify(role, name, DAY).unwrap();
         let old = CertificateFields::read(&made.directory.join("cert.pem")).unwrap();
-        let new = CertificateFields::parse(&issuer.refresh(&old, "", &status).unwrap().certificate)
-            .ok()?;
+        let new = CertificateFields::parse(
+            &issuer.answer_refresh(&old, "", &status).unwrap().certificate,
+        )
+        .ok()?;
         Some(new.serial_hex == old.serial_hex && !new.is_due_for_renewal())
     };
     assert_eq!(renewed(security::Role::Node, "n2"), Some(true));
@@ -110,7 +112,7 @@ fn a_removed_member_is_revoked_but_not_by_an_earlier_state() {
     status.decisions = 10;
     status.nodes[1].name = "n7".into();
     let (_, token) = invite(&issuer, Role::Voter, &status);
-    let issued = redeem(&issuer, &token, own_key(dir.path()).unwrap()).unwrap();
+    let issued = redeem(&issuer, &token, ensure_key_pair(dir.path()).unwrap()).unwrap();
     assert!(issuer.pending_admission_role(&issued).unwrap().is_some());
     status.nodes[1].name.clone_from(&token.name);
     issuer.record_admission(&issued, &status).unwrap();
@@ -121,9 +123,11 @@ fn a_removed_member_is_revoked_but_not_by_an_earlier_state() {
         assert_eq!(TrustBundle::read(&home.authority()).unwrap().has_revoked(&issued), is_revoked);
     }
     assert!(issuer.pending_admission_role(&issued).unwrap().is_none());
-    assert!(issuer.refresh(&issued, "", &status).is_err());
+    assert!(issuer.answer_refresh(&issued, "", &status).is_err());
     assert!(
-        redeem(&issuer, &token, own_key(dir.path()).unwrap()).unwrap_err().contains("was revoked")
+        redeem(&issuer, &token, ensure_key_pair(dir.path()).unwrap())
+            .unwrap_err()
+            .contains("was revoked")
     );
 }
 
@@ -153,10 +157,10 @@ fn an_advertised_host_is_a_name_or_an_address() {
         (" 10.0.0.1 ", "10.0.0.1"),
         ("[fd00::1]", "fd00::1"),
     ] {
-        assert_eq!(address::advertised_host(given).unwrap(), host);
+        assert_eq!(address::parse_advertised_host(given).unwrap(), host);
     }
     for given in ["0.0.0.0", "::", "db1:3972", "-oProxyCommand", "a b", ""] {
-        assert!(address::advertised_host(given).is_err(), "{given}");
+        assert!(address::parse_advertised_host(given).is_err(), "{given}");
     }
 }
 
@@ -173,7 +177,7 @@ fn the_certificate_of_an_old_disk_is_revoked_only_on_the_word_of_the_new_disk() 
         });
         status.nodes[1].certificate = serde_json::from_value(certificate).unwrap();
         ledger.update_from_status(&status, 0);
-        Vec::from_iter(ledger.revoked.iter().cloned()).join(" ")
+        Vec::from_iter(ledger.revoked_serials.iter().cloned()).join(" ")
     };
     assert_eq!(revoked_after(1, "first", "first", "01"), "");
     assert_eq!(revoked_after(2, "second", "second", "01"), "", "the new disk uses the certificate");

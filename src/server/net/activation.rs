@@ -30,7 +30,7 @@ pub enum SystemdListener {
 
 /// Takes all passed sockets. It removes the variables from the environment, so it must be called only once, before
 /// other threads exist.
-pub fn passed() -> Result<Vec<SystemdListener>, ActivationError> {
+pub fn take_systemd_listeners() -> Result<Vec<SystemdListener>, ActivationError> {
     let mut given = ListenFd::from_env();
     let mut passed = Vec::new();
     for number in 0..given.len() {

@@ -16,7 +16,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use super::activation::SystemdListener;
-use super::sockets::tune_client;
+use super::sockets::set_client_tcp_options;
 use super::unix_socket::{self, SocketFile, UnixError};
 use crate::config::{DurusAddress, UnixSocketPermissions, host_and_port};
 
@@ -66,7 +66,7 @@ enum ListeningSocket {
 }
 
 /// Binds HOST:PORT, for the peers or the pages.
-pub async fn tcp(key: &'static str, address: &str) -> Result<TcpListener, BindError> {
+pub async fn bind_tcp(key: &'static str, address: &str) -> Result<TcpListener, BindError> {
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     TcpListener::bind(address).await.map_err(failed)
 }
@@ -89,7 +89,7 @@ pub async fn bind_durus(
     let name = address.to_string();
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     let (socket, file) = match address {
-        DurusAddress::Tcp(address) => (ListeningSocket::Tcp(tcp(key, address).await?), None),
+        DurusAddress::Tcp(address) => (ListeningSocket::Tcp(bind_tcp(key, address).await?), None),
         DurusAddress::Path(path) => {
             let (listener, file) = unix_socket::listen(path, permissions)
                 .map_err(|source| BindError::Unix { key, name: name.clone(), source })?;
@@ -171,7 +171,7 @@ impl BoundDurusListener {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
-                tune_client(&stream)?;
+                set_client_tcp_options(&stream)?;
                 Ok((AcceptedStream::Tcp(stream), Some(from.ip()), from.to_string()))
             }
             ListeningSocket::Unix(listener) => {

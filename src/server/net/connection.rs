@@ -51,13 +51,13 @@ impl Connection {
 
     pub async fn send(&self, frames: &[u8]) -> io::Result<()> {
         match &self.tls_encryptor {
-            None => self.send_encrypted_remainder(frames).await,
-            Some(sealer) => self.send_encrypted_remainder(&encrypt(sealer, frames)?).await,
+            None => self.send_raw(frames).await,
+            Some(sealer) => self.send_raw(&encrypt(sealer, frames)?).await,
         }
     }
 
     /// Sends an `UnsentBytes::Rest` of this connection.
-    pub async fn send_encrypted_remainder(&self, mut bytes: &[u8]) -> io::Result<()> {
+    pub async fn send_raw(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.stream.try_write(bytes) {
                 Ok(written) => bytes = &bytes[written..],

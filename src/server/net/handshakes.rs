@@ -53,10 +53,10 @@ impl TlsHandshakeScheduler {
         }
         // Silent connections cost nothing, and do not count.
         stream.readable().await?;
-        self.run(Instant::now(), async move { guard.accept(stream).await }).await?
+        self.run_at_due_priority(Instant::now(), async move { guard.accept(stream).await }).await?
     }
 
-    async fn run<T: Send + 'static>(
+    async fn run_at_due_priority<T: Send + 'static>(
         &self,
         now: Instant,
         work: impl Future<Output = T> + Send + 'static,
@@ -107,13 +107,14 @@ mod tests {
         let (now, handshakes) = (Instant::now(), TlsHandshakeScheduler::default());
         let is_aside = async |now| {
             let work = async { std::thread::current().name() == Some("handshakes") };
-            handshakes.run(now, work).await.unwrap()
+            handshakes.run_at_due_priority(now, work).await.unwrap()
         };
         for _ in 0..NORMAL_PRIORITY_PER_S_MAX {
             assert!(!is_aside(now).await);
         }
         assert!(is_aside(now).await);
-        let nice = handshakes.run(now, async { rustix::process::getpriority_process(None) });
+        let nice = handshakes
+            .run_at_due_priority(now, async { rustix::process::getpriority_process(None) });
         assert!(nice.await.unwrap().unwrap() >= HANDSHAKE_THREAD_NICE);
         let backlog = handshakes
             .low_priority_queue_slots

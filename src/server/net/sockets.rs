@@ -19,7 +19,7 @@ const CLIENT_KEEPALIVE_PROBES: u32 = 120;
 
 /// Options for a client's connection: data is sent without delay. An idle client is never disconnected, as with a stock
 /// server, and its connection survives a network failure of up to two hours.
-pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
+pub fn set_client_tcp_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, CLIENT_KEEPALIVE_INTERVAL)?;
@@ -80,7 +80,7 @@ mod tests {
     async fn an_idle_client_is_probed_before_a_gateway_forgets_it() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        tune_client(&stream).unwrap();
+        set_client_tcp_options(&stream).unwrap();
         assert!(sockopt::socket_keepalive(&stream).unwrap());
         let times = [sockopt::tcp_keepidle(&stream), sockopt::tcp_keepintvl(&stream)];
         assert_eq!(times.map(Result::unwrap), [Duration::from_secs(60); 2]);

@@ -21,14 +21,14 @@ pub enum UnixError {
     InUse,
     #[error("the path exists but is not a socket: move it away, or choose another path")]
     NotASocket,
-    #[error("this user may not {verb} ({source}): run as {remedy}")]
-    Denied { verb: &'static str, remedy: &'static str, source: io::Error },
+    #[error("this user may not {verb} ({source}): run as {run_as_advice}")]
+    Denied { verb: &'static str, run_as_advice: &'static str, source: io::Error },
     #[error("its directory does not exist: create it, or choose another path")]
     NoDirectory,
     #[error(
-        "listen.unix.{key}: there is no {what} {name:?} on this machine: use one of {file}, or a number"
+        "listen.unix.{config_key}: there is no {what} {name:?} on this machine: use one of {file}, or a number"
     )]
-    Unknown { key: &'static str, what: &'static str, name: String, file: &'static str },
+    Unknown { config_key: &'static str, what: &'static str, name: String, file: &'static str },
     #[error("cannot {verb}: {source}")]
     Io { verb: &'static str, source: io::Error },
 }
@@ -73,9 +73,9 @@ pub fn listen(
     Ok((listener, file))
 }
 
-fn to_unix_error(verb: &'static str, remedy: &'static str, source: io::Error) -> UnixError {
+fn to_unix_error(verb: &'static str, run_as_advice: &'static str, source: io::Error) -> UnixError {
     match source.kind() {
-        ErrorKind::PermissionDenied => UnixError::Denied { verb, remedy, source },
+        ErrorKind::PermissionDenied => UnixError::Denied { verb, run_as_advice, source },
         _ => UnixError::Io { verb, source },
     }
 }
@@ -105,13 +105,13 @@ fn resolve_uid(name: &str) -> Result<u32, UnixError> {
     // Unknown if the name does not exist, or if the user database cannot be read.
     let found = name.parse().ok().or_else(|| Some(User::from_name(name).ok()??.uid.as_raw()));
     let name = name.to_owned();
-    found.ok_or(UnixError::Unknown { key: "owner", what: "user", name, file: "/etc/passwd" })
+    found.ok_or(UnixError::Unknown { config_key: "owner", what: "user", name, file: "/etc/passwd" })
 }
 
 fn resolve_gid(name: &str) -> Result<u32, UnixError> {
     let found = name.parse().ok().or_else(|| Some(Group::from_name(name).ok()??.gid.as_raw()));
     let name = name.to_owned();
-    found.ok_or(UnixError::Unknown { key: "group", what: "group", name, file: "/etc/group" })
+    found.ok_or(UnixError::Unknown { config_key: "group", what: "group", name, file: "/etc/group" })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::node::io::Input;
-use packmaster_core::node::{REMOVED, StartError, untouched_file};
+use packmaster_core::node::{REMOVED, StartError, take_file_if_untouched};
 use packmaster_core::raft::{RaftLog, RaftLogError};
 use packmaster_core::recorder::recorded;
 use packmaster_core::shelf::Shelf;
@@ -34,8 +34,8 @@ use super::disk_space::{MaybeDiskFullError, retry_while_disk_full};
 use super::peers::hello::OwnIdentity;
 use super::peers::join;
 use super::server::{
-    CoreInputChannel, NodeExitOutcome, NodeResources, Pages, handle_signals, runtime, serve,
-    stop_on_signals, stop_with_stdin,
+    CoreInputChannel, NodeExitOutcome, NodeResources, Pages, reopen_log_on_sighup, runtime, serve,
+    stop_on_signals, stop_on_stdin_eof,
 };
 use super::starting::StartupServer;
 use crate::config::{Config, ConfigError, HostConfigProblem, HostSystemFiles, Tls};
@@ -138,7 +138,7 @@ pub fn run(args: Args) -> ExitCode {
         };
         errln!("packmaster: {notice}");
         // systemd restarts a service that exits before it was ready.
-        systemd::waiting(&notice);
+        systemd::report_ready_waiting(&notice);
         true
     };
     if is_removed() {
@@ -175,7 +175,7 @@ fn load_config_and_start_log(
     args: &Args,
 ) -> Result<(Vec<SystemdListener>, Logging, Config), NodeError> {
     let config = Config::load(&args.config, &args.overrides)?;
-    let passed = activation::passed()?;
+    let passed = activation::take_systemd_listeners()?;
     let has_console = EnrolmentDirectory::from_node_config(&config).is_some();
     let logging = telemetry::log::start_with_console(&config.log, &config.me().name, has_console)?;
     Ok((passed, logging, config))
@@ -239,12 +239,12 @@ fn run_node(
     let early_signals = Pid1StartupSignals::install_exit_handlers();
     let runtime = runtime()?;
     let sighup_notifier = Arc::new(Notify::new());
-    handle_signals(&runtime, logging.reopen.clone(), sighup_notifier.clone(), log.clone())?;
+    reopen_log_on_sighup(&runtime, logging.reopen.clone(), sighup_notifier.clone(), log.clone())?;
     let (stop, stop_receiver) = ShutdownSender::pair();
     let stop = Arc::new(stop);
     if args.exit_with_stdin {
         let early_signals = early_signals.clone();
-        stop_with_stdin(stop.clone(), move || early_signals.are_fatal(), log.clone())?;
+        stop_on_stdin_eof(stop.clone(), move || early_signals.are_fatal(), log.clone())?;
     }
     let mut lasting = StateAcrossRestarts {
         runtime,
@@ -280,7 +280,7 @@ fn run_node(
 
 impl StateAcrossRestarts {
     /// Passes changes of the certificate and requests to stop on to a core, until the returned tasks are dropped.
-    fn forward_events(
+    fn forward_cert_and_stop(
         &mut self,
         certificate: Option<CertificateWatch>,
         to_core: &InputSender,
@@ -331,7 +331,7 @@ fn run_core(
     let on_locked = || starting.on_data_directory_locked();
     let kept = &mut lasting.reusable_directory_and_file;
     let begin = || begin(&config, process, formation, kept.take(), &on_locked, clock, log);
-    let started = with_stored_time(retry_while_disk_full(&config, log, begin)?, &config);
+    let started = restore_trusted_time(retry_while_disk_full(&config, log, begin)?, &config);
     let StartedNode { data_directory: prepared, boot_id, core, raft_log } = started;
     let mut recorded_core = RecordedCore::new(core, &config, process, log.clone());
     let me = OwnIdentity::new(&config, boot_id, prepared.known.disk_uuid)?;
@@ -340,7 +340,7 @@ fn run_core(
     let salvage = SalvageHandler::new(prepared.disk.clone(), me.disk_uuid, to_core.clone());
     let enrolment = EnrolmentService::new_if_enrolled(&config, &guard, log)?;
     let handlers = AdminHandlers { enrolment, salvage: salvage.clone(), telemetry };
-    let (pages, _stop_handlers) = handlers.into_starter(&config, &prepared, to_core, log);
+    let (pages, _stop_handlers) = handlers.into_start_callback(&config, &prepared, to_core, log);
     let parts = NodeResources {
         config: Arc::new(config),
         limits,
@@ -358,23 +358,23 @@ fn run_core(
     if let Some((peer, what)) = open {
         to_core.put(Input::PeerOdd { peer, kind: OddityKind::Unprotected, what });
     }
-    let _forwarders = lasting.forward_events(certificate, to_core, log)?;
+    let _forwarders = lasting.forward_cert_and_stop(certificate, to_core, log)?;
     let tables = start_checksum_saver(prepared.disk.clone(), log.clone()).map_err(no_thread)?;
     drop(starting);
     let exit = serve(parts, &mut recorded_core, inlet, &lasting.runtime)?;
-    save_at_exit(&exit, &mut recorded_core, tables, &*prepared.disk, log);
+    save_exit_files(&exit, &mut recorded_core, tables, &*prepared.disk, log);
     if salvage.has_stored_decision() && !exit.failed {
         return Ok(NodeExitOutcome { again: true, ..exit });
     }
     if exit.again && exit.is_durable {
         lasting.reusable_directory_and_file =
-            untouched_file(recorded_core.core).map(|shelf| (prepared, shelf));
+            take_file_if_untouched(recorded_core.core).map(|shelf| (prepared, shelf));
     }
     Ok(exit)
 }
 
 /// Saves the flight recording after a failure, and otherwise the block checksums. Records a clean shutdown.
-fn save_at_exit(
+fn save_exit_files(
     exit: &NodeExitOutcome,
     core: &mut RecordedCore,
     checksum_saver: Worker<()>,
@@ -413,11 +413,11 @@ async fn resolve_membership(
     if config.join.is_none() {
         return Ok((FormationRule::WithAllListed, new_disk));
     }
-    Ok((FormationRule::Never, join::complete(config, new_disk, guard, log).await?))
+    Ok((FormationRule::Never, join::fill_in_id_and_members(config, new_disk, guard, log).await?))
 }
 
 /// Gives the core the trusted time that the previous process has stored.
-fn with_stored_time(mut node: StartedNode, config: &Config) -> StartedNode {
+fn restore_trusted_time(mut node: StartedNode, config: &Config) -> StartedNode {
     if let Some(believed_us) = super::datadir::believed_time::stored_trusted_time_us(&config.data) {
         node.core.remember_believed_time(believed_us);
     }
@@ -450,7 +450,7 @@ struct AdminHandlers {
 
 impl AdminHandlers {
     /// Returns the function that starts the handlers. Their tasks end when the returned senders are dropped.
-    fn into_starter(
+    fn into_start_callback(
         self,
         config: &Config,
         prepared: &PreparedDataDirectory,

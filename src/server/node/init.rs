@@ -56,7 +56,7 @@ pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
 }
 
 /// Imports the file of a single node now. A service could not: its sandbox forbids writing the marker beside the file.
-pub fn import_now(config: &Config) -> Result<()> {
+pub fn import_database_file(config: &Config) -> Result<()> {
     let log = Log { level: slog::Level::Warning, file: None, otlp: None, ..config.log.clone() };
     let logging = telemetry::start(&log, &config.me().name)?;
     prepare::prepare(config, identity::new_uuid()?, &logging.log)?;

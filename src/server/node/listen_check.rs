@@ -18,9 +18,9 @@ pub fn check_new_addresses(
     saved: Option<&Config>,
     check: ListenCheck,
 ) -> anyhow::Result<()> {
-    let known = saved.map(addresses).unwrap_or_default();
+    let known = saved.map(listen_addresses).unwrap_or_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    for (key, address) in addresses(new).into_iter().filter(|entry| !known.contains(entry)) {
+    for (key, address) in listen_addresses(new).into_iter().filter(|entry| !known.contains(entry)) {
         let result: Result<(), BindError> = match (check, &address) {
             (ListenCheck::Bind, _) => {
                 runtime.block_on(bind::bind_durus(key, &address, &new.listen.unix)).map(drop)
@@ -34,7 +34,7 @@ pub fn check_new_addresses(
     Ok(())
 }
 
-fn addresses(config: &Config) -> Vec<(&'static str, DurusAddress)> {
+fn listen_addresses(config: &Config) -> Vec<(&'static str, DurusAddress)> {
     let listen = &config.listen;
     let mut all =
         Vec::from_iter(listen.durus.iter().map(|address| ("listen.durus", address.clone())));

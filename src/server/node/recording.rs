@@ -229,7 +229,7 @@ fn write_recording_file(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<
     let _ = std::fs::remove_file(dir.join(format!("{name}.new")));
     let mut file =
         tempfile::Builder::new().prefix(name).rand_bytes(0).suffix(".new").tempfile_in(&dir)?;
-    file.write_all(&recorder::file(parts))?;
+    file.write_all(&recorder::assemble_file(parts))?;
     file.persist(dir.join(name))?;
     Ok(dir.join(name))
 }
@@ -265,7 +265,7 @@ mod tests {
             PollTiming::Now,
             &mut Vec::new()
         ));
-        let file = recorder::file(&core.snapshot_recording("test"));
+        let file = recorder::assemble_file(&core.snapshot_recording("test"));
         let replay =
             |file: &[u8]| Recording::parse(file.to_vec().into())?.replay(&log, &mut |_| {});
         let done = replay(&file).unwrap();
@@ -295,7 +295,7 @@ mod tests {
             recorder.step(&mut begun.core, now, input, PollTiming::Now, &mut Vec::new());
             recorder.prepare();
         }
-        let file = recorder::file(&recorder.recording(&RecordingHeader::default()));
+        let file = recorder::assemble_file(&recorder.recording(&RecordingHeader::default()));
         let done = Recording::parse(file.into()).unwrap().replay(&log, &mut |_| {}).unwrap();
         assert_eq!((done.steps, done.outcome), (2, Outcome::Same));
     }

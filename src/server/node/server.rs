@@ -26,7 +26,7 @@ use super::clients::connections::{CloseCause, ReplyBatcher, SharedClientState};
 use super::clients::durus_listener::{self, ListenerAccessRules};
 use super::clients::limits::LimitHitCounters;
 use super::clients::proxy_link::{Outbox, ProxyLinks};
-use super::peers::address_book::{AddressBook, has_moved};
+use super::peers::address_book::{AddressBook, has_this_node_moved};
 use super::peers::hello::OwnIdentity;
 use super::peers::host_socket::HostListener;
 use super::peers::links::{Links, SharedLinkContext};
@@ -138,9 +138,9 @@ pub fn serve<M: Machine>(
         info!(log, "node stops"; "why" => &exit.reason)
     }
     if exit.again {
-        systemd::waiting(&format!("starting again: {}", exit.reason))
+        systemd::report_ready_waiting(&format!("starting again: {}", exit.reason))
     } else {
-        systemd::stopping(&exit.reason)
+        systemd::report_stopping(&exit.reason)
     }
     stop.request_shutdown();
     let (is_durable, mut links) = outlets.close(!exit.failed);
@@ -192,7 +192,7 @@ pub fn stop_on_signals(
 
 /// SIGHUP opens the log file again and notifies `hung_up`. SIGUSR1 and SIGUSR2 do nothing, instead of ending the
 /// process.
-pub fn handle_signals(
+pub fn reopen_log_on_sighup(
     runtime: &Runtime,
     reopen: LogReopenTrigger,
     hung_up: Arc<Notify>,
@@ -220,7 +220,7 @@ pub fn handle_signals(
 
 /// Triggers `stop` when standard input ends, and exits if the node does not stop in time: the program that started the
 /// node is gone and can no longer kill it. A process that `is_starting` exits at once.
-pub fn stop_with_stdin(
+pub fn stop_on_stdin_eof(
     stop: Arc<ShutdownSender>,
     is_starting: impl Fn() -> bool + Send + 'static,
     log: Logger,
@@ -273,7 +273,8 @@ impl NodeActionDispatcher {
             runtime.block_on(bind_all(&config, parts.passed, &admission, &log))?;
         let syncs = Default::default();
         let prefetch_queue = readers::start_reader_threads(&to_core, &syncs).map_err(no_thread)?;
-        let disk_worker = threads::disk(disk.clone(), to_core.clone(), syncs).map_err(no_thread)?;
+        let disk_worker =
+            threads::start_disk_worker(disk.clone(), to_core.clone(), syncs).map_err(no_thread)?;
         let raft_log_worker =
             threads::start_raft_log(parts.raft_log, to_core.clone()).map_err(no_thread)?;
         let gateway = AdminGateway::new(to_core.clone());
@@ -302,8 +303,8 @@ impl NodeActionDispatcher {
         if let Some(host) = ctl_socket {
             tasks.spawn(host_socket::run_accept_loop(peer_port.clone(), host));
         }
-        tasks.spawn(listener::accept(peer_port.clone(), peer_listener));
-        tasks.spawn(serve_pages(pages, http_port, stop.clone(), log.clone()));
+        tasks.spawn(listener::run_accept_loop(peer_port.clone(), peer_listener));
+        tasks.spawn(serve_http_pages(pages, http_port, stop.clone(), log.clone()));
         super::admin::hooks::start(&config.hooks, &gateway, stop, &log, tasks);
         Ok(NodeActionDispatcher {
             config,
@@ -371,7 +372,7 @@ impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
             Action::Send { to, message } => self.peer_links.send(to, message, &self.log),
             Action::Connect { members, origin, last_node } => {
                 self.peer_links.set_origin(origin);
-                let moved = has_moved(&members, &self.config);
+                let moved = has_this_node_moved(&members, &self.config);
                 self.address_book.update(members, &self.config);
                 self.peer_links.connect(&self.address_book);
                 // Only after the members are updated: otherwise a new member would conclude that it was removed.
@@ -438,7 +439,7 @@ async fn bind_all(
     log: &Logger,
 ) -> Result<NodeListeners, ServeError> {
     let listen = &config.listen;
-    let peer_listener = bind::tcp("listen.peer", &listen.peer).await?;
+    let peer_listener = bind::bind_tcp("listen.peer", &listen.peer).await?;
     let http_port =
         HttpPort::bind(&listen.http, &config.http, &config.cluster, admission.clone(), log).await?;
     let ctl_socket = host_socket::bind(config, log)?;
@@ -450,7 +451,7 @@ async fn bind_all(
     Ok(NodeListeners { durus, peer_listener, http_port, ctl_socket })
 }
 
-pub(crate) async fn serve_pages(
+pub(crate) async fn serve_http_pages(
     pages: axum::Router,
     readers: HttpPort,
     stop: ShutdownReceiver,

@@ -55,7 +55,7 @@ impl StartupServer {
             keys.enable_enrolment();
         }
         startup::set_stage_preparing();
-        milestones::watch_passes(Some(startup::set_file_pass_progress));
+        milestones::set_file_pass_watcher(Some(startup::set_file_pass_progress));
         let runtime = super::server::runtime()?;
         let quiet = Logger::root(slog::Discard, slog::o!());
         let listen = &config.listen;
@@ -69,7 +69,7 @@ impl StartupServer {
             };
             runtime.spawn(port.serve(axum::Router::new().fallback(answer), std::future::pending()));
         }
-        if let Ok(port) = runtime.block_on(bind::tcp("listen.peer", &listen.peer)) {
+        if let Ok(port) = runtime.block_on(bind::bind_tcp("listen.peer", &listen.peer)) {
             runtime.spawn(accept(port, admission, guard.clone(), config.cluster.clone()));
         }
         let style = ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes}")
@@ -113,7 +113,7 @@ impl StartupServer {
 
 impl Drop for StartupServer {
     fn drop(&mut self) {
-        milestones::watch_passes(None);
+        milestones::set_file_pass_watcher(None);
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_timeout(STOP_WITHIN);
         }

@@ -96,7 +96,7 @@ impl Dialer {
     }
 
     /// Fails unless one of these nodes accepts this proxy, and belongs to the cluster with this origin, in hexadecimal.
-    /// With `may_be_down` it also succeeds if none of them answers at all.
+    /// With `tolerates_nodes_down` it also succeeds if none of them answers at all.
     pub async fn check_any_node_accepts(
         self: Arc<Self>,
         addresses: &[String],

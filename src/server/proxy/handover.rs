@@ -58,11 +58,14 @@ const FDS_PER_MESSAGE_MAX: usize = 253;
 /// Lists what is handed over, as one line of JSON before the core's state. The sockets follow in the same order.
 #[derive(Serialize, Deserialize)]
 struct Manifest {
-    accepted: u64,
-    listeners: Vec<String>,
+    #[serde(rename = "accepted")]
+    accepted_conn_count: u64,
+    #[serde(rename = "listeners")]
+    listener_names: Vec<String>,
     /// For each client: its connection number, the name of its listener, and where it comes from.
     clients: Vec<(ConnId, String, String)>,
-    gone: Vec<ConnId>,
+    #[serde(rename = "gone")]
+    closed_conns: Vec<ConnId>,
 }
 
 /// The sessions and sockets that the previous program has handed over.
@@ -82,26 +85,29 @@ pub struct InheritedProxyState {
 pub struct TrialRunParameters {
     /// The origin of the running proxy's cluster, in hexadecimal.
     #[serde(skip)]
-    pub origin: String,
+    pub cluster_id_hex: String,
     /// The addresses of nodes that the running proxy has learned.
     pub learned: Vec<String>,
     /// The running proxy is not ready either, so the trial need not fail if no node answers.
-    pub may_be_down: bool,
-    asks_for_waits: bool,
+    #[serde(rename = "may_be_down")]
+    pub tolerates_nodes_down: bool,
+    #[serde(rename = "asks_for_waits")]
+    asks_if_takes_waiting: bool,
 }
 
 impl TrialRunParameters {
     pub fn success_output(&self, config: &ProxyConfig) -> String {
-        settings_that_must_match(config) + if self.asks_for_waits { TAKES_WAITS } else { "" }
+        settings_that_must_match(config) + if self.asks_if_takes_waiting { TAKES_WAITS } else { "" }
     }
 }
 
 /// The trial, if this process is a trial run that must only check its configuration and print its answer.
 pub fn trial_parameters_from_env() -> Option<TrialRunParameters> {
-    let origin = std::env::var(HANDOVER_ENV_VAR).ok()?.strip_prefix(TRIAL_MODE_PREFIX)?.to_owned();
+    let cluster_id_hex =
+        std::env::var(HANDOVER_ENV_VAR).ok()?.strip_prefix(TRIAL_MODE_PREFIX)?.to_owned();
     let parameters =
         std::env::var(TRIAL_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
-    Some(TrialRunParameters { origin, ..parameters.unwrap_or_default() })
+    Some(TrialRunParameters { cluster_id_hex, ..parameters.unwrap_or_default() })
 }
 
 /// The *terms* of a handover: the format of saved sessions and the listener settings, which must be the same in both
@@ -133,7 +139,8 @@ pub fn receive_inherited_state() -> io::Result<Option<InheritedProxyState>> {
     let mut serialized_sessions = Vec::new();
     file.read_line(&mut line)?;
     file.read_to_end(&mut serialized_sessions)?;
-    let Manifest { accepted, listeners, clients, gone } = serde_json::from_str(&line)?;
+    let Manifest { accepted_conn_count, listener_names: listeners, clients, closed_conns } =
+        serde_json::from_str(&line)?;
     let listeners =
         listeners.into_iter().map(|name| Ok((name, next()?))).collect::<io::Result<_>>()?;
     let inherit_client = |(conn, listener, client_description)| {
@@ -142,10 +149,10 @@ pub fn receive_inherited_state() -> io::Result<Option<InheritedProxyState>> {
     let clients = clients.into_iter().map(inherit_client).collect::<io::Result<_>>()?;
     Ok(Some(InheritedProxyState {
         serialized_sessions,
-        accepted_connection_count: accepted,
+        accepted_connection_count: accepted_conn_count,
         listeners,
         clients,
-        just_closed_connections: gone,
+        just_closed_connections: closed_conns,
     }))
 }
 
@@ -156,7 +163,7 @@ pub struct HandoverSender {
     listeners: Vec<Weak<BoundDurusListener>>,
     /// The result of `settings_that_must_match` for this program. None if a listener uses TLS, whose connections cannot
     /// be handed over.
-    required_settings: Option<String>,
+    must_match_settings: Option<String>,
     /// The program of the last trial can take over commands that are still waiting.
     new_program_takes_waiting: AtomicBool,
     failure_sender: mpsc::UnboundedSender<String>,
@@ -175,7 +182,7 @@ impl HandoverSender {
         Arc::new(HandoverSender {
             client_state,
             listeners,
-            required_settings: is_plain.then(|| settings_that_must_match(config)),
+            must_match_settings: is_plain.then(|| settings_that_must_match(config)),
             new_program_takes_waiting: AtomicBool::new(false),
             failure_sender,
             failure_receiver: Mutex::new(failures),
@@ -183,7 +190,7 @@ impl HandoverSender {
     }
 
     /// Attempts a handover. Returns only if it has failed, with the reason. Must not be cancelled.
-    pub async fn request_reload(&self, status: &Status) -> String {
+    pub async fn attempt_reload(&self, status: &Status) -> String {
         let Ok(mut failures) = self.failure_receiver.try_lock() else {
             return "another reload is in progress".into();
         };
@@ -209,7 +216,7 @@ impl HandoverSender {
     }
 
     async fn trial_run_new_program(&self, status: &Status) -> Result<(), String> {
-        let ours = self.required_settings.as_ref().ok_or(
+        let ours = self.must_match_settings.as_ref().ok_or(
             "a listener uses TLS, whose connections cannot be handed over: restart \
             the proxy instead",
         )?;
@@ -220,8 +227,8 @@ impl HandoverSender {
             status.nodes.iter().filter(|node| node.learned).map(|node| node.address.clone());
         let parameters = TrialRunParameters {
             learned: learned.collect(),
-            may_be_down: !status.ready,
-            asks_for_waits: true,
+            tolerates_nodes_down: !status.ready,
+            asks_if_takes_waiting: true,
             ..TrialRunParameters::default()
         };
         let json = serde_json::to_string(&parameters).expect("it is always representable");
@@ -246,7 +253,7 @@ impl HandoverSender {
 
     /// Performs the handover on the core's thread, after `Action::StartAgain`. Returns only if it has failed.
     pub fn hand_over_and_exec(&self, proxy: &mut Proxy, signals: &ReloadSafeSignals) {
-        let Err(error) = if signals.has_stop_signal() {
+        let Err(error) = if signals.stop_signal_arrived() {
             Err(io::Error::other(HandoverError::NotServing))
         } else {
             self.package_sessions_and_sockets(proxy).and_then(exec_new_program)
@@ -271,7 +278,7 @@ impl HandoverSender {
         let listeners = listeners.ok_or_else(|| io::Error::other(HandoverError::NotServing))?;
         let mut streams = Vec::new();
         let mut clients = Vec::new();
-        let mut gone = Vec::new();
+        let mut closed_conns = Vec::new();
         for conn in conns {
             match port.clients.socket(conn) {
                 Some((stream, listener)) => {
@@ -279,13 +286,17 @@ impl HandoverSender {
                     let from = port.names.of(conn).unwrap_or_default();
                     clients.push((conn, listener.to_string(), from));
                 }
-                None => gone.push(conn),
+                None => closed_conns.push(conn),
             }
         }
-        let accepted = port.accepted.load(Ordering::Relaxed);
+        let accepted_conn_count = port.accepted.load(Ordering::Relaxed);
         let names = listeners.iter().map(|bound| bound.name.clone()).collect();
-        let manifest =
-            serde_json::to_string(&Manifest { accepted, listeners: names, clients, gone })?;
+        let manifest = serde_json::to_string(&Manifest {
+            accepted_conn_count,
+            listener_names: names,
+            clients,
+            closed_conns,
+        })?;
         let mut file = File::from(memfd_create("sessions", MemfdFlags::CLOEXEC)?);
         writeln!(file, "{manifest}")?;
         file.write_all(&sessions)?;

@@ -8,7 +8,7 @@ use packmaster_proto::entry::{Role, Token};
 use toml::{Table, Value};
 
 use crate::config::{DURUS_PORT, DurusAddress, PEER_PORT, RawProxy, file, split_list};
-use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, format_host_port, free_port};
+use crate::enrolment::address::{LOOPBACK, PROXY_PORTS, first_free_port, format_host_port};
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::redeem::{has_redeemed, redeem};
 use crate::enrolment::token::role_name;
@@ -86,7 +86,7 @@ fn write_configuration(
             let member = note.own_address.map(|own| format_host_port(&own.to_string(), PEER_PORT));
             let has_member = member.is_some_and(|member| note.nodes.contains(&member));
             let candidates = (!has_member).then_some(DURUS_PORT).into_iter().chain(PROXY_PORTS);
-            ports.insert("durus".into(), usual(free_port(candidates, usual)).into());
+            ports.insert("durus".into(), usual(first_free_port(candidates, usual)).into());
         }
     }
     home.write_configuration(&table.to_string())

@@ -45,7 +45,7 @@ struct MembersJson {
 #[derive(Clone)]
 pub struct MembersFile {
     path: PathBuf,
-    configured: Vec<String>,
+    configured_nodes: Vec<String>,
 }
 
 pub async fn sync_links_with_learned(
@@ -86,15 +86,15 @@ impl MembersFile {
             })
         };
         let path = config.members_file.clone().or_else(of_systemd).or_else(beside_socket)?;
-        let mut configured = config.nodes.clone();
-        configured.sort();
-        Some(MembersFile { path, configured })
+        let mut configured_nodes = config.nodes.clone();
+        configured_nodes.sort();
+        Some(MembersFile { path, configured_nodes })
     }
 
     /// What an earlier process with the same list has learned.
     pub fn read(&self, log: &Logger) -> Option<LearnedMembers> {
         match self.read_and_parse() {
-            Ok(stored) => (stored.listed == self.configured).then_some(stored.learned),
+            Ok(stored) => (stored.listed == self.configured_nodes).then_some(stored.learned),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => {
                 warn!(log, "cannot read the remembered members: using only the list of nodes";
@@ -137,7 +137,10 @@ impl MembersFile {
         // A reload keeps the process id, and may have interrupted an earlier write. Any other error shows below.
         let _ = fs::remove_file(&new);
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
-        file.write_all(&serde_json::to_vec(&MembersJson { listed: self.configured, learned })?)?;
+        file.write_all(&serde_json::to_vec(&MembersJson {
+            listed: self.configured_nodes,
+            learned,
+        })?)?;
         file.sync_all()?;
         fs::rename(new, self.path)
     }

@@ -125,7 +125,7 @@ impl ProxyStatusServer {
         stream.write_all(&[&json[..], b"\n"].concat()).await?;
         if stream.read_u8().await? == RELOAD_REQUEST_BYTE {
             let why = match self.report().await {
-                Ok(report) => handover.request_reload(&report.status).await,
+                Ok(report) => handover.attempt_reload(&report.status).await,
                 Err(_) => "it is too busy; try again".into(),
             };
             slog::warn!(self.client_state.log, "not reloaded"; "why" => &why);

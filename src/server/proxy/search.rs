@@ -60,7 +60,7 @@ impl Iterator for Answers {
     }
 }
 
-fn sockets() -> BTreeSet<String> {
+fn status_socket_names() -> BTreeSet<String> {
     let all = std::fs::read("/proc/self/net/unix").unwrap_or_default();
     let all = String::from_utf8_lossy(&all);
     let names = all.lines().filter_map(|line| Some(line.rsplit_once(" @")?.1));
@@ -91,7 +91,7 @@ fn listens_on(report: &ProxyStatusReport, address: &str) -> bool {
 }
 
 pub(super) fn report_of_pid(pid: u32) -> Option<ProxyStatusReport> {
-    let mut reports = Answers::query_all(sockets()).flatten().map(|(report, _)| report);
+    let mut reports = Answers::query_all(status_socket_names()).flatten().map(|(report, _)| report);
     reports.find(|report| report.pid == pid)
 }
 
@@ -99,7 +99,7 @@ pub(super) fn report_of_pid(pid: u32) -> Option<ProxyStatusReport> {
 pub(super) fn find_local_proxies(address: Option<&str>) -> (Vec<FoundProxy>, Vec<String>) {
     let mut found = Vec::new();
     let mut errors = Vec::new();
-    let mut answers = Answers::query_all(sockets());
+    let mut answers = Answers::query_all(status_socket_names());
     while let Some(answer) = answers.next() {
         match (answer, address) {
             (Ok(proxy), None) => found.push(proxy),

@@ -36,7 +36,7 @@ use crate::node::clients::connections::{CloseCause, ReplyBatcher, SharedClientSt
 use crate::node::clients::durus_listener::{self, ListenerAccessRules};
 use crate::node::clients::limits::{LimitHitCounters, fit_to_open_files};
 use crate::node::clients::proxy_link::{Outbox, ProxyLinks};
-use crate::node::datadir::identity::{IdentityError, new_boot};
+use crate::node::datadir::identity::{IdentityError, new_boot_id};
 use crate::node::peers::hello::HelloError;
 use crate::node::recording::install_abort_on_panic_hook;
 use crate::node::server::{self, BUSY_POLL_US, CoreInputChannel};
@@ -46,7 +46,7 @@ use crate::runtime::run_loop::{ActionSink, Clock, Machine};
 use crate::runtime::systemd::Watchdog;
 use crate::runtime::{STOP_WITHIN, run_loop, systemd};
 use crate::security::{AcceptedCallerKind, PortTls, Role, SecurityError, TransportSecurity};
-use crate::system::boot_time_us;
+use crate::system::us_since_boot;
 use crate::telemetry::observer::{Observer, UnreportedProxyMetrics};
 use crate::telemetry::{self, TelemetryError};
 
@@ -83,11 +83,11 @@ pub enum ProxyError {
 
 /// The core, with what only the process knows: why some links cannot be opened, and how long commands have taken.
 struct ProxyDriver {
-    proxy: Proxy,
+    proxy_core: Proxy,
     dialer: Arc<Dialer>,
     unreported_metrics: UnreportedProxyMetrics,
-    has_local_reads: bool,
-    trouble: TroubleReporter,
+    allows_stale_reads: bool,
+    trouble_reporter: TroubleReporter,
 }
 
 impl ProxyDriver {
@@ -98,14 +98,20 @@ impl ProxyDriver {
         inherited: Option<&InheritedProxyState>,
         log: &Logger,
     ) -> Result<ProxyDriver, ProxyError> {
-        let trouble = TroubleReporter::new(name.clone());
-        let mut proxy = create_proxy_core(config, name, inherited, log)?;
+        let trouble_reporter = TroubleReporter::new(name.clone());
+        let mut proxy_core = create_proxy_core(config, name, inherited, log)?;
         if let Some(learned) = MembersFile::for_config(config).and_then(|file| file.read(log)) {
-            proxy.remember(learned.origin, learned.addresses);
+            proxy_core.remember(learned.origin, learned.addresses);
         }
-        let has_local_reads = config.max_staleness.is_some();
+        let allows_stale_reads = config.max_staleness.is_some();
         let unreported_metrics = UnreportedProxyMetrics::default();
-        Ok(ProxyDriver { proxy, dialer, unreported_metrics, has_local_reads, trouble })
+        Ok(ProxyDriver {
+            proxy_core,
+            dialer,
+            unreported_metrics,
+            allows_stale_reads,
+            trouble_reporter,
+        })
     }
 
     /// Runs the core, and continues after each handover that fails.
@@ -123,7 +129,7 @@ impl ProxyDriver {
         while let Some(RunLoopExit::Handover) = signals.run_with_signals_unblocked(|| {
             run_loop::run(self, clock, reactor, observer, watchdog, log, outlets)
         }) {
-            outlets.handover.hand_over_and_exec(&mut self.proxy, signals);
+            outlets.reload_handover.hand_over_and_exec(&mut self.proxy_core, signals);
         }
         Ok(())
     }
@@ -132,18 +138,18 @@ impl ProxyDriver {
 impl Machine for ProxyDriver {
     fn step(&mut self, now: Now, input: Input, _: PollTiming, out: &mut Vec<Action>) {
         if matches!(input, Input::Tick) {
-            self.proxy.set_refused_by_other_cluster(self.dialer.is_refused_by_other_cluster());
+            self.proxy_core.set_refused_by_other_cluster(self.dialer.is_refused_by_other_cluster());
         }
-        if self.has_local_reads {
-            self.proxy.set_boot_time_us(boot_time_us());
+        if self.allows_stale_reads {
+            self.proxy_core.set_boot_time_us(us_since_boot());
         }
         let before = out.len();
-        self.proxy.step(now, input, out);
+        self.proxy_core.step(now, input, out);
         for action in &mut out[before..] {
             if let Action::LinkSend { message, .. } = action
                 && let Some(Kind::Ping(ping)) = &mut message.kind
             {
-                ping.trouble = self.trouble.trouble_for_ping(&self.proxy, ping, now);
+                ping.trouble = self.trouble_reporter.trouble_for_ping(&self.proxy_core, ping, now);
                 if !ping.follows {
                     continue;
                 }
@@ -157,13 +163,13 @@ impl Machine for ProxyDriver {
     }
 
     fn deadline(&self) -> u64 {
-        self.proxy.deadline()
+        self.proxy_core.deadline()
     }
 }
 
 pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyError> {
     let signals = ReloadSafeSignals::block_signals();
-    let passed = activation::passed()?;
+    let passed = activation::take_systemd_listeners()?;
     let inherited = handover::receive_inherited_state()?;
     let home = config.tls.as_ref().and_then(EnrolmentDirectory::containing_cert_files);
     let invited_as = home.as_ref().and_then(|home| home.identity().ok()).map(|own| own.name);
@@ -181,10 +187,10 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let (stop, stop_signal) = ShutdownSender::pair();
     let drain = Arc::new(drain);
     let hung_up = Arc::new(Notify::new());
-    server::handle_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
+    server::reopen_log_on_sighup(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
     server::stop_on_signals(&runtime, drain.clone(), log.clone())?;
     if exit_with_stdin {
-        server::stop_with_stdin(drain.clone(), || false, log.clone())?;
+        server::stop_on_stdin_eof(drain.clone(), || false, log.clone())?;
     }
     if let Some(watch) = watch {
         watch.log_startup_warnings(log);
@@ -212,7 +218,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     };
     let mut outlets = runtime.block_on(wiring.open(passed, inherited.unwrap_or_default()))?;
     driver.run_until_exit(&mut reactor, &mut outlets, &signals, log)?;
-    systemd::stopping("closing the last connections");
+    systemd::report_stopping("closing the last connections");
     drain.request_shutdown();
     stop.request_shutdown();
     // Answers that a client does not read in time are lost, like its connection.
@@ -237,8 +243,11 @@ fn run_reload_trial(
     let dialer = Dialer::new(guard, cluster, log.clone());
     let mut nodes = config.nodes.clone();
     nodes.extend(trial.learned.iter().filter(|address| !config.nodes.contains(address)).cloned());
-    let reached =
-        runtime.block_on(dialer.check_any_node_accepts(&nodes, &trial.origin, trial.may_be_down));
+    let reached = runtime.block_on(dialer.check_any_node_accepts(
+        &nodes,
+        &trial.cluster_id_hex,
+        trial.tolerates_nodes_down,
+    ));
     runtime.shutdown_background();
     reached.map_err(ProxyError::NoNode)?;
     outln!("{}", trial.success_output(config));
@@ -259,7 +268,7 @@ fn create_proxy_core(
     }
     fit_to_open_files(&mut config.limits, &config.listeners, log);
     let setup = Setup {
-        id: new_boot()?,
+        id: new_boot_id()?,
         name,
         nodes: config.nodes.clone(),
         limits: config.limits.clients.clone(),
@@ -279,13 +288,13 @@ fn create_proxy_core(
             Proxy::restore(setup, &inherited.serialized_sessions)?
         }
     };
-    proxy.insist_on_leaving();
+    proxy.always_unenroll_on_stop();
     if let Some(max_staleness) = config.max_staleness {
         info!(log, "local reads are on: clients may see commits made elsewhere with a delay";
             "max_staleness" => %humantime::format_duration(max_staleness));
         proxy.allow_local_reads(max_staleness.as_micros() as u64);
     }
-    if let Some(reach) = config.snapshot_read_time {
+    if let Some(reach) = config.snapshot_age_limit {
         info!(log, "snapshot reads are on: transactions read the state in which they began";
             "snapshot_reads" => %humantime::format_duration(reach));
         proxy.allow_snapshot_reads(reach.as_millis() as u64);
@@ -375,10 +384,10 @@ impl ProxyResources {
         let links = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
         let names = bound.iter().map(|(listener, _)| listener.name.clone()).collect();
         let sockets = bound.iter().map(|(listener, _)| Arc::downgrade(listener)).collect();
-        let handover = HandoverSender::new(&config, port.clone(), sockets);
+        let reload_handover = HandoverSender::new(&config, port.clone(), sockets);
         let monitor = ProxyStatusServer::new(gateway.clone(), dialer.clone(), port.clone(), names);
         let failed = |source| ServeError::Start { what: "to listen for `proxy status`", source };
-        monitor.listen(new_boot()?, handover.clone()).map_err(failed)?;
+        monitor.listen(new_boot_id()?, reload_handover.clone()).map_err(failed)?;
         if self.prints_ready_message {
             tokio::spawn(monitor.clone().print_when_ready(cluster_name.clone()));
         }
@@ -386,7 +395,7 @@ impl ProxyResources {
             let admission = port.admission.clone();
             let http = HttpPort::bind(address, rules, &cluster_name, admission, &log).await?;
             let pages = monitor.http_router();
-            tokio::spawn(server::serve_pages(pages, http, drain_signal.clone(), log.clone()));
+            tokio::spawn(server::serve_http_pages(pages, http, drain_signal.clone(), log.clone()));
         }
         let learned_members_sender = connect_to_nodes(config, dialer, &links, &log);
         let mut listener_tasks = JoinSet::new();
@@ -408,7 +417,7 @@ impl ProxyResources {
             learned_members_sender,
             admin_gateway: gateway,
             listener_tasks,
-            handover,
+            reload_handover,
             log,
         })
     }
@@ -444,7 +453,7 @@ struct ProxyActionDispatcher {
     learned_members_sender: watch::Sender<LearnedMembers>,
     admin_gateway: AdminGateway,
     listener_tasks: JoinSet<()>,
-    handover: Arc<HandoverSender>,
+    reload_handover: Arc<HandoverSender>,
     log: Logger,
 }
 

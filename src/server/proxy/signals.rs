@@ -11,7 +11,7 @@ use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 /// The signals that a proxy handles, and whether one of them has asked it to stop.
 pub struct ReloadSafeSignals {
     handled_signals: SigSet,
-    has_stop_signal: Arc<AtomicBool>,
+    stop_signal_arrived: Arc<AtomicBool>,
 }
 
 impl ReloadSafeSignals {
@@ -19,12 +19,12 @@ impl ReloadSafeSignals {
     pub fn block_signals() -> ReloadSafeSignals {
         let handled_signals = SigSet::from_iter([SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2]);
         handled_signals.thread_block().expect("they can be blocked");
-        let has_stop_signal = Arc::new(AtomicBool::new(false));
+        let stop_signal_arrived = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register(signal as i32, has_stop_signal.clone())
+            signal_hook::flag::register(signal as i32, stop_signal_arrived.clone())
                 .expect("it can be handled");
         }
-        ReloadSafeSignals { handled_signals, has_stop_signal }
+        ReloadSafeSignals { handled_signals, stop_signal_arrived }
     }
 
     pub fn run_with_signals_unblocked<T>(&self, work: impl FnOnce() -> T) -> T {
@@ -35,7 +35,7 @@ impl ReloadSafeSignals {
     }
 
     /// Whether SIGINT or SIGTERM has arrived. The core may not know that yet.
-    pub fn has_stop_signal(&self) -> bool {
-        self.has_stop_signal.load(Ordering::SeqCst)
+    pub fn stop_signal_arrived(&self) -> bool {
+        self.stop_signal_arrived.load(Ordering::SeqCst)
     }
 }

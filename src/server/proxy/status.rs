@@ -157,7 +157,7 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
         let local = syncs.local;
         format!("reads   may be up to {limit} old (max_staleness); {local} syncs answered locally")
     }));
-    lines.extend(syncs.snapshot_reads_ms.map(|ms| {
+    lines.extend(syncs.snapshot_age_ms_max.map(|ms| {
         let limit = humantime::format_duration(Duration::from_millis(ms));
         format!(
             "reads   see the state in which their transaction began, for {limit} (snapshot_reads)"

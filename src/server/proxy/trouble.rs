@@ -26,7 +26,7 @@ impl TroubleReporter {
         ping: &Ping,
         now: Now,
     ) -> Option<ProxyTrouble> {
-        let cause = proxy.trouble();
+        let cause = proxy.why_clients_wait();
         if cause.is_none() || !ping.stray.is_empty() {
             self.unable_to_serve_since = None;
             return None;

@@ -169,7 +169,7 @@ pub struct Reactor {
 #[derive(Default)]
 struct IdleAverage {
     /// A moving average in microseconds, in which the last pause counts for an eighth.
-    usual_us: u64,
+    average_us: u64,
 }
 
 impl IdleAverage {
@@ -182,14 +182,14 @@ impl IdleAverage {
 
     fn add_sample(&mut self, rest: Duration) {
         let rest_us = (rest.as_micros() as u64).min(IdleAverage::SAMPLE_US_MAX);
-        self.usual_us =
-            ((Self::WINDOW_SAMPLES - 1) * self.usual_us + rest_us) / Self::WINDOW_SAMPLES;
+        self.average_us =
+            ((Self::WINDOW_SAMPLES - 1) * self.average_us + rest_us) / Self::WINDOW_SAMPLES;
     }
 
     /// Whether polling for `busy_poll` will probably find an input. The length of a pause in which the thread slept
     /// includes the time to wake it, hence the factor.
     fn is_busy_poll_worthwhile(&self, busy_poll: Duration) -> bool {
-        u128::from(self.usual_us) < (2 * busy_poll.as_micros()).min(IdleAverage::POLLED_US_MAX)
+        u128::from(self.average_us) < (2 * busy_poll.as_micros()).min(IdleAverage::POLLED_US_MAX)
     }
 }
 
@@ -198,7 +198,7 @@ struct Registration {
     source: Box<dyn SocketInputSource>,
     /// The source is in the queue `Reactor::readable_sources`.
     is_in_ready_queue: bool,
-    is_peer_closing: bool,
+    is_remote_closing: bool,
 }
 
 impl Registration {
@@ -232,7 +232,7 @@ impl Reactor {
         for event in &self.events {
             let id = SourceId(event.token().0 as u64);
             if let Some(registration) = self.sources.get_mut(&id) {
-                registration.is_peer_closing |= event.is_read_closed() || event.is_error();
+                registration.is_remote_closing |= event.is_read_closed() || event.is_error();
                 registration.mark_ready(id, &mut self.readable_sources);
             }
         }
@@ -319,7 +319,7 @@ impl Reactor {
         // The system is out of memory or watches. Without this watch a client would wait forever.
         registered.unwrap_or_else(|error| panic!("watch a socket: {error}"));
         self.sources
-            .insert(id, Registration { source, is_in_ready_queue: true, is_peer_closing: false });
+            .insert(id, Registration { source, is_in_ready_queue: true, is_remote_closing: false });
         // Data may have arrived before the socket was watched.
         self.readable_sources.push_back(id);
     }
@@ -340,7 +340,7 @@ impl Reactor {
             }
             let id = self.readable_sources.pop_front().expect("counted");
             let Some(registration) = self.sources.get_mut(&id) else { continue };
-            let is_ending = registration.is_peer_closing;
+            let is_ending = registration.is_remote_closing;
             match registration.source.read_inputs(&mut self.read_buffer, is_ending, out) {
                 ReadStatus::More => self.readable_sources.push_back(id),
                 ReadStatus::Enough => registration.is_in_ready_queue = false,

@@ -78,7 +78,7 @@ impl DiskSyncActivity {
     }
 
     /// Waits until a read may begin. Returns how many reads may run at the same time.
-    fn wait(&self) -> usize {
+    fn wait_for_read_slots(&self) -> usize {
         let began = Instant::now();
         while self.is_syncing.load(Ordering::Relaxed) && began.elapsed() < WAIT_FOR_SYNC_MAX {
             std::thread::sleep(SYNC_POLL_INTERVAL);
@@ -109,7 +109,7 @@ pub fn start_reader_threads(
             while let Some((conn, read)) = next() {
                 let _turn = syncs.lock_reader_unless_quiet();
                 busy.fetch_add(1, Ordering::Relaxed);
-                let share = || syncs.wait() / busy.load(Ordering::Relaxed).max(1);
+                let share = || syncs.wait_for_read_slots() / busy.load(Ordering::Relaxed).max(1);
                 to_core.put(Input::Prefetched { conn, read: read.run(share) });
                 busy.fetch_sub(1, Ordering::Relaxed);
             }
@@ -125,21 +125,21 @@ mod tests {
     #[test]
     fn a_read_waits_for_the_end_of_a_sync_but_not_forever() {
         let syncs = Arc::new(DiskSyncActivity::default());
-        assert_eq!(syncs.wait(), PARALLEL_READS_WHEN_QUIET);
+        assert_eq!(syncs.wait_for_read_slots(), PARALLEL_READS_WHEN_QUIET);
         syncs.on_sync_started();
         let began = Instant::now();
-        assert_eq!(syncs.wait(), PARALLEL_READS_DURING_SYNCS);
+        assert_eq!(syncs.wait_for_read_slots(), PARALLEL_READS_DURING_SYNCS);
         assert!(began.elapsed() >= WAIT_FOR_SYNC_MAX, "it has waited for {:?}", began.elapsed());
         let ending = Instant::now();
         syncs.on_sync_ended();
         // If this thread stalls here, the disk is rightly taken for quiet.
-        let is_limited = syncs.wait() == PARALLEL_READS_DURING_SYNCS;
+        let is_limited = syncs.wait_for_read_slots() == PARALLEL_READS_DURING_SYNCS;
         assert!(
             is_limited || ending.elapsed() >= QUIET_AFTER_LAST_SYNC,
             "the next commit comes in a moment"
         );
         std::thread::sleep(2 * QUIET_AFTER_LAST_SYNC);
-        assert_eq!(syncs.wait(), PARALLEL_READS_WHEN_QUIET);
+        assert_eq!(syncs.wait_for_read_slots(), PARALLEL_READS_WHEN_QUIET);
     }
 
     #[test]

@@ -95,12 +95,12 @@ pub fn run<M: Machine, E>(
     log: &Logger,
     outlet: &mut impl ActionSink<E>,
 ) -> Option<E> {
-    packmaster_core::milestones::listen();
+    packmaster_core::milestones::start_collecting();
     let mut inputs = Vec::new();
     let mut out = Vec::new();
     loop {
         let deadline = machine.deadline();
-        let wake = deadline.min(watchdog.next_ping_us());
+        let wake = deadline.min(watchdog.next_ping_at_us());
         let wait = Duration::from_micros(wake.saturating_sub(clock.mono_us()));
         if !reactor.poll_inputs(wait, &mut inputs) {
             return None;

@@ -37,14 +37,14 @@ pub(crate) fn set_file_pass_progress(pass: WholeFilePassKind, done: u64, total: 
 pub(crate) fn set_stage_waiting(text: &str) {
     let mut stage = lock(&CURRENT_STAGE);
     *stage = StartupStage::Waiting(text.to_owned());
-    systemd::waiting(text);
+    systemd::report_ready_waiting(text);
 }
 
 /// Lets `systemctl status` show the stage.
 pub(crate) fn report_stage_to_systemd() {
     let stage = lock(&CURRENT_STAGE);
     if !matches!(*stage, StartupStage::Waiting(_)) {
-        systemd::status(&format!("starting: {stage}"));
+        systemd::set_status_text(&format!("starting: {stage}"));
     }
 }
 

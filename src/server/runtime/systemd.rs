@@ -44,7 +44,7 @@ pub(crate) async fn keep_status_text_current(
         return;
     }
     while tokio::time::timeout(READINESS_POLL_INTERVAL, &mut ends).await.is_err() {
-        let state = match http::for_balancers(&ask, is_ready).await {
+        let state = match http::judge_with_retries(&ask, is_ready).await {
             Ok(Ok(_)) => format!("{RUNNING_STATUS_PREFIX}, serves clients"),
             Ok(Err(ReadinessFailure::Witness)) => format!("{RUNNING_STATUS_PREFIX} as a witness"),
             Ok(Err(why)) => format!("not ready: {why}"),
@@ -91,19 +91,19 @@ impl StatusKind {
 }
 
 pub(crate) fn report_start_failure(why: &dyn std::fmt::Display) {
-    status(&format!("{CANNOT_START_PREFIX}: {why}"));
+    set_status_text(&format!("{CANNOT_START_PREFIX}: {why}"));
 }
 
 /// Sets the line that `systemctl status` shows while the run loop does not run.
-pub fn status(text: &str) {
+pub fn set_status_text(text: &str) {
     *lock(&RUNNING_STATUS_TEXT) = None;
     // Each line would be a message of its own.
     notify_systemd(&[Status(&text.replace('\n', " "))]);
 }
 
 /// Reports that the process is ready but waits indefinitely outside its run loop. Suspends the watchdog.
-pub fn waiting(text: &str) {
-    status(text);
+pub fn report_ready_waiting(text: &str) {
+    set_status_text(text);
     notify_systemd(&[Ready]);
     if sd_notify::watchdog_enabled().is_some() {
         set_watchdog_timeout(SUSPENDED_WATCHDOG_TIMEOUT);
@@ -116,9 +116,9 @@ fn set_watchdog_timeout(limit: Duration) {
 }
 
 /// Reports that the process is stopping. From now on the unit's `TimeoutStopSec` applies instead of the watchdog.
-pub fn stopping(why: &str) {
+pub fn report_stopping(why: &str) {
     notify_systemd(&[Stopping]);
-    status(&format!("stopping: {why}"));
+    set_status_text(&format!("stopping: {why}"));
 }
 
 fn notify_systemd(states: &[NotifyState<'_>]) {
@@ -135,7 +135,7 @@ struct WatchdogPinger {
     /// The channel to a thread that notifies systemd, since notifying blocks while systemd does not read.
     ping_sender: SyncSender<()>,
     ping_interval_us: u64,
-    next_ping_us: u64,
+    next_ping_at_us: u64,
 }
 
 impl Watchdog {
@@ -160,18 +160,18 @@ impl Watchdog {
         let pass_on = move || feeds.iter().for_each(|()| feed());
         std::thread::Builder::new().name("watchdog".into()).spawn(pass_on)?;
         let ping_interval_us = every.as_micros() as u64;
-        Ok(Watchdog(Some(WatchdogPinger { ping_sender, ping_interval_us, next_ping_us: 0 })))
+        Ok(Watchdog(Some(WatchdogPinger { ping_sender, ping_interval_us, next_ping_at_us: 0 })))
     }
 
     /// The time at which an idle loop must wake to feed the watchdog, in the time of `Now::mono_us`.
-    pub(crate) fn next_ping_us(&self) -> u64 {
-        self.0.as_ref().map_or(u64::MAX, |feeder| feeder.next_ping_us)
+    pub(crate) fn next_ping_at_us(&self) -> u64 {
+        self.0.as_ref().map_or(u64::MAX, |feeder| feeder.next_ping_at_us)
     }
 
     /// Feeds the watchdog if that is due. Called after each round of the loop.
     pub(crate) fn ping_if_due(&mut self, mono_us: u64) {
-        if let Some(feeder) = self.0.as_mut().filter(|feeder| mono_us >= feeder.next_ping_us) {
-            feeder.next_ping_us = mono_us.saturating_add(feeder.ping_interval_us);
+        if let Some(feeder) = self.0.as_mut().filter(|feeder| mono_us >= feeder.next_ping_at_us) {
+            feeder.next_ping_at_us = mono_us.saturating_add(feeder.ping_interval_us);
             let _ = feeder.ping_sender.try_send(());
         }
     }

@@ -84,7 +84,7 @@ impl<T> Worker<T> {
 
 /// Performs disk tasks. All tasks that wait share their syncs. If several came together recently, the thread first
 /// yields to others, since their tasks may share the sync as well.
-pub fn disk(
+pub fn start_disk_worker(
     disk: Arc<dyn Disk>,
     to_core: InputSender,
     syncs: Arc<DiskSyncActivity>,
@@ -389,7 +389,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let posix: Arc<dyn Disk> = Arc::new(PosixDisk::new(dir.path()));
         let (to_core, mut inputs) = InputSender::channel().unwrap();
-        let worker = disk(posix.clone(), to_core, Default::default()).unwrap();
+        let worker = start_disk_worker(posix.clone(), to_core, Default::default()).unwrap();
         let file = posix.create("g").unwrap();
         for n in 0..100u64 {
             let bytes = Bytes::copy_from_slice(&n.to_be_bytes());
@@ -433,7 +433,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (to_core, mut inputs) = InputSender::channel().unwrap();
         let posix = Arc::new(PosixDisk::new(dir.path()));
-        let worker = disk(posix, to_core, Default::default()).unwrap();
+        let worker = start_disk_worker(posix, to_core, Default::default()).unwrap();
         let file = Arc::new(SlowFile {
             gate: Mutex::default(),
             syncs: Default::default(),

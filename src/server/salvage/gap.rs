@@ -24,7 +24,7 @@ pub struct UnverifiedRegion {
     /// The number of chain records, the number of their unverified bytes, and the metadata of the last well-formed one.
     pub chain_record_count: u64,
     pub unverified_chain_bytes: u64,
-    pub last_claimed_meta: Option<TxMeta>,
+    pub last_unverified_meta: Option<TxMeta>,
     /// The transaction after the gap; None at the end of the file.
     pub next_transaction: Option<VerifiedTransaction>,
 }
@@ -34,7 +34,7 @@ pub enum RecordOrJunk {
     /// Bytes that are not a record, but long enough to hide one. They begin like a record of an object in `guesses`.
     Junk {
         range: Range<u64>,
-        guesses: Vec<Oid>,
+        candidate_oids: Vec<Oid>,
     },
 }
 
@@ -140,7 +140,7 @@ impl UnverifiedRegion {
         range: Range<u64>,
     ) -> Result<(), DiskError> {
         let parsed = parse_chain_record(verifier.bytes(range.start, range.end - range.start)?);
-        self.last_claimed_meta = parsed.ok().map(|(meta, _)| meta).or(self.last_claimed_meta);
+        self.last_unverified_meta = parsed.ok().map(|(meta, _)| meta).or(self.last_unverified_meta);
         self.chain_record_count += 1;
         self.unverified_chain_bytes += verifier.source.unproved_bytes(range)?;
         Ok(())
@@ -171,13 +171,13 @@ impl UnverifiedRegion {
         if verifier.source.unproved_bytes(next_head)? == 0
             && let Some(nth) =
                 self.items.iter().rposition(|item| matches!(item, RecordOrJunk::Junk { .. }))
-            && let Some(RecordOrJunk::Junk { range: earlier, guesses: theirs }) =
+            && let Some(RecordOrJunk::Junk { range: earlier, candidate_oids: theirs }) =
                 self.items.drain(nth..).next()
         {
             range.start = earlier.start;
             guesses = theirs;
         }
-        self.items.push(RecordOrJunk::Junk { range, guesses });
+        self.items.push(RecordOrJunk::Junk { range, candidate_oids: guesses });
         Ok(())
     }
 }

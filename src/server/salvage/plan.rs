@@ -45,7 +45,7 @@ impl SalvagedFileContent {
         let source = Arc::new(source);
         let findings = DamageScanFindings::scan_damaged_file(&source)?;
         let has_nothing =
-            findings.newest_sound_records.is_empty() && findings.oids_with_later_damage.is_empty();
+            findings.intact_record_offsets.is_empty() && findings.oids_with_later_damage.is_empty();
         if source.len() == 0
             || (findings.is_unchained_file && has_nothing && !findings.damage.is_empty())
         {
@@ -53,11 +53,12 @@ impl SalvagedFileContent {
                 "has no record of a Durus file in the format SHELF-1, so nothing can be salvaged";
             return Err(ShelfError::NotShelf { name: source.name().to_owned(), what });
         }
-        let greatest = findings.newest_sound_records.last().unwrap_or_default().0.max(source.len());
+        let greatest =
+            findings.intact_record_offsets.last().unwrap_or_default().0.max(source.len());
         let oid_limit = greatest.saturating_add(UNVERIFIED_OID_EXCESS_MAX);
         let mut kept_record_offsets = OidMap::new();
-        let unproved = findings.unverified_records.iter().filter(|(oid, _)| oid.0 < oid_limit);
-        for (oid, offset) in unproved.chain(findings.newest_sound_records.iter()) {
+        let unproved = findings.unverified_offsets.iter().filter(|(oid, _)| oid.0 < oid_limit);
+        for (oid, offset) in unproved.chain(findings.intact_record_offsets.iter()) {
             kept_record_offsets.insert(oid, offset);
         }
         let mut plan = SalvagedFileContent {
@@ -97,9 +98,11 @@ impl SalvagedFileContent {
 
     fn find_affected_objects(&mut self, oid_limit: u64) -> Result<(), DiskError> {
         let existing = self.kept_record_offsets.oids();
-        let DamageScanFindings { oids_with_later_damage, opaque_damage_end, .. } = &self.findings;
-        let sound = self.findings.newest_sound_records.iter();
-        let older = sound.filter(|(_, offset)| offset < opaque_damage_end).map(|(oid, _)| oid.0);
+        let DamageScanFindings { oids_with_later_damage, unreadable_damage_end, .. } =
+            &self.findings;
+        let sound = self.findings.intact_record_offsets.iter();
+        let older =
+            sound.filter(|(_, offset)| offset < unreadable_damage_end).map(|(oid, _)| oid.0);
         let affected = (oids_with_later_damage & &existing) | (&self.reachable_oids - &existing);
         let doubted = older.collect::<RoaringTreemap>() - &affected;
         if self.reachable_oids.is_disjoint(&affected) && self.reachable_oids.is_disjoint(&doubted) {
@@ -134,7 +137,7 @@ impl SalvagedFileContent {
 
     pub fn loss(&self) -> Loss {
         let is_any = !self.damaged_oids.is_empty() || !self.possibly_outdated_oids.is_empty();
-        let may_be_more = is_any && self.findings.opaque_damage_end > 0;
+        let may_be_more = is_any && self.findings.unreadable_damage_end > 0;
         Loss { object_count: self.damaged_oids.len(), may_be_more }
     }
 
@@ -162,29 +165,29 @@ impl SalvagedFileContent {
             }
         }
         let describe =
-            |oid: u64| self.describe(Oid(oid), referrers.remove(&oid).unwrap_or_default());
+            |oid: u64| self.describe_object(Oid(oid), referrers.remove(&oid).unwrap_or_default());
         Ok(Report {
             file: self.source.name().to_owned(),
-            bytes: self.source.len(),
+            file_bytes: self.source.len(),
             generation: self.source_generation(),
             epoch: self.findings.last_epoch_and_seq.0.0,
             seq: self.findings.last_epoch_and_seq.1.0,
-            is_plain: self.findings.is_unchained_file,
+            is_stock_durus_file: self.findings.is_unchained_file,
             is_aside: self.source.is_moved_to_orphans,
             damage: self.findings.damage.clone(),
-            accept_loss: self.loss().to_string(),
-            affected: self.damaged_oids.len(),
-            may_be_affected: self.possibly_outdated_oids.len(),
-            objects: listed.into_iter().map(describe).collect::<Result<_, _>>()?,
-            kept_objects: self.kept_record_offsets.len(),
-            unreachable_objects: (self.kept_record_offsets.oids() - &self.reachable_oids).len(),
+            loss_to_confirm: self.loss().to_string(),
+            affected_count: self.damaged_oids.len(),
+            maybe_affected_count: self.possibly_outdated_oids.len(),
+            affected_objects: listed.into_iter().map(describe).collect::<Result<_, _>>()?,
+            kept_object_count: self.kept_record_offsets.len(),
+            unreachable_count: (self.kept_record_offsets.oids() - &self.reachable_oids).len(),
         })
     }
 
-    fn describe(&self, oid: Oid, referrers: Vec<u64>) -> Result<AffectedObject, DiskError> {
-        let sound = self.findings.newest_sound_records.get(oid);
+    fn describe_object(&self, oid: Oid, referrers: Vec<u64>) -> Result<AffectedObject, DiskError> {
+        let sound = self.findings.intact_record_offsets.get(oid);
         let kept = self.kept_record_offsets.get(oid);
-        let fate = match sound {
+        let kept_version = match sound {
             _ if kept.is_none() => SalvagedVersionKind::Emptied,
             None => SalvagedVersionKind::Unverified,
             Some(_) if self.damaged_oids.contains(oid.0) => SalvagedVersionKind::Older,
@@ -197,14 +200,14 @@ impl SalvagedFileContent {
         Ok(AffectedObject {
             oid: oid.0,
             class: class.map(|class| printable(&class)),
-            fate,
-            last_sound: sound.map(|offset| self.record_origin(offset)),
+            kept_version,
+            last_intact_record: sound.map(|offset| self.origin_of_record(offset)),
             referrers,
             is_reachable: self.reachable_oids.contains(oid.0),
         })
     }
 
-    fn record_origin(&self, offset: u64) -> SalvagedRecordOrigin {
+    fn origin_of_record(&self, offset: u64) -> SalvagedRecordOrigin {
         let DamageScanFindings { verified_txs, damage, .. } = &self.findings;
         let is_in_gap =
             damage.iter().any(|gap| !gap.is_restored && (gap.from..gap.to).contains(&offset));

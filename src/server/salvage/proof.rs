@@ -206,7 +206,7 @@ impl<'a> TransactionVerifier<'a> {
 
     /// Reconstructs the seal at `at`. None unless it proves that the bytes before it have the hash `before`.
     fn reconstruct_seal(&mut self, at: u64, before: &Chain) -> Result<Option<Vec<u8>>> {
-        let first = shelf::build(before, &first_seal(), &[]).bytes.to_vec();
+        let first = shelf::build(before, &initial_seal_meta(), &[]).bytes.to_vec();
         let mut stored = self.bytes(at, SEAL_BYTES)?.to_vec();
         stored[..SEAL_CONSTANT_BYTES].copy_from_slice(&first[..SEAL_CONSTANT_BYTES]);
         let chain_at = stored.len() - Chain::LEN;
@@ -228,7 +228,7 @@ impl<'a> TransactionVerifier<'a> {
 }
 
 /// The seal of a file without history.
-fn first_seal() -> TxMeta {
+fn initial_seal_meta() -> TxMeta {
     let info = SealInfo { generation: Generation(1), cut: Seq(0), previous_chain: Chain::ZERO };
     let kind = TransactionKind::Seal(info);
     TxMeta { kind, epoch: Epoch(0), seq: Seq(0), time_us: 0, commit_id: CommitId::NONE }

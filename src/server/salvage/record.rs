@@ -16,7 +16,7 @@ const STATE_BYTES_MAX: usize = 1 << 31;
 #[derive(Clone, Copy)]
 pub struct RecordHeader {
     pub oid: Oid,
-    inner_oid: Oid,
+    repeated_oid: Oid,
     /// The length of the whole record, including its length field.
     pub len: u64,
     data_len: u64,
@@ -28,7 +28,7 @@ impl RecordHeader {
         Some(RecordHeader {
             len: read_u64_at(bytes, 0)?.saturating_add(8),
             oid: Oid(read_u64_at(bytes, 8)?),
-            inner_oid: Oid(read_u64_at(bytes, 16)?),
+            repeated_oid: Oid(read_u64_at(bytes, 16)?),
             data_len: read_u64_at(bytes, 20)? & u64::from(u32::MAX),
         })
     }
@@ -36,7 +36,7 @@ impl RecordHeader {
     /// None if the head contradicts itself, or if the record is longer than `room`.
     pub fn parse(bytes: &[u8], room: u64) -> Option<RecordHeader> {
         let head = RecordHeader::decode_unchecked(bytes)
-            .filter(|head| head.oid == head.inner_oid && head.has_plausible_length(room))?;
+            .filter(|head| head.oid == head.repeated_oid && head.has_plausible_length(room))?;
         let is_chain_record = [CHAIN_RECORD_LEN, SEAL_RECORD_LEN].contains(&(head.len as usize));
         (head.oid != Oid::CHAIN || is_chain_record).then_some(head)
     }
@@ -54,8 +54,8 @@ impl RecordHeader {
     /// The objects to which a damaged head may belong, if a part of it is still right.
     pub fn candidate_oids(&self, room: u64) -> Vec<Oid> {
         let is_head =
-            self.has_data() && (self.has_plausible_length(room) || self.oid == self.inner_oid);
-        if is_head { vec![self.oid, self.inner_oid] } else { Vec::new() }
+            self.has_data() && (self.has_plausible_length(room) || self.oid == self.repeated_oid);
+        if is_head { vec![self.oid, self.repeated_oid] } else { Vec::new() }
     }
 }
 

@@ -14,26 +14,34 @@ const DOUBTFUL_OBJECTS_SHOWN_MAX: usize = 20;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub file: String,
-    pub bytes: u64,
+    #[serde(rename = "bytes")]
+    pub file_bytes: u64,
     /// The generation of the file; 0 if it is not known.
     pub generation: u64,
     /// The epoch and seq of the last transaction, even if it is damaged.
     pub epoch: u64,
     pub seq: u64,
     /// The file is from stock Durus, and has no hashes.
-    pub is_plain: bool,
+    #[serde(rename = "is_plain")]
+    pub is_stock_durus_file: bool,
     /// The node has moved the file into `orphans/`.
     pub is_aside: bool,
     pub damage: Vec<Damage>,
     /// The value that the administrator must give to accept the loss; "0" if nothing is lost.
-    pub accept_loss: String,
+    #[serde(rename = "accept_loss")]
+    pub loss_to_confirm: String,
     /// The numbers of affected and possibly affected objects. `objects` may list only the first of them.
-    pub affected: u64,
-    pub may_be_affected: u64,
-    pub objects: Vec<AffectedObject>,
-    pub kept_objects: u64,
+    #[serde(rename = "affected")]
+    pub affected_count: u64,
+    #[serde(rename = "may_be_affected")]
+    pub maybe_affected_count: u64,
+    #[serde(rename = "objects")]
+    pub affected_objects: Vec<AffectedObject>,
+    #[serde(rename = "kept_objects")]
+    pub kept_object_count: u64,
     /// The root does not reach this many of the kept objects.
-    pub unreachable_objects: u64,
+    #[serde(rename = "unreachable_objects")]
+    pub unreachable_count: u64,
 }
 
 /// Bytes `from..to` do not match their hash chain.
@@ -50,8 +58,10 @@ pub struct Damage {
 pub struct AffectedObject {
     pub oid: u64,
     pub class: Option<String>,
-    pub fate: SalvagedVersionKind,
-    pub last_sound: Option<SalvagedRecordOrigin>,
+    #[serde(rename = "fate")]
+    pub kept_version: SalvagedVersionKind,
+    #[serde(rename = "last_sound")]
+    pub last_intact_record: Option<SalvagedRecordOrigin>,
     /// Some of the kept objects that refer to this object.
     pub referrers: Vec<u64>,
     /// The root reaches this object in the new file.
@@ -116,7 +126,7 @@ impl fmt::Display for Loss {
 
 impl Report {
     pub fn has_loss(&self) -> bool {
-        self.accept_loss != Loss::NONE.to_string()
+        self.loss_to_confirm != Loss::NONE.to_string()
     }
 
     /// The report as text for people. `subject` names the file.
@@ -135,7 +145,7 @@ impl Report {
             let hidden = self.damage.len() - DAMAGED_RANGES_SHOWN_MAX;
             let _ = write!(text, "\n  and in {hidden} more places");
         }
-        if self.is_plain {
+        if self.is_stock_durus_file {
             text += "\nA file of stock Durus has no hashes: damage is found only where a record contradicts itself.";
         }
         if self.has_loss() {
@@ -150,29 +160,32 @@ impl Report {
         let mut text = format!(
             "\nObjects whose newest version is damaged or cannot be verified: {}\nObjects of which the damage may hide \
              a newer version: {}\n",
-            self.affected, self.may_be_affected
+            self.affected_count, self.maybe_affected_count
         );
         let mut table = comfy_table::Table::new();
         table.load_preset(comfy_table::presets::NOTHING);
         table.set_header(["OID", "CLASS", "REFERRED TO BY", "NEWEST VERSION", "A SALVAGE KEEPS"]);
-        let (doubted, affected): (Vec<_>, Vec<_>) =
-            self.objects.iter().partition(|object| object.fate == SalvagedVersionKind::MayBeOlder);
+        let (doubted, affected): (Vec<_>, Vec<_>) = self
+            .affected_objects
+            .iter()
+            .partition(|object| object.kept_version == SalvagedVersionKind::MayBeOlder);
         let affected = affected.iter().take(AFFECTED_OBJECTS_SHOWN_MAX);
         let shown = affected.chain(doubted.iter().take(DOUBTFUL_OBJECTS_SHOWN_MAX));
         let rows: Vec<[String; 5]> = shown.map(|object| object.table_row()).collect();
-        let hidden = (self.affected + self.may_be_affected).saturating_sub(rows.len() as u64);
+        let hidden =
+            (self.affected_count + self.maybe_affected_count).saturating_sub(rows.len() as u64);
         table.add_rows(rows);
         text += &table.trim_fmt();
         if hidden > 0 {
             let _ = write!(text, "\n and {hidden} more: see --output json");
         }
         text += "\nAll other objects keep their newest versions, also those that were stored after the damage.";
-        if self.unreachable_objects > 0 {
+        if self.unreachable_count > 0 {
             let _ = write!(
                 text,
                 "\nThe root does not reach {} of the kept objects, perhaps because a lost version referred to them. \
                  The next pack removes them.",
-                self.unreachable_objects
+                self.unreachable_count
             );
         }
         text
@@ -187,7 +200,7 @@ impl AffectedObject {
             (_, true) => "nothing".to_owned(),
             (_, false) => referrers.join(" "),
         };
-        let sound = || match &self.last_sound {
+        let sound = || match &self.last_intact_record {
             Some(SalvagedRecordOrigin { seq: Some(seq), time: Some(time), .. }) => {
                 format!("its last intact version, of seq {seq} at {}", printable(time))
             }
@@ -197,7 +210,7 @@ impl AffectedObject {
             None => String::new(),
         };
         use SalvagedVersionKind::{Emptied, MayBeOlder, Older, Unverified};
-        let (newest, kept) = match self.fate {
+        let (newest, kept) = match self.kept_version {
             Older => ("damaged", sound()),
             MayBeOlder => ("may be hidden", sound()),
             Unverified => ("may be damaged", "an unverified version: none is intact".to_owned()),

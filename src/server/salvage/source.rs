@@ -249,14 +249,14 @@ impl FileSegment {
 /// The parsed name of a file that was set aside whole. The newest is the greatest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SetAsideName<'a> {
-    time: u64,
+    set_aside_at: u64,
     name: &'a str,
     former_name: &'a str,
 }
 
 fn parse_set_aside_name(name: &str) -> Option<SetAsideName<'_>> {
     let (former_name, time) = name.strip_prefix("orphans/")?.split_once("-damaged-")?;
-    Some(SetAsideName { time: time.parse().ok()?, name, former_name })
+    Some(SetAsideName { set_aside_at: time.parse().ok()?, name, former_name })
 }
 
 struct DamagedFileView(Arc<DamagedFileReader>);

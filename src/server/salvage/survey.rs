@@ -23,13 +23,13 @@ const CLAIMED_MAX: u64 = 1 << 40;
 /// What a pass over a file has found. Versions are identified by the offsets of their records.
 #[derive(Default)]
 pub struct DamageScanFindings {
-    pub newest_sound_records: OidMap,
+    pub intact_record_offsets: OidMap,
     /// Objects of which a later record is damaged or unverified.
     pub oids_with_later_damage: RoaringTreemap,
     /// For objects in `oids_with_later_damage`: the newest unverified record that shows no sign of damage.
-    pub unverified_records: OidMap,
+    pub unverified_offsets: OidMap,
     /// The end of the last bytes that may hide a newer version of any object; 0 if there are none.
-    pub opaque_damage_end: u64,
+    pub unreadable_damage_end: u64,
     /// Some bytes that may have been a record are not verified.
     pub has_unverified_records: bool,
     pub damage: Vec<Damage>,
@@ -80,7 +80,7 @@ impl DamageScanFindings {
                     let follows =
                         |next: &VerifiedTransaction| findings.is_plausible_successor(next);
                     let gap = UnverifiedRegion::read(&mut verifier, at, &follows)?;
-                    findings.add_gap(&gap, &mut verifier, torn)?;
+                    findings.add_unverified_region(&gap, &mut verifier, torn)?;
                     gap.next_transaction
                         .map_or(source.len(), |next| findings.add_verified_transaction(&next))
                 }
@@ -95,7 +95,7 @@ impl DamageScanFindings {
         }
         if let Some(to) = source.synced_len.filter(|synced| *synced > source.len()) {
             findings.damage.push(Damage { from: source.len(), to, is_restored: false });
-            findings.opaque_damage_end = to;
+            findings.unreadable_damage_end = to;
             findings.has_unverified_records = true;
         }
         Ok(findings)
@@ -179,14 +179,14 @@ impl DamageScanFindings {
     }
 
     fn add_sound_record(&mut self, oid: Oid, offset: u64) {
-        self.newest_sound_records.insert(oid, offset);
+        self.intact_record_offsets.insert(oid, offset);
         if self.oids_with_later_damage.remove(oid.0) {
-            self.unverified_records.remove(oid);
+            self.unverified_offsets.remove(oid);
         }
     }
 
     /// Adds the records and the damage of a gap. `torn` is where an ordinary scan finds an incomplete transaction.
-    fn add_gap(
+    fn add_unverified_region(
         &mut self,
         gap: &UnverifiedRegion,
         verifier: &mut TransactionVerifier<'_>,
@@ -213,7 +213,7 @@ impl DamageScanFindings {
         } else {
             0
         };
-        let mut has_doubts = self.add_gap_items(gap, verifier, believed_to)?;
+        let mut has_doubts = self.add_region_items(gap, verifier, believed_to)?;
         // The rest of a transaction is missing, or a hole in the disk has taken the end of the last one.
         let is_cut_short = if self.is_unchained_file {
             gap.offset_map.is_none() || believed_to < gap.range.end
@@ -221,7 +221,7 @@ impl DamageScanFindings {
             believed_to == 0 && (is_unchained_end || ends_in_record(gap))
         };
         if gap.next_transaction.is_none() && is_cut_short {
-            self.opaque_damage_end = gap.range.end;
+            self.unreadable_damage_end = gap.range.end;
             has_doubts = true;
         }
         self.has_unverified_records |= has_doubts;
@@ -230,7 +230,8 @@ impl DamageScanFindings {
         }
         if gap.next_transaction.is_none() {
             let is_plausible = |meta: &TxMeta| meta.epoch.0.max(meta.seq.0) < CLAIMED_MAX;
-            let claimed = if self.verified_txs.is_empty() { gap.last_claimed_meta } else { None };
+            let claimed =
+                if self.verified_txs.is_empty() { gap.last_unverified_meta } else { None };
             let claimed = claimed.filter(is_plausible);
             let (epoch, seq) = self.last_epoch_and_seq;
             let counted = (epoch, Seq(seq.0 + gap.chain_record_count.max(1)));
@@ -240,7 +241,7 @@ impl DamageScanFindings {
     }
 
     /// Records that end by `believed_to` count as sound. Returns whether any item is in doubt.
-    fn add_gap_items(
+    fn add_region_items(
         &mut self,
         gap: &UnverifiedRegion,
         verifier: &mut TransactionVerifier<'_>,
@@ -264,19 +265,20 @@ impl DamageScanFindings {
                     if record.has_valid_pickles
                         && !is_likely_damaged(record, suspect_bytes, source)?
                     {
-                        self.unverified_records.insert(record.oid, record.range.start);
+                        self.unverified_offsets.insert(record.oid, record.range.start);
                     }
                     (&record.range, !record.is_header_verified)
                 }
-                RecordOrJunk::Junk { range, guesses } => {
-                    self.oids_with_later_damage
-                        .extend(guesses.iter().filter(|oid| **oid != Oid::CHAIN).map(|oid| oid.0));
+                RecordOrJunk::Junk { range, candidate_oids } => {
+                    self.oids_with_later_damage.extend(
+                        candidate_oids.iter().filter(|oid| **oid != Oid::CHAIN).map(|oid| oid.0),
+                    );
                     (range, !(self.is_unchained_file && is_one_record(range, verifier)?))
                 }
             };
             has_doubts = true;
             if hides && range.end > base_end {
-                self.opaque_damage_end = range.end;
+                self.unreadable_damage_end = range.end;
             }
         }
         Ok(has_doubts)

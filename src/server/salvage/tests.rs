@@ -65,7 +65,7 @@ impl History {
             }
             shelf.file().sync().unwrap();
             let is_saved = disk.save_tables(true).unwrap() == 1;
-            table = is_saved.then(|| get(&memory, &table_file::name_of(NAME)));
+            table = is_saved.then(|| get(&memory, &table_file::table_name_for(NAME)));
         }
         let mut versions: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
         for (oid, data, refs) in base.iter().chain(commits.iter().flatten()) {
@@ -94,7 +94,7 @@ impl History {
         damage(&mut bytes);
         put(&disk, NAME, &bytes);
         if let Some(table) = &self.table {
-            put(&disk, &table_file::name_of(NAME), table);
+            put(&disk, &table_file::table_name_for(NAME), table);
         }
         let report = self.check(&disk, DamagedFileReader::open_file(&disk, NAME).unwrap(), case);
         assert!(get(&disk, NAME) == bytes, "{case}: the original is changed");
@@ -108,8 +108,11 @@ impl History {
         let report = plan.report(usize::MAX).unwrap();
         plan.write(disk, "new", Generation(2)).unwrap();
         let new = objects(disk, "new");
-        let fates: BTreeMap<u64, SalvagedVersionKind> =
-            report.objects.iter().map(|object| (object.oid, object.fate)).collect();
+        let fates: BTreeMap<u64, SalvagedVersionKind> = report
+            .affected_objects
+            .iter()
+            .map(|object| (object.oid, object.kept_version))
+            .collect();
         assert_eq!(report.has_loss(), !fates.is_empty(), "{case}: {report:#?}");
         for (oid, record) in &new {
             let versions = self.versions.get(oid).map_or(&[][..], Vec::as_slice);
@@ -153,9 +156,11 @@ fn objects(disk: &MemDisk, name: &str) -> BTreeMap<u64, Vec<u8>> {
 
 /// The objects that are certainly affected.
 fn affected(report: &Report) -> Vec<(u64, SalvagedVersionKind)> {
-    let certain =
-        report.objects.iter().filter(|object| object.fate != SalvagedVersionKind::MayBeOlder);
-    certain.map(|object| (object.oid, object.fate)).collect()
+    let certain = report
+        .affected_objects
+        .iter()
+        .filter(|object| object.kept_version != SalvagedVersionKind::MayBeOlder);
+    certain.map(|object| (object.oid, object.kept_version)).collect()
 }
 
 /// The root refers to the pages 1 to 3, and later to 4. Commit 0 is garbage, 1 has the newest version of page 1, and 2
@@ -201,7 +206,7 @@ fn nothing_unlisted_differs_wherever_the_damage_is() {
                     at,
                 ),
             });
-            losses.insert(report.accept_loss);
+            losses.insert(report.loss_to_confirm);
         }
     }
     assert!(losses.contains("0") && losses.len() > 4, "{losses:?}");
@@ -211,23 +216,27 @@ fn nothing_unlisted_differs_wherever_the_damage_is() {
 fn saved_checksums_name_exactly_the_object_whose_data_is_damaged() {
     let history = site(13_000);
     let middle = |text: &[u8]| history.after(text) + 6000..history.after(text) + 6064;
-    assert_eq!(history.inverted(middle(b"replaced")).accept_loss, "0");
-    assert_eq!(history.inverted(middle(b"one")).accept_loss, "0", "garbage in the base");
+    assert_eq!(history.inverted(middle(b"replaced")).loss_to_confirm, "0");
+    assert_eq!(history.inverted(middle(b"one")).loss_to_confirm, "0", "garbage in the base");
     let report = history.inverted(middle(b"newest"));
-    assert_eq!((&*report.accept_loss, report.objects.len()), ("1", 1));
-    let object = &report.objects[0];
+    assert_eq!((&*report.loss_to_confirm, report.affected_objects.len()), ("1", 1));
+    let object = &report.affected_objects[0];
     assert_eq!(
-        (object.oid, object.fate, &object.referrers[..]),
+        (object.oid, object.kept_version, &object.referrers[..]),
         (1, SalvagedVersionKind::Older, &[0][..])
     );
     assert_eq!(object.class.as_deref(), Some("app.Page"));
     for (text, oid) in [(&b"only"[..], 4), (b"three", 3)] {
         let report = history.inverted(middle(text));
         assert_eq!(
-            (affected(&report), &*report.accept_loss),
+            (affected(&report), &*report.loss_to_confirm),
             (vec![(oid, SalvagedVersionKind::Emptied)], "1")
         );
-        assert_eq!(report.objects[0].class.as_deref(), Some("app.Page"), "as the root names it");
+        assert_eq!(
+            report.affected_objects[0].class.as_deref(),
+            Some("app.Page"),
+            "as the root names it"
+        );
     }
 }
 
@@ -239,13 +248,10 @@ fn an_older_version_does_not_pass_for_one_whose_oid_is_damaged() {
         let report = history.salvage("both oids", |bytes| {
             [15, 23].iter().for_each(|at| bytes[record + at] = 2);
         });
-        assert_eq!(report.accept_loss, "unknown");
-        assert!(
-            report
-                .objects
-                .iter()
-                .any(|object| (object.oid, object.fate) == (1, SalvagedVersionKind::MayBeOlder))
-        );
+        assert_eq!(report.loss_to_confirm, "unknown");
+        assert!(report.affected_objects.iter().any(
+            |object| (object.oid, object.kept_version) == (1, SalvagedVersionKind::MayBeOlder)
+        ));
         assert_eq!(
             affected(&history.inverted(record + 8..record + 16)),
             [(1, SalvagedVersionKind::Older)]
@@ -284,11 +290,14 @@ fn lengths_chains_the_map_and_the_seal_lose_nothing() {
 fn transactions_after_the_damage_are_kept() {
     let history = site(100).without_table();
     let report = history.inverted(history.commits[0].start + 60..history.commits[2].start + 60);
-    let listed: Vec<u64> = report.objects.iter().map(|object| object.oid).collect();
+    let listed: Vec<u64> = report.affected_objects.iter().map(|object| object.oid).collect();
     assert_eq!(listed, [4, 1, 3], "pages 0 and 2 are stored later");
     let last = history.inverted(history.after(b"last") - 4..history.after(b"last"));
     assert_eq!(affected(&last), [(0, SalvagedVersionKind::Older)]);
-    assert_eq!((last.objects[0].last_sound.as_ref().unwrap().seq, last.seq), (Some(3), 5));
+    assert_eq!(
+        (last.affected_objects[0].last_intact_record.as_ref().unwrap().seq, last.seq),
+        (Some(3), 5)
+    );
     let cut = history.salvage("cut short", |bytes| bytes.truncate(history.commits[4].end - 131));
     assert_eq!(affected(&cut), [(0, SalvagedVersionKind::Older)]);
 }
@@ -298,7 +307,7 @@ fn a_damaged_base_without_checksums_is_kept_as_unverified() {
     let history = site(100).without_table();
     let report = history.inverted(history.after(b"one")..history.after(b"one") + 9);
     assert_eq!(
-        (affected(&report), &*report.accept_loss),
+        (affected(&report), &*report.loss_to_confirm),
         (vec![(3, SalvagedVersionKind::Unverified)], "1")
     );
 }
@@ -322,11 +331,11 @@ fn a_plain_file_keeps_what_agrees_with_itself() {
         [vec![page(1, b"newest", &[])], vec![page(2, b"later", &[]), page(0, b"last", &[1, 2])]];
     let history = History::of(&base, &commits, 2);
     let whole = history.salvage("none", |_| {});
-    assert!(whole.is_plain && whole.damage.is_empty(), "{whole:#?}");
+    assert!(whole.is_stock_durus_file && whole.damage.is_empty(), "{whole:#?}");
     let end = history.after(b"newest");
     let report = history.inverted(end..end + 2);
     assert_eq!(
-        (affected(&report), &*report.accept_loss),
+        (affected(&report), &*report.loss_to_confirm),
         (vec![(1, SalvagedVersionKind::Older)], "1")
     );
     let tx = history.after(b"newest") - 6 - 23 - 28 - 8;
@@ -336,7 +345,7 @@ fn a_plain_file_keeps_what_agrees_with_itself() {
     }
     let half = history.salvage("half a base", |bytes| bytes.truncate(history.after(b"one") + 9));
     assert_eq!(
-        (affected(&half), &*half.accept_loss),
+        (affected(&half), &*half.loss_to_confirm),
         (vec![(2, SalvagedVersionKind::Emptied)], "1-or-more")
     );
     let torn = history.salvage("torn", |bytes| bytes.truncate(history.after(b"last")));

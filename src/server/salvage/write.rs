@@ -78,7 +78,7 @@ impl SalvagedFileContent {
         let (epoch, seq) = self.findings.last_epoch_and_seq;
         let last = self.findings.verified_txs.last();
         let proved_to = last.map_or(0, |last| last.end);
-        let unproved_bytes = self.source.len().max(self.findings.opaque_damage_end) - proved_to;
+        let unproved_bytes = self.source.len().max(self.findings.unreadable_damage_end) - proved_to;
         let cut = Seq(seq.0 + unproved_bytes / TX_BYTES_MIN + 1);
         TxMeta {
             kind: TransactionKind::Seal(SealInfo { generation, cut, previous_chain: Chain::ZERO }),

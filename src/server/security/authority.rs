@@ -15,7 +15,7 @@ use rcgen::{
 };
 use rustls::pki_types::ServerName;
 
-use super::files::{check_key_permissions, forbid_core_dumps, no_key};
+use super::files::{check_key_permissions, forbid_core_dumps, invalid_key_error};
 use super::identity::{authority_uri, check_name, cluster_of_authority};
 use super::lists::CRL_FILE_NAME;
 use super::pem::certificates;
@@ -30,8 +30,8 @@ pub(super) const CA_VALIDITY_DAYS: u32 = 3650;
 pub struct Authority {
     pub(super) directory: PathBuf,
     cluster: String,
-    certificate: String,
-    pub(super) issuer: Issuer<'static, KeyPair>,
+    certificate_pem: String,
+    pub(super) signer: Issuer<'static, KeyPair>,
 }
 
 pub struct NewCertificate {
@@ -85,13 +85,13 @@ impl Authority {
             })
         };
         forbid_core_dumps();
-        let certificate = read(&cert)?;
+        let certificate_pem = read(&cert)?;
         let secret = read(&key)?;
         check_key_permissions(&key)?;
-        let secret = KeyPair::from_pem(&secret).map_err(|_| no_key(&key))?;
+        let secret = KeyPair::from_pem(&secret).map_err(|_| invalid_key_error(&key))?;
         let cluster = cluster_of_authority(&certificates(&cert)?[0])?;
-        let issuer = Issuer::from_ca_cert_pem(&certificate, secret)?;
-        Ok(Authority { directory: directory.to_owned(), cluster, certificate, issuer })
+        let signer = Issuer::from_ca_cert_pem(&certificate_pem, secret)?;
+        Ok(Authority { directory: directory.to_owned(), cluster, certificate_pem, signer })
     }
 
     pub fn cluster(&self) -> &str {
@@ -113,8 +113,9 @@ impl Authority {
     ) -> Result<NewCertificate> {
         let identity = Identity { cluster: self.cluster.clone(), role, name: name.to_owned() };
         let key = new_key()?;
-        let pem = self.sign(&identity, &key, hosts, certificate_params(name, validity))?;
-        let files = certificate_of(&self.directory, role, name);
+        let pem =
+            self.sign_and_record(&identity, &key, hosts, certificate_params(name, validity))?;
+        let files = owner_pem_paths(&self.directory, role, name);
         let directory = self.directory.join(owner_directory_name(role, name));
         replace_file(&files.key, &key.serialize_pem(), 0o600)?;
         replace_file(&files.cert, &pem, 0o644)?;
@@ -122,7 +123,7 @@ impl Authority {
     }
 
     /// Signs a certificate, and returns it as PEM. Writes the owner's directory, except for certificate and key.
-    pub(super) fn sign(
+    pub(super) fn sign_and_record(
         &self,
         identity: &Identity,
         key: &impl PublicKeyData,
@@ -145,30 +146,30 @@ impl Authority {
             params.insert_extended_key_usage(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(key, &self.issuer)?;
+        let certificate = params.signed_by(key, &self.signer)?;
 
         // The certificate is recorded first, so that every certificate that exists can be revoked.
         let issued = self.directory.join(ISSUED_CERTS_FILE);
         let pem = certificate.pem();
         write_and_sync(OpenOptions::new().append(true).create(true).mode(0o644), &issued, &pem)?;
-        let files = certificate_of(&self.directory, role, name);
+        let files = owner_pem_paths(&self.directory, role, name);
         let directory = self.directory.join(owner_directory_name(role, name));
         create_private_directory(&directory)?;
         if let Ok(revoked) = fs::read_to_string(self.directory.join(CRL_FILE_NAME)) {
             replace_file(&files.lists(), &revoked, 0o644)?;
         }
-        replace_file(&files.ca, &self.certificate, 0o644)?;
+        replace_file(&files.ca, &self.certificate_pem, 0o644)?;
         Ok(pem)
     }
 }
 
 /// The files that a CA in `directory` creates for this member or administrator.
-pub fn certificate_of(directory: &Path, role: Role, name: &str) -> PemFilePaths {
+pub fn owner_pem_paths(directory: &Path, role: Role, name: &str) -> PemFilePaths {
     PemFilePaths::of_directory(&directory.join(owner_directory_name(role, name)))
 }
 
 fn owner_directory_name(role: Role, name: &str) -> String {
-    format!("{}-{name}", role.name_namespace())
+    format!("{}-{name}", role.directory_prefix())
 }
 
 /// P-256 has the fastest signatures that all libraries know.

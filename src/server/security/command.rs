@@ -12,7 +12,7 @@ use super::revoke::{
     CertificateSubject, certificate_directories, is_managed_by_node, serials_of_owner,
 };
 use super::{
-    Authority, DAY, NewCertificate, PemFilePaths, Result, Role, SecurityError, certificate_of,
+    Authority, DAY, NewCertificate, PemFilePaths, Result, Role, SecurityError, owner_pem_paths,
 };
 use crate::system::print_error_and_fail;
 use crate::terminal::EscapingWriter;
@@ -117,7 +117,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Admin { name, role, days } => issue(&args.dir, *role, name, &[], *days),
         Verb::Renew { of, days } => renew(&args.dir, of, *days),
         Verb::Revoke { of } => revoke(&args.dir, of),
-        Verb::Show { path: Some(path) } => describe_certificate(path),
+        Verb::Show { path: Some(path) } => describe_cert_directory(path),
         Verb::Show { path: None } => describe_all_certificates(&args.dir),
     };
     match done {
@@ -151,7 +151,7 @@ fn create_authority(dir: &Path, cluster: &str) -> Result<String> {
 }
 
 fn issue(dir: &Path, role: Role, name: &str, hosts: &[String], days: u32) -> Result<String> {
-    let is_first = !certificate_of(dir, role, name).cert.exists();
+    let is_first = !owner_pem_paths(dir, role, name).cert.exists();
     let made = Authority::open(dir)?.certify_at(role, name, hosts, DAY * days)?;
     Ok(describe_new_certificate(&made, days, is_first))
 }
@@ -240,7 +240,7 @@ fn revoke(dir: &Path, of: &str) -> Result<String> {
     ))
 }
 
-fn describe_certificate(path: &Path) -> Result<String> {
+fn describe_cert_directory(path: &Path) -> Result<String> {
     let files = PemFilePaths::of_directory(path);
     if !files.key.exists()
         && let Ok(issued) = super::issuing::CertificateFields::read(&files.cert)
@@ -263,7 +263,7 @@ fn describe_certificate(path: &Path) -> Result<String> {
 fn describe_all_certificates(dir: &Path) -> Result<String> {
     let all = certificate_directories(dir)?;
     let describe = |path: &PathBuf| {
-        describe_certificate(path)
+        describe_cert_directory(path)
             .unwrap_or_else(|error| format!("{}: not valid: {error}", path.display()))
     };
     let lines: Vec<String> = all.iter().map(describe).collect();

@@ -12,7 +12,7 @@ use rustls::{
     version,
 };
 
-pub use super::guard::any_name;
+pub use super::guard::placeholder_server_name;
 use super::verify::{self, ClusterNodeVerifier, TrustStore, crypto_provider, wrong_name};
 use super::{Identity, LoadedTlsCredentials};
 
@@ -26,7 +26,7 @@ pub fn sha256(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// The server configuration. It also sends the `authorities`, so that the caller can find the CA by its fingerprint.
-pub(super) fn server(
+pub(super) fn enrolment_server_config(
     trust: &TrustStore,
     chain: &[CertificateDer<'static>],
     authorities: &[CertificateDer<'static>],
@@ -48,14 +48,14 @@ pub fn certified_client_config(keys: &LoadedTlsCredentials) -> Arc<ClientConfig>
 
 /// The client configuration for a caller whose certificate the nodes refuse. It shows none, but still checks theirs.
 pub(crate) fn anonymous_client_config(keys: &LoadedTlsCredentials) -> ClientResult {
-    without_certificate(Arc::new(ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust)))
+    certless_client_config(Arc::new(ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust)))
 }
 
 /// Like `anonymous_client_config`, but whatever this host's clock says. It is only for reading the clock of another
 /// node.
 pub(crate) fn clock_ignoring_client_config(keys: &LoadedTlsCredentials) -> ClientResult {
     let nodes = ClusterNodeVerifier::new(&keys.identity.cluster, &keys.trust);
-    without_certificate(Arc::new(ClusterNodeVerifier { ignores_clock: true, ..nodes }))
+    certless_client_config(Arc::new(ClusterNodeVerifier { ignores_clock: true, ..nodes }))
 }
 
 /// The client configuration for an invited caller. Accepts only `node`, certified by the CA with this fingerprint.
@@ -65,10 +65,10 @@ pub fn invited_client_config(authority: &[u8], cluster: &str, node: &str) -> Cli
         cluster: cluster.to_owned(),
         accepted_node_name: node.to_owned(),
     };
-    without_certificate(Arc::new(pinned))
+    certless_client_config(Arc::new(pinned))
 }
 
-fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> ClientResult {
+fn certless_client_config(verifier: Arc<dyn ServerCertVerifier>) -> ClientResult {
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()

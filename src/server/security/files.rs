@@ -88,13 +88,13 @@ impl PemFilePaths {
             .map_err(|why| SecurityError::invalid(&self.cert, why.to_string()))?;
 
         let (trust, mut unused_lists) = load_trust_store(&self.ca, &chain)?;
-        unused_lists.extend(lists::misplaced_list_warnings(self));
+        unused_lists.extend(lists::misplaced_crl_warnings(self));
         let is_node = identity.role == Role::Node;
         let is_present = in_use.is_some_and(|keys| keys.certificate == chain[0]);
         let renews_itself =
             CertificateFields::from_der(&chain[0]).is_ok_and(|issued| issued.is_auto_renewed);
         let mut is_revoked = false;
-        match trust.check_own(&chain, is_node) {
+        match trust.check_own_chain(&chain, is_node) {
             Ok(()) => {}
             Err(InvalidCertificate(Revoked)) if is_present => is_revoked = true,
             Err(InvalidCertificate(ExpiredContext { .. })) if is_present => {}
@@ -102,21 +102,23 @@ impl PemFilePaths {
             Err(InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }))
                 if renews_itself && (is_node || identity.role == Role::Proxy) => {}
             Err(error @ Error::InvalidCertRevocationList(_)) => {
-                return Err(SecurityError::refused(&self.lists(), &error));
+                return Err(SecurityError::from_tls_error(&self.lists(), &error));
             }
-            Err(error) => return Err(self.explain_refusal(&error, &identity, renews_itself)),
+            Err(error) => return Err(self.invalid_cert_error(&error, &identity, renews_itself)),
         }
-        let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
-        let invalid_key = |error: Error| SecurityError::refused(&self.key, &error);
+        let client =
+            verify::client_config(&trust, &identity.cluster, chain.clone(), key.clone_key());
+        let invalid_key = |error: Error| SecurityError::from_tls_error(&self.key, &error);
         let authorities = certificates(&self.ca)?;
-        let entry =
-            is_node.then(|| super::entry::server(&trust, &chain, &authorities, key.clone_key()));
+        let entry = is_node.then(|| {
+            super::entry::enrolment_server_config(&trust, &chain, &authorities, key.clone_key())
+        });
         let entry = entry.transpose().map_err(invalid_key)?;
         let server = is_node.then(|| verify::server(trust.clients.clone(), chain.clone(), key));
         let server = server.transpose().map_err(invalid_key)?;
         let client = client.map_err(invalid_key)?;
         let Expiry { unix_s: expires, expiring_ca_name: limited_by } =
-            pem::expiry(&chain, &authorities)?;
+            pem::chain_expiry(&chain, &authorities)?;
         let serial = data_encoding::HEXLOWER.encode(parse(&chain[0])?.raw_serial());
         let certificate = chain[0].clone();
         Ok(LoadedTlsCredentials {
@@ -134,8 +136,13 @@ impl PemFilePaths {
         })
     }
 
-    fn explain_refusal(&self, error: &Error, owner: &Identity, is_invited: bool) -> SecurityError {
-        let why = words::own_cert_problem(error);
+    fn invalid_cert_error(
+        &self,
+        error: &Error,
+        owner: &Identity,
+        is_invited: bool,
+    ) -> SecurityError {
+        let why = words::describe_own_cert_error(error);
         let replacement = renewal_advice_for(owner, is_invited);
         let remedy = match error {
             InvalidCertificate(ExpiredContext { .. }) => format!(". {CHECK_CLOCK}. {replacement}"),
@@ -209,12 +216,12 @@ pub fn load_trust_store(
     let mut roots = RootCertStore::empty();
     let authorities = certificates(ca)?;
     for authority in &authorities {
-        roots.add(authority.clone()).map_err(|error| SecurityError::refused(ca, &error))?;
+        roots.add(authority.clone()).map_err(|error| SecurityError::from_tls_error(ca, &error))?;
     }
     let path = ca.with_file_name(CRL_FILE_NAME);
-    let lists = lists::newest(&path, &[&authorities, chain].concat())?;
+    let lists = lists::read_newest_crls(&path, &[&authorities, chain].concat())?;
     let trust = TrustStore::new(roots, lists.lists_in_use)
-        .map_err(|error| SecurityError::refused(&path, &error))?;
+        .map_err(|error| SecurityError::from_tls_error(&path, &error))?;
     Ok((trust, lists.unused_list_warnings))
 }
 
@@ -222,14 +229,14 @@ pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
     check_key_permissions(path)?;
     forbid_core_dumps();
     match pem::read_pem_blocks(path) {
-        Ok(keys) => keys.into_iter().next().ok_or_else(|| no_key(path)),
-        Err(SecurityError::Invalid { .. }) => Err(no_key(path)),
+        Ok(keys) => keys.into_iter().next().ok_or_else(|| invalid_key_error(path)),
+        Err(SecurityError::Invalid { .. }) => Err(invalid_key_error(path)),
         Err(error) => Err(error),
     }
 }
 
 /// The error for an invalid key file. It replaces the parser's error, which may quote the file.
-pub fn no_key(path: &Path) -> SecurityError {
+pub fn invalid_key_error(path: &Path) -> SecurityError {
     let why = "there is no valid private key in it: it must be in PEM format, without a password";
     SecurityError::invalid(path, why)
 }
@@ -272,7 +279,10 @@ mod tests {
         // The parser's error for a key without line ends has the whole key.
         let one_line = fs::read_to_string(&files.key).unwrap().replace('\n', "");
         fs::write(&files.key, one_line).unwrap();
-        assert_eq!(files.load().unwrap_err().to_string(), no_key(&files.key).to_string());
+        assert_eq!(
+            files.load().unwrap_err().to_string(),
+            invalid_key_error(&files.key).to_string()
+        );
 
         fs::set_permissions(home.path().join("ca.key"), fs::Permissions::from_mode(0o644)).unwrap();
         assert!(matches!(Authority::open(home.path()), Err(SecurityError::Exposed { .. })));

@@ -113,16 +113,21 @@ impl TransportSecurity {
 
     /// Protects a connection to another node. The caller limits the time.
     pub async fn connect(&self, stream: TcpStream) -> Result<MaybeTlsStream, HandshakeError> {
-        self.handshake(stream).await.map_err(HandshakeError::from_io_error)
+        self.connect_with_io_error(stream).await.map_err(HandshakeError::from_io_error)
     }
 
     /// Like `connect`, with an error that still has the cause that rustls gave.
-    pub(crate) async fn handshake(&self, stream: TcpStream) -> io::Result<MaybeTlsStream> {
+    pub(crate) async fn connect_with_io_error(
+        &self,
+        stream: TcpStream,
+    ) -> io::Result<MaybeTlsStream> {
         let TransportSecurity::Tls { keys, .. } = self else {
             return Ok(MaybeTlsStream::Plain(stream));
         };
         let connector = TlsConnector::from(keys.get().client.clone());
-        Ok(MaybeTlsStream::Tls(Box::new(connector.connect(any_name(), stream).await?.into())))
+        Ok(MaybeTlsStream::Tls(Box::new(
+            connector.connect(placeholder_server_name(), stream).await?.into(),
+        )))
     }
 
     /// Returns the reason when an open connection must end because of the certificate of the other side (see `in_use`).
@@ -146,7 +151,7 @@ impl PeerCertificate {
 }
 
 /// A placeholder server name: rustls requires one, but `verify` does not use it.
-pub fn any_name() -> ServerName<'static> {
+pub fn placeholder_server_name() -> ServerName<'static> {
     ServerName::try_from("node").expect("it is a valid name")
 }
 

@@ -49,7 +49,7 @@ impl Role {
     }
 
     /// The namespace of the role. A member, a client and an administrator with the same name are different owners.
-    pub(super) fn name_namespace(self) -> &'static str {
+    pub(super) fn directory_prefix(self) -> &'static str {
         if self.is_administrator() { "admin" } else { self.name() }
     }
 

@@ -13,10 +13,10 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 
 pub(crate) use super::authority::replace_file;
 use super::authority::{
-    Authority, DAY, certificate_of, certificate_params, create_private_directory, new_key,
+    Authority, DAY, certificate_params, create_private_directory, new_key, owner_pem_paths,
 };
 use super::entry::sha256;
-use super::files::{days_until, no_key, read_private_key};
+use super::files::{days_until, invalid_key_error, read_private_key};
 pub(crate) use super::identity::check_name;
 use super::identity::{host_alt_names, parse};
 use super::revoke::{ISSUED_CERTS_FILE, OWNER_NAMES_FILE};
@@ -67,7 +67,8 @@ impl CertificateFields {
     }
 
     pub fn parse(text: &str) -> Result<CertificateFields> {
-        let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
+        let der =
+            CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| invalid_pem_error())?;
         CertificateFields::from_der(&der)
     }
 
@@ -81,12 +82,13 @@ impl CertificateFields {
     }
 
     /// Checks a certificate as of its last valid second. So it may have expired, but it may not be forged or revoked.
-    pub fn check_ignoring_time(text: &str, keys: &LoadedTlsCredentials) -> Result<Self> {
-        let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
+    pub fn verify_as_of_expiry(text: &str, keys: &LoadedTlsCredentials) -> Result<Self> {
+        let der =
+            CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| invalid_pem_error())?;
         let issued = CertificateFields::from_der(&der)?;
         let end = UnixTime::since_unix_epoch(Duration::from_secs(issued.expires_s.unsigned_abs()));
         let checked = keys.trust.check(&[der], end);
-        checked.map_err(|error| SecurityError::Name(words::own_cert_problem(&error)))?;
+        checked.map_err(|error| SecurityError::Name(words::describe_own_cert_error(&error)))?;
         Ok(issued)
     }
 
@@ -123,7 +125,10 @@ struct RevocationList {
 impl TrustBundle {
     pub fn read(directory: &Path) -> Result<TrustBundle> {
         let files = PemFilePaths::of_directory(directory);
-        TrustBundle::from_der(pem::certificates(&files.ca)?, super::lists::all(&files.lists())?)
+        TrustBundle::from_der(
+            pem::certificates(&files.ca)?,
+            super::lists::read_crls(&files.lists())?,
+        )
     }
 
     pub fn parse(authorities: &str, lists: &str) -> Result<TrustBundle> {
@@ -145,13 +150,17 @@ impl TrustBundle {
             });
         }
         for der in lists {
-            let (_, list) = x509_parser::parse_x509_crl(&der).map_err(|_| not_pem())?;
+            let (_, list) = x509_parser::parse_x509_crl(&der).map_err(|_| invalid_pem_error())?;
             let revoked = list.iter_revoked_certificates();
             let serials = revoked.map(|entry| entry.raw_serial().to_vec()).collect();
             let issuer = list.issuer().as_raw().to_vec();
             bundle.revocation_lists.push(RevocationList { issuer, serials, der: der.to_vec() });
         }
-        if bundle.roots.is_empty() { Err(not_pem()) } else { Ok(bundle.sorted_and_deduplicated()) }
+        if bundle.roots.is_empty() {
+            Err(invalid_pem_error())
+        } else {
+            Ok(bundle.sorted_and_deduplicated())
+        }
     }
 
     /// Sorts the CAs, and keeps only the newest list of each. Lists only grow, so the newest list is the longest.
@@ -226,7 +235,7 @@ impl TrustBundle {
         self.roots.iter().map(|root| to_pem("CERTIFICATE", &root.der)).collect()
     }
 
-    pub fn lists(&self) -> String {
+    pub fn crls_pem(&self) -> String {
         self.revocation_lists.iter().map(|list| to_pem("X509 CRL", &list.der)).collect()
     }
 
@@ -234,7 +243,7 @@ impl TrustBundle {
         let files = PemFilePaths::of_directory(directory);
         replace_file(&files.ca, &self.roots_pem(), 0o644)?;
         if !self.revocation_lists.is_empty() {
-            return replace_file(&files.lists(), &self.lists(), 0o644);
+            return replace_file(&files.lists(), &self.crls_pem(), 0o644);
         }
         match std::fs::remove_file(files.lists()) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
@@ -254,11 +263,11 @@ impl Authority {
         public_key: &[u8],
         hosts: &[String],
     ) -> Result<String> {
-        self.issue_until(role, name, public_key, hosts, 0)
+        self.issue_with_min_expiry(role, name, public_key, hosts, 0)
     }
 
     /// Issues a certificate that is valid at least until `expires_s`, in seconds since 1970.
-    fn issue_until(
+    fn issue_with_min_expiry(
         &self,
         role: Role,
         name: &str,
@@ -273,22 +282,28 @@ impl Authority {
         params.not_before = params.not_before.min(time(VALID_FROM_S));
         params.not_after = params.not_after.max(time(expires_s));
         params.distinguished_name.push(DnType::OrganizationalUnitName, AUTO_RENEWAL_MARKER);
-        let certificate = self.sign(&identity, &key, hosts, params)?;
+        let certificate = self.sign_and_record(&identity, &key, hosts, params)?;
         // `packmaster cert revoke` finds names by this file.
-        replace_file(&certificate_of(&self.directory, role, name).cert, &certificate, 0o644)?;
+        replace_file(&owner_pem_paths(&self.directory, role, name).cert, &certificate, 0o644)?;
         Ok(certificate)
     }
 
     /// Renews a certificate. The new one never expires before the old one, even if this host's clock is behind.
     pub(crate) fn renew(&self, old: &CertificateFields) -> Result<String> {
         let Identity { role, name, .. } = &old.identity;
-        self.issue_until(*role, name, &old.public_key, &old.hosts, old.expires_s.unsigned_abs())
+        self.issue_with_min_expiry(
+            *role,
+            name,
+            &old.public_key,
+            &old.hosts,
+            old.expires_s.unsigned_abs(),
+        )
     }
 
     /// Like `renew`, but reuses an earlier renewal until that one is due for renewal too. So callers cannot make
     /// `issued.pem` grow.
     pub(crate) fn renew_or_reuse(&self, old: &CertificateFields) -> Result<String> {
-        let file = certificate_of(&self.directory, old.identity.role, &old.identity.name).cert;
+        let file = owner_pem_paths(&self.directory, old.identity.role, &old.identity.name).cert;
         let is_good = |text: &String| {
             CertificateFields::parse(text)
                 .is_ok_and(|last| last.serial_hex == old.serial_hex && !last.is_due_for_renewal())
@@ -297,7 +312,7 @@ impl Authority {
     }
 
     /// All certificates that were issued with this copy of the key.
-    pub(crate) fn issued(&self) -> Result<Vec<CertificateFields>> {
+    pub(crate) fn read_issued_certs(&self) -> Result<Vec<CertificateFields>> {
         let file = self.directory.join(ISSUED_CERTS_FILE);
         let all = if file.exists() { pem::certificates(&file)? } else { Vec::new() };
         all.iter().map(CertificateFields::from_der).collect()
@@ -315,7 +330,7 @@ impl Authority {
     }
 
     pub(crate) fn private_key_pem(&self) -> String {
-        self.issuer.key().serialize_pem()
+        self.signer.key().serialize_pem()
     }
 
     /// Fills a new directory with the newest CA of `trusted` and its key.
@@ -342,21 +357,21 @@ impl Authority {
 }
 
 /// The public key of `key.pem` in this directory, as SubjectPublicKeyInfo. Creates directory and key if missing.
-pub(crate) fn own_key(directory: &Path) -> Result<Vec<u8>> {
+pub(crate) fn ensure_key_pair(directory: &Path) -> Result<Vec<u8>> {
     let path = PemFilePaths::of_directory(directory).key;
     if !path.exists() {
         create_private_directory(directory)?;
         replace_file(&path, &new_key()?.serialize_pem(), 0o600)?;
     }
-    let key = KeyPair::try_from(&read_private_key(&path)?).map_err(|_| no_key(&path))?;
+    let key = KeyPair::try_from(&read_private_key(&path)?).map_err(|_| invalid_key_error(&path))?;
     Ok(key.subject_public_key_info())
 }
 
 fn parse_pem_blocks<T: PemObject>(text: &str) -> Result<Vec<T>> {
-    T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|_| not_pem())
+    T::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|_| invalid_pem_error())
 }
 
-fn not_pem() -> SecurityError {
+fn invalid_pem_error() -> SecurityError {
     SecurityError::Name("a certificate or a revocation list cannot be read".to_owned())
 }
 

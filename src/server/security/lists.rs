@@ -23,7 +23,7 @@ pub struct SelectedRevocationLists {
 }
 
 /// All revocation lists in the file. Empty if the file does not exist.
-pub fn all(path: &Path) -> Result<Vec<List>> {
+pub fn read_crls(path: &Path) -> Result<Vec<List>> {
     if path.try_exists().is_ok_and(|exists| !exists) {
         return Ok(Vec::new());
     }
@@ -33,11 +33,14 @@ pub fn all(path: &Path) -> Result<Vec<List>> {
 }
 
 /// The newest list of each CA. `authorities` are the CAs that this side knows.
-pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<SelectedRevocationLists> {
+pub fn read_newest_crls(
+    path: &Path,
+    authorities: &[CertificateDer<'_>],
+) -> Result<SelectedRevocationLists> {
     let mut by_scope = BTreeMap::<_, Vec<_>>::new();
     let mut unused = Vec::new();
     let file = path.display();
-    for list in all(path)? {
+    for list in read_crls(path)? {
         let (_, parsed) = x509_parser::parse_x509_crl(&list).map_err(|why| {
             SecurityError::invalid(path, format!("a revocation list cannot be read: {why}"))
         })?;
@@ -70,7 +73,7 @@ pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Selecte
 }
 
 /// A sentence for each file that looks like a revocation list, and is in a place or has a name that is not read.
-pub fn misplaced_list_warnings(files: &PemFilePaths) -> Vec<String> {
+pub fn misplaced_crl_warnings(files: &PemFilePaths) -> Vec<String> {
     let used = files.lists();
     let beside = |file: &PathBuf| fs::read_dir(parent(file)).into_iter().flatten().flatten();
     let is_list = |path: &PathBuf| {

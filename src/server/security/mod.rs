@@ -32,7 +32,7 @@ mod words;
 
 use std::path::{Path, PathBuf};
 
-pub use authority::{Authority, DAY, NewCertificate, certificate_of};
+pub use authority::{Authority, DAY, NewCertificate, owner_pem_paths};
 pub use command::{Args, run};
 pub use files::{LoadedTlsCredentials, PemFilePaths};
 pub use guard::{HandshakeError, MaybeTlsStream, PeerCertificate, TransportSecurity};
@@ -42,10 +42,10 @@ pub use permissions::Principal;
 pub use playground::{AdminCertSymlinks, playground_cert_directory};
 pub use port::{AcceptedCallerKind, PortFiles, PortTls};
 pub use records::TlsRecordCodec;
-pub use revoke::{revoke_removed, revoke_replaced_disk_cert};
+pub use revoke::{revoke_removed_member, revoke_replaced_disk_cert};
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
-pub(crate) use words::{is_ca_mismatch, turn_away_cause};
+pub(crate) use words::{handshake_failure_kind, is_ca_mismatch};
 
 /// What is wrong with a certificate, a key or their files. The text says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -70,8 +70,8 @@ type Result<T, E = SecurityError> = std::result::Result<T, E>;
 
 impl SecurityError {
     /// The file at `path` is one that TLS refuses with `error`.
-    fn refused(path: &Path, error: &rustls::Error) -> SecurityError {
-        SecurityError::invalid(path, words::own_cert_problem(error))
+    fn from_tls_error(path: &Path, error: &rustls::Error) -> SecurityError {
+        SecurityError::invalid(path, words::describe_own_cert_error(error))
     }
 
     fn invalid(path: &Path, why: impl Into<String>) -> SecurityError {

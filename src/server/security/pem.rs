@@ -65,7 +65,7 @@ pub struct Expiry {
 
 /// The earliest expiry on the path from the first certificate of `chain` to its root. For a CA with several
 /// certificates, the one that expires last is used.
-pub fn expiry(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Result<Expiry> {
+pub fn chain_expiry(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Result<Expiry> {
     let mut link = parse(&chain[0])?;
     let mut earliest =
         Expiry { unix_s: link.validity().not_after.timestamp(), expiring_ca_name: None };

@@ -77,7 +77,7 @@ impl PortFiles {
         let files_stamp = self.stamp();
         let chain = pem::read_certificate_chain(&self.cert)?;
         let roots = self.ca.as_deref().map(pem::certificates).transpose()?;
-        let expiry_unix_s = pem::expiry(&chain, &roots.unwrap_or_default())?.unix_s;
+        let expiry_unix_s = pem::chain_expiry(&chain, &roots.unwrap_or_default())?.unix_s;
         let (trust, unused_lists) =
             self.ca.as_deref().map(|ca| load_trust_store(ca, &chain)).transpose()?.unzip();
         let verifier = match (&trust, callers) {
@@ -86,7 +86,7 @@ impl PortFiles {
             (Some(trust), Administrators) => trust.optional_client_verifier.clone(),
         };
         let server = verify::server(verifier, chain, read_private_key(&self.key)?)
-            .map_err(|error| SecurityError::refused(&self.key, &error))?;
+            .map_err(|error| SecurityError::from_tls_error(&self.key, &error))?;
         let unused_crl_warnings = unused_lists.unwrap_or_default();
         let config =
             LoadedConfig { server, trust, expiry_unix_s, unused_crl_warnings, files_stamp };

@@ -42,7 +42,7 @@ pub(super) fn serials_of_owner(authority: &Path, name: &str) -> BTreeSet<Vec<u8>
 pub struct CertificateSubject {
     pub identity: Identity,
     /// The certificate, if a file was given. None if a name was given, which means all certificates of this owner.
-    certificate: Option<CertificateDer<'static>>,
+    single_certificate: Option<CertificateDer<'static>>,
     /// The total length of the certificate's validity, in seconds.
     pub validity_s: i64,
     pub hosts: Vec<String>,
@@ -88,7 +88,7 @@ impl CertificateSubject {
         let identity = Identity::of(&certificate)?;
         let hosts = host_alt_names(&parse(&certificate)?);
         let certificate = is_single.then_some(certificate);
-        Ok(CertificateSubject { identity, certificate, validity_s, hosts })
+        Ok(CertificateSubject { identity, single_certificate: certificate, validity_s, hosts })
     }
 }
 
@@ -122,7 +122,7 @@ impl Authority {
             revoked_certs: revoked,
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let list = params.signed_by(&self.issuer)?.pem()?;
+        let list = params.signed_by(&self.signer)?.pem()?;
         replace_file(&path, &list, 0o644)?;
         for directory in certificate_directories(&self.directory)? {
             replace_file(&directory.join(CRL_FILE_NAME), &list, 0o644)?;
@@ -133,7 +133,7 @@ impl Authority {
     fn read_revoked_entries(&self) -> Result<Vec<RevokedCertParams>> {
         let path = self.directory.join(CRL_FILE_NAME);
         let mut revoked = Vec::new();
-        for list in lists::all(&path)? {
+        for list in lists::read_crls(&path)? {
             let (_, list) = x509_parser::parse_x509_crl(&list)
                 .map_err(|why| SecurityError::invalid(&path, why.to_string()))?;
             revoked.extend(list.iter_revoked_certificates().map(|entry| RevokedCertParams {
@@ -147,14 +147,14 @@ impl Authority {
     }
 
     fn serials_to_revoke(&self, owner: &CertificateSubject) -> Result<BTreeSet<Vec<u8>>> {
-        let all = match &owner.certificate {
+        let all = match &owner.single_certificate {
             Some(certificate) => vec![certificate.clone()],
             None => {
                 let issued = self.directory.join(ISSUED_CERTS_FILE);
                 // An older CA may have no such file.
                 let mut all = if issued.exists() { certificates(&issued)? } else { Vec::new() };
                 let Identity { role, name, .. } = &owner.identity;
-                let files = super::certificate_of(&self.directory, *role, name);
+                let files = super::owner_pem_paths(&self.directory, *role, name);
                 all.extend(certificates(&files.cert)?);
                 all
             }
@@ -166,7 +166,7 @@ impl Authority {
             let parsed = parse(certificate)?;
             let identity = Identity::of(certificate)?;
             let is_owners = identity.name == owner.identity.name
-                && identity.role.name_namespace() == owner.identity.role.name_namespace();
+                && identity.role.directory_prefix() == owner.identity.role.directory_prefix();
             if is_owners && parsed.issuer().as_raw() == ours.subject().as_raw() {
                 serials.insert(parsed.raw_serial().to_vec());
             }
@@ -188,7 +188,7 @@ impl Authority {
 
 /// Revokes the certificates of a removed member, if the CA in `directory` has issued one of these `serials`, which are
 /// those of the cluster's nodes. Returns the file of the new list; None if the directory has no such CA.
-pub fn revoke_removed(
+pub fn revoke_removed_member(
     directory: &Path,
     member: &str,
     serials: &[String],
@@ -199,9 +199,9 @@ pub fn revoke_removed(
     if !issued.iter().any(has_node_serial) {
         return Ok(None);
     }
-    let file = super::certificate_of(directory, super::Role::Node, member).cert;
+    let file = super::owner_pem_paths(directory, super::Role::Node, member).cert;
     let mut owner = CertificateSubject::find(directory, &file.to_string_lossy())?;
-    owner.certificate = None;
+    owner.single_certificate = None;
     Authority::open(directory)?.revoke(&owner)?;
     Ok(Some(directory.join(CRL_FILE_NAME)))
 }

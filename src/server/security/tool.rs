@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustls::{ClientConnection, StreamOwned};
 
-use super::guard::any_name;
+use super::guard::placeholder_server_name;
 use super::{LoadedTlsCredentials, PemFilePaths, Result, playground_cert_directory};
 
 /// For tools that connect to nodes.
@@ -73,7 +73,7 @@ impl Credentials {
     /// Protects a connection to the node at `address`, if there is a certificate for it.
     pub fn connect(&self, address: &str, mut stream: TcpStream) -> io::Result<Stream> {
         let Some(keys) = self.for_address(address)? else { return Ok(Stream::Plain(stream)) };
-        let connection = ClientConnection::new(keys.client.clone(), any_name());
+        let connection = ClientConnection::new(keys.client.clone(), placeholder_server_name());
         let mut connection = connection.map_err(io::Error::other)?;
         while connection.is_handshaking() {
             connection.complete_io(&mut stream)?;

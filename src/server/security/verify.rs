@@ -82,7 +82,7 @@ impl TrustStore {
     }
 
     /// Checks a certificate chain as that of a node that accepts connections.
-    fn check_node(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+    fn check_server_chain(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let (own, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         let parsed = ParsedCertificate::try_from(own)?;
         let TrustStore { roots, algorithms, .. } = self;
@@ -96,10 +96,14 @@ impl TrustStore {
     }
 
     /// Checks this side's own certificate in the same way as its peers will.
-    pub fn check_own(&self, chain: &[CertificateDer<'_>], is_node: bool) -> Result<(), Error> {
+    pub fn check_own_chain(
+        &self,
+        chain: &[CertificateDer<'_>],
+        is_node: bool,
+    ) -> Result<(), Error> {
         let now = UnixTime::now();
         self.check(chain, now)?;
-        if is_node { self.check_node(chain, now) } else { Ok(()) }
+        if is_node { self.check_server_chain(chain, now) } else { Ok(()) }
     }
 }
 
@@ -118,7 +122,7 @@ pub fn server(
     Ok(Arc::new(config))
 }
 
-pub fn client(
+pub fn client_config(
     trust: &TrustStore,
     cluster: &str,
     chain: Vec<CertificateDer<'static>>,
@@ -174,7 +178,7 @@ impl ServerCertVerifier for ClusterNodeVerifier {
             _ => now,
         };
         let chain = [std::slice::from_ref(certificate), intermediates].concat();
-        self.trust.check_node(&chain, now)?;
+        self.trust.check_server_chain(&chain, now)?;
         // rustls checks revocation lists for a server only together with its host's name. A node also connects to
         // others, so its certificate passes the check of a client.
         if self.trust.has_revocation_lists {

@@ -25,7 +25,7 @@ pub(crate) fn is_ca_mismatch(error: &io::Error) -> bool {
 }
 
 /// The cause of a failed handshake, as nodes report it to each other.
-pub(crate) fn turn_away_cause(error: &io::Error) -> OddityKind {
+pub(crate) fn handshake_failure_kind(error: &io::Error) -> OddityKind {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::AlertReceived(Alert::CertificateExpired)) => OddityKind::RefusesAsExpired,
         Some(Error::AlertReceived(
@@ -48,7 +48,7 @@ pub fn describe_tls_error(error: &Error) -> String {
         {
             why.to_string()
         }
-        Error::InvalidCertificate(why) => format!("its certificate {}", of_certificate(why)),
+        Error::InvalidCertificate(why) => format!("its certificate {}", describe_cert_error(why)),
         Error::NoCertificatesPresented => "it has shown no certificate".to_owned(),
         Error::InvalidMessage(_) => "it does not use TLS".to_owned(),
         Error::InvalidCertRevocationList(why) => describe_crl_error(why),
@@ -56,9 +56,9 @@ pub fn describe_tls_error(error: &Error) -> String {
     }
 }
 
-pub fn own_cert_problem(error: &Error) -> String {
+pub fn describe_own_cert_error(error: &Error) -> String {
     match error {
-        Error::InvalidCertificate(why) => format!("this certificate {}", of_certificate(why)),
+        Error::InvalidCertificate(why) => format!("this certificate {}", describe_cert_error(why)),
         Error::InconsistentKeys(_) => "this key does not belong to the certificate".to_owned(),
         Error::InvalidCertRevocationList(why) => describe_crl_error(why),
         Error::General(why) if why.contains("private key") => {
@@ -86,7 +86,7 @@ fn describe_crl_error(why: &CertRevocationListError) -> String {
     }
 }
 
-fn of_certificate(why: &CertificateError) -> String {
+fn describe_cert_error(why: &CertificateError) -> String {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     match why {
         Expired => "has expired".to_owned(),

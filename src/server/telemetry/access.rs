@@ -34,7 +34,7 @@ pub struct HttpClientPrivilege {
 }
 
 /// Adds the access check and the headers to `pages`. `open` are the paths that everybody may read.
-pub fn protect(pages: Router, open: &[String]) -> Router {
+pub fn with_access_check(pages: Router, open: &[String]) -> Router {
     pages.layer(from_fn_with_state(Arc::<[String]>::from(open), check_access_and_respond))
 }
 

@@ -15,7 +15,9 @@ use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::MethodRouter;
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_slave, is_sound};
+use packmaster_core::admin::readiness::{
+    Judgement, check_is_slave, check_own_health, is_master, is_ready,
+};
 use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
@@ -62,27 +64,32 @@ where
     };
     let script = async || ([(CONTENT_TYPE, "text/javascript; charset=utf-8")], PAGE_SCRIPT);
     let stylesheet = async || ([(CONTENT_TYPE, "text/css")], PAGE_STYLESHEET);
-    let master = async |State(send): State<A>| probe_response(for_balancers(send, is_master).await);
-    let ready = async |State(send): State<A>| probe_response(for_balancers(send, is_ready).await);
-    let health = async |State(send): State<A>| answer_probe(send, is_sound).await;
+    let master =
+        async |State(send): State<A>| probe_response(judge_with_retries(send, is_master).await);
+    let ready =
+        async |State(send): State<A>| probe_response(judge_with_retries(send, is_ready).await);
+    let health = async |State(send): State<A>| answer_probe(send, check_own_health).await;
     let slave = async |State(send): State<A>, Query(wanted): Query<LagQuery>| {
-        answer_probe(send, move |status| is_slave(status, wanted.lag_bytes)).await
+        answer_probe(send, move |status| check_is_slave(status, wanted.lag_bytes_limit)).await
     };
     Router::new()
-        .route("/", get_route(front))
-        .route("/page.js", get_route(script))
-        .route("/page.css", get_route(stylesheet))
-        .route("/status", get_route(async |State(send): State<A>| status_json_response(send).await))
-        .route("/metrics", get_route(metrics))
-        .route("/master", get_route(master))
-        .route("/ready", get_route(ready))
-        .route("/health", get_route(health))
-        .route("/slave", get_route(slave))
+        .route("/", get_and_options_route(front))
+        .route("/page.js", get_and_options_route(script))
+        .route("/page.css", get_and_options_route(stylesheet))
+        .route(
+            "/status",
+            get_and_options_route(async |State(send): State<A>| status_json_response(send).await),
+        )
+        .route("/metrics", get_and_options_route(metrics))
+        .route("/master", get_and_options_route(master))
+        .route("/ready", get_and_options_route(ready))
+        .route("/health", get_and_options_route(health))
+        .route("/slave", get_and_options_route(slave))
         .with_state(send)
 }
 
 /// Accepts GET and HEAD, and OPTIONS, which some old load balancers use.
-fn get_route<H, T, S>(handler: H) -> MethodRouter<S>
+fn get_and_options_route<H, T, S>(handler: H) -> MethodRouter<S>
 where
     H: axum::handler::Handler<T, S>,
     T: 'static,
@@ -94,7 +101,8 @@ where
 #[derive(Deserialize)]
 struct LagQuery {
     /// A slave that lags by more bytes than this fails the check.
-    lag_bytes: Option<u64>,
+    #[serde(rename = "lag_bytes")]
+    lag_bytes_limit: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -116,7 +124,7 @@ pub enum NoStatus {
 }
 
 /// Answers a load balancer's check of whether to send clients to this node. Takes at most `CUT_OFF_MS`.
-pub(crate) async fn for_balancers(
+pub(crate) async fn judge_with_retries(
     send: impl RequestFn,
     question: fn(&Status) -> Judgement,
 ) -> Result<Judgement> {
@@ -169,16 +177,19 @@ async fn metrics_page(send: impl RequestFn, monitor: Arc<NodeTelemetryState>) ->
 async fn front_page(
     send: impl RequestFn,
     monitor: Arc<NodeTelemetryState>,
-    minutes: Option<u64>,
+    chart_minutes: Option<u64>,
 ) -> Response {
     let history = request_json(&send, Verb::History(admin::History::default()));
     let settings = request_json(&send, Verb::ConfigShow(admin::ConfigShow {}));
     match tokio::try_join!(request_status(&send), history, settings) {
         Ok((status, history, settings)) => {
-            let samples = super::lock(&monitor.timeline).samples();
+            let samples = super::lock(&monitor.status_samples).samples();
             let wall_us = super::wall_us();
-            Html(StatusPageContent { status, history, settings, samples, wall_us, minutes }.html())
-                .into_response()
+            Html(
+                StatusPageContent { status, history, settings, samples, wall_us, chart_minutes }
+                    .html(),
+            )
+            .into_response()
         }
         Err(why) => {
             (StatusCode::SERVICE_UNAVAILABLE, Html(html::render_failure_page(&why.to_string())))

@@ -49,7 +49,7 @@ pub struct Logging {
     pub log: Logger,
     pub reopen: LogReopenTrigger,
     pub control: Arc<SharedLogState>,
-    _writer: slog_async::AsyncGuard,
+    _flush_guard: slog_async::AsyncGuard,
 }
 
 /// The part of the log's state that can be read and changed while the node runs.
@@ -79,10 +79,13 @@ impl SharedLogState {
 
     pub(super) fn answer_read_log(&self, id: u64, wanted: &ReadLog) -> AdminReply {
         let excerpt = lock(&self.tail).read_excerpt(wanted);
-        data_reply(id, &Excerpt { raised: self.levels.raised(Instant::now()), ..excerpt })
+        data_reply(
+            id,
+            &Excerpt { raised: self.levels.active_raised_levels(Instant::now()), ..excerpt },
+        )
     }
 
-    pub(super) fn set_level(&self, id: u64, wanted: &SetLogLevel) -> AdminReply {
+    pub(super) fn answer_set_log_level(&self, id: u64, wanted: &SetLogLevel) -> AdminReply {
         let room = Some(wanted.room.as_str()).filter(|room| !room.is_empty());
         match (room.map(parse_component).transpose(), parse_level(&wanted.level)) {
             (Ok(room), Ok(level)) => {
@@ -163,7 +166,7 @@ pub(crate) fn start_with_console(
     // After a reset, a library that logs while the process ends would panic.
     slog_scope::set_global_logger(log.new(slog::o!("from" => "library"))).cancel_reset();
     slog_stdlog::init().map_err(|_| TelemetryError::Twice)?;
-    Ok(Logging { log, reopen, control, _writer: writer })
+    Ok(Logging { log, reopen, control, _flush_guard: writer })
 }
 
 fn build_logger(

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 pub use measures::EventMetrics;
-pub(super) use measures::{BUCKET_BOUNDS_S, install_fsync_observer, reason_name};
+pub(super) use measures::{BUCKET_BOUNDS_S, election_reason_name, install_fsync_observer};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;

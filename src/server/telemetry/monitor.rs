@@ -23,7 +23,7 @@ type ExtraMetrics = Box<dyn Fn(&mut Exposition) + Send + Sync>;
 /// Holds a node's metrics, timeline and log state, for the HTTP pages and `ctl`.
 pub struct NodeTelemetryState {
     pub(super) event_metrics: Arc<EventMetrics>,
-    pub(super) timeline: Mutex<Timeline>,
+    pub(super) status_samples: Mutex<Timeline>,
     log_state: Arc<SharedLogState>,
     log: Logger,
     add_extra_metrics: ExtraMetrics,
@@ -56,7 +56,7 @@ impl NodeTelemetryState {
     ) -> Arc<NodeTelemetryState> {
         Arc::new(NodeTelemetryState {
             event_metrics: Arc::default(),
-            timeline: Mutex::default(),
+            status_samples: Mutex::default(),
             log_state,
             log,
             add_extra_metrics,
@@ -72,7 +72,7 @@ impl NodeTelemetryState {
     ) {
         while tokio::time::timeout(SAMPLE_INTERVAL, &mut ends).await.is_err() {
             if let Ok(status) = http::request_status(&send).await {
-                let mut timeline = lock(&self.timeline);
+                let mut timeline = lock(&self.status_samples);
                 timeline.add_sample(wall_us(), &status, self.event_metrics.take_latency());
             }
         }
@@ -91,7 +91,7 @@ impl NodeTelemetryState {
                 let room = if wanted.room.is_empty() { "all" } else { &wanted.room };
                 info!(self.log, "a log level was requested"; "room" => room, "level" => &wanted.level,
                     "seconds" => wanted.for_seconds, "asked_by" => &request.asked_by);
-                Some(self.log_state.set_level(id, wanted))
+                Some(self.log_state.answer_set_log_level(id, wanted))
             }
             Verb::Metrics(_) => {
                 let text = self.render_metrics(http::request_status(send).await.ok().as_ref());

@@ -28,8 +28,8 @@ pub struct Observer {
     sinks: TelemetrySinks,
     /// The histogram for each kind of input, cached so that a step need not look it up in the shared family.
     steps: Vec<(&'static str, Histogram)>,
-    commits: CommitTracer,
-    decisions: DecisionLogger,
+    commit_tracer: CommitTracer,
+    decision_logger: DecisionLogger,
     /// On a proxy, the milestones go here instead.
     unreported_proxy_metrics: Option<UnreportedProxyMetrics>,
 }
@@ -53,9 +53,15 @@ impl Default for Observer {
 
 impl Observer {
     pub(super) fn new(node: &str, sinks: TelemetrySinks) -> Observer {
-        let decisions = DecisionLogger::new(node, sinks.metrics.started_wall_us);
-        let commits = CommitTracer::default();
-        Observer { sinks, steps: Vec::new(), commits, decisions, unreported_proxy_metrics: None }
+        let decision_logger = DecisionLogger::new(node, sinks.metrics.started_wall_us);
+        let commit_tracer = CommitTracer::default();
+        Observer {
+            sinks,
+            steps: Vec::new(),
+            commit_tracer,
+            decision_logger,
+            unreported_proxy_metrics: None,
+        }
     }
 
     pub fn of_proxy(unreported: UnreportedProxyMetrics) -> Observer {
@@ -77,7 +83,7 @@ impl Observer {
         if let Some(unreported) = &self.unreported_proxy_metrics {
             return unreported.add_milestone(&milestone, ended);
         }
-        let Observer { sinks, commits, decisions, .. } = self;
+        let Observer { sinks, commit_tracer: commits, decision_logger, .. } = self;
         match milestone {
             Milestone::Answered(DurusCommandKind::Load(objects), since) => {
                 sinks.metrics.load.observe(seconds_between(since, ended));
@@ -101,7 +107,7 @@ impl Observer {
                 if DecisionKind::of(&decided.what) == DecisionKind::Fence {
                     commits.on_fenced();
                 }
-                decisions.on_decided(&decided, began, sinks);
+                decision_logger.on_decided(&decided, began, sinks);
             }
         }
     }

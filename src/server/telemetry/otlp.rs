@@ -94,9 +94,9 @@ enum ExportError {
     #[error(transparent)]
     Connection(reqwest::Error),
     #[error("HTTP status {status}")]
-    Status { status: reqwest::StatusCode, pause: Duration },
-    #[error("the collector has rejected {spans} spans: {why}")]
-    Rejected { spans: u64, why: String },
+    Status { status: reqwest::StatusCode, retry_delay: Duration },
+    #[error("the collector has rejected {span_count} spans: {why}")]
+    Rejected { span_count: u64, why: String },
 }
 
 /// Posts the queued spans to the collector.
@@ -123,8 +123,8 @@ impl OtlpHttpClient {
             worked = result.is_ok();
             match result {
                 Ok(()) => {}
-                Err(ExportError::Rejected { spans, .. }) => {
-                    _ = dropped.inc_by(spans.min(batch.len() as u64))
+                Err(ExportError::Rejected { span_count, .. }) => {
+                    _ = dropped.inc_by(span_count.min(batch.len() as u64))
                 }
                 Err(_) => _ = dropped.inc_by(batch.len() as u64),
             }
@@ -139,7 +139,7 @@ impl OtlpHttpClient {
         let body = self.request_body(batch).to_string();
         for pause_ms in RETRY_PAUSES_MS {
             let requested_pause = match self.post(body.clone()).await {
-                Err(ExportError::Status { status, pause })
+                Err(ExportError::Status { status, retry_delay: pause })
                     if matches!(status.as_u16(), 429 | 502..=504) =>
                 {
                     pause
@@ -161,7 +161,7 @@ impl OtlpHttpClient {
         let mut answer = sent.map_err(|error| ExportError::Connection(error.without_url()))?;
         let status = answer.status();
         if !status.is_success() {
-            return Err(ExportError::Status { status, pause: retry_after(answer.headers()) });
+            return Err(ExportError::Status { status, retry_delay: retry_after(answer.headers()) });
         }
         let mut bytes = Vec::new();
         while bytes.len() < RESPONSE_BYTES_MAX
@@ -175,9 +175,9 @@ impl OtlpHttpClient {
         let rejected = &partial["rejectedSpans"];
         match rejected.as_u64().or_else(|| rejected.as_str()?.parse().ok()) {
             None | Some(0) => Ok(()),
-            Some(spans) => {
+            Some(span_count) => {
                 let message = partial["errorMessage"].as_str().unwrap_or_default();
-                Err(ExportError::Rejected { spans, why: message.chars().take(200).collect() })
+                Err(ExportError::Rejected { span_count, why: message.chars().take(200).collect() })
             }
         }
     }

@@ -24,7 +24,7 @@ pub struct StatusPageContent {
     pub settings: ConfigListing,
     pub samples: Vec<Sample>,
     pub wall_us: u64,
-    pub minutes: Option<u64>,
+    pub chart_minutes: Option<u64>,
 }
 
 impl StatusPageContent {

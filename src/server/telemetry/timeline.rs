@@ -11,14 +11,14 @@ pub const RETENTION_US: u64 = 3_600_000_000;
 
 #[derive(Clone, Copy, Default)]
 pub struct CommitLatencyTotals {
-    pub commits: u64,
+    pub commit_count: u64,
     pub sum_us: u64,
     pub slowest_us: u64,
 }
 
 impl CommitLatencyTotals {
     pub fn add(&mut self, more: CommitLatencyTotals) {
-        self.commits += more.commits;
+        self.commit_count += more.commit_count;
         self.sum_us += more.sum_us;
         self.slowest_us = self.slowest_us.max(more.slowest_us);
     }
@@ -33,12 +33,12 @@ pub struct Sample {
     pub max_lag_transactions: u64,
     /// Commits of the whole cluster since the sample before, and the time between the two; 0 for the first sample.
     pub commits: u64,
-    pub span_us: u64,
+    pub interval_us: u64,
 }
 
 impl Sample {
     pub fn commits_per_s(&self) -> Option<f64> {
-        (self.span_us > 0).then(|| self.commits as f64 * 1e6 / self.span_us as f64)
+        (self.interval_us > 0).then(|| self.commits as f64 * 1e6 / self.interval_us as f64)
     }
 }
 
@@ -65,7 +65,7 @@ impl Timeline {
         let seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap_or(0);
         let before = self.last_seq_and_epoch.zip(self.samples.back());
         // The transaction that begins an epoch is no commit.
-        let (commits, span_us) = before.map_or((0, 0), |((seq_before, epoch), sample)| {
+        let (commits, interval_us) = before.map_or((0, 0), |((seq_before, epoch), sample)| {
             let epochs = status.epoch.saturating_sub(epoch);
             (seq.saturating_sub(seq_before).saturating_sub(epochs), wall_us - sample.wall_us)
         });
@@ -80,7 +80,7 @@ impl Timeline {
             latency,
             max_lag_transactions,
             commits,
-            span_us,
+            interval_us,
         });
     }
 

@@ -57,7 +57,7 @@ fn open(disk: &Arc<dyn Disk>) -> anyhow::Result<Arc<dyn DiskFile>> {
 /// failure the disk would then have another uuid.
 fn make_identity() -> Operation {
     let make = |disk: &Arc<dyn Disk>| -> anyhow::Result<u64> {
-        let known = identity::read_or_make(&**disk, "crashed", NodeId(1), new_uuid)?;
+        let known = identity::rewrite_or_create(&**disk, "crashed", NodeId(1), new_uuid)?;
         Ok(u64::from_be_bytes(known.disk_uuid[..8].try_into()?) | 1)
     };
     Operation {
@@ -92,7 +92,7 @@ fn has_identity_twice(disk: &dyn Disk) -> anyhow::Result<bool> {
 fn first_start() -> Operation {
     let start = |disk: &Arc<dyn Disk>, acked: &mut u64| -> anyhow::Result<()> {
         let id = NodeId(1);
-        let known = identity::read_or_make(&**disk, "crashed", id, new_uuid)?;
+        let known = identity::rewrite_or_create(&**disk, "crashed", id, new_uuid)?;
         let doubts = start_born(disk, known.born)?;
         ensure!(doubts.is_empty(), "a first start was taken for a loss: {doubts}");
         identity::mark_first_start_complete(&**disk, "crashed", id, known)?;
@@ -105,7 +105,7 @@ fn first_start() -> Operation {
         act: Box::new(start),
         check: Box::new(move |disk, crash| {
             ensure!(crash.acked == 0 || has_identity_twice(&**disk)?, "the identity files differ");
-            let known = identity::read_or_make(&**disk, "crashed", NodeId(1), new_uuid)?;
+            let known = identity::rewrite_or_create(&**disk, "crashed", NodeId(1), new_uuid)?;
             ensure!(crash.acked == 0 || known.born, "the note that all files exist is gone");
             start(disk, &mut 0)?;
             Ok(1)

@@ -1,7 +1,7 @@
 //! A load balancer polls all nodes, first during a pack and then while some are cut off. The run has no other faults.
 
 use packmaster_core::admin::model::Status;
-use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_sound};
+use packmaster_core::admin::readiness::{Judgement, check_own_health, is_master, is_ready};
 use packmaster_core::delays::SWITCH_PATIENCE_MS;
 use packmaster_proto::admin;
 use packmaster_proto::admin::AdminReply;
@@ -74,10 +74,10 @@ impl World {
                 let status = self.status_of(node);
                 let answers = [is_ready(&status), is_master(&status)];
                 assert!(
-                    answers.iter().all(Result::is_err) && is_sound(&status).is_ok(),
+                    answers.iter().all(Result::is_err) && check_own_health(&status).is_ok(),
                     "violated CutOffSaysNo: n{} is cut off, and answers {answers:?} and {:?}",
                     node + 1,
-                    is_sound(&status)
+                    check_own_health(&status)
                 );
             }
             self.until(self.now + 5 * ASK_EVERY_US, |_| false);

@@ -154,8 +154,8 @@ impl World {
         let (cluster, members) = (CLUSTER.into(), setup.members.clone());
         let me = rescue::RescueNodeConfig { cluster, node: id, members, wall_us: now.wall_us };
         let rescued = rescue::carry_out(&disk, &me, &setup.log);
-        let known =
-            rescued.and_then(|()| Ok(identity::read_or_make(&*disk, CLUSTER, id, || Ok(uuid))?));
+        let known = rescued
+            .and_then(|()| Ok(identity::rewrite_or_create(&*disk, CLUSTER, id, || Ok(uuid))?));
         let said = self.trace.said(NO_VOTES);
         let opened = self.trace.said(BAD_BASE);
         let by_index = self.trace.said(BY_INDEX);
@@ -334,7 +334,7 @@ impl World {
     /// Checks that a recording has everything on which the steps of the core depend.
     pub(super) fn check_replay(&mut self, node: usize) {
         let Some(process) = &mut self.hosts[node].process else { return };
-        let file = packmaster_core::recorder::file(
+        let file = packmaster_core::recorder::assemble_file(
             &process.recorder.recording(&RecordingHeader::default()),
         );
         let (log, mut last) = (slog::Logger::root(slog::Discard, slog::o!()), None);

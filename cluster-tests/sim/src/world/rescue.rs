@@ -111,7 +111,7 @@ impl World {
                 founders::write_founders(&*host.medium.mount(), &founders).expect("a sound disk");
             }
         }
-        if let Some(has_most) = self.remains(0..nodes).with_newest_data() {
+        if let Some(has_most) = self.remains(0..nodes).newest_data_survivor() {
             let has_most = has_most.location.parse().expect("the number of a node");
             self.rescue(behind.unwrap_or(has_most), has_most);
         }
@@ -130,7 +130,7 @@ impl World {
         // The command refuses a file without objects.
         let Some(tip) = survivor.tip else { return };
         let figure =
-            remains.loss_if_chosen(survivor, tip).expect("readable disks").figure_to_accept();
+            remains.loss_if_chosen(survivor, tip).expect("readable disks").accept_loss_text();
         self.trace.line(format_args!(
             "FAULT most disks are lost; n{} is rescued, accepted loss: {figure}",
             chosen + 1

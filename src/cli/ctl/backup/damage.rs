@@ -32,7 +32,7 @@ pub(super) fn wait_for_repair(client: &Client) -> RepairWaitOutcome {
     loop {
         match client.status() {
             Ok(status) => {
-                let content = match damaged_block_content(&status) {
+                let content = match master_damage_verdict(&status) {
                     None if last_content.is_some() => return RepairWaitOutcome::Gone,
                     None => return RepairWaitOutcome::NoDamage,
                     Some(content @ (Needed | Unknown)) => {
@@ -62,11 +62,11 @@ pub(super) fn wait_for_repair(client: &Client) -> RepairWaitOutcome {
 
 /// What the user should do, if the status shows damage now.
 pub(super) fn advice_if_damaged(client: &Client) -> Option<&'static str> {
-    damaged_block_content(&client.status().ok()?).map(advice_for_damage)
+    master_damage_verdict(&client.status().ok()?).map(advice_for_damage)
 }
 
 /// What the damaged blocks of the master's current file hold. No other node has more of that file.
-fn damaged_block_content(status: &Status) -> Option<DamageExaminationStatus> {
+fn master_damage_verdict(status: &Status) -> Option<DamageExaminationStatus> {
     let generation = status.generation.as_ref()?.number;
     let master = status.master.as_deref();
     let nodes = status.nodes.iter().filter(|node| master.is_none_or(|name| name == node.name));

@@ -27,7 +27,7 @@ pub(super) struct Backup {
 
 /// The cluster's files and its record of generations and restores, against which backups are checked.
 pub(super) struct LineageChecker<'a> {
-    source: SharedSource,
+    cluster_files: SharedSource,
     plan: &'a TransferPlan,
     earlier_restores: EarlierRestoreSeqs,
 }
@@ -49,7 +49,7 @@ impl Backup {
     }
 
     /// The chain of the backup's transaction at which the pack for `next` was cut.
-    fn chain_at_cut(&self, next: &GenerationDescriptor) -> Option<Chain> {
+    fn chain_at_pack_cut(&self, next: &GenerationDescriptor) -> Option<Chain> {
         let scan = Scan::up_to(open_read_only(&self.path).ok()?, self.last_tx.len);
         let mut scan = scan.skipping_base().at_moment(Some(Moment::Seq(next.cut)));
         scan.finish(&mut |_| {}).ok()?;
@@ -66,7 +66,7 @@ impl<'a> LineageChecker<'a> {
             (Seq(first), Seq(restore.source.as_ref().map_or(0, |source| source.seq)))
         };
         let restores = EarlierRestoreSeqs(restores.iter().rev().map(seqs_of).collect());
-        LineageChecker { source, plan, earlier_restores: restores }
+        LineageChecker { cluster_files: source, plan, earlier_restores: restores }
     }
 
     /// Whether `backup` has commits that a restore has discarded. It may then be their only copy.
@@ -74,18 +74,18 @@ impl<'a> LineageChecker<'a> {
         self.earlier_restores.is_commit_discarded(backup.last_tx.seq)
     }
 
-    pub fn cluster_origin(&self) -> Option<Origin> {
+    pub fn cluster_id(&self) -> Option<Origin> {
         self.plan.provenance.origin
     }
 
     /// Whether `backup` is from before a rescue or an accepted loss. It may then be the only copy of the lost commits.
-    pub fn is_from_before_rollback(&self, backup: &Backup) -> bool {
+    pub fn predates_rescue_or_loss(&self, backup: &Backup) -> bool {
         self.plan.provenance.rollback.is_some_and(|rollback| backup.last_tx.epoch < rollback)
     }
 
     /// Whether `backup` is verified to be an earlier state of this database. False also if a file of the cluster cannot
     /// be read. `proved` are the backups that are already verified.
-    pub fn is_earlier_state<'b>(
+    pub fn is_proven_ancestor<'b>(
         &self,
         backup: &Backup,
         mut proved: impl Iterator<Item = &'b Backup>,
@@ -98,7 +98,11 @@ impl<'a> LineageChecker<'a> {
             return true;
         }
         let in_file = |file| {
-            LastTransaction::read_from_source(&mut *locked(&self.source), file, backup.last_tx.len)
+            LastTransaction::read_from_source(
+                &mut *locked(&self.cluster_files),
+                file,
+                backup.last_tx.len,
+            )
         };
         for file in &self.plan.files {
             match in_file(file) {
@@ -107,10 +111,10 @@ impl<'a> LineageChecker<'a> {
                 Err(_) => return false,
             }
         }
-        !self.is_from_before_rollback(backup) && self.is_of_removed_generation(backup)
+        !self.predates_rescue_or_loss(backup) && self.matches_past_generation(backup)
     }
 
-    fn is_of_removed_generation(&self, backup: &Backup) -> bool {
+    fn matches_past_generation(&self, backup: &Backup) -> bool {
         let base = open_read_only(&backup.path).ok().and_then(|file| base_of(&file).ok());
         let Some((Some(generation), base_hash)) = base else { return false };
         let known = |number: u64| {
@@ -118,7 +122,7 @@ impl<'a> LineageChecker<'a> {
         };
         let Some(next) = known(generation.0.saturating_add(1)) else { return false };
         if backup.last_tx.seq >= next.cut && next.cut.0 > 0 {
-            return backup.chain_at_cut(next) == Some(next.cut_chain);
+            return backup.chain_at_pack_cut(next) == Some(next.cut_chain);
         }
         // If a node still has this generation, its file would have matched a genuine backup up to the cut.
         let is_refuted = self.plan.files.iter().any(|file| u64::from(file.id) == generation.0);

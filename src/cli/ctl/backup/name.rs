@@ -61,7 +61,7 @@ pub(super) fn backup_file_name(
     kind: BackupFreshness,
 ) -> String {
     let stamp = time.format(STAMP).unwrap_or_default();
-    format!("backup-{stamp}-{}{}.durus", origin_tag(origin), kind.file_name_suffix())
+    format!("backup-{stamp}-{}{}.durus", cluster_id_prefix(origin), kind.file_name_suffix())
 }
 
 /// Classifies a backup's name. `None` for names that users have chosen, and for those of other clusters.
@@ -72,7 +72,7 @@ pub(super) fn classify_backup_name(name: &str, origin: Option<Origin>) -> Option
     if rest.is_empty() {
         return Some(BackupNameKind::WithoutOrigin);
     }
-    let suffix = rest.strip_prefix('-')?.strip_prefix(&origin_tag(Some(origin?)))?;
+    let suffix = rest.strip_prefix('-')?.strip_prefix(&cluster_id_prefix(Some(origin?)))?;
     let kinds = [BackupFreshness::Current, BackupFreshness::Earlier, BackupFreshness::Stale];
     kinds.into_iter().find(|kind| kind.file_name_suffix() == suffix).map(BackupNameKind::Own)
 }
@@ -83,7 +83,7 @@ pub(super) fn date_in_name(name: &str) -> Date {
     stamp.map_or(Date::MIN, PrimitiveDateTime::date)
 }
 
-fn origin_tag(origin: Option<Origin>) -> String {
+fn cluster_id_prefix(origin: Option<Origin>) -> String {
     origin.map_or_else(|| "unknown".to_owned(), |origin| origin.to_string()[..TAG_LEN].to_owned())
 }
 

@@ -158,7 +158,7 @@ fn is_file_at_path(file: &File, path: &Path) -> bool {
 fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from) {
         // NFS and most FUSE shares do not know the flag.
-        Err(error) if private::is_unsupported(&error) => match to.symlink_metadata() {
+        Err(error) if private::is_unsupported_error(&error) => match to.symlink_metadata() {
             Ok(_) => Err(ErrorKind::AlreadyExists.into()),
             Err(_) => fs::rename(from, to),
         },

@@ -24,7 +24,7 @@ pub(super) struct RotationResult {
     pub removed_backups: Vec<String>,
     /// Backups that are not verified to be of this database: named by version 0.2.0, perhaps for another cluster, or
     /// from before a rescue.
-    pub kept_as_unverified: Vec<String>,
+    pub kept_as_maybe_foreign: Vec<String>,
     /// Unreadable or incomplete files. They must not take the place of a good backup, and a person should look at them.
     pub kept_as_incomplete: Vec<String>,
     pub kept_for_discarded_commits: Vec<String>,
@@ -75,7 +75,7 @@ pub(super) fn list_file_names(dir: &Path) -> Result<Vec<String>, Failure> {
 }
 
 /// Removes those `files` that interrupted backups have left, and returns their names.
-pub(super) fn clear_unfinished(
+pub(super) fn remove_abandoned_parts(
     dir: &Path,
     files: &[String],
     origin: Option<Origin>,
@@ -128,14 +128,14 @@ pub(super) fn remove_obsolete_backups(
     let mut own = Vec::new();
     let mut doubtful = Vec::new();
     for name in before.iter().filter(|name| **name != new.name) {
-        let has_origin = match classify_backup_name(name, lineage.cluster_origin()) {
+        let has_origin = match classify_backup_name(name, lineage.cluster_id()) {
             Some(BackupNameKind::Own(BackupFreshness::Current)) => true,
             Some(BackupNameKind::WithoutOrigin) => false,
             _ => continue,
         };
         let path = dir.join(name);
         match Backup::open(&path) {
-            Some(backup) if has_origin && !lineage.is_from_before_rollback(&backup) => {
+            Some(backup) if has_origin && !lineage.predates_rescue_or_loss(&backup) => {
                 own.push(backup)
             }
             Some(backup) => doubtful.push(backup),
@@ -146,13 +146,13 @@ pub(super) fn remove_obsolete_backups(
     // The newest first, since a backup verifies the earlier ones of its generation.
     doubtful.sort_by(|a, b| b.cmp(a));
     for backup in doubtful {
-        if lineage.is_earlier_state(&backup, own.iter().chain([&new])) {
+        if lineage.is_proven_ancestor(&backup, own.iter().chain([&new])) {
             own.push(backup);
         } else {
-            rotated.kept_as_unverified.push(backup.name);
+            rotated.kept_as_maybe_foreign.push(backup.name);
         }
     }
-    rotated.kept_as_unverified.sort();
+    rotated.kept_as_maybe_foreign.sort();
     own.sort();
     let discarded = own.extract_if(.., |backup| lineage.has_discarded_commits(backup));
     rotated.kept_for_discarded_commits.extend(discarded.map(|backup| backup.name));

@@ -22,9 +22,9 @@ use super::damage::{self, RepairWaitOutcome};
 use crate::client::{Client, Failure, refused};
 use crate::tools::last::LastTransaction;
 use crate::tools::replicate::nodes::{ClusterSource, NoSourceNodeError};
-use crate::tools::shelf::past::check_reached;
+use crate::tools::shelf::past::check_scan_reached_moment;
 use crate::tools::source_file::check_commit_times_trusted;
-use crate::tools::{own_command_with_flag, progress_callback};
+use crate::tools::{command_line_with_flag, progress_bar_callback};
 
 /// Bytes that are scanned before they are written, few enough for the processor's cache.
 const SCAN_STEP_BYTES: u64 = 1 << 20;
@@ -70,7 +70,7 @@ impl<'a> BackupTransfer<'a> {
         let source =
             ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
         let cluster_source = Arc::new(Mutex::new(source));
-        BackupTransfer { client, cluster_source, point_in_time: at.moment(), allow_stale }
+        BackupTransfer { client, cluster_source, point_in_time: at.requested_moment(), allow_stale }
     }
 
     /// The node that has provided the end of the copy.
@@ -83,7 +83,7 @@ impl<'a> BackupTransfer<'a> {
         &self,
         mut open: impl FnMut(&TransferPlan) -> Result<W, Failure>,
     ) -> Result<(W, VerifiedCopy), Failure> {
-        self.try_nodes_awaiting_repair(|plan| {
+        self.try_nodes_or_await_repair(|plan| {
             let mut out = open(&plan).map_err(AttemptError::Final)?;
             let copied = self.copy(plan, &mut out)?;
             Ok((out, copied))
@@ -93,7 +93,7 @@ impl<'a> BackupTransfer<'a> {
     /// Copies into a stream, from which nothing can be taken back.
     pub fn copy_to_stream(&self, out: &mut dyn Write) -> Result<VerifiedCopy, Failure> {
         let mut out = StdoutSink { out, has_written: false };
-        self.try_nodes_awaiting_repair(|plan| match self.copy(plan, &mut out) {
+        self.try_nodes_or_await_repair(|plan| match self.copy(plan, &mut out) {
             Err(AttemptError::OfNode(why)) if out.has_written => {
                 let next = damage::advice_if_damaged(self.client).map(|next| format!("\n{next}"));
                 Err(AttemptError::Final(refused(format!(
@@ -105,7 +105,7 @@ impl<'a> BackupTransfer<'a> {
         })
     }
 
-    fn try_nodes_awaiting_repair<T>(
+    fn try_nodes_or_await_repair<T>(
         &self,
         mut attempt: impl FnMut(TransferPlan) -> Result<T, AttemptError>,
     ) -> Result<T, Failure> {
@@ -168,7 +168,7 @@ impl<'a> BackupTransfer<'a> {
                 "no node has a file that a majority confirms as current ({causes})\nTry again when `packmaster ctl \
                  status` shows a master. To take what a node holds now, which may lack acknowledged commits:\n\
                  next: {}",
-                own_command_with_flag("--allow-stale")
+                command_line_with_flag("--allow-stale")
             ));
         }
         let why = format!("no node provides its file ({causes})");
@@ -222,7 +222,7 @@ impl<'a> BackupTransfer<'a> {
         let file = Arc::new(ReadOnlyFileAdapter(reading));
         let scan = Scan::up_to(file.clone(), offer.len).hashed_by(HashBehind::start());
         let mut scan = scan.at_moment(self.point_in_time);
-        let mut show = progress_callback();
+        let mut show = progress_bar_callback();
         let has_stopped = loop {
             let step = scan.step(SCAN_STEP_BYTES, &mut |_| {});
             match step.map_err(|error| node_error(ReplicaError::from(error)))? {
@@ -252,7 +252,7 @@ impl TransferPlan {
         has_stopped: bool,
     ) -> anyhow::Result<Seq> {
         if let Some(moment) = self.point_in_time {
-            check_reached(moment, reached)?;
+            check_scan_reached_moment(moment, reached)?;
         }
         let seq = reached.sealed.map_or(Seq(0), |(_, tip)| tip.seq);
         let is_exact = has_stopped

@@ -92,7 +92,7 @@ mod tests {
             Some(AdminReply {
                 outcome,
                 try_again: try_again.into(),
-                ..FakeNode::done(request.id, &why)
+                ..FakeNode::success_reply(request.id, &why)
             })
         });
         let client = Client::new(vec![node.address.clone()], Duration::from_secs(60));

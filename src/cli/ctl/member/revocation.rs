@@ -7,7 +7,7 @@ use std::time::Instant;
 use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::shell::quoted;
-use packmaster_server::security::{revoke_removed, revoke_replaced_disk_cert};
+use packmaster_server::security::{revoke_removed_member, revoke_replaced_disk_cert};
 
 use crate::client::Client;
 use crate::ctl::POLL_INTERVAL;
@@ -23,7 +23,7 @@ pub(super) fn revoke(
 ) -> Option<String> {
     before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
     if let Some(authority) = &before.authority {
-        return Some(removal_text_for_own_ca(member, before, authority));
+        return Some(builtin_ca_removal_text(member, before, authority));
     }
     let shown = before.node(member).and_then(|node| node.certificate.as_ref());
     let name = shown.and_then(|shown| shown.name.as_deref()).unwrap_or(member);
@@ -34,10 +34,10 @@ pub(super) fn revoke(
     // The member needs its certificate to hand over and to learn of its removal.
     if may_revoke && !places.is_empty() && wait_until_member_left(client, member) {
         for place in places {
-            match revoke_removed(&place, name, &serials) {
+            match revoke_removed_member(&place, name, &serials) {
                 Ok(None) => {}
                 Ok(Some(list)) => {
-                    let next = advice_to_copy_list(&list);
+                    let next = advice_to_copy_crl(&list);
                     return Some(format!("Its certificate is revoked. {next}"));
                 }
                 Err(error) => failure = format!(" ({error})"),
@@ -52,7 +52,7 @@ pub(super) fn revoke(
 }
 
 /// Like `revoke`, for the old disk of `member`. `None` if there is nothing to revoke.
-pub(super) fn revoke_old_disk(
+pub(super) fn revoke_old_disk_cert(
     client: &Client,
     member: &str,
     before: &Status,
@@ -60,7 +60,7 @@ pub(super) fn revoke_old_disk(
 ) -> Option<String> {
     let node = before.node(member)?;
     if let Some(authority) = &before.authority {
-        return Some(old_disk_text_for_own_ca(&node.name, before, authority));
+        return Some(old_disk_text_for_built_in_ca(&node.name, before, authority));
     }
     before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
     let Some(old) = node.certificate.as_ref().and_then(|old| old.serial.as_ref()) else {
@@ -86,7 +86,7 @@ pub(super) fn revoke_old_disk(
         match revoke_replaced_disk_cert(&place, old) {
             Ok(None) => {}
             Ok(Some(list)) => {
-                let next = advice_to_copy_list(&list);
+                let next = advice_to_copy_crl(&list);
                 return Some(format!("The certificate of the old disk is revoked. {next}"));
             }
             Err(error) => failure = format!(" ({error})"),
@@ -127,12 +127,16 @@ fn local_ca_directories(own: Option<&Path>) -> Vec<PathBuf> {
     places
 }
 
-fn advice_to_copy_list(list: &Path) -> String {
+fn advice_to_copy_crl(list: &Path) -> String {
     let list = quoted(&list.to_string_lossy());
     format!("Copy the list to every node:\n  scp {list} HOST:/etc/packmaster/tls/")
 }
 
-fn old_disk_text_for_own_ca(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
+fn old_disk_text_for_built_in_ca(
+    member: &str,
+    before: &Status,
+    authority: &AuthorityStatus,
+) -> String {
     let has_key = running_holders(before).any(|node| node.name != member);
     let when = if has_key { "automatically" } else { "when a member with the CA key runs" };
     let mut text =
@@ -154,7 +158,7 @@ fn old_disk_text_for_own_ca(member: &str, before: &Status, authority: &Authority
 }
 
 /// The outcome in a cluster of `serve` and `join`, where the members with the CA key revoke the certificate themselves.
-fn removal_text_for_own_ca(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
+fn builtin_ca_removal_text(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
     let member = before.node(member).map_or(member, |node| &node.name);
     // A running holder has passed its key on.
     let mut text = if running_holders(before).next().is_some() {

@@ -30,7 +30,7 @@ pub(super) struct SearchResult {
     /// Members at whose addresses nothing accepts a connection.
     pub unreachable_members: Vec<String>,
     /// Running nodes that cannot be asked. Empty unless a survivor has a master, since the search fails otherwise.
-    pub silent_nodes: Vec<SilentNode>,
+    pub running_without_status: Vec<SilentNode>,
     /// Directory locks that keep the stopped nodes from starting in the meantime.
     directory_locks: Vec<DirLock>,
 }
@@ -48,7 +48,7 @@ impl SearchResult {
         let mut search = SearchResult {
             surviving_nodes: Survivors::new(Vec::new()),
             unreachable_members: Vec::new(),
-            silent_nodes: Vec::new(),
+            running_without_status: Vec::new(),
             directory_locks: Vec::new(),
         };
         let mut absent = Vec::new();
@@ -73,8 +73,8 @@ impl SearchResult {
             tried_addresses.insert(peer);
         }
         let has_master = search.surviving_nodes.running_node_with_master().is_some();
-        if !search.silent_nodes.is_empty() && !has_master {
-            return Err(silent_nodes_failure(&search.silent_nodes));
+        if !search.running_without_status.is_empty() && !has_master {
+            return Err(silent_nodes_failure(&search.running_without_status));
         }
         if search.surviving_nodes.survivors.is_empty() {
             let troubles: Vec<_> = absent.iter().map(|(at, why)| format!("{at}: {why}")).collect();
@@ -102,7 +102,7 @@ impl SearchResult {
         let mut survivor = Survivor::read_from_disk(place, &PosixDisk::read_only(dir))?;
         // A node that was down during its removal learns of it from another node, and not through its Raft log.
         if let SurvivorRunState::Stopped(files) = &mut survivor.run_state {
-            files.is_removed |=
+            files.was_member_removed |=
                 EnrolmentDirectory::new(dir).is_ok_and(|home| home.removal_notice().is_some());
         }
         self.surviving_nodes.survivors.push(survivor);
@@ -130,7 +130,7 @@ impl SearchResult {
                     node.cluster_name.as_ref().is_none_or(|cluster| *cluster == status.cluster)
                 };
                 let is_read = |node: &Survivor| {
-                    node.name == status.answered_by && node.stopped_files().is_none()
+                    node.name == status.answered_by && node.files_if_stopped().is_none()
                 };
                 let survivors = &self.surviving_nodes.survivors;
                 if survivors.iter().any(is_ours) && !survivors.iter().any(is_read) {
@@ -148,13 +148,13 @@ impl SearchResult {
 
     fn add_silent_node(&mut self, name: &str, address: &str, status_error: String) {
         let node = SilentNode { name: name.to_owned(), address: address.to_owned(), status_error };
-        self.silent_nodes.push(node);
+        self.running_without_status.push(node);
     }
 
     /// Records which members are missing. `absent` are the given addresses at which nothing runs.
     fn record_missing_members(&mut self, absent: impl Iterator<Item = String>) {
         let members = self.surviving_nodes.newest_cluster_knowledge().members;
-        let runs = |peer: &str| self.silent_nodes.iter().any(|node| node.address == peer);
+        let runs = |peer: &str| self.running_without_status.iter().any(|node| node.address == peer);
         let gone = members.iter().filter(|(name, peer)| !self.has_survivor(name) && !runs(peer));
         let others = absent.filter(|place| members.iter().all(|(_, peer)| peer != place));
         self.unreachable_members = gone.map(|(name, _)| name.clone()).chain(others).collect();

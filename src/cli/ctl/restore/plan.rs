@@ -27,15 +27,15 @@ use super::interrupt::InterruptGuard;
 use super::warnings;
 use crate::client::{Client, Failure, refused, require_success};
 use crate::ctl::POLL_INTERVAL;
-use crate::tools::shelf::past::check_reached;
-use crate::tools::{error_text, open_read_only, progress_callback};
+use crate::tools::shelf::past::check_scan_reached_moment;
+use crate::tools::{error_text, open_read_only, progress_bar_callback};
 
 const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A restore that is planned but not yet requested, with what the user is shown about it.
 pub(super) struct PreparedRestore {
-    plan: RestorePreview,
-    state_description: String,
+    preview: RestorePreview,
+    target_description: String,
     upload_id: Option<u64>,
     /// Whose database the source is, if it is known to be another one.
     foreign_cluster: Option<String>,
@@ -108,7 +108,7 @@ fn request_preview(node: &Client, state: State) -> Result<RestorePreview, NoPlan
 }
 
 /// The plan of the first node that has the state.
-pub(in crate::ctl) fn first_preview(
+pub(in crate::ctl) fn preview_from_any_voter(
     client: &Client,
     state: State,
 ) -> Result<RestorePreview, NoPlan> {
@@ -136,8 +136,8 @@ pub(in crate::ctl) fn first_preview(
 }
 
 impl PreparedRestore {
-    pub fn from_cluster_state(client: &Client, state: State) -> Result<PreparedRestore, Failure> {
-        let plan = match first_preview(client, state) {
+    pub fn from_cluster_history(client: &Client, state: State) -> Result<PreparedRestore, Failure> {
+        let plan = match preview_from_any_voter(client, state) {
             Err(NoPlan { failure, is_state_too_old: true }) => {
                 let archive = client.status().ok().and_then(|status| status.backups.archive);
                 let way = archive.map_or("FILE-OR-ARCHIVE".into(), |archive| quoted(&archive.url));
@@ -146,14 +146,15 @@ impl PreparedRestore {
             }
             preview => preview?,
         };
-        let what = plan.state.as_ref().map(|state| words::point(state.last)).unwrap_or_default();
+        let what =
+            plan.target_state.as_ref().map(|state| words::point(state.last_tx)).unwrap_or_default();
         Ok(PreparedRestore::new(plan, what))
     }
 
-    fn new(plan: RestorePreview, state_description: String) -> PreparedRestore {
+    fn new(preview: RestorePreview, target_description: String) -> PreparedRestore {
         PreparedRestore {
-            plan,
-            state_description,
+            preview,
+            target_description,
             upload_id: None,
             foreign_cluster: None,
             is_present_file_damaged: false,
@@ -177,7 +178,7 @@ impl PreparedRestore {
             let end = scan.finish(&mut |_| {})?;
             ensure!(end.torn.is_none(), "it ends inside a transaction, so it is incomplete");
             let reached = scan.reached().unwrap_or_default();
-            moment.map(|moment| check_reached(moment, &reached)).transpose()?;
+            moment.map(|moment| check_scan_reached_moment(moment, &reached)).transpose()?;
             Ok((file, reached))
         };
         let (file, reached) = read()
@@ -186,8 +187,8 @@ impl PreparedRestore {
         let last = tip.map(|tip| TransactionRef { seq: tip.seq.0, time_us: reached.time_us });
         let what =
             last.map_or(name.to_owned(), |last| format!("{} from {name}", words::point(last)));
-        let own = tip.and_then(|tip| first_preview(client, State::AtSeq(tip.seq.0)).ok());
-        let own_state = own.as_ref().and_then(|plan| plan.state.as_ref());
+        let own = tip.and_then(|tip| preview_from_any_voter(client, State::AtSeq(tip.seq.0)).ok());
+        let own_state = own.as_ref().and_then(|plan| plan.target_state.as_ref());
         let is_in_cluster =
             own_state.zip(tip).is_some_and(|(state, tip)| state.chain == tip.chain.to_string());
         // Within one generation, a seq has only one chain. So a different chain there means a different history.
@@ -213,7 +214,7 @@ impl PreparedRestore {
         if let Some(since_us) = owner.as_ref().map(|_| 0).or(last.map(|last| last.time_us)) {
             // The transactions of a damaged file cannot be counted.
             let commits = request_preview(&node, State::CommitsSinceWallUs(since_us));
-            plan.given_up = commits.ok().and_then(|plan| plan.given_up);
+            plan.discarded_commits = commits.ok().and_then(|plan| plan.discarded_commits);
         }
         let restore = PreparedRestore::new(plan, what);
         Ok(PreparedRestore { upload_id: Some(id), foreign_cluster: owner, ..restore })
@@ -225,23 +226,23 @@ impl PreparedRestore {
                 "That state is from the database of {owner}. It would replace all of this database."
             )
         });
-        let damage = warnings::present_file_damage(&self.plan, status);
+        let damage = warnings::present_file_damage(&self.preview, status);
         self.is_present_file_damaged = damage.is_some();
         let damage = damage.map(|why| {
             format!("The present file is damaged ({why}), so not all changes may be listed.")
         });
-        let dangling = warnings::dangling_references(&self.plan);
+        let dangling = warnings::dangling_refs_warning(&self.preview);
         self.warnings.extend([owner, damage, dangling].into_iter().flatten());
-        self.warnings.extend(warnings::disk_space_warnings(&self.plan, status));
+        self.warnings.extend(warnings::disk_space_warnings(&self.preview, status));
     }
 
-    pub fn state_description(&self) -> &str {
-        &self.state_description
+    pub fn target_description(&self) -> &str {
+        &self.target_description
     }
 
     /// Whether the restore would have no effect. A restore of the present state still replaces a damaged file.
     pub fn has_no_effect(&self) -> bool {
-        self.plan.is_present_state && !self.is_present_file_damaged
+        self.preview.is_present_state && !self.is_present_file_damaged
     }
 
     /// Adds what to do if damage may be the reason why the restore has failed.
@@ -260,14 +261,14 @@ impl PreparedRestore {
         let bytes = |hex: &str| {
             Chain::from_hex(hex).map(|chain| chain.0.to_vec().into()).unwrap_or_default()
         };
-        let what = self.state_description.clone();
+        let what = self.target_description.clone();
         let sent =
             RestoreSource { upload: self.upload_id.unwrap_or(0), what, ..Default::default() };
-        let Some(state) = &self.plan.state else { return sent };
+        let Some(state) = &self.preview.target_state else { return sent };
         RestoreSource {
             generation: state.generation,
             base_hash: bytes(&state.base_hash),
-            seq: state.last.seq,
+            seq: state.last_tx.seq,
             chain: bytes(&state.chain),
             ..sent
         }
@@ -276,9 +277,9 @@ impl PreparedRestore {
     pub fn preview_text(&self) -> String {
         let mut text = format!(
             "The present state, seq {}, would be replaced by {}.\n",
-            self.plan.present_seq, self.state_description
+            self.preview.present_seq, self.target_description
         );
-        let discarded = self.plan.given_up.as_ref();
+        let discarded = self.preview.discarded_commits.as_ref();
         text += &match discarded.map(|commits| (commits.count, commits.first.zip(commits.last))) {
             Some((count, Some((first, last)))) => {
                 let [first, last] = [first, last].map(words::point);
@@ -302,11 +303,12 @@ impl PreparedRestore {
     }
 
     fn class_changes_table(&self) -> String {
-        if self.plan.classes.is_empty() {
-            return if self.plan.damage.is_some() { "" } else { "\nNo object differs." }.to_owned();
+        if self.preview.changes_by_class.is_empty() {
+            return if self.preview.damage.is_some() { "" } else { "\nNo object differs." }
+                .to_owned();
         }
         let mut text = format!("\n{:>8} {:>8} {:>12}  CLASS", "CHANGED", "REMOVED", "BROUGHT BACK");
-        for (class, changes) in &self.plan.classes {
+        for (class, changes) in &self.preview.changes_by_class {
             let [changed, removed, back] = [changes.changed, changes.removed, changes.brought_back];
             text += &format!("\n{changed:>8} {removed:>8} {back:>12}  {}", printable(class));
         }
@@ -314,18 +316,18 @@ impl PreparedRestore {
     }
 
     pub fn preview_json(&self) -> Value {
-        let state = self.plan.state.as_ref();
-        let commits = self.plan.given_up.as_ref();
+        let state = self.preview.target_state.as_ref();
+        let commits = self.preview.discarded_commits.as_ref();
         let time = |point: Option<TransactionRef>| point.and_then(|point| rfc3339(point.time_us));
         json!({
             "outcome": "done",
-            "seq": state.map(|state| state.last.seq),
-            "time": time(state.map(|state| state.last)),
-            "present_seq": self.plan.present_seq,
+            "seq": state.map(|state| state.last_tx.seq),
+            "time": time(state.map(|state| state.last_tx)),
+            "present_seq": self.preview.present_seq,
             "commits_given_up": commits.map(|commits| commits.count),
             "given_up_from": time(commits.and_then(|commits| commits.first)),
             "given_up_to": time(commits.and_then(|commits| commits.last)),
-            "classes": self.plan.classes,
+            "classes": self.preview.changes_by_class,
             "changes_nothing": self.has_no_effect(),
             "warnings": self.warnings,
         })
@@ -342,7 +344,7 @@ fn upload_file(
     let failed = |error| refused(format!("cannot read {}: {error}", path.display()));
     let mut file = File::open(path).map_err(failed)?;
     let mut offset = 0;
-    let mut progress = progress_callback();
+    let mut progress = progress_bar_callback();
     while offset < len {
         let mut data = vec![0; (len - offset).min(u64::from(ADMIN_BYTES_MAX) - 4096) as usize];
         file.read_exact(&mut data).map_err(failed)?;

@@ -40,8 +40,8 @@ pub(super) fn present_file_damage(plan: &RestorePreview, status: &Status) -> Opt
     }
 }
 
-pub(super) fn dangling_references(plan: &RestorePreview) -> Option<String> {
-    let (count, (from, to)) = plan.dangling?;
+pub(super) fn dangling_refs_warning(plan: &RestorePreview) -> Option<String> {
+    let (count, (from, to)) = plan.dangling_refs?;
     Some(format!(
         "That state refers to missing objects ({count} references; oid {from} refers to oid {to}). Clients that follow \
          such a reference get an error."
@@ -52,10 +52,10 @@ pub(super) fn dangling_references(plan: &RestorePreview) -> Option<String> {
 pub(super) fn disk_space_warnings(plan: &RestorePreview, status: &Status) -> Vec<String> {
     let nodes = status.nodes.iter().filter(|node| node.answering && node.disk.file_bytes > 0);
     let warning = |name: &str, free: u64| {
-        let left = free.saturating_sub(plan.bytes);
-        let when = if left < disk_space::needed_for_commits(plan.bytes) {
+        let left = free.saturating_sub(plan.reachable_bytes);
+        let when = if left < disk_space::reserve_bytes_for_commits(plan.reachable_bytes) {
             "at once"
-        } else if left < disk_space::needed_for_base(plan.bytes) {
+        } else if left < disk_space::needed_for_base(plan.reachable_bytes) {
             "at the next pack"
         } else {
             return None;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::words::NodeRole;
-use packmaster_core::control::disk_of;
+use packmaster_core::control::disk_uuid_after_rescue;
 use packmaster_core::replication::quorum::majority;
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::admin_request::Verb;
@@ -67,7 +67,7 @@ impl MembersByReachability {
         let mut unreachable = Vec::new();
         for row in &status.nodes {
             // The given address may be the socket of this host, which needs no certificate.
-            let is_given = client.has_one_node() && client.status()?.answered_by == row.name;
+            let is_given = client.has_one_address() && client.status()?.answered_by == row.name;
             let client = if is_given { client.clone() } else { client.only(&row.addresses.peer) };
             match client.status_of_node(&client.nodes()[0]) {
                 Ok(own) if own.answered_by == row.name && own.cluster == status.cluster => {
@@ -104,7 +104,7 @@ impl MembersByReachability {
         self.unreachable.iter().map(|(name, _)| name.as_str()).collect()
     }
 
-    pub fn with_data(&self) -> impl Iterator<Item = &ReachableMember> {
+    pub fn reachable_data_members(&self) -> impl Iterator<Item = &ReachableMember> {
         self.reachable.iter().filter(|member| !member.is_witness)
     }
 
@@ -161,7 +161,7 @@ impl MembersByReachability {
             other.send_salvage_request(decide.clone()).map_err(incomplete_salvage_failure)?;
         }
         for other in &others {
-            let disk = disk_of(id, NodeId(other.id), NodeId(chosen.id));
+            let disk = disk_uuid_after_rescue(id, NodeId(other.id), NodeId(chosen.id));
             let ask = || other.send_salvage_request(Salvage::default());
             let has_left = || ask().is_ok_and(|reply| reply.data[..] == disk);
             self.wait_until(&format!("{} has not restarted", other.name), has_left)
@@ -191,8 +191,8 @@ impl MembersByReachability {
         self.examine_all_files()?;
         let end =
             |member: &ReachableMember| (member.damage_report().epoch, member.damage_report().seq);
-        let own = self.with_data().find(|member| member.id == chosen.id).map(end);
-        match self.with_data().find(|member| Some(end(member)) > own) {
+        let own = self.reachable_data_members().find(|member| member.id == chosen.id).map(end);
+        match self.reachable_data_members().find(|member| Some(end(member)) > own) {
             Some(other) => {
                 Err(refused(format!("{} has more data than {} by now", other.name, chosen.name)))
             }
@@ -215,11 +215,11 @@ impl MembersByReachability {
 
 impl ReachableMember {
     pub fn damage_report(&self) -> &Report {
-        &self.report.as_ref().expect("the members were examined").report
+        &self.report.as_ref().expect("the members were examined").damage_report
     }
 
     pub fn knows_cluster(&self) -> bool {
-        self.report.as_ref().is_some_and(|finding| finding.knows_cluster)
+        self.report.as_ref().is_some_and(|finding| finding.has_raft_log)
     }
 
     fn send_salvage_request(&self, salvage: Salvage) -> Result<AdminReply, Failure> {

@@ -34,7 +34,7 @@ fn is_btree_node(record: &[u8]) -> bool {
     has(b"items") && has(b"nodes")
 }
 
-pub(super) fn stored_btree_node_classes(undo: &UndoAnalysis) -> BTreeSet<String> {
+pub(super) fn btree_classes_in_commit(undo: &UndoAnalysis) -> BTreeSet<String> {
     let nodes = undo.objects.values().filter(|object| is_btree_node(&object.record_after));
     nodes.map(|object| object.class()).collect()
 }
@@ -82,7 +82,7 @@ impl BTreeParentGraph {
 
 /// Adds the obstacles in trees, and the nodes that must not change until the commit. `earlier` is the state before the
 /// transaction.
-pub(super) fn find_btree_obstacles(
+pub(super) fn add_btree_obstacles(
     undo: &mut UndoAnalysis,
     classes: &BTreeSet<String>,
     earlier: &mut ObjectLocations,
@@ -95,7 +95,7 @@ pub(super) fn find_btree_obstacles(
     for node in &pending {
         // A node that the transaction itself has dropped comes back with its parent.
         let may_be_dropped =
-            undo.objects[node].record_before.is_none() || undo.referred.contains_key(node);
+            undo.objects[node].record_before.is_none() || undo.referrer_by_oid.contains_key(node);
         match shape.ancestors(*node, &mut BTreeSet::new()) {
             Some(ancestors) => relied_on.extend(ancestors),
             None if may_be_dropped || undo.later_transactions.is_empty() => {}

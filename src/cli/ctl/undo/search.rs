@@ -30,7 +30,7 @@ pub(super) struct UndoAnalysis {
     /// The objects that the transaction has stored, except new ones that a pack has removed since.
     pub objects: BTreeMap<Oid, ObjectBeforeAndAfter>,
     /// For each oid that the earlier versions refer to: one object that has such a reference.
-    pub referred: BTreeMap<Oid, Oid>,
+    pub referrer_by_oid: BTreeMap<Oid, Oid>,
     /// Why the transaction cannot be reverted, by object.
     pub obstacle_by_oid: BTreeMap<Oid, String>,
     /// The first later transaction that has stored each object.
@@ -81,7 +81,7 @@ pub(super) fn analyse_undo(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
     for (oid, object) in &mut undo.objects {
         object.record_before = earlier.record(*oid)?.map(<[u8]>::to_vec);
         if let Some(record) = &object.record_before {
-            undo.referred.extend(refs(record)?.map(|to| (to, *oid)));
+            undo.referrer_by_oid.extend(refs(record)?.map(|to| (to, *oid)));
         }
     }
     ensure!(
@@ -95,10 +95,10 @@ pub(super) fn analyse_undo(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
             undo.obstacle_by_oid.entry(*oid).or_insert(why);
         }
     }
-    let classes = btree::stored_btree_node_classes(&undo);
+    let classes = btree::btree_classes_in_commit(&undo);
     if undo.obstacle_by_oid.is_empty() && !classes.is_empty() {
         let mut present = scan_objects(newest, None)?;
-        btree::find_btree_obstacles(&mut undo, &classes, &mut earlier, &mut present)?;
+        btree::add_btree_obstacles(&mut undo, &classes, &mut earlier, &mut present)?;
     }
     Ok(undo)
 }
@@ -162,7 +162,7 @@ impl UndoAnalysis {
             self.later_transactions.retain(|later| *later <= restored);
         }
         let mut gone =
-            BTreeSet::from_iter(self.objects.keys().chain(self.referred.keys()).copied());
+            BTreeSet::from_iter(self.objects.keys().chain(self.referrer_by_oid.keys()).copied());
         Scan::up_to(file.clone(), file.len()?).finish(&mut |found| match found {
             ScanItem::Base { oid, .. } => _ = gone.remove(&oid),
             ScanItem::Seal { .. } => {
@@ -171,7 +171,7 @@ impl UndoAnalysis {
                     if let Some(object) = removed.filter(|object| object.record_before.is_some()) {
                         let why = format!("oid {oid}, {}, was removed by a pack", object.class());
                         self.obstacle_by_oid.insert(oid, why);
-                    } else if let Some(from) = self.referred.get(&oid) {
+                    } else if let Some(from) = self.referrer_by_oid.get(&oid) {
                         self.obstacle_by_oid.insert(oid, removed_by_pack_message(oid, *from));
                     }
                 }

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use packmaster_core::admin::history::Decision;
 use packmaster_core::admin::model::{Status, Verdict};
-use packmaster_core::admin::render::{milliseconds, seconds, shorten};
+use packmaster_core::admin::render::{format_ms_whole, milliseconds, shorten};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::{glance, render, wrap};
 use ratatui::Frame;
@@ -80,7 +80,7 @@ pub(super) fn draw_screen(state: &mut ScreenState, frame: &mut Frame<'_>) {
 }
 
 fn verdict_line(state: &ScreenState, width: usize) -> Line<'static> {
-    let age = seconds(state.status_age_ms);
+    let age = format_ms_whole(state.status_age_ms);
     let has_failed = state.last_request_error.is_some();
     let (text, colour) = match &state.status {
         None if !has_failed => ("Asking the cluster ...".to_owned(), Color::Yellow),
@@ -140,7 +140,7 @@ fn node_table(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
 }
 
 fn latency_sparkline(state: &ScreenState, width: usize) -> Sparkline<'static> {
-    let visible = || state.latency_samples_us.iter().take(width).copied();
+    let visible = || state.peak_us_per_second.iter().take(width).copied();
     let span = visible().count();
     let most = visible().flatten().max();
     let title = match most {
@@ -162,7 +162,7 @@ fn details_text(state: &ScreenState, width: usize) -> String {
     if let Some(status) = &state.status {
         // On a small screen, the suggested command matters most.
         let summary = render::summary(status, width);
-        let details = render::details(status, width);
+        let details = render::render_details(status, width);
         text += &if status.next.is_empty() { summary + &details } else { details + &summary };
     }
     text
@@ -171,7 +171,7 @@ fn details_text(state: &ScreenState, width: usize) -> String {
 fn decision_line_with_age(decision: &Decision) -> String {
     let age =
         time_of(decision).map(|time| SystemTime::now().duration_since(time).unwrap_or_default());
-    let age = age.map_or("?".to_owned(), |age| seconds(age.as_millis().max(1000) as u64));
+    let age = age.map_or("?".to_owned(), |age| format_ms_whole(age.as_millis().max(1000) as u64));
     format!("{age:<7} {}", decision_summary(decision))
 }
 
@@ -199,7 +199,7 @@ mod tests {
         let status = Some(packmaster_core::admin::status::status(&view));
         ScreenState {
             status,
-            latency_samples_us: [Some(900), None, Some(80_000)].into(),
+            peak_us_per_second: [Some(900), None, Some(80_000)].into(),
             ..ScreenState::default()
         }
     }

@@ -22,7 +22,7 @@ pub struct SimulatedCounterClient {
     /// The oid of the client's object. Until the client has one, it only collects answers.
     pub counter_oid: Option<u64>,
     pub received_bytes: Vec<u8>,
-    pub acknowledged: u64,
+    pub acked_commit_count: u64,
     pub longest_commit_us: u64,
     pub is_closed: bool,
     has_sent_commit_data: bool,
@@ -41,7 +41,7 @@ impl SimulatedCounterClient {
         self.received_bytes.extend(bytes);
         let oid = self.counter_oid?;
         if self.has_sent_commit_data {
-            self.acknowledged += u64::from(self.received_bytes.pop()? == b'O');
+            self.acked_commit_count += u64::from(self.received_bytes.pop()? == b'O');
             self.longest_commit_us = self.longest_commit_us.max(now_us - self.commit_start_us);
             self.has_sent_commit_data = false;
             return Some(self.begin_commit(now_us));
@@ -52,7 +52,7 @@ impl SimulatedCounterClient {
         }
         self.received_bytes.clear();
         self.has_sent_commit_data = true;
-        encode_commit_data(&[record(oid, self.acknowledged + 1, &[])]).ok()
+        encode_commit_data(&[record(oid, self.acked_commit_count + 1, &[])]).ok()
     }
 
     pub fn observations(&self, node: &str, now_us: u64) -> ClientObservations {

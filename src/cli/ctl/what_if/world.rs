@@ -55,11 +55,11 @@ pub struct SimulatedCluster {
     now_us: u64,
     /// Inputs for the nodes, by time and number.
     pending_inputs: BTreeMap<(u64, u64), (usize, Input)>,
-    queued_input_count: u64,
+    last_input_number: u64,
     cut_links: BTreeSet<(usize, usize)>,
     /// If set, only this node's requests for votes are delivered, so that it becomes the Raft leader.
     forced_raft_leader: Option<usize>,
-    reply: Option<AdminReply>,
+    admin_reply: Option<AdminReply>,
 }
 
 fn node_id_at(index: usize) -> NodeId {
@@ -184,7 +184,7 @@ impl SimulatedCluster {
         for SimulatedNode { client, .. } in &self.nodes {
             let Some(oid) = client.counter_oid else { continue };
             let stored = shelf.load(Oid(oid))?.and_then(|record| record.last_chunk().copied());
-            lost += client.acknowledged.saturating_sub(stored.map_or(0, u64::from_be_bytes));
+            lost += client.acked_commit_count.saturating_sub(stored.map_or(0, u64::from_be_bytes));
         }
         Ok(lost)
     }
@@ -193,10 +193,10 @@ impl SimulatedCluster {
         let message = AdminRequest { id: 1, asked_by: "what-if".into(), verb: Some(verb) };
         self.deliver_input(node, Input::Admin { request: 1, message });
         let deadline_us = self.now_us + 10 * SECOND_US;
-        while self.reply.is_none() && self.now_us < deadline_us {
+        while self.admin_reply.is_none() && self.now_us < deadline_us {
             self.run_for_us(1000);
         }
-        let reply = self.reply.take().context("a simulated node does not answer")?;
+        let reply = self.admin_reply.take().context("a simulated node does not answer")?;
         Ok(crate::client::require_success(reply)?)
     }
 
@@ -263,7 +263,7 @@ impl SimulatedCluster {
             Action::Prefetch { conn, read } => {
                 self.queue(node, 0, Input::Prefetched { conn, read: read.run(|| 1) })
             }
-            Action::AdminReply { reply, .. } => self.reply = Some(reply),
+            Action::AdminReply { reply, .. } => self.admin_reply = Some(reply),
             Action::Disk { task, work } => {
                 for (task, result) in perform(&disk, vec![(task, work)]) {
                     self.queue(node, sync_us, Input::DiskDone { task, result });
@@ -306,8 +306,8 @@ impl SimulatedCluster {
     }
 
     fn queue(&mut self, node: usize, after_us: u64, input: Input) {
-        self.queued_input_count += 1;
+        self.last_input_number += 1;
         let due_us = self.now_us + after_us;
-        self.pending_inputs.insert((due_us, self.queued_input_count), (node, input));
+        self.pending_inputs.insert((due_us, self.last_input_number), (node, input));
     }
 }

@@ -28,7 +28,7 @@ pub enum Request {
 pub struct RequestResult {
     pub object_count: u64,
     /// Total length of the records.
-    pub bytes: u64,
+    pub record_bytes: u64,
     pub is_conflict: bool,
 }
 
@@ -41,7 +41,7 @@ struct ClientProtocolState {
     unsent_commit_data: Vec<u8>,
     result_if_committed: RequestResult,
     /// The answer so far, including the bytes that are parsed already.
-    buf: Vec<u8>,
+    answer_buffer: Vec<u8>,
     parsed_len: usize,
 }
 
@@ -56,7 +56,7 @@ enum ExpectedAnswer {
 
 impl ClientProtocolState {
     /// Starts a request. Returns the first bytes to send.
-    fn encode_request(&mut self, request: Request) -> io::Result<Vec<u8>> {
+    fn start_and_encode(&mut self, request: Request) -> io::Result<Vec<u8>> {
         self.load_result = RequestResult::default();
         match request {
             Request::Load(oids) => {
@@ -74,10 +74,10 @@ impl ClientProtocolState {
             Request::Commit(records) => {
                 self.expected_answer = ExpectedAnswer::Invalid;
                 self.unsent_commit_data = encode_commit_data(&records)?;
-                let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
+                let record_bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
                 let object_count = records.len() as u64;
                 self.result_if_committed =
-                    RequestResult { object_count, bytes, is_conflict: false };
+                    RequestResult { object_count, record_bytes, is_conflict: false };
                 Ok(vec![b'C'])
             }
         }
@@ -85,7 +85,7 @@ impl ClientProtocolState {
 
     /// Takes more bytes of the answer. Returns what to send now, and the outcome if the answer is complete.
     fn parse_answer_bytes(&mut self, bytes: &[u8]) -> io::Result<(Vec<u8>, Option<RequestResult>)> {
-        self.buf.extend_from_slice(bytes);
+        self.answer_buffer.extend_from_slice(bytes);
         let mut send = Vec::new();
         let outcome = loop {
             match self.expected_answer {
@@ -111,11 +111,15 @@ impl ClientProtocolState {
                     self.expected_answer = ExpectedAnswer::Stored;
                 }
                 ExpectedAnswer::Stored => {
-                    let Some(answer) = self.buf.get(self.parsed_len).copied() else { break None };
+                    let Some(answer) = self.answer_buffer.get(self.parsed_len).copied() else {
+                        break None;
+                    };
                     self.parsed_len += 1;
                     break Some(match answer {
                         b'O' => self.result_if_committed,
-                        b'I' => RequestResult { object_count: 0, bytes: 0, is_conflict: true },
+                        b'I' => {
+                            RequestResult { object_count: 0, record_bytes: 0, is_conflict: true }
+                        }
                         other => {
                             let why = format!("the answer to a commit was {other:#04x}");
                             return Err(bad_data(why));
@@ -124,8 +128,8 @@ impl ClientProtocolState {
                 }
             }
         };
-        if self.parsed_len == self.buf.len() {
-            self.buf.clear();
+        if self.parsed_len == self.answer_buffer.len() {
+            self.answer_buffer.clear();
             self.parsed_len = 0;
         }
         if outcome.is_some() {
@@ -135,17 +139,17 @@ impl ClientProtocolState {
     }
 
     fn unparsed_len(&self) -> usize {
-        self.buf.len() - self.parsed_len
+        self.answer_buffer.len() - self.parsed_len
     }
 
     fn peek_u32(&self, at: usize) -> Option<u32> {
-        let bytes = self.buf.get(self.parsed_len + at..self.parsed_len + at + 4)?;
+        let bytes = self.answer_buffer.get(self.parsed_len + at..self.parsed_len + at + 4)?;
         Some(u32::from_be_bytes(bytes.try_into().expect("four")))
     }
 
     /// Consumes the answer for one object. Returns false if that answer has not arrived completely.
     fn parse_loaded_object(&mut self) -> io::Result<bool> {
-        match self.buf.get(self.parsed_len) {
+        match self.answer_buffer.get(self.parsed_len) {
             None => Ok(false),
             Some(b'K' | b'I') => {
                 self.parsed_len += 1;
@@ -163,7 +167,7 @@ impl ClientProtocolState {
                 }
                 self.parsed_len += whole;
                 self.load_result.object_count += 1;
-                self.load_result.bytes += u64::from(len);
+                self.load_result.record_bytes += u64::from(len);
                 Ok(true)
             }
             Some(other) => Err(bad_data(format!("the answer to a load was {other:#04x}"))),
@@ -201,7 +205,7 @@ impl BenchClient {
     }
 
     fn begin_request(&mut self, request: Request) -> io::Result<()> {
-        let first = self.protocol_state.encode_request(request)?;
+        let first = self.protocol_state.start_and_encode(request)?;
         self.request_start_time = Some(Instant::now());
         self.send_or_buffer(&first)
     }
@@ -291,7 +295,7 @@ mod tests {
         let mut all = Vec::new();
         for cut in 0..answer.len() {
             let mut conversation = ClientProtocolState::default();
-            let mut sent = conversation.encode_request(request()).unwrap();
+            let mut sent = conversation.start_and_encode(request()).unwrap();
             let (more, early) = conversation.parse_answer_bytes(&answer[..cut]).unwrap();
             assert_eq!(early, None, "after {cut} bytes");
             sent.extend(more);
@@ -307,16 +311,16 @@ mod tests {
     fn answers_are_understood_in_any_pieces() {
         let (sent, outcome) = converse(|| Request::Load(vec![7]), b"O\0\0\0\x03abc");
         assert_eq!(sent, b"L\0\0\0\0\0\0\0\x07");
-        assert_eq!(outcome, RequestResult { object_count: 1, bytes: 3, is_conflict: false });
+        assert_eq!(outcome, RequestResult { object_count: 1, record_bytes: 3, is_conflict: false });
         let (sent, outcome) = converse(|| Request::Load(vec![1, 2, 3]), b"KO\0\0\0\x02abI");
         assert_eq!(sent[..6], *b"B\0\0\0\x03\0");
-        assert_eq!(outcome, RequestResult { object_count: 3, bytes: 2, is_conflict: false });
+        assert_eq!(outcome, RequestResult { object_count: 3, record_bytes: 2, is_conflict: false });
         let store = || Request::Commit(vec![(5, b"record".to_vec())]);
         let (sent, outcome) = converse(store, b"\0\0\0\x01\0\0\0\0\0\0\0\x09O");
         assert_eq!(sent, b"C\0\0\0\x12\0\0\0\x0e\0\0\0\0\0\0\0\x05record");
-        assert_eq!(outcome, RequestResult { object_count: 1, bytes: 6, is_conflict: false });
+        assert_eq!(outcome, RequestResult { object_count: 1, record_bytes: 6, is_conflict: false });
         let (_, outcome) = converse(store, b"\0\0\0\0I");
-        assert_eq!(outcome, RequestResult { object_count: 0, bytes: 0, is_conflict: true });
+        assert_eq!(outcome, RequestResult { object_count: 0, record_bytes: 0, is_conflict: true });
     }
 
     #[test]
@@ -324,10 +328,10 @@ mod tests {
         let mut conversation = ClientProtocolState::default();
         assert!(conversation.parse_answer_bytes(b"x").is_err());
         let mut conversation = ClientProtocolState::default();
-        conversation.encode_request(Request::Load(vec![1])).unwrap();
+        conversation.start_and_encode(Request::Load(vec![1])).unwrap();
         assert!(conversation.parse_answer_bytes(b"O\xff\xff\xff\xff").is_err());
         let mut conversation = ClientProtocolState::default();
-        conversation.encode_request(Request::Commit(vec![(1, vec![])])).unwrap();
+        conversation.start_and_encode(Request::Commit(vec![(1, vec![])])).unwrap();
         assert!(conversation.parse_answer_bytes(b"\0\0\0\0?").is_err());
     }
 }

@@ -61,11 +61,11 @@ impl ArchiveLocations {
     pub fn enable_new_archive(&mut self, site: &mut DrillDeployment) -> Result<()> {
         self.cluster_count += 1;
         if self.used_s3_prefix().is_none() {
-            site.runner.type_line(&format!("mkdir -p {}", self.place()))?;
+            site.runner.run_and_record_line(&format!("mkdir -p {}", self.place()))?;
         }
         let set = "packmaster ctl config set";
-        site.runner.type_line(&format!("{set} archive.every {ARCHIVE_INTERVAL_S}s"))?;
-        site.runner.type_line(&format!("{set} archive.url {}", self.place()))?;
+        site.runner.run_and_record_line(&format!("{set} archive.every {ARCHIVE_INTERVAL_S}s"))?;
+        site.runner.run_and_record_line(&format!("{set} archive.url {}", self.place()))?;
         wait_until_archived(site, 0).map(drop)
     }
 }

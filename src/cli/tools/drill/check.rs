@@ -65,7 +65,7 @@ pub struct ClientHistory {
 #[derive(Debug)]
 struct RecordedRead {
     /// The number of the client's connection, counted from 1.
-    connection: usize,
+    connection_number: usize,
     request_time: Time,
     answer_time: Time,
     seen: Vec<BookState>,
@@ -74,8 +74,8 @@ struct RecordedRead {
 #[derive(Debug)]
 struct RecordedCommit {
     tag: Tag,
-    sent: Time,
-    states_read: Vec<BookState>,
+    sent_at: Time,
+    book_states_read: Vec<BookState>,
     outcome: RecordedCommitOutcome,
 }
 
@@ -142,19 +142,24 @@ pub enum Violation {
 /// What the clients have experienced in a period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ClientStatistics {
-    pub acknowledged: u64,
+    #[serde(rename = "acknowledged")]
+    pub acked_commit_count: u64,
     /// Acknowledged commits that the database has.
-    pub found: u64,
+    #[serde(rename = "found")]
+    pub acked_found_count: u64,
     pub conflicts: u64,
     /// Commits whose connection broke before the answer.
-    pub unanswered: u64,
+    #[serde(rename = "unanswered")]
+    pub unanswered_commits: u64,
     /// Unanswered commits that the database has.
     pub unanswered_found: u64,
-    pub reads: u64,
+    #[serde(rename = "reads")]
+    pub read_count: u64,
     /// The longest time between two acknowledged commits of one client.
     pub longest_pause_seconds: f64,
     /// Exceptions that have ended a connection, by their names in Python.
-    pub errors: BTreeMap<String, u64>,
+    #[serde(rename = "errors")]
+    pub disconnects_by_error: BTreeMap<String, u64>,
 }
 
 impl ClientHistory {
@@ -166,21 +171,33 @@ impl ClientHistory {
             }
             ClientJournalLine::Paused {} => self.is_paused = true,
             ClientJournalLine::Read { request_time, answer_time, seen } => {
-                let connection = self.connection_count;
-                self.reads.push(RecordedRead { connection, request_time, answer_time, seen });
+                let connection_number = self.connection_count;
+                self.reads.push(RecordedRead {
+                    connection_number,
+                    request_time,
+                    answer_time,
+                    seen,
+                });
             }
             ClientJournalLine::Send { at, tag } => {
-                let states_read =
+                let book_states_read =
                     self.reads.last().map(|read| read.seen.clone()).unwrap_or_default();
-                self.commits.push(RecordedCommit { tag, sent: at, states_read, outcome: Unknown });
+                self.commits.push(RecordedCommit {
+                    tag,
+                    sent_at: at,
+                    book_states_read,
+                    outcome: Unknown,
+                });
             }
-            ClientJournalLine::Acknowledged { at } => self.set_last_outcome(Acknowledged(at)),
-            ClientJournalLine::Conflict {} => self.set_last_outcome(Conflict),
+            ClientJournalLine::Acknowledged { at } => {
+                self.set_last_commit_outcome(Acknowledged(at))
+            }
+            ClientJournalLine::Conflict {} => self.set_last_commit_outcome(Conflict),
             ClientJournalLine::Disconnected { at, error } => self.disconnects.push((at, error)),
         }
     }
 
-    fn set_last_outcome(&mut self, outcome: RecordedCommitOutcome) {
+    fn set_last_commit_outcome(&mut self, outcome: RecordedCommitOutcome) {
         if let Some(commit) = self.commits.last_mut() {
             commit.outcome = outcome;
         }
@@ -188,7 +205,7 @@ impl ClientHistory {
 
     /// Whether any commit that the client sent after `time` was acknowledged.
     pub fn has_committed_since(&self, time: Time) -> bool {
-        let mut newer = self.commits.iter().rev().take_while(|commit| commit.sent > time);
+        let mut newer = self.commits.iter().rev().take_while(|commit| commit.sent_at > time);
         newer.any(|commit| commit.acknowledgement_time().is_some())
     }
 }
@@ -201,8 +218,8 @@ impl RecordedCommit {
         }
     }
 
-    fn is_stored_after_its_read(&self, books: &Books) -> bool {
-        self.states_read.iter().all(|&(book, length, last)| {
+    fn directly_follows_its_read(&self, books: &Books) -> bool {
+        self.book_states_read.iter().all(|&(book, length, last)| {
             book_tag_at_length(books, book, length) == Some(last)
                 && book_tag_at_length(books, book, length + 1) == Some(self.tag)
         })
@@ -225,28 +242,28 @@ pub fn count_client_events(
     for record in records {
         let mut previous = None;
         for (index, commit) in record.commits.iter().enumerate() {
-            let found = || u64::from(commit.is_stored_after_its_read(books));
+            let found = || u64::from(commit.directly_follows_its_read(books));
             match commit.outcome {
                 Acknowledged(at) if period.contains(at) => {
-                    tally.acknowledged += 1;
-                    tally.found += found();
+                    tally.acked_commit_count += 1;
+                    tally.acked_found_count += found();
                     let pause = (at - previous.unwrap_or(at)) as f64 / 1e9;
                     tally.longest_pause_seconds = tally.longest_pause_seconds.max(pause);
                 }
-                Conflict if period.contains(commit.sent) => tally.conflicts += 1,
+                Conflict if period.contains(commit.sent_at) => tally.conflicts += 1,
                 // A client's last commit may still get its answer, so it is not counted.
-                Unknown if period.contains(commit.sent) && index + 1 < record.commits.len() => {
-                    tally.unanswered += 1;
+                Unknown if period.contains(commit.sent_at) && index + 1 < record.commits.len() => {
+                    tally.unanswered_commits += 1;
                     tally.unanswered_found += found();
                 }
                 _ => {}
             }
             previous = commit.acknowledgement_time().or(previous);
         }
-        tally.reads +=
+        tally.read_count +=
             record.reads.iter().filter(|read| period.contains(read.answer_time)).count() as u64;
         for (_, error) in record.disconnects.iter().filter(|(at, _)| period.contains(*at)) {
-            *tally.errors.entry(error.clone()).or_default() += 1;
+            *tally.disconnects_by_error.entry(error.clone()).or_default() += 1;
         }
     }
     tally
@@ -265,8 +282,8 @@ pub fn period_discarded_by_restore(
     let stored: HashSet<&Tag> = books.iter().flatten().collect();
     let mut until = restore.command_end_time;
     for commit in records.iter().flat_map(|record| &record.commits) {
-        if commit.sent >= restore.restored_state_time && stored.contains(&commit.tag) {
-            if commit.sent < restore.command_start_time {
+        if commit.sent_at >= restore.restored_state_time && stored.contains(&commit.tag) {
+            if commit.sent_at < restore.command_start_time {
                 return Err(Violation::NotGivenUp(commit.tag));
             }
             until = until.min(commit.acknowledgement_time().unwrap_or(Time::MAX));
@@ -292,14 +309,14 @@ pub fn check_client_histories(
     for commit in commits() {
         let times = times_stored.get(&commit.tag).copied().unwrap_or(0);
         match commit.outcome {
-            _ if times > commit.states_read.len() => {
+            _ if times > commit.book_states_read.len() => {
                 return Err(Violation::Twice(commit.tag));
             }
-            Acknowledged(at) if times == 0 && at < until && !is_given_up(commit.sent, at) => {
+            Acknowledged(at) if times == 0 && at < until && !is_given_up(commit.sent_at, at) => {
                 return Err(Violation::Lost(commit.tag));
             }
             // A rescue keeps the end of a file, whether or not it was committed.
-            Conflict if times > 0 && !is_given_up(commit.sent, commit.sent) => {
+            Conflict if times > 0 && !is_given_up(commit.sent_at, commit.sent_at) => {
                 return Err(Violation::RefusedButStored(commit.tag));
             }
             _ => {}
@@ -314,8 +331,8 @@ pub fn check_client_histories(
         let mut connection = 0;
         let mut lengths = Vec::new();
         for read in record.reads.iter().filter(is_checked) {
-            if read.connection != connection || lengths.is_empty() {
-                connection = read.connection;
+            if read.connection_number != connection || lengths.is_empty() {
+                connection = read.connection_number;
                 lengths = vec![0; books.len()];
             }
             order.check_read(read, &mut lengths)?;
@@ -355,11 +372,11 @@ impl<'a> ReadConstraints<'a> {
             let mut states = vec![state.clone()];
             for tag in entries {
                 let commit = commits.get(tag).ok_or(Violation::NeverSent(*tag))?;
-                if !commit.is_stored_after_its_read(books) {
+                if !commit.directly_follows_its_read(books) {
                     return Err(Violation::NotAsSent(*tag));
                 }
-                state.last_entry_send_time = commit.sent;
-                for &(book, length, _) in &commit.states_read {
+                state.last_entry_send_time = commit.sent_at;
+                for &(book, length, _) in &commit.book_states_read {
                     state.implied_book_lengths[book] =
                         state.implied_book_lengths[book].max(length + 1);
                 }

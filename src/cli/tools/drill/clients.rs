@@ -32,7 +32,7 @@ pub fn monotonic_now_ns() -> Time {
 }
 
 /// Formats a traceback with its last line first, since the verdict shows only the first line.
-fn exception_first(traceback: &str) -> String {
+fn with_exception_first(traceback: &str) -> String {
     format!("{}\n{}", traceback.lines().last().unwrap_or("no message"), traceback.trim())
 }
 
@@ -79,9 +79,9 @@ pub struct Clients {
     directory: PathBuf,
     processes: Vec<PythonClientProcess>,
     histories: Vec<ClientHistory>,
-    last_content: Books,
+    last_read_books: Books,
     /// The time at which the database was last read. Everything before that time has been checked.
-    pub checked_until: Time,
+    pub checked_until_ns: Time,
     discarded_periods: Vec<TimePeriod>,
     recorded_restores: Vec<RecordedRestore>,
 }
@@ -91,7 +91,7 @@ struct PythonClientProcess {
     child: Child,
     journal_reader: BufReader<File>,
     partial_line: String,
-    log: PathBuf,
+    stderr_log_path: PathBuf,
 }
 
 impl Drop for PythonClientProcess {
@@ -111,8 +111,8 @@ impl Clients {
             directory,
             processes: Vec::new(),
             histories: Vec::new(),
-            last_content: Books::new(),
-            checked_until: 0,
+            last_read_books: Books::new(),
+            checked_until_ns: 0,
             discarded_periods: Vec::new(),
             recorded_restores: Vec::new(),
         })
@@ -126,15 +126,18 @@ impl Clients {
 
     fn run_script(&self, shell: &CommandRunner, verb: &str, args: &[String]) -> Result<String> {
         let what = format!("a client to {verb} the database");
-        let output = shell.run(self.script_command(verb).args(args), &what)?;
+        let output = shell.run_and_capture(self.script_command(verb).args(args), &what)?;
         if !output.succeeded {
-            bail!("a client could not {verb} the database: {}", exception_first(&output.stderr));
+            bail!(
+                "a client could not {verb} the database: {}",
+                with_exception_first(&output.stderr)
+            );
         }
         Ok(output.stdout)
     }
 
     /// Fills an empty database, and starts the clients.
-    pub fn fill_database_and_start(
+    pub fn fill_and_start_clients(
         &mut self,
         shell: &CommandRunner,
         addresses: &[String],
@@ -146,15 +149,23 @@ impl Clients {
         }
         for number in 1..=CLIENT_COUNT {
             let path = self.directory.join(format!("{number}.json"));
-            let log = path.with_extension("log");
+            let stderr_log_path = path.with_extension("log");
             File::create(&path)?;
             let journal_reader = BufReader::new(File::open(&path)?);
             let mut command = self.script_command("work");
             command.args([&number.to_string(), MEAN_COMMIT_PAUSE_S]).arg(path).process_group(0);
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(&log)?);
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::null())
+                .stderr(File::create(&stderr_log_path)?);
             let child = command.spawn().context("cannot start a client")?;
             let partial_line = String::new();
-            self.processes.push(PythonClientProcess { child, journal_reader, partial_line, log });
+            self.processes.push(PythonClientProcess {
+                child,
+                journal_reader,
+                partial_line,
+                stderr_log_path,
+            });
             self.histories.push(ClientHistory::default());
         }
         self.spread(shell, addresses)
@@ -191,7 +202,7 @@ impl Clients {
 
     /// Runs an extra client that empties a list which the other clients do not use. No other commit stores a
     /// `PersistentList` meanwhile, so the deletion can be found in the history.
-    pub fn empty_test_list(&self, shell: &CommandRunner, address: &str) -> Result<()> {
+    pub fn clear_test_list(&self, shell: &CommandRunner, address: &str) -> Result<()> {
         self.run_script(shell, "delete", &[address.to_owned()]).map(drop)
     }
 
@@ -222,7 +233,7 @@ impl Clients {
     fn read_new_journal_lines(&mut self) -> Result<()> {
         for (worker, record) in self.processes.iter_mut().zip(&mut self.histories) {
             if let Some(status) = worker.child.try_wait()? {
-                let traceback = exception_first(&fs::read_to_string(&worker.log)?);
+                let traceback = with_exception_first(&fs::read_to_string(&worker.stderr_log_path)?);
                 bail!("a client has exited with an unexpected error ({status}): {traceback}");
             }
             let line = &mut worker.partial_line;
@@ -239,10 +250,10 @@ impl Clients {
         let request_time = monotonic_now_ns();
         let lines = self.run_script(shell, "read", addresses)?;
         self.read_new_journal_lines()?;
-        self.checked_until = request_time;
+        self.checked_until_ns = request_time;
         ensure!(lines.lines().count() == addresses.len(), "a client has not read every node");
         for (line, address) in lines.lines().zip(addresses) {
-            self.last_content =
+            self.last_read_books =
                 serde_json::from_str(line).context("the content of the database")?;
             self.check_histories_against_data(request_time)
                 .with_context(|| format!("the data at {address} is wrong"))?;
@@ -251,12 +262,16 @@ impl Clients {
     }
 
     fn check_histories_against_data(&self, request_time: Time) -> Result<(), check::Violation> {
-        let Clients { histories, last_content, .. } = self;
+        let Clients { histories, last_read_books, .. } = self;
         let mut given_up = self.discarded_periods.clone();
         for restore in &self.recorded_restores {
-            given_up.push(check::period_discarded_by_restore(*restore, histories, last_content)?);
+            given_up.push(check::period_discarded_by_restore(
+                *restore,
+                histories,
+                last_read_books,
+            )?);
         }
-        check::check_client_histories(histories, last_content, request_time, &given_up)
+        check::check_client_histories(histories, last_read_books, request_time, &given_up)
     }
 
     /// Records a restore. From now on, the commits that it has discarded must be missing.
@@ -271,7 +286,7 @@ impl Clients {
 
     /// What has happened between `from` and the last check.
     pub fn statistics_since(&self, from: Time) -> ClientStatistics {
-        let period = TimePeriod { from, until: self.checked_until };
-        check::count_client_events(&self.histories, &self.last_content, period)
+        let period = TimePeriod { from, until: self.checked_until_ns };
+        check::count_client_events(&self.histories, &self.last_read_books, period)
     }
 }

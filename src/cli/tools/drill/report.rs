@@ -17,20 +17,27 @@ pub struct Report {
     pub verdict: DrillVerdict,
     pub summary: String,
     /// The version of this program.
-    pub version: &'static str,
+    #[serde(rename = "version")]
+    pub packmaster_version: &'static str,
     pub durus_version: String,
-    pub short: bool,
+    #[serde(rename = "short")]
+    pub is_short_drill: bool,
     /// The start time, in RFC 3339 format.
-    pub began: String,
+    #[serde(rename = "began")]
+    pub started_at: String,
     pub seconds: f64,
-    pub total: ClientStatistics,
+    #[serde(rename = "total")]
+    pub client_totals: ClientStatistics,
     /// The steps that were started. Only the last one can have an `error`.
     pub steps: Vec<StepReport>,
-    pub not_run: Vec<&'static str>,
+    #[serde(rename = "not_run")]
+    pub steps_not_run: Vec<&'static str>,
     /// The directory with logs, data and the records of the clients, if it was kept.
-    pub directory: Option<String>,
+    #[serde(rename = "directory")]
+    pub kept_directory: Option<String>,
     /// The place in S3 with the drill's archives, which the drill does not remove.
-    pub archive: Option<String>,
+    #[serde(rename = "archive")]
+    pub archive_s3_prefix: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -56,12 +63,13 @@ pub struct StepReport {
 
 impl StepReport {
     fn lost_commit_count(&self) -> u64 {
-        self.tally.acknowledged - self.tally.found
+        self.tally.acked_commit_count - self.tally.acked_found_count
     }
 
     /// The result of the step, as shown at the end of its progress line.
     pub fn progress_line_result(&self) -> String {
-        let ClientStatistics { acknowledged, found, .. } = self.tally;
+        let ClientStatistics { acked_commit_count: acknowledged, acked_found_count: found, .. } =
+            self.tally;
         let commits = match (&self.error, self.lost_commit_count()) {
             (Some(_), _) => return "not completed".to_owned(),
             (None, 0) => format!("all {acknowledged} acknowledged commits found"),
@@ -91,7 +99,7 @@ pub fn summarize_verdict(
         DrillVerdict::Passed => {
             let (disasters, others): (Vec<_>, Vec<_>) =
                 steps.iter().partition(|step| step.may_lose_commits);
-            let kept: u64 = others.iter().map(|step| step.tally.found).sum();
+            let kept: u64 = others.iter().map(|step| step.tally.acked_found_count).sum();
             let pause =
                 others.iter().map(|step| step.tally.longest_pause_seconds).fold(0.0, f64::max);
             let loss =
@@ -106,7 +114,7 @@ pub fn summarize_verdict(
                 others.len(),
                 disasters.len(),
                 disasters.iter().map(loss).collect::<Vec<_>>().join(", "),
-                total.reads,
+                total.read_count,
             )
         }
     }
@@ -131,15 +139,15 @@ impl Report {
                 text += &format!("    {line}\n");
             }
         }
-        if !self.not_run.is_empty() {
-            let not_run = format!("Not run: {}.", self.not_run.join(", "));
+        if !self.steps_not_run.is_empty() {
+            let not_run = format!("Not run: {}.", self.steps_not_run.join(", "));
             text += &format!("\n{}", paragraph(&not_run, WIDTH));
         }
         text += &format!("\n{}", paragraph(&self.describe_test_conditions(), WIDTH));
-        if let Some(directory) = &self.directory {
+        if let Some(directory) = &self.kept_directory {
             text += &format!("\nThe logs and data of the nodes are kept in {directory}\n");
         }
-        if let Some(archive) = &self.archive {
+        if let Some(archive) = &self.archive_s3_prefix {
             text += &format!("\nThe drill's archives can be removed. They are below {archive}/\n");
         }
         text
@@ -167,10 +175,10 @@ impl Report {
                 Some(_) => row.push("not completed".to_owned()),
                 None => row.extend([
                     format!("{:.2} s", tally.longest_pause_seconds),
-                    tally.acknowledged.to_string(),
-                    tally.found.to_string(),
+                    tally.acked_commit_count.to_string(),
+                    tally.acked_found_count.to_string(),
                     step.lost_commit_count().to_string(),
-                    tally.errors.values().sum::<u64>().to_string(),
+                    tally.disconnects_by_error.values().sum::<u64>().to_string(),
                 ]),
             }
             table.add_row(row);
@@ -182,7 +190,9 @@ impl Report {
     }
 
     fn describe_test_conditions(&self) -> String {
-        let ClientStatistics { conflicts, unanswered, unanswered_found, .. } = self.total;
+        let ClientStatistics {
+            conflicts, unanswered_commits: unanswered, unanswered_found, ..
+        } = self.client_totals;
         format!(
             "This was the {} drill of packmaster {}, with unchanged clients of Durus {}. It began at {} and took {:.0} \
              s. Besides the acknowledged commits, {conflicts} were refused because another client was faster, and \
@@ -190,10 +200,10 @@ impl Report {
              nodes ran on one machine, and a program ran the commands: the times do not include a network, or a person \
              who must notice a failure and decide. To tolerate a busy machine, `timing.silence_ms` was raised to \
              {NODE_SILENCE_TIMEOUT_MS}, which lengthens the pause of the rescue.",
-            if self.short { "short" } else { "long" },
-            self.version,
+            if self.is_short_drill { "short" } else { "long" },
+            self.packmaster_version,
             self.durus_version,
-            self.began,
+            self.started_at,
             self.seconds,
         )
     }

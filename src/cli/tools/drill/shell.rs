@@ -51,7 +51,7 @@ impl Drop for ProcessGroupGuard {
 /// A server that a command line has started. It is killed when this is dropped.
 pub struct BackgroundProcess {
     process_group: ProcessGroupGuard,
-    line: String,
+    command_line: String,
     log_path: PathBuf,
 }
 
@@ -61,7 +61,10 @@ impl BackgroundProcess {
         let log = read_output_file(File::open(&self.log_path)?)?;
         let lines = Vec::from_iter(log.lines());
         let last = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
-        bail!("`{}` has exited unexpectedly ({status}). The end of its log:\n{last}", self.line)
+        bail!(
+            "`{}` has exited unexpectedly ({status}). The end of its log:\n{last}",
+            self.command_line
+        )
     }
 }
 
@@ -82,14 +85,14 @@ impl CommandRunner {
 
     pub fn set_environment_variable(&mut self, name: &'static str, value: &str) {
         if !self.environment.iter().any(|variable| variable.0 == name && variable.1 == value) {
-            self.add_line_to_report(format!("export {name}={value}"));
+            self.record_without_running(format!("export {name}={value}"));
             self.environment.retain(|variable| variable.0 != name);
             self.environment.push((name, value.into()));
         }
     }
 
     /// Lists a line in the report without running it.
-    pub fn add_line_to_report(&mut self, line: String) {
+    pub fn record_without_running(&mut self, line: String) {
         self.commands_for_report.push(line);
     }
 
@@ -99,8 +102,8 @@ impl CommandRunner {
     }
 
     /// Runs a line that must succeed, lists it in the report, and returns its standard output.
-    pub fn type_line(&mut self, line: &str) -> Result<String> {
-        self.add_line_to_report(line.to_owned());
+    pub fn run_and_record_line(&mut self, line: &str) -> Result<String> {
+        self.record_without_running(line.to_owned());
         let CommandOutput { succeeded, stdout, stderr } = self.run_unrecorded_line(line)?;
         ensure!(succeeded, "`{line}` has failed: {}", move_error_to_front(&(stdout + &stderr)));
         Ok(stdout)
@@ -108,36 +111,36 @@ impl CommandRunner {
 
     /// Starts a server, and lists its line in the report. Its output goes to the file `log` in the drill's directory.
     pub fn start_in_background(&mut self, line: &str, log: &str) -> Result<BackgroundProcess> {
-        self.add_line_to_report(format!("{line} &"));
+        self.record_without_running(format!("{line} &"));
         let log_path = self.working_directory.join(log);
         let output = File::options().create(true).append(true).open(&log_path)?;
         // Standard input ends even if the drill is killed. Then the subshell kills its process group, which has only
         // the server.
         let script = format!("exec 3<&0; (read -r _ <&3; kill -KILL 0) & exec {line}");
         let mut command = Command::new("sh");
-        self.set_up_process(command.args(["-c", &script]));
+        self.configure_command(command.args(["-c", &script]));
         command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output);
         let child = command.spawn().with_context(|| format!("cannot start `{line}`"))?;
         let process_group = ProcessGroupGuard(child);
-        Ok(BackgroundProcess { process_group, line: line.to_owned(), log_path })
+        Ok(BackgroundProcess { process_group, command_line: line.to_owned(), log_path })
     }
 
     /// Runs a read-only command line, which may fail. The report does not list it.
     pub fn run_unrecorded_line(&self, line: &str) -> Result<CommandOutput> {
-        self.run(Command::new("sh").args(["-c", line]), &format!("the end of `{line}`"))
+        self.run_and_capture(Command::new("sh").args(["-c", line]), &format!("the end of `{line}`"))
     }
 
     /// Gives a command its own process group, so that Ctrl-C on the terminal only reaches the drill.
-    fn set_up_process(&self, command: &mut Command) {
+    fn configure_command(&self, command: &mut Command) {
         let environment = self.environment.iter().cloned();
         command.current_dir(&self.working_directory).envs(environment).process_group(0);
     }
 
     /// Runs a command to its end. `what` names the wait in the message of a timeout.
-    pub fn run(&self, command: &mut Command, what: &str) -> Result<CommandOutput> {
+    pub fn run_and_capture(&self, command: &mut Command, what: &str) -> Result<CommandOutput> {
         let stdout = tempfile::tempfile()?;
         let stderr = tempfile::tempfile()?;
-        self.set_up_process(command);
+        self.configure_command(command);
         command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         let child = command.spawn();
         let name = command.get_program().display();

@@ -90,7 +90,7 @@ impl DrillDeployment {
     }
 
     /// Adds a host for the node with this id, replacing the node's previous host. Returns the index of the host.
-    pub fn add_host(&mut self, id: usize) -> Result<usize> {
+    pub fn add_or_replace_host(&mut self, id: usize) -> Result<usize> {
         let first_port =
             self.port_base + self.created_host_count % HOSTS_WITH_OWN_PORTS * PORTS_PER_HOST;
         let address = |offset: u16| format!("127.0.0.1:{}", first_port + offset);
@@ -152,7 +152,7 @@ impl DrillDeployment {
             }
         };
         fs::write(&plan.config_path, config.to_toml())?;
-        self.runner.add_line_to_report(format!("# write {dir}/packmaster.toml, with {what}"));
+        self.runner.record_without_running(format!("# write {dir}/packmaster.toml, with {what}"));
         Ok(())
     }
 
@@ -204,7 +204,7 @@ impl DrillDeployment {
     }
 
     pub fn kill_proxy(&mut self) {
-        self.runner.add_line_to_report("# kill the proxy".to_owned());
+        self.runner.record_without_running("# kill the proxy".to_owned());
         self.proxy_process = None;
     }
 
@@ -212,7 +212,7 @@ impl DrillDeployment {
     /// Returns the option with which `ctl` finds the cluster.
     pub fn start_cluster_with_serve(&mut self, options: &str) -> Result<String> {
         self.hosts.clear();
-        self.add_host(1)?;
+        self.add_or_replace_host(1)?;
         let SimulatedHost { relative_path: dir, node_plan, served, .. } = &mut self.hosts[0];
         let NodePlan { client_address, peer, http_address: http, .. } = &node_plan;
         let port = client_address.rsplit(':').next().unwrap_or_default();
@@ -227,7 +227,7 @@ impl DrillDeployment {
     pub fn start_node(&mut self, host: usize) -> Result<()> {
         let host = &mut self.hosts[host];
         let line = format!("packmaster node --config {}/packmaster.toml &", host.relative_path);
-        self.runner.add_line_to_report(line);
+        self.runner.record_without_running(line);
         host.process = Some(Node::start(&host.node_plan)?);
         Ok(())
     }
@@ -237,7 +237,7 @@ impl DrillDeployment {
         let (pids, names): (Vec<_>, Vec<_>) =
             processes.map(|node| (node.pid().to_string(), node.plan.name.clone())).unzip();
         let line = format!("kill -{signal} {}  # {}", pids.join(" "), names.join(", "));
-        self.runner.type_line(&line).map(drop)
+        self.runner.run_and_record_line(&line).map(drop)
     }
 
     /// Sends a signal that terminates these nodes, and waits until they have exited.

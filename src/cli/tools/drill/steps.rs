@@ -52,7 +52,11 @@ pub const STEPS: [Step; 16] = [
     Step { name: "restore a backup", run: restore_from_backup, allowed_impact: Commits },
     Step { name: "undo", run: ways_back::delete_and_undo, allowed_impact: Pause },
     Step { name: "go back", run: ways_back::restore_running_cluster, allowed_impact: OnlyCommits },
-    Step { name: "lose all hosts", run: ways_back::lose_all_hosts, allowed_impact: Commits },
+    Step {
+        name: "lose all hosts",
+        run: ways_back::lose_hosts_and_restore,
+        allowed_impact: Commits,
+    },
 ];
 
 /// What differs between the short drill and the long one.
@@ -82,14 +86,14 @@ pub struct Drill {
     pub site: DrillDeployment,
     pub archive_locations: ArchiveLocations,
     pub scale: DrillScale,
-    pub this_program: PathBuf,
+    pub own_binary_path: PathBuf,
     /// The binary to start with, if it differs from this program.
     pub pre_upgrade_binary_path: Option<PathBuf>,
 }
 
 impl Drill {
     fn run_line(&mut self, line: impl AsRef<str>) -> Result<String> {
-        self.site.runner.type_line(line.as_ref())
+        self.site.runner.run_and_record_line(line.as_ref())
     }
 
     pub fn let_clients_commit_for(&mut self, time: Duration) -> Result<()> {
@@ -167,13 +171,13 @@ impl Drill {
 }
 
 fn deploy_three_nodes(drill: &mut Drill) -> Result<String> {
-    let first_program = drill.pre_upgrade_binary_path.as_ref().unwrap_or(&drill.this_program);
+    let first_program = drill.pre_upgrade_binary_path.as_ref().unwrap_or(&drill.own_binary_path);
     drill.symlink_binary(first_program.clone())?;
     drill.run_line(format!("packmaster cert init {CLUSTER_NAME}"))?;
     drill.run_line("packmaster cert admin ann --role admin")?;
     drill.site.runner.set_environment_variable("PACKMASTER_TLS", "certs/admin-ann");
     for id in 1..=3 {
-        drill.site.add_host(id)?;
+        drill.site.add_or_replace_host(id)?;
     }
     for host in drill.site.host_indexes() {
         drill.set_up_and_start_node(host, BootstrapMode::Listed)?;
@@ -182,7 +186,7 @@ fn deploy_three_nodes(drill: &mut Drill) -> Result<String> {
     let version = node_versions_text(&drill.site.wait_until_healthy()?);
     let megabytes = drill.scale.database_megabytes;
     let addresses = drill.site.addresses();
-    drill.clients.fill_database_and_start(&drill.site.runner, &addresses, megabytes)?;
+    drill.clients.fill_and_start_clients(&drill.site.runner, &addresses, megabytes)?;
     // An older program may not support archives. Then the cluster gets its archive after the upgrade.
     if drill.pre_upgrade_binary_path.is_none() {
         drill.archive_locations.enable_new_archive(&mut drill.site)?;
@@ -211,7 +215,7 @@ fn replace_node(drill: &mut Drill) -> Result<String> {
     drill.site.terminate_nodes("KILL", &[lost])?;
     drill.run_line(format!("rm -r {0}/data {0}/tls", drill.site.host_dir(lost)))?;
     drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
-    let host = drill.site.add_host(lost + 1)?;
+    let host = drill.site.add_or_replace_host(lost + 1)?;
     drill.set_up_and_start_node(host, BootstrapMode::Listed)?;
     let peer = drill.site.hosts[host].node_plan.peer.clone();
     drill.run_line(format!("packmaster ctl member replace {name} --peer {peer} --wait"))?;
@@ -314,7 +318,7 @@ fn lose_master_disk(drill: &mut Drill) -> Result<String> {
 
 fn grow_to_five_nodes(drill: &mut Drill) -> Result<String> {
     for id in [4, 5] {
-        let host = drill.site.add_host(id)?;
+        let host = drill.site.add_or_replace_host(id)?;
         drill.set_up_and_start_node(host, BootstrapMode::Join)?;
         drill.admit_member_as_advised("add", host, 0)?;
     }
@@ -341,9 +345,9 @@ fn shrink_to_three_nodes(drill: &mut Drill) -> Result<String> {
 fn rolling_upgrade(drill: &mut Drill) -> Result<String> {
     const NEW: &str = env!("CARGO_PKG_VERSION");
     let old = node_versions_text(&drill.site.wait_until_healthy()?);
-    let new_program = quoted(&drill.this_program.to_string_lossy());
+    let new_program = quoted(&drill.own_binary_path.to_string_lossy());
     drill.run_line(format!("{new_program} ctl upgrade check"))?;
-    drill.symlink_binary(drill.this_program.clone())?;
+    drill.symlink_binary(drill.own_binary_path.clone())?;
     drill.restart_nodes_in_turn(Some("packmaster ctl upgrade check"))?;
     let is_new = |status: &Status| (node_versions_text(status) == NEW).then_some(());
     drill.site.wait_for(&format!("all nodes to report version {NEW}"), (0, ""), is_new)?;
@@ -351,7 +355,7 @@ fn rolling_upgrade(drill: &mut Drill) -> Result<String> {
         drill.archive_locations.enable_new_archive(&mut drill.site)?;
     }
     // The archive has followed the cluster through all steps so far.
-    archive::wait_until_archived(&mut drill.site, drill.clients.checked_until)?;
+    archive::wait_until_archived(&mut drill.site, drill.clients.checked_until_ns)?;
     Ok(match drill.pre_upgrade_binary_path {
         None => format!(
             "No upgrade was tested: its commands were run, but the nodes were restarted on the same version, {NEW}. \
@@ -367,7 +371,7 @@ fn rolling_upgrade(drill: &mut Drill) -> Result<String> {
 
 /// The worst case: the only disk that is left had fallen behind.
 fn rescue_from_last_disk(drill: &mut Drill) -> Result<String> {
-    let safe_until = drill.clients.checked_until;
+    let safe_until = drill.clients.checked_until_ns;
     let last = (drill.site.wait_for_master_host()? + 1) % drill.site.hosts.len();
     let others: Vec<usize> = drill.site.host_indexes().filter(|host| *host != last).collect();
     drill.site.terminate_nodes("KILL", &[last])?;
@@ -402,7 +406,7 @@ fn rescue_from_last_disk(drill: &mut Drill) -> Result<String> {
 
 fn restore_from_backup(drill: &mut Drill) -> Result<String> {
     const BACKUP: &str = "backup.durus";
-    let safe_until = drill.clients.checked_until;
+    let safe_until = drill.clients.checked_until_ns;
     let backed_up = Instant::now();
     drill.run_line(format!("packmaster ctl backup {BACKUP}"))?;
     drill.run_line(format!("packmaster shelf verify --restore-check {BACKUP}"))?;

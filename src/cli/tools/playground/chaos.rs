@@ -55,9 +55,9 @@ enum Fault {
 struct RandomFaultChoice {
     fault: Fault,
     /// The affected node, counted from the master, which is 0.
-    victim_offset: usize,
+    victim_after_master: usize,
     /// The node at the other end of a cut link, counted from the victim.
-    partner_offset: usize,
+    partner_after_victim: usize,
     duration: Duration,
 }
 
@@ -73,10 +73,15 @@ fn random_fault_sequence(seed: u64, nodes: usize) -> impl Iterator<Item = Random
             }
             rng.shuffle(&mut deck);
         }
-        let victim_offset = if rng.bool() { 0 } else { rng.usize(..nodes) };
-        let partner_offset = rng.usize(1..nodes.max(2));
+        let victim_after_master = if rng.bool() { 0 } else { rng.usize(..nodes) };
+        let partner_after_victim = rng.usize(1..nodes.max(2));
         let duration = Duration::from_millis(rng.u64(FAULT_DURATION_RANGE_MS));
-        Some(RandomFaultChoice { fault: deck.pop()?, victim_offset, partner_offset, duration })
+        Some(RandomFaultChoice {
+            fault: deck.pop()?,
+            victim_after_master,
+            partner_after_victim,
+            duration,
+        })
     })
 }
 
@@ -152,7 +157,7 @@ impl ChaosRunner {
             let master = master.unwrap_or_default();
             done += 1;
             tally = self.audit_commits_on_all_nodes()?;
-            let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
+            let CommitAuditCounts { acknowledged, acked_found: found, stored_twice } = tally;
             let pause = self.writers.take_longest_pause().as_secs_f64();
             self.print_text_or_json(
                 format!("{done:5}  {what:44}  {master:6}  {pause:5.2} s  {acknowledged:12}  {found:8}"),
@@ -164,7 +169,7 @@ impl ChaosRunner {
                 break;
             }
         }
-        let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
+        let CommitAuditCounts { acknowledged, acked_found: found, stored_twice } = tally;
         self.print_text_or_json(
             format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} were stored \
                 twice. Rounds: {done}."),
@@ -176,8 +181,8 @@ impl ChaosRunner {
     /// Injects the fault, waits until it is over, and returns its description.
     fn inject_fault(&self, draw: &RandomFaultChoice, status: &Status) -> Result<String> {
         let master = self.nodes.iter().position(|node| status.master.as_ref() == Some(&node.name));
-        let victim = (master.unwrap_or(0) + draw.victim_offset) % self.nodes.len();
-        let partner = (victim + draw.partner_offset) % self.nodes.len();
+        let victim = (master.unwrap_or(0) + draw.victim_after_master) % self.nodes.len();
+        let partner = (victim + draw.partner_after_victim) % self.nodes.len();
         let name = |node: usize| {
             let role = if Some(node) == master { " (master)" } else { "" };
             format!("{}{role}", self.nodes[node].name)
@@ -317,8 +322,8 @@ fn fetch_status(node: &NodePlan) -> Result<Status> {
 }
 
 fn ensure_no_loss_or_duplicate(tally: CommitAuditCounts) -> Result<()> {
-    let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
-    let missing = acknowledged - found;
+    let CommitAuditCounts { acknowledged, acked_found, stored_twice } = tally;
+    let missing = acknowledged - acked_found;
     ensure!(missing == 0, "{missing} of {acknowledged} acknowledged commits are missing");
     ensure!(stored_twice == 0, "{stored_twice} commits are stored twice");
     Ok(())

@@ -14,7 +14,7 @@ use packmaster_server::config::{RawConfig, RawMember, RawTls};
 use packmaster_server::errln;
 use packmaster_server::runtime::process_info::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
 use packmaster_server::security::{
-    Authority, DAY, PemFilePaths, Role, SecurityError, certificate_of,
+    Authority, DAY, PemFilePaths, Role, SecurityError, owner_pem_paths,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -110,13 +110,13 @@ impl PlaygroundPlan {
     pub fn write_configurations(&self) -> Result<()> {
         for node in &self.nodes {
             create_private_dirs(&node.data_dir)?;
-            fs::write(&node.config_path, self.node_configuration(node).to_toml())
+            fs::write(&node.config_path, self.build_node_config(node).to_toml())
                 .with_context(|| format!("cannot write {}", node.config_path.display()))?;
         }
         Ok(())
     }
 
-    fn node_configuration(&self, node: &NodePlan) -> RawConfig {
+    fn build_node_config(&self, node: &NodePlan) -> RawConfig {
         let member = |other: &NodePlan| {
             let mut entry = other.member_config_entry();
             if self.uses_network_relays && other.id != node.id {
@@ -131,7 +131,7 @@ impl PlaygroundPlan {
             import: self.import_file.clone(),
             tls: self.ca_directory.as_deref().map_or_else(RawTls::default, |authority| {
                 let PemFilePaths { ca, cert, key } =
-                    certificate_of(authority, Role::Node, &node.name);
+                    owner_pem_paths(authority, Role::Node, &node.name);
                 RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) }
             }),
             member: self.nodes.iter().map(member).collect(),
@@ -184,7 +184,7 @@ pub struct Node {
     child: Child,
     exit_noticed_at: Option<Instant>,
     /// The process has exited because the node was removed from the cluster.
-    pub removed: bool,
+    pub is_removed_from_cluster: bool,
     /// The playground itself has killed the present process.
     pub killed_on_purpose: bool,
 }
@@ -193,7 +193,13 @@ impl Node {
     pub fn start(plan: &NodePlan) -> Result<Node> {
         let child = spawn_node_process(plan)?;
         let plan = plan.clone();
-        Ok(Node { plan, child, exit_noticed_at: None, removed: false, killed_on_purpose: false })
+        Ok(Node {
+            plan,
+            child,
+            exit_noticed_at: None,
+            is_removed_from_cluster: false,
+            killed_on_purpose: false,
+        })
     }
 
     pub fn restart(&mut self) -> Result<()> {
@@ -222,7 +228,7 @@ impl Node {
             self.child.try_wait().with_context(|| format!("waiting for {}", self.plan.name))?;
         self.exit_noticed_at = status.map(|_| Instant::now());
         let has_succeeded = status.is_some_and(|status| status.success());
-        self.removed = has_succeeded && self.log_tail().contains(REMOVED);
+        self.is_removed_from_cluster = has_succeeded && self.log_tail().contains(REMOVED);
         Ok(status.map(describe_exit_status))
     }
 
@@ -393,7 +399,7 @@ mod tests {
             plan: NodePlan::new(0, 2972, Path::new("/home")),
             child,
             exit_noticed_at: None,
-            removed: false,
+            is_removed_from_cluster: false,
             killed_on_purpose: false,
         }
     }

@@ -21,7 +21,7 @@ fn node_json(plan: &NodePlan, pid: u32) -> serde_json::Value {
 
 /// The nodes, how to connect, and what to try next.
 pub fn welcome_message(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String {
-    let present = nodes.iter().filter(|node| !node.removed);
+    let present = nodes.iter().filter(|node| !node.is_removed_from_cluster);
     let processes: Vec<(&NodePlan, u32)> = present.map(|node| (&node.plan, node.pid())).collect();
     let mut text = getting_started_text(&processes, status, kept);
     if tls {

@@ -35,7 +35,7 @@ struct SharedWriterState {
 /// The commits that were acknowledged to the writers, and the longest pause between two of them.
 struct Acknowledgements {
     /// The acknowledged numbers of each writer.
-    numbers: Vec<Vec<u64>>,
+    numbers_by_writer: Vec<Vec<u64>>,
     last_ack_time: Instant,
     longest_pause: Duration,
 }
@@ -45,7 +45,8 @@ struct Acknowledgements {
 pub struct CommitAuditCounts {
     pub acknowledged: usize,
     /// Acknowledged commits that the database has.
-    pub found: usize,
+    #[serde(rename = "found")]
+    pub acked_found: usize,
     pub stored_twice: usize,
 }
 
@@ -53,9 +54,9 @@ impl Writers {
     /// Starts one writer for each address. The database must be empty.
     pub fn start(node_addresses: Vec<String>) -> io::Result<Writers> {
         let count = node_addresses.len();
-        let heads = create_lists(&mut DurusClient::connect(&node_addresses[0])?, count)?;
+        let heads = create_root_and_lists(&mut DurusClient::connect(&node_addresses[0])?, count)?;
         let acknowledgements = Mutex::new(Acknowledgements {
-            numbers: vec![Vec::new(); heads.len()],
+            numbers_by_writer: vec![Vec::new(); heads.len()],
             last_ack_time: Instant::now(),
             longest_pause: Duration::ZERO,
         });
@@ -72,7 +73,7 @@ impl Writers {
 
     /// Checks which of the commits acknowledged so far the node at `address` has.
     pub fn audit_commits_at(&self, address: &str) -> io::Result<CommitAuditCounts> {
-        let acknowledged = lock(&self.0.acknowledgements).numbers.clone();
+        let acknowledged = lock(&self.0.acknowledgements).numbers_by_writer.clone();
         let mut client = DurusClient::connect(address)?;
         let mut tally = CommitAuditCounts::default();
         for (head, acknowledged) in self.0.heads.iter().zip(acknowledged) {
@@ -86,7 +87,8 @@ impl Writers {
                 next = older_page_oid;
             }
             tally.acknowledged += acknowledged.len();
-            tally.found += acknowledged.iter().filter(|number| stored.contains(number)).count();
+            tally.acked_found +=
+                acknowledged.iter().filter(|number| stored.contains(number)).count();
         }
         Ok(tally)
     }
@@ -127,7 +129,7 @@ impl SharedWriterState {
             *number += 1;
             if append_number(&mut client, self.heads[writer], *number)? == CommitAnswer::Yes {
                 let mut acks = lock(&self.acknowledgements);
-                acks.numbers[writer].push(*number);
+                acks.numbers_by_writer[writer].push(*number);
                 acks.longest_pause = acks.longest_pause.max(acks.last_ack_time.elapsed());
                 acks.last_ack_time = Instant::now();
             }
@@ -137,7 +139,7 @@ impl SharedWriterState {
     }
 }
 
-fn create_lists(client: &mut DurusClient, count: usize) -> io::Result<Vec<u64>> {
+fn create_root_and_lists(client: &mut DurusClient, count: usize) -> io::Result<Vec<u64>> {
     // The first oid of an empty database is that of the root.
     let is_first = client.allocate_oids(1)? == [0];
     let heads = client.allocate_oids(count as u8)?;
@@ -152,7 +154,7 @@ fn create_lists(client: &mut DurusClient, count: usize) -> io::Result<Vec<u64>> 
 }
 
 fn append_number(client: &mut DurusClient, head: u64, number: u64) -> io::Result<CommitAnswer> {
-    client.sync()?;
+    client.sync_invalidations()?;
     let mut page = load_list_page(client, head)?;
     let mut records = Vec::new();
     if page.numbers.len() >= NUMBERS_PER_PAGE {
@@ -173,7 +175,7 @@ fn load_list_page(client: &mut DurusClient, oid: u64) -> io::Result<NumberListPa
                 return Ok(NumberListPage::from_durus_record(record).unwrap_or_default());
             }
             LoadResponse::Missing => return Ok(NumberListPage::default()),
-            LoadResponse::Invalid => drop(client.sync()?),
+            LoadResponse::Invalid => drop(client.sync_invalidations()?),
         }
     }
 }

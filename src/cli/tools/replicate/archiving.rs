@@ -17,7 +17,7 @@ use super::waiting::{ArchiveQueue, ArchiverWakeReason, NextUpload};
 use crate::tools::archive::{
     self, ArchiveEncryptionKeys, ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer,
 };
-use crate::tools::own_command_with_flag;
+use crate::tools::command_line_with_flag;
 
 /// While nobody commits, the archive records at this interval that it is still current.
 const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,8 +36,8 @@ pub struct Archiver {
     /// writers would take the archive from each other again and again.
     may_start_new_timeline: bool,
     /// The `copy` number (how often the replica was created or replaced) of the last file that the archive accepted.
-    last_accepted_copy_number: Option<u64>,
-    replica_handle: ArchiverHandle,
+    archived_replica_copy: Option<u64>,
+    shared_handle: ArchiverHandle,
     unreported_added_bytes: u64,
     /// How far back restores must reach; None: nothing is removed.
     pub retention_period: Option<Duration>,
@@ -49,7 +49,7 @@ pub struct Archiver {
 pub struct ArchiverHandle {
     pub upload_queue: ArchiveQueue,
     /// The latest result of `Writer::last_archived_object`.
-    last_archived_position: Arc<Mutex<Option<(u64, String)>>>,
+    last_copy_and_object: Arc<Mutex<Option<(u64, String)>>>,
 }
 
 impl ArchiverHandle {
@@ -75,8 +75,8 @@ impl ArchiverHandle {
     }
 
     /// Records in the replica's metadata how far the replica is archived.
-    pub fn record_archived_position(&self, replica: &mut Replica) {
-        if let Some((copy, object)) = lock(&self.last_archived_position).take() {
+    pub fn note_progress_in_replica(&self, replica: &mut Replica) {
+        if let Some((copy, object)) = lock(&self.last_copy_and_object).take() {
             replica.note_archived(copy, object);
         }
     }
@@ -93,14 +93,14 @@ impl Archiver {
     ) -> anyhow::Result<Archiver> {
         let place = place.strip_prefix("archive:").unwrap_or(place);
         let mut writer = Writer::new(archive::open(place, true, keys)?);
-        writer.verifies_all = verify_all;
-        let upload_queue = ArchiveQueue::load_leftover_files(replica)?;
+        writer.must_verify_all_pieces = verify_all;
+        let upload_queue = ArchiveQueue::with_leftover_files(replica)?;
         Ok(Archiver {
             archive_location: place.to_owned(),
             writer,
             may_start_new_timeline,
-            last_accepted_copy_number: None,
-            replica_handle: ArchiverHandle { upload_queue, last_archived_position: Arc::default() },
+            archived_replica_copy: None,
+            shared_handle: ArchiverHandle { upload_queue, last_copy_and_object: Arc::default() },
             unreported_added_bytes: 0,
             retention_period: None,
             last_prune_time: None,
@@ -108,16 +108,19 @@ impl Archiver {
     }
 
     pub fn handle_for_replica(&self) -> ArchiverHandle {
-        self.replica_handle.clone()
+        self.shared_handle.clone()
     }
 
     /// Uploads all waiting files. Returns whether the archive has the current file, or `None` if none was offered.
-    pub fn upload_pruning_if_full(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
+    pub fn upload_or_prune_and_retry(
+        &mut self,
+        idle: Duration,
+    ) -> Result<Option<bool>, WriteError> {
         let updated = self.upload_queued_files(idle);
         // The store may be full.
         if matches!(updated, Err(WriteError::Failed(_)))
             && self.writer.may_prune()
-            && let Some(held) = self.replica_handle.upload_queue.newest_queued_file()
+            && let Some(held) = self.shared_handle.upload_queue.newest_queued_file()
             && self.prune_if_due(&held)
         {
             return self.upload_queued_files(idle);
@@ -127,27 +130,27 @@ impl Archiver {
 
     fn upload_queued_files(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
         loop {
-            match self.replica_handle.upload_queue.peek_next_upload() {
+            match self.shared_handle.upload_queue.peek_next_upload() {
                 None => return Ok(None),
                 Some(NextUpload::Retired(number, update)) => {
-                    match self.upload_file(&update, Duration::MAX) {
+                    match self.upload_missing_part(&update, Duration::MAX) {
                         Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
                             let place = &self.archive_location;
                             errln!("{place}: a file from before a pack was not archived: {error}");
                         }
                         written => _ = written?,
                     }
-                    self.replica_handle.upload_queue.remove_replaced_file(number);
+                    self.shared_handle.upload_queue.dequeue_and_unlink(number);
                 }
                 Some(NextUpload::Present(update)) => {
                     let copy = Some(update.replica.copy);
                     let allows_new_timeline =
-                        self.may_start_new_timeline && self.last_accepted_copy_number != copy;
+                        self.may_start_new_timeline && self.archived_replica_copy != copy;
                     let held = update.replica.clone();
                     let update = ArchiveUpdateRequest { allows_new_timeline, ..update };
-                    let is_archived = self.upload_file(&update, idle)?;
+                    let is_archived = self.upload_missing_part(&update, idle)?;
                     if is_archived {
-                        self.last_accepted_copy_number = copy;
+                        self.archived_replica_copy = copy;
                         self.prune_if_due(&held);
                     }
                     return Ok(Some(is_archived));
@@ -156,15 +159,15 @@ impl Archiver {
         }
     }
 
-    fn upload_file(
+    fn upload_missing_part(
         &mut self,
         update: &ArchiveUpdateRequest,
         idle: Duration,
     ) -> Result<bool, WriteError> {
         let idle_us = idle.as_micros().try_into().unwrap_or(u64::MAX);
         let written = self.writer.upload_missing(update, idle_us);
-        self.print_remarks();
-        *lock(&self.replica_handle.last_archived_position) = self.writer.last_archived_object();
+        self.print_writer_messages();
+        *lock(&self.shared_handle.last_copy_and_object) = self.writer.last_archived_object();
         let WriteOutcome::Added(bytes) = written? else { return Ok(false) };
         self.unreported_added_bytes += bytes;
         Ok(true)
@@ -184,18 +187,18 @@ impl Archiver {
         if let Err(error) = &pruned {
             errln!("{}: old folders are not removed: {error}", self.archive_location);
         }
-        self.print_remarks();
+        self.print_writer_messages();
         pruned.is_ok()
     }
 
-    fn print_remarks(&mut self) {
+    fn print_writer_messages(&mut self) {
         for remark in self.writer.take_user_messages() {
             errln!("{}: {remark}", self.archive_location);
         }
     }
 
     /// Reports the bytes that were added since the last report.
-    pub fn print_added_bytes(&mut self) {
+    pub fn print_and_reset_added(&mut self) {
         let added = HumanBytes(std::mem::take(&mut self.unreported_added_bytes));
         errln!("{}: {added} added", self.archive_location);
     }
@@ -208,7 +211,7 @@ impl Archiver {
             WriteError::NeedsRebase(_) => format!(
                 "The replica was not archived. If the source was rolled back on purpose, start a new timeline in the \
                  archive; the old timeline is kept:\nnext: {}",
-                own_command_with_flag("--rebase")
+                command_line_with_flag("--rebase")
             ),
             WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),
             WriteError::Missing(_) | WriteError::Failed(_) => {
@@ -232,19 +235,19 @@ impl Archiver {
             let mut has_reported = false;
             let mut last_error_kind: Option<String> = None;
             loop {
-                let call = self.replica_handle.upload_queue.wait_for_wake_up(due);
+                let call = self.shared_handle.upload_queue.wait_for_wake_up(due);
                 let is_last = call == Some(ArchiverWakeReason::Last);
                 let began = Instant::now();
                 let records_time = call >= Some(ArchiverWakeReason::SourceLost);
                 let idle = if records_time { Duration::ZERO } else { IDLE_HEARTBEAT_INTERVAL };
-                let updated = self.upload_pruning_if_full(idle);
+                let updated = self.upload_or_prune_and_retry(idle);
                 due = began + every;
                 match &updated {
                     Ok(None) => {}
                     Ok(Some(true)) => {
                         lag.record_archive_update(began, self.unreported_added_bytes);
                         if last_error_kind.is_some() || !has_reported {
-                            self.print_added_bytes();
+                            self.print_and_reset_added();
                         }
                         self.unreported_added_bytes = 0;
                         has_reported = true;

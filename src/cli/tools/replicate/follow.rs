@@ -61,7 +61,7 @@ struct ReplicaUpdateLoop {
 /// Whether the replica is being scrubbed, or waits for its next scrub.
 enum ScrubState {
     Resting { until: Instant },
-    Reading { began: Instant, last_step: Instant },
+    Reading { started_at: Instant, last_step_at: Instant },
 }
 
 pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> Result<(), Failure> {
@@ -107,7 +107,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
     let archived =
         writer.map_or(Ok(()), |writer| writer.join().expect("the writer does not panic"));
     if let Some((followed, mut replica)) = ended {
-        archive.iter().for_each(|archive| archive.record_archived_position(&mut replica));
+        archive.iter().for_each(|archive| archive.note_progress_in_replica(&mut replica));
         followed.and(replica.keep_note().map_err(ReplicaError::from))?;
     }
     archived?;
@@ -139,13 +139,15 @@ impl ReplicaUpdateLoop {
             self.offer_replica_to_archiver();
         }
         while !self.is_stop_requested() {
-            match self.update_replica_once() {
-                Err(ReplicaError::Source(SourceError::Lost(why))) => self.on_source_lost(&why),
+            match self.update_scrub_and_wait() {
+                Err(ReplicaError::Source(SourceError::Lost(why))) => {
+                    self.note_loss_and_back_off(&why)
+                }
                 ended => ended?,
             }
             if self.last_position_save_time.elapsed() >= SAVE_POSITION_INTERVAL {
                 if let Some(archive) = &self.archiver_handle {
-                    archive.record_archived_position(&mut self.replica);
+                    archive.note_progress_in_replica(&mut self.replica);
                 }
                 self.replica.keep_note()?;
                 self.last_position_save_time = Instant::now();
@@ -161,7 +163,7 @@ impl ReplicaUpdateLoop {
         }
     }
 
-    fn update_replica_once(&mut self) -> Result<(), ReplicaError> {
+    fn update_scrub_and_wait(&mut self) -> Result<(), ReplicaError> {
         let current = UpToDateAt::now();
         let source = match &self.source {
             Some(source) => source.clone(),
@@ -223,7 +225,7 @@ impl ReplicaUpdateLoop {
         }
     }
 
-    fn on_source_lost(&mut self, why: &str) {
+    fn note_loss_and_back_off(&mut self, why: &str) {
         self.lag_metrics.record_source_lost();
         let is_new_loss = self.reconnect_backoff.is_none();
         if is_new_loss {
@@ -259,15 +261,17 @@ impl ReplicaUpdateLoop {
             ScrubState::Resting { until } if now < until && !self.replica.is_doubtful() => {
                 return Ok(());
             }
-            ScrubState::Resting { .. } => ScrubState::Reading { began: now, last_step: now },
-            ScrubState::Reading { began, last_step } => {
-                let budget = (now - last_step).min(SOURCE_POLL_INTERVAL_MAX).as_secs_f64()
+            ScrubState::Resting { .. } => {
+                ScrubState::Reading { started_at: now, last_step_at: now }
+            }
+            ScrubState::Reading { started_at, last_step_at } => {
+                let budget = (now - last_step_at).min(SOURCE_POLL_INTERVAL_MAX).as_secs_f64()
                     * SCRUB_BYTES_PER_SECOND;
                 if self.replica.reread(source, budget as u64 + 1)? {
-                    let rest = (began.elapsed() * SCRUB_PAUSE_FACTOR).max(SCRUB_PAUSE_MIN);
+                    let rest = (started_at.elapsed() * SCRUB_PAUSE_FACTOR).max(SCRUB_PAUSE_MIN);
                     ScrubState::Resting { until: now + rest }
                 } else {
-                    ScrubState::Reading { began, last_step: now }
+                    ScrubState::Reading { started_at, last_step_at: now }
                 }
             }
         };

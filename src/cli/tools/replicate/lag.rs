@@ -21,7 +21,7 @@ pub struct SharedLagMetrics(Arc<Mutex<ReplicaLagMetrics>>);
 #[derive(Default)]
 struct ReplicaLagMetrics {
     last_in_sync_time: Option<Instant>,
-    is_source_reachable: bool,
+    is_source_usable: bool,
     replica_file_bytes: u64,
     newest_seq_and_time_us: Option<(u64, u64)>,
     appended_transaction_count: u64,
@@ -43,7 +43,7 @@ impl SharedLagMetrics {
     pub fn record_replica_in_sync(&self, report: &Report, round_start: Instant) {
         let mut state = lock(&self.0);
         state.last_in_sync_time = Some(round_start);
-        state.is_source_reachable = true;
+        state.is_source_usable = true;
         state.replica_file_bytes = report.len;
         state.newest_seq_and_time_us = report.newest;
         state.appended_transaction_count += report.transactions;
@@ -51,7 +51,7 @@ impl SharedLagMetrics {
     }
 
     pub fn record_source_lost(&self) {
-        lock(&self.0).is_source_reachable = false;
+        lock(&self.0).is_source_usable = false;
     }
 
     /// Adds the metrics of an archive that is updated at this interval.
@@ -106,7 +106,7 @@ impl SharedLagMetrics {
         let state = lock(&self.0);
         let mut out = Exposition::default();
         metrics! { out;
-            "replica_source_up", "1 if the source answers, and a majority confirms it" => state.is_source_reachable;
+            "replica_source_up", "1 if the source answers, and a majority confirms it" => state.is_source_usable;
             "replica_lag_seconds", "Seconds since the replica had everything that the source had"
                 => state.last_in_sync_time.map(|at| at.elapsed().as_secs_f64());
             "replica_bytes", "Bytes of the replica" => state.replica_file_bytes;

@@ -70,7 +70,7 @@ impl LocalFileSource {
         }
     }
 
-    fn open_file_by_id(&self, file: u32) -> Result<&(PathBuf, File)> {
+    fn opened_file_with_id(&self, file: u32) -> Result<&(PathBuf, File)> {
         let open = self.open_files.get(file as usize);
         open.ok_or_else(|| SourceError::Refused(format!("the source has no file {file}")))
     }
@@ -123,12 +123,12 @@ impl Source for LocalFileSource {
     }
 
     fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], _upto: u64) -> Result<()> {
-        let (path, file) = self.open_file_by_id(file)?;
+        let (path, file) = self.opened_file_with_id(file)?;
         file.read_exact_at(buf, offset).map_err(|error| source_error_from_io(path, &error))
     }
 
     fn hashes(&mut self, file: u32, range: Range<u64>, piece: u64) -> Result<Option<Vec<Chain>>> {
-        let (path, file) = self.open_file_by_id(file)?;
+        let (path, file) = self.opened_file_with_id(file)?;
         let mut buf = vec![0; HASH_BUFFER_BYTES as usize];
         let mut hashes = Vec::new();
         let mut sha = Sha1::new();

@@ -33,14 +33,14 @@ pub struct ClusterSource {
     given_addresses: Vec<String>,
     /// Peer addresses of the members with data, as a node of this cluster has named them.
     discovered_addresses: Vec<String>,
-    cluster_origin: Option<Origin>,
+    cluster_origin_id: Option<Origin>,
     /// Addresses that have failed, the most recent last. They are tried after the others.
     failed_addresses: Vec<String>,
     credentials: Credentials,
     allow_stale: bool,
     /// For this long after a given node has listed its files, no other address is tried.
-    given_nodes_wait_max: Duration,
-    last_given_node_listing_time: Option<Instant>,
+    given_nodes_only_period: Duration,
+    given_node_listed_at: Option<Instant>,
     connected_node: Option<SourceNode>,
     last_listing_provenance: Option<Provenance>,
 }
@@ -79,14 +79,14 @@ impl ClusterSource {
 
     /// Tries learned addresses only when the given nodes have offered nothing for this long. They were chosen for a
     /// reason, such as proximity, and a follower never switches back, so a mere restart should not make it switch.
-    pub fn with_wait_for_given_nodes(self, given_nodes_wait_max: Duration) -> ClusterSource {
-        ClusterSource { given_nodes_wait_max, ..self }
+    pub fn with_wait_for_given_nodes(self, given_nodes_only_period: Duration) -> ClusterSource {
+        ClusterSource { given_nodes_only_period, ..self }
     }
 
     /// As `Source::files`, with the details of a failure.
     pub fn list_files_of_usable_node(&mut self) -> Result<Vec<FileOffer>, NoSourceNodeError> {
         if let Some(node) = &mut self.connected_node {
-            match node.list(&self.credentials, false) {
+            match node.list_files(&self.credentials, false) {
                 Ok(listing) => return Ok(self.adopt_listing(listing)),
                 // This node may still be the one with the most data.
                 Err(_) if self.allow_stale => self.connected_node = None,
@@ -113,17 +113,17 @@ impl ClusterSource {
     fn adopt_listing(&mut self, listing: NodeListing) -> Vec<FileOffer> {
         let NodeListing { files, provenance } = listing;
         if let (Some(origin), Some(node)) = (provenance.origin, &self.connected_node) {
-            let peers = usable_addresses(&node.address, provenance.peers.iter());
+            let peers = peers_valid_from_here(&node.address, provenance.peers.iter());
             // Keep the loopback addresses learned from another node if this one, reached by its public address, adds
             // none.
-            if self.cluster_origin != Some(origin) || !peers.is_empty() {
-                self.cluster_origin = Some(origin);
+            if self.cluster_origin_id != Some(origin) || !peers.is_empty() {
+                self.cluster_origin_id = Some(origin);
                 self.discovered_addresses = peers;
             }
         }
         let node = self.connected_node.as_ref();
         if node.is_some_and(|node| self.given_addresses.contains(&node.address)) {
-            self.last_given_node_listing_time = Some(Instant::now());
+            self.given_node_listed_at = Some(Instant::now());
         }
         self.last_listing_provenance = Some(provenance);
         files
@@ -154,8 +154,9 @@ impl ClusterSource {
                 continue;
             }
             self.learn_members_from_hello(&address, hello);
-            has_met_own |= self.cluster_origin.is_some() && origin_of(hello) == self.cluster_origin;
-            let listed = node.list(&self.credentials, false);
+            has_met_own |= self.cluster_origin_id.is_some()
+                && cluster_origin_of(hello) == self.cluster_origin_id;
+            let listed = node.list_files(&self.credentials, false);
             no_node.was_any_node_reached |= !node.remote.was_refused_for_role;
             match listed {
                 Ok(listing) if self.is_from_same_cluster(&listing) => return Ok((node, listing)),
@@ -181,15 +182,16 @@ impl ClusterSource {
             // The cluster was replaced, as by a restore. The caller compares its copy with the new one.
             Some(found) if !has_met_own => Ok(found),
             _ if self.allow_stale && !unconfirmed.is_empty() => {
-                self.find_fullest_node(&unconfirmed)
+                self.find_most_recent_node(&unconfirmed)
             }
             _ => Err(no_node),
         }
     }
 
     fn next_untried_address(&self, tried: &[String]) -> Option<String> {
-        let last_listing = self.last_given_node_listing_time;
-        let waits = last_listing.is_some_and(|listed| listed.elapsed() < self.given_nodes_wait_max);
+        let last_listing = self.given_node_listed_at;
+        let waits =
+            last_listing.is_some_and(|listed| listed.elapsed() < self.given_nodes_only_period);
         let learned = if waits { &[][..] } else { &self.discovered_addresses };
         let untried = self.given_addresses.iter().chain(learned).filter(|at| !tried.contains(at));
         let failure_rank =
@@ -199,28 +201,28 @@ impl ClusterSource {
 
     /// Learns the members from the first hello with an origin. A node that cannot list its files still knows its peers.
     fn learn_members_from_hello(&mut self, address: &str, hello: &Hello) {
-        let origin = origin_of(hello);
-        if self.cluster_origin.is_none() && origin.is_some() {
+        let origin = cluster_origin_of(hello);
+        if self.cluster_origin_id.is_none() && origin.is_some() {
             let with_data =
                 hello.members.iter().filter(|member| Role::of(member) != Some(Role::Witness));
             self.discovered_addresses =
-                usable_addresses(address, with_data.map(|member| &member.peer));
-            self.cluster_origin = origin;
+                peers_valid_from_here(address, with_data.map(|member| &member.peer));
+            self.cluster_origin_id = origin;
         }
     }
 
     fn is_from_same_cluster(&self, listing: &NodeListing) -> bool {
-        self.cluster_origin.is_none() || listing.provenance.origin == self.cluster_origin
+        self.cluster_origin_id.is_none() || listing.provenance.origin == self.cluster_origin_id
     }
 
     /// The node with the most data, and all its files. A node whose file could not be read ranks last.
-    fn find_fullest_node(&self, addresses: &[String]) -> Result<ListedNode, NoSourceNodeError> {
+    fn find_most_recent_node(&self, addresses: &[String]) -> Result<ListedNode, NoSourceNodeError> {
         let mut no_node = NoSourceNodeError { was_any_node_reached: true, ..Default::default() };
         let mut found = Vec::new();
         for address in addresses {
             let connected = SourceNode::connect(address, &self.credentials);
             let listed = connected.and_then(|mut node| {
-                let listing = node.list(&self.credentials, true)?;
+                let listing = node.list_files(&self.credentials, true)?;
                 let newest = &listing.files[0];
                 let last = LastTransaction::read_from_source(&mut node.remote, newest, newest.len)?;
                 let is_readable = !self.failed_addresses.contains(address);
@@ -262,7 +264,7 @@ impl SourceNode {
     }
 
     /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
-    fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<NodeListing> {
+    fn list_files(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<NodeListing> {
         self.remote.set_allow_stale(allow_stale);
         let files = self.remote.files()?;
         let listing = match self.remote.provenance() {
@@ -271,22 +273,25 @@ impl SourceNode {
             None => old_version::list_majority_confirmed_files(self, credentials)?,
         };
         if listing.files.is_empty() {
-            return Err(self.remote.lost_error("has no file"));
+            return Err(self.remote.source_lost_error("has no file"));
         }
         if !listing.provenance.confirmed && !allow_stale {
             let why = "no majority has confirmed that its file is current";
-            return Err(self.remote.lost_error(why));
+            return Err(self.remote.source_lost_error(why));
         }
         Ok(listing)
     }
 }
 
-fn origin_of(hello: &Hello) -> Option<Origin> {
+fn cluster_origin_of(hello: &Hello) -> Option<Origin> {
     hello.origin[..].try_into().ok().map(Origin)
 }
 
 /// Those `peers`, as named by the node at `informant`, whose addresses mean the same host when used from this machine.
-fn usable_addresses<'a>(informant: &str, peers: impl Iterator<Item = &'a String>) -> Vec<String> {
+fn peers_valid_from_here<'a>(
+    informant: &str,
+    peers: impl Iterator<Item = &'a String>,
+) -> Vec<String> {
     let is_informant_local = informant.starts_with('/') || is_loopback(informant);
     let peers = peers.filter(|peer| host_and_port(peer).is_some());
     peers.filter(|peer| is_informant_local || !is_loopback(peer)).cloned().collect()

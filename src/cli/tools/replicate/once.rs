@@ -42,7 +42,7 @@ pub(super) fn replicate_once(
             if failure.is_caused_by_source()
                 && let Some(archiver) = archiver
             {
-                archive_last_commits(&mut replica, archiver);
+                archive_after_source_loss(&mut replica, archiver);
             }
             return Err(failure);
         }
@@ -64,7 +64,7 @@ pub(super) fn replicate_once(
 fn copy_from_source(args: &Args, replica: &mut Replica) -> Result<(SharedSource, Report), Failure> {
     let source = connect_to_source(args).map_err(ReplicaError::from)?;
     // Errors of the source are ignored here, since the round below reports them.
-    if let Some(moment @ Moment::Time(_)) = args.at.moment() {
+    if let Some(moment @ Moment::Time(_)) = args.at.requested_moment() {
         let offers = locked(&source).files().unwrap_or_default();
         if let Ok(offer) = file_at(&source, &offers, moment) {
             check_commit_times_trusted(&source, offer, moment)
@@ -107,13 +107,13 @@ fn restore_from_archive(
     let reader = open_archive_reader(args, place).map_err(ReplicaError::from)?;
     match archive::restore(&reader, replica, &mut |why| errln!("packmaster replicate: {why}")) {
         Ok(report) => {
-            if let Some(remark) = lock(&reader).warning_about_state() {
+            if let Some(remark) = lock(&reader).stale_state_warning() {
                 errln!("packmaster replicate: {remark}");
             }
             Ok((reader, report))
         }
-        Err(RestoreError::Lacks { why, whole }) => {
-            let advice = refused_restore_advice(args, place, whole.as_deref());
+        Err(RestoreError::Lacks { why, fallback_state }) => {
+            let advice = refused_restore_advice(args, place, fallback_state.as_deref());
             Err(Failure::Advised { why, advice })
         }
         Err(RestoreError::Other(error)) => Err(error.into()),
@@ -127,7 +127,7 @@ fn refused_restore_advice(args: &Args, place: &str, whole: Option<&VerifiedState
             "Nothing was restored. To see what can be restored:\nnext: packmaster archive list {place}"
         );
     };
-    let mut flags = whole.options();
+    let mut flags = whole.restore_options_text();
     let mut replaced = vec!["--at-seq", "--at-time", "--up-to", "--archive"];
     if args.dest.exists() {
         flags += &format!(" -d {}", quoted(&format!("{}.whole", args.dest.display())));
@@ -148,8 +148,8 @@ fn update_archive(
     let handover = archiver.handle_for_replica();
     loop {
         handover.queue_replica_file(replica, locked(source).provenance().as_ref(), Some(current));
-        let updated = archiver.upload_pruning_if_full(Duration::ZERO);
-        handover.record_archived_position(replica);
+        let updated = archiver.upload_or_prune_and_retry(Duration::ZERO);
+        handover.note_progress_in_replica(replica);
         replica.keep_note().map_err(ReplicaError::from)?;
         match updated.map_err(|error| archiver.report_write_error(&error))? {
             Some(true) => break,
@@ -164,18 +164,18 @@ fn update_archive(
             }
         }
     }
-    archiver.print_added_bytes();
+    archiver.print_and_reset_added();
     Ok(())
 }
 
 /// Archives what the replica has. The source is lost, so the replica may have the only copy of its last commits.
-fn archive_last_commits(replica: &mut Replica, mut archiver: Archiver) {
+fn archive_after_source_loss(replica: &mut Replica, mut archiver: Archiver) {
     if replica.load().is_err() {
         return;
     }
     archiver.handle_for_replica().queue_replica_file(replica, None, None);
-    match archiver.upload_pruning_if_full(Duration::MAX) {
-        Ok(Some(true)) => archiver.print_added_bytes(),
+    match archiver.upload_or_prune_and_retry(Duration::MAX) {
+        Ok(Some(true)) => archiver.print_and_reset_added(),
         Ok(_) => {}
         Err(error) => _ = archiver.report_write_error(&error),
     }

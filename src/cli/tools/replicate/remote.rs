@@ -113,8 +113,8 @@ pub struct RemoteSource {
     /// Reads that are not answered yet: number of the request, offset and length.
     outstanding_reads: VecDeque<(u64, u64, u32)>,
     /// File and offset of the next byte to be received.
-    next_file_and_offset: (u32, u64),
-    unread_bytes: Bytes,
+    next_read_position: (u32, u64),
+    buffered_reply_data: Bytes,
     allow_stale: bool,
     last_listing_provenance: Option<Provenance>,
 }
@@ -162,8 +162,8 @@ impl RemoteSource {
             was_refused_for_role: false,
             last_request_id: 0,
             outstanding_reads: VecDeque::new(),
-            next_file_and_offset: (0, 0),
-            unread_bytes: Bytes::new(),
+            next_read_position: (0, 0),
+            buffered_reply_data: Bytes::new(),
             allow_stale: false,
             last_listing_provenance: None,
         }
@@ -178,47 +178,47 @@ impl RemoteSource {
     pub(super) fn fetch_cluster_status(&mut self) -> Result<Status> {
         let reply = self.request_and_wait(Verb::Status(Default::default()))?;
         packmaster_server::telemetry::parse_status(&reply.json)
-            .map_err(|error| self.lost_error(format!("cannot read its status ({error})")))
+            .map_err(|error| self.source_lost_error(format!("cannot read its status ({error})")))
     }
 
-    pub(super) fn lost_error(&self, why: impl Display) -> SourceError {
+    pub(super) fn source_lost_error(&self, why: impl Display) -> SourceError {
         SourceError::Lost(format!("{}: {why}", self.display_name))
     }
 
-    fn send(&mut self, verb: Verb) -> Result<u64> {
+    fn send_request(&mut self, verb: Verb) -> Result<u64> {
         self.last_request_id += 1;
         let id = self.last_request_id;
         let request = AdminRequest { id, verb: Some(verb), ..Default::default() };
-        client::send(&mut self.transport, &request).map_err(|why| self.lost_error(why))?;
+        client::send(&mut self.transport, &request).map_err(|why| self.source_lost_error(why))?;
         Ok(id)
     }
 
     fn receive_reply(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply> {
         if let Transport::Node(stream) = &self.transport {
-            stream.set_read_timeout(silence_max).map_err(|error| self.lost_error(error))?;
+            stream.set_read_timeout(silence_max).map_err(|error| self.source_lost_error(error))?;
         }
         let reply: AdminReply =
-            client::receive(&mut self.transport).map_err(|why| self.lost_error(why))?;
+            client::receive(&mut self.transport).map_err(|why| self.source_lost_error(why))?;
         if reply.id != id {
-            return Err(self.lost_error("answered a different request"));
+            return Err(self.source_lost_error("answered a different request"));
         }
         self.was_refused_for_role = refusal_code(&reply) == RefusalCode::RoleTooLow;
         match reply.outcome() {
             Outcome::Done => Ok(reply),
             Outcome::Refused => Err(SourceError::Refused(reply.message)),
-            Outcome::Unknown | Outcome::Elsewhere => Err(self.lost_error(&reply.message)),
+            Outcome::Unknown | Outcome::Elsewhere => Err(self.source_lost_error(&reply.message)),
         }
     }
 
     fn request_and_wait(&mut self, verb: Verb) -> Result<AdminReply> {
         self.discard_outstanding_reads()?;
-        let id = self.send(verb)?;
+        let id = self.send_request(verb)?;
         self.receive_reply(id, REPLY_TIMEOUT)
     }
 
     /// Receives and discards the answers to all outstanding reads.
     fn discard_outstanding_reads(&mut self) -> Result<()> {
-        self.unread_bytes = Bytes::new();
+        self.buffered_reply_data = Bytes::new();
         while let Some((id, ..)) = self.outstanding_reads.pop_front() {
             self.receive_reply(id, READ_REPLY_TIMEOUT)?;
         }
@@ -227,7 +227,7 @@ impl RemoteSource {
 
     /// Sends more read requests until enough are outstanding.
     fn send_read_ahead_requests(&mut self, upto: u64) -> Result<()> {
-        let (file, next) = self.next_file_and_offset;
+        let (file, next) = self.next_read_position;
         loop {
             let last = self.outstanding_reads.back();
             let offset = last.map_or(next, |(_, offset, len)| offset + u64::from(*len));
@@ -235,8 +235,12 @@ impl RemoteSource {
                 return Ok(());
             }
             let len = (upto - offset).min(u64::from(READ_REQUEST_BYTES)) as u32;
-            let id =
-                self.send(Verb::ReadFile(ReadFile { file, offset, len, ..ReadFile::default() }))?;
+            let id = self.send_request(Verb::ReadFile(ReadFile {
+                file,
+                offset,
+                len,
+                ..ReadFile::default()
+            }))?;
             self.outstanding_reads.push_back((id, offset, len));
         }
     }
@@ -308,30 +312,30 @@ impl Source for RemoteSource {
     }
 
     fn read(&mut self, file: u32, offset: u64, mut buf: &mut [u8], upto: u64) -> Result<()> {
-        if self.next_file_and_offset != (file, offset) {
+        if self.next_read_position != (file, offset) {
             self.discard_outstanding_reads()?;
-            self.next_file_and_offset = (file, offset);
+            self.next_read_position = (file, offset);
         }
         let upto = upto.max(offset + buf.len() as u64);
         while !buf.is_empty() {
-            if self.unread_bytes.is_empty() {
+            if self.buffered_reply_data.is_empty() {
                 // An earlier answer was shorter than requested, so the next outstanding read would leave a gap.
                 let next_read = self.outstanding_reads.front();
-                if next_read.is_some_and(|(_, offset, _)| *offset != self.next_file_and_offset.1) {
+                if next_read.is_some_and(|(_, offset, _)| *offset != self.next_read_position.1) {
                     self.discard_outstanding_reads()?;
                 }
                 self.send_read_ahead_requests(upto)?;
                 let (id, ..) =
                     self.outstanding_reads.pop_front().expect("there is something to read");
-                self.unread_bytes = self.receive_reply(id, READ_REPLY_TIMEOUT)?.data;
-                if self.unread_bytes.is_empty() {
-                    return Err(self.lost_error("has less data than it reported"));
+                self.buffered_reply_data = self.receive_reply(id, READ_REPLY_TIMEOUT)?.data;
+                if self.buffered_reply_data.is_empty() {
+                    return Err(self.source_lost_error("has less data than it reported"));
                 }
             }
-            let len = buf.len().min(self.unread_bytes.len());
+            let len = buf.len().min(self.buffered_reply_data.len());
             let (now, later) = buf.split_at_mut(len);
-            self.unread_bytes.copy_to_slice(now);
-            self.next_file_and_offset.1 += len as u64;
+            self.buffered_reply_data.copy_to_slice(now);
+            self.next_read_position.1 += len as u64;
             buf = later;
         }
         Ok(())
@@ -347,7 +351,7 @@ impl Source for RemoteSource {
         if rest.is_empty() && hashes.len() as u64 == (to - from).div_ceil(piece.max(1)) {
             Ok(Some(hashes.iter().map(|hash| Chain(*hash)).collect()))
         } else {
-            Err(self.lost_error("sent different hashes than requested"))
+            Err(self.source_lost_error("sent different hashes than requested"))
         }
     }
 

@@ -11,7 +11,7 @@ use packmaster_server::system::wall_us;
 use serde_json::json;
 
 use super::{Args, ReplicateOutputFormat};
-use crate::tools::{own_command_with_flag, print};
+use crate::tools::{command_line_with_flag, print};
 
 /// Prints the result of a round. `provenance` is what a node has sent with its files.
 pub(super) fn print_round(
@@ -75,7 +75,7 @@ fn print_round_warnings(args: &Args, report: &Report) {
         errln!(
             "if the source was rolled back on purpose, copy it again, and keep the current replica beside the new \
              one:\nnext: {}",
-            own_command_with_flag("--rebase")
+            command_line_with_flag("--rebase")
         );
     }
     if report.unfinished > 0 && !args.follow {

@@ -27,7 +27,7 @@ pub struct ArchiveQueue(Arc<SharedArchiveQueue>);
 
 /// The state of the queue, and the condition variable that signals its changes.
 struct SharedArchiveQueue {
-    replica: PathBuf,
+    replica_path: PathBuf,
     state: Mutex<ArchiveQueueState>,
     wake_condvar: Condvar,
 }
@@ -38,7 +38,7 @@ struct ArchiveQueueState {
     /// The old files that wait, oldest first.
     replaced_files: VecDeque<RetiredFile>,
     last_queue_number: u64,
-    current_file_upload: Option<ArchiveUpdateRequest>,
+    current_file_request: Option<ArchiveUpdateRequest>,
     wake_reason: Option<ArchiverWakeReason>,
 }
 
@@ -76,7 +76,7 @@ impl RetiredFile {
 
 impl ArchiveQueue {
     /// Finds the old files that an earlier run has left.
-    pub fn load_leftover_files(replica: &Path) -> anyhow::Result<ArchiveQueue> {
+    pub fn with_leftover_files(replica: &Path) -> anyhow::Result<ArchiveQueue> {
         let (dir, name) = split_dir_and_name(replica)?;
         let prefix = format!("{name}.unarchived-");
         let mut left = Vec::new();
@@ -94,15 +94,18 @@ impl ArchiveQueue {
         let replaced_files = left.into();
         let state = ArchiveQueueState { replaced_files, last_queue_number, ..Default::default() };
         let replica = replica.to_owned();
-        let shared =
-            SharedArchiveQueue { replica, state: Mutex::new(state), wake_condvar: Condvar::new() };
+        let shared = SharedArchiveQueue {
+            replica_path: replica,
+            state: Mutex::new(state),
+            wake_condvar: Condvar::new(),
+        };
         Ok(ArchiveQueue(Arc::new(shared)))
     }
 
     /// Queues the replica's file just before a new file replaces it.
     pub fn queue_replaced_file(&self, open_file: ReplicaFile) {
         let mut state = lock(&self.0.state);
-        let dir = split_dir_and_name(&self.0.replica).ok();
+        let dir = split_dir_and_name(&self.0.replica_path).ok();
         let free = dir.and_then(|(dir, _)| PosixDisk::read_only(dir).free_bytes().ok());
         let is_short = free.is_some_and(|free| free < 2 * open_file.end);
         let is_full = is_short || state.replaced_files.len() >= QUEUED_OLD_FILES_MAX;
@@ -115,10 +118,10 @@ impl ArchiveQueue {
         }
         state.last_queue_number += 1;
         let queue_number = state.last_queue_number;
-        let link = with_suffix(&self.0.replica, &format!(".unarchived-{queue_number}"));
-        let link = fs::hard_link(&self.0.replica, &link).ok().map(|()| link);
+        let link = with_suffix(&self.0.replica_path, &format!(".unarchived-{queue_number}"));
+        let link = fs::hard_link(&self.0.replica_path, &link).ok().map(|()| link);
         state.replaced_files.push_back(RetiredFile { queue_number, open_file, link });
-        state.current_file_upload = None;
+        state.current_file_request = None;
     }
 
     /// Offers the replica's current file to the writer.
@@ -128,7 +131,7 @@ impl ArchiveQueue {
         let queued = state.replaced_files.iter_mut();
         let replaced = queued.filter(|retired| retired.open_file.copy != update.replica.copy);
         replaced.for_each(RetiredFile::remove_hard_link);
-        let previous = state.current_file_upload.replace(update);
+        let previous = state.current_file_request.replace(update);
         if previous.is_none() {
             state.wake_reason = state.wake_reason.max(Some(ArchiverWakeReason::Soon));
             self.0.wake_condvar.notify_all();
@@ -153,7 +156,7 @@ impl ArchiveQueue {
     /// The next file to upload, old files first. `None` if there is no replica yet.
     pub fn peek_next_upload(&self) -> Option<NextUpload> {
         let state = lock(&self.0.state);
-        let present = state.current_file_upload.clone();
+        let present = state.current_file_request.clone();
         let Some(RetiredFile { queue_number, open_file, .. }) = state.replaced_files.front() else {
             return present.map(NextUpload::Present);
         };
@@ -173,12 +176,12 @@ impl ArchiveQueue {
 
     pub fn newest_queued_file(&self) -> Option<ReplicaFile> {
         let state = lock(&self.0.state);
-        let present = state.current_file_upload.as_ref().map(|present| &present.replica);
+        let present = state.current_file_request.as_ref().map(|present| &present.replica);
         present.or(state.replaced_files.back().map(|retired| &retired.open_file)).cloned()
     }
 
     /// Drops the old file with this number, because the archive has it or cannot use it.
-    pub fn remove_replaced_file(&self, number: u64) {
+    pub fn dequeue_and_unlink(&self, number: u64) {
         let done =
             lock(&self.0.state).replaced_files.pop_front_if(|oldest| oldest.queue_number == number);
         // Freeing a large file takes a while, so this is outside of the lock.

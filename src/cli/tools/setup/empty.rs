@@ -59,7 +59,7 @@ fn advice_for_earlier_database(file: &Path, marker: &CreationMarker) -> String {
 }
 
 /// Refuses if the members of a cluster still look for a node on this peer port. Takes a few seconds otherwise.
-pub(super) fn refuse_if_old_members_connect(port: u16, home: &EnrolmentDirectory) -> Result<()> {
+pub(super) fn listen_for_old_members(port: u16, home: &EnrolmentDirectory) -> Result<()> {
     let caller = former_members::listen(port).context("cannot listen for former members")?;
     let Some(caller) = caller else { return Ok(()) };
     bail!(

@@ -46,7 +46,7 @@ pub(super) fn check_earlier_imports(
             earlier.imported_file.display(),
             earlier.data_directory.display(),
             if earlier.is_unchanged { "lacks" } else { "may lack" },
-            advice_for_current_data(&earlier, &other)
+            where_current_data_is(&earlier, &other)
         );
         let is_same_home = home.is_some_and(|home| home.path() == other.path());
         // Without the file and without that directory, this would be an empty database in place of a lost one.
@@ -64,7 +64,7 @@ pub(super) fn check_earlier_imports(
     Ok(())
 }
 
-fn advice_for_current_data(earlier: &EarlierImport, home: &EnrolmentDirectory) -> String {
+fn where_current_data_is(earlier: &EarlierImport, home: &EnrolmentDirectory) -> String {
     if home.left().exists() {
         return "Those commits are in the file that `packmaster leave` has written.".to_owned();
     }
@@ -125,7 +125,7 @@ pub(super) fn refuse_stale_unserved_import(file: &Path, home: &EnrolmentDirector
     let now = ImportedFileStamp::of(file);
     let has_changed = note.original.zip(now).is_some_and(|(then, now)| !then.is_same_version(&now));
     ensure!(
-        !(note.is_private && has_changed && has_never_served(home)?),
+        !(note.is_private && has_changed && has_node_never_served(home)?),
         "{} has changed since it was copied into {}, and that node has never served. To import the file again, repeat \
          this command after you run: {}",
         file.display(),
@@ -135,7 +135,7 @@ pub(super) fn refuse_stale_unserved_import(file: &Path, home: &EnrolmentDirector
     Ok(())
 }
 
-fn has_never_served(home: &EnrolmentDirectory) -> Result<bool> {
+fn has_node_never_served(home: &EnrolmentDirectory) -> Result<bool> {
     let disk = PosixDisk::read_only(home.path());
     if RaftLog::exists(&disk)? {
         // An unreadable log is not an error here: the node reports it when it starts.

@@ -13,7 +13,7 @@ use packmaster_server::enrolment::address::{
     self, HTTP_PLUS, LOOPBACK, PEER_PORT_OFFSET, format_host_port,
 };
 use packmaster_server::enrolment::home::EnrolmentDirectory;
-use packmaster_server::enrolment::redeem::{belongs_to, has_redeemed, redeem};
+use packmaster_server::enrolment::redeem::{has_redeemed, is_invitees_directory, redeem};
 use packmaster_server::enrolment::token::{self, certified_role, role_name};
 use packmaster_server::security::Role as Certified;
 use packmaster_server::{errln, outln, proxy};
@@ -22,8 +22,8 @@ use super::addresses::AddressOptions;
 use super::empty::LOST_DISK_ADVICE;
 use super::{
     check_addresses, claim_to_start, directories_to_be_created, exit_code_advising_root,
-    exit_code_of, has_database, imported, quoted_path, refuse_if_left, refuse_if_node_was_removed,
-    remove_unused, service, write_node_config,
+    exit_code_of, has_database, imported, quoted_path, refuse_after_leave,
+    refuse_if_node_was_removed, remove_unused_new_dirs, service, write_node_config,
 };
 use crate::client::here;
 use crate::client::units::{self, SystemdUnit};
@@ -48,7 +48,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// The name or address at which the others reach this host [default: the one from which it connects to them]
-    #[arg(long, value_name = "HOST", value_parser = address::advertised_host)]
+    #[arg(long, value_name = "HOST", value_parser = address::parse_advertised_host)]
     advertise: Option<String>,
     /// Host to listen on for Durus clients, which need no certificate [default: 127.0.0.1]
     #[arg(long)]
@@ -110,15 +110,15 @@ fn join_cluster(args: &Args) -> Result<()> {
     let created = directories_to_be_created(&home);
     let started = match &token {
         Some(token) if is_administrator => fetch_admin_certificate(&home, token),
-        _ if role == Some(Certified::Proxy) => start_proxy(&home, token.as_ref(), args),
-        _ => start_node(&home, token.as_ref(), args),
+        _ if role == Some(Certified::Proxy) => set_up_and_start_proxy(&home, token.as_ref(), args),
+        _ => set_up_and_start_node(&home, token.as_ref(), args),
     };
-    started.inspect_err(|_| remove_unused(&created))
+    started.inspect_err(|_| remove_unused_new_dirs(&created))
 }
 
 /// Finds the directory to start without a token. Unless one is given, a node's is preferred to a proxy's.
 fn find_directory_without_token(data: Option<&Path>) -> Result<EnrolmentDirectory> {
-    data.into_iter().try_for_each(refuse_empty_or_left_directory)?;
+    data.into_iter().try_for_each(refuse_empty_or_after_leave)?;
     let has_node = data.is_none() && !here::node_dirs(EnrolmentDirectory::is_node).is_empty();
     let runs =
         |home: &EnrolmentDirectory| matches!(home.role(), Some(Certified::Node | Certified::Proxy));
@@ -133,8 +133,8 @@ fn find_directory_without_token(data: Option<&Path>) -> Result<EnrolmentDirector
 }
 
 /// Refuses a directory in which nothing can be started without a token.
-fn refuse_empty_or_left_directory(data: &Path) -> Result<()> {
-    refuse_if_left(&EnrolmentDirectory::new(data)?)?;
+fn refuse_empty_or_after_leave(data: &Path) -> Result<()> {
+    refuse_after_leave(&EnrolmentDirectory::new(data)?)?;
     let is_empty = match std::fs::read_dir(data) {
         Ok(entries) => entries.flatten().all(|entry| entry.file_name() == "lost+found"),
         Err(error) => error.kind() == ErrorKind::NotFound,
@@ -160,7 +160,7 @@ fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory>
     if args.data.is_some() || usual.exists() || role.is_administrator() {
         return Ok(EnrolmentDirectory::new(args.data.as_ref().unwrap_or(&usual))?);
     }
-    let is_of_token = |home: &EnrolmentDirectory| belongs_to(home, token);
+    let is_of_token = |home: &EnrolmentDirectory| is_invitees_directory(home, token);
     let earlier =
         here::node_dirs(|home| is_of_token(home) && home.removal_notice().is_none()).pop();
     // The disk of an installed service may not be mounted.
@@ -171,11 +171,16 @@ fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory>
     if let Some(earlier) = earlier.or(unmounted.map(|unit| unit.node_dir)) {
         return Ok(earlier);
     }
-    let packaged = if args.service { service::packaged_directory(role, is_of_token) } else { None };
+    let packaged =
+        if args.service { service::available_packaged_dir(role, is_of_token) } else { None };
     Ok(EnrolmentDirectory::new(&packaged.unwrap_or(usual))?)
 }
 
-fn start_proxy(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> Result<()> {
+fn set_up_and_start_proxy(
+    home: &EnrolmentDirectory,
+    token: Option<&Token>,
+    args: &Args,
+) -> Result<()> {
     ensure!(args.peer.is_none(), "a proxy has no peer port: leave out --peer");
     let mut listen = args.listen.clone();
     if args.host.is_some() || args.port.is_some() {
@@ -208,7 +213,11 @@ fn fetch_admin_certificate(home: &EnrolmentDirectory, token: &Token) -> Result<(
     Ok(())
 }
 
-fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> Result<()> {
+fn set_up_and_start_node(
+    home: &EnrolmentDirectory,
+    token: Option<&Token>,
+    args: &Args,
+) -> Result<()> {
     ensure!(
         args.listen.is_empty() && args.overrides.is_empty(),
         "--listen and --set are for a proxy: give a node's address with --host and --port"
@@ -273,13 +282,13 @@ fn start_node(home: &EnrolmentDirectory, token: Option<&Token>, args: &Args) -> 
 fn ensure_peer_port_is_free(raw: &RawConfig) -> Result<()> {
     let Some(peer) = &raw.listen.peer else { return Ok(()) };
     ensure!(
-        !is_in_use(peer),
+        !is_address_in_use(peer),
         "the address {peer} for other nodes is in use: repeat the command with another --port or --peer"
     );
     Ok(())
 }
 
-fn is_in_use(address: &str) -> bool {
+fn is_address_in_use(address: &str) -> bool {
     TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
@@ -287,8 +296,9 @@ fn is_in_use(address: &str) -> bool {
 fn warn_of_shared_host(home: &EnrolmentDirectory) -> Result<()> {
     let own = home.read_node()?.advertise.unwrap_or_default();
     // After a reinstallation the cluster still lists this host's former node, but nothing has that node's port.
-    let runs_here =
-        |peer: &String| host_and_port(peer).is_some_and(|(host, _)| host == own) && is_in_use(peer);
+    let runs_here = |peer: &String| {
+        host_and_port(peer).is_some_and(|(host, _)| host == own) && is_address_in_use(peer)
+    };
     if own != LOOPBACK && home.metadata()?.nodes.iter().any(runs_here) {
         errln!(
             "warning: the cluster already has a member at {own}. If this host fails, the cluster loses both members."
@@ -320,7 +330,7 @@ fn with_listen_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
         let present_port = present.map(|(_, port)| port);
         let port = args.port.or(present_port);
         let port = port.unwrap_or_else(|| {
-            address::free_port(address::NODE_PORTS, |port| addresses(port).into())
+            address::first_free_port(address::NODE_PORTS, |port| addresses(port).into())
         });
         let [durus, peer, http] = addresses(port);
         raw.listen.durus = Some(OneOrMore(vec![durus]));

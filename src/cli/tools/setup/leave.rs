@@ -27,14 +27,14 @@ use packmaster_server::system::{user_name, with_suffix};
 use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
-use super::{create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_if_left};
+use super::{create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_after_leave};
 use crate::client::here::{self, RunningNode};
 use crate::client::process;
 use crate::client::units::{self, SystemdUnit};
-use crate::tools::destination::check_new_file;
+use crate::tools::destination::check_new_file_path;
 use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::{export, verify};
-use crate::tools::{open_read_only, own_command_with_flag, split_dir_and_name};
+use crate::tools::{command_line_with_flag, open_read_only, split_dir_and_name};
 
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MEMBER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -61,7 +61,7 @@ pub fn run(args: &Args) -> ExitCode {
 
 fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     match &args.data {
-        Some(data) => refuse_if_left(&EnrolmentDirectory::new(data)?)?,
+        Some(data) => refuse_after_leave(&EnrolmentDirectory::new(data)?)?,
         None => refuse_if_node_here_has_left()?,
     }
     let home = here::choose_node_dir(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
@@ -69,7 +69,7 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     let raw = home.read_node()?;
     let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
     let file = args.file.clone().unwrap_or_else(usual);
-    check_new_file(&file)?;
+    check_new_file_path(&file)?;
     tempfile::tempfile_in(split_dir_and_name(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
     let mut leftovers = Leftovers::load_saved(&home);
@@ -136,7 +136,7 @@ fn refuse_if_node_here_has_left() -> Result<()> {
     if homes.iter().any(|home| home.configuration().exists() && home.is_node()) {
         return Ok(());
     }
-    homes.iter().filter(|home| home.left().exists()).try_for_each(refuse_if_left)
+    homes.iter().filter(|home| home.left().exists()).try_for_each(refuse_after_leave)
 }
 
 fn refuse_copied_node_directory(home: &EnrolmentDirectory) -> Result<()> {
@@ -216,7 +216,7 @@ fn check_may_remove_members(node: &RunningNode, is_confirmed: bool) -> Result<()
         is_confirmed,
         "this shuts down the whole cluster {}, and removes {names}. To do that: {}",
         status.cluster,
-        own_command_with_flag("--yes")
+        command_line_with_flag("--yes")
     );
     Ok(())
 }
@@ -254,11 +254,11 @@ fn remove_other_members(node: &RunningNode) -> Result<()> {
 
 /// Exports `source` to `file`, verifying the chain of the source. Returns a description of the new file, for people.
 fn export_and_verify(source: &Path, file: &Path) -> Result<String> {
-    let objects = past::open_objects_as_of(source, &PointInTime::default())?;
+    let objects = past::locate_objects_as_of(source, &PointInTime::default())?;
     let (directory, name) = split_dir_and_name(file)?;
     let disk = PosixDisk::new(directory).for_copies().writing_behind();
     let committed = FilePrefix::of(open_read_only(source)?, objects.reached().end);
     let built = export::write(&committed, &disk, name)?;
-    verify::examine(&PosixDisk::read_only(directory), name)?;
+    verify::verify_named_file(&PosixDisk::read_only(directory), name)?;
     Ok(format!("all commits up to {} ({})", past::describe(&objects), HumanBytes(built.base_len)))
 }

@@ -15,8 +15,10 @@ use crate::client::here::RunningNode;
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Leftovers {
     /// By the member's name.
-    members: BTreeMap<String, String>,
-    proxies: Vec<String>,
+    #[serde(rename = "members")]
+    commands_by_member: BTreeMap<String, String>,
+    #[serde(rename = "proxies")]
+    proxy_cleanup_commands: Vec<String>,
 }
 
 impl Leftovers {
@@ -43,7 +45,7 @@ impl Leftovers {
         let status = &node.status;
         for other in status.nodes.iter().filter(|other| other.name != status.answered_by) {
             let directory = other.data_dir.as_deref().map(|path| format!(" {}", quoted(path)));
-            if directory.is_none() && self.members.contains_key(&other.name) {
+            if directory.is_none() && self.commands_by_member.contains_key(&other.name) {
                 continue;
             }
             let doubt = ", which did not answer and may not know that it was removed";
@@ -54,21 +56,22 @@ impl Leftovers {
                 other.name,
                 if other.answering { "" } else { doubt }
             );
-            self.members.insert(other.name.clone(), line);
+            self.commands_by_member.insert(other.name.clone(), line);
         }
-        self.proxies = Vec::from_iter(status.proxies.connected.iter().map(|proxy| {
-            let name = printable(&proxy.name);
-            format!("packmaster service --remove  # on {name}: a proxy, which still runs")
-        }));
+        self.proxy_cleanup_commands =
+            Vec::from_iter(status.proxies.connected.iter().map(|proxy| {
+                let name = printable(&proxy.name);
+                format!("packmaster service --remove  # on {name}: a proxy, which still runs")
+            }));
         // A proxy that is just changing its node has no name in the status.
         if status.proxies.silent > 0 {
-            self.proxies
+            self.proxy_cleanup_commands
                 .push("packmaster service --remove  # on other hosts with a proxy".to_owned());
         }
     }
 
     pub fn into_cleanup_commands(self) -> Vec<String> {
-        self.members.into_values().chain(self.proxies).collect()
+        self.commands_by_member.into_values().chain(self.proxy_cleanup_commands).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings
 use packmaster_server::outln;
 
 use crate::tools::archive::{self, FolderUpToPiece, RestorePoint, SecretKeyFileArg};
-use crate::tools::destination::check_file;
+use crate::tools::destination::check_file_path;
 use crate::tools::from_archive::restore_archive_to_file;
 use crate::tools::last::LastTransaction;
 use crate::tools::shelf::past::PointInTime;
@@ -66,15 +66,18 @@ impl ServeRestoreArgs {
     /// Restores into `file`, and returns the settings of the new cluster. Does nothing without `--restore`.
     pub fn restore_into_file(&self, file: &Path) -> Result<Vec<(String, String)>> {
         let Some(archive) = self.archive_location() else { return Ok(Vec::new()) };
-        check_file(file)?;
+        check_file_path(file)?;
         ensure!(
             file.symlink_metadata().is_err(),
             "{} exists: name a new file with --file, or leave out --restore to serve the existing file",
             file.display()
         );
-        let url = self.take_over_archive.then(|| archive_url_setting(archive)).transpose()?;
-        let restore_point =
-            RestorePoint { moment: self.at.moment(), up_to: self.up_to.clone(), has_older: false };
+        let url = self.take_over_archive.then(|| to_archive_url_value(archive)).transpose()?;
+        let restore_point = RestorePoint {
+            moment: self.at.requested_moment(),
+            up_to: self.up_to.clone(),
+            has_older: false,
+        };
         let summary =
             restore_archive_to_file("serve", archive, restore_point, &self.identity, file)?;
         let mut settings = summary.settings;
@@ -134,7 +137,7 @@ impl ServeRestoreArgs {
 }
 
 /// The archive's location as a value of the setting `archive.url`.
-fn archive_url_setting(archive: &str) -> Result<String> {
+fn to_archive_url_value(archive: &str) -> Result<String> {
     let absolute =
         if archive.contains("://") { archive.into() } else { std::path::absolute(archive)? };
     Ok(check_setting(ARCHIVE_URL, &absolute.to_string_lossy())?.unwrap_or_default())

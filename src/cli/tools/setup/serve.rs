@@ -19,7 +19,7 @@ use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKEOVER_MARKER_FILE;
 use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::node::datadir::prepare::{FIRST, check_import};
-use packmaster_server::node::init::import_now;
+use packmaster_server::node::init::import_database_file;
 use packmaster_server::outln;
 use packmaster_server::security::Role;
 use packmaster_server::system::normalise_path;
@@ -29,7 +29,7 @@ use super::restore::ServeRestoreArgs;
 use super::{
     check_addresses, check_service_conflicts, claim_to_start, directories_to_be_created, empty,
     exit_code_advising_root, exit_code_of, has_database, imported, quoted_path,
-    refuse_if_node_was_removed, remove_unused, service, write_node_config,
+    refuse_if_node_was_removed, remove_unused_new_dirs, service, write_node_config,
 };
 use crate::client::{here, process, units};
 use crate::tools::shelf::{past, serve, verify};
@@ -62,7 +62,7 @@ pub struct Args {
     #[command(flatten)]
     single: SingleNodeArgs,
     /// The name or address at which other hosts reach this one [default: chosen at the first `packmaster invite`]
-    #[arg(long, value_name = "HOST", value_parser = address::advertised_host,
+    #[arg(long, value_name = "HOST", value_parser = address::parse_advertised_host,
         conflicts_with_all = ["readonly", "stop"])]
     advertise: Option<String>,
     /// Install and start a systemd service, and return when the node is in sync
@@ -96,7 +96,7 @@ pub fn run(mut args: Args) -> ExitCode {
         && !args.has_data_option
         && let Some(file) = &args.single.file
     {
-        args.single.data = package_data_dir_for_file(file);
+        args.single.data = packaged_data_dir_if_free(file);
     }
     let exit = if args.service || args.stop { exit_code_advising_root } else { exit_code_of };
     let result = match args.single.file.as_deref() {
@@ -108,12 +108,12 @@ pub fn run(mut args: Args) -> ExitCode {
 }
 
 /// The data directory of the packages, unless this file has its own directory already or another node uses it.
-fn package_data_dir_for_file(file: &Path) -> Option<PathBuf> {
+fn packaged_data_dir_if_free(file: &Path) -> Option<PathBuf> {
     let is_of_file = |home: &EnrolmentDirectory| {
         let original = home.metadata().ok().and_then(|note| note.original);
         original.is_some_and(|original| Some(original.path) == normalise_path(file).ok())
     };
-    let packaged = service::packaged_directory(Role::Node, is_of_file)?;
+    let packaged = service::available_packaged_dir(Role::Node, is_of_file)?;
     (!file.with_extension("packmaster").exists()).then_some(packaged)
 }
 
@@ -157,13 +157,13 @@ fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
         check_may_create_database(args, &given, &file, &home)?;
     }
     let created = directories_to_be_created(&home);
-    let imports = write_node_setup(args, given, &file, &home, &settings)
-        .inspect_err(|_| remove_unused(&created))?;
+    let imports = write_config_and_certs(args, given, &file, &home, &settings)
+        .inspect_err(|_| remove_unused_new_dirs(&created))?;
     if !args.service {
         return Err(home.exec("node", &[]).into());
     }
     if imports {
-        import_now(&home.read_node()?.check()?)?;
+        import_database_file(&home.read_node()?.check()?)?;
     }
     service::install_start_and_wait(&home)
 }
@@ -221,9 +221,9 @@ fn check_may_create_database(
         return Ok(());
     }
     let mut chosen = given.clone();
-    choose_free_ports(&args.single, &mut chosen, home, false);
+    choose_peer_and_http_ports(&args.single, &mut chosen, home, false);
     let peer = chosen.member.first().and_then(|member| host_and_port(&member.peer));
-    peer.map_or(Ok(()), |(_, port)| empty::refuse_if_old_members_connect(port, home))
+    peer.map_or(Ok(()), |(_, port)| empty::listen_for_old_members(port, home))
 }
 
 /// Refuses a second database with the name and the port of a service, as `serve` in a wrong directory would create it.
@@ -255,7 +255,7 @@ fn refuse_duplicate_of_service(new: &Config, home: &EnrolmentDirectory) -> Resul
 
 /// Writes the node's certificate and configuration, after all checks of the options. Returns whether the node's next
 /// start creates the database.
-fn write_node_setup(
+fn write_config_and_certs(
     args: &Args,
     mut given: RawConfig,
     file: &Path,
@@ -268,7 +268,7 @@ fn write_node_setup(
     if !is_new && !is_first {
         imported::refuse_stale_unserved_import(file, home)?;
     }
-    choose_free_ports(&args.single, &mut given, home, lock.is_none());
+    choose_peer_and_http_ports(&args.single, &mut given, home, lock.is_none());
     let import = given.import.clone();
     let mut raw = if is_first { given } else { merge_with_saved_config(home, given, file)? };
     if args.advertise.is_some() || !(is_first || home.metadata()?.is_private) {
@@ -320,7 +320,7 @@ fn write_node_setup(
 
 /// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
 /// node keeps the ports that it has chosen, so that a script does not reach the other database after a restart.
-fn choose_free_ports(
+fn choose_peer_and_http_ports(
     single: &SingleNodeArgs,
     given: &mut RawConfig,
     home: &EnrolmentDirectory,
@@ -358,7 +358,7 @@ fn check_file_format(file: &Path) -> Result<()> {
     if head.is_empty() || head == b"SHELF-1\n" {
         Ok(())
     } else {
-        verify::examine(&PosixDisk::read_only(directory), name).map(drop)
+        verify::verify_named_file(&PosixDisk::read_only(directory), name).map(drop)
     }
 }
 
@@ -458,6 +458,6 @@ fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     let address = address::format_host_port(&single.host, single.port);
     let listener = std::net::TcpListener::bind(&address)
         .with_context(|| format!("cannot listen on {address}"))?;
-    let objects = past::open_objects_as_of(file, &past::PointInTime::default())?;
+    let objects = past::locate_objects_as_of(file, &past::PointInTime::default())?;
     serve::announce_and_serve(&listener, objects, &file.display().to_string())
 }

@@ -23,7 +23,7 @@ use rustix::process::{Pid, geteuid};
 use sha1::{Digest, Sha1};
 
 pub(super) use self::host::check_systemd_is_usable;
-pub(super) use self::place::packaged_directory;
+pub(super) use self::place::available_packaged_dir;
 use self::text::SystemdUnitSpec;
 use super::{exit_code_advising_root, quoted_path};
 use crate::client::units::{self, SystemdUnit};
@@ -90,7 +90,7 @@ fn install_service(args: &Args) -> Result<()> {
     let was_running =
         installed.is_some_and(|unit| unit.state().is_ok_and(|state| state.is_running));
     if args.common_user {
-        change_to_common_user(&home)?;
+        stop_and_chown_to_common(&home)?;
     }
     let plan = write_and_enable_unit(&home, false)?;
     let unit = &plan.unit;
@@ -99,7 +99,7 @@ fn install_service(args: &Args) -> Result<()> {
         start_unit(&plan)?;
         let file = unit.file.display();
         outln!("{file} is enabled. Press Ctrl-C in the terminal that runs {title}.");
-    } else if restart_if_changed(&plan)? {
+    } else if start_unless_up_to_date(&plan)? {
         // Do not wait for the cluster: the caller may be about to start the other nodes.
         wait::until_ready(unit, false)
             .map_err(|error| handle_failed_start(unit, is_first, &error))?;
@@ -136,8 +136,8 @@ fn check_common_user_allowed(home: &EnrolmentDirectory) -> Result<()> {
 }
 
 /// Stops the node, and gives its directory to the user `packmaster`, unless that user has it already.
-fn change_to_common_user(home: &EnrolmentDirectory) -> Result<()> {
-    check_directory_fits_service(home)?;
+fn stop_and_chown_to_common(home: &EnrolmentDirectory) -> Result<()> {
+    refuse_mixed_or_copied_dir(home)?;
     let former = user::data_directory_owner(home)?;
     let common = user::ensure_packmaster_user(&SystemdUnitSpec::new(
         place::existing_or_new_unit(home)?,
@@ -148,7 +148,7 @@ fn change_to_common_user(home: &EnrolmentDirectory) -> Result<()> {
     }
     SystemdUnit::find_for_directory(home).iter().try_for_each(stop_unit)?;
     process::stop_process_using(home)?;
-    user::change_owner(&home.path().canonicalize()?, former.uid, common)
+    user::chown_tree_from_uid(&home.path().canonicalize()?, former.uid, common)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
     let directory = home.path().display();
     outln!("{directory} now belongs to the user packmaster. Run packmaster commands with sudo.");
@@ -185,14 +185,14 @@ pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
     if is_running_outside_systemd(unit) {
         process::stop_process_using(home)?;
     }
-    restart_if_changed(&plan)?;
+    start_unless_up_to_date(&plan)?;
     wait::until_ready(unit, true).map_err(|error| handle_failed_start(unit, is_first, &error))?;
     write_creation_marker(home);
     // A new member learns the archive's directory from the cluster.
     if SystemdUnitSpec::new(unit.clone(), plan.user)?.render_unit_file()?
         != plan.render_unit_file()?
     {
-        restart_if_changed(&write_and_enable_unit(home, false)?)?;
+        start_unless_up_to_date(&write_and_enable_unit(home, false)?)?;
         wait::until_ready(unit, true).map_err(|error| handle_failed_start(unit, false, &error))?;
     }
     let user = user_name(plan.user.uid);
@@ -204,12 +204,12 @@ pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
 /// Writes the node's marker file, which the sandbox of the service forbids. If that fails, the unit still keeps `serve`
 /// from replacing a missing directory.
 fn write_creation_marker(home: &EnrolmentDirectory) {
-    let _ = creation_mark::write(home);
+    let _ = creation_mark::write_marker_if_needed(home);
 }
 
 /// Refuses a directory with unrelated files, which the service's user would get too, and a copy of a service's
 /// directory.
-pub(super) fn check_directory_fits_service(home: &EnrolmentDirectory) -> Result<()> {
+pub(super) fn refuse_mixed_or_copied_dir(home: &EnrolmentDirectory) -> Result<()> {
     let entries = std::fs::read_dir(home.path()).into_iter().flatten().flatten();
     let names =
         Vec::from_iter(entries.map(|entry| entry.file_name()).filter(|name| name != "lost+found"));
@@ -251,7 +251,7 @@ pub(super) fn check_user_may_change_unit(unit: &SystemdUnit) -> Result<()> {
 
 /// Writes and enables the unit. With `chooses_user`, a directory of root may be given to another user.
 fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Result<SystemdUnitSpec> {
-    check_directory_fits_service(home)?;
+    refuse_mixed_or_copied_dir(home)?;
     let unit = place::existing_or_new_unit(home)?;
     check_user_may_change_unit(&unit)?;
     if unit.is_packaged() {
@@ -263,7 +263,7 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
         user = user::choose_non_root_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
     }
     write_creation_marker(home);
-    environment::save_aws_variables(&environment::file(&unit))?;
+    environment::save_aws_variables(&environment::environment_file_path(&unit))?;
     let plan = SystemdUnitSpec::new(unit, user)?;
     user::give_root_files_to_user(&home.path().canonicalize()?, user)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
@@ -301,11 +301,11 @@ fn hash_service_inputs(plan: &SystemdUnitSpec) -> Result<String> {
     let mut hash = Sha1::new();
     hash.update(format!(
         "{text} {} {} {:?}",
-        plan.config_fingerprint,
+        plan.stable_config_text,
         program.len(),
         program.modified()?
     ));
-    for file in [environment::file(unit), unit.node_dir.files().key] {
+    for file in [environment::environment_file_path(unit), unit.node_dir.files().key] {
         hash.update(std::fs::read(file)?);
     }
     Ok(String::from_iter(hash.finalize().iter().map(|byte| format!("{byte:02x}"))))
@@ -322,7 +322,7 @@ fn start_unit(plan: &SystemdUnitSpec) -> Result<()> {
 }
 
 /// Starts or restarts the unit, unless it runs with unchanged inputs. Returns whether it was started.
-fn restart_if_changed(plan: &SystemdUnitSpec) -> Result<bool> {
+fn start_unless_up_to_date(plan: &SystemdUnitSpec) -> Result<bool> {
     let unit = &plan.unit;
     let started_with = std::fs::read_to_string(unit.node_dir.tls().join(START_INPUTS_HASH_FILE))
         .unwrap_or_default();
@@ -389,8 +389,11 @@ fn remove_unit(unit: &SystemdUnit) -> Result<()> {
         let enabled = text::proxy_socket_unit_name(unit).unwrap_or_else(|| unit.name.clone());
         unit.run_systemctl(&["disable", "--quiet", &enabled])?;
     }
-    let files =
-        [Some(environment::file(unit)), text::socket_drop_in_path(unit), Some(unit.file.clone())];
+    let files = [
+        Some(environment::environment_file_path(unit)),
+        text::socket_drop_in_path(unit),
+        Some(unit.file.clone()),
+    ];
     for file in files.into_iter().flatten() {
         match std::fs::remove_file(&file) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -11,7 +11,7 @@ use packmaster_server::{errln, outln};
 
 use crate::tools::split_dir_and_name;
 
-pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
+pub fn add_hash_chain(file: &Path, cut_torn: bool) -> Result<()> {
     let (dir, name) = split_dir_and_name(file)?;
     let disk = PosixDisk::new(dir).for_copies();
     // Kept open to the end, since it holds the lock of the file.
@@ -63,11 +63,11 @@ mod tests {
         let file = dir.path().join("site.durus");
         let whole = plain_file(&[(0, b"root", &[])], &[]);
         fs::write(&file, [&whole[..], b"\0\0\0\0\0\0\0\x50piece"].concat())?;
-        assert!(adopt(&file, false).unwrap_err().to_string().contains("--cut-torn"));
-        adopt(&file, true)?;
+        assert!(add_hash_chain(&file, false).unwrap_err().to_string().contains("--cut-torn"));
+        add_hash_chain(&file, true)?;
         let kept = dir.path().join(format!("site.durus.torn-{}", whole.len()));
         assert_eq!(fs::read(kept)?, b"\0\0\0\0\0\0\0\x50piece");
-        let refused = adopt(&file, false).unwrap_err();
+        let refused = add_hash_chain(&file, false).unwrap_err();
         assert!(refused.to_string().contains("has its chain already"), "{refused}");
         Ok(())
     }

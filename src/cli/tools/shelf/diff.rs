@@ -50,9 +50,11 @@ impl ObjectChangeKind {
 }
 
 pub fn print_object_differences(args: &Args) -> Result<()> {
-    let mut old = past::open_objects_as_of(&args.old, &args.at)?;
-    let mut new =
-        past::open_objects_as_of(args.new.as_ref().unwrap_or(&args.old), &PointInTime::default())?;
+    let mut old = past::locate_objects_as_of(&args.old, &args.at)?;
+    let mut new = past::locate_objects_as_of(
+        args.new.as_ref().unwrap_or(&args.old),
+        &PointInTime::default(),
+    )?;
     if args.output == OutputFormat::Table {
         errln!("from {} to {}", past::describe(&old), past::describe(&new));
     }

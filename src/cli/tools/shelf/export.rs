@@ -15,7 +15,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
 use super::past::{self, PointInTime};
-use crate::tools::destination::check_new_file;
+use crate::tools::destination::check_new_file_path;
 use crate::tools::{bar_style, open_read_only, split_dir_and_name};
 
 /// Name of the source while it is read. No file can have this name.
@@ -31,10 +31,10 @@ pub struct Args {
 }
 
 pub fn export(args: &Args) -> Result<()> {
-    check_new_file(&args.dest)?;
+    check_new_file_path(&args.dest)?;
     let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();
-    let objects = past::open_objects_as_of(&args.file, &args.at)?;
+    let objects = past::locate_objects_as_of(&args.file, &args.at)?;
     let file = open_read_only(&args.file)?;
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     let built = write(&FilePrefix::of(file, objects.reached().end), &disk, name)
@@ -51,12 +51,12 @@ pub fn export(args: &Args) -> Result<()> {
 /// Packs `from` into a new plain file. The file gets its name when it is complete and durable.
 pub fn write(from: &Arc<dyn DiskFile>, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let reading = DiskWithExtraFile { disk, name: SOURCE_PLACEHOLDER_NAME, file: from.clone() };
-    let build = BuildBaseJob::plain(SOURCE_PLACEHOLDER_NAME.to_owned(), part_name(name));
+    let build = BuildBaseJob::plain(SOURCE_PLACEHOLDER_NAME.to_owned(), partial_file_name(name));
     build_and_rename(build, &reading, name)
 }
 
 /// Name of a new file until it is complete.
-pub(super) fn part_name(name: &str) -> String {
+pub(super) fn partial_file_name(name: &str) -> String {
     format!("{name}.part")
 }
 
@@ -66,8 +66,8 @@ pub(super) fn build_and_rename(
     disk: &dyn Disk,
     name: &str,
 ) -> Result<FinishedBase> {
-    let part = part_name(name);
-    let built = run(build, disk).inspect_err(|_| {
+    let part = partial_file_name(name);
+    let built = run_build_job(build, disk).inspect_err(|_| {
         // The partial file is useless. If it cannot be removed, the next run replaces it.
         let _ = disk.remove(&part);
     })?;
@@ -77,7 +77,7 @@ pub(super) fn build_and_rename(
 }
 
 /// Writes a base, with a progress bar.
-pub fn run(build: BuildBaseJob, disk: &dyn Disk) -> Result<FinishedBase> {
+pub fn run_build_job(build: BuildBaseJob, disk: &dyn Disk) -> Result<FinishedBase> {
     let bar =
         ProgressBar::new(1000).with_style(bar_style("{bar:40} {percent}% {elapsed}, {eta} left"));
     let mut job = Job::Build(build);

@@ -23,9 +23,9 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::{errln, outln};
 use roaring::RoaringTreemap;
 
-use super::export::{build_and_rename, part_name};
+use super::export::{build_and_rename, partial_file_name};
 use crate::client::durus::{DurusClient, LoadResponse};
-use crate::tools::destination::check_new_file;
+use crate::tools::destination::check_new_file_path;
 use crate::tools::split_dir_and_name;
 
 mod sqlite;
@@ -47,21 +47,22 @@ pub struct Args {
 }
 
 pub fn import(args: &Args) -> Result<()> {
-    check_new_file(&args.dest)?;
+    check_new_file_path(&args.dest)?;
     let (dir, name) = split_dir_and_name(&args.dest)?;
     let dest = args.dest.display();
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
-    let built =
-        write(&args.source, &disk, name).with_context(|| format!("import {}", args.source))?;
+    let built = import_into_plain_file(&args.source, &disk, name)
+        .with_context(|| format!("import {}", args.source))?;
     outln!("{dest}: a plain Durus file, {}", HumanBytes(built.base_len));
     Ok(())
 }
 
 /// Creates a plain file with the objects of `source`. The file gets its name when it is complete and durable.
-pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
+pub fn import_into_plain_file(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let loose = format!("{name}.loose");
-    let build =
-        |()| build_and_rename(BuildBaseJob::plain(loose.clone(), part_name(name)), disk, name);
+    let build = |()| {
+        build_and_rename(BuildBaseJob::plain(loose.clone(), partial_file_name(name)), disk, name)
+    };
     let built = copy_source_to_staging_file(source, disk, &loose).and_then(build);
     match disk.remove(&loose) {
         Err(error) if built.is_ok() => Err(error.into()),
@@ -132,7 +133,7 @@ fn copy_objects_from_server(client: &mut DurusClient, to: &mut ImportStagingFile
         if !is_changed && gone.is_subset(&missing) {
             return Ok(());
         }
-        todo.extend(client.sync()?.into_iter().filter(|oid| seen.contains(*oid)));
+        todo.extend(client.sync_invalidations()?.into_iter().filter(|oid| seen.contains(*oid)));
         todo.extend(&gone);
         missing = gone;
     }

@@ -14,7 +14,7 @@ use packmaster_server::terminal::EscapingWriter;
 use serde::Serialize;
 
 use super::past::{PointInTime, class_name, parse_oid};
-use super::{OutputFormat, progress_bar, scan_at};
+use super::{OutputFormat, progress_bar, scan_up_to};
 use crate::tools::moments::parse_time_us;
 use crate::tools::open_read_only;
 
@@ -85,20 +85,23 @@ struct TransactionRow {
     /// RFC 3339; missing if the transaction has no time.
     #[serde(skip_serializing_if = "Option::is_none")]
     time: Option<String>,
-    objects: u64,
+    #[serde(rename = "objects")]
+    object_count: u64,
     /// Offset of its first byte, and its whole length.
     offset: u64,
     bytes: u64,
     /// The transaction's chain hash, as 40 hex digits.
     #[serde(skip_serializing_if = "Option::is_none")]
-    chain: Option<String>,
+    #[serde(rename = "chain")]
+    chain_hash: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    generation: Option<u64>,
+    #[serde(rename = "generation")]
+    seal_generation: Option<u64>,
 }
 
 impl TransactionRow {
     fn from_chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> TransactionRow {
-        let generation = match meta.kind {
+        let seal_generation = match meta.kind {
             TransactionKind::Seal(info) => Some(info.generation.0),
             _ => None,
         };
@@ -107,30 +110,30 @@ impl TransactionRow {
             epoch: Some(meta.epoch.0),
             kind: meta.kind.to_string(),
             time: rfc3339(meta.time_us),
-            objects: objects as u64,
+            object_count: objects as u64,
             offset,
             bytes: tip.offset - offset,
-            chain: Some(tip.chain.to_string()),
-            generation,
+            chain_hash: Some(tip.chain.to_string()),
+            seal_generation,
         }
     }
 
     fn for_stock_transaction(offset: u64, bytes: u64, objects: usize) -> TransactionRow {
         let kind = "plain".to_owned();
-        Self { kind, objects: objects as u64, offset, bytes, ..Self::default() }
+        Self { kind, object_count: objects as u64, offset, bytes, ..Self::default() }
     }
 
     fn table_cells(&self) -> [String; 7] {
         let number = |number: Option<u64>| number.map_or("-".to_owned(), |n| n.to_string());
         let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
-        let kind = match self.generation {
+        let kind = match self.seal_generation {
             Some(generation) => format!("{} {generation}", self.kind),
             None => self.kind.clone(),
         };
-        let objects = self.objects.to_string();
+        let objects = self.object_count.to_string();
         let bytes = self.bytes.to_string();
         let time = text(&self.time);
-        [number(self.seq), number(self.epoch), kind, time, objects, bytes, text(&self.chain)]
+        [number(self.seq), number(self.epoch), kind, time, objects, bytes, text(&self.chain_hash)]
     }
 }
 
@@ -138,7 +141,7 @@ pub fn list_transactions(args: &Args) -> Result<()> {
     let limit = args.limit.unwrap_or(usize::MAX);
     let file = open_read_only(&args.file)?;
     let mut rows = VecDeque::new();
-    let scanned = scan_at(&file, &PointInTime::default(), &progress_bar(), &mut |found| {
+    let scanned = scan_up_to(&file, &PointInTime::default(), &progress_bar(), &mut |found| {
         let (row, meta, records) = match &found {
             ScanItem::Base { .. } => return,
             ScanItem::Plain { offset, bytes, records } => {

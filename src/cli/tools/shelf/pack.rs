@@ -17,7 +17,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::{errln, outln};
 
-use super::export::run;
+use super::export::run_build_job;
 use crate::tools::split_dir_and_name;
 
 pub(super) fn pack_file_offline(file: &Path) -> Result<()> {
@@ -35,7 +35,7 @@ pub(super) fn pack_file_offline(file: &Path) -> Result<()> {
     let before_bytes = open.len()?;
     let fresh = format!("{name}.pack");
     // The partial file is useless. If it cannot be removed, the next pack replaces it.
-    let built = run(BuildBaseJob::whole(name.to_owned(), fresh.clone()), &disk)
+    let built = run_build_job(BuildBaseJob::whole(name.to_owned(), fresh.clone()), &disk)
         .inspect_err(|_| _ = disk.remove(&fresh))?;
     let kept = swap_in_packed_file(&disk, dir, name, &fresh)?;
     outln!(

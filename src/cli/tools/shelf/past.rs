@@ -15,7 +15,7 @@ use packmaster_server::system::wall_us;
 
 use super::progress_bar;
 use crate::client::{Client, Failure, refused};
-use crate::tools::moments::{PastTime, parse_past_time};
+use crate::tools::moments::{PastTime, parse_time_refusing_future};
 use crate::tools::open_read_only;
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -24,7 +24,7 @@ pub struct PointInTime {
     #[arg(long, value_name = "N", conflicts_with = "at_time")]
     at_seq: Option<u64>,
     /// State at this time: 2026-12-19T14:00:00+01:00, "2026-12-19 14:00" (UTC), or a time ago such as 2h
-    #[arg(long, value_name = "T", value_parser = parse_past_time)]
+    #[arg(long, value_name = "T", value_parser = parse_time_refusing_future)]
     at_time: Option<PastTime>,
 }
 
@@ -34,7 +34,7 @@ impl PointInTime {
         PointInTime { at_seq: Some(seq), at_time: None }
     }
 
-    pub fn moment(&self) -> Option<Moment> {
+    pub fn requested_moment(&self) -> Option<Moment> {
         let seq = self.at_seq.map(|seq| Moment::Seq(Seq(seq)));
         seq.or(self.at_time.map(|time| Moment::Time(time.time_us)))
     }
@@ -59,18 +59,19 @@ impl PointInTime {
 
     /// Fails unless a scan of `file` has `reached` exactly the state of this point in time.
     pub fn check_reached_in_file(&self, file: &Path, reached: &ScanResumePoint) -> Result<()> {
-        let Some(moment) = self.moment() else { return Ok(()) };
+        let Some(moment) = self.requested_moment() else { return Ok(()) };
         if reached.sealed.is_none() {
             bail!("{}", explain_unavailable_state(file)?);
         }
         let opened = open_read_only(file)?;
         false_times::check_times_trusted(&opened, opened.len()?, Some(moment))?;
-        check_reached(moment, reached).map_err(|why| anyhow!("{} {why}", file.display()))
+        check_scan_reached_moment(moment, reached)
+            .map_err(|why| anyhow!("{} {why}", file.display()))
     }
 }
 
 /// Fails unless a scan up to `moment` has reached exactly that state. The error text is meant to follow a file name.
-pub(crate) fn check_reached(moment: Moment, reached: &ScanResumePoint) -> Result<()> {
+pub(crate) fn check_scan_reached_moment(moment: Moment, reached: &ScanResumePoint) -> Result<()> {
     let Some((_, tip)) = reached.sealed else { bail!("begins after that point in time") };
     let seq = tip.seq;
     match moment {
@@ -90,8 +91,8 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanResumePoint) -> Result
 }
 
 /// Reads the objects of a file as of the point in time `at`.
-pub fn open_objects_as_of(file: &Path, at: &PointInTime) -> Result<ObjectLocations> {
-    let objects = scan_objects(open_read_only(file)?, at.moment())?;
+pub fn locate_objects_as_of(file: &Path, at: &PointInTime) -> Result<ObjectLocations> {
+    let objects = scan_objects(open_read_only(file)?, at.requested_moment())?;
     at.check_reached_in_file(file, objects.reached())?;
     Ok(objects)
 }
@@ -113,7 +114,7 @@ pub(crate) fn scan_objects(
 
 /// Why the file cannot be shown as of the requested point in time.
 fn explain_unavailable_state(file: &Path) -> Result<String> {
-    let now = open_objects_as_of(file, &PointInTime::default())?;
+    let now = locate_objects_as_of(file, &PointInTime::default())?;
     let name = file.display();
     Ok(match now.reached().sealed {
         Some((seal, _)) => format!(

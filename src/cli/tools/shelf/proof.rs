@@ -29,7 +29,7 @@ const SCAN_STEP_BYTES: u64 = 4 << 20;
 
 pub struct FileVerificationResult {
     pub finished_scan: Scan,
-    pub scan_result: ScanResult,
+    pub tail_findings: ScanResult,
     /// The parts that do not match their hashes, in the order of the file.
     pub hash_mismatches: Vec<HashMismatch>,
 }
@@ -39,7 +39,7 @@ pub struct FileVerificationResult {
 pub enum HashMismatch {
     /// Something before this seal is damaged.
     Base {
-        seal: Range<u64>,
+        seal_byte_range: Range<u64>,
     },
     Transaction {
         offset: u64,
@@ -49,7 +49,7 @@ pub enum HashMismatch {
 impl HashMismatch {
     fn offset(&self) -> u64 {
         match self {
-            HashMismatch::Base { seal } => seal.start,
+            HashMismatch::Base { seal_byte_range } => seal_byte_range.start,
             HashMismatch::Transaction { offset } => *offset,
         }
     }
@@ -84,7 +84,9 @@ pub fn verify_hashes_in_parallel(
     let cores = thread::available_parallelism().map_or(2, NonZero::get);
     let (end, mut bad) = thread::scope(|scope| {
         let mut threads = vec![scope.spawn(move || verify_seal_hashes(file, &of_seals, bar))];
-        threads.extend((1..cores.max(2)).map(|_| scope.spawn(|| verify_runs(file, &of_runs, bar))));
+        threads.extend(
+            (1..cores.max(2)).map(|_| scope.spawn(|| verify_transaction_runs(file, &of_runs, bar))),
+        );
         let end = scan_and_distribute_work(&mut scan, ends_in_chain, &seals, &runs, visit);
         drop((seals, runs));
         let mut bad = Vec::new();
@@ -95,7 +97,7 @@ pub fn verify_hashes_in_parallel(
     })?;
     bar.finish_and_clear();
     bad.sort_by_key(HashMismatch::offset);
-    Ok(FileVerificationResult { finished_scan: scan, scan_result: end, hash_mismatches: bad })
+    Ok(FileVerificationResult { finished_scan: scan, tail_findings: end, hash_mismatches: bad })
 }
 
 fn scan_and_distribute_work(
@@ -171,14 +173,14 @@ fn verify_seal_hashes(
             file.read_at(offset, &mut seal)?;
             let hash = Chain(sha.clone().finalize().into());
             if check_chain(&hash, &seal, &tip.chain).is_err() {
-                bad.push(HashMismatch::Base { seal: offset..tip.offset });
+                bad.push(HashMismatch::Base { seal_byte_range: offset..tip.offset });
             }
         }
     }
     Ok(bad)
 }
 
-fn verify_runs(
+fn verify_transaction_runs(
     file: &Arc<dyn DiskFile>,
     runs: &Mutex<Receiver<TransactionRun>>,
     bar: &ProgressBar,

@@ -46,7 +46,7 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
     {
         return reconstruct_set_aside_file(&disk, &kept, copy, &path.to_string());
     }
-    let repair = if is_of_node { shelf::repair_uncut } else { shelf::repair };
+    let repair = if is_of_node { shelf::repair_keeping_torn_tail } else { shelf::repair };
     let repaired = repair(&disk, name, copy.as_ref());
     let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
         (ShelfError::Corrupt { .. }, None) => anyhow!(
@@ -83,7 +83,7 @@ fn reconstruct_set_aside_file(
     path: &str,
 ) -> Result<()> {
     let piece = &kept.pieces[0].name;
-    let merged = reconstruct::from_copies(disk, kept, std::slice::from_ref(copy));
+    let merged = reconstruct::reconstruct_and_save(disk, kept, std::slice::from_ref(copy));
     let merged = merged.with_context(|| {
         format!("reconstruct {path} with {piece}, where the node has kept its damaged part")
     })?;

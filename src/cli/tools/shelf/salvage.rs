@@ -14,8 +14,8 @@ use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::OutputFormat;
-use super::export::part_name;
-use crate::tools::destination::check_new_file;
+use super::export::partial_file_name;
+use crate::tools::destination::check_new_file_path;
 use crate::tools::split_dir_and_name;
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
     let dest =
         args.dest.clone().unwrap_or_else(|| args.file.with_file_name(format!("{name}.salvaged")));
     if writes {
-        check_new_file(&dest)?;
+        check_new_file_path(&dest)?;
     }
     let disk = PosixDisk::read_only(dir);
     let current = disk.read_link(CURRENT)?;
@@ -53,11 +53,11 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
     let quote = |path: &Path| quoted(&path.to_string_lossy());
     let mut command = format!("packmaster shelf salvage {} {}", quote(&args.file), quote(&dest));
     if report.has_loss() {
-        command += &format!(" --accept-loss {}", report.accept_loss);
+        command += &format!(" --accept-loss {}", report.loss_to_confirm);
     }
     let mut text = report.to_text(&args.file.to_string_lossy());
     let mut json = serde_json::to_value(&report)?;
-    let is_accepted = args.accept_loss.as_deref().unwrap_or("0") == report.accept_loss;
+    let is_accepted = args.accept_loss.as_deref().unwrap_or("0") == report.loss_to_confirm;
     let is_done = writes && is_accepted;
     let next = (!is_done && (writes || !report.damage.is_empty())).then_some(&command);
     if is_done {
@@ -83,7 +83,7 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
         OutputFormat::Json => writeln!(EscapingWriter(io::stdout().lock()), "{json:#}")?,
     }
     if writes && !is_accepted {
-        let loss = &report.accept_loss;
+        let loss = &report.loss_to_confirm;
         bail!(
             "nothing was written, because the loss is {loss}. To accept that loss, run: {command}"
         );
@@ -95,7 +95,7 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
 fn write_salvaged_file(plan: &SalvagedFileContent, dest: &Path) -> Result<()> {
     let (dir, name) = split_dir_and_name(dest)?;
     let disk = PosixDisk::new(dir).for_copies();
-    plan.write(&disk, &part_name(name), Generation(plan.source_generation() + 1))?;
-    disk.rename(&part_name(name), name)?;
+    plan.write(&disk, &partial_file_name(name), Generation(plan.source_generation() + 1))?;
+    disk.rename(&partial_file_name(name), name)?;
     Ok(disk.sync_dir()?)
 }

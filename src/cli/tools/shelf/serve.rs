@@ -43,13 +43,13 @@ struct ServerState {
     object_locations: Mutex<ObjectLocations>,
     /// Oids for new objects of clients, which are never stored.
     next_oid: AtomicU64,
-    has_refused: AtomicBool,
+    has_logged_commit_refusal: AtomicBool,
 }
 
 pub fn serve_file_read_only(args: &Args) -> Result<()> {
     let listener = TcpListener::bind(&args.listen)
         .with_context(|| format!("cannot listen on {}", args.listen))?;
-    let objects = past::open_objects_as_of(&args.file, &args.at)?;
+    let objects = past::locate_objects_as_of(&args.file, &args.at)?;
     announce_and_serve(&listener, objects, &args.file.display().to_string())
 }
 
@@ -67,9 +67,9 @@ pub fn announce_and_serve(
 
 fn accept_clients(listener: &TcpListener, objects: ObjectLocations) -> Result<()> {
     let next_oid = objects.oids().last().map_or(0, |oid| oid.0 + 1).into();
-    let has_refused = AtomicBool::new(false);
+    let has_logged_commit_refusal = AtomicBool::new(false);
     let object_locations = Mutex::new(objects);
-    let served = Arc::new(ServerState { object_locations, next_oid, has_refused });
+    let served = Arc::new(ServerState { object_locations, next_oid, has_logged_commit_refusal });
     loop {
         let (stream, from) = listener.accept().context("accept a client")?;
         let served = served.clone();
@@ -98,7 +98,7 @@ fn serve_client_connection(served: &ServerState, mut stream: TcpStream) -> io::R
                 is_committing = false;
                 if !data.is_empty() {
                     output.put_u8(INVALID);
-                    if !served.has_refused.swap(true, Ordering::Relaxed) {
+                    if !served.has_logged_commit_refusal.swap(true, Ordering::Relaxed) {
                         errln!(
                             "a client tried to commit and was answered with a conflict: this server is read-only"
                         );
@@ -188,6 +188,6 @@ mod tests {
             CommitAnswer::Conflict
         );
         assert_eq!(client.load(1).unwrap().into_record().map(<[u8]>::len), Some(12 + 9));
-        assert!(client.sync().unwrap().is_empty());
+        assert!(client.sync_invalidations().unwrap().is_empty());
     }
 }

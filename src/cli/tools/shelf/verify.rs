@@ -21,7 +21,7 @@ use packmaster_server::terminal::EscapingWriter;
 
 use super::past::{self, PointInTime, class_name};
 use super::proof::{FileVerificationResult, HashMismatch, verify_hashes_in_parallel};
-use super::{progress_bar, scan_at};
+use super::{progress_bar, scan_up_to};
 use crate::tools::{error_text, open_read_only, split_dir_and_name};
 
 const EXIT_STATUS_TORN_TAIL: u8 = 3;
@@ -86,7 +86,7 @@ impl FileContentSummary {
 }
 
 /// Reads and verifies a whole file. Returns an error if it cannot be read or is corrupt.
-pub fn examine(disk: &dyn Disk, name: &str) -> Result<FileDiagnosis> {
+pub fn verify_named_file(disk: &dyn Disk, name: &str) -> Result<FileDiagnosis> {
     verify_and_diagnose_file(&disk.open(name)?, &ProgressBar::hidden())
 }
 
@@ -95,13 +95,13 @@ fn verify_and_diagnose_file(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Resu
     let verified = verify_hashes_in_parallel(file, bar, &mut |found| counts.add(&found));
     let (scan, end) = match verified {
         Ok(result) if result.hash_mismatches.is_empty() => {
-            (result.finished_scan, result.scan_result)
+            (result.finished_scan, result.tail_findings)
         }
         // To distinguish damage from an incomplete write at the end, the file is read again, step by step.
         _ => {
             counts = FileContentSummary::default();
             bar.reset();
-            scan_at(file, &PointInTime::default(), bar, &mut |found| counts.add(&found))?
+            scan_up_to(file, &PointInTime::default(), bar, &mut |found| counts.add(&found))?
         }
     };
     let transactions = counts.transactions_since_seal;
@@ -176,7 +176,7 @@ pub fn verify_and_print_result(args: &Args) -> Result<u8> {
 
 /// Follows every reference, as the clients of a restored file would do sooner or later.
 fn check_references_from_root(file: &Path, out: &mut dyn Write) -> Result<u8> {
-    let objects = past::open_objects_as_of(file, &PointInTime::default())?;
+    let objects = past::locate_objects_as_of(file, &PointInTime::default())?;
     let mut dangling = Vec::new();
     let reached = objects.walk(&mut |from, to| dangling.push((from, to)))?;
     let all = objects.oids().count();
@@ -226,8 +226,8 @@ fn print_damage_report(
                     HashMismatch::Transaction { offset } => {
                         describe_damaged_transaction(file, *offset)?
                     }
-                    HashMismatch::Base { seal } => {
-                        (describe_damaged_base(path, file, seal.start)?, false)
+                    HashMismatch::Base { seal_byte_range } => {
+                        (describe_damaged_base(path, file, seal_byte_range.start)?, false)
                     }
                 };
                 repairs_itself &= is_one_bit;
@@ -328,7 +328,7 @@ mod tests {
     use packmaster_core::shelf::testing::{commit, plain_file};
 
     use super::*;
-    use crate::tools::shelf::adopt::adopt;
+    use crate::tools::shelf::adopt::add_hash_chain;
 
     fn status(file: &Path) -> Result<u8> {
         verify_and_print_result(&Args { file: file.to_owned(), restore_check: false })
@@ -344,7 +344,7 @@ mod tests {
         fs::write(&file, [&plain[..], b"\0\0\0\0\0\0\0\x50piece"].concat())?;
         assert_eq!(status(&file)?, EXIT_STATUS_TORN_TAIL);
         fs::write(&file, &plain)?;
-        adopt(&file, false)?;
+        add_hash_chain(&file, false)?;
         assert_eq!(status(&file)?, 0);
         let whole = fs::read(&file)?;
         let stock = packmaster_core::shelf::testing::plain_transaction(&[(1, b"stock", &[])]);

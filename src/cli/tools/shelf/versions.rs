@@ -12,7 +12,7 @@ use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::past::{PointInTime, class_name, parse_oid};
-use super::{OutputFormat, progress_bar, scan_at};
+use super::{OutputFormat, progress_bar, scan_up_to};
 use crate::tools::open_read_only;
 
 #[derive(Debug, clap::Args)]
@@ -33,14 +33,14 @@ struct ObjectVersion {
     /// The transaction that stored this state. `None` if the state is in the base, or was stored by stock Durus.
     seq: Option<u64>,
     epoch: Option<u64>,
-    time: Option<String>,
+    commit_time_text: Option<String>,
     /// The object's record, which begins with the oid.
     record: Vec<u8>,
 }
 
 impl ObjectVersion {
     fn describe_storing_commit(&self) -> String {
-        match (self.seq, &self.time) {
+        match (self.seq, &self.commit_time_text) {
             (Some(seq), Some(time)) => format!("by seq {seq} of {time}"),
             (Some(seq), None) => format!("by seq {seq}"),
             _ => "before the history in this file".to_owned(),
@@ -71,7 +71,7 @@ fn read_object_versions(args: &Args) -> Result<Vec<ObjectVersion>> {
     let file = open_read_only(&args.file)?;
     let oid = Oid(args.oid);
     let mut places = Vec::new();
-    let (scan, _) = scan_at(&file, &args.at, &progress_bar(), &mut |found| match found {
+    let (scan, _) = scan_up_to(&file, &args.at, &progress_bar(), &mut |found| match found {
         ScanItem::Base { oid: its, offset } if its == oid => places.push((offset, None)),
         ScanItem::Plain { offset, records, .. } => {
             let of = records.iter().filter(|at| at.oid == oid);
@@ -93,7 +93,7 @@ fn read_object_versions(args: &Args) -> Result<Vec<ObjectVersion>> {
         versions.push(ObjectVersion {
             seq: meta.map(|meta| meta.seq.0),
             epoch: meta.map(|meta| meta.epoch.0),
-            time: meta.and_then(|meta| rfc3339(meta.time_us)),
+            commit_time_text: meta.and_then(|meta| rfc3339(meta.time_us)),
             record,
         });
     }
@@ -111,7 +111,7 @@ pub fn print_object_state(args: &Args) -> Result<()> {
     let bytes = version.record.len();
     let mut out = EscapingWriter(io::stdout().lock());
     if args.output == OutputFormat::Json {
-        let ObjectVersion { seq, time, .. } = version;
+        let ObjectVersion { seq, commit_time_text: time, .. } = version;
         let object = json!({
             "oid": args.oid, "class": class, "seq": seq, "time": time, "bytes": bytes, "refs": refs, "state": lines,
         });
@@ -135,7 +135,7 @@ pub fn print_object_history(args: &Args) -> Result<()> {
         let class = class_name(&version.record)?;
         let bytes = version.record.len();
         if args.output == OutputFormat::Json {
-            let ObjectVersion { seq, epoch, time, .. } = &version;
+            let ObjectVersion { seq, epoch, commit_time_text: time, .. } = &version;
             let row = json!({"oid": args.oid, "class": class, "seq": seq, "epoch": epoch, "time": time,
                 "bytes": bytes});
             writeln!(out, "{row}")?;
@@ -147,7 +147,7 @@ pub fn print_object_history(args: &Args) -> Result<()> {
 }
 
 /// Shows each line of the newest state with the transaction that stored it.
-pub fn print_line_origins(args: &Args) -> Result<()> {
+pub fn print_blame(args: &Args) -> Result<()> {
     let versions = read_object_versions(args)?;
     let mut blamed: Vec<(usize, String)> = Vec::new();
     for (nth, version) in versions.iter().enumerate() {
@@ -162,7 +162,7 @@ pub fn print_line_origins(args: &Args) -> Result<()> {
     for (nth, line) in blamed {
         let version = &versions[nth];
         if args.output == OutputFormat::Json {
-            let row = json!({"seq": version.seq, "time": version.time, "line": line});
+            let row = json!({"seq": version.seq, "time": version.commit_time_text, "line": line});
             writeln!(out, "{row}")?;
         } else {
             writeln!(out, "{:<50}  {line}", version.describe_storing_commit())?;
@@ -201,7 +201,7 @@ mod tests {
             ("m.C".to_owned(), vec!["a: 1".to_owned(), "b: 3".to_owned()])
         );
         assert_eq!(read_object_versions(&args(2))?.len(), 1);
-        for verb in [print_object_state, print_object_history, print_line_origins] {
+        for verb in [print_object_state, print_object_history, print_blame] {
             verb(&args(3))?;
         }
         let missing = Args { oid: 9, ..args(3) };

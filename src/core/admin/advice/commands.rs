@@ -38,16 +38,16 @@ impl NodeLocation {
         dir.filter(|dir| dir != "''")
     }
 
-    pub(super) fn data_dir_or_current(&self) -> String {
+    pub(super) fn data_dir_or_dot(&self) -> String {
         self.quoted_data_dir().unwrap_or_else(|| ".".to_owned())
     }
 
-    pub(in crate::admin) fn free_space_command(&self) -> String {
+    pub(in crate::admin) fn df_command(&self) -> String {
         self.quoted_data_dir().map_or_else(|| "df -h".to_owned(), |dir| format!("df -h {dir}"))
     }
 
     pub(super) fn list_directory_command(&self) -> String {
-        let dir = self.data_dir_or_current();
+        let dir = self.data_dir_or_dot();
         format!("ls -la {dir}; df -h {dir}")
     }
 
@@ -75,7 +75,7 @@ impl NodeLocation {
             return "packmaster config check --help".to_owned();
         };
         let config = quoted(&process.config);
-        format!("packmaster config check {config}{}", public_set_options(process))
+        format!("packmaster config check {config}{}", redacted_set_options(process))
     }
 
     /// The command that makes systemd or the container manager start, stop or restart the node.
@@ -174,11 +174,11 @@ fn has_generated_configuration(process: &Process) -> bool {
 
 /// The command that starts the node in the foreground as it was started before.
 fn foreground_start_command(process: &Process) -> String {
-    format!("packmaster node --config {}{}", quoted(&process.config), public_set_options(process))
+    format!("packmaster node --config {}{}", quoted(&process.config), redacted_set_options(process))
 }
 
 /// The node's `--set` options, with secrets left out: viewers read the advice, and nodes of 0.2.0 report all values.
-fn public_set_options(process: &Process) -> String {
+fn redacted_set_options(process: &Process) -> String {
     let option = |given: &String| format!(" --set {}", quoted(&redact_set_argument(given)));
     process.overrides.iter().map(option).collect()
 }

@@ -44,7 +44,7 @@ pub(super) fn advise_on_warning_signs(view: &ClusterView, status: &Status) -> Ve
     all_advice.extend(advise_on_many_conflicts(view));
     all_advice.extend(advise_on_wrong_clocks(view));
     all_advice.extend(advise_on_failed_pack(view, status));
-    all_advice.extend(endless_pack(view));
+    all_advice.extend(advise_on_endless_pack(view));
     all_advice
 }
 
@@ -74,7 +74,7 @@ fn advise_on_stalled_links(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Optio
     Some(Advice::ReadLog { name: view.name(view.own), why })
 }
 
-pub(in crate::admin) fn endless_pack(view: &ClusterView) -> Option<Advice> {
+pub(in crate::admin) fn advise_on_endless_pack(view: &ClusterView) -> Option<Advice> {
     let count = Some(view.pack_interruption_count())
         .filter(|count| *count >= PACK_INTERRUPTIONS_ALARM_AT)?;
     let name = view.name(view.own);

@@ -22,7 +22,7 @@ impl Advice {
     fn command_and_reason(&self) -> (String, String) {
         match self {
             Advice::FreeSpaceToStart { at, why } => (
-                at.free_space_command(),
+                at.df_command(),
                 format!(
                     "{at} has stopped: {why}. It waits for free disk space when it restarts. Unless a supervisor such \
                      as systemd has restarted it, run: {}",
@@ -115,7 +115,7 @@ impl Advice {
             ),
             Advice::LookAtDirectory { at, why } => (at.list_directory_command(), format!("{at} {why}")),
             Advice::LookAtDisk { at, why } => (
-                at.free_space_command(),
+                at.df_command(),
                 format!(
                     "{at} is failing: {why}. Free space on that file system, but delete nothing in the data directory. \
                      If there is enough, look for a slow disk in dmesg"
@@ -163,7 +163,7 @@ impl Advice {
                 format!("{why}: this creates a new CA"),
             ),
             Advice::CheckConfiguration { at, why } => (at.check_config_command(), format!("{at}: {why}")),
-            Advice::FreeSpaceToPack { at, why } => (at.free_space_command(), format!("{at} {why}")),
+            Advice::FreeSpaceToPack { at, why } => (at.df_command(), format!("{at} {why}")),
             Advice::GoOnWithMajority { away } => (
                 "packmaster ctl config set durability majority".to_owned(),
                 format!("commits continue without {away}"),
@@ -205,7 +205,7 @@ impl Advice {
                 ),
             ),
             Advice::RepairFromBackup { at } => (
-                format!("packmaster shelf repair {}/current.durus --from BACKUP", at.data_dir_or_current()),
+                format!("packmaster shelf repair {}/current.durus --from BACKUP", at.data_dir_or_dot()),
                 format!(
                     "{at} must be stopped for this, but no other node: `{}`. BACKUP is a backup or replica made since \
                      the last pack (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then \

@@ -53,12 +53,12 @@ pub fn plan_ca_key_handover<'a>(status: &'a Status, name: &str, force: bool) -> 
         "{name} {} the only copy of the CA key, and does not answer. Start {name}, and repeat this command, which then \
          passes the key on. Only if {name} is gone for good: {}",
         if is_holder { "has" } else { "may have" },
-        lost_key_holder_commands(name)
+        ca_key_loss_commands(name)
     ))
 }
 
 /// The commands that remove a member that is lost with the only CA key, and create a new CA.
-pub fn lost_key_holder_commands(name: &str) -> String {
+pub fn ca_key_loss_commands(name: &str) -> String {
     format!(
         "packmaster ctl member remove {} --force --reason lost --wait && packmaster ctl authority --replace",
         quoted(name)

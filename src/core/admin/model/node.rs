@@ -140,7 +140,8 @@ pub struct NodeStatus {
     /// The peer address of a second process that has claimed to be this member while the member answered. Only an
     /// administrator can move the member there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub copy_address: Option<String>,
+    #[serde(rename = "copy_address")]
+    pub duplicate_address: Option<String>,
     /// For an archive in a directory: whether the node sees the archive's files, and may write there. Absent while
     /// that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]

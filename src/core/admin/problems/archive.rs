@@ -19,7 +19,7 @@ const GAP_REPORT_DURATION_US: u64 = 6 * 3_600_000_000;
 const BACKUP_AGE_S_MAX: f64 = 2.0 * DAY_S;
 
 /// The finding of `examine`, if the cluster has an archive.
-fn examine_archive_if_any(
+fn findings_for_archive(
     facts: &Facts<'_>,
     examine: impl Fn(&ArchiveStatus) -> Option<Finding>,
 ) -> Vec<Finding> {
@@ -42,7 +42,7 @@ fn archive_age_s(facts: &Facts<'_>) -> f64 {
 }
 
 pub(super) fn find_archive_error(facts: &Facts<'_>) -> Vec<Finding> {
-    examine_archive_if_any(facts, |archive| {
+    findings_for_archive(facts, |archive| {
         let place = archive.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         let text = format!("The archive has an error{place} ({}).", archive.error.as_ref()?);
         let why = "shows the attempts. Check that the archive's store is reachable, has space, and accepts the keys";
@@ -51,7 +51,7 @@ pub(super) fn find_archive_error(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn find_archive_damage(facts: &Facts<'_>) -> Vec<Finding> {
-    examine_archive_if_any(facts, |archive| {
+    findings_for_archive(facts, |archive| {
         // A missing directory is reported as both, and is listed once.
         if archive.fault == archive.error {
             return None;
@@ -66,7 +66,7 @@ fn list_archive(archive: &ArchiveStatus, why: &str) -> String {
 }
 
 pub(super) fn find_archive_lag(facts: &Facts<'_>) -> Vec<Finding> {
-    examine_archive_if_any(facts, |archive| {
+    findings_for_archive(facts, |archive| {
         let limit_s = 2.0 * archive.every_seconds + ARCHIVE_LAG_SLACK_S;
         let text = match archive.behind_seconds {
             Some(behind_s) if behind_s > limit_s => {
@@ -83,7 +83,7 @@ pub(super) fn find_archive_lag(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn find_recent_archive_gap(facts: &Facts<'_>) -> Vec<Finding> {
-    examine_archive_if_any(facts, |archive| {
+    findings_for_archive(facts, |archive| {
         let text = format!("The archive has a new gap {}.", archive.gap.as_ref()?);
         let found_us = newest_archive_report(facts.view)?.gap_found_wall_us;
         let why = "shows what can be restored. To prevent further gaps, raise keep.bytes, or enlarge the disks";
@@ -93,7 +93,7 @@ pub(super) fn find_recent_archive_gap(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn find_overdue_verification(facts: &Facts<'_>) -> Vec<Finding> {
-    examine_archive_if_any(facts, |archive| {
+    findings_for_archive(facts, |archive| {
         let text = match archive.verified_seconds_ago {
             Some(ago_s) if ago_s > VERIFIED_AGE_S_MAX => {
                 format!("The archive was last verified {:.0} days ago.", ago_s / DAY_S)

@@ -22,17 +22,17 @@ enum Obstacle {
 }
 
 /// The node's check of the present archive. None for a node before 0.5.0, and for an archive in S3.
-fn current_directory_check(view: &ClusterView, report: &NodeReport) -> Option<ArchiveDirectory> {
+fn reported_archive_access(view: &ClusterView, report: &NodeReport) -> Option<ArchiveDirectory> {
     let url_changed = view.state.settings_changed.get(ARCHIVE_URL);
     report.archive_directory.filter(|check| Some(&check.url_changed) == url_changed)
 }
 
 fn directory_obstacle(view: &ClusterView, report: &NodeReport) -> Option<Obstacle> {
     let exists_elsewhere = view.fresh_beats().any(|(_, beat)| {
-        let access = current_directory_check(view, beat.report()).map(|check| check.access());
+        let access = reported_archive_access(view, beat.report()).map(|check| check.access());
         matches!(access, Some(DirectoryAccess::InUse | DirectoryAccess::Writable))
     });
-    match current_directory_check(view, report).map(|check| check.access()) {
+    match reported_archive_access(view, report).map(|check| check.access()) {
         Some(DirectoryAccess::OutsideSandbox) => Some(Obstacle::OutsideSandbox),
         Some(DirectoryAccess::ReadOnly) => Some(Obstacle::ReadOnly),
         Some(DirectoryAccess::Denied) => Some(Obstacle::Denied),
@@ -47,7 +47,7 @@ fn directory_obstacle(view: &ClusterView, report: &NodeReport) -> Option<Obstacl
 
 /// The value of `NodeStatus::can_use_archive`.
 pub(in crate::admin) fn can_use_directory(view: &ClusterView, report: &NodeReport) -> Option<bool> {
-    let check = current_directory_check(view, report)?;
+    let check = reported_archive_access(view, report)?;
     if directory_obstacle(view, report).is_some() {
         return Some(false);
     }
@@ -97,7 +97,7 @@ pub(super) fn find_unusable_directory(facts: &Facts<'_>) -> Vec<Finding> {
 /// Only its owner can use an archive, so the nodes need one user id before the directory can be given to that user.
 fn permission_finding(view: &ClusterView, obstacle: Obstacle, names: &str, path: &str) -> Finding {
     let checks = Vec::from_iter(view.fresh_beats().filter_map(|(member, beat)| {
-        Some((member.name.as_str(), current_directory_check(view, beat.report())?))
+        Some((member.name.as_str(), reported_archive_access(view, beat.report())?))
     }));
     let uid = checks.first().map_or(0, |(_, check)| check.uid);
     let text = format!("The archive's directory is not writable for {names}");

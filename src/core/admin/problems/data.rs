@@ -102,7 +102,7 @@ pub(super) fn find_suspicious_import(facts: &Facts<'_>) -> Vec<Finding> {
     vec![Finding::new(text, advise_log(name, "shows what was imported")).about(name)]
 }
 
-pub(super) fn find_deleted_restore_states(facts: &Facts<'_>) -> Vec<Finding> {
+pub(super) fn find_lost_pre_restore_files(facts: &Facts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (member, beat) in facts.view.fresh_beats() {
         let evicted = beat.report().evicted_generation;

@@ -45,7 +45,7 @@ fn refused_commits_finding(facts: &Facts<'_>, bytes: u64) -> Finding {
             format!(
                 "{}  # {at} has no space for {needed}: free space on that file system, or enlarge it. Delete nothing \
                  in the data directory. Commits then resume by themselves",
-                at.free_space_command()
+                at.df_command()
             )
         }
         None => Advice::ReadHistory.to_string(),

@@ -1,10 +1,10 @@
 //! Packs that do not finish, and signs of overload.
 
 use super::{Facts, Finding};
-use crate::admin::advice::{Advice, endless_pack};
+use crate::admin::advice::{Advice, advise_on_endless_pack};
 use crate::admin::glance::recent_latency_ms;
 use crate::admin::model::NodeStatus;
-use crate::admin::render::seconds;
+use crate::admin::render::format_ms_whole;
 
 /// The limit of the alert `PackmasterPackSlow`.
 const SLOW_PACK_THRESHOLD_MS: u64 = 6 * 3_600_000;
@@ -14,7 +14,7 @@ const SLOW_COMMIT_THRESHOLD_MS: f64 = 250.0;
 pub(super) fn find_interrupted_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let text = "A pack cannot finish, because elections keep interrupting it.";
     let finding = |advice| Finding::new(text, advice).omit_from_summary();
-    Vec::from_iter(endless_pack(facts.view).map(finding))
+    Vec::from_iter(advise_on_endless_pack(facts.view).map(finding))
 }
 
 pub(super) fn find_slow_pack(facts: &Facts<'_>) -> Vec<Finding> {
@@ -24,7 +24,7 @@ pub(super) fn find_slow_pack(facts: &Facts<'_>) -> Vec<Finding> {
         return Vec::new();
     }
     let is_cancel = |advice: &Advice| matches!(advice, Advice::CancelPack { .. });
-    let text = format!("The pack has run for {}.", seconds(age_ms));
+    let text = format!("The pack has run for {}.", format_ms_whole(age_ms));
     vec![Finding::new(text, facts.advice_or(is_cancel, Advice::FollowPack))]
 }
 

@@ -4,13 +4,13 @@ use packmaster_proto::control::{Beat, Member, RetentionClass};
 
 use super::{Facts, Finding};
 use crate::admin::advice::{Advice, NodeLocation};
-use crate::admin::render::{bytes, seconds};
+use crate::admin::render::{bytes, format_ms_whole};
 use crate::admin::view::ClusterView;
 use crate::control::settings::packs_on_low_space;
 use crate::control::{DecisionKind, LOW_SPACE_LEVEL, PACK_ON_LOW_SPACE};
 use crate::policy::commit_space;
 use crate::policy::disk_space::{self, SpaceShortage};
-use crate::policy::keep::release_text;
+use crate::policy::keep::why_was_kept_text;
 use crate::policy::low_space::consecutive_failed_packs;
 use crate::types::NodeId;
 
@@ -35,7 +35,7 @@ pub(in crate::admin) fn shortage(view: &ClusterView, member: &Member) -> Option<
 pub(super) fn find_no_space_for_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(member, beat): (&Member, &Beat)| {
         let why = shortage(facts.view, member)?.to_string();
-        let text = format!("No pack fits: {} {why}.{}", member.name, forecast(beat));
+        let text = format!("No pack fits: {} {why}.{}", member.name, disk_growth_text(beat));
         let advice = Advice::FreeSpaceToPack { at: NodeLocation::new(facts.view, member), why };
         Some(Finding::new(text, advice).about(&member.name))
     };
@@ -53,7 +53,7 @@ pub(super) fn find_outgrown_disks(facts: &Facts<'_>) -> Vec<Finding> {
             member.name,
             bytes(disk_space::room_bytes(beat)),
             bytes(live_bytes),
-            forecast(beat)
+            disk_growth_text(beat)
         );
         let why = "needs more disk space: enlarge its disk, or remove other files from it. Or delete objects from the \
             database while a pack still fits, and run `packmaster ctl pack --wait`";
@@ -79,7 +79,7 @@ pub(super) fn find_due_pack_not_starting(facts: &Facts<'_>) -> Vec<Finding> {
         "Disk space is low on {}, and a pack would free about {}, but {obstacle}.{}",
         member.name,
         bytes(beat.garbage_bytes),
-        forecast(beat)
+        disk_growth_text(beat)
     );
     vec![Finding::new(text, advice).about(&member.name)]
 }
@@ -132,7 +132,7 @@ pub(super) fn find_removed_needed_files(facts: &Facts<'_>) -> Vec<Finding> {
             "{} was short of disk space, and has removed generation {}. It was kept {}.",
             member.name,
             file.generation,
-            release_text(file.class())
+            why_was_kept_text(file.class())
         );
         let advice = "packmaster ctl generations  # lists the files that were removed";
         Some(Finding::new(text, advice).about(&member.name).omit_from_summary())
@@ -141,7 +141,7 @@ pub(super) fn find_removed_needed_files(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// The growth per day and the time that is left, as sentences that begin with a space.
-fn forecast(beat: &Beat) -> String {
+fn disk_growth_text(beat: &Beat) -> String {
     let Some(space) = beat.pack_space else { return String::new() };
     if space.growth_bytes_per_day == 0 {
         return " No growth has been measured.".to_owned();
@@ -171,7 +171,7 @@ fn forecast(beat: &Beat) -> String {
 }
 
 fn format_time_left(ms: u64) -> String {
-    if ms >= 2 * DAY_MS { format!("{} days", ms / DAY_MS) } else { seconds(ms.max(1000)) }
+    if ms >= 2 * DAY_MS { format!("{} days", ms / DAY_MS) } else { format_ms_whole(ms.max(1000)) }
 }
 
 #[cfg(test)]
@@ -245,7 +245,7 @@ mod tests {
         let view = view(59, SpaceReport { is_pack_due: false, is_outgrown: true, ..DUE });
         assert_eq!(codes(&view), ["disk_too_small"]);
         assert_eq!(
-            forecast(&view.heard[&NodeId(1)].beat),
+            disk_growth_text(&view.heard[&NodeId(1)].beat),
             " Disk use grows by 1.0 MiB per day. At that rate, a pack fits for about 8 days, and the time left until \
              the disk is full is about 59 days."
         );

@@ -40,8 +40,8 @@ fn late_heartbeats_are_tolerated_up_to_the_limit() {
     view.silence_ms = 60_000;
     let cut_off = status(&view);
     assert_eq!(is_master(&cut_off), Err(ReadinessFailure::Isolated(IsolationReason::NoMajority)));
-    assert_eq!(is_slave(&cut_off, None), Err(ReadinessFailure::IsMaster));
-    assert_eq!(is_sound(&cut_off), Ok("sound"));
+    assert_eq!(check_is_slave(&cut_off, None), Err(ReadinessFailure::IsMaster));
+    assert_eq!(check_own_health(&cut_off), Ok("sound"));
     view.beat_ms = CUT_OFF_MS;
     assert_eq!(is_ready(&status(&view)), Ok("ready"), "only one heartbeat is missing");
 }

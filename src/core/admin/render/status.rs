@@ -16,16 +16,16 @@ use crate::replication::quorum::Durability;
 const PHASE_CHARS_MAX: usize = 60;
 
 /// The output of `ctl status --all`: several lines that end in a newline. Colours only on a terminal.
-pub fn status(status: &Status) -> String {
+pub fn render_full_status(status: &Status) -> String {
     let table = node_table(status).trim_fmt();
-    format!("{}{table}\n\n{}", headline_and_summary(status), details(status, OUTPUT_COLUMNS))
+    format!("{}{table}\n\n{}", headline_and_summary(status), render_details(status, OUTPUT_COLUMNS))
 }
 
 /// The output of `ctl status`. Of a healthy cluster it shows only what is unusual, and one line of facts.
 pub fn short_status(status: &Status) -> String {
     let master = match status.master_node() {
         Some(master) if status.verdict == Verdict::Healthy => master,
-        _ => return self::status(status),
+        _ => return self::render_full_status(status),
     };
     let Status { cluster, epoch, .. } = status;
     let facts = format!(
@@ -67,7 +67,7 @@ fn problem_lines(status: &Status, width: usize) -> String {
 }
 
 /// What follows the table of nodes, the suggested commands first.
-pub fn details(status: &Status, width: usize) -> String {
+pub fn render_details(status: &Status, width: usize) -> String {
     text_below_node_table(status, None, width)
 }
 
@@ -78,7 +78,7 @@ fn text_below_node_table(status: &Status, short_facts: Option<String>, width: us
     out.extend(status.restoring.iter().map(|what| format!("restore of {what}, by this pack:\n")));
     if let Some(pack) = &status.pack {
         out += &pack_line(pack);
-        out += &format!("{}\n", pack_nodes(pack).set_width(width as u16).trim_fmt());
+        out += &format!("{}\n", pack_progress_table(pack).set_width(width as u16).trim_fmt());
     } else if let Some(who) = &status.pack_again {
         out.push_str(&format!(
             "pack    cancelled by an election; starts again automatically (asked for by: {who})\n"
@@ -103,12 +103,12 @@ fn text_below_node_table(status: &Status, short_facts: Option<String>, width: us
     if is_full {
         out += &verification_lines(status);
     }
-    let next: String = status.next.iter().map(|line| wrap::advice(line, width)).collect();
+    let next: String = status.next.iter().map(|line| wrap::wrap_advice(line, width)).collect();
     next + &wrap::labelled(&out, width)
 }
 
 /// The status in one line without a newline, for output that is refreshed in place.
-pub fn line(status: &Status) -> String {
+pub fn one_line_status(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("none");
     let generation = status.generation_number();
     let seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap_or(0);
@@ -276,7 +276,7 @@ fn count_with_noun(count: u64, one: &str, many: &str) -> Option<String> {
 }
 
 /// A row for each node with phase, progress, rate and remaining time.
-pub fn pack_nodes(pack: &PackStatus) -> Table {
+pub fn pack_progress_table(pack: &PackStatus) -> Table {
     let mut table = plain_table();
     table.set_header(["        node", "phase", "done", "of", "share", "rate", "left"]);
     for node in &pack.nodes {
@@ -342,7 +342,7 @@ fn failover_forecast_lines(status: &Status) -> String {
 }
 
 /// The exit status and the line of `ctl status --check`.
-pub fn check(status: &Status) -> (u8, String) {
+pub fn exit_code_and_line(status: &Status) -> (u8, String) {
     if !status.needs_attention() {
         return (check_code(status.verdict), status.summary.clone());
     }

@@ -8,7 +8,7 @@ use crate::admin::model::{
 
 /// The status with its broken lines joined. Each of them must fit.
 fn status(told: &Status) -> String {
-    let text = super::status(told);
+    let text = super::render_full_status(told);
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     text.replace("\n        ", " ")
 }
@@ -85,7 +85,7 @@ fn a_healthy_status_has_ten_lines_at_most() {
         "{text}"
     );
     told.verdict = Verdict::Degraded;
-    assert_eq!(short_status(&told), super::status(&told));
+    assert_eq!(short_status(&told), super::render_full_status(&told));
 }
 
 #[test]
@@ -119,11 +119,11 @@ fn pause_risk_and_dead_nodes_stand_out() {
     for part in ["PAUSED  no automatic", "4 ACKNOWLEDGED COMMITS would be LOST", " 61 s "] {
         assert!(text.contains(part), "{part} is missing in\n{text}");
     }
-    assert!(line(&told).contains("n3 down · PAUSED"), "{}", line(&told));
+    assert!(one_line_status(&told).contains("n3 down · PAUSED"), "{}", one_line_status(&told));
     told.nodes[1].in_step = false;
-    assert!(line(&told).contains("n2 not in sync · n3"), "{}", line(&told));
+    assert!(one_line_status(&told).contains("n2 not in sync · n3"), "{}", one_line_status(&told));
     told.nodes[1].lag.transactions = 7;
-    assert!(line(&told).contains("n2 7 tx behind · n3"), "{}", line(&told));
+    assert!(one_line_status(&told).contains("n2 7 tx behind · n3"), "{}", one_line_status(&told));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_cluster_without_master_or_generation_renders() {
     told.generation = None;
     let text = status(&told);
     assert!(text.contains("master NONE") && text.contains("none yet"), "{text}");
-    assert!(line(&told).contains("master none"));
+    assert!(one_line_status(&told).contains("master none"));
 }
 
 fn pack() -> PackStatus {
@@ -289,8 +289,8 @@ fn units_are_for_people() {
     assert_eq!(bytes(5 << 40), "5.0 TiB");
     assert_eq!(bytes(u64::MAX), "16384.0 PiB");
     assert_eq!(milliseconds(2345.0), "2.3 s");
-    assert_eq!(seconds(999), "999 ms");
-    assert_eq!(seconds(7_200_000), "2 h");
+    assert_eq!(format_ms_whole(999), "999 ms");
+    assert_eq!(format_ms_whole(7_200_000), "2 h");
     assert_eq!(shorten("äöü", 2), "ä…");
 }
 

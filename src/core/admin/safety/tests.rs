@@ -119,7 +119,7 @@ fn report(member: &Member, beat: &Beat) -> VoterPositionReport {
         ack_bound: None,
         next_generation: None,
         is_file_blank: false,
-        may_be_master: member.may_be_master && !beat.leaving,
+        is_not_stopping: member.may_be_master && !beat.leaving,
         is_failing: !beat.failing.is_empty(),
         first_damaged_offset: beat.rot.as_ref().map(|rot| rot.bad[0].offset),
     }

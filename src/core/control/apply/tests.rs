@@ -108,7 +108,7 @@ impl Trace {
     }
 
     fn history(&self) -> Vec<String> {
-        self.state.history().map(|decision| decision.what.clone()).collect()
+        self.state.history().map(|decision| decision.kind_name.clone()).collect()
     }
 
     /// Fences, elects node 1 with this generation, and opens.
@@ -142,11 +142,11 @@ fn fence(epoch: u64, reason: Reason) -> Kind {
     Kind::Fence(pb::FenceCommand { epoch, reason, asked_by, why, ..Default::default() })
 }
 
-fn generation(number: u64, base: u8, p: u64, cut_seq: u64) -> pb::GenerationRecord {
+fn generation(number: u64, base: u8, pack_seq: u64, cut_seq: u64) -> pb::GenerationRecord {
     pb::GenerationRecord {
         number,
         base_hash: bytes20(base),
-        pack_seq: p,
+        pack_seq,
         cut_seq,
         cut_chain: if number == 1 { bytes20(0) } else { bytes20(9) },
         since_wall_us: 5,
@@ -401,12 +401,13 @@ fn a_pack_goes_through_to_the_switch() {
     trace.no(pack_seal(3, 109, 200), "not in order after 110");
     let packs = ["pack start", "pack seal", "pack base", "fence", "elect", "generation", "opened"];
     assert_eq!(trace.history()[4..11], packs);
-    let ended = trace.state.history().find(|it| it.what == "generation" && it.number > 4).unwrap();
+    let ended =
+        trace.state.history().find(|it| it.kind_name == "generation" && it.number > 4).unwrap();
     let how = ": mark 0.0 s, build 0.0 s, switch 0.0 s; 286.1 MiB became 4.0 KiB";
     assert!(ended.why.ends_with(how), "{}", ended.why);
-    assert_eq!(trace.state.rested(), LastPackEnd { since_wall_us: ended.wall_us, failed: false });
+    assert_eq!(trace.state.rested(), LastPackEnd { ended_wall_us: ended.wall_us, failed: false });
     let mut history = trace.state.history();
-    assert!(history.any(|it| it.what == "generation" && it.asked_by == "bob@desk"));
+    assert!(history.any(|it| it.kind_name == "generation" && it.asked_by == "bob@desk"));
 }
 
 /// The root of the block hashes is agreed with the base hash and kept with the generation, even if the election is
@@ -558,7 +559,7 @@ fn pause_and_settings_in_any_phase() {
     assert_eq!(trace.state.setting("pack.rate"), None);
     trace.no(setting("pack.rate", "default"), "default already");
     let last = trace.state.history().next_back().unwrap();
-    assert_eq!((last.what.as_str(), last.asked_by.as_str()), ("setting", "ann@desk"));
+    assert_eq!((last.kind_name.as_str(), last.asked_by.as_str()), ("setting", "ann@desk"));
     assert_eq!(last.why, "pack.rate = default, was 10485760");
 }
 
@@ -744,7 +745,10 @@ fn two_equal_bases_outvote_the_first_one() {
     let ready = trace.now(pack_ready(2, 2));
     trace.ok(built(2, 3, 7));
     let pack = trace.state.pack().unwrap();
-    assert_eq!((pack.base_hash, pack.votes(&pack.agreed().unwrap())), (Some(Chain([8; 20])), 1));
+    assert_eq!(
+        (pack.base_hash, pack.count_builders_of(&pack.agreed_base().unwrap())),
+        (Some(Chain([8; 20])), 1)
+    );
     assert!(pack.has_disputed_base(NodeId(3)) && !pack.is_outvoted(NodeId(3)));
     trace.no(pack_ready(2, 3), "node 3 has base");
     trace.ok(built(2, 1, 7));
@@ -756,7 +760,7 @@ fn two_equal_bases_outvote_the_first_one() {
     let odd: Vec<NodeId> = trace.state.outvoted_builds().map(|(node, _)| node).collect();
     assert_eq!(odd, [NodeId(2)]);
     let told = trace.state.history().next_back().unwrap();
-    assert_eq!((told.what.as_str(), told.node), ("pack base outvoted", Some(NodeId(2))));
+    assert_eq!((told.kind_name.as_str(), told.node), ("pack base outvoted", Some(NodeId(2))));
     assert!(
         told.why.contains("n1 and n3 built") && told.why.contains("memory of n2"),
         "{}",

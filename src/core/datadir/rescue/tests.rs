@@ -122,7 +122,7 @@ fn a_killed_start_continues_wherever_it_was() {
         assert!(disks.contains(&Some(ID)) && disks.iter().all(|disk| *disk != Some([1; 16])));
         assert_eq!(promise::read_without_syncing(&disk).unwrap(), Some(Epoch(1000)));
         assert!(!Shelf::open(&disk, FILE).unwrap().shelf.is_blank());
-        let known = identity::read_or_make(&disk, &me.cluster, me.node, || Ok([9; 16]));
+        let known = identity::rewrite_or_create(&disk, &me.cluster, me.node, || Ok([9; 16]));
         assert_eq!(known.unwrap(), DiskIdentity { disk_uuid: ID, born: true, mended: false });
         let names = disk.list().unwrap();
         assert!(

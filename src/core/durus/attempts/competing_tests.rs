@@ -34,8 +34,8 @@ struct Contest {
     now_ms: u64,
 }
 
-fn key(session: u64) -> SessionKey {
-    SessionKey { host: SessionHost::Node(NodeId(1)), session }
+fn key(conn_number: u64) -> SessionKey {
+    SessionKey { host: SessionHost::Node(NodeId(1)), conn_number }
 }
 
 impl Contest {
@@ -105,9 +105,9 @@ impl Contest {
             {
                 return false;
             }
-            Awaits::Master { id, commit: ForwardedCommit { commit_id, base, .. } } => {
+            Awaits::Master { id, commit: ForwardedCommit { commit_id, client_synced_seq, .. } } => {
                 self.turns.end_turn_of_session(key(conn.0), id);
-                if self.node.store.applied == base {
+                if self.node.store.applied == client_synced_seq {
                     self.node.apply(&mine, commit_id);
                     self.node.committed(id, self.node.store.applied.0);
                     thread.stored += 1;

@@ -4,8 +4,8 @@ const N1: SessionHost = SessionHost::Node(NodeId(1));
 const N2: SessionHost = SessionHost::Node(NodeId(2));
 const BOOT: BootId = BootId(77);
 
-fn key(node: SessionHost, session: u64) -> SessionKey {
-    SessionKey { host: node, session }
+fn key(node: SessionHost, conn_number: u64) -> SessionKey {
+    SessionKey { host: node, conn_number }
 }
 
 fn none(_: Oid) -> bool {
@@ -29,8 +29,8 @@ fn pool(holes: &[u64], block: (u64, u64)) -> OidPool {
         map_end,
     );
     pool.add_block(Oid(block.0), Oid(block.1));
-    assert_eq!(pool.register(N1, BOOT, &[], &none), []);
-    assert_eq!(pool.register(N2, BOOT, &[], &none), []);
+    assert_eq!(pool.register_host_oids(N1, BOOT, &[], &none), []);
+    assert_eq!(pool.register_host_oids(N2, BOOT, &[], &none), []);
     pool
 }
 
@@ -90,7 +90,7 @@ fn if_the_blocks_have_too_few_oids_none_is_given_out_or_lost() {
 fn holes_are_given_out_first_in_the_order_of_stock_durus() {
     let mut pool = pool(&[11, 9, 7, 5, 1], (20, 30));
     let held = [(4, vec![Oid(7)])];
-    assert_eq!(pool.register(N2, BOOT, &held, &rooted), []);
+    assert_eq!(pool.register_host_oids(N2, BOOT, &held, &rooted), []);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &rooted), [20]);
     pool.set_usable_sources(true, true);
     // 7 is held, and object 1 exists.
@@ -112,9 +112,9 @@ fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered
     };
     let mut pool = OidPool::new(base, Oid(40));
     pool.add_block(Oid(24), Oid(40));
-    assert_eq!(pool.register(N1, BOOT, &[(4, vec![Oid(21)])], &exists), []);
+    assert_eq!(pool.register_host_oids(N1, BOOT, &[(4, vec![Oid(21)])], &exists), []);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 1, &exists), [24], "N2 may hold any of them");
-    assert_eq!(pool.register(N2, BOOT, &[], &exists), []);
+    assert_eq!(pool.register_host_oids(N2, BOOT, &[], &exists), []);
     assert_eq!((pool.leftover_oid_count(false), pool.leftover_oid_count(true)), (0, 3));
     pool.set_usable_sources(true, true);
     assert_eq!(take(&mut pool, key(N1, 1), 2, 5, &exists), [22, 23, 18, 19, 25]);
@@ -134,7 +134,7 @@ fn blocks_since_the_last_pack_do_not_wait_for_clients_that_were_not_told_of_it()
     };
     let exists = |oid: Oid| oid < file_oids_end;
     let mut pool = OidPool::new(base, Oid(15));
-    assert_eq!(pool.register(N1, BOOT, &[], &exists), []);
+    assert_eq!(pool.register_host_oids(N1, BOOT, &[], &exists), []);
     pool.add_block(Oid(15), Oid(40));
     pool.set_usable_sources(true, false);
     assert_eq!((pool.leftover_oid_count(false), pool.leftover_oid_count(true)), (3, 5));
@@ -162,22 +162,22 @@ fn which_session_may_commit_which_oid() {
 fn a_registration_adds_to_that_of_the_same_process_and_replaces_another() {
     let mut pool = pool(&[], (100, 200));
     let held = [(1, vec![Oid(50), Oid(51), Oid(2)])];
-    assert_eq!(pool.register(N1, BOOT, &held, &rooted), []);
+    assert_eq!(pool.register_host_oids(N1, BOOT, &held, &rooted), []);
     assert_eq!(pool.session_holding(Oid(2)), None, "it exists: the session has committed it");
     // A granted request whose answer is not delivered yet survives another registration.
     let granted = take(&mut pool, key(N1, 1), 1, 1, &rooted);
-    assert_eq!(pool.register(N1, BOOT, &held, &rooted), []);
+    assert_eq!(pool.register_host_oids(N1, BOOT, &held, &rooted), []);
     assert_eq!(pool.session_holding(Oid(granted[0])), Some(key(N1, 1)));
     // This node was away while its sessions' oids were given to others.
     let clash = [(8, vec![Oid(51), Oid(50)]), (9, vec![Oid(60)])];
     let revoked = vec![(8, vec![Oid(51), Oid(50)])];
-    assert_eq!(pool.register(N2, BOOT, &clash, &rooted), revoked);
+    assert_eq!(pool.register_host_oids(N2, BOOT, &clash, &rooted), revoked);
     assert_eq!(pool.session_holding(Oid(51)), Some(key(N1, 1)));
     let late = [(5, vec![Oid(52), Oid::ROOT])];
-    assert_eq!(pool.register(N2, BOOT, &late, &rooted), vec![(5, vec![Oid::ROOT])]);
+    assert_eq!(pool.register_host_oids(N2, BOOT, &late, &rooted), vec![(5, vec![Oid::ROOT])]);
     assert_eq!(pool.session_holding(Oid(60)), Some(key(N2, 9)));
     // The process has ended: the oids of its sessions are free.
-    assert_eq!(pool.register(N1, BootId(78), &[], &rooted), []);
+    assert_eq!(pool.register_host_oids(N1, BootId(78), &[], &rooted), []);
     assert!(!pool.is_registered(N1, BOOT) && pool.is_registered(N1, BootId(78)));
     assert_eq!(pool.session_holding(Oid(51)), None);
     assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [50, 51]);
@@ -188,13 +188,13 @@ fn a_late_registration_of_a_proxy_revokes_nothing_that_its_own_session_has_claim
     let mut pool = pool(&[], (100, 200));
     let (proxy, other) = (SessionHost::Proxy(BOOT), SessionHost::Proxy(BootId(78)));
     let block = [(BLOCK_SESSION_ID, vec![Oid(50), Oid(51)])];
-    assert_eq!(pool.register(proxy, BOOT, &block, &rooted), []);
+    assert_eq!(pool.register_host_oids(proxy, BOOT, &block, &rooted), []);
     pool.claim_from_proxy_block(key(proxy, 4), &[Oid(50)]);
-    assert_eq!(pool.register(proxy, BOOT, &block, &rooted), []);
+    assert_eq!(pool.register_host_oids(proxy, BOOT, &block, &rooted), []);
     assert_eq!(pool.session_holding(Oid(50)), Some(key(proxy, 4)));
-    assert_eq!(pool.register(other, BootId(78), &block, &rooted), block);
+    assert_eq!(pool.register_host_oids(other, BootId(78), &block, &rooted), block);
     let session = [(5, vec![Oid(50)])];
-    assert_eq!(pool.register(proxy, BOOT, &session, &rooted), session);
+    assert_eq!(pool.register_host_oids(proxy, BOOT, &session, &rooted), session);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn oids_of_objects_that_a_client_still_has_are_left_out_until_it_has_synced() {
         packed_oids_end: Oid(6000),
     };
     let mut pool = OidPool::new(base, Oid(6000));
-    pool.register(N1, BOOT, &[], &none);
+    pool.register_host_oids(N1, BOOT, &[], &none);
     pool.set_usable_sources(true, true);
     pool.set_still_cached_oids(Some((7..4000).chain([4]).collect()));
     assert_eq!(take(&mut pool, key(N1, 1), 1, 2, &rooted), [4000, 4001]);

@@ -8,8 +8,8 @@ use crate::types::{CommitId, NodeId};
 
 type Queue = TurnQueue<u64>;
 
-fn session(session: u64) -> SessionKey {
-    SessionKey { host: SessionHost::Node(NodeId(1)), session }
+fn session(conn_number: u64) -> SessionKey {
+    SessionKey { host: SessionHost::Node(NodeId(1)), conn_number }
 }
 
 /// The first request of session `of`, for the shortest commit turn that protects all objects.
@@ -18,8 +18,8 @@ fn turn(of: u64) -> QueuedTurn<u64> {
         session: of,
         kind: TurnKind::Commit,
         hold_ms: RESERVATION_MS,
-        objects: None,
-        changes_after: None,
+        protected_oids: None,
+        report_changes_after: None,
         thread: None,
     };
     QueuedTurn { reply_to: of, request_id: 1, session: session(of), request }
@@ -27,7 +27,7 @@ fn turn(of: u64) -> QueuedTurn<u64> {
 
 impl QueuedTurn<u64> {
     fn protecting(mut self, oids: &[u64]) -> Self {
-        self.request.objects = Some(oids.iter().collect());
+        self.request.protected_oids = Some(oids.iter().collect());
         self
     }
 
@@ -54,12 +54,12 @@ fn commit(records: Vec<(Oid, Bytes)>) -> ForwardedCommit {
     ForwardedCommit {
         commit_id: CommitId::NONE,
         session: 0,
-        base: Seq(0),
-        ahead: None,
+        client_synced_seq: Seq(0),
+        known_uncommitted_tip: None,
         records: Arc::new(records),
-        touched: None,
+        read_set: None,
         claimed: Vec::new(),
-        thread: None,
+        client_thread: None,
     }
 }
 
@@ -155,7 +155,7 @@ fn a_thread_never_waits_for_its_own_turn() {
     turns.enqueue_request(turn(1).lasting(TurnKind::Attempt, 20_000).in_thread(5), at(0));
     begin(&mut turns, 0);
     for (thread, waits) in [(5, false), (6, true)] {
-        let commit = ForwardedCommit { thread: Some(ClientThread(thread)), ..storing(&[1]) };
+        let commit = ForwardedCommit { client_thread: Some(ClientThread(thread)), ..storing(&[1]) };
         assert_eq!(turns.must_delay_commit(session(2), &commit, &|_| true, at(1)), waits);
         let status = turns.enqueue_request(turn(2).in_thread(thread), at(1));
         assert_eq!(status == TurnStatus::Queued, waits);

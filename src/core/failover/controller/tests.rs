@@ -7,7 +7,7 @@ use super::*;
 use crate::replication::wire::Position;
 use crate::types::{BootId, Chain, Generation, Seq, Tip};
 
-fn report(epoch: u64, boot: u64, may_be_master: bool) -> VoterPositionReport {
+fn report(epoch: u64, boot: u64, is_not_stopping: bool) -> VoterPositionReport {
     let chain = |fill| Chain(bytes20(fill)[..].try_into().unwrap());
     let tip = Tip { epoch: Epoch(1), seq: Seq(9), offset: 900, chain: chain(3) };
     VoterPositionReport {
@@ -19,7 +19,7 @@ fn report(epoch: u64, boot: u64, may_be_master: bool) -> VoterPositionReport {
         ack_bound: None,
         next_generation: None,
         is_file_blank: false,
-        may_be_master,
+        is_not_stopping,
         first_damaged_offset: None,
         is_failing: false,
     }
@@ -33,14 +33,14 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
     let reason = Reason::Promote.into();
     fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));
     for id in 1..=3 {
-        fixture.beat(id).promised = 2;
+        fixture.heartbeat_mut(id).promised = 2;
     }
     fixture.decide();
     let damaged = VoterPositionReport { quarantined: Some("damaged".into()), ..report(2, 3, true) };
     fixture.controller.on_position_report(NodeId(3), damaged);
     fixture.controller.on_position_report(NodeId(1), report(2, 1, false));
     fixture.controller.on_position_report(NodeId(2), report(2, 2, false));
-    fixture.later(1_000_000);
+    fixture.advance_us(1_000_000);
     let asked = |decisions: &[ControllerAction]| -> Vec<u64> {
         let asked = decisions.iter().map(|decision| match decision {
             ControllerAction::AskFence { voter, .. } => voter.0,
@@ -50,11 +50,11 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
     };
     assert_eq!(asked(&fixture.decide()), [3]);
     // Node 2 has restarted.
-    fixture.beat(2).boot = 20;
-    fixture.later(1_000_000);
+    fixture.heartbeat_mut(2).boot = 20;
+    fixture.advance_us(1_000_000);
     assert_eq!(asked(&fixture.decide()), [2, 3]);
     fixture.controller.on_position_report(NodeId(2), report(2, 20, true));
-    fixture.later(1_000_000);
+    fixture.advance_us(1_000_000);
     let elected = fixture.decide().into_iter().find_map(|decision| match decision {
         ControllerAction::Propose(Kind::Elect(elect)) => Some((elect.master, elect.boot)),
         _ => None,
@@ -78,7 +78,7 @@ fn a_promote_waits_longer_for_its_target_than_for_other_voters() {
         for id in [1, 2] {
             fixture.controller.on_position_report(NodeId(id), report(2, id, true));
         }
-        fixture.later(waited_ms * 1000);
+        fixture.advance_us(waited_ms * 1000);
         let mut decisions = fixture.decide();
         if reports_late {
             fixture.controller.on_position_report(NodeId(3), report(2, 3, true));

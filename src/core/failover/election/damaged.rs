@@ -32,7 +32,7 @@ pub(super) fn prove_quorum_despite_damage(
     let voters = state.voters().len();
     let mut sound = counted.clone();
     sound.retain(|_, report| is_file_undamaged(report, voters));
-    let held = bounded.iter().all(|(_, bound)| is_bound_held_by_reporter(state, bound, &sound));
+    let held = bounded.iter().all(|(_, bound)| does_reporter_have_bound(state, bound, &sound));
     (held || mutant!(FloorNotHeld)).then(|| QuorumProof {
         voters_counted_by_bound: bounded.iter().map(|(id, _)| *id).collect(),
         surviving_master_boot: None,
@@ -65,11 +65,7 @@ fn surviving_master_boot(state: &State, counted: &CountedReports<'_>) -> Option<
 
 /// Whether an undamaged reporter has this position or more. At equal positions in files of one generation the chains
 /// must be equal as well.
-fn is_bound_held_by_reporter(
-    state: &State,
-    bound: &Position,
-    counted: &CountedReports<'_>,
-) -> bool {
+fn does_reporter_have_bound(state: &State, bound: &Position, counted: &CountedReports<'_>) -> bool {
     let Some(greatest) = greatest_reported_tip(counted) else { return false };
     let current = state.generation().map(|record| record.number);
     let differs = Some(bound.generation) == current && greatest.chain != bound.tip.chain;

@@ -26,7 +26,7 @@ fn report(state: &State, seq: u64, first_damaged_offset: Option<u64>) -> VoterPo
         ack_bound: None,
         next_generation: None,
         is_file_blank: false,
-        may_be_master: true,
+        is_not_stopping: true,
         is_failing: false,
         first_damaged_offset,
     }

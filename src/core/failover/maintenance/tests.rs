@@ -32,14 +32,16 @@ impl ControllerFixture {
 
     /// Applies what the leader proposes after this time, and returns the new entries of the history.
     fn decided_after(&mut self, us: u64) -> String {
-        self.later(us);
+        self.advance_us(us);
         let known = self.state.history().count();
         for action in self.decide() {
             let ControllerAction::Propose(kind) = action else { panic!("{action:?}") };
             self.ok(kind);
         }
         let new = self.state.history().skip(known);
-        new.map(|it| format!("{} {}", it.what, it.node.unwrap())).collect::<Vec<_>>().join(", ")
+        new.map(|it| format!("{} {}", it.kind_name, it.node.unwrap()))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }
 
@@ -47,12 +49,13 @@ impl ControllerFixture {
 fn a_drained_master_stays_until_a_node_in_service_is_in_step() {
     let mut fixture = ControllerFixture::new();
     fixture.pause_for_an_hour(2);
-    fixture.beat(3).in_step = false;
-    let refusal = fixture.view(|_, view| check_drain_allowed(view, NodeId(1))).unwrap_err();
+    fixture.heartbeat_mut(3).in_step = false;
+    let refusal =
+        fixture.with_view(|_, view| check_successor_for_drain(view, NodeId(1))).unwrap_err();
     assert!(refusal.0.starts_with(NO_SUCCESSOR), "{refusal}");
     fixture.drain(1);
     assert_eq!(fixture.decided_after(0), "");
-    fixture.beat(3).in_step = true;
+    fixture.heartbeat_mut(3).in_step = true;
     assert_eq!(fixture.decided_after(0), "fence 3");
 }
 
@@ -60,7 +63,7 @@ fn a_drained_master_stays_until_a_node_in_service_is_in_step() {
 fn a_paused_master_is_replaced_when_its_pause_has_expired() {
     let mut fixture = ControllerFixture::new();
     fixture.pause_for_an_hour(1);
-    fixture.beat(1).failing = "its disk is full".into();
+    fixture.heartbeat_mut(1).failing = "its disk is full".into();
     assert_eq!(fixture.decided_after(HOUR_US - 1), "");
     assert_eq!(fixture.decided_after(1), "resume 1");
     assert_eq!(fixture.decided_after(0), "fence 2");
@@ -84,7 +87,7 @@ fn a_promote_when_idle_waits_while_clients_commit() {
     let mut fixture = ControllerFixture::new();
     fixture.schedule(3, 0);
     for seq in 1..5 {
-        fixture.beat(1).written_seq = seq;
+        fixture.heartbeat_mut(1).written_seq = seq;
         assert_eq!(fixture.decided_after(1000), "");
         assert_eq!(fixture.decided_after(IDLE_MS * 1000 - 1000), "");
     }
@@ -104,7 +107,7 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
             ack_bound: None,
             next_generation: None,
             is_file_blank: false,
-            may_be_master: true,
+            is_not_stopping: true,
             first_damaged_offset: None,
             is_failing: false,
         }
@@ -113,7 +116,7 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
         for (reason, other, winner) in [
             (Reason::MasterDead, report(8), 3),
             (Reason::MasterDead, VoterPositionReport { is_failing: true, ..report(9) }, 2),
-            (Reason::MasterDead, VoterPositionReport { may_be_master: false, ..report(9) }, 2),
+            (Reason::MasterDead, VoterPositionReport { is_not_stopping: false, ..report(9) }, 2),
             (Reason::NotOpened, report(8), 2),
             (Reason::NotOpened, report(9), 3),
         ] {

@@ -10,7 +10,7 @@ fn settle(fixture: &mut ControllerFixture) -> Vec<String> {
     let mut steps = Vec::new();
     fixture.beats.values_mut().for_each(|beat| beat.raft_applied = fixture.index);
     loop {
-        fixture.later(1_000_000);
+        fixture.advance_us(1_000_000);
         let proposed = fixture.decide().into_iter().find_map(|decision| match decision {
             ControllerAction::Propose(kind) => Some(kind),
             ControllerAction::LeadRaft(to) => {
@@ -74,7 +74,7 @@ fn add(fixture: &mut ControllerFixture, id: u64, role: &str) {
         after,
         ..Default::default()
     }));
-    let beat = pb::Beat { boot: id, in_step: false, ..fixture.beat(2).clone() };
+    let beat = pb::Beat { boot: id, in_step: false, ..fixture.heartbeat_mut(2).clone() };
     fixture.beats.insert(NodeId(id), beat);
 }
 
@@ -94,10 +94,10 @@ fn a_new_member_counts_once_it_has_everything() {
     let mut fixture = fixture();
     add(&mut fixture, 4, "voter");
     assert_eq!(settle(&mut fixture), [""; 0], "it is not in step");
-    fixture.beat(4).in_step = true;
+    fixture.heartbeat_mut(4).in_step = true;
     assert_eq!(settle(&mut fixture), ["4 RaftVoter", "1 leads [1, 2, 3, 4]"]);
     add(&mut fixture, 5, "learner");
-    fixture.beat(5).in_step = true;
+    fixture.heartbeat_mut(5).in_step = true;
     assert_eq!(settle(&mut fixture), [""; 0]);
 }
 
@@ -105,16 +105,16 @@ fn a_new_member_counts_once_it_has_everything() {
 fn a_member_does_not_count_while_it_lacks_what_the_master_cannot_read() {
     let mut fixture = fixture();
     add(&mut fixture, 4, "voter");
-    fixture.beat(4).in_step = true;
+    fixture.heartbeat_mut(4).in_step = true;
     for (id, offset) in [(1, 20_000), (4, 9000)] {
         let tip = Some(replication::Tip { offset, ..Default::default() });
-        fixture.beat(id).position =
+        fixture.heartbeat_mut(id).position =
             Some(replication::Position { generation: 1, tip, ..Default::default() });
     }
     let bad = vec![pb::BadBlocks { generation: 1, offset: 8192, ..Default::default() }];
-    fixture.beat(1).rot = Some(Box::new(pb::Rot { bad, ..Default::default() }));
+    fixture.heartbeat_mut(1).rot = Some(Box::new(pb::Rot { bad, ..Default::default() }));
     assert_eq!(settle(&mut fixture), [""; 0]);
-    fixture.beat(1).rot = None;
+    fixture.heartbeat_mut(1).rot = None;
     assert_eq!(settle(&mut fixture), ["4 RaftVoter", "1 leads [1, 2, 3, 4]"]);
 }
 
@@ -153,7 +153,7 @@ fn a_voter_becomes_a_learner_and_a_voter_again() {
 }
 
 fn two_and_a_witness() -> ControllerFixture {
-    let mut fixture = ControllerFixture::of(2);
+    let mut fixture = ControllerFixture::with_node_count(2);
     fixture.beats.values_mut().for_each(|beat| beat.takes_part = true);
     add(&mut fixture, 3, "witness");
     assert_eq!(settle(&mut fixture), ["3 RaftVoter"]);
@@ -164,21 +164,21 @@ fn two_and_a_witness() -> ControllerFixture {
 fn an_absent_voter_is_dropped_and_returns_but_not_again_and_again() {
     let mut fixture = two_and_a_witness();
     for back in [&["1 leads [1, 2]"][..], &[]] {
-        fixture.beat(1).absent = vec![2];
+        fixture.heartbeat_mut(1).absent = vec![2];
         assert_eq!(settle(&mut fixture), ["1 leads [1]"]);
-        fixture.beat(1).absent.clear();
+        fixture.heartbeat_mut(1).absent.clear();
         assert_eq!(settle(&mut fixture), back);
     }
-    fixture.later(30_000_000);
+    fixture.advance_us(30_000_000);
     assert_eq!(settle(&mut fixture), ["1 leads [1, 2]"]);
 }
 
 #[test]
 fn no_voter_is_dropped_without_a_witness_or_with_durability_all() {
     let mut all = two_and_a_witness();
-    all.set("durability", "all");
-    for mut fixture in [ControllerFixture::of(2), all] {
-        fixture.beat(1).absent = vec![2];
+    all.apply_setting("durability", "all");
+    for mut fixture in [ControllerFixture::with_node_count(2), all] {
+        fixture.heartbeat_mut(1).absent = vec![2];
         assert_eq!(settle(&mut fixture), [""; 0]);
     }
 }

@@ -22,7 +22,7 @@ impl Controller {
         view: &ControllerView<'_>,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let Some((voter, room_bytes)) = voter_low_on_space(view) else { return false };
+        let Some((voter, room_bytes)) = voter_due_for_space_pack(view) else { return false };
         if !view.state.packs_on_low_space() || mutant!(NoPackOnLowSpace) {
             return false;
         }
@@ -31,7 +31,7 @@ impl Controller {
             && self.ms_since_last_pack(view).is_some_and(|rested_ms| rested_ms >= wait_ms(view))
             && check_cluster_allows_pack(view).is_ok()
             && check_majority_in_sync(view).is_ok()
-            && can_majority_build(view);
+            && has_majority_room_to_pack(view);
         if may_begin {
             let room = bytes_text(room_bytes);
             let cause = format!("disk space is low on {} ({room} left)", member_name(view, voter));
@@ -46,7 +46,7 @@ fn has_room_for_pack(view: &ControllerView<'_>, id: NodeId) -> bool {
 }
 
 /// A voter on which a pack is due and still fits, and its room in bytes. A report about an older file does not count.
-fn voter_low_on_space(view: &ControllerView<'_>) -> Option<(NodeId, u64)> {
+fn voter_due_for_space_pack(view: &ControllerView<'_>) -> Option<(NodeId, u64)> {
     let current = view.state.generation()?.number;
     view.state.voters().into_iter().find_map(|id| {
         let beat = view.heartbeat(id)?;
@@ -57,7 +57,7 @@ fn voter_low_on_space(view: &ControllerView<'_>) -> Option<(NodeId, u64)> {
 }
 
 /// Whether the master and a majority can build. One full disk must not keep the others from packing.
-fn can_majority_build(view: &ControllerView<'_>) -> bool {
+fn has_majority_room_to_pack(view: &ControllerView<'_>) -> bool {
     let voters = view.state.voters();
     let builders = voters.iter().filter(|id| has_room_for_pack(view, **id)).count();
     builders >= majority(voters.len())
@@ -87,9 +87,9 @@ mod tests {
     /// Three voters, outside the hours of packs. A pack is due on n2.
     fn due_on_n2() -> ControllerFixture {
         let mut fixture = ControllerFixture::new();
-        fixture.set(PACK_ON_LOW_SPACE, "on");
-        fixture.set("pack.hours", "12-13");
-        let beat = fixture.beat(2);
+        fixture.apply_setting(PACK_ON_LOW_SPACE, "on");
+        fixture.apply_setting("pack.hours", "12-13");
+        let beat = fixture.heartbeat_mut(2);
         beat.position = Some(Position { generation: 1, ..Position::default() });
         beat.pack_space = Some(SpaceReport { is_pack_due: true, ..SpaceReport::default() });
         fixture
@@ -107,11 +107,11 @@ mod tests {
         type Change = fn(&mut ControllerFixture);
         let cases: [(Change, bool); 7] = [
             (|_| {}, true),
-            (|fixture| fixture.beat(3).free_bytes = 0, true),
-            (|fixture| fixture.beat(2).free_bytes = 0, false),
-            (|fixture| fixture.beat(1).free_bytes = 0, false),
-            (|fixture| fixture.beat(2).position = Some(Position::default()), false),
-            (|fixture| fixture.set(PACK_ON_LOW_SPACE, "off"), false),
+            (|fixture| fixture.heartbeat_mut(3).free_bytes = 0, true),
+            (|fixture| fixture.heartbeat_mut(2).free_bytes = 0, false),
+            (|fixture| fixture.heartbeat_mut(1).free_bytes = 0, false),
+            (|fixture| fixture.heartbeat_mut(2).position = Some(Position::default()), false),
+            (|fixture| fixture.apply_setting(PACK_ON_LOW_SPACE, "off"), false),
             (|fixture| fixture.ok(Kind::Pause(Pause { paused: true, ..Pause::default() })), false),
         ];
         for (nth, (change, begins)) in cases.into_iter().enumerate() {
@@ -128,10 +128,10 @@ mod tests {
             let start = proposed_pack(&mut fixture).unwrap();
             fixture.ok(start);
             fixture.ok(Kind::PackCancel(PackCancel { generation: 2, ..PackCancel::default() }));
-            fixture.later(wait_s * 1_000_000);
+            fixture.advance_us(wait_s * 1_000_000);
             fixture.controller.reset();
             assert_eq!(proposed_pack(&mut fixture), None, "after {wait_s} s");
-            fixture.later(1_000_000);
+            fixture.advance_us(1_000_000);
         }
     }
 }

@@ -67,11 +67,11 @@ fn reported_progress(
 
 impl ControllerFixture {
     fn fails(&mut self, node: u64, phase: &str) {
-        self.beat(node).pack = reported_progress(self, phase, 0);
+        self.heartbeat_mut(node).pack = reported_progress(self, phase, 0);
     }
 
     fn builds(&mut self, node: u64, done_bytes: u64) {
-        self.beat(node).pack = reported_progress(self, "build", done_bytes);
+        self.heartbeat_mut(node).pack = reported_progress(self, "build", done_bytes);
     }
 }
 
@@ -79,17 +79,17 @@ impl ControllerFixture {
 fn the_garbage_share_asks_for_a_pack() {
     let mut fixture = ControllerFixture::new();
     assert_eq!(fixture.started(), None, "off by default");
-    fixture.set("pack.garbage_share", "50");
+    fixture.apply_setting("pack.garbage_share", "50");
     assert_eq!(fixture.started(), None, "it is 0 %");
-    fixture.beat(2).garbage_bytes = 1 << 30;
+    fixture.heartbeat_mut(2).garbage_bytes = 1 << 30;
     assert_eq!(fixture.started(), None, "the master's word counts");
-    fixture.beat(1).garbage_bytes = 560 << 20;
+    fixture.heartbeat_mut(1).garbage_bytes = 560 << 20;
     assert_eq!(fixture.started().as_deref(), Some("automatic, garbage share 54 % >= 50 %"));
 }
 
 fn report_damage(fixture: &mut ControllerFixture, contents: [DamageContent; 3]) {
     for (id, content) in (1..).zip(contents) {
-        let beat = fixture.beat(id);
+        let beat = fixture.heartbeat_mut(id);
         let generation = beat.position.as_ref().map_or(0, |position| position.generation);
         let bad = pb::BadBlocks { generation, content: content.into(), ..Default::default() };
         beat.rot = Some(Box::new(pb::Rot { bad: vec![bad], ..Default::default() }));
@@ -109,36 +109,40 @@ fn damaged_garbage_asks_for_a_pack_if_a_majority_can_build() {
         let mut fixture = ControllerFixture::new();
         report_damage(&mut fixture, contents);
         assert_eq!(fixture.started(), None, "a repair may still come");
-        fixture.later(2_000_000);
+        fixture.advance_us(2_000_000);
         assert_eq!(fixture.started().is_some(), starts, "{contents:?}");
-        assert_eq!(fixture.view(|_, view| preflight(view).is_ok()), is_permitted, "{contents:?}");
+        assert_eq!(
+            fixture.with_view(|_, view| preflight(view).is_ok()),
+            is_permitted,
+            "{contents:?}"
+        );
     }
 }
 
 #[test]
 fn the_bytes_since_the_last_pack_ask_for_a_pack() {
     let mut fixture = ControllerFixture::new();
-    fixture.set("pack.bytes", "1000");
-    fixture.beat(1).tail_bytes = 999;
+    fixture.apply_setting("pack.bytes", "1000");
+    fixture.heartbeat_mut(1).tail_bytes = 999;
     assert_eq!(fixture.started(), None);
-    fixture.beat(1).tail_bytes = 1000;
+    fixture.heartbeat_mut(1).tail_bytes = 1000;
     let asked = fixture.started();
     assert_eq!(asked.as_deref(), Some("automatic, 1000 bytes since the last pack >= 1000"));
 }
 
 fn due() -> ControllerFixture {
     let mut fixture = ControllerFixture::new();
-    fixture.set("pack.garbage_share", "50");
-    fixture.beat(1).garbage_bytes = 560 << 20;
+    fixture.apply_setting("pack.garbage_share", "50");
+    fixture.heartbeat_mut(1).garbage_bytes = 560 << 20;
     fixture
 }
 
 #[test]
 fn no_automatic_pack_outside_its_hours_while_paused_or_after_an_election() {
     let mut fixture = due();
-    fixture.set("pack.hours", "22-3");
+    fixture.apply_setting("pack.hours", "22-3");
     assert_eq!(fixture.started(), None, "it is three");
-    fixture.set("pack.hours", "3-4");
+    fixture.apply_setting("pack.hours", "3-4");
     fixture.ok(Kind::Pause(pb::Pause {
         paused: true,
         asked_by: "ann".into(),
@@ -147,7 +151,7 @@ fn no_automatic_pack_outside_its_hours_while_paused_or_after_an_election() {
     }));
     let waits: Vec<ControllerAction> = fixture.decide();
     assert!(
-        matches!(&waits[..], [ControllerAction::PackWaits { why, .. }] if why.contains("ctl resume"))
+        matches!(&waits[..], [ControllerAction::PackWaits { why_blocked: why, .. }] if why.contains("ctl resume"))
     );
     assert_eq!(fixture.decide(), [], "said once");
     fixture.ok(Kind::Pause(pb::Pause {
@@ -157,76 +161,76 @@ fn no_automatic_pack_outside_its_hours_while_paused_or_after_an_election() {
         until_wall_us: 0,
     }));
     assert!(fixture.started().is_some());
-    fixture.elect(2);
+    fixture.elect_node_1_in_epoch(2);
     assert_eq!(fixture.started(), None);
-    fixture.later(2_000_000);
+    fixture.advance_us(2_000_000);
     assert!(fixture.started().is_some());
 }
 
 #[test]
 fn no_automatic_pack_soon_after_the_last_one() {
     let mut fixture = due();
-    fixture.set("pack.min_distance", "2h");
+    fixture.apply_setting("pack.min_distance", "2h");
     fixture.start_pack();
     fixture.cancel();
     fixture.decide();
-    fixture.later(2 * HOUR_US - 1_000_000);
+    fixture.advance_us(2 * HOUR_US - 1_000_000);
     assert_eq!(fixture.started(), None);
     // The wall clock may jump; this leader uses its monotonic clock.
     fixture.now.wall_us += 50 * HOUR_US;
     assert_eq!(fixture.started(), None);
     fixture.now.wall_us -= 90 * HOUR_US;
-    fixture.later(1_000_000);
+    fixture.advance_us(1_000_000);
     assert!(fixture.started().is_some());
 }
 
 #[test]
 fn a_new_leader_uses_the_wall_clock_within_limits() {
     let mut fixture = due();
-    fixture.set("pack.min_distance", "2h");
+    fixture.apply_setting("pack.min_distance", "2h");
     fixture.start_pack();
     fixture.cancel();
-    fixture.later(3 * HOUR_US);
+    fixture.advance_us(3 * HOUR_US);
     fixture.controller = Controller::default();
     fixture.decide();
-    fixture.later(2_000_000);
+    fixture.advance_us(2_000_000);
     assert!(fixture.started().is_some(), "it has been three hours, and this leader has settled");
     // By this leader's wall clock, the last pack ended in the future.
     fixture.now.wall_us -= 1000 * HOUR_US;
     fixture.controller = Controller::default();
     fixture.decide();
-    fixture.later(2 * HOUR_US - 1_000_000);
+    fixture.advance_us(2 * HOUR_US - 1_000_000);
     assert_eq!(fixture.started(), None);
-    fixture.later(1_000_000);
+    fixture.advance_us(1_000_000);
     assert!(fixture.started().is_some());
 }
 
 #[test]
 fn no_automatic_pack_soon_after_a_failed_one() {
     let mut fixture = due();
-    fixture.set("pack.min_distance", "0s");
+    fixture.apply_setting("pack.min_distance", "0s");
     fixture.start_pack();
     fixture.cancel();
     fixture.decide();
-    fixture.later(599_000_000);
+    fixture.advance_us(599_000_000);
     assert_eq!(fixture.started(), None);
-    fixture.later(1_000_000);
+    fixture.advance_us(1_000_000);
     assert!(fixture.started().is_some());
 }
 
 #[test]
 fn a_pack_that_an_election_cancelled_starts_again_in_its_hours() {
     let mut fixture = due();
-    fixture.set("pack.hours", "3-4");
+    fixture.apply_setting("pack.hours", "3-4");
     let asked_by = fixture.started().unwrap();
     fixture.ok(Kind::PackStart(PackStart { generation: 2, asked_by: asked_by.clone(), after: 0 }));
-    fixture.elect(2);
+    fixture.elect_node_1_in_epoch(2);
     fixture.decide();
-    fixture.later(2_000_000);
+    fixture.advance_us(2_000_000);
     assert_eq!(fixture.started(), Some(asked_by), "the distance between packs is not meant for it");
-    fixture.later(HOUR_US);
+    fixture.advance_us(HOUR_US);
     assert_eq!(fixture.started(), None);
-    fixture.later(23 * HOUR_US);
+    fixture.advance_us(23 * HOUR_US);
     assert!(fixture.started().is_some());
 }
 
@@ -238,7 +242,7 @@ fn slaves_build_one_by_one_and_the_master_last() {
     fixture.seal();
     assert_eq!(fixture.turns(), [2]);
     assert_eq!(fixture.turns(), [0; 0]);
-    fixture.later(100_000);
+    fixture.advance_us(100_000);
     assert_eq!(fixture.turns(), [2], "told again: it may have been lost");
     fixture.ready(2);
     assert_eq!(fixture.turns(), [3]);
@@ -256,7 +260,7 @@ fn slaves_build_one_by_one_and_the_master_last() {
 #[test]
 fn as_many_nodes_build_at_once_as_the_setting_allows() {
     let mut fixture = ControllerFixture::new();
-    fixture.set("pack.builders", "3");
+    fixture.apply_setting("pack.builders", "3");
     fixture.start_pack();
     fixture.seal();
     assert_eq!(fixture.turns(), [2, 3], "the master is the last in any case");
@@ -272,10 +276,10 @@ fn others_do_not_wait_for_a_node_without_progress() {
     fixture.seal();
     fixture.builds(2, 1);
     assert_eq!(fixture.turns(), [2]);
-    fixture.later(9_000_000);
+    fixture.advance_us(9_000_000);
     fixture.builds(2, 2);
     assert_eq!(fixture.turns(), [2], "slow, and going on");
-    fixture.later(10_000_000);
+    fixture.advance_us(10_000_000);
     assert_eq!(fixture.turns(), [2, 3], "it keeps its turn");
     fixture.ready(3);
     assert_eq!(fixture.turns(), [1]);
@@ -310,18 +314,18 @@ fn a_pack_that_no_remaining_node_can_build_is_cancelled() {
     assert_eq!(fixture.turns(), [1]);
     fixture.ready(1);
     assert_eq!(fixture.decide(), []);
-    fixture.later(9_000_000);
+    fixture.advance_us(9_000_000);
     assert_eq!(fixture.decide(), []);
     // The third node may return in time, but quarantined.
     fixture.beats.insert(NodeId(3), third);
     assert_eq!(fixture.turns(), [3]);
-    fixture.later(9_000_000);
-    fixture.beat(3).quarantined = Some("its disk has forgotten".into());
+    fixture.advance_us(9_000_000);
+    fixture.heartbeat_mut(3).quarantined = Some("its disk has forgotten".into());
     fixture.decide();
-    fixture.later(9_999_000);
+    fixture.advance_us(9_999_000);
     assert!(cancelled(&mut fixture).is_none());
     fixture.beats.remove(&NodeId(3));
-    fixture.later(1000);
+    fixture.advance_us(1000);
     let why = "1 of 3 nodes have built the new generation, and no other node can build it (n2: no space; n3 \
                does not take part)";
     assert_eq!(cancelled(&mut fixture).as_deref(), Some(why));
@@ -341,21 +345,22 @@ fn impossible_packs_are_refused_with_the_reason() {
     let why = |spoil: &dyn Fn(&mut ControllerFixture)| {
         let mut fixture = ControllerFixture::new();
         spoil(&mut fixture);
-        fixture.view(|_, view| preflight(view)).unwrap_err().0
+        fixture.with_view(|_, view| preflight(view)).unwrap_err().0
     };
     assert!(
-        why(&|it| it.beat(3).free_bytes = 1 << 30).starts_with("n3 has 1.0 GiB free and needs")
+        why(&|it| it.heartbeat_mut(3).free_bytes = 1 << 30)
+            .starts_with("n3 has 1.0 GiB free and needs")
     );
     assert!(why(&ControllerFixture::start_pack).contains("a pack to generation 2 is in progress"));
     let pause =
         Kind::Pause(pb::Pause { paused: true, asked_by: "ann".into(), after: 0, until_wall_us: 0 });
     assert!(why(&|it| it.ok(pause.clone())).contains("ctl resume"));
     let alone = why(&|it| {
-        it.beat(2).in_step = false;
-        it.beat(3).in_step = false;
+        it.heartbeat_mut(2).in_step = false;
+        it.heartbeat_mut(3).in_step = false;
     });
     assert!(alone.starts_with("too few nodes are in sync: only 1 of 3"), "{alone}");
-    assert_eq!(fixture.view(|_, view| preflight(view)), Ok(()));
+    assert_eq!(fixture.with_view(|_, view| preflight(view)), Ok(()));
 }
 
 /// A pack is sealed, and the setting asks the master to hand over.
@@ -363,7 +368,7 @@ fn handing_over() -> ControllerFixture {
     let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     fixture.seal();
-    fixture.set("pack.master", "hand_over");
+    fixture.apply_setting("pack.master", "hand_over");
     fixture
 }
 
@@ -373,18 +378,18 @@ fn handing_over() -> ControllerFixture {
 fn a_master_that_does_not_build_hands_over() {
     let mut fixture = handing_over();
     fixture.ready(2);
-    fixture.later(200_000);
+    fixture.advance_us(200_000);
     assert_eq!(fixture.turns(), [3]);
     fixture.ready(3);
-    fixture.later(200_000);
+    fixture.advance_us(200_000);
     let generation = crate::types::Generation(2);
     let transfer_target = Some(NodeId(2));
     let pack = fixture.state.pack().unwrap().id;
     let hold = ControllerAction::PackTurn { node: NodeId(1), pack, generation, transfer_target };
     assert_eq!(fixture.decide(), [hold]);
     fixture.fails(1, "wait");
-    fixture.beat(1).drained_for = 2;
-    fixture.later(10_000);
+    fixture.heartbeat_mut(1).drained_for = 2;
+    fixture.advance_us(10_000);
     let fences: Vec<ControllerAction> = fixture.decide();
     let [ControllerAction::Propose(Kind::Fence(fence))] = &fences[..] else { panic!("{fences:?}") };
     assert_eq!((fence.reason(), fence.target), (Reason::GenerationSwitch, 2));
@@ -397,9 +402,9 @@ fn without_an_heir_the_master_builds_itself() {
     let mut fixture = handing_over();
     fixture.ready(2);
     fixture.ready(3);
-    fixture.later(200_000);
+    fixture.advance_us(200_000);
     assert_eq!(fixture.turns(), [1], "told to hold");
-    fixture.later(31_000_000);
+    fixture.advance_us(31_000_000);
     let told = fixture.decide();
     let turn = |told: &ControllerAction| match told {
         ControllerAction::PackTurn { node, transfer_target: None, .. } => Some(node.0),
@@ -410,10 +415,10 @@ fn without_an_heir_the_master_builds_itself() {
 
 /// Four of five nodes build, and the third of them is ready, which is a majority.
 fn three_of_five_are_ready() -> ControllerFixture {
-    let mut fixture = ControllerFixture::of(5);
+    let mut fixture = ControllerFixture::with_node_count(5);
     fixture.start_pack();
     fixture.seal();
-    fixture.set("pack.master", "hand_over");
+    fixture.apply_setting("pack.master", "hand_over");
     for node in 2..=4 {
         fixture.ready(node);
     }
@@ -435,13 +440,13 @@ fn is_told_to_hold(fixture: &mut ControllerFixture) -> bool {
 fn a_node_that_makes_progress_is_waited_for() {
     let mut fixture = three_of_five_are_ready();
     for done in 1..=5 {
-        fixture.later(9_000_000);
+        fixture.advance_us(9_000_000);
         fixture.builds(5, done);
         assert!(!is_told_to_hold(&mut fixture), "{done}");
     }
-    fixture.later(10_000_000);
+    fixture.advance_us(10_000_000);
     assert!(is_told_to_hold(&mut fixture), "it has stopped");
-    fixture.later(29_000_000);
+    fixture.advance_us(29_000_000);
     assert!(is_told_to_hold(&mut fixture), "the heir's time begins only now");
 }
 
@@ -451,7 +456,7 @@ fn a_slow_node_is_not_waited_for_forever() {
     let mut waited_s = 0;
     while !is_told_to_hold(&mut fixture) {
         waited_s += 5;
-        fixture.later(5_000_000);
+        fixture.advance_us(5_000_000);
         fixture.builds(5, waited_s);
     }
     assert_eq!(waited_s, 3600);
@@ -463,15 +468,15 @@ fn the_master_builds_to_settle_a_disagreement_even_if_it_should_hand_over() {
     let mut fixture = handing_over();
     assert_eq!(fixture.turns(), [2]);
     fixture.built(2, 8);
-    fixture.later(200_000);
+    fixture.advance_us(200_000);
     assert_eq!(fixture.turns(), [2], "it goes on to be ready");
     fixture.ok(Kind::PackReady(pb::PackReady { generation: 2, node: 2, ..Default::default() }));
     assert_eq!(fixture.turns(), [3]);
     fixture.built(3, 7);
-    fixture.later(200_000);
+    fixture.advance_us(200_000);
     assert_eq!(fixture.turns(), [1], "who differs waits, and the master builds");
     fixture.built(1, 7);
-    fixture.later(200_000);
+    fixture.advance_us(200_000);
     assert_eq!(fixture.turns(), [3], "its base is the agreed one now");
     for node in [3, 1] {
         fixture.ok(Kind::PackReady(pb::PackReady { generation: 2, node, ..Default::default() }));
@@ -503,10 +508,10 @@ fn a_master_whose_base_is_outvoted_hands_over() {
     assert_eq!(decisions.iter().find_map(hold), Some(NodeId(2)), "{decisions:?}");
     // No node can take over.
     for node in [2, 3] {
-        fixture.beat(node).in_step = false;
+        fixture.heartbeat_mut(node).in_step = false;
     }
     fixture.decide();
-    fixture.later(10_000_000);
+    fixture.advance_us(10_000_000);
     let why = cancelled(&mut fixture).unwrap();
     assert!(why.contains("n1 is master and built another base"), "{why}");
 }

@@ -37,7 +37,7 @@ fn elected() -> ControllerFixture {
         ..Default::default()
     }));
     for id in 1..=3 {
-        let beat = fixture.beat(id);
+        let beat = fixture.heartbeat_mut(id);
         (beat.promised, beat.open, beat.position) = (2, false, position(5, 500));
     }
     assert_eq!(fixture.decide(), []);
@@ -57,11 +57,11 @@ fn fence(decisions: Vec<ControllerAction>) -> Option<(i32, u64, String)> {
 fn an_elected_master_that_transfers_data_is_not_replaced() {
     let mut fixture = elected();
     for _ in 0..100 {
-        fixture.later(PATIENCE_US / 10);
-        fixture.beat(2).opening_moved_bytes += QUICK;
+        fixture.advance_us(PATIENCE_US / 10);
+        fixture.heartbeat_mut(2).opening_moved_bytes += QUICK;
         assert_eq!(fixture.decide(), []);
     }
-    fixture.later(PATIENCE_US);
+    fixture.advance_us(PATIENCE_US);
     let (reason, epoch, why) = fence(fixture.decide()).unwrap();
     assert_eq!((reason, epoch), (Reason::NotOpened.into(), 3));
     assert_eq!(why, "n2 is not serving, and has transferred fewer than 16384 bytes in 2000 ms");
@@ -71,31 +71,32 @@ fn an_elected_master_that_transfers_data_is_not_replaced() {
 fn an_elected_master_that_transfers_almost_nothing_is_replaced() {
     let mut fixture = elected();
     for _ in 0..9 {
-        fixture.later(PATIENCE_US / 10);
-        fixture.beat(2).opening_moved_bytes += 1000;
+        fixture.advance_us(PATIENCE_US / 10);
+        fixture.heartbeat_mut(2).opening_moved_bytes += 1000;
         assert_eq!(fixture.decide(), []);
     }
-    fixture.later(PATIENCE_US / 10);
+    fixture.advance_us(PATIENCE_US / 10);
     assert!(fence(fixture.decide()).is_some());
 }
 
 #[test]
 fn data_transferred_in_another_epoch_does_not_count() {
     let mut fixture = elected();
-    fixture.later(PATIENCE_US);
-    (fixture.beat(2).promised, fixture.beat(2).opening_moved_bytes) = (1, 1 << 30);
+    fixture.advance_us(PATIENCE_US);
+    (fixture.heartbeat_mut(2).promised, fixture.heartbeat_mut(2).opening_moved_bytes) =
+        (1, 1 << 30);
     assert!(fence(fixture.decide()).is_some());
 }
 
 #[test]
 fn a_node_that_has_the_floor_is_preferred_after_the_timeout() {
     let moving = |fixture: &mut ControllerFixture| {
-        fixture.later(PATIENCE_US / 4);
-        fixture.beat(2).opening_moved_bytes += 1 << 20;
+        fixture.advance_us(PATIENCE_US / 4);
+        fixture.heartbeat_mut(2).opening_moved_bytes += 1 << 20;
         fence(fixture.decide()).map(|(_, _, why)| why)
     };
     let mut fixture = elected();
-    fixture.beat(3).position = position(9, 900);
+    fixture.heartbeat_mut(3).position = position(9, 900);
     assert_eq!([0; 3].map(|_| moving(&mut fixture)), [const { None }; 3]);
     let why = moving(&mut fixture).unwrap();
     assert_eq!(
@@ -113,12 +114,13 @@ fn a_node_that_has_the_floor_is_preferred_after_the_timeout() {
     ];
     for spoil in unfit {
         let mut fixture = elected();
-        fixture.beat(3).position = position(9, 900);
-        spoil(fixture.beat(3));
+        fixture.heartbeat_mut(3).position = position(9, 900);
+        spoil(fixture.heartbeat_mut(3));
         assert_eq!([0; 9].map(|_| moving(&mut fixture)), [const { None }; 9]);
     }
     let mut fixture = elected();
-    (fixture.beat(2).position, fixture.beat(3).position) = (position(9, 900), position(9, 900));
+    (fixture.heartbeat_mut(2).position, fixture.heartbeat_mut(3).position) =
+        (position(9, 900), position(9, 900));
     assert_eq!([0; 9].map(|_| moving(&mut fixture)), [const { None }; 9]);
 }
 
@@ -126,7 +128,7 @@ fn a_node_that_has_the_floor_is_preferred_after_the_timeout() {
 fn open() -> ControllerFixture {
     let mut fixture = ControllerFixture::new();
     for id in 1..=3 {
-        let beat = fixture.beat(id);
+        let beat = fixture.heartbeat_mut(id);
         (beat.promised, beat.position) = (1, position(9, 50 << 20));
         (beat.written_seq, beat.file_bytes) = (9, 50 << 20);
     }
@@ -140,11 +142,11 @@ fn a_master_that_reports_it_is_not_open_is_replaced() {
     let shut: [fn(&mut Beat); 2] = [|beat| beat.open = false, |beat| beat.promised = 1000];
     for shut in shut {
         let mut fixture = open();
-        shut(fixture.beat(1));
+        shut(fixture.heartbeat_mut(1));
         assert_eq!(fixture.decide(), []);
-        fixture.later(PATIENCE_US - 1000);
+        fixture.advance_us(PATIENCE_US - 1000);
         assert_eq!(fixture.decide(), [], "it may be an old word");
-        fixture.later(1000);
+        fixture.advance_us(1000);
         let highest = fixture.beats.values().map(|beat| beat.promised).max().unwrap();
         let (reason, epoch, why) = fence(fixture.decide()).unwrap();
         assert_eq!((reason, epoch), (Reason::NotOpened.into(), highest + 1), "{why}");
@@ -156,9 +158,9 @@ fn a_master_that_reports_it_is_not_open_is_replaced() {
 #[test]
 fn a_slave_that_has_left_the_epoch_gets_a_new_one() {
     let mut fixture = open();
-    fixture.beat(3).promised = 1000;
+    fixture.heartbeat_mut(3).promised = 1000;
     assert_eq!(fixture.decide(), []);
-    fixture.later(PATIENCE_US);
+    fixture.advance_us(PATIENCE_US);
     let (_, epoch, why) = fence(fixture.decide()).unwrap();
     assert_eq!(epoch, 1001);
     assert!(why.starts_with("n3 has promised epoch 1000, which was never decided"), "{why}");
@@ -166,10 +168,10 @@ fn a_slave_that_has_left_the_epoch_gets_a_new_one() {
         [|beat| beat.promised = 1 << 40, |beat| beat.quarantined = Some("it is".into())];
     for spoil in beyond_help {
         let mut fixture = open();
-        fixture.beat(3).promised = 1000;
-        spoil(fixture.beat(3));
+        fixture.heartbeat_mut(3).promised = 1000;
+        spoil(fixture.heartbeat_mut(3));
         fixture.decide();
-        fixture.later(PATIENCE_US);
+        fixture.advance_us(PATIENCE_US);
         assert_eq!(fixture.decide(), [], "no election helps that");
     }
 }
@@ -178,12 +180,12 @@ fn a_slave_that_has_left_the_epoch_gets_a_new_one() {
 fn a_short_time_of_not_being_open_is_ignored() {
     let mut fixture = open();
     for _ in 0..10 {
-        fixture.beat(1).open = false;
+        fixture.heartbeat_mut(1).open = false;
         assert_eq!(fixture.decide(), []);
-        fixture.later(PATIENCE_US / 2);
+        fixture.advance_us(PATIENCE_US / 2);
         assert_eq!(fixture.decide(), []);
-        fixture.beat(1).open = true;
-        fixture.later(PATIENCE_US / 2);
+        fixture.heartbeat_mut(1).open = true;
+        fixture.advance_us(PATIENCE_US / 2);
         assert_eq!(fixture.decide(), []);
     }
 }
@@ -191,9 +193,9 @@ fn a_short_time_of_not_being_open_is_ignored() {
 #[test]
 fn an_implausible_promise_is_ignored() {
     let mut fixture = open();
-    fixture.beat(1).promised = 4_611_686_018_427_387_903;
+    fixture.heartbeat_mut(1).promised = 4_611_686_018_427_387_903;
     fixture.decide();
-    fixture.later(PATIENCE_US);
+    fixture.advance_us(PATIENCE_US);
     assert_eq!(fence(fixture.decide()).unwrap().1, 2);
 }
 
@@ -210,7 +212,7 @@ fn ask(fixture: &mut ControllerFixture, target: u64) {
 #[test]
 fn a_target_in_step_is_promoted_at_once() {
     let mut fixture = open();
-    fixture.beat(2).position = position(8, (50 << 20) - 1000);
+    fixture.heartbeat_mut(2).position = position(8, (50 << 20) - 1000);
     ask(&mut fixture, 2);
     assert_eq!(fence(fixture.decide()).unwrap().0, i32::from(Reason::Promote));
 }
@@ -218,7 +220,7 @@ fn a_target_in_step_is_promoted_at_once() {
 #[test]
 fn a_target_that_lacks_much_catches_up_first() {
     let mut fixture = open();
-    fixture.beat(2).position = position(8, 10 << 20);
+    fixture.heartbeat_mut(2).position = position(8, 10 << 20);
     ask(&mut fixture, 2);
     let lacks_bytes = 40 << 20;
     assert_eq!(
@@ -227,23 +229,24 @@ fn a_target_that_lacks_much_catches_up_first() {
     );
     // All but the last bytes arrive in pieces, which are not on the target's disk yet.
     for _ in 0..38 {
-        fixture.later(4_000_000);
-        fixture.beat(2).incoming_bytes += 1 << 20;
+        fixture.advance_us(4_000_000);
+        fixture.heartbeat_mut(2).incoming_bytes += 1 << 20;
         assert_eq!(fixture.decide(), []);
     }
     let told = fixture.controller.promote_progress().unwrap();
     assert_eq!((told.target, told.lacks_bytes, &told.called_off[..]), (2, 40 << 20, ""));
-    (fixture.beat(2).position, fixture.beat(2).incoming_bytes) = (position(9, 50 << 20), 0);
+    (fixture.heartbeat_mut(2).position, fixture.heartbeat_mut(2).incoming_bytes) =
+        (position(9, 50 << 20), 0);
     assert_eq!(fence(fixture.decide()).unwrap().0, i32::from(Reason::Promote));
 }
 
 #[test]
 fn a_promote_without_progress_is_cancelled_and_the_master_continues() {
     let mut fixture = open();
-    fixture.beat(2).position = position(8, 10 << 20);
+    fixture.heartbeat_mut(2).position = position(8, 10 << 20);
     ask(&mut fixture, 2);
     fixture.decide();
-    fixture.later(5_000_000);
+    fixture.advance_us(5_000_000);
     let decided = fixture.decide();
     let [ControllerAction::PromoteCancelled { target: NodeId(2), asked_by, why }] = &decided[..]
     else {
@@ -253,22 +256,22 @@ fn a_promote_without_progress_is_cancelled_and_the_master_continues() {
     assert!(why.starts_with("n2 lacks 41943040 bytes of the master's file"), "{why}");
     assert_eq!(&fixture.controller.promote_progress().unwrap().called_off, why);
     // It stays cancelled, even when the target has everything at last.
-    fixture.beat(2).position = position(9, 50 << 20);
-    fixture.later(5_000_000);
+    fixture.heartbeat_mut(2).position = position(9, 50 << 20);
+    fixture.advance_us(5_000_000);
     assert_eq!(fixture.decide(), []);
 }
 
 #[test]
 fn a_promote_ends_with_its_epoch() {
     let mut fixture = open();
-    fixture.beat(2).position = position(8, 10 << 20);
+    fixture.heartbeat_mut(2).position = position(8, 10 << 20);
     ask(&mut fixture, 2);
     fixture.decide();
-    fixture.elect(2);
+    fixture.elect_node_1_in_epoch(2);
     for id in 1..=3 {
-        fixture.beat(id).promised = 2;
+        fixture.heartbeat_mut(id).promised = 2;
     }
-    fixture.beat(2).position = position(9, 50 << 20);
+    fixture.heartbeat_mut(2).position = position(9, 50 << 20);
     let decided = fixture.decide();
     let why = "there was another election (epoch 2)".to_string();
     let (target, asked_by) = (NodeId(2), "ann".to_string());

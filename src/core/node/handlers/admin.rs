@@ -56,7 +56,7 @@ pub struct AdminRequestHandler {
     /// The last number in use. A request gets a new number each time it is given to a leader.
     last_request_number: u64,
     pending_requests: BTreeMap<u64, PendingAdminRequest>,
-    forwarded_requests: ForwardedRequests,
+    requests_from_peers: ForwardedRequests,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -64,7 +64,7 @@ struct PendingAdminRequest {
     /// The shell's number for the answer.
     reply_handle: u64,
     message: AdminRequest,
-    seen_state: Seen,
+    state_at_arrival: Seen,
     received_at: Now,
     /// The term of the leader that has the request. None if no leader has it, or if its leader can no longer carry it
     /// out.
@@ -81,7 +81,7 @@ impl PendingAdminRequest {
             asked: Some(own_request_id(number, cx)),
             request: self.message.encode_to_vec().into(),
             term: cx.raft.driver().term(),
-            seen: Some(self.seen_state.clone()),
+            seen: Some(self.state_at_arrival.clone()),
         };
         cx.send(leader, Kind::AdminForward(forward));
     }
@@ -158,7 +158,7 @@ impl AdminRequestHandler {
         self.last_request_number += 1;
         let open = PendingAdminRequest {
             reply_handle: request,
-            seen_state: state_seen_by_request(&message, cx),
+            state_at_arrival: state_seen_by_request(&message, cx),
             message,
             received_at: cx.now,
             submitted_in_term: None,
@@ -210,7 +210,7 @@ impl AdminRequestHandler {
         }
         let message = open.message.clone();
         let request_id = own_request_id(number, cx);
-        if let Some(done) = answer_as_leader(request_id, message, &open.seen_state, own, cx) {
+        if let Some(done) = answer_as_leader(request_id, message, &open.state_at_arrival, own, cx) {
             self.answer(number, done, cx);
         }
     }
@@ -232,7 +232,7 @@ impl AdminRequestHandler {
         if !cx.raft.driver().is_leader() || cx.raft.driver().term() != term {
             return Ok(());
         }
-        let answer = self.forwarded_requests.execute_once(term, &request_id, || {
+        let answer = self.requests_from_peers.execute_once(term, &request_id, || {
             let done = answer_as_leader(request_id, request.clone(), &seen, own, cx)?;
             Some(rejection::build_reply(&request, done).encode_to_vec().into())
         });
@@ -295,7 +295,7 @@ impl AdminRequestHandler {
             ApplyOutcome::Refused(refusal) => {
                 let Some(open) = self.pending_requests.get(&request_id.number) else { return };
                 let why = refusal_with_remedy(refusal);
-                let declined = Rejection::from_state_machine(why, &open.seen_state, cx);
+                let declined = Rejection::from_state_machine(why, &open.state_at_arrival, cx);
                 self.answer(request_id.number, Err(declined), cx);
             }
         }

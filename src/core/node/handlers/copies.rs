@@ -88,7 +88,7 @@ impl FileCopyServer {
         let id = message.id;
         let reply = match &message.verb {
             Some(Verb::ListFiles(ListFiles { orphans: true, .. })) => match list_orphan_files(cx) {
-                Ok(files) => AdminReply { files, ..empty_reply(id) },
+                Ok(files) => AdminReply { files, ..empty_success_reply(id) },
                 Err(error) => refusal(id, error.to_string()),
             },
             Some(Verb::ListFiles(ListFiles { allow_stale: true, .. })) => {
@@ -116,7 +116,7 @@ impl FileCopyServer {
             },
             // These verbs are not needed for a node's files, and get an empty answer: the chains verify the files
             // without a hash, and tools poll for changes themselves.
-            Some(Verb::HashFile(_) | Verb::WaitFiles(_)) => empty_reply(id),
+            Some(Verb::HashFile(_) | Verb::WaitFiles(_)) => empty_success_reply(id),
             _ => return None,
         };
         cx.answer_request(request, reply);
@@ -199,7 +199,7 @@ impl FileCopyServer {
     pub fn on_read_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {
         let Some((request, id)) = self.requests_by_read_job.remove(&job) else { return };
         let reply = match result {
-            Ok(JobOutcome::Read(data)) => AdminReply { data, ..empty_reply(id) },
+            Ok(JobOutcome::Read(data)) => AdminReply { data, ..empty_success_reply(id) },
             Ok(_) => ask_elsewhere_reply(id, "the read had another result".to_owned()),
             Err(error) => ask_elsewhere_reply(id, error.to_string()),
         };
@@ -234,7 +234,7 @@ impl PendingFileListRequest {
     }
 }
 
-fn empty_reply(id: u64) -> AdminReply {
+fn empty_success_reply(id: u64) -> AdminReply {
     done_reply(id, String::new(), Vec::new())
 }
 

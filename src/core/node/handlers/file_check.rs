@@ -26,9 +26,9 @@ pub(in crate::node) struct FilePresenceChecker {
     is_checking_data_files: bool,
     is_checking_raft_log: bool,
     /// How many files this process has put back under their names.
-    restored_file_count: u64,
+    recreated_file_count: u64,
     /// The files that cannot be put back, for the status.
-    restore_failures: Vec<String>,
+    recreate_failures: Vec<String>,
     failure_log_timer: RetryTimer,
 }
 
@@ -90,20 +90,20 @@ impl FilePresenceChecker {
         self.is_checking_raft_log = false;
         match result {
             Ok(false) => {}
-            Ok(true) => self.on_file_restored("raft-a.log and raft-b.log", cx),
+            Ok(true) => self.on_file_recreated("raft-a.log and raft-b.log", cx),
             Err(error) => cx.exit(&format!("the Raft log can't be written: {error}"), true),
         }
     }
 
-    fn on_file_restored(&mut self, name: &str, cx: &mut Context) {
-        self.restored_file_count += 1;
+    fn on_file_recreated(&mut self, name: &str, cx: &mut Context) {
+        self.recreated_file_count += 1;
         cx.request_heartbeat();
         slog::crit!(cx.log, "a file of this running node was removed, renamed, replaced or damaged: it is put back, \
             and nothing is lost. Find the cause before it happens again"; "file" => name);
     }
 
-    fn record_restore_failures(&mut self, failed: Vec<String>, cx: &mut Context) {
-        let is_new = failed != self.restore_failures;
+    fn record_recreate_failures(&mut self, failed: Vec<String>, cx: &mut Context) {
+        let is_new = failed != self.recreate_failures;
         if !failed.is_empty()
             && (is_new || self.failure_log_timer.is_due(LOG_MISSING_FILE_EVERY_MS, cx.now))
         {
@@ -112,7 +112,7 @@ impl FilePresenceChecker {
                 "why" => failed.join("; "));
         }
         if is_new {
-            self.restore_failures = failed;
+            self.recreate_failures = failed;
             cx.request_heartbeat();
         }
     }
@@ -120,9 +120,9 @@ impl FilePresenceChecker {
     /// The results of the file checks, for this node's report; None if there is nothing to report.
     pub(in crate::node) fn files_report(&self, cx: &Context) -> Option<FilesReport> {
         let report = FilesReport {
-            restored: self.restored_file_count,
+            restored: self.recreated_file_count,
             nameless: cx.file.unlinked_reason().cloned().unwrap_or_default(),
-            failed: self.restore_failures.join("; "),
+            failed: self.recreate_failures.join("; "),
         };
         (report != FilesReport::default()).then_some(report)
     }
@@ -148,11 +148,11 @@ impl FilePresenceChecker {
         self.is_checking_data_files = false;
         self.next_check_us = cx.now.mono_us + 1000 * FILE_CHECK_EVERY_MS;
         let FileCheckFindings { restored, failed, nameless } = findings;
-        restored.iter().for_each(|name| self.on_file_restored(name, cx));
+        restored.iter().for_each(|name| self.on_file_recreated(name, cx));
         if restored.iter().any(|name| name == cx.file.shelf().name() || name == CURRENT) {
             cx.emit(Event::VerifyAgain);
         }
-        self.record_restore_failures(failed, cx);
+        self.record_recreate_failures(failed, cx);
         update_data_file_unlinked(nameless, cx);
         // When appends pause, nothing else records how far the file is synced.
         local_file::write_sync_marker_if_due(cx);

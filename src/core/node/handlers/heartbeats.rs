@@ -223,7 +223,7 @@ fn other_members(cx: &Context) -> Vec<NodeId> {
 pub fn base_heartbeat(cx: &Context) -> Beat {
     let shelf = cx.file.shelf();
     let voter = &cx.voter;
-    let awaits_epoch = voter.recovered_within_epoch().filter(|epoch| *epoch == voter.promised());
+    let awaits_epoch = voter.caught_up_in_epoch().filter(|epoch| *epoch == voter.promised());
     Beat {
         boot: cx.setup.boot.0,
         promised: voter.promised().0,
@@ -273,7 +273,7 @@ pub fn base_node_report(cx: &Context) -> NodeReport {
         version: cx.setup.version.clone(),
         process: Some(cx.setup.process.clone()),
         certificate: cx.peers.own_certificate_report().cloned(),
-        enrolment: cx.peers.own_enrolment_report().cloned(),
+        enrolment: cx.peers.builtin_ca_report().cloned(),
         ..NodeReport::default()
     }
 }

@@ -95,9 +95,9 @@ impl Indexer {
             || ((is_large || scrub.has_unverified_prefix) && has_lasting_damage());
         match cx.file.shelf().lost_index() {
             Some(until) if scrub.exit_reason.is_none() => self.rebuild_unreadable_index(until, cx),
-            _ if is_withdrawn => self.remove_saved_index(scrub, cx),
+            _ if is_withdrawn => self.remove_index_or_restart(scrub, cx),
             _ if self.running_job.is_some() => {}
-            _ if self.unadopted_index.is_some() => self.adopt_written_index(cx),
+            _ if self.unadopted_index.is_some() => self.use_saved_index_in_shelf(cx),
             _ if is_large && !is_moving && self.next_save_us <= cx.now.mono_us => {
                 self.save_index_if_file_grew(cx)
             }
@@ -105,7 +105,7 @@ impl Indexer {
         }
     }
 
-    fn adopt_written_index(&mut self, cx: &mut Context) {
+    fn use_saved_index_in_shelf(&mut self, cx: &mut Context) {
         let shelf = cx.file.shelf();
         if let Some(written) = self.unadopted_index.take_if(|index| shelf.may_rely_on(index)) {
             let freed = cx.file.shelf_mut().rely_on(*written);
@@ -139,7 +139,7 @@ impl Indexer {
     }
 
     /// Removes the index. The removal is repeated, since a cancelled job may still rename its file to the index's name.
-    fn remove_saved_index(&mut self, scrub: ScrubFindings<'_>, cx: &mut Context) {
+    fn remove_index_or_restart(&mut self, scrub: ScrubFindings<'_>, cx: &mut Context) {
         if cx.now.mono_us < self.next_removal_us {
             return;
         }
@@ -167,7 +167,7 @@ impl Indexer {
         let end_min =
             saved.map_or(bytes_min, |saved| saved.tip.offset + saved.bytes.max(bytes_min / 4));
         let is_due = shelf.end_of(seq).is_some_and(|end| end >= end_min)
-            && local_file::is_current_file(cx)
+            && local_file::has_elected_file(cx)
             && cx.voter.unrecovered_loss().is_none()
             && !cx.file.is_cutting()
             && !cx.shutdown.is_stop_requested()
@@ -206,7 +206,7 @@ impl Indexer {
             }
         }
         if std::mem::take(&mut self.is_rebuilding_unreadable) {
-            self.adopt_written_index(cx);
+            self.use_saved_index_in_shelf(cx);
             match cx.file.shelf().lost_index() {
                 None => cx.emit(Event::Repaired),
                 Some(_) => cx.exit_and_restart("its saved index can neither be read nor rebuilt"),

@@ -35,19 +35,19 @@ impl ControllerRunner {
     }
 
     pub(in crate::node) fn run_controller(&mut self, own: &Beat, cx: &mut Context) {
-        for decision in self.controller.decide_next_actions(&consensus::view(own, cx)) {
+        for decision in self.controller.decide_next_actions(&consensus::controller_view(own, cx)) {
             perform_controller_action(decision, cx);
         }
         if let Some(fence) = consensus::unapplied_fence(cx) {
-            let view = consensus::view(own, cx);
-            for request in self.controller.request_promises_early(&fence, &view) {
+            let view = consensus::controller_view(own, cx);
+            for request in self.controller.ask_voters_before_fence(&fence, &view) {
                 perform_controller_action(request, cx);
             }
         }
         members::propose_certified_new_address(cx);
         members::propose_disk_replacement_if_safe(own, cx);
         for command in cx.raft.take_pack_requests() {
-            match preflight(&consensus::view(own, cx)) {
+            match preflight(&consensus::controller_view(own, cx)) {
                 Ok(()) => consensus::propose_unless_in_log(&command, cx),
                 Err(why) => slog::info!(cx.log, "no pack now"; "why" => %why),
             }
@@ -91,8 +91,8 @@ fn perform_controller_action(decision: ControllerAction, cx: &mut Context) {
             let turn = PackTurn { generation: generation.0, hold_for, pack: pack.0 };
             cx.send(node, Kind::PackTurn(turn));
         }
-        ControllerAction::PackWaits { cause, why } => {
-            slog::warn!(cx.log, "a pack is due and can't begin"; "cause" => cause, "why" => why);
+        ControllerAction::PackWaits { why_due, why_blocked: why } => {
+            slog::warn!(cx.log, "a pack is due and can't begin"; "cause" => why_due, "why" => why);
         }
         ControllerAction::PromoteWaits { target, lacks_bytes } => {
             slog::info!(cx.log, "promote: the target catches up first"; "target" => target.0,

@@ -68,7 +68,7 @@ struct ReconstructionBackoff {
     /// The processes of other nodes that were running when the last attempt began.
     peers_at_last_attempt: BTreeSet<(NodeId, u64)>,
     /// A checksum of the blocks with which a merge has failed. A merge of the same blocks would fail again.
-    failed_merge_checksum: Option<u32>,
+    failed_merge_input_crc: Option<u32>,
 }
 
 /// One attempt to reconstruct the damaged file from the other nodes' copies.
@@ -86,10 +86,10 @@ struct ReconstructionAttempt {
 #[derive(Serialize, Deserialize)]
 enum ReconstructionStage {
     Summing { job: u64 },
-    Asking { id: u64, sums: Bytes, at: Now, repeats: u32 },
-    Merging { job: u64, checksum: u32 },
+    Asking { request_id: u64, sums: Bytes, sent_at: Now, resend_count: u32 },
+    Merging { job: u64, input_crc: u32 },
     Saving { job: u64 },
-    Writing { task: u64, blocks: Vec<u64> },
+    Writing { task: u64, block_offsets: Vec<u64> },
 }
 
 impl ReconstructionAttempt {
@@ -107,7 +107,7 @@ impl ReconstructionAttempt {
         self.target_file.end().min(part_end)
     }
 
-    fn send_compare_request(&mut self, sums: Bytes, repeats: u32, cx: &mut Context) {
+    fn send_compare_request(&mut self, sums: Bytes, resend_count: u32, cx: &mut Context) {
         let Some(peer) = self.remaining_peers.last() else { return };
         let id = cx.jobs.allocate_job_id();
         let request = pb::CompareRequest {
@@ -118,7 +118,8 @@ impl ReconstructionAttempt {
             sums: sums.clone(),
         };
         cx.send(*peer, Kind::CompareRequest(request));
-        self.stage = ReconstructionStage::Asking { id, sums, at: cx.now, repeats };
+        self.stage =
+            ReconstructionStage::Asking { request_id: id, sums, sent_at: cx.now, resend_count };
     }
 }
 
@@ -157,14 +158,14 @@ impl FileReconstructor {
             duration_ms: RECONSTRUCT_AFTER_MS,
             failures: 0,
             peers_at_last_attempt: BTreeSet::new(),
-            failed_merge_checksum: None,
+            failed_merge_input_crc: None,
         });
         if let Some(attempt) = &mut self.attempt {
-            if let ReconstructionStage::Asking { sums, at, repeats, .. } = &attempt.stage
-                && cx.now.since_ms(*at) >= REPAIR_PEER_TIMEOUT_MS
+            if let ReconstructionStage::Asking { sums, sent_at, resend_count, .. } = &attempt.stage
+                && cx.now.since_ms(*sent_at) >= REPAIR_PEER_TIMEOUT_MS
             {
-                if attempt.compare_offset > 0 && *repeats < REQUEST_RETRIES_MAX {
-                    return attempt.send_compare_request(sums.clone(), repeats + 1, cx);
+                if attempt.compare_offset > 0 && *resend_count < REQUEST_RETRIES_MAX {
+                    return attempt.send_compare_request(sums.clone(), resend_count + 1, cx);
                 }
                 self.compare_with_next_peer(cx);
             }
@@ -255,17 +256,17 @@ impl FileReconstructor {
         let copies: Vec<Patches> =
             std::mem::take(&mut attempt.differing_blocks_by_peer).into_values().collect();
         let blocks = || copies.iter().flat_map(Patches::values);
-        let checksum = blocks().fold(0, |sum, block| crc32c::crc32c_append(sum, block));
-        let failed_checksum = self.backoff.as_ref().and_then(|pause| pause.failed_merge_checksum);
+        let input_crc = blocks().fold(0, |sum, block| crc32c::crc32c_append(sum, block));
+        let failed_checksum = self.backoff.as_ref().and_then(|pause| pause.failed_merge_input_crc);
         let is_useless = match damaged {
-            ReconstructTarget::Kept(_) => failed_checksum == Some(checksum),
+            ReconstructTarget::Kept(_) => failed_checksum == Some(input_crc),
             ReconstructTarget::InUse { .. } => blocks().next().is_none(),
         };
         if is_useless {
             return self.fail_attempt(cx);
         }
         let job = start_job(ReconstructJob::Merge(damaged, copies), cx);
-        attempt.stage = ReconstructionStage::Merging { job, checksum };
+        attempt.stage = ReconstructionStage::Merging { job, input_crc };
     }
 
     /// Handles another node's answer: those of its blocks that differ from this node's.
@@ -276,8 +277,10 @@ impl FileReconstructor {
         cx: &mut Context,
     ) -> HandlerResult {
         let Some(attempt) = &mut self.attempt else { return Ok(()) };
-        let ReconstructionStage::Asking { id, sums, .. } = &attempt.stage else { return Ok(()) };
-        if (reply.id, Some(&from)) != (*id, attempt.remaining_peers.last()) {
+        let ReconstructionStage::Asking { request_id, sums, .. } = &attempt.stage else {
+            return Ok(());
+        };
+        if (reply.id, Some(&from)) != (*request_id, attempt.remaining_peers.last()) {
             return Ok(());
         }
         let offset = attempt.compare_offset;
@@ -295,7 +298,7 @@ impl FileReconstructor {
         }
         let copy = attempt.differing_blocks_by_peer.entry(from).or_default();
         for block in reply.blocks {
-            cx.file.count_repair_bytes(block.data.len() as u64);
+            cx.file.add_repair_bytes(block.data.len() as u64);
             copy.insert(block.offset, block.data);
         }
         let is_full = copy.len() * CHECK_BLOCK as usize >= DIFFERING_BYTES_MAX;
@@ -336,10 +339,10 @@ impl FileReconstructor {
     fn on_unrecoverable_offset(&mut self, offset: u64, cx: &mut Context) {
         if let Some(attempt) = &self.attempt
             && let ReconstructTarget::Kept(kept) = &attempt.target_file
-            && let ReconstructionStage::Merging { checksum, .. } = &attempt.stage
+            && let ReconstructionStage::Merging { input_crc, .. } = &attempt.stage
             && let Some(pause) = &mut self.backoff
         {
-            pause.failed_merge_checksum = Some(*checksum);
+            pause.failed_merge_input_crc = Some(*input_crc);
             if cx.voter.set_unrepairable_offset(Some(offset)) {
                 slog::crit!(cx.log, "the damaged file cannot be reconstructed: no node that answers has these bytes \
                     intact. Nothing is deleted; `packmaster ctl status` shows what to do";
@@ -360,7 +363,7 @@ impl FileReconstructor {
             ReconstructTarget::Kept(kept) => {
                 let epochs = [kept.epoch, cx.voter.promised()];
                 let is_short =
-                    epochs.iter().any(|epoch| voter::is_remembered_beyond(*epoch, tip.seq, cx));
+                    epochs.iter().any(|epoch| voter::peer_recalls_later_ack(*epoch, tip.seq, cx));
                 let continues = (!has_tip && !shelf.is_empty_placeholder()).then(|| shelf.tip());
                 let save = ReconstructJob::Save { kept: kept.clone(), restored, continues };
                 (!is_short).then(|| ReconstructionStage::Saving { job: start_job(save, cx) })
@@ -386,7 +389,7 @@ impl FileReconstructor {
         cx: &mut Context,
     ) {
         let Some(ReconstructionAttempt { target_file, stage, .. }) = &self.attempt else { return };
-        let ReconstructionStage::Writing { task, blocks } = stage else { return };
+        let ReconstructionStage::Writing { task, block_offsets: blocks } = stage else { return };
         if *task != done {
             return;
         }
@@ -396,7 +399,7 @@ impl FileReconstructor {
         slog::warn!(cx.log, "damaged blocks are reconstructed from the damaged files of other nodes; the old bytes are \
             kept in orphans/"; "generation" => target_file.generation().0, "offset" => blocks.first(),
             "blocks" => blocks.len());
-        cx.damage.count_repaired_blocks(blocks.len() as u64);
+        cx.damage.add_to_repaired_count(blocks.len() as u64);
         cx.damage.mark_blocks_intact(target_file.generation(), blocks.iter().copied(), cx.now);
         cx.damage.make_all_repairs_due(cx.now);
         cx.emit(Event::Repaired);
@@ -425,5 +428,5 @@ fn start_writing_patches(blocks: Patches, cx: &mut Context) -> Option<Reconstruc
         now,
     );
     let task = cx.queue_task(DiskTaskPurpose::Reconstruct, DiskTask::Mend(patch));
-    Some(ReconstructionStage::Writing { task, blocks: offsets })
+    Some(ReconstructionStage::Writing { task, block_offsets: offsets })
 }

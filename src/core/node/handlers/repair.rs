@@ -45,7 +45,7 @@ use crate::types::NodeId;
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct BlockRepair {
     current_task: Option<RepairTask>,
-    examination: DamageExaminationProgress,
+    garbage_check: DamageExaminationProgress,
     block_server: BlockServer,
 }
 

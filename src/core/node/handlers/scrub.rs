@@ -32,7 +32,7 @@ pub(in crate::node) struct ScrubScheduler {
     is_pass_requested: bool,
     found_damage: Option<String>,
     /// The last pass has found a damaged block, with this error. The next pass begins when the block is repaired.
-    damage_awaiting_repair: Option<String>,
+    error_awaiting_repair: Option<String>,
     last_sent_rates: Option<JobRateLimits>,
     /// This process has not verified the file up to this transaction.
     unverified_prefix_end: Option<Seq>,
@@ -54,12 +54,12 @@ struct ScrubRun {
 
 impl ScrubScheduler {
     /// The state after a start that has read and verified the whole file.
-    pub(in crate::node) fn after_verified_start(now: Now) -> ScrubScheduler {
+    pub(in crate::node) fn new_after_verified_start(now: Now) -> ScrubScheduler {
         ScrubScheduler { last_pass_time: Some(now), ..ScrubScheduler::default() }
     }
 
     /// The state after a start that has not read the file up to `seq`: a pass is owed.
-    pub(in crate::node) fn after_unverified_start(seq: Seq) -> ScrubScheduler {
+    pub(in crate::node) fn new_after_unverified_start(seq: Seq) -> ScrubScheduler {
         ScrubScheduler { unverified_prefix_end: Some(seq), ..ScrubScheduler::default() }
     }
 
@@ -79,9 +79,9 @@ impl ScrubScheduler {
     }
 
     /// The state after a start that has found damaged blocks. A pass begins when they are repaired.
-    pub(in crate::node) fn after_damaged_start() -> ScrubScheduler {
+    pub(in crate::node) fn new_after_damaged_start() -> ScrubScheduler {
         let waits = "blocks of the base were damaged at the start".to_string();
-        ScrubScheduler { damage_awaiting_repair: Some(waits), ..ScrubScheduler::default() }
+        ScrubScheduler { error_awaiting_repair: Some(waits), ..ScrubScheduler::default() }
     }
 
     /// Notes that another file has become current. That file was verified when it was opened.
@@ -137,7 +137,7 @@ impl ScrubScheduler {
                 if has_hit_damaged_block =>
             {
                 self.is_pass_requested |= !running.is_at_scrub_rate;
-                self.damage_awaiting_repair = Some(error.to_string());
+                self.error_awaiting_repair = Some(error.to_string());
             }
             Err(error) => self.on_scrub_failed(&running, &error, cx),
         }
@@ -171,7 +171,7 @@ impl ScrubScheduler {
     /// The state of the scrub, for this node's report.
     pub(in crate::node) fn status_report(&self, cx: &Context) -> Scrubbing {
         let running = self.running_pass.as_ref();
-        let awaiting_repair = self.damage_awaiting_repair.as_ref();
+        let awaiting_repair = self.error_awaiting_repair.as_ref();
         let unrepaired = if local_file::nobody_repairs(cx) { awaiting_repair } else { None };
         Scrubbing {
             running: running.is_some() || self.is_pass_requested || awaiting_repair.is_some(),
@@ -205,7 +205,7 @@ impl ScrubScheduler {
         let seq = cx.file.committed().min(cx.file.durable().seq);
         let Ok(Some(end_tip)) = cx.file.shelf().tip_at(seq) else { return };
         let paced = !std::mem::take(&mut self.is_pass_requested);
-        self.damage_awaiting_repair = None;
+        self.error_awaiting_repair = None;
         let verify = Box::new(FileChainVerifier::new(cx.file.shelf().name().to_owned(), end_tip));
         let job = jobs::start_job(JobPurpose::Scrub, Job::Verify { verify, paced }, cx);
         let covers_skipped_prefix = self.can_verify_skipped_prefix(cx);
@@ -222,7 +222,7 @@ impl ScrubScheduler {
     }
 
     fn is_pass_due(&self, is_moving: bool, cx: &Context) -> bool {
-        let settled = local_file::is_current_file(cx)
+        let settled = local_file::has_elected_file(cx)
             && cx.voter.quarantine().is_none()
             && cx.voter.unrecovered_loss().is_none()
             && !is_moving
@@ -233,7 +233,7 @@ impl ScrubScheduler {
         settled
             && cx.file.committed().min(cx.file.durable().seq) >= cx.file.shelf().cut()
             && (self.is_pass_requested
-                || self.damage_awaiting_repair.is_some()
+                || self.error_awaiting_repair.is_some()
                 || (!self.has_last_pass_failed && self.can_verify_skipped_prefix(cx))
                 || self.next_regular_pass_us(cx).is_some_and(|due| due <= cx.now.mono_us))
     }

@@ -9,7 +9,7 @@ use crate::types::Tip;
 
 impl Core {
     /// Makes everything that is committed visible, and notifies the sessions.
-    pub(in crate::node) fn apply_committed(&mut self) {
+    pub(in crate::node) fn make_committed_visible(&mut self) {
         let visible = self.role.visible_seq(&self.cx);
         self.clients.make_visible_up_to(visible, self.proxies.oldest_readable_seq(), &mut self.cx);
     }
@@ -21,7 +21,9 @@ impl Core {
     }
 
     fn flip_if_elected_and_complete(&mut self) -> bool {
-        let Some(next) = self.generations.take_elected(&mut self.cx) else { return false };
+        let Some(next) = self.generations.take_elected_next_file(&mut self.cx) else {
+            return false;
+        };
         // The difference is computed only now that the next file has the transactions after the cut. Earlier, the
         // objects that those transactions created would count as removed.
         let removed =
@@ -67,11 +69,11 @@ impl Core {
         let is_given_up = !shares_cut && !self.cx.file.shelf().is_blank();
         let removed = if shares_cut {
             // The sessions must learn what is committed before the new file shows it.
-            self.apply_committed();
+            self.make_committed_visible();
             // This node's clients must be notified of the objects that the pack has removed.
             removed_oids.unwrap_or_else(|| self.cx.file.shelf().oids() - shelf.oids())
         } else {
-            self.clients.disconnect_clients_past_cut(self.cx.file.committed(), end, &mut self.cx);
+            self.clients.disconnect_if_shown_lost_data(self.cx.file.committed(), end, &mut self.cx);
             self.cx.file.reset_for_other_history(end);
             self.clients.on_history_replaced(end);
             removed_oids.unwrap_or_default()

@@ -36,7 +36,7 @@ pub fn heartbeat_with_report(core: &Core) -> Beat {
     report.proxies = core.proxies.follower_reports(cx);
     let of_proxies = report.proxies.iter().map(|proxy| proxy.clients);
     report.clients = of_proxies.fold(core.clients.session_count() as u64, u64::saturating_add);
-    report.lacking = core.heartbeats.oldest_missing_report();
+    report.lacking = core.heartbeat_sender.oldest_missing_report();
     report.stray_proxies = core.proxies.foreign_proxy_names(cx);
     report.troubled_proxies = core.proxies.reported_troubles();
     report.commit_latency = core.clients.commit_latency(cx);
@@ -45,7 +45,7 @@ pub fn heartbeat_with_report(core: &Core) -> Beat {
     report.files = core.file_checker.files_report(cx);
     if cx.setup.timing.reports_times {
         (report.recent_commits, report.recent_conflicts) =
-            core.proxies.add_commits_and_conflicts(core.clients.recent_commits_and_conflicts(cx));
+            core.proxies.outcome_counts_with_proxies(core.clients.recent_outcome_counts(cx));
     }
     report.state = heartbeats::node_problem_text(cx)
         .or_else(|| core.generations.rebase_status_text(cx))

@@ -22,7 +22,7 @@ impl Core {
                 break;
             }
             if let Some(snapshot) = polled.snapshot_to_restore
-                && let Some(before) = consensus::restore_control(&snapshot, &mut self.cx)
+                && let Some(before) = consensus::install_state_snapshot(&snapshot, &mut self.cx)
             {
                 self.admin.on_raft_snapshot_installed(&mut self.cx);
                 self.on_control_changed(&before);
@@ -114,7 +114,7 @@ impl Core {
             self.deliver_events();
         }
         self.rechain_and_flip_if_elected();
-        self.role.on_elected(elected, &mut self.cx);
+        self.role.take_role_after_election(elected, &mut self.cx);
         self.deliver_events();
     }
 }

@@ -12,7 +12,7 @@ const TIMERS: [(Deadline, u64); 16] = [
     (|core| core.has_more_work.then_some(0), 0),
     (|core| Some(core.cx.raft.tick_due_us()), 0),
     (|core| consensus::next_campaign_us(&core.cx), 0),
-    (|core| Some(core.heartbeats.next_heartbeat_us(&core.cx)), 0),
+    (|core| Some(core.heartbeat_sender.next_heartbeat_us(&core.cx)), 0),
     (|core| core.cx.peers.health().master_check_due_us(), 0),
     (|core| core.clients.next_client_deadline_us(&core.cx), 0),
     (|core| core.proxies.next_poll_us(), 0),

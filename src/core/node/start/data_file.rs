@@ -124,7 +124,7 @@ fn cut_unverified_end(
             "proved" => %tip, "bad_blocks" => blocks);
         // The loss is noted before the cut. Otherwise a crash after the cut would leave a node that looks undamaged.
         let len = file.len()?;
-        let (end, bound) = lost_length_and_tip(&name, &*file, len, noted)?;
+        let (end, bound) = loss_upper_bounds(&name, &*file, len, noted)?;
         let loss = LossBound { epoch: promised, generation, end, bound };
         let piece = torn.as_ref().map(|_| SetAsidePiece { offset: tip.offset, name: keep_as });
         let found = DamagedFileAtStart { name: &name, generation, len, synced_offset: noted };
@@ -258,7 +258,7 @@ fn finish_orphaning_damaged_file(disk: &dyn Disk, current: &str) -> Result<(), D
 
 /// For a damaged file of `end` bytes: how long it was, and the greatest position that this node can have acknowledged.
 /// Both are unknown if the file is shorter than it was noted to be.
-fn lost_length_and_tip(
+fn loss_upper_bounds(
     name: &str,
     file: &dyn DiskFile,
     end: u64,
@@ -314,7 +314,7 @@ fn replace_with_blank_file(
         let file = disk.open(name)?;
         let len = file.len()?;
         let noted = synced::recorded_offset(disk, generation)?;
-        let (end, bound) = lost_length_and_tip(name, &*file, len, noted)?;
+        let (end, bound) = loss_upper_bounds(name, &*file, len, noted)?;
         let fresh = || format!("orphans/{name}-damaged-{}", now.wall_us);
         keep_as = Some(pending_orphan_name(disk, name)?.unwrap_or_else(fresh));
         let piece = keep_as.clone().map(|name| SetAsidePiece { offset: 0, name });
@@ -324,7 +324,7 @@ fn replace_with_blank_file(
         loss::write(disk, unknown)?;
     }
     if disk.exists(synced::SYNCED)? {
-        synced::forget(disk)?;
+        synced::reset_to_zero(disk)?;
     }
     // The link must never point to a missing file. So the damaged file keeps its name until the link points to another
     // one.

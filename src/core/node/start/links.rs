@@ -33,13 +33,13 @@ pub(super) fn recreate_current_link(
         disk.list()?.into_iter().filter(|name| generation_of(name).is_some()).collect();
     let copied = disk.exists(CURRENT)?;
     let found = if copied {
-        equal_to_current(disk, &names)?
+        find_copy_of_current(disk, &names)?
     } else {
         sole_provably_current_file(disk, &names, promised)?
     };
     let name = match found {
         Some(name) => name,
-        None if copied => return Err(StartError::Copied(name_for_current(disk, &names))),
+        None if copied => return Err(StartError::Copied(unused_name_for_current(disk, &names))),
         None => return Ok(None),
     };
     slog::warn!(log, "the link to the current file was missing; it was created again, since its target is certain";
@@ -49,7 +49,7 @@ pub(super) fn recreate_current_link(
     Ok(Some(name))
 }
 
-fn equal_to_current(disk: &dyn Disk, names: &[String]) -> Result<Option<String>, StartError> {
+fn find_copy_of_current(disk: &dyn Disk, names: &[String]) -> Result<Option<String>, StartError> {
     let current = disk.open(CURRENT)?;
     for name in names {
         let file = disk.open(name)?;
@@ -95,7 +95,7 @@ fn sole_provably_current_file(
 }
 
 /// An unused name for the plain file that is in the place of the link.
-fn name_for_current(disk: &dyn Disk, names: &[String]) -> String {
+fn unused_name_for_current(disk: &dyn Disk, names: &[String]) -> String {
     let generation = Shelf::open(disk, CURRENT).map_or(1, |opened| opened.shelf.generation().0);
     let plain = format!("g{generation:08}.durus");
     if names.contains(&plain) { format!("g{generation:08}-copied.durus") } else { plain }

@@ -36,7 +36,7 @@ pub(super) fn install_reconstructed_file(
     } else if shelf.is_empty_placeholder() {
         let unfinished = format!("{}.new", kept.file);
         restored.copy(disk, &kept, 0, &*disk.create(&unfinished)?)?;
-        synced::forget(disk)?;
+        synced::reset_to_zero(disk)?;
         disk.rename(&unfinished, &kept.file)?;
         disk.sync_dir()?;
         disk.set_link(CURRENT, &kept.file)?;

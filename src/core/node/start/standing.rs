@@ -32,7 +32,7 @@ pub(super) fn create_voter(
     // The node acts on the record of the loss from now on, so that record must be durable.
     recovering.map_or(Ok(()), |loss| loss::write(disk, loss))?;
     let recovering = if !mutant!(LossForgotten) { recovering } else { None };
-    let quarantined = quarantine_at_start(disk, lost, others)?;
+    let quarantined = startup_quarantine_reason(disk, lost, others)?;
     let amnesiac = disk.exists(AMNESIAC)? && !mutant!(AmnesiaForgotten);
     let rollback_confirmed = amnesiac && disk.exists(CONFIRMED)?;
     if let Some(quarantine) = &quarantined {
@@ -81,7 +81,7 @@ fn still_lost(
 }
 
 /// Why this node starts in quarantine; None if it does not.
-fn quarantine_at_start(
+fn startup_quarantine_reason(
     disk: &dyn Disk,
     lost: &MissingFiles,
     others: bool,

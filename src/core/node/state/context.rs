@@ -49,7 +49,7 @@ impl<E: ToString> From<E> for BadMessage {
 #[derive(Serialize, Deserialize)]
 pub struct Context {
     pub setup: Setup,
-    #[serde(skip, default = "crate::replay_log::no_log")]
+    #[serde(skip, default = "crate::replay_log::discarding_logger")]
     pub log: Logger,
     /// The time of this step. Its wall time is that of the majority's clocks.
     pub now: Now,
@@ -138,7 +138,7 @@ impl Context {
         }
     }
 
-    pub fn next_loopback(&mut self) -> Option<LoopbackMessage> {
+    pub fn pop_loopback(&mut self) -> Option<LoopbackMessage> {
         self.pending_work.loopback_messages.pop_front()
     }
 
@@ -180,7 +180,7 @@ impl Context {
         self.pending_work.events.push_back(event);
     }
 
-    pub fn next_event(&mut self) -> Option<Event> {
+    pub fn pop_event(&mut self) -> Option<Event> {
         self.pending_work.events.pop_front()
     }
 

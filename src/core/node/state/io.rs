@@ -362,7 +362,7 @@ impl Action {
     pub(crate) fn from_session_action(action: SessionAction) -> Result<Action, SessionAction> {
         Ok(match action {
             SessionAction::Send { conn, bytes } => Action::ClientSend { conn, bytes },
-            SessionAction::Read { conn, on } => Action::ClientRead { conn, on },
+            SessionAction::Read { conn, is_enabled: on } => Action::ClientRead { conn, on },
             SessionAction::Drain { conn } => Action::ClientDrain { conn },
             SessionAction::Close { conn, reason } => {
                 Action::ClientClose { conn, reason: reason.to_string(), limit: reason.limit() }
@@ -371,7 +371,7 @@ impl Action {
         })
     }
 
-    pub(crate) fn send_on_link(link: LinkId, incarnation: u64, kind: link_message::Kind) -> Action {
+    pub(crate) fn link_send(link: LinkId, incarnation: u64, kind: link_message::Kind) -> Action {
         Action::LinkSend { link, message: Box::new(LinkMessage { incarnation, kind: Some(kind) }) }
     }
 }
@@ -441,7 +441,7 @@ pub fn lane(message: &PeerMessage, small_max: u64) -> Lane {
 }
 
 /// Whether this is a message that a master sends because of client activity.
-pub fn is_for_clients(message: &PeerMessage) -> bool {
+pub fn is_caused_by_clients(message: &PeerMessage) -> bool {
     matches!(message.kind, Some(Kind::Append(_) | Kind::Confirm(_) | Kind::ClientReply(_)))
 }
 

@@ -245,7 +245,7 @@ pub fn considers_itself_sole_member(id: NodeId, cx: &Context) -> bool {
 /// The other data voters that are not in sync. While there are any, this member's disk may have commits that only one
 /// other voter has.
 pub fn other_voters_out_of_sync(member: NodeId, own: &Beat, cx: &Context) -> Vec<NodeId> {
-    let view = consensus::view(own, cx);
+    let view = consensus::controller_view(own, cx);
     let voters = cx.control.voters();
     // With two voters, each has every commit. Without `member`, the other may have no master to be in sync with.
     let is_sound = |beat: &Beat| voters.len() == 2 && beat.takes_part && beat.quarantined.is_none();

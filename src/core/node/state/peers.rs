@@ -11,7 +11,7 @@ use crate::durus::{MasterAnswer, SessionHost, TurnGrant};
 use crate::failover::flow::StallDetector;
 use crate::failover::health::{PeerHealthTable, PeerLiveness};
 use crate::failover::watch::WatchAction;
-use crate::node::state::io::{SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
+use crate::node::state::io::{SMALL_COMMIT_BYTES_MAX, is_caused_by_clients, lane};
 use crate::node::state::{Context, consensus};
 use crate::plausible::{
     OID_AHEAD_MAX, PeerClaimCounter, PeerOddityLog, SEQ_AHEAD_MAX, not_far_ahead,
@@ -43,7 +43,7 @@ pub struct Peers {
     /// What this node reports about its certificate. None without TLS.
     own_certificate_report: Option<CertificateReport>,
     /// What this node knows of the cluster's own CA. None unless `serve` or `join` has created this node.
-    own_enrolment_report: Option<EnrolmentReport>,
+    builtin_ca_report: Option<EnrolmentReport>,
 }
 
 impl Peers {
@@ -58,7 +58,7 @@ impl Peers {
             awaited_seq_by_node: BTreeMap::new(),
             listening_since: None,
             own_certificate_report: None,
-            own_enrolment_report: None,
+            builtin_ca_report: None,
         }
     }
 
@@ -67,7 +67,7 @@ impl Peers {
         now.since_ms(*self.listening_since.get_or_insert(now))
     }
 
-    getters!(as_ref own_certificate_report: CertificateReport, own_enrolment_report: EnrolmentReport);
+    getters!(as_ref own_certificate_report: CertificateReport, builtin_ca_report: EnrolmentReport);
     getters!(ref health: PeerHealthTable, unproved_claims: PeerClaimCounter, oddities: PeerOddityLog);
     getters!(ref awaited_seq_by_node: BTreeMap<NodeId, Seq>);
 
@@ -111,8 +111,8 @@ pub fn record_sign_of_life(from: NodeId, message: &PeerMessage, cx: &mut Context
     }
     let Some(Kind::Pulse(pulse)) = message.kind else {
         cx.peers.stall_detector.on_message(from, lane(message, SMALL_COMMIT_BYTES_MAX));
-        if is_for_clients(message) {
-            cx.peers.health.on_client_traffic(from);
+        if is_caused_by_clients(message) {
+            cx.peers.health.on_master_served_clients(from);
         }
         return cx.peers.health.on_heard(from, cx.now);
     };
@@ -131,8 +131,8 @@ pub fn probe_silent_master(cx: &mut Context) {
         Some((WatchAction::Ask, master)) => {
             cx.send(master, Kind::Pulse(Pulse { asks: true, ..Pulse::default() }))
         }
-        Some((WatchAction::Overdue { limit_ms }, master)) => {
-            report_overdue_peer(master, limit_ms, cx);
+        Some((WatchAction::Overdue { silent_ms }, master)) => {
+            report_overdue_peer(master, silent_ms, cx);
             cx.request_controller_run();
         }
         None => {}
@@ -164,15 +164,15 @@ pub fn followed_master(cx: &Context) -> Option<(Epoch, NodeId)> {
 
 /// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names.
 /// So an implausible answer is ignored, and the request is repeated.
-pub fn check_master_answer(from: NodeId, answer: &MasterAnswer, cx: &mut Context) -> bool {
+pub fn check_answer_plausible(from: NodeId, answer: &MasterAnswer, cx: &mut Context) -> bool {
     let known = newest_known_seq(from, cx);
     let number = match answer {
         MasterAnswer::Synced(seq)
         | MasterAnswer::Turn(TurnGrant { seq, .. })
         | MasterAnswer::Committed(seq)
         | MasterAnswer::Root(seq) => not_far_ahead("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
-        MasterAnswer::Conflict { changed_by, .. } => {
-            not_far_ahead("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
+        MasterAnswer::Conflict { conflicting_seq, .. } => {
+            not_far_ahead("seq of a conflict", conflicting_seq.0, known, SEQ_AHEAD_MAX)
         }
         MasterAnswer::Oids(oids) => {
             let greatest = oids.iter().copied().max().unwrap_or_default();
@@ -184,7 +184,7 @@ pub fn check_master_answer(from: NodeId, answer: &MasterAnswer, cx: &mut Context
 }
 
 pub fn on_enrolment_report(report: EnrolmentReport, cx: &mut Context) {
-    cx.peers.own_enrolment_report = Some(report);
+    cx.peers.builtin_ca_report = Some(report);
     cx.request_heartbeat();
 }
 

@@ -75,7 +75,7 @@ pub struct Setup {
     /// The data directory.
     pub disk: Arc<dyn Disk>,
     /// Gets all log records of the core.
-    #[serde(skip, default = "crate::replay_log::no_log")]
+    #[serde(skip, default = "crate::replay_log::discarding_logger")]
     pub log: Logger,
 }
 
@@ -110,7 +110,7 @@ impl Setup {
             pacing: TransferSettings::default(),
             kept: Arc::new([]),
             disk,
-            log: crate::replay_log::no_log(),
+            log: crate::replay_log::discarding_logger(),
         }
     }
 }

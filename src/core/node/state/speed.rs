@@ -9,9 +9,9 @@ use crate::raft::SYNCS_PER_RECORD;
 /// What this node reports in its heartbeats.
 pub fn own_node_speed(cx: &Context) -> Option<NodeSpeed> {
     let record_ms = cx.raft.pending_write_since().map_or(0, |since| cx.now.since_ms(since));
-    let task_ms = cx.tasks.late_ms(cx.now, cx.setup.timing.disk_bytes_per_s_min);
-    let sync_ms = cx.tasks.sync_ms(cx.now).max(record_ms / SYNCS_PER_RECORD).max(task_ms);
-    speed::speed_report_if_slow(sync_ms, cx.peers.health().round_trip_ms(cx.now))
+    let task_ms = cx.tasks.oldest_task_overdue_ms(cx.now, cx.setup.timing.disk_bytes_per_s_min);
+    let sync_ms = cx.tasks.recent_fsync_ms(cx.now).max(record_ms / SYNCS_PER_RECORD).max(task_ms);
+    speed::speed_report_if_slow(sync_ms, cx.peers.health().master_round_trip_ms(cx.now))
 }
 
 /// The time that these steps take in this cluster at present, in milliseconds. A time limit for them adds it.
@@ -21,7 +21,7 @@ pub fn time_for_ms(steps: Steps, cx: &Context) -> u64 {
 
 /// The time that a disk task may take here. This node's unfinished syncs do not count, since they may never end.
 pub fn disk_task_ms(cx: &Context) -> u64 {
-    cluster_speed(speed::speed_report_if_slow(cx.tasks.sync_ms(cx.now), 0), cx)
+    cluster_speed(speed::speed_report_if_slow(cx.tasks.recent_fsync_ms(cx.now), 0), cx)
         .duration_ms_of(Steps::DISK_TASK)
 }
 

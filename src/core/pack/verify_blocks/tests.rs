@@ -40,12 +40,12 @@ fn of_ours(disk: &ShadowCheckedDisk, proof: HashCheckPlan, blocks: &[u64]) -> Bl
 #[test]
 fn a_wrong_checksum_is_corrected_and_a_damaged_block_is_not() {
     let (disk, shelf) = written();
-    disk.flip_table(NAME, 8192 + 77);
+    disk.flip_shadow_bit(NAME, 8192 + 77);
     let ours = of_ours(&disk, proof(&shelf, 8192, 12288), &[8192]);
     assert!(ours.right && ours.vouched == 1 && ours.unvouched.is_empty(), "{ours:?}");
     assert!(shelf.file().read_at(8192, &mut [0; 4096]).is_ok());
 
-    disk.flip(NAME, 8192 + 77);
+    disk.flip_file_bit(NAME, 8192 + 77);
     let ours = of_ours(&disk, proof(&shelf, 8192, 12288), &[8192]);
     assert!(!ours.right && ours.vouched == 0);
     assert!(shelf.file().read_at(8192, &mut [0; 4096]).is_err(), "the checksum is not corrected");
@@ -54,9 +54,9 @@ fn a_wrong_checksum_is_corrected_and_a_damaged_block_is_not() {
 #[test]
 fn other_damaged_blocks_are_reported() {
     let (disk, shelf) = written();
-    let all = disk.bytes(NAME);
+    let all = disk.read_file_unchecked(NAME);
     for at in [8192 + 5, 16384 + 9, 20480] {
-        disk.flip(NAME, at);
+        disk.flip_file_bit(NAME, at);
     }
     let proof = proof(&shelf, 8192, 24576);
     let ours = of_ours(&disk, proof.clone(), &[8192]);
@@ -71,7 +71,7 @@ fn other_damaged_blocks_are_reported() {
     let one = theirs(&[8192]);
     assert!(!one.right && one.rot == BTreeSet::from([16384, 20480]));
     assert!(theirs(&[8192, 16384, 20480]).right);
-    assert_ne!(disk.bytes(NAME), all, "a check writes nothing");
+    assert_ne!(disk.read_file_unchecked(NAME), all, "a check writes nothing");
 }
 
 /// The chains of another history are correct in themselves, but not those of this file.
@@ -87,7 +87,7 @@ fn bytes_of_another_history_are_refused() {
         (disk, other)
     };
     assert_eq!(other.tip().offset, shelf.tip().offset);
-    let theirs = other_disk.bytes(NAME);
+    let theirs = other_disk.read_file_unchecked(NAME);
     let patches = blocks_covering(8192, 16384)
         .map(|at| (at, Bytes::copy_from_slice(&theirs[at as usize..at as usize + 4096])))
         .collect();
@@ -100,7 +100,7 @@ fn bytes_of_another_history_are_refused() {
 #[test]
 fn a_base_is_checked_by_its_blocks_or_as_a_whole() {
     let (disk, shelf) = written();
-    let bytes = disk.bytes(NAME);
+    let bytes = disk.read_file_unchecked(NAME);
     let (begin, end) = (shelf.seal_begin(), shelf.base_end());
     let mut lister = BlockHasher::new(64);
     lister.push(&bytes[..end as usize]);
@@ -111,7 +111,7 @@ fn a_base_is_checked_by_its_blocks_or_as_a_whole() {
     whole.base(begin, end, shelf.base_hash());
     for (at, right) in [(None, true), (Some(2), false), (Some(begin + 30), false)] {
         if let Some(at) = at {
-            disk.flip(NAME, at);
+            disk.flip_file_bit(NAME, at);
         }
         for proof in [&by_blocks, &whole] {
             let ours = of_ours(&disk, proof.clone(), &[0]);
@@ -125,7 +125,7 @@ fn a_base_is_checked_by_its_blocks_or_as_a_whole() {
             );
         }
         if let Some(at) = at {
-            disk.flip(NAME, at);
+            disk.flip_file_bit(NAME, at);
         }
     }
 }

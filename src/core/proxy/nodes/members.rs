@@ -30,7 +30,7 @@ impl NodeSelector {
     pub fn prefer_previous_cluster(&mut self, origin: Bytes, addresses: Vec<String>) {
         if self.origin.is_empty() && !origin.is_empty() && !addresses.is_empty() {
             self.origin = origin;
-            self.is_origin_unconfirmed = true;
+            self.is_cluster_unconfirmed = true;
             self.add_learned_nodes(addresses);
         }
     }
@@ -50,19 +50,19 @@ impl NodeSelector {
     /// Takes the cluster that answers first, unless the remembered one answers soon.
     pub(super) fn choose_cluster(&mut self, now: Now) {
         let is_ours = |node: &KnownNode| node.last_pong.origin == self.origin;
-        if self.is_origin_unconfirmed && self.known_nodes.iter().any(is_ours) {
-            self.is_origin_unconfirmed = false;
+        if self.is_cluster_unconfirmed && self.known_nodes.iter().any(is_ours) {
+            self.is_cluster_unconfirmed = false;
         }
-        if !self.is_origin_unconfirmed && !self.origin.is_empty() {
+        if !self.is_cluster_unconfirmed && !self.origin.is_empty() {
             return;
         }
         let listed = self.known_nodes.iter().filter(|node| !node.is_learned);
         let origins = listed.map(|node| &node.last_pong.origin);
         let Some(origin) = origins.max().filter(|origin| !origin.is_empty()) else { return };
         let since = *self.first_cluster_answer_time.get_or_insert(now);
-        if !self.is_origin_unconfirmed || now.since_ms(since) >= REMEMBERED_CLUSTER_MS {
+        if !self.is_cluster_unconfirmed || now.since_ms(since) >= REMEMBERED_CLUSTER_MS {
             self.origin = Bytes::copy_from_slice(origin);
-            self.is_origin_unconfirmed = false;
+            self.is_cluster_unconfirmed = false;
         }
     }
 
@@ -93,7 +93,7 @@ impl NodeSelector {
         let is_gone = |node: &mut KnownNode| node.is_learned && !wanted.contains(&node.address);
         let gone: Vec<KnownNode> = self.known_nodes.extract_if(.., is_gone).collect();
         self.have_learned_nodes_changed |= !gone.is_empty();
-        self.followed =
+        self.followed_index =
             self.known_nodes.iter().position(|node| Some(&node.address) == followed.as_ref());
         wanted.retain(|address| self.known_nodes.iter().all(|node| node.address != *address));
         let room = LEARNED_NODES_MAX

@@ -61,7 +61,7 @@ impl Setting {
             };
             self.nodes.avoid_followed_if_stuck(&pending, self.now);
         }
-        self.nodes.followed
+        self.nodes.followed_index
     }
 }
 

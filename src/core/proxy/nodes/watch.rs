@@ -35,7 +35,7 @@ impl FollowedNodeWatchdog {
         }
     }
 
-    pub(super) fn on_answer(&mut self, link: LinkId, took_ms: u64, now: Now) {
+    pub(super) fn on_pong(&mut self, link: LinkId, took_ms: u64, now: Now) {
         if self.watched_link == Some(link) {
             self.silence_watch.on_probe_answered(NodeId(link.0), now);
             self.recent_round_trips.record_delay(took_ms, now);
@@ -90,7 +90,7 @@ mod tests {
         let at = |ms: u64| Now { mono_us: (1000 + ms) * 1000, wall_us: 0 };
         let mut watch = FollowedNodeWatchdog::default();
         assert_eq!(watch.poll_followed_node(Some(LINK), false, at(0)), Some(WatchAction::Ask));
-        watch.on_answer(LINK, round_trip_ms, at(0));
+        watch.on_pong(LINK, round_trip_ms, at(0));
         (0..1000).find(|ms| {
             if ms % sign_every_ms == 0 {
                 watch.on_sign_of_life(LINK, at(*ms));

@@ -20,7 +20,7 @@ impl Driver {
         let term = self.term();
         let last = self.raw_node.raft.raft_log.last_index();
         let is = |kind: MessageType| message.msg_type == kind as u32;
-        let disbelieved = |number| DriverError::Disbelieved { from, number };
+        let disbelieved = |number| DriverError::Disbelieved { from, implausible_number: number };
         if !mutant!(FarTermBelieved) {
             not_far_ahead("term", message.term, term, TERM_AHEAD_MAX).map_err(disbelieved)?;
         }
@@ -54,7 +54,7 @@ impl Driver {
     }
 
     /// Refuses messages on which raft-rs would panic.
-    pub(super) fn refuse_panicking_message(&self, message: &Message) -> Result<(), DriverError> {
+    pub(super) fn check_wont_panic_raft(&self, message: &Message) -> Result<(), DriverError> {
         let log = &self.raw_node.raft.raft_log;
         let from = message.from;
         let last = log.last_index();
@@ -84,9 +84,9 @@ impl Driver {
                 if current && self.is_leader() && !message.reject && message.index > last =>
             {
                 let field = "acknowledged index";
-                let number =
+                let implausible_number =
                     ImplausibleNumber { field, peer_value: message.index, own_value: last };
-                Err(DriverError::Disbelieved { from, number })
+                Err(DriverError::Disbelieved { from, implausible_number })
             }
             _ => Ok(()),
         }

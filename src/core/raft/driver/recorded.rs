@@ -27,12 +27,12 @@ struct RecordedDriverState {
     applied_index: u64,
     log: RaftRecord,
     /// An index into `ROLES`.
-    role: usize,
+    role_index: usize,
     leader: u64,
     leadership_transfer_target: Option<u64>,
-    election_ticks: usize,
+    election_timeout_ticks: usize,
     election_elapsed: usize,
-    votes: Vec<(u64, bool)>,
+    received_votes: Vec<(u64, bool)>,
     follower_progress: Vec<(u64, RecordedFollowerProgress)>,
 }
 
@@ -40,7 +40,7 @@ struct RecordedDriverState {
 #[derive(Serialize, Deserialize)]
 struct RecordedFollowerProgress {
     /// An index into `PROGRESS_STATES`.
-    state: usize,
+    state_index: usize,
     progress_indexes: [u64; 4],
     paused: bool,
     recent_active: bool,
@@ -73,7 +73,7 @@ impl RecordedFollowerProgress {
         let state = PROGRESS_STATES.iter().position(|state| *state == progress.state);
         let Progress { matched, next_idx, pending_snapshot, committed_index, .. } = *progress;
         RecordedFollowerProgress {
-            state: state.expect("all are listed"),
+            state_index: state.expect("all are listed"),
             progress_indexes: [matched, next_idx, pending_snapshot, committed_index],
             paused: progress.paused,
             recent_active: progress.recent_active,
@@ -84,7 +84,7 @@ impl RecordedFollowerProgress {
     fn restore_into(self, progress: &mut Progress) -> Option<()> {
         let Progress { matched, next_idx, pending_snapshot, committed_index, .. } = progress;
         [*matched, *next_idx, *pending_snapshot, *committed_index] = self.progress_indexes;
-        progress.state = *PROGRESS_STATES.get(self.state)?;
+        progress.state = *PROGRESS_STATES.get(self.state_index)?;
         progress.paused = self.paused;
         progress.recent_active = self.recent_active;
         self.in_flight_indexes.into_iter().for_each(|index| progress.ins.add(index));
@@ -111,12 +111,12 @@ impl Serialize for Driver {
             last_record_number: self.last_record_number,
             applied_index: self.applied_index,
             log,
-            role: ROLES.iter().position(|role| *role == raft.state).expect("all are listed"),
+            role_index: ROLES.iter().position(|role| *role == raft.state).expect("all are listed"),
             leader: raft.leader_id,
             leadership_transfer_target: raft.lead_transferee,
-            election_ticks: raft.election_timeout(),
+            election_timeout_ticks: raft.election_timeout(),
             election_elapsed: raft.election_elapsed,
-            votes: raft.prs().votes().iter().map(|(id, vote)| (*id, *vote)).collect(),
+            received_votes: raft.prs().votes().iter().map(|(id, vote)| (*id, *vote)).collect(),
             follower_progress: followers.collect(),
         };
         at_rest.serialize(to)
@@ -139,14 +139,14 @@ fn restore_driver(saved: RecordedDriverState) -> Option<Driver> {
         convert::snapshot_to_raft(&log.snapshot?),
         log.entries.iter().map(convert::entry_to_raft).collect(),
     );
-    let config = raft_config(id, applied_index, saved.election_ticks);
-    let mut raw_node = RawNode::new(&config, log, &replay_log::no_log()).ok()?;
+    let config = raft_config(id, applied_index, saved.election_timeout_ticks);
+    let mut raw_node = RawNode::new(&config, log, &replay_log::discarding_logger()).ok()?;
     let raft = &mut raw_node.raft;
-    raft.state = *ROLES.get(saved.role)?;
+    raft.state = *ROLES.get(saved.role_index)?;
     raft.leader_id = saved.leader;
     raft.lead_transferee = saved.leadership_transfer_target;
     raft.election_elapsed = saved.election_elapsed;
-    saved.votes.into_iter().for_each(|(id, vote)| raft.mut_prs().record_vote(id, vote));
+    saved.received_votes.into_iter().for_each(|(id, vote)| raft.mut_prs().record_vote(id, vote));
     for (id, follower) in saved.follower_progress {
         follower.restore_into(raft.mut_prs().get_mut(id)?)?;
     }

@@ -190,7 +190,11 @@ impl Cluster {
     }
 
     fn kill(&mut self, id: u64) -> TestDisk {
-        self.nodes.remove(&NodeId(id)).unwrap().disk.crashed(UnsyncedDataSurvival::Nothing, false)
+        self.nodes
+            .remove(&NodeId(id))
+            .unwrap()
+            .disk
+            .copy_after_crash(UnsyncedDataSurvival::Nothing, false)
     }
 
     fn start(&mut self, id: u64, disk: TestDisk) {
@@ -695,10 +699,10 @@ fn storm(seed: u64) {
                 if let (Some((_, record)), mut log) = (node.writing, node.log)
                     && random.below(2) == 0
                 {
-                    node.disk.fail_in(random.below(6));
+                    node.disk.fail_after_changes(random.below(6));
                     let _ = log.append(&record);
                 }
-                let disk = node.disk.crashed(keep, random.below(2) == 0);
+                let disk = node.disk.copy_after_crash(keep, random.below(2) == 0);
                 cluster.start(id.0, disk);
                 cluster.poll(id);
                 let found = cluster.node(id.0).driver.applied();

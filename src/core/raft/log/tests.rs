@@ -84,7 +84,8 @@ fn pair(a: &[u8], b: &[u8]) -> TestDisk {
 fn what_was_appended_is_recovered() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 5);
-    let (_, recovered) = open(&disk.crashed(UnsyncedDataSurvival::Nothing, false)).unwrap();
+    let (_, recovered) =
+        open(&disk.copy_after_crash(UnsyncedDataSurvival::Nothing, false)).unwrap();
     assert_eq!(recovered, states[5]);
     assert_eq!(recovered.entries.len(), 5);
     assert_eq!(recovered.hard_state.commit, 4);
@@ -117,7 +118,7 @@ fn a_missing_copy_is_created_again() {
     let disk = TestDisk::default();
     let states = log_of(&disk, 3);
     for name in FILE_NAMES {
-        let disk = disk.crashed(UnsyncedDataSurvival::All, true);
+        let disk = disk.copy_after_crash(UnsyncedDataSurvival::All, true);
         disk.remove(name).unwrap();
         assert_eq!(recover(&disk).unwrap(), states[3]);
     }
@@ -197,10 +198,10 @@ fn crash_at_each_change(last: &RaftRecord) {
         let mut image = log.image.clone();
         image.apply(last).unwrap();
         let after = of(&image);
-        disk.fail_in(change);
+        disk.fail_after_changes(change);
         let acknowledged = log.append(last).is_ok();
         for (data, names) in CRASHES {
-            let found = recover(&disk.crashed(data, names)).unwrap();
+            let found = recover(&disk.copy_after_crash(data, names)).unwrap();
             let fits = found == after || (!acknowledged && found == before);
             assert!(fits, "change {change} {data:?} {names}: {found:?}");
         }
@@ -230,11 +231,11 @@ fn a_crash_at_any_change_of_a_repair_is_survived() {
     flipped[60] ^= 1;
     for damaged in [pair(&flipped, &file), pair(&file, &flipped), pair(&flipped, &file)] {
         for change in 0.. {
-            let disk = damaged.crashed(UnsyncedDataSurvival::All, true);
-            disk.fail_in(change);
+            let disk = damaged.copy_after_crash(UnsyncedDataSurvival::All, true);
+            disk.fail_after_changes(change);
             let done = open(&disk).is_ok();
             for (data, names) in CRASHES {
-                let found = recover(&disk.crashed(data, names));
+                let found = recover(&disk.copy_after_crash(data, names));
                 assert_eq!(found.unwrap(), states[3], "change {change} {data:?} {names}");
             }
             if done {
@@ -248,10 +249,10 @@ fn a_crash_at_any_change_of_a_repair_is_survived() {
 fn a_crash_while_the_log_is_created_is_survived() {
     for change in 0.. {
         let disk = TestDisk::default();
-        disk.fail_in(change);
+        disk.fail_after_changes(change);
         let done = open(&disk).is_ok();
         for (data, names) in CRASHES {
-            let (mut log, recovered) = open(&disk.crashed(data, names)).unwrap();
+            let (mut log, recovered) = open(&disk.copy_after_crash(data, names)).unwrap();
             assert_eq!(recovered.entries, []);
             assert!(!done || !recovered.fresh, "made once: never fresh again");
             log.append(&record(1)).unwrap();
@@ -320,10 +321,10 @@ fn files_that_are_removed_during_a_rewrite_are_created_again() {
         let disk = Arc::new(RemovedDisk::default());
         let (mut log, _) = RaftLog::open(disk.clone()).unwrap();
         log.append(&record(1)).unwrap();
-        disk.remove_before(uses);
+        disk.remove_all_at_nth_use(uses);
         log.append(&snapshot(1)).unwrap();
-        let is_over = disk.is_to_come();
-        disk.remove_before(0);
+        let is_over = disk.is_removal_pending();
+        disk.remove_all_at_nth_use(0);
         log.repair_files_if_needed().unwrap();
         log.append(&record(2)).unwrap();
         let image = of(&log.image);

@@ -56,7 +56,7 @@ fn streamed_to() -> FollowerProgress {
     plan(&mut slave, tip(5), 5, 0).unwrap();
     slave.on_append_sent(tip(5), 0, Seq(5), at(0));
     slave.on_ack(said(5, 5, 1), at(0));
-    slave.commit_sent = Seq(5);
+    slave.announced_commit_seq = Seq(5);
     slave
 }
 
@@ -71,7 +71,7 @@ fn streaming_begins_after_a_probe_is_answered() {
     let again = plan(&mut slave, tip(9), 4, 100).expect("repeated after silence");
     assert_eq!(
         again.payload,
-        AppendPayload::Piece { offset: 0, bytes: 0 },
+        AppendPayload::Piece { offset: 0, byte_count: 0 },
         "what comes next is named"
     );
     slave.on_append_sent(tip(5), 0, Seq(4), at(100));
@@ -103,9 +103,9 @@ fn written_transactions_are_not_sent_again_but_not_acknowledged_yet() {
     assert_eq!(plan(&mut slave, tip(8), 0, 1), None);
     assert_eq!(plan(&mut slave, tip(9), 0, 1).unwrap().prev, tip(8));
     slave.on_append_sent(tip(9), 100, Seq(0), at(1));
-    assert!(slave.deadline_us().unwrap() >= STALL_MS * 1000);
+    assert!(slave.next_send_due_us().unwrap() >= STALL_MS * 1000);
     slave.on_ack(said(9, 9, 2), at(2));
-    assert_eq!((slave.deadline_us(), slave.in_flight_bytes), (None, 0));
+    assert_eq!((slave.next_send_due_us(), slave.in_flight_bytes), (None, 0));
 }
 
 #[test]
@@ -129,11 +129,11 @@ fn silence_and_mismatch_lead_back_to_the_newest_common_place() {
 /// Sends everything that can be sent. Returns offsets and lengths of the pieces.
 fn pieces(slave: &mut FollowerProgress, tip: Tip, ms: u64) -> Vec<(u64, u64)> {
     let mut sent = Vec::new();
-    while let Some(NextAppend { payload: AppendPayload::Piece { offset, bytes }, .. }) =
+    while let Some(NextAppend { payload: AppendPayload::Piece { offset, byte_count }, .. }) =
         plan(slave, tip, 5, ms)
     {
-        slave.on_piece_sent(tip, offset, bytes, Seq(5), at(ms));
-        sent.push((offset, bytes));
+        slave.on_piece_sent(tip, offset, byte_count, Seq(5), at(ms));
+        sent.push((offset, byte_count));
         assert!(sent.len() < 1000);
     }
     sent
@@ -182,7 +182,7 @@ fn pieces_that_were_sent_before_a_probe_are_not_sent_again() {
     let probe = plan(&mut slave, long_tip(6), 5, ms).unwrap();
     assert_eq!(
         (probe.append_number, probe.payload),
-        (6, AppendPayload::Piece { offset: 0, bytes: 0 })
+        (6, AppendPayload::Piece { offset: 0, byte_count: 0 })
     );
     slave.on_piece_sent(long_tip(6), 0, 0, Seq(5), at(ms));
     slave.on_ack(has(250, 2), at(ms + 1));
@@ -195,7 +195,7 @@ fn pieces_that_were_sent_before_a_probe_are_not_sent_again() {
 fn a_transfer_continues_where_an_earlier_epoch_stopped() {
     let mut slave = follower();
     let probe = plan(&mut slave, long_tip(6), 5, 0).unwrap();
-    assert_eq!(probe.payload, AppendPayload::Piece { offset: 0, bytes: 0 });
+    assert_eq!(probe.payload, AppendPayload::Piece { offset: 0, byte_count: 0 });
     slave.on_piece_sent(long_tip(6), 0, 0, Seq(5), at(0));
     slave.on_ack(has(LONG - 300, 1), at(1));
     assert_eq!(pieces(&mut slave, long_tip(6), 1), [(LONG - 300, 300)]);
@@ -258,10 +258,10 @@ fn other_commits_are_announced_with_the_next_append_or_after_a_delay() {
     let mut slave = not_told_of_six();
     assert_eq!(plan(&mut slave, tip(6), at(1)), None);
     let due = at(1 + COMMIT_NOTICE_DELAY_US / 1000);
-    assert_eq!(slave.deadline_us(), Some(due.mono_us));
+    assert_eq!(slave.next_send_due_us(), Some(due.mono_us));
     assert_eq!(plan(&mut slave, tip(6), due).map(|it| it.payload), Some(AppendPayload::Nothing));
     slave.on_append_sent(tip(6), 0, Seq(6), due);
-    assert_eq!(slave.deadline_us(), None);
+    assert_eq!(slave.next_send_due_us(), None);
 
     let mut slave = not_told_of_six();
     assert_eq!(plan(&mut slave, tip(6), at(1)), None);

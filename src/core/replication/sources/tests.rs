@@ -34,7 +34,7 @@ fn give(
     block: u64,
     now: Now,
 ) {
-    assert!(plan.on_reply(sources, from, block, now));
+    assert!(plan.note_reply_is_needed(sources, from, block, now));
     plan.on_block_verified(sources, from, block);
     plan.on_block_written(block);
 }
@@ -58,12 +58,12 @@ fn further_blocks_are_requested_when_earlier_ones_are_on_disk() {
     let mut sources = all_have();
     let mut plan = BlockFetchScheduler::new(vec![false; 20], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1)).len(), BLOCKS_IN_FLIGHT_MAX);
-    assert!(plan.on_reply(&mut sources, B, 0, at(2)));
+    assert!(plan.note_reply_is_needed(&mut sources, B, 0, at(2)));
     plan.on_block_verified(&mut sources, B, 0);
     assert_eq!(plan.next(&sources, at(2), |_| 10), None, "it waits for the disk");
     plan.on_block_written(0);
     assert_eq!(ask_all(&mut plan, &sources, at(3)), [(B, 6)]);
-    assert!(!plan.on_reply(&mut sources, C, 0, at(4)), "it is here already");
+    assert!(!plan.note_reply_is_needed(&mut sources, C, 0, at(4)), "it is here already");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn after_a_wrong_block_its_sender_is_not_asked_for_a_while() {
     let mut sources = all_have();
     let mut plan = BlockFetchScheduler::new(vec![false; 3], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1)), [(B, 0), (C, 1), (B, 2)]);
-    assert!(plan.on_reply(&mut sources, B, 0, at(2)));
+    assert!(plan.note_reply_is_needed(&mut sources, B, 0, at(2)));
     assert_eq!(sources.ban_for_wrong_data(B, at(2)), 5000);
     plan.on_corrupt_block(B, 0);
     let again = plan.next(&sources, at(2), |_| 10).unwrap();
@@ -94,7 +94,7 @@ fn blocks_that_no_other_node_has_are_requested_from_the_master() {
     for ms in 1..=6 {
         let ask = plan.next(&sources, at(ms), |_| 10).unwrap();
         asked.push((ask.source, ask.has_failed_elsewhere));
-        assert!(plan.on_reply(&mut sources, ask.source, 0, at(ms)));
+        assert!(plan.note_reply_is_needed(&mut sources, ask.source, 0, at(ms)));
         plan.on_block_absent(&mut sources, ask.source, 0);
     }
     let round = [(B, false), (C, true), (A, true)];

@@ -100,7 +100,7 @@ impl DamagedFileMerge {
         }
         let (may_be_torn, flips) = match &self.target {
             ReconstructTarget::Kept(kept) => {
-                (self.verified_up_to.is_some() && self.next_unit_offset() >= kept.synced, true)
+                (self.verified_up_to.is_some() && self.verified_end_offset() >= kept.synced, true)
             }
             ReconstructTarget::InUse { .. } => (false, false),
         };
@@ -113,7 +113,7 @@ impl DamagedFileMerge {
         Ok(None)
     }
 
-    fn next_unit_offset(&self) -> u64 {
+    fn verified_end_offset(&self) -> u64 {
         self.verified_up_to.map_or(0, |reached| reached.end)
     }
 
@@ -136,7 +136,7 @@ impl DamagedFileMerge {
                 let Some(mixture) = self.next_candidate_patches()? else {
                     return self.end_failed_search();
                 };
-                let at = self.next_unit_offset();
+                let at = self.verified_end_offset();
                 let file = image::patched_view(self.patched_file(), mixture.clone(), at);
                 (mixture, self.scan_from_verified_end(file), 1)
             }
@@ -161,7 +161,7 @@ impl DamagedFileMerge {
     }
 
     fn next_candidate_patches(&mut self) -> Result<Option<Arc<Patches>>, DiskError> {
-        let at = self.next_unit_offset();
+        let at = self.verified_end_offset();
         let file = self.patched_file();
         let before = self.verified_up_to.and_then(|reached| reached.chain());
         let bytes = if before.is_some() { 1 } else { self.target.end().max(1) };
@@ -184,8 +184,14 @@ impl DamagedFileMerge {
                 Some(RepairCandidateStrategy::Majority) => {
                     vec![mixtures::patches_by_majority_vote(&*file, diffs, at)?]
                 }
-                Some(RepairCandidateStrategy::Spots { copies, grain }) => {
-                    mixtures::combine_differing_spots(&*file, &diffs[copies], at, grain, tries)?
+                Some(RepairCandidateStrategy::Spots { copies, grain_bytes }) => {
+                    mixtures::combine_differing_spots(
+                        &*file,
+                        &diffs[copies],
+                        at,
+                        grain_bytes,
+                        tries,
+                    )?
                 }
                 Some(RepairCandidateStrategy::FlippedBit) => {
                     let Some(before) = &before else { continue };
@@ -207,7 +213,7 @@ impl DamagedFileMerge {
         if self.search.may_be_torn_tail {
             return self.decide_outcome().map(Some);
         }
-        let at = self.next_unit_offset();
+        let at = self.verified_end_offset();
         let from = *self.unconfirmed_from_offset.get_or_insert(at);
         let Some((mixture, unit)) = self.search.fallback_candidate.take() else {
             return Ok(Some(MergeOutcome::Lacks(from)));
@@ -222,7 +228,7 @@ impl DamagedFileMerge {
         mixture: &Patches,
         unit: ScanResumePoint,
     ) -> Result<(), DiskError> {
-        let at = self.next_unit_offset();
+        let at = self.verified_end_offset();
         let within = mixture.range(at - at % CHECK_BLOCK..unit.end);
         let blocks: BTreeSet<u64> =
             within.map(|(offset, _)| offset - offset % CHECK_BLOCK).collect();

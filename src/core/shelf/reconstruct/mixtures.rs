@@ -27,7 +27,7 @@ pub(super) enum RepairCandidateStrategy {
     /// For each byte, the value that most copies have.
     Majority,
     /// All combinations of the first spots in which the file differs from these copies.
-    Spots { copies: Range<usize>, grain: usize },
+    Spots { copies: Range<usize>, grain_bytes: usize },
     /// The file with one bit flipped, since its last transactions may be in no copy.
     FlippedBit,
 }
@@ -35,10 +35,10 @@ pub(super) enum RepairCandidateStrategy {
 pub(super) fn strategies_in_order(copies: usize, flips: bool) -> VecDeque<RepairCandidateStrategy> {
     let mut sources = VecDeque::from([RepairCandidateStrategy::Whole]);
     sources.extend((copies > 1).then_some(RepairCandidateStrategy::Majority));
-    for grain in SPOT_GRANULARITIES_BYTES {
+    for grain_bytes in SPOT_GRANULARITIES_BYTES {
         // One copy at a time first, since another one may differ everywhere.
         let each = (0..copies).map(|copy| copy..copy + 1).chain((copies > 1).then_some(0..copies));
-        sources.extend(each.map(|copies| RepairCandidateStrategy::Spots { copies, grain }));
+        sources.extend(each.map(|copies| RepairCandidateStrategy::Spots { copies, grain_bytes }));
     }
     sources.extend(flips.then_some(RepairCandidateStrategy::FlippedBit));
     sources
@@ -47,7 +47,7 @@ pub(super) fn strategies_in_order(copies: usize, flips: bool) -> VecDeque<Repair
 /// One block, as the file and as each copy has it.
 struct BlockVersions {
     offset: u64,
-    damaged_file_bytes: Vec<u8>,
+    damaged_file_data: Vec<u8>,
     bytes_per_copy: Vec<Vec<u8>>,
 }
 
@@ -68,7 +68,7 @@ fn differing_block_versions(
             block
         };
         let bytes_per_copy = copies.iter().map(version).collect();
-        Ok(BlockVersions { offset, damaged_file_bytes: ours, bytes_per_copy })
+        Ok(BlockVersions { offset, damaged_file_data: ours, bytes_per_copy })
     })
 }
 
@@ -79,7 +79,7 @@ pub(super) fn patches_by_majority_vote(
 ) -> Result<Patches, DiskError> {
     let mut mixture = Patches::new();
     for block in differing_block_versions(file, copies, at) {
-        let BlockVersions { offset, damaged_file_bytes: ours, bytes_per_copy } = block?;
+        let BlockVersions { offset, damaged_file_data: ours, bytes_per_copy } = block?;
         let vote = |nth: usize| {
             // The file's own value comes last, and so wins a tie.
             let values = || bytes_per_copy.iter().chain([&ours]).map(|version| version[nth]);
@@ -109,7 +109,7 @@ pub(super) fn combine_differing_spots(
         for spot in differing_byte_ranges(&block, grain) {
             let values = block.bytes_per_copy.iter().map(|version| &version[spot.clone()]);
             let values: BTreeSet<&[u8]> =
-                values.filter(|value| **value != block.damaged_file_bytes[spot.clone()]).collect();
+                values.filter(|value| **value != block.damaged_file_data[spot.clone()]).collect();
             let earlier = mixtures.len();
             for value in values.into_iter().map(Bytes::copy_from_slice) {
                 for nth in 0..earlier {
@@ -128,10 +128,10 @@ pub(super) fn combine_differing_spots(
 
 fn differing_byte_ranges(block: &BlockVersions, grain: usize) -> Vec<Range<usize>> {
     let differs = |nth: &usize| {
-        block.bytes_per_copy.iter().any(|version| version[*nth] != block.damaged_file_bytes[*nth])
+        block.bytes_per_copy.iter().any(|version| version[*nth] != block.damaged_file_data[*nth])
     };
     let mut spots: Vec<Range<usize>> = Vec::new();
-    for nth in (0..block.damaged_file_bytes.len()).filter(differs) {
+    for nth in (0..block.damaged_file_data.len()).filter(differs) {
         match spots.last_mut() {
             Some(spot) if nth - spot.end < GAP && nth / grain == spot.start / grain => {
                 spot.end = nth + 1;

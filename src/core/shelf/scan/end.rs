@@ -66,7 +66,7 @@ impl Scan {
         if !is_torn {
             return Err(self.corrupt(why));
         }
-        self.end(Some(self.trailing_empty_tx_offset.unwrap_or(self.offset)))
+        self.build_result(Some(self.trailing_empty_tx_offset.unwrap_or(self.offset)))
     }
 
     /// Whether the last sectors of the transaction that ends at `end` are missing: only zeros follow from the start of
@@ -78,7 +78,7 @@ impl Scan {
     }
 
     /// Ends the scan. `torn` is the offset at which an incomplete last transaction begins, if there is one.
-    pub(super) fn end(&mut self, torn: Option<u64>) -> Result<ScanResult, ShelfError> {
+    pub(super) fn build_result(&mut self, torn: Option<u64>) -> Result<ScanResult, ShelfError> {
         // After a seal, a crash can leave empty transactions in a file that had already grown. They contain nothing to
         // adopt.
         let (foreign, torn) = match self.first_unchained_offset {

@@ -62,7 +62,7 @@ impl Shelf {
             return self.load_cached(oid).map(Some);
         }
         let Some(before) = self.versions_readable_at(seq) else { return Ok(None) };
-        let offset = match before.offset_as_of(oid, seq) {
+        let offset = match before.replaced_offset_as_of(oid, seq) {
             Some(Some(offset)) => Some(offset),
             Some(None) => self.offset_on_disk(oid, MayWaitForDisk::No)?,
             None => self.record_offset(oid, MayWaitForDisk::No)?,
@@ -83,7 +83,7 @@ impl Shelf {
     /// Whether the object is the same after both transactions. Both states must be known.
     pub fn is_unchanged(&self, oid: Oid, from: Seq, to: Seq) -> bool {
         let Some(before) = &self.earlier_versions else { return true };
-        before.offset_as_of(oid, from) == before.offset_as_of(oid, to)
+        before.replaced_offset_as_of(oid, from) == before.replaced_offset_as_of(oid, to)
     }
 
     fn load_at(&self, oid: Oid, offset: u64, wait: MayWaitForDisk) -> Result<Bytes, ShelfError> {
@@ -95,7 +95,7 @@ impl Shelf {
             _ => self.tip.offset,
         };
         let last_indexed_seq = self.last_visible_seq;
-        let place = RecordLocation { name: &self.name, oid, offset, limit, last_indexed_seq };
+        let place = RecordLocation { file_name: &self.name, oid, offset, limit, last_indexed_seq };
         let read = |len| self.read_bytes_for_load(offset, len, limit, wait);
         self.suspect_blocks.record_damage_from_result(place.read_record(read))
     }
@@ -120,7 +120,7 @@ impl Shelf {
     /// state is known. Another thread executes the request.
     pub fn prefetch(&self, oids: &[Oid], seq: Seq) -> UncachedReadRequest {
         let before = self.versions_readable_at(seq);
-        let place = |oid| match before.and_then(|before| before.offset_as_of(oid, seq)) {
+        let place = |oid| match before.and_then(|before| before.replaced_offset_as_of(oid, seq)) {
             Some(place) => place,
             None => record_or_replay(|| self.index.offset_in_memory(oid)),
         };

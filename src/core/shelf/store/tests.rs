@@ -200,9 +200,9 @@ fn cutting_off_few_transactions_does_not_read_the_file() {
     let mut shelf = Shelf::open(&disk, "f").unwrap().shelf;
     for back in [1, 2, 30, 100] {
         let kept = states.len() - back;
-        work::take();
+        work::take_step_cost();
         shelf.cut_to(states[kept - 1].0.seq).unwrap();
-        let work = work::take();
+        let work = work::take_step_cost();
         assert!(work.records <= 3 * back as u64, "{back}: {work:?}");
         states.truncate(kept);
         let all: Vec<_> = (0..50).map(|oid| shelf.load(Oid(oid)).unwrap()).collect();
@@ -223,9 +223,9 @@ fn cutting_off_many_transactions_builds_the_index_again() {
         commit(&mut shelf, &many(data));
     }
     for (seq, data, is_noted) in [(3, &b"two"[..], true), (2, b"one", false)] {
-        work::take();
+        work::take_step_cost();
         shelf.cut_to(Seq(seq)).unwrap();
-        assert_eq!(work::take().records == 40_000, is_noted);
+        assert_eq!(work::take_step_cost().records == 40_000, is_noted);
         assert_eq!(&shelf.load(Oid(2)).unwrap().unwrap()[12..], data);
     }
 }

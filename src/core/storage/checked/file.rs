@@ -373,7 +373,7 @@ impl DiskFile for CheckedFile {
         let written = self.inner_file.write_at(offset, data);
         let mut blocks = self.checksum_state.write_lock_table();
         match written {
-            Ok(()) => blocks.write(offset, data, &rests),
+            Ok(()) => blocks.record_write(offset, data, &rests),
             Err(_) => {
                 // Any part of the data may have been written, so the known bytes there are spoilt.
                 let mut spoilt = Vec::new();
@@ -401,7 +401,7 @@ impl DiskFile for CheckedFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         let changes = self.checksum_state.overwrite_count.load(Ordering::Acquire);
-        let end = self.checksum_state.read_lock_table().last_known_offset();
+        let end = self.checksum_state.read_lock_table().known_end_offset();
         self.inner_file.sync()?;
         // Bytes that were cut off or overwritten in the meantime were not synced.
         let _changing = self.checksum_state.lock_for_change();

@@ -109,9 +109,13 @@ fn all_handles_of_a_file_are_checked_under_all_its_names() {
     flip(&mem, "synced", 0);
     assert_ne!(read(&note, 0, 4).unwrap(), b"note");
     for name in ["g00000001.durus.new", "fetching-g00000003-00000000.durus", IMPORTED] {
-        assert!(is_data(name));
+        assert!(is_data_file_name(name));
     }
-    assert!(!is_data("orphans/g00000001.durus") && !is_data("promise") && !is_data("raft-a.log"));
+    assert!(
+        !is_data_file_name("orphans/g00000001.durus")
+            && !is_data_file_name("promise")
+            && !is_data_file_name("raft-a.log")
+    );
 }
 
 #[test]

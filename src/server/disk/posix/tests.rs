@@ -143,7 +143,7 @@ fn a_batch_of_appends_is_written_in_order_and_a_failure_ends_it() {
 pub(super) type Hook = Box<dyn Fn(TestHookPoint, &Path) + Send + Sync>;
 
 fn hook(disk: &PosixDisk, hook: impl Fn(TestHookPoint, &Path) + Send + Sync + 'static) {
-    assert!(disk.shared.hook.set(Box::new(hook)).is_ok(), "one hook for each disk");
+    assert!(disk.shared.test_hook.set(Box::new(hook)).is_ok(), "one hook for each disk");
 }
 
 #[test]

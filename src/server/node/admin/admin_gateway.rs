@@ -13,7 +13,7 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::enrolment::{EnrolmentService, answer_administrator, remove_member};
+use super::enrolment::{EnrolmentService, answer_administrator, remove_ca_key_holder};
 use super::restore::RestoreHandler;
 use crate::node::clients::client_names::ClientNames;
 use crate::node::clients::connections::SharedClientState;
@@ -125,7 +125,7 @@ impl AdminGateway {
             (AdminHandlerKind::Enrolment, Verb::Enrol(order)) => {
                 Some(answer_administrator(self, message, order).await)
             }
-            (_, Verb::RemoveMember(remove)) => remove_member(self, message, remove).await,
+            (_, Verb::RemoveMember(remove)) => remove_ca_key_holder(self, message, remove).await,
             (AdminHandlerKind::Telemetry, _) => {
                 telemetry.get()?.answer(message, |message| self.ask_core(message)).await
             }

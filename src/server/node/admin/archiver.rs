@@ -83,7 +83,7 @@ struct ArchiverAssignment {
     needs_immediate_upload: AtomicBool,
     /// An update has succeeded in this term.
     has_uploaded: AtomicBool,
-    pruning: PruneState,
+    prune_state: PruneState,
 }
 
 /// Starts the archiver. Its threads end when the core no longer answers.
@@ -126,7 +126,7 @@ fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
             stored: stored.clone().map(Box::new),
             is_unseen: found.is_archive_invisible_here,
             directory: found.directory_access,
-            is_pruning: term.as_ref().is_some_and(|term| term.pruning.is_running()),
+            is_pruning: term.as_ref().is_some_and(|term| term.prune_state.is_running()),
         };
         let answer = core.request_blocking(Verb::ArchiveTurn(turn)).ok();
         let orders = answer.and_then(|reply| ArchiveOrders::decode(reply.data).ok());
@@ -150,7 +150,7 @@ fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
         if let Some(term) = &term
             && generation != previous
         {
-            term.on_new_generation();
+            term.hurry_if_disk_low();
         }
         believed_time.update(time, Instant::now());
         mount.start_check_if_due(&orders, known.as_ref());
@@ -165,7 +165,7 @@ fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
         }
         if term.is_none() && orders.is_archiver {
             let pruning = match former_term.take() {
-                Some(former) if former.orders == orders => former.pruning.for_next_term(),
+                Some(former) if former.orders == orders => former.prune_state.for_next_assignment(),
                 _ => PruneState::default(),
             };
             let new = ArchiverAssignment::start(orders, known, time, pruning, core, directory, log);
@@ -187,7 +187,7 @@ impl ArchiverAssignment {
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
         time: ClusterTime,
-        pruning: PruneState,
+        prune_state: PruneState,
         core: &CoreClient,
         directory: &Path,
         log: &Logger,
@@ -208,7 +208,7 @@ impl ArchiverAssignment {
             needs_relisting: AtomicBool::new(true),
             needs_immediate_upload: AtomicBool::new(false),
             has_uploaded: AtomicBool::new(false),
-            pruning,
+            prune_state,
         });
         let worker = term.clone();
         if let Err(error) = spawn("archive", move || worker.run_upload_loop()) {
@@ -219,7 +219,7 @@ impl ArchiverAssignment {
 
     /// Requests an update at once if less than twice the space for a pack is free, since the next pack may then need
     /// the space of older files.
-    fn on_new_generation(&self) {
+    fn hurry_if_disk_low(&self) {
         let file = std::fs::metadata(self.data_directory.join(CURRENT));
         let pack_bytes = disk_space::needed_for_base(file.map_or(0, |file| file.len()));
         if self.core.disk.free_bytes().is_ok_and(|free_bytes| free_bytes / 2 < pack_bytes) {
@@ -262,7 +262,7 @@ impl ArchiverAssignment {
     }
 
     fn record_upload_error(&self, why: &str) {
-        let hint = service_hint::for_archive(&self.orders.url).unwrap_or_default();
+        let hint = service_hint::archive_error_hint(&self.orders.url).unwrap_or_default();
         let why = &format!("{hint}{why}");
         if self.health.record_failed_update(why) {
             warn!(self.log, "the archive can't be updated"; "url" => &self.orders.url, "why" => why);
@@ -293,7 +293,7 @@ impl ArchiverAssignment {
             let updated = opened.and_then(|uploads| {
                 let updated = uploads.upload_new_commits(&self);
                 let may_prune = uploads.writer.may_prune();
-                self.pruning.set_allowed(may_prune);
+                self.prune_state.set_allowed(may_prune);
                 if may_prune {
                     self.health.clear_directory_missing();
                 }
@@ -314,7 +314,7 @@ impl ArchiverAssignment {
                     // Reopen the store until an update has succeeded, since opening rereads files such as
                     // AWS_CA_BUNDLE.
                     uploads.take_if(|uploads| {
-                        uploads.archived_end.is_none() && uploads.waiting_for_holder_since.is_none()
+                        uploads.archived_end.is_none() && uploads.old_file_wait_since.is_none()
                     });
                     Instant::now() + every.min(UPLOAD_RETRY_PAUSE_MAX)
                 }
@@ -332,7 +332,7 @@ struct ArchiveUploader {
     newest_open_file: Option<DataFile>,
     store: Arc<dyn Store>,
     /// Since when this node has been waiting for a node with an older file to take over.
-    waiting_for_holder_since: Option<Instant>,
+    old_file_wait_since: Option<Instant>,
     /// When the store was last found to have all of `archived_end`; None after a failure.
     store_confirmed_at: Option<Instant>,
     /// The number of objects before the newest folder, as the writer has last counted them.
@@ -355,7 +355,7 @@ impl ArchiveUploader {
             archived_end: None,
             newest_open_file: None,
             store,
-            waiting_for_holder_since: None,
+            old_file_wait_since: None,
             store_confirmed_at: None,
             older_object_count: None,
         })
@@ -369,11 +369,11 @@ impl ArchiveUploader {
         let listed = CommittedDataFiles::list_and_open(&term.core, self.newest_open_file.as_ref());
         let Ok(files) = listed else { return Ok(false) };
         let newest = &files.files_newest_first[0];
-        self.writer.verifies_all |= term.needs_repair.swap(false, Ordering::Relaxed);
+        self.writer.must_verify_all_pieces |= term.needs_repair.swap(false, Ordering::Relaxed);
         self.newest_open_file = Some(newest.clone());
         let is_unchanged = self.archived_end == Some((newest.generation, newest.len));
-        let is_doubted =
-            term.needs_store_check.swap(false, Ordering::Relaxed) || self.writer.verifies_all;
+        let is_doubted = term.needs_store_check.swap(false, Ordering::Relaxed)
+            || self.writer.must_verify_all_pieces;
         let may_rest = term.is_s3() && is_unchanged && !is_doubted;
         self.store_confirmed_at.take_if(|at| !may_rest || at.elapsed() >= IDLE_S3_CHECK_INTERVAL);
         let mut needs_review = false;
@@ -384,7 +384,7 @@ impl ArchiveUploader {
             match self.upload_all_generations(term, &files, trusted_time) {
                 Err(error) => {
                     // The writer may still have an older file open.
-                    if !self.archive_ends_in(newest) {
+                    if !self.is_last_archived_file(newest) {
                         self.writer.close_file();
                     }
                     return self.handle_lost_archive(term, error);
@@ -412,7 +412,7 @@ impl ArchiveUploader {
         Ok(true)
     }
 
-    fn archive_ends_in(&self, file: &DataFile) -> bool {
+    fn is_last_archived_file(&self, file: &DataFile) -> bool {
         self.archived_end.is_some_and(|(generation, _)| generation == file.generation)
     }
 
@@ -424,7 +424,7 @@ impl ArchiveUploader {
     ) -> Result<bool> {
         let newest = &files.files_newest_first[0];
         self.writer.expected_end = term.health.expected_archive_end();
-        if !self.archive_ends_in(newest) {
+        if !self.is_last_archived_file(newest) {
             self.upload_older_generations(term, files)?;
         }
         // The archive is read after the files were listed, so a refusal is only certain with a second list.
@@ -485,13 +485,13 @@ impl ArchiveUploader {
             // Failing makes the leader name another archiver. If no node has the file, the archive gets a gap.
             if !is_whole
                 && other_node_has_generation(term, generation, old.is_some(), &mut search_ends)?
-                && self.waiting_for_holder_since.get_or_insert_with(Instant::now).elapsed()
+                && self.old_file_wait_since.get_or_insert_with(Instant::now).elapsed()
                     < WAIT_FOR_OLD_FILE_HOLDER
             {
                 bail!("this node lacks states of generation {generation}, which another node has");
             }
         }
-        self.waiting_for_holder_since = None;
+        self.old_file_wait_since = None;
         Ok(())
     }
 

@@ -32,7 +32,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{self, AdminRequest, Outcome};
 use packmaster_proto::control::{ClockReading, OddityKind};
 use packmaster_proto::entry::Reply;
-pub(super) use removal::remove_member;
+pub(super) use removal::remove_ca_key_holder;
 pub(super) use requests::answer_administrator;
 use slog::Logger;
 use tokio::sync::{mpsc, oneshot};
@@ -65,7 +65,7 @@ pub(crate) struct EnrolmentService {
     /// New addresses that members have announced while the cluster had no majority, by their ids.
     announced_member_addresses: Mutex<BTreeMap<u64, String>>,
     /// The ids and addresses of processes that have announced themselves while their member answered elsewhere.
-    duplicate_member_processes: Mutex<BTreeSet<(u64, String)>>,
+    member_copy_addresses: Mutex<BTreeSet<(u64, String)>>,
     /// The addresses at which this node has reached nodes that join, by their names.
     joining_node_addresses: Mutex<BTreeMap<String, String>>,
     /// The clocks of the members that run, but have no connection with this node.
@@ -101,7 +101,7 @@ impl EnrolmentService {
             new_peer_address: Mutex::default(),
             last_shared_ledger_hashes: Mutex::default(),
             announced_member_addresses: Mutex::default(),
-            duplicate_member_processes: Mutex::default(),
+            member_copy_addresses: Mutex::default(),
             joining_node_addresses: Mutex::default(),
             member_clock_readings: Mutex::default(),
             refused_handshakes: Mutex::default(),
@@ -123,7 +123,7 @@ impl EnrolmentService {
 
     /// Whether the process at `peer` has announced itself as this member while the member answered elsewhere.
     pub(in crate::node) fn is_copy(&self, member: u64, peer: &str) -> bool {
-        lock(&self.duplicate_member_processes).contains(&(member, peer.to_owned()))
+        lock(&self.member_copy_addresses).contains(&(member, peer.to_owned()))
     }
 
     pub(in crate::node) fn new_peer_address(&self) -> Option<String> {
@@ -173,21 +173,21 @@ async fn ask_core(gateway: &AdminGateway, asked_by: &str, verb: Verb) -> Result<
     }
 }
 
-async fn status(gateway: &AdminGateway) -> Result<Status> {
+async fn fetch_status(gateway: &AdminGateway) -> Result<Status> {
     let json = ask_core(gateway, "", Verb::Status(admin::Status {})).await?;
     parse_status(&json).map_err(|error| EnrolmentError::NotNow(error.to_string()))
 }
 
-fn others(status: &Status) -> impl Iterator<Item = &NodeStatus> {
+fn other_members(status: &Status) -> impl Iterator<Item = &NodeStatus> {
     status.nodes.iter().filter(|node| node.name != status.answered_by)
 }
 
-fn refusing_members(status: &Status) -> impl Iterator<Item = &NodeStatus> {
-    let silent = others(status).filter(|node| !node.answering);
+fn members_refusing_us(status: &Status) -> impl Iterator<Item = &NodeStatus> {
+    let silent = other_members(status).filter(|node| !node.answering);
     silent.filter(|node| node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::TurnsAway)))
 }
 
-fn other_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
+fn other_ca_key_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
     running_holders(status).filter(|node| node.name != status.answered_by)
 }
 

@@ -51,7 +51,7 @@ impl HttpPort {
     ) -> Result<HttpPort, ServeError> {
         let callers = AcceptedCallerKind::Administrators;
         Ok(HttpPort {
-            listener: bind::tcp("listen.http", address).await?,
+            listener: bind::bind_tcp("listen.http", address).await?,
             connection_slots: UnknownConnectionSlots::default(),
             tls: tls_port::load_and_watch_tls_files(rules.tls.as_ref(), callers, cluster, log)?,
             access_rules: rules.clone(),
@@ -67,7 +67,7 @@ impl HttpPort {
         pages: Router,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<()> {
-        let pages = access::protect(pages, &self.access_rules.open);
+        let pages = access::with_access_check(pages, &self.access_rules.open);
         axum::serve(self, pages.into_make_service_with_connect_info::<HttpClientPrivilege>())
             .with_graceful_shutdown(stop)
             .await

@@ -367,7 +367,7 @@ async fn run_client_connection(
         stream: stream.clone(),
         is_reading_paused,
         has_client_closed: finished.clone(),
-        end_sender: Some(end_sender),
+        conn_lost_sender: Some(end_sender),
     };
     let attached = port.to_core.attach_as(reactor_source_id, Box::new(read_half));
     let writing = WriteHalf { shared_state: port, conn, stream: &stream, send_backlog: &unsent };
@@ -391,7 +391,7 @@ struct ReadHalf {
     is_reading_paused: Arc<AtomicBool>,
     has_client_closed: Arc<AtomicBool>,
     /// Reports a lost connection to its task. None after that.
-    end_sender: Option<oneshot::Sender<ConnectionEnd>>,
+    conn_lost_sender: Option<oneshot::Sender<ConnectionEnd>>,
 }
 
 impl SocketInputSource for ReadHalf {
@@ -418,7 +418,7 @@ impl SocketInputSource for ReadHalf {
             }
             Err(error) => ConnectionEnd::Lost(error.to_string()),
         };
-        if let Some(end_sender) = self.end_sender.take() {
+        if let Some(end_sender) = self.conn_lost_sender.take() {
             // Fails if the task has ended for another reason.
             let _ = end_sender.send(end);
         }

@@ -41,7 +41,7 @@ pub const FDS_PER_TLS_CLIENT: u64 = 3;
 /// The access rules of a listener. The default is for `listen.durus`, to which only the node's own rules apply.
 #[derive(Default)]
 pub struct ListenerAccessRules {
-    allow: Option<Networks>,
+    allowed_networks: Option<Networks>,
     session_policy: ListenerPolicy,
     client_quota: Option<ClientConnectionQuota>,
     tls: Option<Arc<PortTls>>,
@@ -55,7 +55,7 @@ impl ListenerAccessRules {
     ) -> Result<ListenerAccessRules, ServeError> {
         let callers = AcceptedCallerKind::Clients;
         Ok(ListenerAccessRules {
-            allow: Some(listener.allow.clone()),
+            allowed_networks: Some(listener.allow.clone()),
             session_policy: listener.access,
             client_quota: listener.clients_max.map(ClientConnectionQuota::new),
             tls: tls_port::load_and_watch_tls_files(listener.tls.as_ref(), callers, cluster, log)?,
@@ -110,7 +110,7 @@ pub async fn accept(
     until: ShutdownReceiver,
 ) {
     let name = listener.name.as_str().into();
-    let gate = Arc::new(ListenerContext { port: port.clone(), name, access_rules });
+    let gate = Arc::new(ListenerContext { client_state: port.clone(), name, access_rules });
     let mut connections = JoinSet::new();
     let mut handshakes = UnknownConnectionSlots::new(PENDING_HANDSHAKES_MAX);
     for InheritedClient { conn, client_description: from, socket } in inherited {
@@ -165,7 +165,7 @@ pub async fn accept(
 
 /// What the connections of one listener share.
 struct ListenerContext {
-    port: Arc<SharedClientState>,
+    client_state: Arc<SharedClientState>,
     name: Arc<str>,
     access_rules: ListenerAccessRules,
 }
@@ -175,8 +175,8 @@ type QuotaShare = Vec<OwnedSemaphorePermit>;
 
 impl ListenerContext {
     fn admits_ip(&self, from: IpAddr) -> bool {
-        let admission = &self.port.admission;
-        let Some(own) = &self.access_rules.allow else {
+        let admission = &self.client_state.admission;
+        let Some(own) = &self.access_rules.allowed_networks else {
             return admission.admits(PortKind::Durus, from);
         };
         let list = format_args!("allow of listener {}", self.name);
@@ -189,12 +189,12 @@ impl ListenerContext {
             if taken.is_none() {
                 let why = format!("there are already {} at this {place}", quota.max);
                 let caller = format!("{from} at {}", self.name);
-                self.port.limits.record_exceeded(limits::CLIENTS_MAX, &caller, &why);
+                self.client_state.limits.record_exceeded(limits::CLIENTS_MAX, &caller, &why);
             }
             taken
         };
         let own = self.access_rules.client_quota.iter().map(|quota| (quota, "listener"));
-        own.chain([(&self.port.quota, "node")]).map(take).collect()
+        own.chain([(&self.client_state.quota, "node")]).map(take).collect()
     }
 
     async fn serve(
@@ -205,7 +205,7 @@ impl ListenerContext {
         from: String,
     ) -> io::Result<()> {
         let policy = self.access_rules.session_policy;
-        clients::serve(&self.port, conn, stream?, policy, &from, &self.name).await;
+        clients::serve(&self.client_state, conn, stream?, policy, &from, &self.name).await;
         Ok(())
     }
 
@@ -216,7 +216,7 @@ impl ListenerContext {
         mut place: Place,
         from: String,
     ) -> io::Result<()> {
-        let ListenerContext { port, name, access_rules } = &*self;
+        let ListenerContext { client_state: port, name, access_rules } = &*self;
         let caller = format!("{from} at {name}");
         let admission = (&*port.admission, PortKind::Durus);
         let accepted = tokio::select! {

@@ -96,16 +96,16 @@ impl LimitHitCounters {
     }
 }
 
-/// Lowers `clients_max` to the result of [`provide_files`].
+/// Lowers `clients_max` to the result of [`raise_fd_limit`].
 pub(crate) fn fit_to_open_files(limits: &mut config::Limits, listeners: &[Listener], log: &Logger) {
     let tls_listeners = listeners.iter().filter(|listener| listener.tls.is_some()).count();
-    limits.clients.clients_max = provide_files(limits.clients.clients_max, tls_listeners, log);
+    limits.clients.clients_max = raise_fd_limit(limits.clients.clients_max, tls_listeners, log);
 }
 
 /// Raises the number of files that this process may open, so that it is enough for `clients_max`. If the system does
 /// not allow so many, returns a lower number of clients and logs that. Other connections then get fewer places as well,
 /// so that no number of connections can take the files that the process needs for its data.
-pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
+pub fn raise_fd_limit(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
     let Some((may, most)) = open_file_limits() else {
         warn!(log, "cannot find out how many files this process may open: no /proc/self/limits");
         return clients_max;
@@ -182,6 +182,6 @@ mod tests {
         let log = Logger::root(slog::Discard, slog::o!());
         let (may, most) = open_file_limits().unwrap();
         assert!(0 < may && may <= most);
-        assert_eq!(provide_files(3, 0, &log), 3);
+        assert_eq!(raise_fd_limit(3, 0, &log), 3);
     }
 }

@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::disk::HashBehind;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::node::datadir::creation_mark;
-use crate::node::datadir::identity::{self, IdentityError, mark_first_start_complete, new_boot};
+use crate::node::datadir::identity::{self, IdentityError, mark_first_start_complete, new_boot_id};
 use crate::node::datadir::prepare::{PrepareError, PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
 use crate::node::peers::agreed::timing_with_defaults;
@@ -75,7 +75,7 @@ pub(in crate::node) fn begin(
     let mut prepared = prepare_locked(locked, config, new_disk, log)?;
     prepared.imported = imported.or(prepared.imported);
     reserve::create(&*prepared.disk).map_err(PrepareError::Disk)?;
-    let boot_id = new_boot()?;
+    let boot_id = new_boot_id()?;
     let setup = build_core_setup(config, process, &prepared, boot_id, forming, log);
     let checksums = ChecksumFileBackup::read(&*prepared.disk);
     let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
@@ -85,7 +85,7 @@ pub(in crate::node) fn begin(
     }
     mark_first_start_complete(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
     let home = EnrolmentDirectory::from_node_config(config);
-    if let Some(Err(error)) = home.as_ref().map(creation_mark::write) {
+    if let Some(Err(error)) = home.as_ref().map(creation_mark::write_marker_if_needed) {
         info!(log, "if the data directory is lost while no other member runs, `serve` creates an empty database";
             "why" => %error);
     }

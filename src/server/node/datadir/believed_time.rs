@@ -28,7 +28,7 @@ pub(in crate::node) fn stored_trusted_time_us(directory: &Path) -> Option<u64> {
 pub(in crate::node) struct TrustedTimeStore {
     path: PathBuf,
     /// How long processes have distrusted the clock. None while there is no file.
-    distrusted_us: Option<u64>,
+    distrusted_for_us: Option<u64>,
     /// When the file was last written, and whether the clock was distrusted then.
     last_write: Option<(Instant, bool)>,
 }
@@ -37,7 +37,7 @@ impl TrustedTimeStore {
     pub fn open(directory: &Path) -> TrustedTimeStore {
         let path = directory.join(TRUSTED_TIME_FILE_NAME);
         let doubted_us = read_trusted_time_file(&path).map(|(_, doubted_us)| doubted_us);
-        TrustedTimeStore { path, distrusted_us: doubted_us, last_write: None }
+        TrustedTimeStore { path, distrusted_for_us: doubted_us, last_write: None }
     }
 
     /// Updates the file from the core's time. Even a node that restarts often trusts a new time after a day of running.
@@ -45,14 +45,14 @@ impl TrustedTimeStore {
         let has_doubt = time.wall_us.saturating_sub(time.ages_wall_us) > CLOCK_SKEW_US_MAX;
         let unchanged = self.last_write.filter(|(_, had_doubt)| *had_doubt == has_doubt);
         let passed = unchanged.map(|(at, _)| now.duration_since(at));
-        let is_needed = time.ages_wall_us > 0 && (has_doubt || self.distrusted_us.is_some());
+        let is_needed = time.ages_wall_us > 0 && (has_doubt || self.distrusted_for_us.is_some());
         if !is_needed || passed.is_some_and(|passed| passed < WRITE_EVERY) {
             return;
         }
         let so_far_us =
-            self.distrusted_us.unwrap_or(0) + passed.unwrap_or_default().as_micros() as u64;
+            self.distrusted_for_us.unwrap_or(0) + passed.unwrap_or_default().as_micros() as u64;
         let doubted_us = if has_doubt { so_far_us } else { 0 };
-        self.distrusted_us = Some(doubted_us);
+        self.distrusted_for_us = Some(doubted_us);
         self.last_write = Some((now, has_doubt));
         let text = if has_doubt && doubted_us < JUMP_ACCEPTED_AFTER_US_MAX {
             // The next start adds its grace period, which must not accumulate over many restarts.

@@ -79,11 +79,11 @@ pub(in crate::node) fn refuse_if_database_lost(config: &Config) -> enrolment::Re
 
 /// Writes the marker of a node that needs one, unless it exists. Does nothing before the directory has a database, so
 /// that a first start that fails can be repeated.
-pub fn write(home: &EnrolmentDirectory) -> Result<(), NoPlaceForMarker> {
+pub fn write_marker_if_needed(home: &EnrolmentDirectory) -> Result<(), NoPlaceForMarker> {
     let data = home.path();
     let Some(original) = home.metadata().ok().and_then(|note| note.original) else { return Ok(()) };
     let file = &original.path;
-    let is_needed = original == ImportedFileStamp::missing(file) || is_inside(file, data);
+    let is_needed = original == ImportedFileStamp::missing(file) || is_in_data_dir(file, data);
     if !is_needed || data.join(CURRENT).symlink_metadata().is_err() {
         return Ok(());
     }
@@ -116,13 +116,13 @@ fn candidate_marker_paths(file: &Path, data: &Path) -> Vec<PathBuf> {
     let hash = crc32c::crc32c(data.as_os_str().as_bytes());
     let suffix = format!("{SUFFIX}{hash:0NAME_HASH_HEX_DIGITS$x}");
     let mut paths = vec![with_suffix(data, &suffix)];
-    if !is_inside(file, data) {
+    if !is_in_data_dir(file, data) {
         paths.insert(0, with_suffix(file, &suffix));
     }
     paths
 }
 
-fn is_inside(file: &Path, data: &Path) -> bool {
+fn is_in_data_dir(file: &Path, data: &Path) -> bool {
     let real_directory = file.parent().and_then(|directory| directory.canonicalize().ok());
     let real_paths = real_directory.zip(data.canonicalize().ok());
     file.starts_with(data)

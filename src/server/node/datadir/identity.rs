@@ -10,7 +10,7 @@ pub fn new_uuid() -> Result<[u8; 16], IdentityError> {
 }
 
 /// A random boot id. It is odd: see `BootId::for_proxy`.
-pub fn new_boot() -> Result<BootId, IdentityError> {
+pub fn new_boot_id() -> Result<BootId, IdentityError> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(IdentityError::Random)?;
     Ok(BootId(u64::from_be_bytes(bytes) | 1))
@@ -22,6 +22,6 @@ mod tests {
 
     #[test]
     fn boots_differ() {
-        assert_ne!(new_boot().unwrap(), new_boot().unwrap());
+        assert_ne!(new_boot_id().unwrap(), new_boot_id().unwrap());
     }
 }

@@ -32,7 +32,7 @@ const MARKER_NAME_SUFFIX: &str = ".imported-";
 /// The marker file for one imported file and one data directory. The marker need not exist.
 pub(in crate::node) struct ImportMarkerFile {
     file: PathBuf,
-    data: PathBuf,
+    data_directory: PathBuf,
     marker_path: PathBuf,
 }
 
@@ -56,28 +56,30 @@ impl ImportMarkerFile {
             return None;
         }
         let file = absolute(config.import.as_ref()?);
-        let data = absolute(&config.data);
-        let hash = crc32c::crc32c(data.as_os_str().as_bytes());
+        let data_directory = absolute(&config.data);
+        let hash = crc32c::crc32c(data_directory.as_os_str().as_bytes());
         let marker_path = with_suffix(&file, &format!("{MARKER_NAME_SUFFIX}{hash:08x}"));
-        Some(ImportMarkerFile { file, data, marker_path })
+        Some(ImportMarkerFile { file, data_directory, marker_path })
     }
 
     /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be
     /// mounted there.
     pub fn refuse_repeated_import(&self) -> Result<(), PrepareError> {
-        if self.find() != MarkMatch::Same || has_data(&PosixDisk::read_only(&self.data))? {
+        if self.compare_with_file() != MarkMatch::Same
+            || has_data(&PosixDisk::read_only(&self.data_directory))?
+        {
             return Ok(());
         }
         Err(PrepareError::ImportedBefore {
             path: self.file.clone(),
-            data: self.data.clone(),
+            data: self.data_directory.clone(),
             mark: quoted(&self.marker_path.to_string_lossy()),
         })
     }
 
     /// Writes the marker. Call at every start, once the directory has data. Returns this start's import, if any.
     pub fn write_and_report_import(&self, has_imported: bool, log: &Logger) -> Option<Imported> {
-        let found = self.find();
+        let found = self.compare_with_file();
         let written = if found == MarkMatch::Same { Ok(()) } else { self.write() };
         let unmarked =
             written.err().map(|error| format!("no marker file can be created beside it ({error})"));
@@ -94,7 +96,7 @@ impl ImportMarkerFile {
         if let Some(why) = &doubt {
             warn!(log, "the data directory was empty, and the file was imported. If this node had data before, it \
                         serves OLD data now: stop it, and mount its disk or put its directory back";
-                "import" => self.file.display(), "data" => self.data.display(), "why" => why);
+                "import" => self.file.display(), "data" => self.data_directory.display(), "why" => why);
         }
         Some(Imported {
             file: self.file.to_string_lossy().into_owned(),
@@ -103,7 +105,7 @@ impl ImportMarkerFile {
         })
     }
 
-    fn find(&self) -> MarkMatch {
+    fn compare_with_file(&self) -> MarkMatch {
         match (fs::read_to_string(&self.marker_path), file_size_and_mtime_line(&self.file)) {
             (Err(error), _) if error.kind() == io::ErrorKind::NotFound => MarkMatch::Nothing,
             (Ok(_), None) => MarkMatch::Same,
@@ -123,7 +125,7 @@ impl ImportMarkerFile {
             "packmaster has imported a file into a data directory, and does not do so again while this mark exists.\n\
              import: {}\ndata: {}\n{version}\n",
             self.file.display(),
-            self.data.display()
+            self.data_directory.display()
         );
         whole::write(&PosixDisk::new(directory), &name.to_string_lossy(), text.as_bytes())
     }

@@ -113,7 +113,7 @@ pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError
     if let Some(mark) = ImportMarkerFile::for_single_node(config) {
         mark.refuse_repeated_import()?;
     }
-    make_private(&config.data)
+    create_private_dir(&config.data)
         .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
     let disk = PosixDisk::new(&config.data).private();
     let lock = disk.lock()?;
@@ -128,9 +128,9 @@ pub fn prepare_locked(
     log: &Logger,
 ) -> Result<PreparedDataDirectory, PrepareError> {
     let all_files: Arc<dyn Disk> = disk.clone();
-    super::salvage::apply_stored_decision(&all_files, &rescue_node_config(config), log)?;
-    rescue::carry_out(&all_files, &rescue_node_config(config), log)?;
-    let known = identity::read_or_make(&*disk, &config.cluster, config.node, || Ok(new_disk))?;
+    super::salvage::apply_stored_decision(&all_files, &node_config_for_rescue(config), log)?;
+    rescue::carry_out(&all_files, &node_config_for_rescue(config), log)?;
+    let known = identity::rewrite_or_create(&*disk, &config.cluster, config.node, || Ok(new_disk))?;
     if known.mended {
         warn!(
             log,
@@ -196,7 +196,7 @@ fn load_or_store_founders(
 
 /// Creates the data directory with access for the node's user only. An existing one keeps its permissions, and so do
 /// the directories above.
-pub fn make_private(data: &Path) -> io::Result<()> {
+pub fn create_private_dir(data: &Path) -> io::Result<()> {
     if let Some(above) = data.parent() {
         std::fs::create_dir_all(above)?;
     }
@@ -248,7 +248,7 @@ fn error_naming_source_file(error: ShelfError, path: &Path) -> PrepareError {
 }
 
 /// Describes this node for a rescue or salvage, which creates a new cluster.
-fn rescue_node_config(config: &Config) -> RescueNodeConfig {
+fn node_config_for_rescue(config: &Config) -> RescueNodeConfig {
     RescueNodeConfig {
         cluster: config.cluster.clone(),
         node: config.node,

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use packmaster_core::control::disk_of;
+use packmaster_core::control::disk_uuid_after_rescue;
 use packmaster_core::datadir::rescue::{self, RescueError, RescueNodeConfig};
 use packmaster_core::node::FIRST;
 use packmaster_core::shelf::Shelf;
@@ -37,27 +37,31 @@ const UNFINISHED_DATA_FILE_NAME: &str = "salvaged.durus.new";
 /// What a node answers to `ctl salvage`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SalvageReport {
-    pub report: Report,
+    #[serde(rename = "report")]
+    pub damage_report: Report,
     /// This and the next two fields are the greatest values known in the node's data directory.
-    pub epoch: u64,
+    #[serde(rename = "epoch")]
+    pub highest_epoch: u64,
     pub oid_limit: u64,
-    pub last_node: u64,
+    #[serde(rename = "last_node")]
+    pub highest_node_id: u64,
     /// The node has a Raft log, with the members and the settings.
-    pub knows_cluster: bool,
+    #[serde(rename = "knows_cluster")]
+    pub has_raft_log: bool,
 }
 
 /// Reads the data of a node, which may be running. The report lists at most `objects_max` objects.
-pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<SalvageReport, RescueError> {
+pub fn examine_damage(disk: &dyn Disk, objects_max: usize) -> Result<SalvageReport, RescueError> {
     let plan = SalvagedFileContent::from_damaged_file(DamagedFileReader::open_node_data(disk)?)?;
-    let report = plan.report(objects_max)?;
+    let damage_report = plan.report(objects_max)?;
     let state = rescue::last_state(disk, "")?.map(|(state, ..)| state);
     let oids = plan.greatest_oid().map_or(0, |oid| oid.0 + 1);
     Ok(SalvageReport {
-        epoch: state.as_ref().map_or(0, |state| state.epoch().0).max(report.epoch),
+        highest_epoch: state.as_ref().map_or(0, |state| state.epoch().0).max(damage_report.epoch),
         oid_limit: state.as_ref().map_or(0, |state| state.oid_limit().0).max(oids),
-        knows_cluster: state.is_some(),
-        last_node: state.map_or(0, |state| state.last_node().0),
-        report,
+        has_raft_log: state.is_some(),
+        highest_node_id: state.map_or(0, |state| state.last_node().0),
+        damage_report,
     })
 }
 
@@ -71,7 +75,7 @@ pub(in crate::node) struct ChecksumFileBackup {
 impl ChecksumFileBackup {
     /// Reads the checksums before the core starts. None if there are none, or if an earlier start has dropped them.
     pub fn read(disk: &dyn Disk) -> Option<ChecksumFileBackup> {
-        let file_name = table_file::name_of(&disk.read_link(CURRENT).ok()??);
+        let file_name = table_file::table_name_for(&disk.read_link(CURRENT).ok()??);
         let file = disk.open(&file_name).ok()?;
         if disk.exists(RECOVERING).ok()? {
             return None;
@@ -94,7 +98,7 @@ impl ChecksumFileBackup {
 }
 
 /// Stores the decision durably, in place of an earlier one.
-pub fn decide(disk: &dyn Disk, decision: &SalvageDecision) -> Result<(), DiskError> {
+pub fn store_decision(disk: &dyn Disk, decision: &SalvageDecision) -> Result<(), DiskError> {
     let mut bytes = decision.encode_to_vec();
     bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
     whole::write(disk, DECISION_FILE_NAME, &bytes)
@@ -134,7 +138,7 @@ pub(in crate::node) fn apply_stored_decision(
     if chosen == me.node {
         salvage_as_chosen_node(disk, rescue, &decision.accept_loss, me, log)?;
     } else {
-        reset_to_follow_chosen(disk, rescue, disk_of(id, me.node, chosen), me)?;
+        reset_to_follow_chosen(disk, rescue, disk_uuid_after_rescue(id, me.node, chosen), me)?;
         warn!(log, "salvage: the data of this node is put aside in orphans/, and the salvaged data is fetched";
             "from_node" => chosen.0, "asked_by" => &rescue.asked_by);
     }
@@ -213,10 +217,10 @@ fn move_data_files_to_orphans(
         let aside = if Some(&name) == current.as_ref() {
             format!("orphans/{name}-damaged-{}", me.wall_us)
         } else {
-            format!("{}{name}", rescue::prefix(rescue))
+            format!("{}{name}", rescue::aside_name_prefix(rescue))
         };
-        if disk.exists(&table_file::name_of(&name))? {
-            disk.rename(&table_file::name_of(&name), &table_file::name_of(&aside))?;
+        if disk.exists(&table_file::table_name_for(&name))? {
+            disk.rename(&table_file::table_name_for(&name), &table_file::table_name_for(&aside))?;
         }
         disk.rename(&name, &aside)?;
     }

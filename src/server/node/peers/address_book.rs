@@ -66,23 +66,23 @@ impl AddressBook {
     }
 
     pub fn members(&self) -> Vec<Member> {
-        self.current_addresses().members.clone()
+        self.borrow_addresses().members.clone()
     }
 
     pub fn find(&self, id: NodeId) -> Option<Member> {
-        self.current_addresses().members.iter().find(|member| member.id == id).cloned()
+        self.borrow_addresses().members.iter().find(|member| member.id == id).cloned()
     }
 
     /// The name that this member's certificate must have. A renamed member may use its old or its new name.
     pub fn certified_name(&self, id: NodeId, name_in_certificate: &str) -> String {
-        let reported = self.current_addresses().reported_names.get(&id).cloned();
+        let reported = self.borrow_addresses().reported_names.get(&id).cloned();
         let reported = reported.filter(|name| name == name_in_certificate);
         reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
     }
 
     /// For a member that has moved: its address in this node's configuration, if that differs from the new address.
     pub fn configured(&self, id: NodeId) -> Option<String> {
-        self.current_addresses().configured_addresses.get(&id).cloned()
+        self.borrow_addresses().configured_addresses.get(&id).cloned()
     }
 
     /// Records an address that a member has announced. It is used until the list of members changes.
@@ -91,12 +91,12 @@ impl AddressBook {
     }
 
     pub(super) fn announced_address(&self, id: NodeId) -> Option<String> {
-        self.current_addresses().announced_addresses.get(&id).cloned()
+        self.borrow_addresses().announced_addresses.get(&id).cloned()
     }
 
     /// The members as reported to other nodes, which may be behind and not know a member yet.
     pub fn members_for_hello(&self) -> Vec<control::Member> {
-        let all = self.current_addresses();
+        let all = self.borrow_addresses();
         let describe = |member: &Member| {
             let name =
                 all.reported_names.get(&member.id).filter(|name| **name != member.name).cloned();
@@ -118,14 +118,14 @@ impl AddressBook {
         self.0.subscribe().wait_for(is_unlisted).await.expect("this book is the sender");
     }
 
-    fn current_addresses(&self) -> watch::Ref<'_, PeerAddresses> {
+    fn borrow_addresses(&self) -> watch::Ref<'_, PeerAddresses> {
         self.0.borrow()
     }
 }
 
 /// Whether this node's configured peer address has changed since it was last reported to the cluster, and the cluster
 /// does not have the new address yet.
-pub fn has_moved(members: &[control::Member], config: &Config) -> bool {
+pub fn has_this_node_moved(members: &[control::Member], config: &Config) -> bool {
     let peer = &config.me().peer;
     let me = members.iter().find(|member| member.id == config.node.0);
     me.is_some_and(|me| {
@@ -179,10 +179,11 @@ mod tests {
         assert_eq!(place(3), ("10.0.0.3:3972".to_owned(), None), "it is back");
 
         let me = &config.me().peer;
-        let moved = |peer: &str, before: &str| has_moved(&[told(1, peer, before)], &config);
+        let moved =
+            |peer: &str, before: &str| has_this_node_moved(&[told(1, peer, before)], &config);
         assert!(moved("old:1", "old:1"), "the configuration was edited");
         assert!(!moved(me, "old:1"), "and the cluster knows that");
         assert!(!moved("new:1", me), "an administrator has said where it is");
-        assert!(!has_moved(&[], &config), "it is new");
+        assert!(!has_this_node_moved(&[], &config), "it is new");
     }
 }

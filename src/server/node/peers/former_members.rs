@@ -94,10 +94,10 @@ async fn caller_looks_like_member(stream: TcpStream) -> bool {
             .is_ok_and(|hello| hello.node != 0 && hello.boot != 0);
     }
     let handshake = LazyConfigAcceptor::new(Acceptor::default(), stream).await;
-    handshake.is_ok_and(|handshake| is_from_packmaster(&handshake.client_hello()))
+    handshake.is_ok_and(|handshake| is_packmaster_tls_hello(&handshake.client_hello()))
 }
 
-fn is_from_packmaster(hello: &ClientHello<'_>) -> bool {
+fn is_packmaster_tls_hello(hello: &ClientHello<'_>) -> bool {
     let suites = hello.cipher_suites().iter();
     let offered = suites.filter(|suite| **suite != CipherSuite::TLS_EMPTY_RENEGOTIATION_INFO_SCSV);
     offered.eq(&PACKMASTER_CIPHER_SUITES)

@@ -36,7 +36,7 @@ const SOCKET_FILE_NAME: &str = "ctl.sock";
 pub struct HostListener {
     // Fields are dropped in this order.
     sockets: Vec<UnixListener>,
-    _file: Option<SocketFile>,
+    _socket_file_guard: Option<SocketFile>,
     group_role_config: CtlSocketConfig,
 }
 
@@ -84,13 +84,13 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
         }
     }
     if EnrolmentDirectory::from_node_config(config).is_some() {
-        let node_name = findable::name(&config.cluster, &config.me().name);
+        let node_name = findable::abstract_socket_name(&config.cluster, &config.me().name);
         let address = SocketAddr::from_abstract_name(node_name);
         let listener =
             address.and_then(|address| std::os::unix::net::UnixListener::bind_addr(&address));
         sockets.push(listener.and_then(unix).map_err(failed)?);
     }
-    let listener = HostListener { sockets, _file: file, group_role_config: rules };
+    let listener = HostListener { sockets, _socket_file_guard: file, group_role_config: rules };
     Ok((!listener.sockets.is_empty()).then_some(listener))
 }
 

@@ -33,7 +33,7 @@ use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::frame::{self, FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::node::admin::enrolment::{is_joining, why_not_admitted};
 use crate::node::datadir::identity::{self, IdentityError};
-use crate::node::datadir::prepare::{PrepareError, make_private};
+use crate::node::datadir::prepare::{PrepareError, create_private_dir};
 use crate::runtime::startup;
 use crate::runtime::systemd::CANNOT_JOIN;
 use crate::security::{HandshakeError, SecurityError, TransportSecurity, explain};
@@ -69,7 +69,7 @@ enum MemberQueryError {
 /// Fills in `node` and `members`. Waits for as long as neither the data directory nor the cluster knows this node.
 /// Returns the uuid that a data directory without an identity must get: `new_disk`, unless an earlier process has
 /// announced another one.
-pub async fn complete(
+pub async fn fill_in_id_and_members(
     config: &mut Config,
     mut new_disk: [u8; 16],
     guard: &TransportSecurity,
@@ -86,7 +86,7 @@ pub async fn complete(
     let listed: Vec<_> =
         state.iter().flat_map(|state| state.members()).map(|member| member.message()).collect();
     if own_id.is_none() && !knows && !is_rescued {
-        make_private(&config.data)
+        create_private_dir(&config.data)
             .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
         let writable = PosixDisk::new(&config.data).private();
         match load_or_store_disk_uuid(&writable, &config.me().name, new_disk) {
@@ -229,7 +229,7 @@ pub async fn find_running_member(
 }
 
 fn provisional_identity(config: &Config, disk: [u8; 16]) -> Result<OwnIdentity, IdentityError> {
-    let boot = identity::new_boot()?;
+    let boot = identity::new_boot_id()?;
     let me = Member { id: NodeId(boot.0 | PROVISIONAL_ID_MIN), ..config.me().clone() };
     OwnIdentity::new(&Config { node: me.id, members: vec![me], ..config.clone() }, boot, disk)
 }

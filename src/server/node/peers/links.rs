@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use packmaster_core::delays::{BUSY_PULSE_EVERY_MS, PULSE_EVERY_MS};
-use packmaster_core::node::io::{LANES, SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
+use packmaster_core::node::io::{LANES, SMALL_COMMIT_BYTES_MAX, is_caused_by_clients, lane};
 use packmaster_core::types::NodeId;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Lane, PeerMessage, Pulse};
@@ -76,7 +76,7 @@ pub struct Links {
 
 /// The links to one peer, one for each lane.
 struct LinksToPeer {
-    addresses: Addresses,
+    agreed_and_configured: Addresses,
     lanes: [LinkSender; LANES.len()],
 }
 
@@ -206,7 +206,7 @@ impl Links {
         for peer in &members {
             let addresses = (peer.peer.clone(), book.configured(peer.id));
             match self.links.get(&peer.id) {
-                Some(lanes) if lanes.addresses == addresses => continue,
+                Some(lanes) if lanes.agreed_and_configured == addresses => continue,
                 // A process at the old address must not be accepted any more.
                 Some(_) => self.context.me.tokens.replace_token(peer.id),
                 None => {}
@@ -230,7 +230,12 @@ impl Links {
         self.context.me.moved.store(moved, Ordering::Release);
     }
 
-    fn open_links_to_peer(&mut self, peer: &Member, addresses: Addresses, book: &AddressBook) {
+    fn open_links_to_peer(
+        &mut self,
+        peer: &Member,
+        agreed_and_configured: Addresses,
+        book: &AddressBook,
+    ) {
         let SharedLinkContext { me, guard, to_core, limits, queued_bytes_max, stop, log, runtime } =
             &self.context;
         me.tokens.create_token_if_missing(peer.id);
@@ -240,7 +245,7 @@ impl Links {
         let lanes = LANES.map(|lane| {
             let (queue, message_queue) = unbounded_channel();
             let shared_state = gates[lane as usize].clone();
-            let (agreed, configured) = &addresses;
+            let (agreed, configured) = &agreed_and_configured;
             let connectors =
                 MemberConnectors::new(agreed, configured.as_deref(), uses_configured.clone());
             let other_lane_states =
@@ -264,7 +269,7 @@ impl Links {
                 was_connected: false,
                 has_logged_connect_failure: false,
                 has_reported_other_ca: false,
-                rejected_since: None,
+                refused_by_peer_since: None,
             };
             self.link_tasks.spawn_on(dialler.run(), runtime);
             LinkSender {
@@ -278,7 +283,7 @@ impl Links {
             }
         });
         lock(&self.inbound_notifier.0).insert(peer.id, gates[Lane::Control as usize].clone());
-        self.links.insert(peer.id, LinksToPeer { addresses, lanes });
+        self.links.insert(peer.id, LinksToPeer { agreed_and_configured, lanes });
     }
 
     /// Closes all links. Their tasks first send the queued messages.
@@ -292,7 +297,7 @@ impl Links {
             debug!(log, "dropped a message to a node that is not a member"; "node" => to.0);
             return;
         };
-        if is_for_clients(&message) {
+        if is_caused_by_clients(&message) {
             let bulk = &links.lanes[Lane::Bulk as usize].shared_state;
             bulk.fast_keepalives_left.store(FAST_KEEPALIVES_WHEN_BUSY, Ordering::Relaxed);
         }
@@ -411,7 +416,7 @@ struct OutboundLinkTask {
     /// The last attempt has met a certificate of another CA, and the core knows that.
     has_reported_other_ca: bool,
     /// Since when the peer answers but refuses this connection, and whether that was reported.
-    rejected_since: Option<(Instant, bool)>,
+    refused_by_peer_since: Option<(Instant, bool)>,
 }
 
 enum LinkEnd {
@@ -474,7 +479,7 @@ async fn write_queued(
                     QueuedPayload::Rest(_, rest) => {
                         // The queue was empty when this remainder was left over, so it comes first.
                         debug_assert!(out.is_empty(), "the rest of a message follows another one");
-                        if let Err(error) = line.send_encrypted_remainder(&rest).await {
+                        if let Err(error) = line.send_raw(&rest).await {
                             return LinkEnd::Lost(error.to_string());
                         }
                     }

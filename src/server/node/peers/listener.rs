@@ -127,7 +127,7 @@ pub(in crate::node) enum ProtocolError {
 }
 
 /// Accepts connections until the node stops. Each connection notices the stop by itself.
-pub async fn accept(port: Arc<PeerPortContext>, mut listener: TcpListener) {
+pub async fn run_accept_loop(port: Arc<PeerPortContext>, mut listener: TcpListener) {
     let mut connections = JoinSet::new();
     let mut places = UnknownConnectionSlots::default();
     loop {

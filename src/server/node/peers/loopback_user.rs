@@ -9,10 +9,10 @@ const TABLE_READ_ATTEMPTS: usize = 3;
 pub(super) fn uid_of_tcp_client(client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let mut tables =
         ["/proc/self/net/tcp", "/proc/self/net/tcp6"].repeat(TABLE_READ_ATTEMPTS).into_iter();
-    tables.find_map(|path| find(&std::fs::read_to_string(path).ok()?, client, server))
+    tables.find_map(|path| find_uid_in_table(&std::fs::read_to_string(path).ok()?, client, server))
 }
 
-fn find(table: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {
+fn find_uid_in_table(table: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let is = |column: &str, wanted: SocketAddr| {
         parse_proc_net_address(column) == Some((wanted.ip().to_canonical(), wanted.port()))
     };
@@ -72,8 +72,8 @@ mod tests {
         };
         let [client, server] =
             ["127.0.0.1:40000", "127.0.0.1:3972"].map(|text| text.parse().unwrap());
-        assert_eq!(find(&row(1000, 77), client, server), Some(1000));
-        assert_eq!(find(&row(1000, 77), server, client), None);
-        assert_eq!(find(&row(0, 0), client, server), None);
+        assert_eq!(find_uid_in_table(&row(1000, 77), client, server), Some(1000));
+        assert_eq!(find_uid_in_table(&row(1000, 77), server, client), None);
+        assert_eq!(find_uid_in_table(&row(0, 0), client, server), None);
     }
 }

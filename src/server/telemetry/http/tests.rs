@@ -81,7 +81,7 @@ async fn a_master_that_is_cut_off_is_healthy_but_takes_no_clients() {
 #[tokio::test]
 async fn balancers_learn_of_a_stuck_core() {
     let stuck = |_: AdminRequest| std::future::pending::<AdminReply>();
-    assert!(matches!(for_balancers(stuck, is_ready).await, Err(NoStatus::NoAnswer)));
+    assert!(matches!(judge_with_retries(stuck, is_ready).await, Err(NoStatus::NoAnswer)));
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn balancers_wait_for_a_switch_of_generations_but_not_for_ever() {
             view.state.opened = asked.replace(asked.get() + 1) >= closed_answers;
             std::future::ready(status_reply(request.id, &view))
         };
-        assert_eq!(for_balancers(ask, is_master).await.unwrap().is_ok(), is_yes);
+        assert_eq!(judge_with_retries(ask, is_master).await.unwrap().is_ok(), is_yes);
     }
 }
 

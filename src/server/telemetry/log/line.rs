@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(keys(&serde_json::json!(full)), keys(properties));
         assert_eq!(keys(&serde_json::json!(Line::default())), listed(&schema["required"]));
         assert_eq!(properties["level"]["enum"], serde_json::json!(rooms::LEVELS));
-        assert_eq!(properties["room"]["enum"], Value::from_iter(rooms::names()));
+        assert_eq!(properties["room"]["enum"], Value::from_iter(rooms::component_names()));
     }
 
     #[test]

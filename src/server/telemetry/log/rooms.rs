@@ -47,13 +47,14 @@ const MODULES_BY_COMPONENT: [(&str, &[&str]); 11] = [
 
 #[derive(Debug, thiserror::Error)]
 pub enum UnknownLogNameError {
-    #[error("there is no log component {0:?}; the components are {all}", all = Vec::from_iter(names()).join(", "))]
+    #[error("there is no log component {0:?}; the components are {all}",
+        all = Vec::from_iter(component_names()).join(", "))]
     Room(String),
     #[error("there is no level {0:?}; the levels are {all}", all = LEVELS.join(", "))]
     Level(String),
 }
 
-pub fn names() -> impl Iterator<Item = &'static str> {
+pub fn component_names() -> impl Iterator<Item = &'static str> {
     MODULES_BY_COMPONENT.iter().map(|(name, _)| *name)
 }
 
@@ -66,7 +67,9 @@ pub(super) fn component_of_module(module: &str) -> &'static str {
 }
 
 pub(super) fn parse_component(text: &str) -> Result<&'static str, UnknownLogNameError> {
-    names().find(|name| *name == text).ok_or_else(|| UnknownLogNameError::Room(text.to_owned()))
+    component_names()
+        .find(|name| *name == text)
+        .ok_or_else(|| UnknownLogNameError::Room(text.to_owned()))
 }
 
 pub(super) fn parse_level(text: &str) -> Result<Level, UnknownLogNameError> {
@@ -127,7 +130,7 @@ impl Levels {
         let mut raised = lock(&self.raised_levels);
         let is_meant =
             |name: &&str| room.map_or(*name != LIBRARIES_COMPONENT, |room| room == *name);
-        for name in names().filter(is_meant) {
+        for name in component_names().filter(is_meant) {
             if self.is_enabled_by_config(name, level) {
                 raised.remove(name)
             } else {
@@ -137,7 +140,7 @@ impl Levels {
         self.widest.fetch_max(level.as_usize(), Ordering::Relaxed);
     }
 
-    pub fn raised(&self, now: Instant) -> Vec<RaisedLevel> {
+    pub fn active_raised_levels(&self, now: Instant) -> Vec<RaisedLevel> {
         let raised = lock(&self.raised_levels);
         let lasting = raised.iter().filter(|(_, (_, until))| now < *until);
         lasting
@@ -190,7 +193,7 @@ mod tests {
         levels.raise_level_until(None, Level::Error, until);
         assert!(
             levels.expire_and_check_level("raft", Level::Info, now)
-                && levels.raised(now).is_empty()
+                && levels.active_raised_levels(now).is_empty()
         );
     }
 }

@@ -42,22 +42,22 @@ struct LineRingBuffer {
 /// The newest lines of the log, from which `ctl log` is answered.
 pub(super) struct Tail {
     process: u64,
-    next: u64,
+    next_line_number: u64,
     /// Debug lines have their own ring, so that they do not displace the lines that made somebody ask for them.
     debug_and_normal_rings: [LineRingBuffer; 2],
 }
 
 impl Tail {
     pub fn new(process: u64) -> Tail {
-        Tail { process, next: 0, debug_and_normal_rings: Default::default() }
+        Tail { process, next_line_number: 0, debug_and_normal_rings: Default::default() }
     }
 
     pub fn push(&mut self, line: Line, bytes: usize) {
         let level = parse_level(&line.level).unwrap_or(Level::Info);
         let ring = &mut self.debug_and_normal_rings[usize::from(level.is_at_least(Level::Info))];
-        ring.lines.push_back(BufferedLine { number: self.next, bytes, level, line });
+        ring.lines.push_back(BufferedLine { number: self.next_line_number, bytes, level, line });
         ring.bytes += bytes;
-        self.next += 1;
+        self.next_line_number += 1;
         while ring.bytes > RING_BYTES_MAX
             && let Some(oldest) = ring.lines.pop_front()
         {
@@ -67,10 +67,10 @@ impl Tail {
 
     pub fn read_excerpt(&self, wanted: &ReadLog) -> Excerpt {
         let continues = wanted.process == self.process;
-        let from = if continues { wanted.next.min(self.next) } else { 0 };
+        let from = if continues { wanted.next.min(self.next_line_number) } else { 0 };
         let all = self.debug_and_normal_rings.iter().flat_map(|ring| &ring.lines);
         let mut found: Vec<&BufferedLine> = all.filter(|kept| kept.number >= from).collect();
-        let missed = if continues { self.next - from - found.len() as u64 } else { 0 };
+        let missed = if continues { self.next_line_number - from - found.len() as u64 } else { 0 };
         let least = parse_level(&wanted.level).unwrap_or(Level::Trace);
         found.retain(|BufferedLine { level, line, .. }| {
             level.is_at_least(least)
@@ -80,7 +80,13 @@ impl Tail {
         found.sort_by_key(|kept| kept.number);
         let newest = &found[found.len().saturating_sub(wanted.lines as usize)..];
         let lines = newest.iter().map(|kept| kept.line.clone()).collect();
-        Excerpt { lines, process: self.process, next: self.next, missed, raised: Vec::new() }
+        Excerpt {
+            lines,
+            process: self.process,
+            next: self.next_line_number,
+            missed,
+            raised: Vec::new(),
+        }
     }
 }
 

@@ -45,7 +45,7 @@ fn new_duration_histogram() -> Histogram {
     Histogram::new(BUCKET_BOUNDS_S)
 }
 
-pub fn reason_name(reason: Reason) -> String {
+pub fn election_reason_name(reason: Reason) -> String {
     match reason {
         Reason::None => "unknown".to_owned(),
         known => known.as_str_name().to_ascii_lowercase(),
@@ -132,15 +132,19 @@ impl EventMetrics {
     }
 
     pub fn election(&self, reason: Reason) -> Counter {
-        self.elections_by_reason.get_or_create_owned(&[("reason", reason_name(reason))])
+        self.elections_by_reason.get_or_create_owned(&[("reason", election_reason_name(reason))])
     }
 
     pub fn note_latency(&self, us: u64) {
-        lock(&self.latency).add(CommitLatencyTotals { commits: 1, sum_us: us, slowest_us: us });
+        lock(&self.latency).add(CommitLatencyTotals {
+            commit_count: 1,
+            sum_us: us,
+            slowest_us: us,
+        });
     }
 
-    pub fn note_latencies(&self, commits: u64, sum_us: u64) {
-        lock(&self.latency).add(CommitLatencyTotals { commits, sum_us, slowest_us: 0 });
+    pub fn note_latencies(&self, commit_count: u64, sum_us: u64) {
+        lock(&self.latency).add(CommitLatencyTotals { commit_count, sum_us, slowest_us: 0 });
     }
 
     pub fn note_slowest(&self, us: u64) {

@@ -5,7 +5,7 @@ use packmaster_core::milestones::DecisionMilestone;
 use packmaster_core::types::Now;
 
 use super::TelemetrySinks;
-use crate::telemetry::metrics::reason_name;
+use crate::telemetry::metrics::election_reason_name;
 use crate::telemetry::otlp::Span;
 
 /// Logs the cluster's decisions, and follows the election in progress.
@@ -23,7 +23,7 @@ struct ElectionTrace {
     reason: Reason,
     fence_decision: DecisionMilestone,
     /// When this node applied the fence and the choice of the master, by its wall clock.
-    fenced_us: u64,
+    fenced_wall_us: u64,
     elected_wall_us: u64,
 }
 
@@ -40,7 +40,7 @@ impl DecisionLogger {
                 trace_id: u128::from(decided.wall_us) << 64 | u128::from(decided.epoch.0),
                 reason: decided.reason.unwrap_or_default(),
                 fence_decision: decided.clone(),
-                fenced_us: now.wall_us,
+                fenced_wall_us: now.wall_us,
                 elected_wall_us: now.wall_us,
             });
         }
@@ -82,8 +82,9 @@ fn log_decision(
 ) {
     let mut log = sinks.log.clone();
     if let Some(ElectionTrace { trace_id: trace, reason, .. }) = election {
-        log =
-            log.new(slog::o!("reason" => reason_name(*reason), "trace" => format!("{trace:032x}")));
+        log = log.new(
+            slog::o!("reason" => election_reason_name(*reason), "trace" => format!("{trace:032x}")),
+        );
     }
     if let Some(node) = &decided.node {
         log = log.new(slog::o!("member" => node.clone()));
@@ -108,7 +109,7 @@ impl ElectionTrace {
         let put = |name, wall_us| {
             let attributes = vec![
                 ("packmaster.epoch", opened.epoch.to_string()),
-                ("packmaster.reason", reason_name(self.reason)),
+                ("packmaster.reason", election_reason_name(self.reason)),
                 ("packmaster.why", self.fence_decision.why.clone()),
             ];
             let is_root = name == "failover";
@@ -116,11 +117,12 @@ impl ElectionTrace {
             traces.enqueue_span(Span { trace_id, name, is_root, wall_us, attributes });
         };
         if is_master {
-            let began_us = now.wall_us.saturating_sub(opened.clients_waited_us).min(self.fenced_us);
+            let began_us =
+                now.wall_us.saturating_sub(opened.clients_waited_us).min(self.fenced_wall_us);
             put("failover", (began_us, now.wall_us));
-            put("detect", (began_us, self.fenced_us));
+            put("detect", (began_us, self.fenced_wall_us));
         }
-        put("elect", (self.fenced_us, self.elected_wall_us));
+        put("elect", (self.fenced_wall_us, self.elected_wall_us));
         put("open", (self.elected_wall_us, now.wall_us));
     }
 }

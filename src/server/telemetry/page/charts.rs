@@ -34,7 +34,7 @@ pub fn render_charts(page: &StatusPageContent, events: &[Event]) -> Markup {
     let known_us =
         page.samples.first().map_or(0, |first| page.wall_us.saturating_sub(first.wall_us));
     let fitting = AXIS_MINUTES_CHOICES.into_iter().find(|minutes| minutes * MINUTE_US >= known_us);
-    let chosen = page.minutes.filter(|chosen| AXIS_MINUTES_CHOICES.contains(chosen));
+    let chosen = page.chart_minutes.filter(|chosen| AXIS_MINUTES_CHOICES.contains(chosen));
     let minutes = chosen.or(fitting).unwrap_or(60);
     let axis = TimeAxis::new(page, events, minutes);
     let lag = axis.points.iter().map(|point| point.max_lag_transactions).max().unwrap_or(0);
@@ -78,10 +78,10 @@ fn render_commit_rate_chart(axis: &TimeAxis<'_>) -> Markup {
 
 fn render_latency_chart(axis: &TimeAxis<'_>) -> Markup {
     fn mean(of: CommitLatencyTotals) -> Option<f64> {
-        (of.commits > 0).then(|| of.sum_us as f64 / of.commits as f64 / 1000.0)
+        (of.commit_count > 0).then(|| of.sum_us as f64 / of.commit_count as f64 / 1000.0)
     }
     fn slowest(of: CommitLatencyTotals) -> Option<f64> {
-        (of.commits > 0).then(|| of.slowest_us as f64 / 1000.0)
+        (of.commit_count > 0).then(|| of.slowest_us as f64 / 1000.0)
     }
     let mut all = CommitLatencyTotals::default();
     axis.points.iter().for_each(|point| all.add(point.latency));
@@ -99,7 +99,8 @@ fn render_latency_chart(axis: &TimeAxis<'_>) -> Markup {
                 } @else { "no commits through this node" }
             }
         }
-        (axis.render_plot(&format!("Latency of {} commits over time, in milliseconds", all.commits), &curves, scale))
+        (axis.render_plot(&format!("Latency of {} commits over time, in milliseconds", all.commit_count),
+            &curves, scale))
     }
 }
 
@@ -236,7 +237,7 @@ fn merge_samples(samples: &[Sample]) -> Sample {
         merged.latency.add(sample.latency);
         merged.max_lag_transactions = merged.max_lag_transactions.max(sample.max_lag_transactions);
         merged.commits += sample.commits;
-        merged.span_us += sample.span_us;
+        merged.interval_us += sample.interval_us;
         merged.verdict =
             std::cmp::max_by_key(merged.verdict, sample.verdict, |verdict| check_code(*verdict));
     }

@@ -27,10 +27,13 @@ pub struct Event {
 /// The events in the history, oldest first.
 pub fn events_in_history(history: &History) -> Vec<Event> {
     let all = &history.decisions;
-    all.iter().enumerate().filter_map(|(at, first)| event(first, &all[at + 1..])).collect()
+    all.iter()
+        .enumerate()
+        .filter_map(|(at, first)| event_started_by(first, &all[at + 1..]))
+        .collect()
 }
 
-fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
+fn event_started_by(first: &Decision, later: &[Decision]) -> Option<Event> {
     let next =
         |kinds: &[DecisionKind]| later.iter().find(|decision| kinds.contains(&decision.kind()));
     let mut cause = first.why.clone();

@@ -29,7 +29,7 @@ fn page(decisions: &[(&str, &str)]) -> StatusPageContent {
         settings: config::show("", &view.state, 1),
         samples: Vec::new(),
         wall_us: NOW_US,
-        minutes: None,
+        chart_minutes: None,
     }
 }
 
@@ -82,7 +82,7 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
             3500 => 700_000,
             _ => 1000,
         };
-        let latency = CommitLatencyTotals { commits: 1, sum_us: us, slowest_us: us };
+        let latency = CommitLatencyTotals { commit_count: 1, sum_us: us, slowest_us: us };
         timeline.add_sample(NOW_US - u64::from(age_s) * 1_000_000, &page.status, latency);
     }
     page.samples = timeline.samples();
@@ -90,7 +90,7 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
     let html = page.html();
     assert!(html.contains("Last hour") && html.contains("slowest <b>700.0 ms"), "{html}");
     assert!(html.len() < 32 << 10, "{} bytes", html.len());
-    page.minutes = Some(15);
+    page.chart_minutes = Some(15);
     assert!(page.html().contains("slowest <b>1.0 ms"));
 
     timeline.add_sample(NOW_US - 600_000_000, &page.status, CommitLatencyTotals::default());

@@ -83,8 +83,14 @@ fn only_commits_of_a_period_that_was_given_up_may_be_missing() {
     );
 
     let tally = count_client_events(&[writer()], &rescued, TimePeriod { from: 0, until: 100 });
-    assert_eq!((tally.acknowledged, tally.found, tally.conflicts, tally.reads), (2, 1, 1, 4));
-    assert_eq!((tally.longest_pause_seconds, tally.errors["ShortRead"]), (10.0 / 1e9, 1));
+    assert_eq!(
+        (tally.acked_commit_count, tally.acked_found_count, tally.conflicts, tally.read_count),
+        (2, 1, 1, 4)
+    );
+    assert_eq!(
+        (tally.longest_pause_seconds, tally.disconnects_by_error["ShortRead"]),
+        (10.0 / 1e9, 1)
+    );
 }
 
 #[test]

@@ -17,10 +17,10 @@ pub fn delete_and_undo(drill: &mut Drill) -> Result<String> {
     let digest =
         |drill: &Drill| drill.clients.test_list_digest(&drill.site.runner, &drill.site.addresses());
     let before = digest(drill)?;
-    drill.clients.empty_test_list(&drill.site.runner, &drill.site.proxy_address())?;
+    drill.clients.clear_test_list(&drill.site.runner, &drill.site.proxy_address())?;
     // List the commits at once, since only the newest ones are shown.
     let listed = drill.run_line("packmaster ctl history --commits --since 1min --output json")?;
-    let seq = last_list_commit_seq(&listed).context("`history --commits` lacks the deletion")?;
+    let seq = find_list_deletion_seq(&listed).context("`history --commits` lacks the deletion")?;
     ensure!(digest(drill)? != before, "the deleted data can still be read");
     drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
     drill.run_line(format!("packmaster ctl undo {seq}"))?;
@@ -32,7 +32,7 @@ pub fn delete_and_undo(drill: &mut Drill) -> Result<String> {
     ))
 }
 
-fn last_list_commit_seq(history: &str) -> Option<u64> {
+fn find_list_deletion_seq(history: &str) -> Option<u64> {
     let history: Value = serde_json::from_str(history).ok()?;
     let is_of_list = |commit: &&Value| commit["classes"].to_string().contains("PersistentList");
     history["commits"].as_array()?.iter().rfind(is_of_list)?["seq"].as_u64()
@@ -62,9 +62,9 @@ pub fn restore_running_cluster(drill: &mut Drill) -> Result<String> {
     ))
 }
 
-pub fn lose_all_hosts(drill: &mut Drill) -> Result<String> {
+pub fn lose_hosts_and_restore(drill: &mut Drill) -> Result<String> {
     drill.let_clients_commit_for(drill.scale.work_time_between_steps)?;
-    let safe_until = archive::wait_until_archived(&mut drill.site, drill.clients.checked_until)?;
+    let safe_until = archive::wait_until_archived(&mut drill.site, drill.clients.checked_until_ns)?;
     drill.site.terminate_nodes("KILL", &Vec::from_iter(drill.site.host_indexes()))?;
     let behind = (monotonic_now_ns() - safe_until) as f64 / 1e9;
     drill.site.kill_proxy();

@@ -14,7 +14,7 @@ use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
 use packmaster_server::security::Credentials;
 
-use super::{NodeListing, SourceNode, origin_of, usable_addresses};
+use super::{NodeListing, SourceNode, cluster_origin_of, peers_valid_from_here};
 use crate::tools::replicate::remote::RemoteSource;
 
 /// How long a node may take to commit what the master has acknowledged, and how often it is asked.
@@ -30,7 +30,7 @@ pub(super) fn list_majority_confirmed_files(
 ) -> Result<NodeListing, SourceError> {
     let mut status = node.remote.fetch_cluster_status()?;
     let acknowledged = newest_acknowledged_seq(node, &status, credentials).map_err(|why| {
-        node.remote.lost_error(format!(
+        node.remote.source_lost_error(format!(
             "runs version 0.2.0 or older, so this command must ask the master and a majority itself, and {why} (an \
              upgraded node asks them on its own)"
         ))
@@ -39,7 +39,9 @@ pub(super) fn list_majority_confirmed_files(
     while status.own_node().is_none_or(|own| own.committed_seq.min(own.durable_seq) < acknowledged)
     {
         if Instant::now() >= until {
-            return Err(node.remote.lost_error(format!("does not have seq {acknowledged} yet")));
+            return Err(node
+                .remote
+                .source_lost_error(format!("does not have seq {acknowledged} yet")));
         }
         sleep(STATUS_POLL_INTERVAL);
         status = node.remote.fetch_cluster_status()?;
@@ -56,7 +58,7 @@ pub(super) fn list_unconfirmed_files(node: &mut SourceNode) -> Result<NodeListin
         && newest.len < own.offset
     {
         let file = format!("{}/current.durus", own.data_dir.as_deref().unwrap_or("DATA"));
-        return Err(node.remote.lost_error(format!(
+        return Err(node.remote.source_lost_error(format!(
             "runs version 0.2.0 or older, which offers only {} of the {} bytes that it holds: upgrade it, or copy its \
              file on its host with `packmaster replicate -s {} -d copy.durus`",
             newest.len,
@@ -125,7 +127,7 @@ fn fetch_member_status(
         Some(Ok(answered)) => answered,
         _ => {
             let peer = status.node(name).map(|row| &row.addresses.peer);
-            let address = usable_addresses(&node.address, peer.into_iter()).pop();
+            let address = peers_valid_from_here(&node.address, peer.into_iter()).pop();
             let address = address.ok_or_else(|| format!("{name} has no address for this host"))?;
             let answered =
                 RemoteSource::connect_to_node(&address, credentials).and_then(request_status);
@@ -145,7 +147,7 @@ fn provenance_from_status(node: &SourceNode, status: &Status) -> Provenance {
     let by_id = || Origin::from_hex(status.cluster_id.as_ref()?);
     Provenance {
         cluster: status.cluster.clone(),
-        origin: origin_of(&node.remote.received_hello).or_else(by_id),
+        origin: cluster_origin_of(&node.remote.received_hello).or_else(by_id),
         node: status.answered_by.clone(),
         peers: with_data.map(|row| row.addresses.peer.clone()).collect(),
         ..Provenance::default()

@@ -25,11 +25,12 @@ fn member(name: &'static str, origin: u8, commits: usize, peers: &[&Member]) -> 
     let has_majority = Arc::new(AtomicBool::new(true));
     let confirms = has_majority.clone();
     let node = FakeNode::start(move |request| {
-        let mut reply = FakeNode::done(request.id, "");
+        let mut reply = FakeNode::success_reply(request.id, "");
         match request.verb? {
             Verb::ListFiles(list) if !list.allow_stale && !confirms.load(Ordering::SeqCst) => {
                 let outcome = Outcome::Elsewhere.into();
-                reply = AdminReply { outcome, ..FakeNode::done(request.id, "has no master") };
+                reply =
+                    AdminReply { outcome, ..FakeNode::success_reply(request.id, "has no master") };
             }
             Verb::ListFiles(list) => {
                 reply.files = vec![OfferedFile { len, ..OfferedFile::default() }];
@@ -121,8 +122,8 @@ fn stale_files_are_the_last_choice_and_those_of_the_fullest_node() {
 fn loopback_addresses_are_learned_only_from_this_host() {
     let peers =
         ["127.0.0.1:1", "[::1]:1", "localhost:1", "/run/ctl.sock", "db2:1"].map(String::from);
-    assert_eq!(usable_addresses("db1:3972", peers.iter()), ["db2:1"]);
+    assert_eq!(peers_valid_from_here("db1:3972", peers.iter()), ["db2:1"]);
     for teacher in ["127.0.0.1:3972", "/run/packmaster/ctl.sock"] {
-        assert_eq!(usable_addresses(teacher, peers.iter()).len(), 4);
+        assert_eq!(peers_valid_from_here(teacher, peers.iter()).len(), 4);
     }
 }

@@ -14,7 +14,7 @@ const FILE_HEADER_COMMENT: &str = "# Variables for the service, such as AWS_ACCE
 const SESSION_TOKEN_VARIABLES: [&str; 2] = ["AWS_SESSION_TOKEN", "AWS_TOKEN"];
 
 /// The file's path: outside the data directory, so that a system service's user cannot make systemd read other files.
-pub(super) fn file(unit: &SystemdUnit) -> PathBuf {
+pub(super) fn environment_file_path(unit: &SystemdUnit) -> PathBuf {
     // A unit of a user is in CONFIG/systemd/user.
     let config = unit.user.as_ref().and_then(|_| unit.file.ancestors().nth(3));
     let directory = config.unwrap_or(Path::new("/etc")).join("packmaster");

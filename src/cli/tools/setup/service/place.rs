@@ -24,7 +24,7 @@ const BINARY_AND_UNIT_LOCATIONS: [(&str, &str); 3] = [
 ];
 
 /// In the packages, this is the name of the unit, of its user, and of its directory in /var/lib.
-pub(super) fn packaged_name(role: Role) -> &'static str {
+pub(super) fn packaged_service_name(role: Role) -> &'static str {
     if role == Role::Proxy { "packmaster-proxy" } else { "packmaster" }
 }
 
@@ -33,7 +33,7 @@ pub(super) fn is_packaged_unit_installed(unit: &str) -> bool {
 }
 
 /// Whether this program was installed together with that unit.
-fn is_packaged_with(unit: &str) -> bool {
+fn is_binary_packaged_with(unit: &str) -> bool {
     let own = std::env::current_exe().unwrap_or_default();
     BINARY_AND_UNIT_LOCATIONS
         .iter()
@@ -53,23 +53,25 @@ pub(super) fn warn_if_installed_twice() {
 
 /// The drop-in for the packaged unit, if this is the packaged program and that unit was not configured by hand.
 fn packaged_unit_and_drop_in(role: Role) -> Option<(String, PathBuf)> {
-    let name = format!("{}.service", packaged_name(role));
+    let name = format!("{}.service", packaged_service_name(role));
     let by_hand = if role == Role::Proxy {
         "/etc/packmaster/proxy.toml"
     } else {
         "/etc/packmaster/packmaster.toml"
     };
-    let is_usable = geteuid().is_root() && is_packaged_with(&name) && !Path::new(by_hand).exists();
+    let is_usable =
+        geteuid().is_root() && is_binary_packaged_with(&name) && !Path::new(by_hand).exists();
     is_usable.then(|| (name.clone(), Path::new(SYSTEM_UNITS).join(name + ".d").join(DROP_IN)))
 }
 
 /// The package's directory, if it is unused, or if `is_own` says that it belongs to the node or proxy being started.
-pub(in crate::tools::setup) fn packaged_directory(
+pub(in crate::tools::setup) fn available_packaged_dir(
     role: Role,
     is_own: impl Fn(&EnrolmentDirectory) -> bool,
 ) -> Option<PathBuf> {
     let (_, drop_in) = packaged_unit_and_drop_in(role)?;
-    let home = EnrolmentDirectory::new(&Path::new("/var/lib").join(packaged_name(role))).ok()?;
+    let home =
+        EnrolmentDirectory::new(&Path::new("/var/lib").join(packaged_service_name(role))).ok()?;
     let is_unused = !drop_in.exists() && !home.has_metadata() && !has_database(home.path());
     (is_unused || is_own(&home)).then(|| home.path().to_owned())
 }

@@ -20,7 +20,7 @@ use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 
 use super::environment;
-use super::place::{default_unit_name, packaged_name};
+use super::place::{default_unit_name, packaged_service_name};
 use super::user::ServiceUser;
 use crate::client::here;
 use crate::client::units::{CONDITION, DROP_IN, SYSTEM_UNITS, SystemdUnit};
@@ -70,9 +70,9 @@ pub(super) struct SystemdUnitSpec {
     pub user: ServiceUser,
     pub binary_path: PathBuf,
     /// The configuration, without what the process changes by itself.
-    pub config_fingerprint: String,
+    pub stable_config_text: String,
     /// The directories of the service's sockets and log.
-    pub output_dirs: BTreeSet<PathBuf>,
+    pub socket_and_log_dirs: BTreeSet<PathBuf>,
     role: Role,
     client_addresses: Vec<DurusAddress>,
     tcp_listen_addresses: Vec<String>,
@@ -80,7 +80,7 @@ pub(super) struct SystemdUnitSpec {
     writable_paths: BTreeSet<PathBuf>,
     changes_socket_owner: bool,
     /// The node looks in /proc/locks for a stock server that has the imported file open.
-    watches_imported_file: bool,
+    needs_proc_locks: bool,
 }
 
 impl SystemdUnitSpec {
@@ -89,16 +89,16 @@ impl SystemdUnitSpec {
         let binary_path = std::env::current_exe()?;
         let mut plan = SystemdUnitSpec {
             readable_paths: BTreeSet::from_iter(environment::paths_named_by_variables(
-                &environment::file(&unit),
+                &environment::environment_file_path(&unit),
             )),
             writable_paths: BTreeSet::from([home.path().to_owned()]),
             role: home.identity()?.role,
-            config_fingerprint: String::new(),
-            output_dirs: BTreeSet::new(),
+            stable_config_text: String::new(),
+            socket_and_log_dirs: BTreeSet::new(),
             client_addresses: Vec::new(),
             tcp_listen_addresses: Vec::new(),
             changes_socket_owner: false,
-            watches_imported_file: false,
+            needs_proc_locks: false,
             unit,
             user,
             binary_path,
@@ -120,7 +120,7 @@ impl SystemdUnitSpec {
         self.tcp_listen_addresses.extend(config.http.iter().map(|(address, _)| address.clone()));
         self.allow_writing_beside(config.log.file.as_deref());
         let text = std::fs::read_to_string(home.configuration())?;
-        self.config_fingerprint =
+        self.stable_config_text =
             String::from_iter(text.lines().filter(|line| !line.starts_with("nodes = ")));
         Ok(())
     }
@@ -132,21 +132,22 @@ impl SystemdUnitSpec {
         self.allow_writing_beside(config.log.file.as_deref());
         self.allow_writing_beside(config.ctl.path.as_deref());
         let original = home.metadata()?.original.map(|original| original.path);
-        self.watches_imported_file = original.is_some();
+        self.needs_proc_locks = original.is_some();
         self.readable_paths.extend(original);
-        self.writable_paths
-            .extend(SERVICE_MOUNTS.map(PathBuf::from).into_iter().chain(archive_directory(home)));
+        self.writable_paths.extend(
+            SERVICE_MOUNTS.map(PathBuf::from).into_iter().chain(archive_dir_to_allow(home)),
+        );
         let peer = config.me().peer.clone();
         config.members = Vec::new();
         config.join = None;
         config.import = None;
-        self.config_fingerprint = format!("{config:?} {peer} {:?}", home.metadata()?.pack_bytes);
+        self.stable_config_text = format!("{config:?} {peer} {:?}", home.metadata()?.pack_bytes);
         Ok(())
     }
 
     fn allow_writing_beside(&mut self, file: Option<&Path>) {
         let parent = file.and_then(Path::parent).filter(|parent| parent.is_absolute());
-        self.output_dirs.extend(parent.map(Path::to_owned));
+        self.socket_and_log_dirs.extend(parent.map(Path::to_owned));
     }
 
     fn add_client_listeners(
@@ -173,7 +174,7 @@ impl SystemdUnitSpec {
         let program = escape_path_for_unit(&self.binary_path)?;
         let config = escape_path_for_unit(&unit.node_dir.configuration())?;
         let directory = escape_path_for_unit(unit.node_dir.path())?;
-        let variables = escape_path_for_unit(&environment::file(unit))?;
+        let variables = escape_path_for_unit(&environment::environment_file_path(unit))?;
         let mut text = format!(
             "# Written by `packmaster service`, which overwrites it. Change it with `systemctl edit`.\n\
              [Unit]\nDescription=packmaster {role} {}\nRequiresMountsFor=\"{directory}\"\n",
@@ -225,7 +226,7 @@ impl SystemdUnitSpec {
     fn render_sandbox_settings(&self) -> Result<String> {
         let ServiceUser { uid, gid } = self.user;
         let is_packaged_user =
-            self.unit.is_packaged() && user_name(uid) == packaged_name(self.role);
+            self.unit.is_packaged() && user_name(uid) == packaged_service_name(self.role);
         let mut text = String::from(if self.unit.is_packaged() { "" } else { PRIVILEGED_SETTINGS });
         if !is_packaged_user {
             // This user may have other processes, and must not become the owner of the package's directories.
@@ -235,7 +236,8 @@ impl SystemdUnitSpec {
             )?;
         }
         // A path may be a link into one of these directories.
-        let paths = self.readable_paths.iter().chain(&self.writable_paths).chain(&self.output_dirs);
+        let paths =
+            self.readable_paths.iter().chain(&self.writable_paths).chain(&self.socket_and_log_dirs);
         let paths = Vec::from_iter(
             paths.flat_map(|path| [Some(path.clone()), path.canonicalize().ok()]).flatten(),
         );
@@ -244,10 +246,10 @@ impl SystemdUnitSpec {
         let home = if uses(&["/home", "/root", "/run/user"]) { "read-only" } else { "yes" };
         writeln!(text, "ProtectHome={home}")?;
         writeln!(text, "PrivateTmp={}", if uses(&["/tmp", "/var/tmp"]) { "no" } else { "yes" })?;
-        writeln!(text, "ProcSubset={}", if self.watches_imported_file { "all" } else { "pid" })?;
+        writeln!(text, "ProcSubset={}", if self.needs_proc_locks { "all" } else { "pid" })?;
         let is_volatile =
             |path: &&PathBuf| path.starts_with("/run") || path.starts_with("/var/run");
-        for path in self.output_dirs.iter().filter(is_volatile) {
+        for path in self.socket_and_log_dirs.iter().filter(is_volatile) {
             // A reboot removes the directory. RuntimeDirectory= would take over one that belongs to another service.
             let path = escape_path_for_unit(path)?;
             writeln!(
@@ -255,7 +257,7 @@ impl SystemdUnitSpec {
                 "ExecStartPre=+/bin/sh -c 'test -d \"{path}\" || install -d -o {uid} -g {gid} \"{path}\"'"
             )?;
         }
-        for path in self.writable_paths.union(&self.output_dirs) {
+        for path in self.writable_paths.union(&self.socket_and_log_dirs) {
             writeln!(text, "ReadWritePaths=\"-{}\"", escape_path_for_unit(path)?)?;
         }
         let mut ports =
@@ -305,7 +307,7 @@ fn collect_config_paths(value: &toml::Value, directory: &Path, paths: &mut BTree
 
 /// The socket unit that a packaged proxy needs.
 pub(super) fn proxy_socket_unit_name(unit: &SystemdUnit) -> Option<String> {
-    let name = packaged_name(Role::Proxy);
+    let name = packaged_service_name(Role::Proxy);
     (unit.name == format!("{name}.service")).then(|| format!("{name}.socket"))
 }
 
@@ -314,7 +316,7 @@ pub(super) fn socket_drop_in_path(unit: &SystemdUnit) -> Option<PathBuf> {
 }
 
 /// The directory that must be writable for `archive.url`, if any: the archive's own, or its nearest existing ancestor.
-fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
+fn archive_dir_to_allow(home: &EnrolmentDirectory) -> Option<PathBuf> {
     let request = Verb::ConfigShow(ConfigShow {});
     let url = match here::running_in(home).map(|node| node.client.read::<ConfigListing>(request)) {
         Some(Ok(listing)) => {

@@ -12,7 +12,7 @@ use packmaster_server::system::Account;
 use packmaster_server::{errln, sudo};
 use rustix::process::geteuid;
 
-use super::place::packaged_name;
+use super::place::packaged_service_name;
 use super::text::SystemdUnitSpec;
 use crate::client::units::SystemdUnit;
 use crate::tools::setup::quoted_path;
@@ -54,7 +54,7 @@ fn run_program(program: &str, arguments: &[&str]) -> Result<()> {
 
 /// Creates the users and directories of the packaged units. The tarball has no script that would have done that.
 pub(super) fn create_packaged_users() -> Result<()> {
-    let has_user = |role| Account::with_name(packaged_name(role)).is_some();
+    let has_user = |role| Account::lookup_by_name(packaged_service_name(role)).is_some();
     if has_user(Role::Node) && has_user(Role::Proxy) {
         return Ok(());
     }
@@ -69,7 +69,7 @@ fn script_succeeds_as_user(account: &Account, script: &str, path: &Path) -> bool
     trial.stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
 }
 
-fn can_run_program(account: &Account, plan: &SystemdUnitSpec) -> bool {
+fn can_run_service_binary(account: &Account, plan: &SystemdUnitSpec) -> bool {
     script_succeeds_as_user(account, r#""$0" --version"#, &plan.binary_path)
 }
 
@@ -79,7 +79,7 @@ fn can_reach_directory(account: &Account, plan: &SystemdUnitSpec) -> bool {
 
 /// A missing directory in /run is created for the user.
 fn can_write_sockets_and_log(account: &Account, plan: &SystemdUnitSpec) -> bool {
-    plan.output_dirs
+    plan.socket_and_log_dirs
         .iter()
         .all(|place| script_succeeds_as_user(account, r#"[ ! -e "$0" ] || [ -w "$0" ]"#, place))
 }
@@ -92,19 +92,19 @@ pub(super) fn choose_non_root_user(plan: &SystemdUnitSpec) -> Result<ServiceUser
         return Ok(plan.user);
     }
     let packaged = if plan.unit.is_packaged() {
-        Account::with_name(packaged_name(home.identity()?.role))
+        Account::lookup_by_name(packaged_service_name(home.identity()?.role))
     } else {
         None
     };
     let original = home.metadata()?.original;
-    let of_file = original.and_then(|file| Account::with_uid(owner_of(&file.path).ok()?.uid));
+    let of_file = original.and_then(|file| Account::lookup_by_uid(owner_of(&file.path).ok()?.uid));
     let of_sudo =
-        std::env::var("SUDO_UID").ok().and_then(|uid| Account::with_uid(uid.parse().ok()?));
+        std::env::var("SUDO_UID").ok().and_then(|uid| Account::lookup_by_uid(uid.parse().ok()?));
     let accounts = Vec::from_iter(
         [packaged, of_file, of_sudo].into_iter().flatten().filter(|account| account.uid != 0),
     );
     let chosen = accounts.iter().find(|account| {
-        can_run_program(account, plan)
+        can_run_service_binary(account, plan)
             && can_reach_directory(account, plan)
             && can_write_sockets_and_log(account, plan)
     });
@@ -122,28 +122,28 @@ pub(super) fn choose_non_root_user(plan: &SystemdUnitSpec) -> Result<ServiceUser
 /// The user `packmaster`, which is created if it is missing. Fails unless it has the id that it has on all hosts, and
 /// can run this service.
 pub(super) fn ensure_packmaster_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
-    let name = packaged_name(Role::Node);
-    if let Some(other) = Account::with_uid(SHARED_UID).filter(|account| account.name != name) {
+    let name = packaged_service_name(Role::Node);
+    if let Some(other) = Account::lookup_by_uid(SHARED_UID).filter(|account| account.name != name) {
         bail!(
             "the user id {SHARED_UID} belongs to {} on this host. Give the nodes' users another id that is free on all \
              hosts, with usermod, or use an archive in S3",
             other.name
         );
     }
-    if Account::with_name(name).is_none() {
+    if Account::lookup_by_name(name).is_none() {
         let line = format!(r#"u {name} {SHARED_UID} "packmaster node" /var/lib/packmaster"#);
         run_program("systemd-sysusers", &["--inline", &line])?;
     }
-    let account = Account::with_name(name)
+    let account = Account::lookup_by_name(name)
         .with_context(|| format!("the user {name} could not be created"))?;
     ensure!(
         account.uid == SHARED_UID,
         "the user {name} has the id {} on this host, not {SHARED_UID}. To change that, run:\n  {}",
         account.uid,
-        change_uid_command(&plan.unit, &account)
+        change_uid_advice(&plan.unit, &account)
     );
     ensure!(
-        can_run_program(&account, plan),
+        can_run_service_binary(&account, plan),
         "the user {name} cannot run {}. Install the package or the tarball, and repeat the command with that program",
         plan.binary_path.display()
     );
@@ -152,18 +152,18 @@ pub(super) fn ensure_packmaster_user(plan: &SystemdUnitSpec) -> Result<ServiceUs
         can_reach_directory(&account, plan),
         "the user {name} cannot reach {}. To move that directory, run:\n  {}",
         home.path().display(),
-        move_directory_command(home)
+        move_directory_advice(home)
     );
     ensure!(
         can_write_sockets_and_log(&account, plan),
         "the user {name} cannot write to the directories of this node's sockets and log. Allow that, and repeat the \
          command. They are: {}",
-        Vec::from_iter(plan.output_dirs.iter().map(|path| quoted_path(path))).join(" ")
+        Vec::from_iter(plan.socket_and_log_dirs.iter().map(|path| quoted_path(path))).join(" ")
     );
     Ok(ServiceUser::from(&account))
 }
 
-fn common_user_command(directory: &Path) -> String {
+fn common_user_advice(directory: &Path) -> String {
     format!(
         "sudo {} service --common-user {}",
         sudo::program_path_for_sudo(),
@@ -171,7 +171,7 @@ fn common_user_command(directory: &Path) -> String {
     )
 }
 
-fn change_uid_command(unit: &SystemdUnit, account: &Account) -> String {
+fn change_uid_advice(unit: &SystemdUnit, account: &Account) -> String {
     let directories = PACKAGED_DIRECTORIES.map(Path::new).into_iter().chain([unit.node_dir.path()]);
     let directories =
         Vec::from_iter(directories.filter(|path| path.exists()).map(quoted_path)).join(" ");
@@ -180,19 +180,19 @@ fn change_uid_command(unit: &SystemdUnit, account: &Account) -> String {
          -exec chown -h {name} {{}} + && {}",
         unit.name,
         account.uid,
-        common_user_command(unit.node_dir.path()),
+        common_user_advice(unit.node_dir.path()),
         name = account.name
     )
 }
 
-fn move_directory_command(home: &EnrolmentDirectory) -> String {
+fn move_directory_advice(home: &EnrolmentDirectory) -> String {
     let new = Path::new("/var/lib").join(home.path().file_name().unwrap_or_default());
     format!(
         "sudo test ! -e {1} && sudo {2} service --remove {0} && sudo mv -T {0} {1} && {3}",
         quoted_path(home.path()),
         quoted_path(&new),
         sudo::program_path_for_sudo(),
-        common_user_command(&new)
+        common_user_advice(&new)
     )
 }
 
@@ -201,17 +201,21 @@ pub(super) fn give_root_files_to_user(path: &Path, user: ServiceUser) -> std::io
     if user.uid == 0 || !geteuid().is_root() {
         return Ok(());
     }
-    change_owner(path, 0, user)
+    chown_tree_from_uid(path, 0, user)
 }
 
 /// Gives `user` what `former_uid` owns below `path`. Links are not followed. A directory changes after its contents, so
 /// that an interrupted change can be repeated.
-pub(super) fn change_owner(path: &Path, former_uid: u32, user: ServiceUser) -> std::io::Result<()> {
+pub(super) fn chown_tree_from_uid(
+    path: &Path,
+    former_uid: u32,
+    user: ServiceUser,
+) -> std::io::Result<()> {
     // A running node may have removed the file.
     let Ok(file) = path.symlink_metadata() else { return Ok(()) };
     if file.is_dir() {
         for entry in std::fs::read_dir(path)?.flatten() {
-            change_owner(&entry.path(), former_uid, user)?;
+            chown_tree_from_uid(&entry.path(), former_uid, user)?;
         }
     }
     // The directory's owner may have linked a file of root into it.

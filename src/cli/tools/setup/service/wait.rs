@@ -20,7 +20,7 @@ const REFUSED_JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 const QUEUED_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Describes the progress of the start. `None` when the service is ready.
-fn describe_start_progress(unit: &SystemdUnit, state: &UnitState) -> Option<String> {
+fn progress_unless_ready(unit: &SystemdUnit, state: &UnitState) -> Option<String> {
     if !unit.node_dir.is_node() {
         let proxy = local_proxies().into_iter().find(|proxy| proxy.pid == state.pid);
         let is_ready = proxy.is_some_and(|proxy| proxy.is_ready);
@@ -55,7 +55,7 @@ pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()>
         {
             break format!("has stopped: {}", service_stop_reason(unit, &state));
         }
-        let stage = match describe_start_progress(unit, &state) {
+        let stage = match progress_unless_ready(unit, &state) {
             Some(stage) if needs_cluster || !state.has_reported_ready => stage,
             _ => {
                 spinner.finish_and_clear();

@@ -48,7 +48,7 @@ pub(super) fn copy_consistent_snapshot(
     let first = read_file_fingerprint(path)?;
     if first.header[WRITE_VERSION_OFFSET] == WRITE_VERSION_WAL {
         let mut loose = create()?;
-        copy_objects_to_staging(&open(path, "mode=ro")?, &mut loose, || Ok(true))?;
+        copy_objects_to_staging(&open_sqlite_read_only(path, "mode=ro")?, &mut loose, || Ok(true))?;
         return Ok(loose);
     }
     for _ in 0..READ_ATTEMPTS_MAX {
@@ -58,7 +58,7 @@ pub(super) fn copy_consistent_snapshot(
         if !is_being_written(path)? {
             // A commit raises the counter before it removes its journal, so one of the two shows it.
             let is_same = || Ok(!is_being_written(path)? && read_file_fingerprint(path)? == before);
-            let read = open(path, "immutable=1")
+            let read = open_sqlite_read_only(path, "immutable=1")
                 .and_then(|database| copy_objects_to_staging(&database, &mut loose, is_same));
             // A mix of pages from before and after a commit may cause any error.
             if is_same()? && read? {
@@ -106,7 +106,7 @@ fn is_being_written(path: &Path) -> Result<bool> {
     }
 }
 
-fn open(path: &Path, parameter: &str) -> Result<Connection> {
+fn open_sqlite_read_only(path: &Path, parameter: &str) -> Result<Connection> {
     let escaped = path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02x}"));
     let uri = format!("file:{}?{parameter}", escaped.collect::<String>());
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY

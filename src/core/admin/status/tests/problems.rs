@@ -115,7 +115,10 @@ fn the_check_fails_and_says_why_although_the_verdict_is_healthy() {
         let status = status(&view);
         let problem = &status.problems[0];
         assert_eq!(status.verdict, Verdict::Healthy, "{code}");
-        assert_eq!(render::check(&status), (1, format!("Needs attention: {}", problem.text)));
+        assert_eq!(
+            render::exit_code_and_line(&status),
+            (1, format!("Needs attention: {}", problem.text))
+        );
         assert!(problem.advice.contains("  # "), "{problem:?}");
         assert_eq!(status.next.first(), Some(&problem.advice), "{code}");
         let text = render::short_status(&status);
@@ -141,7 +144,7 @@ fn a_verdict_that_is_not_healthy_has_a_problem_that_explains_it() {
         cause(&mut view);
         assert_eq!(codes(&view), [code]);
         let status = status(&view);
-        assert_eq!(render::check(&status), (exit_status, status.summary.clone()));
+        assert_eq!(render::exit_code_and_line(&status), (exit_status, status.summary.clone()));
     }
 }
 
@@ -161,7 +164,7 @@ fn the_check_succeeds_if_nobody_has_to_act() {
         let mut view = cluster(3);
         cause(&mut view);
         let status = status(&view);
-        assert_eq!(render::check(&status), (0, status.summary.clone()));
+        assert_eq!(render::exit_code_and_line(&status), (0, status.summary.clone()));
     }
 }
 

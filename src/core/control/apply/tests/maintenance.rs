@@ -92,5 +92,5 @@ fn hooks_do_not_displace_decisions() {
     trace.no(ran(9), "not a member");
     (0..HISTORY_MAX).for_each(|_| trace.ok(ran(2)));
     assert_eq!(trace.state.history().next().unwrap().number, 1);
-    assert_eq!(trace.state.history().filter(|it| it.what == "hook").count(), HISTORY_MAX / 4);
+    assert_eq!(trace.state.history().filter(|it| it.kind_name == "hook").count(), HISTORY_MAX / 4);
 }

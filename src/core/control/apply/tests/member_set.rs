@@ -30,7 +30,7 @@ fn the_newest_change_counts() {
     let new = pb::MemberChange { priority: Some(5), peer: Some("new:2".into()), ..change() };
     trace.ok(set(&trace, 2, new.clone()));
     let told = trace.state.history().next_back().unwrap().clone();
-    assert_eq!((told.what.as_str(), told.asked_by.as_str()), ("member set", "ann"));
+    assert_eq!((told.kind_name.as_str(), told.asked_by.as_str()), ("member set", "ann"));
     assert_eq!(told.why, "n2: priority = 5, was 0; peer = new:2, was elsewhere:1. Reason: a test");
     trace.no(set(&trace, 2, new), "already has these values");
     assert_eq!(two(&trace).differs_from_configuration(), told.why[4..told.why.len() - 16]);

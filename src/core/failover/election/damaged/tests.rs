@@ -33,7 +33,7 @@ fn clean(seq: u64) -> VoterPositionReport {
         ack_bound: None,
         next_generation: None,
         is_file_blank: false,
-        may_be_master: true,
+        is_not_stopping: true,
         is_failing: false,
         first_damaged_offset: None,
     }
@@ -47,7 +47,7 @@ fn damaged(bound: Option<u64>) -> VoterPositionReport {
 
 /// Epoch 2 is fenced. Process 1 of node 1 was elected in epoch 1.
 fn fenced(nodes: u64) -> State {
-    let mut fixture = ControllerFixture::of(nodes);
+    let mut fixture = ControllerFixture::with_node_count(nodes);
     let reason = Reason::MasterSilent.into();
     fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));
     fixture.state
@@ -188,21 +188,21 @@ fn an_epoch_ends_for_a_node_that_counts_from_the_next_on() {
     for (known, reason) in [(1, Reason::Recover), (0, Reason::NotOpened)] {
         let mut fixture = ControllerFixture::new();
         fixture.beats.values_mut().for_each(|beat| beat.command_level = 1);
-        fixture.beat(3).command_level = known;
+        fixture.heartbeat_mut(3).command_level = known;
         assert_eq!(fence(fixture.decide()), None);
-        fixture.beat(2).awaits_epoch = 1;
+        fixture.heartbeat_mut(2).awaits_epoch = 1;
         assert_eq!(fence(fixture.decide()), Some((reason, 1)));
-        fixture.elect(2);
-        fixture.beat(2).awaits_epoch = 2;
-        fixture.later(59_000_000);
+        fixture.elect_node_1_in_epoch(2);
+        fixture.heartbeat_mut(2).awaits_epoch = 2;
+        fixture.advance_us(59_000_000);
         assert_eq!(fence(fixture.decide()), None, "once a minute");
-        fixture.later(2_000_000);
+        fixture.advance_us(2_000_000);
         assert_eq!(fence(fixture.decide()), Some((reason, 1)));
-        fixture.elect(3);
-        (fixture.beat(2).awaits_epoch, fixture.beat(2).boot) = (3, 22);
+        fixture.elect_node_1_in_epoch(3);
+        (fixture.heartbeat_mut(2).awaits_epoch, fixture.heartbeat_mut(2).boot) = (3, 22);
         assert_eq!(fence(fixture.decide()), Some((reason, 1)), "a new process need not wait");
-        fixture.beat(2).awaits_epoch = 0;
-        fixture.later(100_000_000);
+        fixture.heartbeat_mut(2).awaits_epoch = 0;
+        fixture.advance_us(100_000_000);
         assert_eq!(fence(fixture.decide()), None);
     }
 }

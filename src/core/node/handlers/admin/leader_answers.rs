@@ -97,7 +97,7 @@ fn request_promotion(
     cx: &mut Context,
 ) -> Result<String, Refusal> {
     let target = member_named(&promote.node, cx)?.id;
-    may_promote(&consensus::view(own, cx), target, promote.force)?;
+    may_promote(&consensus::controller_view(own, cx), target, promote.force)?;
     let epoch = Epoch(seen.epoch);
     let present = cx.control.epoch();
     if epoch != present && !mutant!(LatePromoteTaken) {
@@ -150,7 +150,7 @@ fn plan_pack_request(
 ) -> Result<AdminRequestPlan, Rejection> {
     match verb {
         PackVerb::Start => {
-            let view = consensus::view(own, cx);
+            let view = consensus::controller_view(own, cx);
             preflight(&view).map_err(|why| Rejection::from_pack_check(why, &view))?;
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let generation = current.number.next().0;

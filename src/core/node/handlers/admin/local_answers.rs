@@ -32,7 +32,7 @@ pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> O
             Some(data_reply(request.id, &config::show(cluster, &cx.control.to_protobuf(), keep)))
         }
         Some(Verb::Generations(_)) => {
-            Some(data_reply(request.id, &generations::generations(&cluster_view(own, cx))))
+            Some(data_reply(request.id, &generations::generation_listing(&cluster_view(own, cx))))
         }
         Some(_) => None,
         None => Some(refusal(
@@ -68,8 +68,8 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
         if peer.is_some_and(|peer| !peer.is_unreachable) {
             view.accepting.insert(id);
         }
-        if let Some(former) = peer.and_then(|peer| peer.former_certificate.clone()) {
-            view.former_certificates.insert(id, former);
+        if let Some(former) = peer.and_then(|peer| peer.ended_process_certificate.clone()) {
+            view.certs_before_restart.insert(id, former);
         }
         if considers_itself_sole_member(id, cx) {
             view.believe_to_be_alone.insert(id);
@@ -77,7 +77,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     }
     for (id, kind, _) in cx.peers.oddities().iter() {
         if kind == OddityKind::OtherAuthority {
-            view.other_authorities.insert(id);
+            view.members_with_other_ca.insert(id);
         }
     }
     let with_other_disk = |id| Some((id, unexpected_disk_of(id, cx)?.may_replace_known_disk));
@@ -95,7 +95,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
     let moved = members_at_new_addresses(cx).filter(|(_, moved)| !moved.is_proved_by_certificate);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
-    view.copies.clone_from(cx.members.duplicate_process_addresses());
+    view.duplicate_addresses.clone_from(cx.members.duplicate_process_addresses());
     view.heard = heard;
     view
 }

@@ -9,7 +9,7 @@ use super::rejection::Rejection;
 use crate::admin::maintenance::rfc3339_whole_seconds;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;
-use crate::failover::controller::check_drain_allowed;
+use crate::failover::controller::check_successor_for_drain;
 use crate::node::state::{Context, consensus};
 use crate::types::NodeId;
 
@@ -68,7 +68,7 @@ pub(super) fn plan_drain(
         return Ok(AdminRequestPlan::Already(format!("{} is {state} already", drain.node)));
     }
     if drained {
-        check_drain_allowed(&consensus::view(own, cx), node)
+        check_successor_for_drain(&consensus::controller_view(own, cx), node)
             .map_err(Rejection::caused_by_election)?;
     }
     let after = seen.pause_changed;

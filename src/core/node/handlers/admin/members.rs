@@ -103,7 +103,7 @@ pub(super) fn plan_accept_loss(
 ) -> Result<AdminRequestPlan, Refusal> {
     let name = &promote.node;
     let id = member_named(&promote.node, cx)?.id;
-    let view = consensus::view(own, cx);
+    let view = consensus::controller_view(own, cx);
     let sound = |id: NodeId| view.live_heartbeat(id).filter(|beat| beat.quarantined.is_none());
     if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
         let voter = cx.control.member_name(voter);
@@ -137,7 +137,7 @@ pub(super) fn plan_accept_loss(
     }
     if !promote.force
         && !promote.dry_run
-        && let Some(silent) = voter_that_may_still_run(cx)
+        && let Some(silent) = silent_voter_that_may_run(cx)
     {
         return Err(format!(
             "{} is silent, so it may just be cut off or suspended, and would continue to acknowledge commits. Make \
@@ -161,7 +161,7 @@ pub(super) fn plan_accept_loss(
     dry_run_command(kind, what, cx)
 }
 
-fn voter_that_may_still_run(cx: &Context) -> Option<NodeId> {
+fn silent_voter_that_may_run(cx: &Context) -> Option<NodeId> {
     cx.control.voters().into_iter().filter(|id| *id != cx.setup.id).find(|id| {
         let status = cx.peers.health().peer_status(*id, cx.setup.timing.silence_ms, cx.now);
         matches!(status, PeerLiveness::Silent { .. })
@@ -229,7 +229,7 @@ pub(super) fn plan_remove_member(
 fn check_ca_key_survives(id: NodeId, name: &str, cx: &Context) -> Result<(), Rejection> {
     let keeps_key = |id: NodeId| {
         let report = if id == cx.setup.id {
-            cx.peers.own_enrolment_report()
+            cx.peers.builtin_ca_report()
         } else {
             cx.peers.health().heartbeat(id).and_then(|beat| beat.report().enrolment.as_ref())
         };
@@ -299,7 +299,7 @@ pub(super) fn plan_set_member(
 
 /// Refuses if, without this voter, the cluster would tolerate no failure at all, and would be worse off than now.
 fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Rejection> {
-    let view = consensus::view(own, cx);
+    let view = consensus::controller_view(own, cx);
     let in_step =
         |id: &NodeId| view.live_heartbeat(*id).is_some_and(|beat| beat.in_step || beat.open);
     let votes = |id: &NodeId| view.live_heartbeat(*id).is_some_and(|beat| beat.takes_part);
@@ -346,7 +346,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
 /// Whether a member that answers has not reached its role yet, or is a voter that is not in sync. Also true whenever no
 /// master is serving.
 fn is_changing(own: &Beat, cx: &Context) -> bool {
-    let view = consensus::view(own, cx);
+    let view = consensus::controller_view(own, cx);
     let state = &cx.control;
     let has_its_role = |member: &Member, beat: &Beat| {
         let has_data = state.voters().contains(&member.id) && (beat.in_step || beat.open);

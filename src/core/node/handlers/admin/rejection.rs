@@ -13,19 +13,19 @@ use crate::replication::quorum::majority;
 /// Why a request was refused, and whether it is worth repeating.
 pub(super) struct Rejection {
     why: Refusal,
-    try_again: TryAgain,
+    retry_advice: TryAgain,
     code: RefusalCode,
 }
 
 impl Rejection {
     /// A rejection whose reason usually goes away by itself.
     pub(super) fn retry_soon(why: impl Into<Refusal>) -> Rejection {
-        Rejection { try_again: TryAgain::Soon, ..Rejection::from(why) }
+        Rejection { retry_advice: TryAgain::Soon, ..Rejection::from(why) }
     }
 
     /// A rejection because the node that the request names has not been heard from.
     pub(super) fn retry_when_node_runs(why: String) -> Rejection {
-        Rejection { try_again: TryAgain::WhenItRuns, ..Rejection::from(why) }
+        Rejection { retry_advice: TryAgain::WhenItRuns, ..Rejection::from(why) }
     }
 
     /// A rejection that an election can cause. `ctl` repeats the request for a moment.
@@ -59,7 +59,7 @@ impl Rejection {
 
 impl<T: Into<Refusal>> From<T> for Rejection {
     fn from(why: T) -> Rejection {
-        Rejection { why: why.into(), try_again: TryAgain::NoUse, code: RefusalCode::NoCode }
+        Rejection { why: why.into(), retry_advice: TryAgain::NoUse, code: RefusalCode::NoCode }
     }
 }
 
@@ -71,7 +71,7 @@ pub(super) fn build_reply(request: &AdminRequest, done: Result<String, Rejection
         Some(AddMember(_) | SetMember(_) | RemoveMember(_) | ReplaceDisk(_))
     );
     let try_again = match &done {
-        Err(rejection) if changes_members => rejection.try_again,
+        Err(rejection) if changes_members => rejection.retry_advice,
         _ => TryAgain::NotStated,
     };
     let code = done.as_ref().err().map_or(RefusalCode::NoCode, |rejection| rejection.code);

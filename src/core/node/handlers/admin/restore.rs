@@ -17,7 +17,7 @@ pub(super) fn plan_restore(
     own: &Beat,
     cx: &Context,
 ) -> Result<AdminRequestPlan, Rejection> {
-    let view = consensus::view(own, cx);
+    let view = consensus::controller_view(own, cx);
     if cx.control.pack().is_some() && cx.control.restoring().is_none() {
         return Err("a pack is in progress. Cancel it with `packmaster ctl pack --cancel`, or wait for it with \
             `packmaster ctl pack --wait`, and then restore"

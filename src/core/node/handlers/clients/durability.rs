@@ -44,7 +44,7 @@ impl DurusClientHandler {
 
     /// Disconnects held clients that were shown more than `point`, after the file was cut back to it or replaced by one
     /// that shows `applied`. This node serves clients again when everything that its file shows is committed.
-    pub fn disconnect_clients_past_cut(&mut self, point: Seq, applied: Seq, cx: &mut Context) {
+    pub fn disconnect_if_shown_lost_data(&mut self, point: Seq, applied: Seq, cx: &mut Context) {
         let visible = self.sessions.newest_visible_seq();
         cx.acknowledged_position.on_file_cut_back(point);
         if mutant!(LostStillServed) && point < visible {

@@ -22,7 +22,7 @@ pub struct DurusClientHandler {
     /// Whether this node serves clients. It starts once everything that its file shows is known to be committed; until
     /// then clients wait in `startup_queue`.
     is_serving: bool,
-    has_served: bool,
+    has_ever_served: bool,
     /// This node's mastership has ended, and its clients were shown more than is committed. They wait until those
     /// transactions are committed or cut off.
     are_clients_held: bool,
@@ -38,7 +38,7 @@ impl DurusClientHandler {
         DurusClientHandler {
             sessions: Sessions::new(setup.limits.clone(), setup.boot, visible, generation),
             is_serving: false,
-            has_served: false,
+            has_ever_served: false,
             are_clients_held: false,
             startup_queue: StartupQueue::default(),
             master_requests: PendingMasterRequests::default(),
@@ -70,7 +70,7 @@ impl DurusClientHandler {
 
     /// Updates the sessions after the current file was cut back to `seq`.
     pub fn on_file_truncated(&mut self, seq: Seq, cx: &mut Context) {
-        self.disconnect_clients_past_cut(seq, cx.file.shelf().indexed(), cx);
+        self.disconnect_if_shown_lost_data(seq, cx.file.shelf().indexed(), cx);
     }
 
     /// Tells the sessions that `generation` is current now, and that its pack has removed the objects in `removed`.
@@ -133,7 +133,7 @@ impl DurusClientHandler {
 
     /// Serves clients without waiting for a master.
     #[cfg(test)]
-    pub fn serve_at_once(&mut self) {
+    pub fn force_serving_for_test(&mut self) {
         self.is_serving = true;
     }
 }

@@ -53,7 +53,7 @@ impl durus::CommittedStateView for ShelfView<'_> {
         self.applied_seq
     }
 
-    fn acknowledged_seq(&self) -> Seq {
+    fn acknowledgeable_seq(&self) -> Seq {
         self.acknowledged_seq
     }
 
@@ -105,7 +105,7 @@ impl DurusClientHandler {
         let view = ShelfView {
             shelf: cx.file.shelf(),
             damage: &cx.damage,
-            commit_checker: cx.file.checker(),
+            commit_checker: cx.file.commit_checker(),
             cluster_state: &cx.control,
             applied_seq: cx.file.shelf().indexed(),
             acknowledged_seq: cx.acknowledged_position.seq(),
@@ -116,7 +116,7 @@ impl DurusClientHandler {
     }
 
     /// Rejects the clients in the startup queue if this node is quarantined.
-    pub fn reject_queued_if_unfit(&mut self, cx: &mut Context) {
+    pub fn reject_queued_if_node_unfit(&mut self, cx: &mut Context) {
         if cx.voter.quarantine().is_some() || members::is_witness(cx) {
             for input in self.startup_queue.take_inputs() {
                 reject_new_client(input, cx);
@@ -151,8 +151,8 @@ impl DurusClientHandler {
         for action in actions {
             match Action::from_session_action(action) {
                 Ok(action) => cx.actions.push(action),
-                Err(SessionAction::Prefetch { conn, oids, as_of, .. }) => {
-                    let read = cx.file.shelf().prefetch(&oids, as_of);
+                Err(SessionAction::Prefetch { conn, oids, as_of_seq, .. }) => {
+                    let read = cx.file.shelf().prefetch(&oids, as_of_seq);
                     cx.actions.push(Action::Prefetch { conn, read });
                 }
                 Err(SessionAction::Quit { conn }) => {
@@ -235,7 +235,7 @@ impl DurusClientHandler {
 
     /// Called when an epoch start was applied. Commits of earlier epochs that were not found may be sent again now.
     pub fn on_epoch_start_applied(&mut self) {
-        self.master_requests.mark_requests_due();
+        self.master_requests.set_may_have_unsent();
     }
 
     // ---- from the sockets ----
@@ -295,8 +295,8 @@ impl DurusClientHandler {
         self.is_serving = true;
         let visible = cx.file.shelf().indexed();
         let generation = cx.file.generation();
-        if !self.has_served {
-            self.has_served = true;
+        if !self.has_ever_served {
+            self.has_ever_served = true;
             let limits = cx.setup.limits.clone();
             self.sessions = durus::Sessions::new(limits, cx.setup.boot, visible, generation)
                 .with_invalidations_per_share(cx.setup.invalidations_at_once)
@@ -360,8 +360,8 @@ impl DurusClientHandler {
     // ---- to the master ----
 
     /// Applies the time limits for clients, and sends what is due to the master.
-    pub fn poll_requests(&mut self, cx: &mut Context) {
-        self.reject_queued_if_unfit(cx);
+    pub fn poll_sessions_and_requests(&mut self, cx: &mut Context) {
+        self.reject_queued_if_node_unfit(cx);
         self.answer_top_when_sampled(cx);
         let before = cx.actions.len();
         self.startup_queue.close_timed_out_clients(&cx.setup.limits, cx.now, &mut cx.actions);
@@ -391,7 +391,7 @@ impl DurusClientHandler {
         let ReplyEnvelope { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot
             || !self.master_requests.is_answer_awaited(epoch, id)
-            || !peers::check_master_answer(from, &answer, cx)
+            || !peers::check_answer_plausible(from, &answer, cx)
         {
             return;
         }

@@ -74,7 +74,7 @@ impl DurusClientHandler {
             loads: counted.loads.into(),
         };
         row.written_bytes = row.written_bytes.saturating_add(counted.written_bytes);
-        self.sessions.add_proxy_activity(&counted.objects);
+        self.sessions.add_proxy_hot_objects(&counted.objects);
     }
 
     pub(super) fn answer_top_when_sampled(&mut self, cx: &mut Context) {
@@ -109,13 +109,13 @@ impl DurusClientHandler {
         }
     }
 
-    pub fn recent_commits_and_conflicts(&self, cx: &Context) -> (u64, u64) {
+    pub fn recent_outcome_counts(&self, cx: &Context) -> (u64, u64) {
         self.sessions.recent_outcomes(cx.now)
     }
 
     /// The recent mean latency of commits, for this node's report.
     pub fn commit_latency(&self, cx: &Context) -> Option<CommitLatency> {
-        let (mean_us, at) = self.sessions.commit_latency_us(cx.now)?;
+        let (mean_us, at) = self.sessions.mean_commit_latency(cx.now)?;
         let latency = CommitLatency { mean_us, age_ms: cx.now.since_ms(at) };
         cx.setup.timing.reports_times.then_some(latency)
     }

@@ -36,13 +36,13 @@ pub struct MasterConfirmation {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum ConfirmationStage {
     Probing,
-    Syncing { len: u64 },
+    Syncing { master_file_bytes: u64 },
     CatchingUp { len: u64, seq: Seq },
 }
 
 /// The master that can confirm a position in this node's file.
 pub fn master_to_ask(cx: &Context) -> Option<(Epoch, NodeId)> {
-    let can_confirm = cx.control.is_open() && local_file::is_current_file(cx);
+    let can_confirm = cx.control.is_open() && local_file::has_elected_file(cx);
     if can_confirm { peers::followed_master(cx) } else { None }
 }
 
@@ -53,7 +53,7 @@ impl MasterConfirmation {
         let id = cx.setup.boot.0.wrapping_add(number) | CONFIRMATION_ID_BIT;
         // The master's answer to its own node also covers the acknowledged commits that only the master has.
         let stage = if master == cx.setup.id {
-            ConfirmationStage::Syncing { len: 0 }
+            ConfirmationStage::Syncing { master_file_bytes: 0 }
         } else {
             ConfirmationStage::Probing
         };
@@ -91,15 +91,15 @@ impl MasterConfirmation {
     pub fn on_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply) {
         let is_awaited = (from, reply.id) == (self.master, self.id);
         if is_awaited && reply.has_file && matches!(self.stage, ConfirmationStage::Probing) {
-            self.stage = ConfirmationStage::Syncing { len: reply.file_len };
+            self.stage = ConfirmationStage::Syncing { master_file_bytes: reply.file_len };
             self.resend_timer.reset();
         }
     }
 
     pub fn on_sync_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
-        let ConfirmationStage::Syncing { len } = self.stage else { return };
+        let ConfirmationStage::Syncing { master_file_bytes: len } = self.stage else { return };
         let is_awaited = (from, reply.epoch, reply.id) == (self.master, self.epoch, self.id);
-        if !is_awaited || !peers::check_master_answer(from, &reply.answer, cx) {
+        if !is_awaited || !peers::check_answer_plausible(from, &reply.answer, cx) {
             return;
         }
         match reply.answer {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use packmaster_proto::admin::{AdminReply, KnownBase, OfferedFile, Provenance, STALE_FILE};
 
-use super::empty_reply;
+use super::empty_success_reply;
 use crate::control::GenerationRecord;
 use crate::node::state::{Context, ServedFile, VisibleExtent};
 use crate::replication::wire;
@@ -18,7 +18,7 @@ pub fn list_files_reply(
     AdminReply {
         files: files.iter().map(|file| describe_offered_file(file, extent, cx)).collect(),
         provenance: Some(provenance(extent == VisibleExtent::Committed, cx)),
-        ..empty_reply(id)
+        ..empty_success_reply(id)
     }
 }
 

@@ -98,7 +98,7 @@ pub struct PastBaseFetchState {
     /// The generation whose base no peer has any more.
     unavailable_generation: Option<Generation>,
     has_written_partial: bool,
-    are_partials_removed: bool,
+    is_partial_cleanup_done: bool,
 }
 
 /// The name of the file into which a base is fetched. It identifies the base. The content is verified before it is
@@ -137,7 +137,7 @@ impl GenerationHandler {
         slog::info!(cx.log, "rebasing: fetching the base"; "generation" => record.number.0);
         let name = partial_name(record.number, record.base_hash);
         remove_unneeded_partials(Some(&name), cx);
-        self.rebase_stats.begin_rebase(RebaseMethod::Base, record.number, cx.now);
+        self.rebase_stats.record_rebase_start(RebaseMethod::Base, record.number, cx.now);
         let me = cx.setup.id;
         let mut peers = Vec::from_iter(cx.control.data_members().map(|member| member.id));
         peers.retain(|id| *id != me);
@@ -149,7 +149,7 @@ impl GenerationHandler {
         let id = cx.jobs.allocate_job_id();
         self.base_fetch =
             Some(BaseFetch { id, generation: record, sources, stage: BaseFetchStage::default() });
-        self.past_fetches.are_partials_removed = false;
+        self.past_fetches.is_partial_cleanup_done = false;
         self.rebase = Some(RebaseStage::Fetching);
         cx.request_heartbeat();
         self.poll_base_fetch(cx);
@@ -172,8 +172,8 @@ impl GenerationHandler {
 
     /// Removes unfinished bases, once. Called when this node has the current generation and needs none of them.
     pub fn remove_partial_bases_once(&mut self, cx: &mut Context) {
-        if !self.past_fetches.are_partials_removed {
-            self.past_fetches.are_partials_removed = true;
+        if !self.past_fetches.is_partial_cleanup_done {
+            self.past_fetches.is_partial_cleanup_done = true;
             remove_unneeded_partials(None, cx);
         }
     }
@@ -226,7 +226,7 @@ impl GenerationHandler {
             format!("no peer has the base of generation {number} any more")
         };
         slog::warn!(cx.log, "rebase: tried every peer"; "why" => &why);
-        self.rebase_stats.abandon_rebase();
+        self.rebase_stats.record_rebase_abandoned();
         self.rebase = Some(RebaseStage::Failed { why, at: cx.now });
     }
 
@@ -314,10 +314,10 @@ impl GenerationHandler {
         let Some(fetch) = &mut self.base_fetch else { return };
         let name = partial_name(fetch.generation.number, fetch.generation.base_hash);
         fetch.stage = BaseFetchStage::Creating(list);
-        cx.queue_task(DiskTaskPurpose::BaseFile { fetch: fetch.id }, DiskTask::Create { name });
+        cx.queue_task(DiskTaskPurpose::BaseFile { fetch_id: fetch.id }, DiskTask::Create { name });
     }
 
-    fn base_fetch_with_id(&mut self, id: u64) -> Option<&mut BaseFetch> {
+    fn base_fetch_with_id_mut(&mut self, id: u64) -> Option<&mut BaseFetch> {
         self.base_fetch.as_mut().filter(|fetch| fetch.id == id)
     }
 
@@ -360,7 +360,7 @@ impl GenerationHandler {
     }
 
     pub fn on_base_file_created(&mut self, id: u64, done: DiskTaskResult, cx: &mut Context) {
-        let Some(fetch) = self.base_fetch_with_id(id) else { return };
+        let Some(fetch) = self.base_fetch_with_id_mut(id) else { return };
         let stage = std::mem::take(&mut fetch.stage);
         match (stage, done) {
             (BaseFetchStage::Creating(list), DiskTaskResult::Created(file)) => {
@@ -391,7 +391,7 @@ impl GenerationHandler {
             };
             slog::info!(cx.log, "{}", message; "bytes_here" => done, "bytes" => blocks.base_len());
             if earlier {
-                self.rebase_stats.count_reused_bytes(done);
+                self.rebase_stats.count_resumed_bytes(done);
             }
         }
         self.past_fetches.has_written_partial = true;
@@ -453,7 +453,7 @@ impl GenerationHandler {
     pub fn on_block_received(&mut self, from: NodeId, offset: u64, data: Bytes, cx: &mut Context) {
         let now = cx.now;
         let len = data.len() as u64;
-        cx.file.count_fetched_bytes(len);
+        cx.file.add_fetched_bytes(len);
         self.rebase_stats.count_received_bytes(len);
         let Some(fetch) = &mut self.base_fetch else { return };
         let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
@@ -462,7 +462,7 @@ impl GenerationHandler {
         let blocks = &fetching.block_list.block_hashes;
         let block = offset / blocks.block_bytes();
         let is_block_start = blocks.offset(block) == offset && block < blocks.count();
-        if !is_block_start || !plan.on_reply(sources, from, block, now) {
+        if !is_block_start || !plan.note_reply_is_needed(sources, from, block, now) {
             return;
         }
         if data.is_empty() {
@@ -480,13 +480,13 @@ impl GenerationHandler {
             // Exactly these bytes are verified, and later reads are checked against them (`storage::checked`). If the
             // list is a peer's own, the file is also opened and verified by its seal before anything else reads it.
             let work = DiskTask::Append { file: fetching.file.clone(), offset, bytes: data };
-            cx.queue_task(DiskTaskPurpose::BaseBlock { fetch: fetch.id, block }, work);
+            cx.queue_task(DiskTaskPurpose::BaseBlock { fetch_id: fetch.id, block }, work);
         }
         self.poll_base_fetch(cx);
     }
 
     pub fn on_block_written(&mut self, id: u64, block: u64, cx: &mut Context) {
-        let Some(fetch) = self.base_fetch_with_id(id) else { return };
+        let Some(fetch) = self.base_fetch_with_id_mut(id) else { return };
         let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
         fetching.scheduler.on_block_written(block);
         fetching.written_bytes += fetching.block_list.block_hashes.len(block);
@@ -501,8 +501,8 @@ impl GenerationHandler {
         let lister = fetching.block_list.sender;
         let Some(record) = self.stop_base_fetch() else { return };
         self.rebase_stats.set_progress("verify", 0, blocks.base_len(), cx.now);
-        let base = NewBaseStage::start_verifying_fetched(&record, blocks, lister, cx);
-        self.rebase = Some(RebaseStage::Making { base, record });
+        let base_stage = NewBaseStage::start_verifying_fetched(&record, blocks, lister, cx);
+        self.rebase = Some(RebaseStage::Making { base_stage, record });
     }
 
     /// Handles a fetched base whose blocks match the list, but whose hash is wrong. If the list was a peer's own, that

@@ -50,13 +50,13 @@ fn next_durable_tip(shelf: &Shelf, seq: Seq, cx: &Context) -> HandlerResult<Opti
 }
 
 fn generation_hashed_by_job(job: u64, cx: &Context) -> Option<Generation> {
-    let mut lists = cx.file.lists().iter();
+    let mut lists = cx.file.block_hash_lists().iter();
     let is_this_job = |listed: &BlockListState| matches!(listed, BlockListState::Counting { job: its } if *its == job);
     lists.find(|(_, (_, listed))| is_this_job(listed)).map(|(generation, _)| *generation)
 }
 
 fn on_block_hashes_computed(generation: Generation, blocks: BaseBlockHashes, cx: &mut Context) {
-    let Some(&(base, _)) = cx.file.lists().get(&generation) else { return };
+    let Some(&(base, _)) = cx.file.block_hash_lists().get(&generation) else { return };
     let record = cx.control.generation_record(generation);
     let agreed =
         record.filter(|record| record.base_hash == base).and_then(|record| record.block_root);
@@ -83,7 +83,7 @@ impl GenerationHandler {
                     points::find_newest_common_point(&peer_points, |tip| shelf.has_tip(tip))?;
                 reply.has_file = true;
                 reply.r#match = found.map(|found| wire::encode_tip(&found.point));
-                let differs = found.and_then(|found| found.newer_mismatch);
+                let differs = found.and_then(|found| found.oldest_mismatch);
                 // A point beyond the end of this file is no mismatch: the asking node only has more of the same
                 // history.
                 let differs = differs.filter(|tip| tip.seq <= shelf.tip().seq);
@@ -158,7 +158,7 @@ impl GenerationHandler {
         match found.map(|shelf| (shelf.base_hash(), shelf.name().to_string(), shelf.base_end())) {
             Some((base, name, base_len)) => {
                 list.has_file = true;
-                match cx.file.lists().get(&generation).filter(|(of, _)| *of == base) {
+                match cx.file.block_hash_lists().get(&generation).filter(|(of, _)| *of == base) {
                     Some((_, BlockListState::Here(blocks))) => {
                         list.base_len = blocks.base_len();
                         list.block_bytes = blocks.block_bytes();
@@ -187,7 +187,7 @@ impl GenerationHandler {
         if let Some((to, mut reply)) = self.fetch_server.replies_by_read_job.remove(&job) {
             match result {
                 Ok(JobOutcome::Read(bytes)) => {
-                    self.rebase_stats.count_sent_bytes(bytes.len() as u64);
+                    self.rebase_stats.count_base_bytes_served(bytes.len() as u64);
                     reply.data = bytes;
                 }
                 Ok(_) => {}
@@ -212,7 +212,7 @@ impl GenerationHandler {
     }
 
     /// The files that tools may copy, newest generation first.
-    pub fn offered_files(
+    pub fn files_tools_may_copy(
         &self,
         extent: VisibleExtent,
         cx: &Context,

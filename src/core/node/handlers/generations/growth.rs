@@ -62,7 +62,7 @@ impl GrowthMeter {
 
     /// By how much commits and other programs have reduced the room per day, in the last one or two days. None if they
     /// have not, or if this process has only just started.
-    pub fn measure_daily(&mut self, usable_bytes: u64, wall_us: u64) -> Option<u64> {
+    pub fn update_bytes_per_day(&mut self, usable_bytes: u64, wall_us: u64) -> Option<u64> {
         let present = Sample { wall_us, appended_bytes: self.appended_bytes, usable_bytes };
         let (older, newer) = match self.daily_samples {
             Some((_, newer)) if wall_us.saturating_sub(newer.wall_us) >= DAY_US => (newer, present),
@@ -112,10 +112,10 @@ mod tests {
     fn daily_growth_counts_commits_and_other_programs_but_not_a_larger_disk() {
         let mut meter = GrowthMeter::default();
         meter.record_file_length(Generation(1), 0, 5000, at(0));
-        assert_eq!(meter.measure_daily(10_000, DAY_US), None);
+        assert_eq!(meter.update_bytes_per_day(10_000, DAY_US), None);
         meter.record_file_length(Generation(1), 100, 5000, at(1));
-        assert_eq!(meter.measure_daily(9_700, DAY_US * 3 / 2), Some(800));
-        assert_eq!(meter.measure_daily(90_000, DAY_US * 2), Some(100));
-        assert_eq!(meter.measure_daily(90_000, 5), None, "the clock was set back");
+        assert_eq!(meter.update_bytes_per_day(9_700, DAY_US * 3 / 2), Some(800));
+        assert_eq!(meter.update_bytes_per_day(90_000, DAY_US * 2), Some(100));
+        assert_eq!(meter.update_bytes_per_day(90_000, 5), None, "the clock was set back");
     }
 }

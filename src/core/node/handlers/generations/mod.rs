@@ -36,14 +36,14 @@ const BUILDING_FILE_PREFIX: &str = "building";
 
 /// The name of the base that this job builds. Each job has its own name, so that a cancelled job cannot interfere with
 /// the next one.
-pub fn building_name(job: u64) -> String {
+pub fn temporary_base_name(job: u64) -> String {
     format!("{BUILDING_FILE_PREFIX}-{job}.durus")
 }
 
 /// Drops the result of a job that nothing waits for any more. If the job has built a base, the file is removed.
 pub fn discard_job_result(done: JobDone, cx: &mut Context) {
     if let Ok(JobOutcome::Built(_)) = done.result {
-        local_file::remove_files(vec![building_name(done.job_id)], cx);
+        local_file::remove_files(vec![temporary_base_name(done.job_id)], cx);
     }
 }
 
@@ -121,9 +121,9 @@ pub struct GenerationHandler {
     /// How the last rebase was done, for the status.
     last_rebase_summary: Option<String>,
     /// No peer had the transactions that this node needs to reach the cut of this generation.
-    tail_fetch_failed_for: Option<Generation>,
+    tail_failed_generation: Option<Generation>,
     /// The restore generation whose base this node has tried to build. If the build fails, the base is fetched.
-    restore_build_tried_for: Option<Generation>,
+    restore_tried_generation: Option<Generation>,
     /// The job that opens an older file for other nodes, and the file's generation and name.
     old_file_open_job: Option<(u64, Generation, String)>,
     old_file_failed_to_open: Option<String>,
@@ -131,7 +131,7 @@ pub struct GenerationHandler {
     old_files: OldFiles,
     space: SpaceWatch,
     /// A generation, and how many bytes of unreachable objects a mark has found in its file.
-    unreachable_bytes: (Generation, u64),
+    generation_and_dead_bytes: (Generation, u64),
 }
 
 impl GenerationHandler {
@@ -149,7 +149,7 @@ impl GenerationHandler {
     }
 
     /// Takes the next generation's file if it is complete and was elected. The caller must make it the current file.
-    pub fn take_elected(&mut self, cx: &mut Context) -> Option<NextGenerationFile> {
+    pub fn take_elected_next_file(&mut self, cx: &mut Context) -> Option<NextGenerationFile> {
         if !local_file::next_is_elected(cx) || cx.file.next_complete().is_none() {
             return None;
         }
@@ -164,7 +164,7 @@ impl GenerationHandler {
     }
 
     /// A job has ended. The pack, rebase or fetch that started it may have ended before.
-    pub fn on_job(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
+    pub fn on_job_done(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
         let job = done.job_id;
         match purpose {
             GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job_done(done, cx),

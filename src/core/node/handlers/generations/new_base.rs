@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::control::GenerationRecord;
 use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::base_fetch::partial_name;
-use crate::node::handlers::generations::{building_name, file_name, find_generation_file};
+use crate::node::handlers::generations::{file_name, find_generation_file, temporary_base_name};
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
 use crate::pack::{
     BaseBlockHashes, BuildBaseJob, FinishedBase, Job, JobError, JobOutcome, RestoreBuildParams,
@@ -42,18 +42,18 @@ pub enum NewBaseStage {
     Naming {
         task: u64,
         name: String,
-        removed: RoaringTreemap,
+        removed_oids: RoaringTreemap,
     },
     Opening {
         job: u64,
         name: String,
-        removed: RoaringTreemap,
+        removed_oids: RoaringTreemap,
     },
     /// A job reads back a base that was fetched. `lister` has sent the list of its blocks.
     Verifying {
         job: u64,
-        blocks: Arc<BaseBlockHashes>,
-        lister: NodeId,
+        block_hashes: Arc<BaseBlockHashes>,
+        block_list_sender: NodeId,
     },
     /// The disk is renaming a fetched base to its final name.
     NamingFetched {
@@ -68,7 +68,7 @@ pub enum BaseStepOutcome {
     /// The base is open under its final name. `removed` is None if the base was fetched.
     Open {
         shelf: Box<Shelf>,
-        removed: Option<RoaringTreemap>,
+        removed_oids: Option<RoaringTreemap>,
     },
     /// The build has read a damaged block of this node's file. It can begin again after the repair.
     Damaged(JobError),
@@ -84,7 +84,7 @@ impl NewBaseStage {
     pub fn start_build(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBaseStage {
         let job = cx.jobs.allocate_job_id();
         let file = cx.file.shelf().name().to_string();
-        let build = BuildBaseJob::new(file, generation, p, f, building_name(job))
+        let build = BuildBaseJob::new(file, generation, p, f, temporary_base_name(job))
             .skipping_damage(local_file::damage_map_at(p, cx));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_with_id(job, GenerationJob::NewBase, work, cx);
@@ -108,7 +108,7 @@ impl NewBaseStage {
             time_us: shelf.meta_at(cut).ok()??.time_us,
         };
         let job = cx.jobs.allocate_job_id();
-        let build = BuildBaseJob::restore(file, generation, past, building_name(job));
+        let build = BuildBaseJob::restore(file, generation, past, temporary_base_name(job));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_with_id(job, GenerationJob::NewBase, work, cx);
         Some(NewBaseStage::Building { job })
@@ -117,13 +117,13 @@ impl NewBaseStage {
     /// Starts to verify a fetched base, all of whose blocks are durable.
     pub fn start_verifying_fetched(
         record: &GenerationRecord,
-        blocks: Arc<BaseBlockHashes>,
-        lister: NodeId,
+        block_hashes: Arc<BaseBlockHashes>,
+        block_list_sender: NodeId,
         cx: &mut Context,
     ) -> NewBaseStage {
         let work = Job::Open(partial_name(record.number, record.base_hash));
         let job = jobs::start_job(GenerationJob::NewBase, work, cx);
-        NewBaseStage::Verifying { job, blocks, lister }
+        NewBaseStage::Verifying { job, block_hashes, block_list_sender }
     }
 
     /// The job of this base has ended. `elected`: the record of its generation, which exists only after the pack.
@@ -135,28 +135,32 @@ impl NewBaseStage {
     ) -> BaseStepOutcome {
         match (self, done.result) {
             (NewBaseStage::Building { job }, Ok(JobOutcome::Built(built))) => {
-                BaseStepOutcome::Pending(NewBaseStage::Built { file: building_name(job), built })
+                BaseStepOutcome::Pending(NewBaseStage::Built {
+                    file: temporary_base_name(job),
+                    built,
+                })
             }
             (NewBaseStage::Building { .. }, Err(error)) if done.has_hit_damaged_block => {
                 BaseStepOutcome::Damaged(error)
             }
-            (NewBaseStage::Opening { removed, .. }, result) => {
+            (NewBaseStage::Opening { removed_oids, .. }, result) => {
                 match check_opened_base(result, elected) {
-                    Ok(shelf) => BaseStepOutcome::Open { shelf, removed: Some(removed) },
+                    Ok(shelf) => BaseStepOutcome::Open { shelf, removed_oids: Some(removed_oids) },
                     Err(why) => BaseStepOutcome::Failed { why, lister: None },
                 }
             }
-            (NewBaseStage::Verifying { blocks, lister, .. }, result) => {
+            (NewBaseStage::Verifying { block_hashes, block_list_sender, .. }, result) => {
                 match check_opened_base(result, elected) {
                     Ok(mut shelf) => {
                         let &GenerationRecord { number, base_hash, .. } =
                             elected.expect("only elected generations are fetched");
                         let from = partial_name(number, base_hash);
-                        let (task, name) = give_name(from, number, base_hash, Some(blocks), cx);
+                        let (task, name) =
+                            give_name(from, number, base_hash, Some(block_hashes), cx);
                         shelf.set_name(&name);
                         BaseStepOutcome::Pending(NewBaseStage::NamingFetched { task, shelf })
                     }
-                    Err(why) => BaseStepOutcome::Failed { why, lister: Some(lister) },
+                    Err(why) => BaseStepOutcome::Failed { why, lister: Some(block_list_sender) },
                 }
             }
             (_, Err(error)) => BaseStepOutcome::Failed { why: error.into(), lister: None },
@@ -172,19 +176,19 @@ impl NewBaseStage {
         cx: &mut Context,
     ) -> NewBaseStage {
         let (task, name) = give_name(file, generation, built.base_hash, built.blocks, cx);
-        NewBaseStage::Naming { task, name, removed: built.removed }
+        NewBaseStage::Naming { task, name, removed_oids: built.removed }
     }
 
     /// The disk has renamed a file. The rename is recognised by its task number, not by the name: a slow disk may only
     /// now have renamed an earlier file to the same name, and will remove that file next.
     pub fn on_renamed(self, done: u64, cx: &mut Context) -> BaseStepOutcome {
         match self {
-            NewBaseStage::Naming { task, name, removed } if task == done => {
+            NewBaseStage::Naming { task, name, removed_oids } if task == done => {
                 let job = jobs::start_job(GenerationJob::NewBase, Job::Open(name.clone()), cx);
-                BaseStepOutcome::Pending(NewBaseStage::Opening { job, name, removed })
+                BaseStepOutcome::Pending(NewBaseStage::Opening { job, name, removed_oids })
             }
             NewBaseStage::NamingFetched { task, shelf } if task == done => {
-                BaseStepOutcome::Open { shelf, removed: None }
+                BaseStepOutcome::Open { shelf, removed_oids: None }
             }
             other => BaseStepOutcome::Pending(other),
         }

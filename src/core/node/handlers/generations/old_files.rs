@@ -25,7 +25,7 @@ pub struct OldFiles {
     pub(super) files: Vec<RetainedFile>,
     pub(super) space_being_freed: Option<PendingSpace>,
     /// The newest pre-restore generation that was removed to free space.
-    pub(super) evicted_restore_generation: Generation,
+    pub(super) newest_evicted_pre_restore: Generation,
     /// The files that were removed to free space, oldest first.
     pub(super) removed_for_space: Vec<ReleasedFile>,
 }
@@ -56,19 +56,19 @@ impl OldFiles {
         let reported =
             |file: &RetainedFile| OldFile { generation: file.generation.0, bytes: file.bytes };
         report.old_files = self.files.iter().map(reported).collect();
-        report.evicted_generation = self.evicted_restore_generation.0;
+        report.evicted_generation = self.newest_evicted_pre_restore.0;
         report.released_files.clone_from(&self.removed_for_space);
     }
 
     /// Decides again about the files that others need, since they may have caught up.
     pub(super) fn reclassify_needed_files(&mut self, cx: &Context) {
-        if self.still_needed_bytes() > 0 {
-            self.apply_retention_policy(cx);
+        if self.bytes_others_need() > 0 {
+            self.classify_for_retention(cx);
         }
     }
 
     /// Decides for each file whether it is kept, and how soon it is released.
-    fn apply_retention_policy(&mut self, cx: &Context) {
+    fn classify_for_retention(&mut self, cx: &Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
         let mut members = Vec::from_iter(others.map(|member| {
             let beat = cx.peers.health().heartbeat(member.id);
@@ -86,7 +86,7 @@ impl OldFiles {
         let since = records.map(|record| (record.number.0, record.since_wall_us)).collect();
         let rules = RetentionInputs {
             settings: &cx.settings,
-            keep_generations: u64::from(cx.setup.keep_generations),
+            keep_count_from_config: u64::from(cx.setup.keep_generations),
             members: &members,
             generation_start_wall_us: &since,
             now_wall_us: cx.now.wall_us,
@@ -141,7 +141,7 @@ impl GenerationHandler {
     pub fn poll_old_files_and_space(&mut self, cx: &mut Context) {
         self.scan_and_prune_old_files(cx);
         self.poll_disk_space(cx);
-        let needed = disk_space::needed_for_commits(cx.file.tip().offset);
+        let needed = disk_space::reserve_bytes_for_commits(cx.file.tip().offset);
         self.old_files.remove_files_for_space(needed, SpaceNeed::Commits, cx);
     }
 
@@ -149,7 +149,7 @@ impl GenerationHandler {
     fn scan_and_prune_old_files(&mut self, cx: &mut Context) {
         let due = self.old_files.directory_scan_timer.is_due(OLD_FILES_EVERY_MS, cx.now);
         let is_sound = cx.voter.quarantine().is_none() && cx.voter.unrecovered_loss().is_none();
-        let settled = local_file::is_current_file(cx) && !self.is_rebasing_or_fetching();
+        let settled = local_file::has_elected_file(cx) && !self.is_rebasing_or_fetching();
         let may_need_space = self.is_rebasing() && cx.setup.timing.pack_gain_bytes_min.is_some();
         if !due || !is_sound || !(settled || may_need_space) {
             return;
@@ -161,7 +161,7 @@ impl GenerationHandler {
             remove_pack_leftovers(&mut names, cx);
         }
         self.refresh_old_file_list(&names, cx);
-        self.old_files.apply_retention_policy(cx);
+        self.old_files.classify_for_retention(cx);
         if settled && cx.control.restoring().is_none() {
             let gone = Vec::from_iter(self.old_files.files.extract_if(.., |file| !file.is_kept));
             if !gone.is_empty() {

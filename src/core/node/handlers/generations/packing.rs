@@ -36,16 +36,16 @@ enum MarkState {
     No,
     Running {
         job: u64,
-        extensions: u32,
+        extension_count: u32,
     },
     /// The pack is to be cancelled. If it still exists after a while, the mark is tried again.
     Failed {
-        proposed: RetryTimer,
+        retry_timer: RetryTimer,
     },
     /// From now on commits that refer to dead objects are refused.
     Done {
-        p: Seq,
-        f: Seq,
+        pack_seq: Seq,
+        cut_seq: Seq,
         /// Length of the new base in bytes, approximately.
         kept_bytes: u64,
         proposed: RetryTimer,
@@ -60,7 +60,7 @@ enum BuildState {
     /// `proposed`: when this node last proposed what it has built.
     Making {
         base: NewBaseStage,
-        proposed: RetryTimer,
+        proposal_timer: RetryTimer,
     },
     /// `LocalFile::next_file` follows the current file.
     Following {
@@ -71,7 +71,7 @@ enum BuildState {
 
 impl BuildState {
     fn making(base: NewBaseStage) -> BuildState {
-        BuildState::Making { base, proposed: RetryTimer::default() }
+        BuildState::Making { base, proposal_timer: RetryTimer::default() }
     }
 }
 
@@ -87,13 +87,13 @@ pub struct PackRun {
     own_base: Option<BuiltBase>,
     may_build: bool,
     /// The pack whose seal has shown how much of the file is garbage.
-    garbage_recorded_for: Option<PackId>,
+    garbage_recorded_pack: Option<PackId>,
     /// On the master: when it last tried to cancel the pack because the agreed seal is not its own.
     foreign_seal_cancel_timer: RetryTimer,
     job_progress: PackJobProgress,
     phase_started_at: Now,
-    /// On the master of a restore: the value of `reuses_oids` for its seal.
-    reuses_oids: bool,
+    /// On the master of a restore: the value of `restore_reuses_oids` for its seal.
+    restore_reuses_oids: bool,
     why_cannot_build_restore: Option<String>,
     /// The base of the restore that this node has begun to fetch instead of building it.
     fetched_restore: Option<(Generation, Chain)>,
@@ -149,7 +149,7 @@ pub(super) fn settled_seq(cx: &Context) -> Seq {
     if !mutant!(UncommittedPacked) { cx.file.committed().min(durable) } else { durable }
 }
 
-fn propose_base(pack: &Pack, built: BuiltBase, cx: &mut Context) {
+fn propose_own_base_hash(pack: &Pack, built: BuiltBase, cx: &mut Context) {
     let base = PackBase {
         pack: pack.id.0,
         generation: pack.generation.0,
@@ -172,8 +172,8 @@ impl GenerationHandler {
         step: impl FnOnce(NewBaseStage, &mut Context) -> BaseStepOutcome,
         cx: &mut Context,
     ) {
-        let (base, proposed) = match std::mem::take(&mut self.pack.build_state) {
-            BuildState::Making { base, proposed } => (base, proposed),
+        let (base, proposal_timer) = match std::mem::take(&mut self.pack.build_state) {
+            BuildState::Making { base, proposal_timer } => (base, proposal_timer),
             other => return self.pack.build_state = other,
         };
         let was_building = matches!(base, NewBaseStage::Building { .. });
@@ -188,10 +188,10 @@ impl GenerationHandler {
                     NewBaseStage::Opening { .. } => self.pack.start_phase(cx.now),
                     _ => {}
                 }
-                BuildState::Making { base, proposed }
+                BuildState::Making { base, proposal_timer }
             }
-            BaseStepOutcome::Open { shelf, removed } => {
-                cx.file.set_next_file(NextGenerationFile::new(*shelf, removed, cx.now));
+            BaseStepOutcome::Open { shelf, removed_oids } => {
+                cx.file.set_next_file(NextGenerationFile::new(*shelf, removed_oids, cx.now));
                 self.pack.start_phase(cx.now);
                 BuildState::Following { proposed: RetryTimer::default() }
             }
@@ -229,10 +229,12 @@ impl GenerationHandler {
 
     fn start_build(&mut self, pack: &Pack, seal: &PackMarkResult, cx: &mut Context) {
         let mine = cx.file.shelf().tip_at(seal.cut_seq).ok().flatten().map(|tip| tip.chain);
-        if mine != Some(seal.cut_chain) {
+        if mine != Some(seal.chain_at_base_end) {
             // This cannot happen below the committed position. But a wrong base must never be built.
-            self.pack.build_state =
-                BuildState::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
+            self.pack.build_state = BuildState::Failed(format!(
+                "no chain {} at seq {}",
+                seal.chain_at_base_end, seal.cut_seq
+            ));
             return;
         }
         if let Some(source) = restore::current_restore_source(cx)
@@ -241,7 +243,7 @@ impl GenerationHandler {
             return self.build_or_fetch_restore_base(pack, seal, &source, cx);
         }
         if local_file::first_suspect_offset(cx).is_some()
-            && local_file::damage_map_at(seal.pack_seq, cx).is_none()
+            && local_file::damage_map_at(seal.mark_start_seq, cx).is_none()
         {
             return self.fail_build_for_damage(cx);
         }
@@ -251,7 +253,8 @@ impl GenerationHandler {
             return cx.request_heartbeat();
         }
         slog::info!(cx.log, "pack: building"; "generation" => pack.generation.0);
-        let base = NewBaseStage::start_build(pack.generation, seal.pack_seq, seal.cut_seq, cx);
+        let base =
+            NewBaseStage::start_build(pack.generation, seal.mark_start_seq, seal.cut_seq, cx);
         self.pack.start_phase(cx.now);
         self.pack.build_state = BuildState::making(base);
         cx.request_heartbeat();
@@ -328,7 +331,7 @@ impl GenerationHandler {
         let why = format!(
             "this node has built the base {ours}, but {} nodes have built {agreed}: this node's disk or memory \
              returned wrong bytes. Check or replace the hardware; the node fetches the agreed base",
-            pack.agreed().map_or(0, |base| pack.votes(&base))
+            pack.agreed_base().map_or(0, |base| pack.count_builders_of(&base))
         );
         slog::crit!(cx.log, "pack: this node's base was outvoted; it will fetch the agreed one"; "why" => &why);
         let building = std::mem::replace(&mut self.pack.build_state, BuildState::Failed(why));
@@ -370,7 +373,7 @@ impl GenerationHandler {
     }
 
     /// The Raft leader lets this node build, or lets this master hold its commits for the node that takes over.
-    pub fn on_pack_turn(&mut self, turn: PackTurn, cx: &mut Context) -> HandlerResult {
+    pub fn on_build_or_hold_order(&mut self, turn: PackTurn, cx: &mut Context) -> HandlerResult {
         // A late message may belong to an earlier pack that was to make the same generation.
         if turn.pack != 0 && self.pack.id() == Some(PackId(turn.pack)) {
             match turn.hold_for {
@@ -399,7 +402,7 @@ impl GenerationHandler {
     }
 
     fn poll_build(&mut self, pack: &Pack, seal: &PackMarkResult, cx: &mut Context) {
-        if self.pack.own_base.is_some() && pack.agreed() != self.pack.own_base {
+        if self.pack.own_base.is_some() && pack.agreed_base() != self.pack.own_base {
             self.drop_own_base_if_outvoted(pack, cx);
         }
         let next = cx.file.next_file();
@@ -426,7 +429,10 @@ impl GenerationHandler {
         }
         match std::mem::take(&mut self.pack.build_state) {
             BuildState::Waiting => self.start_build(pack, seal, cx),
-            BuildState::Making { base: NewBaseStage::Built { file, built }, proposed } => {
+            BuildState::Making {
+                base: NewBaseStage::Built { file, built },
+                proposal_timer: proposed,
+            } => {
                 self.propose_or_adopt_built_base(pack, file, built, proposed, cx);
             }
             BuildState::Following { proposed } => {
@@ -466,7 +472,7 @@ impl GenerationHandler {
         };
         self.pack.own_base = Some(mine);
         if pack.built_bases.get(&cx.setup.id) == Some(&mine) {
-            if pack.agreed() == Some(mine) {
+            if pack.agreed_base() == Some(mine) {
                 let base = NewBaseStage::rename_agreed_base(file, built, pack.generation, cx);
                 self.pack.build_state = BuildState::making(base);
                 return;
@@ -480,10 +486,12 @@ impl GenerationHandler {
             return;
         }
         if proposed.take_if_due(PROPOSE_AGAIN_MS, cx.now) {
-            propose_base(pack, mine, cx);
+            propose_own_base_hash(pack, mine, cx);
         }
-        self.pack.build_state =
-            BuildState::Making { base: NewBaseStage::Built { file, built }, proposed };
+        self.pack.build_state = BuildState::Making {
+            base: NewBaseStage::Built { file, built },
+            proposal_timer: proposed,
+        };
     }
 }
 

@@ -31,7 +31,7 @@ use crate::types::{Generation, NodeId, Now, Seq, Tip};
 pub enum RebaseStage {
     /// Building the base from this node's own file, or verifying one that was fetched.
     Making {
-        base: NewBaseStage,
+        base_stage: NewBaseStage,
         record: GenerationRecord,
     },
     /// Fetching the missing transactions of this node's generation.
@@ -73,7 +73,7 @@ impl GenerationHandler {
     pub fn rebase_status_text(&self, cx: &Context) -> Option<String> {
         let progress = self.rebase_stats.progress_text(cx.now);
         Some(match self.rebase.as_ref()? {
-            RebaseStage::Making { base: NewBaseStage::Building { .. }, record } => {
+            RebaseStage::Making { base_stage: NewBaseStage::Building { .. }, record } => {
                 format!("rebasing onto generation {}: building{progress}", record.number)
             }
             RebaseStage::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
@@ -102,7 +102,7 @@ impl GenerationHandler {
         local_file::collect_suspects_from_reads(cx);
         match local_file::first_suspect_offset(cx) {
             Some(_) => {
-                self.rebase_stats.abandon_rebase();
+                self.rebase_stats.record_rebase_abandoned();
                 self.rebase = Some(RebaseStage::Damaged { since: cx.now });
             }
             None => self.fail_rebase_attempt(why, cx),
@@ -112,14 +112,15 @@ impl GenerationHandler {
     /// No peer has the missing transactions. The next attempt fetches the base instead.
     pub fn on_tail_fetch_failed(&mut self, goal: TailFetchGoal, cx: &mut Context) {
         if let TailFetchGoal::OldTail { .. } = goal {
-            self.tail_fetch_failed_for = Some(cx.file.generation().next());
+            self.tail_failed_generation = Some(cx.file.generation().next());
         }
     }
 
     // ---- rebasing onto a base ----
 
     pub fn is_rebase_job(&self, job: u64) -> bool {
-        matches!(&self.rebase, Some(RebaseStage::Making { base, .. }) if base.running_job() == Some(job))
+        matches!(&self.rebase, Some(RebaseStage::Making { base_stage, .. })
+            if base_stage.running_job() == Some(job))
     }
 
     pub fn on_rebase_progress(&mut self, job: u64, permille: u32, cx: &mut Context) {
@@ -130,14 +131,14 @@ impl GenerationHandler {
 
     /// Ends this attempt. The next one begins after `REBASE_AGAIN_MS`.
     pub fn fail_rebase_attempt(&mut self, why: String, cx: &mut Context) {
-        self.rebase_stats.abandon_rebase();
+        self.rebase_stats.record_rebase_abandoned();
         slog::error!(cx.log, "rebase failed; trying again"; "error" => &why);
         self.rebase = Some(RebaseStage::Failed { why, at: cx.now });
     }
 
     /// Records that this node has reached `generation`. `built`: the base was built locally, not fetched.
     pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &mut Context) {
-        let bytes = self.rebase_stats.finish_rebase(cx.now);
+        let bytes = self.rebase_stats.record_rebase_finished(cx.now);
         let how = if built {
             format!("built generation {generation} locally, {bytes} bytes fetched")
         } else {
@@ -205,7 +206,7 @@ impl GenerationHandler {
         let is_file_busy = cx.file.is_cutting()
             || self.tail_fetch.is_some()
             || cx.file.durable().seq != cx.file.tip().seq;
-        if local_file::is_current_file(cx) {
+        if local_file::has_elected_file(cx) {
             return self.remove_partial_bases_once(cx);
         }
         if is_file_busy || cx.voter.quarantine().is_some() {
@@ -240,15 +241,15 @@ impl GenerationHandler {
             cx.file.raise_committed_seq(record.cut_seq);
             cx.emit(Event::Committed);
             slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
-            let Some(base) = self.start_building_elected_base(&record, cx) else {
+            let Some(base_stage) = self.start_building_elected_base(&record, cx) else {
                 let current = cx.control.generation().expect("checked by the caller").clone();
                 return self.start_base_fetch(current, cx);
             };
-            self.rebase_stats.begin_rebase(RebaseMethod::Local, record.number, cx.now);
+            self.rebase_stats.record_rebase_start(RebaseMethod::Local, record.number, cx.now);
             self.rebase_stats.set_progress("build", 0, cx.file.tip().offset, cx.now);
-            self.rebase = Some(RebaseStage::Making { base, record });
-        } else if self.tail_fetch_failed_for == Some(record.number) {
-            self.tail_fetch_failed_for = None;
+            self.rebase = Some(RebaseStage::Making { base_stage, record });
+        } else if self.tail_failed_generation == Some(record.number) {
+            self.tail_failed_generation = None;
             let current = cx.control.generation().expect("checked by the caller").clone();
             self.start_base_fetch(current, cx);
         } else {
@@ -256,9 +257,10 @@ impl GenerationHandler {
                 "from_seq" => cx.file.tip().seq.0, "cut" => record.cut_seq.0);
             let generation = cx.file.generation();
             let base_hash = cx.file.base_hash();
-            let goal = TailFetchGoal::OldTail { until: record.cut_seq, chain: record.cut_chain };
+            let goal =
+                TailFetchGoal::OldTail { cut_seq: record.cut_seq, cut_chain: record.cut_chain };
             self.start_tail_fetch(goal, generation, base_hash, preferred_fetch_source(cx), cx);
-            self.rebase_stats.begin_rebase(RebaseMethod::Tail, record.number, cx.now);
+            self.rebase_stats.record_rebase_start(RebaseMethod::Tail, record.number, cx.now);
             self.rebase = Some(RebaseStage::FetchingTail);
         }
         cx.request_heartbeat();
@@ -276,7 +278,7 @@ impl GenerationHandler {
         let Some(source) = restore.and_then(|restore| restore.source.clone()) else {
             return Some(NewBaseStage::start_build(number, pack_seq, cut_seq, cx));
         };
-        let is_first_try = self.restore_build_tried_for.replace(number) != Some(number);
+        let is_first_try = self.restore_tried_generation.replace(number) != Some(number);
         is_first_try.then(|| NewBaseStage::start_restore_build(&source, number, cut_seq, cx))?
     }
 
@@ -287,10 +289,10 @@ impl GenerationHandler {
         cx: &mut Context,
     ) {
         let making = self.rebase.take_if(|rebase| matches!(rebase, RebaseStage::Making { .. }));
-        let Some(RebaseStage::Making { base, record }) = making else { return };
+        let Some(RebaseStage::Making { base_stage, record }) = making else { return };
         let is_early =
             cx.control.generation().is_some_and(|current| current.number < record.number);
-        match step(base, &record, cx) {
+        match step(base_stage, &record, cx) {
             BaseStepOutcome::Pending(NewBaseStage::Built { file, built }) => {
                 if built.base_hash != record.base_hash {
                     slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a \
@@ -298,17 +300,17 @@ impl GenerationHandler {
                     local_file::remove_files(vec![file], cx);
                     return self.start_base_fetch(record, cx);
                 }
-                let base = NewBaseStage::rename_agreed_base(file, built, record.number, cx);
-                self.rebase = Some(RebaseStage::Making { base, record });
+                let base_stage = NewBaseStage::rename_agreed_base(file, built, record.number, cx);
+                self.rebase = Some(RebaseStage::Making { base_stage, record });
             }
-            BaseStepOutcome::Pending(base) => {
-                self.rebase = Some(RebaseStage::Making { base, record })
+            BaseStepOutcome::Pending(base_stage) => {
+                self.rebase = Some(RebaseStage::Making { base_stage, record })
             }
             BaseStepOutcome::Open { shelf, .. } if is_early => {
                 self.on_restore_base_fetched(*shelf, cx)
             }
-            BaseStepOutcome::Open { shelf, removed } => {
-                self.rechain_tail_onto_base(*shelf, record, removed, cx)
+            BaseStepOutcome::Open { shelf, removed_oids } => {
+                self.rechain_tail_onto_base(*shelf, record, removed_oids, cx)
             }
             BaseStepOutcome::Damaged(error) => self.on_own_file_unreadable(error.to_string(), cx),
             BaseStepOutcome::Failed { why, lister } => {
@@ -316,7 +318,7 @@ impl GenerationHandler {
                     self.on_fetched_base_hash_wrong(&record, lister, cx);
                 }
                 if why.output_file_error().is_some() {
-                    self.restore_build_tried_for = None;
+                    self.restore_tried_generation = None;
                 }
                 self.fail_rebase_attempt(why.to_string(), cx);
             }

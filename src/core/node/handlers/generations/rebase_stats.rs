@@ -18,11 +18,11 @@ const METHODS: [RebaseMethod; 3] = [RebaseMethod::Local, RebaseMethod::Tail, Reb
 /// Rebase counters since this process started, and the rebase in progress. Arrays are in the order of `METHODS`.
 #[derive(Default, Serialize, Deserialize)]
 pub struct RebaseStats {
-    finished_by_method: [u64; METHODS.len()],
+    finished_count_by_method: [u64; METHODS.len()],
     received_bytes_by_method: [u64; METHODS.len()],
-    reused_bytes: u64,
+    resumed_partial_bytes: u64,
     bad_block_bytes: u64,
-    sent_bytes: u64,
+    base_bytes_served: u64,
     current_rebase: Option<RebaseRecord>,
     last_finished: Option<RebaseRecord>,
     last_duration_ms: u64,
@@ -36,7 +36,7 @@ struct RebaseRecord {
     started_at: Now,
     /// Bytes of file data that were received from other nodes.
     received_bytes: u64,
-    #[serde(deserialize_with = "crate::replay_log::literal")]
+    #[serde(deserialize_with = "crate::replay_log::deserialize_literal")]
     activity: crate::replay_log::Literal,
     done_bytes: u64,
     total_bytes: u64,
@@ -77,7 +77,7 @@ fn method_index(method: RebaseMethod) -> usize {
 impl RebaseStats {
     /// Records that the rebase to `generation` uses `method`. A rebase that fetches transactions before it builds
     /// counts as a tail fetch.
-    pub fn begin_rebase(&mut self, method: RebaseMethod, generation: Generation, now: Now) {
+    pub fn record_rebase_start(&mut self, method: RebaseMethod, generation: Generation, now: Now) {
         if let Some(run) = self.current_rebase.as_mut().filter(|run| run.generation == generation) {
             if method_index(method) > method_index(run.method) {
                 run.method = method;
@@ -122,28 +122,28 @@ impl RebaseStats {
     }
 
     /// Counts bytes of an unfinished base that an earlier process had already left on the disk.
-    pub fn count_reused_bytes(&mut self, bytes: u64) {
-        self.reused_bytes += bytes;
+    pub fn count_resumed_bytes(&mut self, bytes: u64) {
+        self.resumed_partial_bytes += bytes;
     }
 
     pub fn count_bad_block_bytes(&mut self, bytes: u64) {
         self.bad_block_bytes += bytes;
     }
 
-    pub fn count_sent_bytes(&mut self, bytes: u64) {
-        self.sent_bytes += bytes;
+    pub fn count_base_bytes_served(&mut self, bytes: u64) {
+        self.base_bytes_served += bytes;
     }
 
     /// Records that the node has reached the new generation. Returns how many bytes the rebase has received.
-    pub fn finish_rebase(&mut self, now: Now) -> u64 {
+    pub fn record_rebase_finished(&mut self, now: Now) -> u64 {
         let Some(run) = self.current_rebase.take() else { return 0 };
-        self.finished_by_method[method_index(run.method)] += 1;
+        self.finished_count_by_method[method_index(run.method)] += 1;
         self.last_duration_ms = now.since_ms(run.started_at);
         self.last_finished.insert(run).received_bytes
     }
 
     /// The rebase has failed. What it has received stays counted.
-    pub fn abandon_rebase(&mut self) {
+    pub fn record_rebase_abandoned(&mut self) {
         self.current_rebase = None;
     }
 
@@ -166,7 +166,7 @@ impl RebaseStats {
     pub fn report(&self, now: Now) -> Rebases {
         let methods = METHODS.iter().enumerate().map(|(at, method)| RebaseTally {
             method: (*method).into(),
-            finished: self.finished_by_method[at],
+            finished: self.finished_count_by_method[at],
             wire_bytes: self.received_bytes_by_method[at],
         });
         let now = self.current_rebase.as_ref().map(|run| RebaseProgress {
@@ -186,9 +186,9 @@ impl RebaseStats {
             last_generation: last.map_or(0, |last| last.generation.0),
             last_bytes: last.map_or(0, |last| last.received_bytes),
             last_ms: self.last_duration_ms,
-            reused_bytes: self.reused_bytes,
+            reused_bytes: self.resumed_partial_bytes,
             refused_bytes: self.bad_block_bytes,
-            given_bytes: self.sent_bytes,
+            given_bytes: self.base_bytes_served,
         }
     }
 }
@@ -204,12 +204,12 @@ mod tests {
     #[test]
     fn a_tail_fetch_followed_by_a_build_counts_as_a_tail_fetch() {
         let mut stats = RebaseStats::default();
-        stats.begin_rebase(RebaseMethod::Tail, Generation(2), at_ms(0));
+        stats.record_rebase_start(RebaseMethod::Tail, Generation(2), at_ms(0));
         stats.count_received_bytes(300);
-        stats.begin_rebase(RebaseMethod::Local, Generation(2), at_ms(50));
-        assert_eq!(stats.finish_rebase(at_ms(80)), 300);
-        stats.begin_rebase(RebaseMethod::Local, Generation(3), at_ms(80));
-        assert_eq!(stats.finish_rebase(at_ms(90)), 0);
+        stats.record_rebase_start(RebaseMethod::Local, Generation(2), at_ms(50));
+        assert_eq!(stats.record_rebase_finished(at_ms(80)), 300);
+        stats.record_rebase_start(RebaseMethod::Local, Generation(3), at_ms(80));
+        assert_eq!(stats.record_rebase_finished(at_ms(90)), 0);
         let told = stats.report(at_ms(90));
         let counts: Vec<_> = told.methods.iter().map(|it| (it.finished, it.wire_bytes)).collect();
         assert_eq!(counts, [(1, 0), (1, 300), (0, 0)]);
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn the_rate_is_measured_over_the_last_seconds() {
         let mut stats = RebaseStats::default();
-        stats.begin_rebase(RebaseMethod::Base, Generation(2), at_ms(0));
+        stats.record_rebase_start(RebaseMethod::Base, Generation(2), at_ms(0));
         // Ten seconds at 1000 bytes per second, then six seconds at 100.
         for tenth in 0..=100 {
             stats.set_progress("fetch", 100 * tenth, 20_000, at_ms(100 * tenth));

@@ -8,7 +8,7 @@ use super::old_files::{OldFiles, RetainedFile};
 use super::rebase::RebaseStage;
 use crate::node::state::Context;
 use crate::policy::disk_space;
-use crate::policy::keep::release_text;
+use crate::policy::keep::why_was_kept_text;
 use crate::types::Now;
 
 /// The space of a removed file is expected to be free after this time at the latest.
@@ -43,7 +43,7 @@ impl OldFiles {
     }
 
     /// The part of `releasable_bytes` that members, the archive or the undoing of a restore need.
-    pub fn still_needed_bytes(&self) -> u64 {
+    pub fn bytes_others_need(&self) -> u64 {
         let held = self.files.iter().filter(|file| file.class > Some(RetentionClass::Spare));
         held.map(|file| file.bytes).sum()
     }
@@ -63,7 +63,7 @@ impl OldFiles {
             Some(PendingSpace { bytes, lowest_free_bytes_seen, removed_at: cx.now });
     }
 
-    fn check_space_was_freed(&mut self, free_bytes: u64, now: Now) {
+    fn stop_waiting_if_freed(&mut self, free_bytes: u64, now: Now) {
         let Some(pending) = &mut self.space_being_freed else { return };
         pending.lowest_free_bytes_seen = pending.lowest_free_bytes_seen.min(free_bytes);
         let has_arrived = free_bytes - pending.lowest_free_bytes_seen >= pending.bytes / 2;
@@ -80,7 +80,7 @@ impl OldFiles {
         cx: &mut Context,
     ) -> bool {
         let Some(free) = cx.file.free_disk_bytes() else { return false };
-        self.check_space_was_freed(free, cx.now);
+        self.stop_waiting_if_freed(free, cx.now);
         if free >= needed {
             return false;
         }
@@ -133,12 +133,12 @@ impl OldFiles {
 
     fn log_and_record_release(&mut self, file: &RetainedFile, needed: u64, cx: &Context) {
         let class = file.class.unwrap_or_default();
-        let kept = release_text(class);
+        let kept = why_was_kept_text(class);
         slog::warn!(cx.log, "the disk is short of space: removing an older generation"; "was_kept" => kept,
             "generation" => file.generation.0, "bytes" => file.bytes, "free_bytes" => cx.file.free_disk_bytes(),
             "needed_bytes" => needed);
         if class == RetentionClass::Restore {
-            self.evicted_restore_generation = self.evicted_restore_generation.max(file.generation);
+            self.newest_evicted_pre_restore = self.newest_evicted_pre_restore.max(file.generation);
         }
         if self.removed_for_space.len() == REPORTED_RELEASES_MAX {
             // The releases that have consequences stay longest.

@@ -15,7 +15,7 @@ use crate::delays::{
 };
 use crate::node::state::{Context, GenerationJob, JobDone, jobs, local_file, members};
 use crate::pack::{Job, JobOutcome, MarkJob, MarkResult};
-use crate::policy::low_space::{SpaceFacts, pack_duration_ms};
+use crate::policy::low_space::{SpaceFacts, estimated_pack_ms};
 use crate::shelf::OffsetMapLayout;
 use crate::types::{Generation, Now, Oid, Seq};
 
@@ -45,7 +45,7 @@ struct MarkedFile {
     file_bytes: u64,
     live_bytes: u64,
     /// The garbage that the index had counted.
-    replaced_bytes: u64,
+    indexed_garbage_bytes: u64,
     mark_started_at: Now,
     mark_duration_ms: u64,
 }
@@ -62,7 +62,7 @@ impl MarkedFile {
             if facts.has_room_for_pack() { MARK_PAUSE_FACTOR } else { URGENT_MARK_PAUSE_FACTOR };
         let pause_ms = GARBAGE_MARK_AGAIN_MS.max(self.mark_duration_ms.saturating_mul(factor));
         settled_seq(cx) > self.seq
-            && (grown >= facts.gain_needed_bytes() / 2
+            && (grown >= facts.worthwhile_gain_bytes() / 2
                 || cx.now.since_ms(self.mark_started_at) >= pause_ms)
     }
 }
@@ -90,13 +90,13 @@ impl SpaceWatch {
     /// appended since. None if the current file was not marked.
     pub fn garbage_and_appended_bytes(&self, cx: &Context) -> Option<(u64, u64)> {
         let marked = self.mark_of_current_file(cx)?;
-        let replaced = cx.file.shelf().garbage_bytes().saturating_sub(marked.replaced_bytes);
+        let replaced = cx.file.shelf().garbage_bytes().saturating_sub(marked.indexed_garbage_bytes);
         let appended = cx.file.tip().offset.saturating_sub(marked.file_bytes);
         Some((marked.gain_bytes() + replaced, appended))
     }
 
     /// The most that a pack can keep: everything that is not known to be garbage.
-    fn live_bytes_max(&self, cx: &Context) -> u64 {
+    fn live_bytes_upper_bound(&self, cx: &Context) -> u64 {
         let garbage = self.garbage_and_appended_bytes(cx).map(|(garbage, _)| garbage);
         let garbage = garbage.unwrap_or_else(|| cx.file.shelf().garbage_bytes());
         cx.file.tip().offset.saturating_sub(garbage)
@@ -118,7 +118,7 @@ impl SpaceWatch {
                 seq: shelf.cut(),
                 file_bytes: shelf.base_end(),
                 live_bytes: shelf.base_end(),
-                replaced_bytes: 0,
+                indexed_garbage_bytes: 0,
                 mark_started_at: cx.now,
                 mark_duration_ms: 0,
             });
@@ -132,7 +132,7 @@ impl SpaceWatch {
             marked.seq = seal.cut_seq;
             marked.file_bytes = seal.file_bytes;
             marked.live_bytes = seal.kept_bytes.min(seal.file_bytes);
-            marked.replaced_bytes = cx.file.shelf().garbage_bytes();
+            marked.indexed_garbage_bytes = cx.file.shelf().garbage_bytes();
         }
     }
 
@@ -150,7 +150,7 @@ impl SpaceWatch {
             seq,
             file_bytes: tip.offset,
             live_bytes: facts.live_bytes.min(tip.offset),
-            replaced_bytes: cx.file.shelf().garbage_bytes(),
+            indexed_garbage_bytes: cx.file.shelf().garbage_bytes(),
             mark_started_at: cx.now,
             mark_duration_ms: 0,
         };
@@ -197,7 +197,7 @@ impl SpaceWatch {
         };
         let facts = SpaceFacts { live_bytes: marked.live_bytes, ..facts };
         let is_worthwhile =
-            marked.gain_bytes() >= facts.gain_needed_bytes() || mutant!(UselessPackRepeated);
+            marked.gain_bytes() >= facts.worthwhile_gain_bytes() || mutant!(UselessPackRepeated);
         let has_settled = self.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
         let was_outgrown = self.last_report.is_some_and(|report| report.is_outgrown);
         SpaceReport {
@@ -217,7 +217,7 @@ impl SpaceWatch {
             let passed_us = cx.now.wall_us.saturating_sub(current.since_wall_us);
             bytes_per_day(cx.file.bytes_after_base(), passed_us)
         };
-        self.growth.measure_daily(usable, cx.now.wall_us).or_else(since_pack).unwrap_or(0)
+        self.growth.update_bytes_per_day(usable, cx.now.wall_us).or_else(since_pack).unwrap_or(0)
     }
 
     fn store_report(&mut self, report: SpaceReport, facts: &SpaceFacts, cx: &mut Context) {
@@ -246,11 +246,11 @@ impl GenerationHandler {
             return;
         }
         self.space.check_timer = RetryTimer::since(cx.now);
-        let live_bytes = self.space.live_bytes_max(cx);
+        let live_bytes = self.space.live_bytes_upper_bound(cx);
         let voters = cx.control.voters().len() as u64;
-        let window_ms = pack_duration_ms(file_bytes, live_bytes, voters, cx.settings.rate);
+        let window_ms = estimated_pack_ms(file_bytes, live_bytes, voters, cx.settings.rate);
         self.space.growth.record_file_length(generation, file_bytes, window_ms, cx.now);
-        let is_busy = cx.control.pack().is_some() || !local_file::is_current_file(cx);
+        let is_busy = cx.control.pack().is_some() || !local_file::has_elected_file(cx);
         let is_changing =
             is_busy || !self.space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
         let grows_fast = self.space.growth.recent_growth_bytes() >= gain_bytes_min / 8;
@@ -264,7 +264,7 @@ impl GenerationHandler {
             self.space.last_report.get_or_insert_default().is_measuring = true;
             return self.space.cancel_mark(cx);
         }
-        let needed_old_file_bytes = self.old_files.still_needed_bytes();
+        let needed_old_file_bytes = self.old_files.bytes_others_need();
         let facts = SpaceFacts {
             spare_bytes: free_bytes
                 .saturating_add(self.old_files.releasable_bytes() - needed_old_file_bytes),

@@ -42,7 +42,7 @@ pub enum TailFetchGoal {
     Floor(Tip),
     /// A node with an older generation lacks transactions up to the cut, which has this chain. If its file has another
     /// history there, it is cut back first.
-    OldTail { until: Seq, chain: Chain },
+    OldTail { cut_seq: Seq, cut_chain: Chain },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -50,7 +50,7 @@ enum TailFetchStage {
     /// Asking for the common point, or whether the peer has the file.
     Probing {
         sent_at: Option<Now>,
-        points: Vec<Tip>,
+        sample_tips: Vec<Tip>,
     },
     Fetching {
         sent_at: Option<Now>,
@@ -81,7 +81,7 @@ pub struct TailFetch {
     next_transaction: Option<TransactionKey>,
     request_bytes: u64,
     /// How long the last answer took.
-    took_ms: Option<u64>,
+    last_reply_ms: Option<u64>,
 }
 
 /// A request that was still outstanding when its fetch ended. Its answer is still useful.
@@ -97,12 +97,12 @@ impl TailFetch {
     fn reply_timeout_ms(&self, rate_min: u64) -> u64 {
         let TailFetchStage::Fetching { .. } = self.stage else { return TAIL_FETCH_PATIENCE_MS };
         let expected_ms =
-            self.took_ms.map_or(self.request_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
+            self.last_reply_ms.map_or(self.request_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
         TAIL_FETCH_PATIENCE_MS + expected_ms
     }
 
     fn adapt_request_size(&mut self, after_ms: u64, ask_bytes_max: u64) {
-        self.took_ms = Some(after_ms);
+        self.last_reply_ms = Some(after_ms);
         if after_ms <= FAST_REPLY_MS {
             self.request_bytes = (2 * self.request_bytes).min(ask_bytes_max);
         } else if after_ms >= SLOW_REPLY_MS {
@@ -119,7 +119,7 @@ fn keep_late_reply_data(
 ) -> HandlerResult {
     let ours = (cx.file.generation(), cx.file.base_hash(), cx.file.tip());
     if ours != (next.generation, next.base_hash, next.prev)
-        || !cx.file.incoming_pieces().is_free_for(next)
+        || !cx.file.incoming_pieces().holds_no_other_than(next)
     {
         return Ok(());
     }
@@ -149,11 +149,11 @@ impl GenerationHandler {
             source_peer,
             failed_peers: Vec::new(),
             opening: None,
-            stage: TailFetchStage::Probing { sent_at: None, points: Vec::new() },
+            stage: TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() },
             source_file_bytes: 0,
             next_transaction: None,
             request_bytes: cx.setup.pacing.rate_min.min(u64::from(cx.setup.fetch_bytes)),
-            took_ms: None,
+            last_reply_ms: None,
         });
         cx.request_heartbeat();
     }
@@ -201,7 +201,7 @@ impl GenerationHandler {
             TailFetchStage::Writing => return,
             TailFetchStage::Resting { since, ms } if now.since_ms(*since) < *ms => return,
             TailFetchStage::Resting { .. } => {
-                fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
+                fetch.stage = TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() };
                 None
             }
         };
@@ -218,9 +218,9 @@ impl GenerationHandler {
         let Some(fetch) = &self.tail_fetch else { return false };
         match fetch.goal {
             TailFetchGoal::Floor(tip) => cx.file.durable().order() >= tip.order(),
-            TailFetchGoal::OldTail { until, chain } => {
-                let at_cut = cx.file.shelf().tip_at(until).ok().flatten();
-                cx.file.durable().seq >= until && at_cut.is_some_and(|tip| tip.chain == chain)
+            TailFetchGoal::OldTail { cut_seq, cut_chain } => {
+                let at_cut = cx.file.shelf().tip_at(cut_seq).ok().flatten();
+                cx.file.durable().seq >= cut_seq && at_cut.is_some_and(|tip| tip.chain == cut_chain)
             }
         }
     }
@@ -230,7 +230,7 @@ impl GenerationHandler {
             && matches!(fetch.stage, TailFetchStage::Writing)
             && cx.file.durable().seq == cx.file.tip().seq
         {
-            fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
+            fetch.stage = TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() };
             self.poll_tail_fetch(cx);
         }
     }
@@ -244,7 +244,7 @@ impl GenerationHandler {
         let TailFetch { id, source_peer, .. } = *fetch;
         let generation = fetch.generation.0;
         let request = match &mut fetch.stage {
-            TailFetchStage::Probing { sent_at, points } => {
+            TailFetchStage::Probing { sent_at, sample_tips: points } => {
                 *sent_at = Some(now);
                 if points.is_empty() {
                     *points = coarse;
@@ -284,7 +284,7 @@ impl GenerationHandler {
         };
         fetch.source_peer = next;
         fetch.opening = None;
-        fetch.stage = TailFetchStage::Probing { sent_at: None, points: Vec::new() };
+        fetch.stage = TailFetchStage::Probing { sent_at: None, sample_tips: Vec::new() };
         self.send_tail_request(cx);
     }
 
@@ -337,7 +337,7 @@ impl GenerationHandler {
         fetch.adapt_request_size(after_ms, u64::from(cx.setup.fetch_bytes));
         let bytes = reply.data.len() as u64;
         let goal = fetch.goal;
-        cx.file.count_fetched_bytes(bytes);
+        cx.file.add_fetched_bytes(bytes);
         if let TailFetchGoal::OldTail { .. } = goal {
             self.rebase_stats.count_received_bytes(bytes);
             self.rebase_stats.set_progress("fetch", wanted, fetch.source_file_bytes, cx.now);
@@ -351,7 +351,7 @@ impl GenerationHandler {
         }
         let until = match goal {
             TailFetchGoal::Floor(tip) => tip.seq,
-            TailFetchGoal::OldTail { until, .. } => until,
+            TailFetchGoal::OldTail { cut_seq: until, .. } => until,
         };
         self.verify_and_append_fetched(Bytes::from(received), until, cx)
     }
@@ -395,7 +395,7 @@ impl GenerationHandler {
         cx: &mut Context,
     ) -> HandlerResult {
         let is_long = data.len() > SHORT_APPEND_BYTES;
-        if is_long && !local_file::has_space_for_copy(data.len() as u64, cx) {
+        if is_long && !local_file::has_space_to_replicate(data.len() as u64, cx) {
             if let Some(fetch) = &mut self.tail_fetch {
                 fetch.stage = TailFetchStage::Resting { since: cx.now, ms: FREE_SPACE_EVERY_MS };
             }
@@ -483,8 +483,8 @@ impl GenerationHandler {
         if mismatch == Seq(0) || point == cx.file.tip() {
             self.fetch_transaction_after(from, point, reply.next.as_ref(), cx)?;
         } else if mismatch > point.seq.next() {
-            let points = cx.file.tips_at(&points::sample_seqs_between(point.seq, mismatch));
-            fetch.stage = TailFetchStage::Probing { sent_at: None, points };
+            let sample_tips = cx.file.tips_at(&points::sample_seqs_between(point.seq, mismatch));
+            fetch.stage = TailFetchStage::Probing { sent_at: None, sample_tips };
             self.poll_tail_fetch(cx);
         } else if !cx.file.is_cutting() {
             fetch.stage = TailFetchStage::Writing;

@@ -20,7 +20,7 @@ fn file_names_contain_the_generation() {
     for other in ["garbage.durus", "g1.durus", "g00000001", "orphans/g00000001-torn-at-5-9"] {
         assert_eq!(generation_of(other), None, "{other}");
     }
-    assert!(is_building(&building_name(7)) && !is_building("g00000007.durus"));
+    assert!(is_building(&temporary_base_name(7)) && !is_building("g00000007.durus"));
 }
 
 #[test]

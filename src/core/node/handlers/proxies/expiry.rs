@@ -28,7 +28,7 @@ pub struct DeadProxyDetector {
     blocker: Option<(BootId, Now)>,
 }
 
-fn heard_peers(cx: &Context) -> impl Iterator<Item = NodeId> {
+fn live_peers(cx: &Context) -> impl Iterator<Item = NodeId> {
     let members = cx.control.members().map(|member| member.id);
     members.filter(|id| *id != cx.setup.id && peers::is_peer_alive(*id, cx))
 }
@@ -38,7 +38,7 @@ pub(super) fn reported_proxies<'a>(
     own: &'a [ProxyReport],
     cx: &'a Context,
 ) -> impl Iterator<Item = &'a ProxyReport> {
-    let beats = heard_peers(cx).filter_map(|id| cx.peers.health().heartbeat(id));
+    let beats = live_peers(cx).filter_map(|id| cx.peers.health().heartbeat(id));
     beats.flat_map(|beat| &beat.report().proxies).chain(own)
 }
 
@@ -77,7 +77,7 @@ impl DeadProxyDetector {
         let me = cx.setup.id;
         let master = peers::followed_master(cx).map(|(_, id)| id);
         let voters = cx.control.raft_voters();
-        let is_present = |id: &&NodeId| **id == me || heard_peers(cx).any(|peer| peer == **id);
+        let is_present = |id: &&NodeId| **id == me || live_peers(cx).any(|peer| peer == **id);
         let present = voters.iter().filter(is_present).count();
         if master.is_none() || 2 * present <= voters.len() {
             return;

@@ -63,9 +63,9 @@ pub struct ProxyFeedSender {
     /// The proxy's position when everything that was sent has arrived.
     sent_seq: Seq,
     generation: Generation,
-    oldest_readable_seq: Seq,
+    oldest_seq_proxy_reads: Seq,
     /// Set if the proxy's position is unverified: the next message is then a gap with this value as `proved_from`.
-    pending_gap_proved_from: Option<Seq>,
+    pending_gap_valid_from_seq: Option<Seq>,
     /// The proxy has connected without a chain, and is sent one even if nothing changes.
     proxy_needs_chain: bool,
     queued_loads: VecDeque<pb::Load>,
@@ -84,8 +84,8 @@ impl ProxyFeedSender {
             incarnation,
             sent_seq: Seq(follow.seq),
             generation: Generation(follow.generation),
-            oldest_readable_seq: Seq(follow.seq),
-            pending_gap_proved_from: None,
+            oldest_seq_proxy_reads: Seq(follow.seq),
+            pending_gap_valid_from_seq: None,
             proxy_needs_chain: follow.chain.is_empty(),
             queued_loads: VecDeque::new(),
             loads_waiting_for_disk: Vec::new(),
@@ -96,12 +96,12 @@ impl ProxyFeedSender {
     }
 
     /// The oldest state that the proxy may still read. None if it has no position.
-    pub fn oldest_readable_seq(&self) -> Option<Seq> {
-        (self.generation > Generation(0)).then_some(self.oldest_readable_seq)
+    pub fn oldest_seq_proxy_may_read(&self) -> Option<Seq> {
+        (self.generation > Generation(0)).then_some(self.oldest_seq_proxy_reads)
     }
 
     pub fn begin_with_gap(&mut self, proved_from: Seq) {
-        self.pending_gap_proved_from = Some(proved_from);
+        self.pending_gap_valid_from_seq = Some(proved_from);
     }
 
     /// Whether the proxy knows all that this node has committed.
@@ -110,7 +110,7 @@ impl ProxyFeedSender {
     }
 
     pub fn on_ping(&mut self, ping: &pb::Ping) {
-        self.oldest_readable_seq = Seq(ping.oldest_seq).min(self.sent_seq);
+        self.oldest_seq_proxy_reads = Seq(ping.oldest_seq).min(self.sent_seq);
         self.acknowledged_bytes = ping.loaded_bytes.min(self.sent_bytes);
     }
 
@@ -145,9 +145,9 @@ impl ProxyFeedSender {
             return false;
         }
         let lacks_chain = std::mem::take(&mut self.proxy_needs_chain);
-        let has_gap = self.pending_gap_proved_from.is_some();
+        let has_gap = self.pending_gap_valid_from_seq.is_some();
         if (self.sent_seq, self.generation) != end || has_gap || lacks_chain {
-            let next = if has_gap { None } else { self.next_changes(flip, cx) };
+            let next = if has_gap { None } else { self.take_next_changes(flip, cx) };
             let feed = next.unwrap_or_else(|| self.skip_to_newest_with_gap(cx));
             let acknowledged_seq = cx.acknowledged_position.seq().min(self.sent_seq).0;
             let chain =
@@ -196,7 +196,7 @@ impl ProxyFeedSender {
     }
 
     /// The next message with changes. None if this node does not know what follows the proxy's position.
-    fn next_changes(
+    fn take_next_changes(
         &mut self,
         flip: Option<&LastGenerationFlip>,
         cx: &Context,
@@ -218,7 +218,7 @@ impl ProxyFeedSender {
             && count < OIDS_PER_MESSAGE_MAX
         {
             let (commit_id, oids) =
-                cx.file.checker().commit_id_and_oids_at(self.sent_seq.next())?;
+                cx.file.commit_checker().commit_id_and_oids_at(self.sent_seq.next())?;
             self.sent_seq = self.sent_seq.next();
             count += oids.len();
             let commit_id = commit_id.0.to_vec().into();
@@ -232,7 +232,7 @@ impl ProxyFeedSender {
         self.sent_seq = newest_seq_for_proxies(cx);
         self.generation = cx.file.generation();
         let has_root = cx.file.shelf().contains(Oid::ROOT);
-        let proved_from = self.pending_gap_proved_from.take().unwrap_or_default().0;
+        let proved_from = self.pending_gap_valid_from_seq.take().unwrap_or_default().0;
         let gap =
             pb::Gap { seq: self.sent_seq.0, generation: self.generation.0, has_root, proved_from };
         pb::Feed { gap: Some(gap), ..pb::Feed::default() }
@@ -287,6 +287,6 @@ impl ProxyFeedSender {
     }
 
     fn send(&self, kind: Kind, cx: &mut Context) {
-        cx.actions.push(Action::send_on_link(self.link, self.incarnation, kind));
+        cx.actions.push(Action::link_send(self.link, self.incarnation, kind));
     }
 }

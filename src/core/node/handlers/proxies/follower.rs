@@ -21,10 +21,10 @@ pub struct FollowingProxy {
     link: LinkId,
     proxy_id: BootId,
     incarnation: u64,
-    enrollment_index: u64,
+    enrolled_at_raft_index: u64,
     name: String,
     client_count: u64,
-    commits_and_conflicts: (u64, u64),
+    recent_outcome_counts: (u64, u64),
     certificate_name_and_expiry: (String, u64),
     feed: ProxyFeedSender,
     claimed_position: Option<ProxyClaimedPosition>,
@@ -44,10 +44,10 @@ impl FollowingProxy {
             link,
             proxy_id: BootId(follow.proxy),
             incarnation,
-            enrollment_index: follow.enrolled,
+            enrolled_at_raft_index: follow.enrolled,
             name,
             client_count: 0,
-            commits_and_conflicts: (0, 0),
+            recent_outcome_counts: (0, 0),
             certificate_name_and_expiry: Default::default(),
             feed: ProxyFeedSender::new(link, incarnation, follow),
             claimed_position: claim,
@@ -71,12 +71,12 @@ impl FollowingProxy {
         &self.name
     }
 
-    pub fn commits_and_conflicts(&self) -> (u64, u64) {
-        self.commits_and_conflicts
+    pub fn recent_outcome_counts(&self) -> (u64, u64) {
+        self.recent_outcome_counts
     }
 
-    pub fn oldest_readable_seq(&self) -> Option<Seq> {
-        self.feed.oldest_readable_seq()
+    pub fn oldest_seq_proxy_reads(&self) -> Option<Seq> {
+        self.feed.oldest_seq_proxy_may_read()
     }
 
     /// Whether the proxy's present position is known to be in this history.
@@ -96,7 +96,7 @@ impl FollowingProxy {
             clients: self.client_count,
             unproved: !self.is_position_verified(),
             knows_restores: self.supports_restores
-                || self.claimed_position.is_none() && self.enrollment_index == 0,
+                || self.claimed_position.is_none() && self.enrolled_at_raft_index == 0,
             certificate_name: self.certificate_name_and_expiry.0.clone(),
             certificate_expires_s: self.certificate_name_and_expiry.1,
         }
@@ -106,7 +106,7 @@ impl FollowingProxy {
         self.client_count = ping.clients;
         let name = ping.certificate_name.chars().take(super::PROXY_NAME_CHARS_MAX).collect();
         self.certificate_name_and_expiry = (name, ping.certificate_expires_s);
-        self.commits_and_conflicts = (ping.recent_commits, ping.recent_conflicts);
+        self.recent_outcome_counts = (ping.recent_commits, ping.recent_conflicts);
         self.feed.on_ping(ping);
         let is_past_claim =
             self.claimed_position.is_some_and(|claim| ping.oldest_seq > claim.seq.0);
@@ -132,7 +132,7 @@ impl FollowingProxy {
         cx: &mut Context,
     ) -> bool {
         // Unless the replicated state has the proxy's enrollment, the proxy's position may belong to another history.
-        if cx.control.enrolled(self.proxy_id) != Some(self.enrollment_index) {
+        if cx.control.enrolled(self.proxy_id) != Some(self.enrolled_at_raft_index) {
             return false;
         }
         if let Some(claim) = self.unverified_claim() {
@@ -224,9 +224,9 @@ impl FollowingProxy {
     fn why_commit_is_refused(&self, ask: &RequestToMaster, cx: &Context) -> Option<String> {
         // An earlier copy of the commit may have been stored, so this is not a conflict.
         if let RequestToMaster::Commit(commit) = ask
-            && commit.base < self.oldest_valid_commit_base
+            && commit.client_synced_seq < self.oldest_valid_commit_base
         {
-            let base = commit.base;
+            let base = commit.client_synced_seq;
             return Some(format!("outcome unknown: based on {base}, which the proxy cannot prove"));
         }
         let key = exceeded_limit_name(ask, &cx.setup.limits)?;
@@ -234,7 +234,7 @@ impl FollowingProxy {
     }
 
     pub fn send(&self, kind: Kind, cx: &mut Context) {
-        cx.actions.push(Action::send_on_link(self.link, self.incarnation, kind));
+        cx.actions.push(Action::link_send(self.link, self.incarnation, kind));
     }
 }
 

@@ -50,7 +50,7 @@ pub struct ConnectedProxies {
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
     state_at_last_poll: (NodeState, Seq, u64),
     next_poll_us: u64,
-    disk_reads_started: u64,
+    disk_read_count: u64,
     dead_proxy_detector: DeadProxyDetector,
     sightings: ProxySightings,
     /// The proxies whose positions this process has seen to be in this node's history (`proof`).
@@ -67,10 +67,10 @@ struct ProxyConnection {
     peer_identity: String,
     last_heard: Now,
     pong_due_us: u64,
-    follower: Option<FollowingProxy>,
+    following_proxy: Option<FollowingProxy>,
     has_current_member_list: bool,
     /// The proxy follows this node and would leave it after a short silence, so it gets pongs during long messages too.
-    pongs_during_long_messages: bool,
+    wants_pongs_while_busy: bool,
     /// The proxy's name, if it belongs to another cluster and reaches no node of that cluster.
     foreign_proxy_name: Option<String>,
     /// The proxy's name and the `Cause`, if its last ping has said that it cannot serve.
@@ -83,9 +83,9 @@ impl ConnectedProxies {
             peer_identity,
             last_heard: cx.now,
             pong_due_us: 0,
-            follower: None,
+            following_proxy: None,
             has_current_member_list: false,
-            pongs_during_long_messages: false,
+            wants_pongs_while_busy: false,
             foreign_proxy_name: None,
             reported_trouble: None,
         };
@@ -115,22 +115,21 @@ impl ConnectedProxies {
         link.last_heard = cx.now;
         let state = self.state_at_last_poll.0;
         let LinkMessage { incarnation, kind: Some(kind) } = message else {
-            if link.pongs_during_long_messages
+            if link.wants_pongs_while_busy
                 && cx.now.mono_us + PONG_EVERY_US >= link.pong_due_us + PONG_WHILE_READING_US
             {
                 link.send_pong(id, 0, state, &self.data_members, cx);
             }
             return Ok(());
         };
-        match (kind, &mut link.follower) {
+        match (kind, &mut link.following_proxy) {
             (Kind::Ping(ping), follower) => {
                 if !ping.follows {
                     *follower = None;
                 } else if let Some(follower) = follower {
                     follower.on_ping(&ping);
                 }
-                link.pongs_during_long_messages =
-                    ping.takes_busy && cx.setup.timing.stall_ms.is_some();
+                link.wants_pongs_while_busy = ping.takes_busy && cx.setup.timing.stall_ms.is_some();
                 link.foreign_proxy_name =
                     (!ping.stray.is_empty()).then(|| link.display_name(&ping.stray));
                 link.reported_trouble =
@@ -141,7 +140,7 @@ impl ConnectedProxies {
                 if incarnation > 0 && BootId(follow.proxy).for_proxy().0 == follow.proxy =>
             {
                 let name = link.display_name(&follow.name);
-                link.follower = Some(FollowingProxy::new(id, incarnation, name, &follow));
+                link.following_proxy = Some(FollowingProxy::new(id, incarnation, name, &follow));
             }
             (Kind::Load(load), Some(follower)) => follower.queue_load(load)?,
             (Kind::Register(register), Some(follower)) => {
@@ -151,7 +150,7 @@ impl ConnectedProxies {
             _ => return refuse("it has sent a message that no proxy sends here"),
         }
         let verified = &mut self.verified_proxies;
-        let reads = &mut self.disk_reads_started;
+        let reads = &mut self.disk_read_count;
         if link.serve_follower(state, verified, self.flip.as_ref(), reads, cx) {
             self.next_poll_us = 0;
         }
@@ -160,7 +159,7 @@ impl ConnectedProxies {
 
     pub fn forward_master_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
         if let Some(follower) = self.find_follower_mut(reply.boot)
-            && peers::check_master_answer(from, &reply.answer, cx)
+            && peers::check_answer_plausible(from, &reply.answer, cx)
         {
             follower.send(Kind::Reply(requests::encode_reply(reply)), cx);
         }
@@ -180,24 +179,24 @@ impl ConnectedProxies {
 
     /// The newest incarnation of this proxy. This node may not have noticed yet that an earlier link is gone.
     fn find_follower_mut(&mut self, proxy: BootId) -> Option<&mut FollowingProxy> {
-        let all = self.links.values_mut().filter_map(|link| link.follower.as_mut());
+        let all = self.links.values_mut().filter_map(|link| link.following_proxy.as_mut());
         all.filter(|follower| follower.proxy_id() == proxy)
             .max_by_key(|follower| follower.incarnation())
     }
 
     fn followers(&self) -> impl Iterator<Item = &FollowingProxy> {
-        self.links.values().filter_map(|link| link.follower.as_ref())
+        self.links.values().filter_map(|link| link.following_proxy.as_ref())
     }
 
     /// The sender's name and the ping, if the message is a ping from a proxy that follows this node.
     pub fn as_ping<'a>(&self, link: LinkId, message: &'a LinkMessage) -> Option<(&str, &'a Ping)> {
         let Some(Kind::Ping(ping)) = &message.kind else { return None };
-        Some((self.links.get(&link)?.follower.as_ref()?.name(), ping))
+        Some((self.links.get(&link)?.following_proxy.as_ref()?.name(), ping))
     }
 
-    pub fn add_commits_and_conflicts(&self, own: (u64, u64)) -> (u64, u64) {
+    pub fn outcome_counts_with_proxies(&self, own: (u64, u64)) -> (u64, u64) {
         let add = |sum: u64, count: u64| sum + count.min(u32::MAX.into());
-        let reported = self.followers().map(FollowingProxy::commits_and_conflicts);
+        let reported = self.followers().map(FollowingProxy::recent_outcome_counts);
         reported.fold(own, |sum, counts| (add(sum.0, counts.0), add(sum.1, counts.1)))
     }
 
@@ -207,7 +206,7 @@ impl ConnectedProxies {
 
     pub fn on_prefetched(&mut self, number: ConnId, read: UncachedReadResult, cx: &mut Context) {
         cx.file.shelf().add_prefetched(read);
-        let followers = self.links.values_mut().filter_map(|link| link.follower.as_mut());
+        let followers = self.links.values_mut().filter_map(|link| link.following_proxy.as_mut());
         followers.for_each(|follower| follower.on_disk_read_done(number));
         self.next_poll_us = 0;
     }
@@ -224,7 +223,7 @@ impl ConnectedProxies {
     }
 
     pub fn oldest_readable_seq(&self) -> Option<Seq> {
-        self.followers().filter_map(FollowingProxy::oldest_readable_seq).min()
+        self.followers().filter_map(FollowingProxy::oldest_seq_proxy_reads).min()
     }
 
     /// Forgets silent proxies. `blocker`: the proxy that holds the oid of a missing root while another client waits for
@@ -266,7 +265,7 @@ impl ConnectedProxies {
                 link.send_pong(*id, 0, state, &self.data_members, cx);
             }
             let verified = &mut self.verified_proxies;
-            let reads = &mut self.disk_reads_started;
+            let reads = &mut self.disk_read_count;
             let has_more = link.serve_follower(state, verified, self.flip.as_ref(), reads, cx);
             self.next_poll_us = self.next_poll_us.min(if has_more { 0 } else { link.pong_due_us });
             true
@@ -280,7 +279,7 @@ impl ConnectedProxies {
 
     pub fn follower_reports(&self, cx: &Context) -> Vec<ProxyReport> {
         let heard = self.links.values().filter(|link| link.is_recently_heard(cx));
-        heard.flat_map(|link| &link.follower).map(FollowingProxy::report).collect()
+        heard.flat_map(|link| &link.following_proxy).map(FollowingProxy::report).collect()
     }
 
     /// The names of proxies that belong to another cluster, but reach only this cluster.
@@ -336,7 +335,7 @@ fn node_state_for_proxies(serving: bool, counts: bool, cx: &Context) -> NodeStat
         epoch: master.map_or(0, |(epoch, _)| epoch.0),
         serves: serving
             && cx.voter.quarantine().is_none()
-            && local_file::is_current_file(cx)
+            && local_file::has_elected_file(cx)
             && !cx.file.is_behind_for_lack_of_space(),
         hears_master: master.is_some_and(|(_, id)| peers::is_master_reachable(id, cx)),
         is_master: master.is_some_and(|(_, id)| id == me),
@@ -384,11 +383,11 @@ impl ProxyConnection {
             seq: feed::newest_seq_for_proxies(cx).0,
             state: Some(state),
             members: if knows_members { Vec::new() } else { members.to_vec() },
-            sends_busy: self.pongs_during_long_messages,
+            sends_busy: self.wants_pongs_while_busy,
             lacks_majority: master_lacks_majority(cx),
             commit_ms: speed::time_for_ms(Steps::COMMIT, cx),
         };
-        cx.actions.push(Action::send_on_link(id, 0, Kind::Pong(pong)));
+        cx.actions.push(Action::link_send(id, 0, Kind::Pong(pong)));
     }
 
     /// Serves the proxy, if it follows this node. Returns whether more can be done at once.
@@ -400,7 +399,7 @@ impl ProxyConnection {
         reads: &mut u64,
         cx: &mut Context,
     ) -> bool {
-        let follower = match &mut self.follower {
+        let follower = match &mut self.following_proxy {
             Some(follower) if state.serves => follower,
             _ => return false,
         };

@@ -21,8 +21,8 @@ const PROXY_SILENT_AFTER_MS: u64 = 5000;
 pub struct ProxySightings {
     proxies: BTreeMap<BootId, Sighting>,
     update_timer: RetryTimer,
-    last_update: Now,
-    enrolled_count: usize,
+    last_updated_at: Now,
+    enrolled_count_at_update: usize,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -43,7 +43,7 @@ impl Sighting {
 
 impl ProxySightings {
     pub fn take_due_update(&mut self, cx: &Context) -> bool {
-        let has_new_proxy = cx.control.proxies().len() > self.enrolled_count;
+        let has_new_proxy = cx.control.proxies().len() > self.enrolled_count_at_update;
         self.update_timer.take_if_due(UPDATE_EVERY_MS, cx.now) || has_new_proxy
     }
 
@@ -58,14 +58,14 @@ impl ProxySightings {
             self.proxies.entry(BootId(report.id)).or_insert_with(new).last_seen = cx.now;
         }
         self.proxies.retain(|id, _| cx.control.enrolled(*id).is_some());
-        self.last_update = cx.now;
-        self.enrolled_count = cx.control.proxies().len();
+        self.last_updated_at = cx.now;
+        self.enrolled_count_at_update = cx.control.proxies().len();
     }
 
     /// The names of the proxies that have fallen silent, and were not started again.
     pub fn silent_proxy_names(&self) -> impl Iterator<Item = &str> {
         let is_silent = |proxy: &&Sighting| {
-            self.last_update.since_ms(proxy.last_seen) >= PROXY_SILENT_AFTER_MS
+            self.last_updated_at.since_ms(proxy.last_seen) >= PROXY_SILENT_AFTER_MS
                 && !self.proxies.values().any(|other| other.is_restart_of(proxy))
         };
         self.proxies.values().filter(is_silent).map(|proxy| proxy.proxy_name.as_str())

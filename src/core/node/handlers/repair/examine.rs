@@ -33,17 +33,17 @@ impl BlockRepair {
         if local_file::examination(cx).is_none()
             && let Some(outdated) = cx.damage.replace_assessment(None)
         {
-            if let Some((job, _)) = std::mem::take(&mut self.examination).running {
+            if let Some((job, _)) = std::mem::take(&mut self.garbage_check).running {
                 jobs::cancel_job(job, cx);
             }
             cx.drop_on_other_thread(outdated);
             cx.request_heartbeat();
         }
-        let examining = &mut self.examination;
+        let examining = &mut self.garbage_check;
         let settled = cx.file.committed().min(cx.file.durable().seq);
         if !cx.damage.has_assessment() {
             let is_due = local_file::is_all_damage_unrepairable(cx)
-                && local_file::is_current_file(cx)
+                && local_file::has_elected_file(cx)
                 && !cx.file.is_cutting();
             if !is_due || !examining.retry_timer.take_if_due(REPAIR_AGAIN_MS, cx.now) {
                 return;
@@ -61,7 +61,7 @@ impl BlockRepair {
     }
 
     pub fn on_examination_done(&mut self, done: JobDone, cx: &mut Context) {
-        let examining = &mut self.examination;
+        let examining = &mut self.garbage_check;
         let Some((_, seq)) = examining.running.take_if(|(job, _)| *job == done.job_id) else {
             return;
         };

@@ -58,7 +58,7 @@ pub(super) struct RepairTask {
     /// Peers that could not help, and why.
     failed_peers: BTreeMap<NodeId, String>,
     /// The hashes have shown more damage than the checksums, so everything that they cover was requested.
-    covers_whole_hash_range: bool,
+    was_widened_to_hash_range: bool,
     /// No peer sends the list of blocks, so the base is checked as a whole.
     is_block_list_unavailable: bool,
     stage: RepairStage,
@@ -73,19 +73,19 @@ enum RepairStage {
         failed_peers: BTreeSet<NodeId>,
     },
     Ours {
-        job: u64,
+        verify_job: u64,
     },
     Asking {
         from: Option<NodeId>,
         outstanding: Option<PendingBlockRequest>,
     },
     Theirs {
-        job: u64,
+        verify_job: u64,
         from: NodeId,
     },
     Writing {
         task: u64,
-        from: Option<NodeId>,
+        source_peer: Option<NodeId>,
     },
 }
 
@@ -163,7 +163,8 @@ impl BlockRepair {
 
     fn waits_for_job(&self, job: u64) -> bool {
         let Some(case) = &self.current_task else { return false };
-        matches!(case.stage, RepairStage::Ours { job: own } | RepairStage::Theirs { job: own, .. } if own == job)
+        matches!(case.stage, RepairStage::Ours { verify_job } | RepairStage::Theirs { verify_job, .. }
+            if verify_job == job)
     }
 
     /// The next live peer that was not asked yet.
@@ -211,13 +212,13 @@ impl BlockRepair {
         case.fetched_blocks.clone_from(&patches);
         let verifier =
             BlockVerifier::of_theirs(case.file_name.clone(), case.hash_check_plan.clone(), patches);
-        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
-        case.stage = RepairStage::Theirs { job, from };
+        let verify_job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
+        case.stage = RepairStage::Theirs { verify_job, from };
     }
 
     // ---- writing ----
 
-    fn write(&mut self, blocks: Vec<(u64, Bytes)>, from: Option<NodeId>, cx: &mut Context) {
+    fn write(&mut self, blocks: Vec<(u64, Bytes)>, source_peer: Option<NodeId>, cx: &mut Context) {
         let bytes: u64 = blocks.iter().map(|(_, bytes)| bytes.len() as u64).sum();
         let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
         if free < bytes + FREE_BYTES_MIN {
@@ -233,7 +234,7 @@ impl BlockRepair {
         let patch =
             BlockPatch::for_running_node(file, file_name, generation, base_hash, blocks, now);
         let task = cx.queue_task(DiskTaskPurpose::Repair, DiskTask::Mend(patch));
-        self.set_task_stage(RepairStage::Writing { task, from });
+        self.set_task_stage(RepairStage::Writing { task, source_peer });
     }
 
     fn postpone_task(&mut self, why: RepairBlocker, cx: &mut Context) {
@@ -245,7 +246,7 @@ impl BlockRepair {
     /// This node's bytes are right, so the table of checksums was wrong. Where the table cannot be corrected, the same
     /// bytes are written again.
     fn on_own_blocks_intact(&mut self, verdict: BlockVerdict, cx: &mut Context) {
-        cx.damage.count_vouched_blocks(verdict.vouched);
+        cx.damage.add_to_vouched_count(verdict.vouched);
         if verdict.unvouched.is_empty() {
             let how = "the file was right, and its table of checksums was wrong";
             return self.finish_task_as_repaired(how, None, cx);
@@ -263,16 +264,16 @@ impl BlockRepair {
     /// The disk has written the blocks of the repair task, or has failed to.
     pub fn on_blocks_written(&mut self, done: u64, result: DiskTaskResult, cx: &mut Context) {
         let Some(case) = &self.current_task else { return };
-        let RepairStage::Writing { task, from } = case.stage else { return };
+        let RepairStage::Writing { task, source_peer } = case.stage else { return };
         let DiskTaskResult::Mended(mended) = result else { return };
         if task != done {
             return;
         }
         match mended {
             RepairOutcome::Done => {
-                cx.damage.count_repaired_blocks(case.block_lengths.len() as u64);
+                cx.damage.add_to_repaired_count(case.block_lengths.len() as u64);
                 let how = "written again; the damaged bytes are kept in orphans/";
-                self.finish_task_as_repaired(how, from, cx);
+                self.finish_task_as_repaired(how, source_peer, cx);
             }
             RepairOutcome::Grown => {
                 self.postpone_task(RepairBlocker::Soon("the block has grown".into()), cx)
@@ -322,7 +323,7 @@ impl BlockRepair {
         self.current_task = Some(RepairTask {
             fetched_blocks,
             failed_peers: old.failed_peers,
-            covers_whole_hash_range: old.covers_whole_hash_range,
+            was_widened_to_hash_range: old.was_widened_to_hash_range,
             is_block_list_unavailable: old.is_block_list_unavailable,
             stage: old.stage,
             ..new
@@ -342,8 +343,8 @@ impl BlockRepair {
         let plan = case.hash_check_plan.clone();
         let lengths = case.block_lengths.clone();
         let verifier = BlockVerifier::of_ours(case.file_name.clone(), plan, lengths);
-        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
-        case.stage = RepairStage::Ours { job };
+        let verify_job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(verifier)), cx);
+        case.stage = RepairStage::Ours { verify_job };
     }
 
     pub fn on_verify_job_done(&mut self, job: u64, result: JobResult, cx: &mut Context) {
@@ -397,8 +398,10 @@ impl BlockRepair {
             && !cx.file.old_shelves().contains_key(&case.generation)
         {
             // The task's file was closed.
-            if let RepairStage::Ours { job } | RepairStage::Theirs { job, .. } = case.stage {
-                jobs::cancel_job(job, cx);
+            if let RepairStage::Ours { verify_job } | RepairStage::Theirs { verify_job, .. } =
+                case.stage
+            {
+                jobs::cancel_job(verify_job, cx);
             }
             self.current_task = None;
             return;
@@ -477,7 +480,7 @@ impl BlockRepair {
             let end = ((at - offset) + CHECK_BLOCK).min(len) as usize;
             case.fetched_blocks.insert(at, reply.data.slice(begin..end));
         }
-        cx.file.count_repair_bytes(len);
+        cx.file.add_repair_bytes(len);
         self.set_task_stage(RepairStage::Asking { from: Some(from), outstanding: None });
         self.request_next_range(cx);
         Ok(())
@@ -507,9 +510,9 @@ impl BlockRepair {
         }
         let ranges = case.hash_check_plan.ranges().into_iter();
         let all: BTreeSet<u64> = ranges.flat_map(|(from, to)| blocks_covering(from, to)).collect();
-        if !case.covers_whole_hash_range && all.len() > case.block_lengths.len() {
+        if !case.was_widened_to_hash_range && all.len() > case.block_lengths.len() {
             // The checksums are right, but a hash is wrong. So everything that the hashes cover is requested.
-            case.covers_whole_hash_range = true;
+            case.was_widened_to_hash_range = true;
             let generation = case.generation;
             all.iter().for_each(|block| cx.damage.add_suspect_block(generation, *block, cx.now));
             if self.extend_task_with_blocks(all, cx) {

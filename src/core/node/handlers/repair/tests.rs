@@ -51,8 +51,8 @@ impl Fixture {
         let mut core = first_of(nodes, Arc::new(disk.clone()), at(0));
         core.cx.file.set_committed(core.cx.file.tip().seq);
         core.cx.voter.change_eligibility(VotingEligibilityChange::Checked);
-        core.clients.serve_at_once();
-        let good = disk.bytes(FIRST);
+        core.clients.force_serving_for_test();
+        let good = disk.read_file_unchecked(FIRST);
         let mut fixture = Fixture { core, disk, good, now: at(1) };
         for conn in [CLIENT, OTHER] {
             let opened = Input::ClientOpened { conn, access: Default::default() };
@@ -131,7 +131,7 @@ impl Fixture {
     }
 
     fn flip(&mut self, offset: u64) {
-        self.disk.flip(FIRST, offset);
+        self.disk.flip_file_bit(FIRST, offset);
     }
 
     /// Node `from` sends what `bytes` has at the requested place.
@@ -154,7 +154,7 @@ impl Fixture {
     }
 
     fn is_healed(&self) -> bool {
-        self.disk.bytes(FIRST) == self.good
+        self.disk.read_file_unchecked(FIRST) == self.good
             && local_file::corruption_report(&self.core.cx).is_none_or(|rot| rot.bad.is_empty())
     }
 
@@ -240,7 +240,7 @@ fn a_client_that_needs_a_damaged_block_is_answered_after_the_repair_and_others_a
     // The damaged bytes are kept, with their offset.
     let kept = fixture.kept();
     let [name] = &kept[..] else { panic!("{kept:?}") };
-    let bytes = fixture.disk.bytes(name);
+    let bytes = fixture.disk.read_file_unchecked(name);
     let mut damaged = good[request.offset as usize..][..4096].to_vec();
     damaged[(place - request.offset) as usize] ^= 0x10;
     assert!(bytes.ends_with(&damaged));
@@ -262,9 +262,9 @@ fn peers_that_refuse_send_wrong_bytes_or_are_silent_are_replaced_by_the_next_one
     // This peer has another history at the same place. SHA-1 shows that, and nothing is written.
     let mut other = fixture.good.clone();
     other[place as usize + 3] ^= 1;
-    let before = fixture.disk.bytes(FIRST);
+    let before = fixture.disk.read_file_unchecked(FIRST);
     let out = fixture.gives(3, &request, &other);
-    assert_eq!(fixture.disk.bytes(FIRST), before);
+    assert_eq!(fixture.disk.read_file_unchecked(FIRST), before);
     // Now everything that the hashes cover is requested, since more may be damaged than the checksums show.
     let (mut peer, mut request) = asked(&out).remove(0);
     assert_eq!(peer, 3);
@@ -272,7 +272,7 @@ fn peers_that_refuse_send_wrong_bytes_or_are_silent_are_replaced_by_the_next_one
         let out = fixture.gives(3, &request, &other);
         (peer, request) = asked(&out).remove(0);
     }
-    assert_eq!((peer, fixture.disk.bytes(FIRST) == before), (4, true));
+    assert_eq!((peer, fixture.disk.read_file_unchecked(FIRST) == before), (4, true));
     let out = fixture.wait(2100);
     let (fourth, last) = asked(&out).remove(0);
     assert_eq!(fourth, 5);
@@ -403,7 +403,7 @@ fn a_damaged_end_that_differs_from_the_masters_is_cut_off_or_left_to_the_next_st
 fn a_wrong_table_is_corrected_without_other_nodes() {
     let mut fixture = Fixture::new(3);
     let place = fixture.place(20);
-    fixture.disk.flip_table(FIRST, place);
+    fixture.disk.flip_shadow_bit(FIRST, place);
     let out = fixture.load(CLIENT, 20);
     assert!(asked(&out).is_empty());
     assert!(sent_to(&out, CLIENT).len() > 1000);
@@ -422,7 +422,7 @@ fn a_wrong_table_is_corrected_without_other_nodes() {
 fn a_wrong_table_of_the_last_block_is_corrected_by_writing_the_same_bytes() {
     let mut fixture = Fixture::new(3);
     let place = fixture.place(39);
-    fixture.disk.flip_table(FIRST, place);
+    fixture.disk.flip_shadow_bit(FIRST, place);
     let out = fixture.load(CLIENT, 39);
     assert!(asked(&out).is_empty());
     assert!(sent_to(&out, CLIENT).len() > 1000 && fixture.is_healed());
@@ -643,7 +643,7 @@ fn a_read_of_an_older_file_for_another_node_starts_no_repair() {
         commit(&mut old, &[(nth, &[nth as u8; 1000], &[])]);
     }
     fixture.core.cx.file.add_old_shelf(Generation(7), old);
-    fixture.disk.flip("old", 8200);
+    fixture.disk.flip_file_bit("old", 8200);
     for (purpose, found) in [(JobPurpose::ServeBlocks, 0), (JobPurpose::Copy, 1)] {
         let read =
             crate::pack::blocks::ReadBlockJob { file_name: "old".into(), offset: 8192, len: 4096 };
@@ -675,7 +675,7 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
     let mut fixture = Fixture::new(3);
     let place = fixture.place(20);
     fixture.flip(place);
-    fixture.disk.flip_table(FIRST, place);
+    fixture.disk.flip_shadow_bit(FIRST, place);
     crate::node::testing::make_open_master(&mut fixture.core, 0);
     // Object 20 is stored by the transaction after this one.
     let before = (0..40).map(|seq| fixture.core.cx.file.shelf().tip_at(Seq(seq)).unwrap().unwrap());
@@ -702,7 +702,7 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
         let out = fixture.gives(peer, &request, &good);
         requests.extend(asked(&out));
     }
-    assert_eq!(fixture.disk.bytes(FIRST), fixture.good);
+    assert_eq!(fixture.disk.read_file_unchecked(FIRST), fixture.good);
 }
 
 #[test]

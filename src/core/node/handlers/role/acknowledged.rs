@@ -29,7 +29,7 @@ impl Master {
     }
 
     fn answer_acknowledged_commits(&mut self, cx: &mut Context) {
-        let done = |(seq, asker): &(&Seq, &RequestKey)| **seq <= acknowledged_seq_for(asker, cx);
+        let done = |(seq, asker): &(&Seq, &RequestKey)| **seq <= ack_limit_for_requester(asker, cx);
         let done = self.unacknowledged_commits.range(..=self.visible_seq(cx)).filter(done);
         let done: Vec<(Seq, RequestKey)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
         for (seq, asker) in done {
@@ -54,7 +54,7 @@ impl Master {
             && *seq <= cx.file.committed()
             && waited_ms >= REPORT_WAIT_AFTER_MS
         {
-            report.waits_for = self.quorum.voters_lacking(*seq).map(|voter| voter.0).collect();
+            report.waits_for = self.ack_tracker.voters_lacking(*seq).map(|voter| voter.0).collect();
             report.waits_ms = waited_ms;
         }
     }
@@ -65,7 +65,7 @@ impl Master {
         if self.has_unsettled_voters {
             return;
         }
-        let seq = self.quorum.acknowledged_seq(cx.settings.durability, cx.setup.id);
+        let seq = self.ack_tracker.client_ack_seq(cx.settings.durability, cx.setup.id);
         cx.acknowledged_position.advance_to(seq.unwrap_or_default(), cx.now);
         local_file::update_uncommitted_ack_times(cx);
         cx.emit(Event::Committed);
@@ -74,7 +74,7 @@ impl Master {
 }
 
 /// The newest transaction that may be acknowledged to the client behind this request.
-pub(super) fn acknowledged_seq_for(asker: &RequestKey, cx: &Context) -> Seq {
+pub(super) fn ack_limit_for_requester(asker: &RequestKey, cx: &Context) -> Seq {
     let acknowledged = cx.acknowledged_position.seq();
     let is_remote = !asker.is_from_client_of(cx.setup.id) && !mutant!(LocalToldElsewhere);
     if is_remote { acknowledged.min(cx.file.committed()) } else { acknowledged }

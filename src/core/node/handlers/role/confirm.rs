@@ -24,7 +24,7 @@ use crate::node::state::{Context, HandlerResult, voter};
 use crate::types::{BootId, Epoch, NodeId};
 
 /// Answers a master that asks whether it is still the master.
-pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> HandlerResult {
+pub fn on_confirm_request(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> HandlerResult {
     let pb::Confirm { epoch, boot, round } = confirm;
     if voter::may_confirm_epoch(Epoch(epoch), cx) {
         cx.send(from, Kind::ConfirmReply(pb::ConfirmReply { epoch, boot, round }));

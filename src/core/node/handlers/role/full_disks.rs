@@ -40,7 +40,7 @@ pub enum WithoutSpace {
 pub struct CommitsWithoutSpace {
     waiting: Vec<WaitingCommit>,
     /// The length of the last refused commit, and when it was refused.
-    last_refusal: Option<(u64, Now)>,
+    last_refused_len_and_time: Option<(u64, Now)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl CommitsWithoutSpace {
     }
 }
 
-fn transaction_bytes_max(commit: &ForwardedCommit) -> u64 {
+fn estimated_tx_bytes(commit: &ForwardedCommit) -> u64 {
     let overhead_of_records = commit.records.len() as u64 * RECORD_OVERHEAD_BYTES;
     commit.bytes() + overhead_of_records + TRANSACTION_OVERHEAD_BYTES
 }
@@ -89,7 +89,7 @@ fn fits_on_own_disk(bytes: u64, cx: &Context) -> bool {
 
 impl Master {
     fn decide_space_admission(&self, bytes: u64, cx: &Context) -> Admission {
-        let others = self.voters.iter().filter(|voter| **voter != cx.setup.id);
+        let others = self.data_voters.iter().filter(|voter| **voter != cx.setup.id);
         let others: Vec<_> = others.map(|voter| voter_space_for(*voter, bytes, cx)).collect();
         let may_shrink = cx.control.may_shrink();
         let fits = fits_on_own_disk(bytes, cx);
@@ -111,9 +111,9 @@ impl Master {
             let space = cx.peers.health().heartbeat(**voter).and_then(|beat| beat.pack_space);
             space.is_some_and(|space| space.is_pack_due && exceeds(space.file_bytes_max))
         };
-        let others = self.voters.iter().filter(|voter| **voter != cx.setup.id);
-        let builders = self.voters.len() - others.filter(is_short).count();
-        exceeds(cx.file.file_bytes_max_for_pack()) || builders < majority(self.voters.len())
+        let others = self.data_voters.iter().filter(|voter| **voter != cx.setup.id);
+        let builders = self.data_voters.len() - others.filter(is_short).count();
+        exceeds(cx.file.file_bytes_max_for_pack()) || builders < majority(self.data_voters.len())
     }
 
     /// Whether a waiting commit must be checked again now, because it fits or has waited long enough.
@@ -128,11 +128,11 @@ impl Master {
     }
 
     /// The length of a commit that is refused at present: 0 if all are, None if none is known to be.
-    fn refused_commit_bytes(&self, cx: &Context) -> Option<u64> {
+    fn refused_commit_len(&self, cx: &Context) -> Option<u64> {
         if self.decide_space_admission(0, cx) == Admission::Refuse {
             return Some(0);
         }
-        let (bytes, at) = self.without_space.last_refusal?;
+        let (bytes, at) = self.commits_without_space.last_refused_len_and_time?;
         let is_recent = cx.now.since_ms(at) < NO_SPACE_REPORTED_MS;
         (is_recent && self.decide_space_admission(bytes, cx) != Admission::Append).then_some(bytes)
     }
@@ -140,7 +140,7 @@ impl Master {
     pub(super) fn report_space_needs(&self, space: &mut DiskSpace, cx: &Context) {
         space.wanted_bytes = self.bytes_for_other_master(cx).unwrap_or(0);
         if self.is_open
-            && let Some(bytes) = self.refused_commit_bytes(cx)
+            && let Some(bytes) = self.refused_commit_len(cx)
         {
             space.refuses_commits = true;
             space.refused_bytes = bytes;
@@ -150,7 +150,7 @@ impl Master {
     /// Whether this master, beside a witness, should continue without the slave. It does not if its own disk is nearly
     /// full: that would gain few commits, and no other node could serve reads after a failure.
     pub(super) fn is_blocked_by_full_slave(&self, slave: NodeId, cx: &Context) -> bool {
-        let bytes = self.without_space.transaction_lengths().max().unwrap_or(0);
+        let bytes = self.commits_without_space.transaction_lengths().max().unwrap_or(0);
         cx.file.has_disk_reserve()
             && voter_space_for(slave, bytes, cx) == VoterSpace::Short
             && fits_on_own_disk(bytes + FREE_BYTES_MIN, cx)
@@ -160,7 +160,7 @@ impl Master {
         if !cx.file.has_disk_reserve() {
             return true;
         }
-        let bytes = transaction_bytes_max(commit);
+        let bytes = estimated_tx_bytes(commit);
         local_file::measure_disk_space_if_due(bytes, cx);
         self.decide_space_admission(bytes, cx) == Admission::Append
     }
@@ -172,17 +172,17 @@ impl Master {
         commit: Arc<ForwardedCommit>,
         cx: &Context,
     ) {
-        let transaction_bytes = transaction_bytes_max(&commit);
+        let transaction_bytes = estimated_tx_bytes(&commit);
         let waiting_since = cx.now;
         let waiting = WaitingCommit { request_key, commit, transaction_bytes, waiting_since };
-        self.without_space.waiting.push(waiting);
+        self.commits_without_space.waiting.push(waiting);
     }
 
     /// Makes the refusal of a commit final, and reports it.
     pub(super) fn refuse_commit_for_space(&mut self, commit: &ForwardedCommit, cx: &mut Context) {
         cx.file.remember_refused_commit(commit.commit_id);
-        let bytes = transaction_bytes_max(commit);
-        let before = self.without_space.last_refusal.replace((bytes, cx.now));
+        let bytes = estimated_tx_bytes(commit);
+        let before = self.commits_without_space.last_refused_len_and_time.replace((bytes, cx.now));
         if before.is_none_or(|(_, at)| cx.now.since_ms(at) >= NO_SPACE_REPORTED_MS) {
             slog::error!(cx.log, "commits are refused, because too few voters have disk space for them: free disk \
                 space; `packmaster ctl status` shows where"; "commit_bytes" => bytes);
@@ -205,9 +205,9 @@ impl Master {
             return None;
         }
         loop {
-            let mut waiting = self.without_space.waiting.iter();
+            let mut waiting = self.commits_without_space.waiting.iter();
             let index = waiting.position(|waiting| self.is_space_recheck_due(waiting, cx))?;
-            let due = self.without_space.waiting.remove(index);
+            let due = self.commits_without_space.waiting.remove(index);
             // The next process of the node may have given the same oids to other sessions.
             if self.is_sender_registered(&due.request_key) {
                 return Some(due);
@@ -221,7 +221,7 @@ impl Master {
             !fits_on_own_disk(*bytes, cx)
                 && self.decide_space_admission(*bytes, cx) == Admission::Wait
         };
-        self.without_space.transaction_lengths().filter(fits_only_elsewhere).max()
+        self.commits_without_space.transaction_lengths().filter(fits_only_elsewhere).max()
     }
 }
 
@@ -235,7 +235,7 @@ impl Role {
         }
     }
 
-    pub(super) fn disk_space_failure_text(&self, cx: &Context) -> Option<String> {
+    pub(super) fn own_disk_shortage_reason(&self, cx: &Context) -> Option<String> {
         if cx.file.is_disk_full() {
             return Some("its disk is full".to_owned());
         }
@@ -249,7 +249,7 @@ impl Role {
 
 /// Whether this slave has the space to write `bytes`. If not, it takes no more appends until it has.
 pub(super) fn check_space_or_pause_appends(bytes: u64, cx: &mut Context) -> bool {
-    if local_file::has_space_for_copy(bytes, cx) {
+    if local_file::has_space_to_replicate(bytes, cx) {
         return true;
     }
     if !cx.file.is_waiting_for_space() {

@@ -56,7 +56,7 @@ impl Master {
     }
 
     /// Sends a heartbeat once, as soon as the slave has everything.
-    pub fn poll_handover(&mut self, cx: &mut Context) {
+    pub fn report_handover_catch_up(&mut self, cx: &mut Context) {
         if self.caught_up_handover_target(cx).is_some() && !self.handover_hold.is_catch_up_reported
         {
             self.handover_hold.is_catch_up_reported = true;

@@ -10,10 +10,10 @@ use crate::plausible::PeerClaimKind;
 impl Role {
     /// Why another node should be master, although this node still answers; None if nothing is wrong.
     pub fn failure_reason(&self, cx: &Context) -> Option<String> {
-        self.other_failure(cx).or_else(|| self.disk_space_failure_text(cx))
+        self.non_space_failure_text(cx).or_else(|| self.own_disk_shortage_reason(cx))
     }
 
-    fn other_failure(&self, cx: &Context) -> Option<String> {
+    fn non_space_failure_text(&self, cx: &Context) -> Option<String> {
         if let Some(why) = cx.shutdown.disk_failure_text() {
             return Some(why.to_owned());
         }
@@ -40,7 +40,7 @@ impl Role {
     pub fn is_in_sync(&self, cx: &Context) -> bool {
         if cx.voter.quarantine().is_some()
             || cx.voter.unrecovered_loss().is_some()
-            || !local_file::is_current_file(cx)
+            || !local_file::has_elected_file(cx)
             || cx.file.is_cutting()
             || cx.file.is_unlinked()
             || cx.file.is_behind_for_lack_of_space()
@@ -64,7 +64,7 @@ impl Role {
         beat.space = cx.file.has_disk_reserve().then(|| DiskSpace {
             commit_bytes: cx.file.space_for_commits_bytes(),
             is_full: cx.file.is_disk_full(),
-            is_only_failure: !beat.failing.is_empty() && self.other_failure(cx).is_none(),
+            is_only_failure: !beat.failing.is_empty() && self.non_space_failure_text(cx).is_none(),
             ..DiskSpace::default()
         });
         if let Role::Master(master) = self {
@@ -105,10 +105,10 @@ impl Master {
         }
         beat.open = self.is_open;
         beat.drained_for = self.caught_up_handover_target(cx).map_or(0, |slave| slave.0);
-        self.report_absent_and_ready(beat, cx);
+        self.fill_voter_change_fields(beat, cx);
         let to_slaves: u64 =
             self.followers.values().map(|follower| follower.transferred_bytes()).sum();
-        beat.opening_moved_bytes = self.opening_progress.total_bytes() + to_slaves;
+        beat.opening_moved_bytes = self.bytes_fetched_to_open.total_bytes() + to_slaves;
         beat.acknowledged_seq = if self.is_open { cx.acknowledged_position.seq().0 } else { 0 };
     }
 }

@@ -19,7 +19,7 @@ fn send_turn_grant(asker: RequestKey, changes_after: Option<Seq>, cx: &mut Conte
     let tip = cx.file.tip();
     let after =
         if !mutant!(TurnNamesOnlyUncommitted) { changes_after } else { Some(cx.file.committed()) };
-    let oids = after.and_then(|after| cx.file.checker().oids_changed_after(after));
+    let oids = after.and_then(|after| cx.file.commit_checker().oids_changed_after(after));
     let tail = oids.map(|oids| UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids });
     send_answer(asker, MasterAnswer::Turn(TurnGrant { seq: tip.seq, tail }), cx);
 }
@@ -35,10 +35,10 @@ fn send_still_waiting(asker: RequestKey, thread: Option<ClientThread>, cx: &mut 
 impl Master {
     /// A session asks for a turn. `poll_held_commits_and_turns` grants it.
     pub fn on_turn_request(&mut self, asker: RequestKey, request: TurnRequest, cx: &mut Context) {
-        let TurnRequest { changes_after, thread, .. } = request;
+        let TurnRequest { report_changes_after, thread, .. } = request;
         let max_ms = cx.setup.limits.turn_ms_max().min(cx.settings.turn_ms_max);
         let Some(hold_ms) = allowed_turn_ms(&request, max_ms) else {
-            return send_turn_grant(asker, changes_after, cx);
+            return send_turn_grant(asker, report_changes_after, cx);
         };
         let session = asker.session_key(request.session);
         let request = TurnRequest { hold_ms, ..request };
@@ -46,7 +46,7 @@ impl Master {
         match self.turn_queue.enqueue_request(turn, cx.now) {
             TurnStatus::Queued => {}
             TurnStatus::StillWaiting => send_still_waiting(asker, thread, cx),
-            TurnStatus::MayContinue => send_turn_grant(asker, changes_after, cx),
+            TurnStatus::MayContinue => send_turn_grant(asker, report_changes_after, cx),
         }
     }
 
@@ -57,7 +57,7 @@ impl Master {
 
     pub(super) fn answer_still_held(&mut self, asker: RequestKey, cx: &mut Context) {
         let held = self.held_commits.iter().find(|(held, _)| *held == asker);
-        send_still_waiting(asker, held.and_then(|(_, commit)| commit.thread), cx);
+        send_still_waiting(asker, held.and_then(|(_, commit)| commit.client_thread), cx);
     }
 
     pub fn hold_or_return_commit(
@@ -76,7 +76,7 @@ impl Master {
             // The data has arrived, and other commits must not wait for an attempt turn because this one does.
             self.turn_queue.end_commit_turn(session, asker.request_id);
         } else {
-            self.has_commits_held_without_turn = true;
+            self.has_non_turn_holds = true;
         }
         self.held_commits.push((asker, commit));
         None
@@ -86,7 +86,7 @@ impl Master {
     pub fn is_commit_held(&self, asker: &RequestKey) -> bool {
         let large_commit = self.large_commit_in_progress.as_ref();
         self.held_commits.iter().any(|(held, _)| held == asker)
-            || self.without_space.contains(asker)
+            || self.commits_without_space.contains(asker)
             || large_commit.is_some_and(|large| large.request_key == *asker)
     }
 
@@ -101,7 +101,7 @@ impl Master {
                 send_answer(asker, MasterAnswer::Root(cx.file.committed()), cx);
             }
         }
-        self.root_creation_arbiter.set_root_oid_holder(self.oids.session_holding(Oid::ROOT));
+        self.root_creation_arbiter.set_root_oid_holder(self.oid_pool.session_holding(Oid::ROOT));
         while let Some(asker) = self.root_creation_arbiter.grant_next_creator(cx.now) {
             send_answer(asker, MasterAnswer::Root(Seq(0)), cx);
         }
@@ -116,20 +116,20 @@ impl Master {
 
     /// Checks the delayed commits. Then grants the next turn, whose client is told of all these commits.
     pub fn poll_held_commits_and_turns(&mut self, cx: &mut Context) {
-        self.poll_handover(cx);
+        self.report_handover_catch_up(cx);
         if self.handover_target(cx).is_some() {
             return;
         }
         // A delayed commit may be large, and is being built then. If a turn began meanwhile, that commit would be
         // delayed again, and built again after that.
         while self.large_commit_in_progress.is_none() {
-            let is_other_reason_over = std::mem::take(&mut self.has_commits_held_without_turn);
+            let is_other_reason_over = std::mem::take(&mut self.has_non_turn_holds);
             if self.turn_queue.take_has_turn_ended(cx.now) || is_other_reason_over {
                 self.recheck_held_commits(cx);
                 continue;
             }
             if let Some(turn) = self.turn_queue.grant_next_turn(cx.now) {
-                send_turn_grant(turn.reply_to, turn.request.changes_after, cx);
+                send_turn_grant(turn.reply_to, turn.request.report_changes_after, cx);
             }
             break;
         }

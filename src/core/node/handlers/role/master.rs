@@ -47,7 +47,7 @@ struct ParsedAck {
 #[derive(Serialize, Deserialize)]
 pub struct Master {
     pub(super) epoch: Epoch,
-    pub(super) voters: Vec<NodeId>,
+    pub(super) data_voters: Vec<NodeId>,
     /// This mastership's voters are not the settled ones, so it commits nothing before Raft has recorded its `Opened`.
     pub(super) has_unsettled_voters: bool,
     /// Slaves that are behind this node's durable data: how many bytes were transferred to each, and since when.
@@ -59,8 +59,8 @@ pub struct Master {
     pub(super) start_seq: Option<Seq>,
     pub(super) is_open: bool,
     /// How much data this node's own file has received since the election.
-    pub(super) opening_progress: TransferredBytesCounter,
-    pub(super) quorum: QuorumAckTracker,
+    pub(super) bytes_fetched_to_open: TransferredBytesCounter,
+    pub(super) ack_tracker: QuorumAckTracker,
     pub(super) followers: BTreeMap<NodeId, FollowerProgress>,
     pub(super) catch_up_prefetcher: missed::CatchUpPrefetcher,
     /// Reads that wait until a majority has confirmed this mastership.
@@ -71,7 +71,7 @@ pub struct Master {
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
     pub(super) refused_commit_answers: BTreeMap<RequestKey, MasterAnswer>,
-    pub(super) oids: OidPool,
+    pub(super) oid_pool: OidPool,
     pub(super) waiting_oid_requests: VecDeque<OidRequest>,
     pub(super) oid_block_request_timer: RetryTimer,
     pub(super) oid_blocks: Vec<(Oid, Oid)>,
@@ -83,10 +83,10 @@ pub struct Master {
     pub(super) root_creation_arbiter: RootCreationArbiter<RequestKey>,
     pub(super) held_commits: Vec<(RequestKey, Arc<ForwardedCommit>)>,
     /// Some held commits were delayed for a reason other than a turn, and need not wait for its end.
-    pub(super) has_commits_held_without_turn: bool,
+    pub(super) has_non_turn_holds: bool,
     /// The large commit that is being built. Other commits wait for it.
     pub(super) large_commit_in_progress: Option<LargeCommit>,
-    pub(super) without_space: CommitsWithoutSpace,
+    pub(super) commits_without_space: CommitsWithoutSpace,
 }
 
 impl Master {
@@ -106,17 +106,17 @@ impl Master {
             lagging_slaves: BTreeMap::new(),
             start_seq: None,
             is_open: false,
-            opening_progress: TransferredBytesCounter::default(),
-            quorum: QuorumAckTracker::new(voters.iter().copied(), Seq(u64::MAX)),
+            bytes_fetched_to_open: TransferredBytesCounter::default(),
+            ack_tracker: QuorumAckTracker::new(voters.iter().copied(), Seq(u64::MAX)),
             followers: BTreeMap::new(),
             catch_up_prefetcher: missed::CatchUpPrefetcher::default(),
             confirm_rounds: ReadConfirmRounds::new(me, voters.iter().copied()),
-            voters,
+            data_voters: voters,
             confirm_resend_timer: RetryTimer::since(now),
             unacknowledged_commits: BTreeMap::new(),
             registered: BTreeMap::new(),
             refused_commit_answers: BTreeMap::new(),
-            oids: OidPool::default(),
+            oid_pool: OidPool::default(),
             waiting_oid_requests: VecDeque::new(),
             oid_block_request_timer: RetryTimer::default(),
             oid_blocks: Vec::new(),
@@ -126,14 +126,14 @@ impl Master {
             turn_queue: TurnQueue::default(),
             root_creation_arbiter: RootCreationArbiter::default(),
             held_commits: Vec::new(),
-            has_commits_held_without_turn: false,
+            has_non_turn_holds: false,
             large_commit_in_progress: None,
-            without_space: CommitsWithoutSpace::default(),
+            commits_without_space: CommitsWithoutSpace::default(),
         }
     }
 
     /// Makes every other data member a slave. `tip`: the end of this node's file, where a new slave's stream begins.
-    pub fn update_followers(&mut self, tip: Tip, cx: &Context) {
+    pub fn match_followers_to_members(&mut self, tip: Tip, cx: &Context) {
         let slaves = members::other_data_members(cx);
         self.followers.retain(|id, _| slaves.contains(id));
         for id in slaves {
@@ -146,7 +146,7 @@ impl Master {
     /// master opened.
     pub fn available_oid_count(&self) -> u64 {
         let early: u64 = self.oid_blocks.iter().map(|(from, below)| below.0 - from.0).sum();
-        self.oids.oids_left_in_blocks() + early
+        self.oid_pool.oids_left_in_blocks() + early
     }
 
     fn start_epoch(&mut self, cx: &mut Context) {
@@ -158,10 +158,10 @@ impl Master {
         );
         let start = before.seq.next();
         self.start_seq = Some(start);
-        self.quorum = QuorumAckTracker::new(self.voters.iter().copied(), start);
+        self.ack_tracker = QuorumAckTracker::new(self.data_voters.iter().copied(), start);
         // Members that are not voters follow, too, but their acknowledgements do not count.
         self.followers = BTreeMap::new();
-        self.update_followers(before, cx);
+        self.match_followers_to_members(before, cx);
         slog::info!(cx.log, "elected: opening the epoch"; "epoch" => self.epoch.0, "seq" => start.0);
         self.append_own(TransactionKind::EpochStart, CommitId::NONE, &[], None, cx);
         if mutant!(ServeBeforeEpochStart) {
@@ -196,7 +196,7 @@ impl Master {
         cx.file.append_in_memory(&tx, built.bytes.clone());
         local_file::write_appended(tip.offset, built.bytes, cx);
         if mutant!(OwnUnsyncedCounts) {
-            self.quorum.record_ack(cx.setup.id, meta.seq);
+            self.ack_tracker.record_ack(cx.setup.id, meta.seq);
         }
     }
 
@@ -214,9 +214,9 @@ impl Master {
         let oid_limit = cx.control.oid_limit();
         self.is_open = true;
         self.opened_at = Some(cx.now);
-        self.oids = OidPool::new(base, oid_limit);
+        self.oid_pool = OidPool::new(base, oid_limit);
         for (from, below) in std::mem::take(&mut self.oid_blocks) {
-            self.oids.add_block(from, below);
+            self.oid_pool.add_block(from, below);
         }
         slog::info!(cx.log, "open: serving as master"; "epoch" => self.epoch.0, "oid_limit" => oid_limit.0);
         self.process_early_registrations(cx);
@@ -243,7 +243,7 @@ impl Master {
     /// Whether the elected node can begin its epoch: it must have the agreed file, with everything up to the greatest
     /// reported position.
     fn check_ready_to_start_epoch(&self, is_fetching: bool, cx: &mut Context) -> bool {
-        let is_file_ready = local_file::is_current_file(cx) && !cx.file.is_cutting();
+        let is_file_ready = local_file::has_elected_file(cx) && !cx.file.is_cutting();
         if !is_file_ready || cx.voter.quarantine().is_some() {
             return false;
         }
@@ -258,7 +258,7 @@ impl Master {
     pub(super) fn on_control_changed(&mut self, before: &State, cx: &mut Context) {
         self.pack_proposal_timer.reset();
         if before.members_changed() != cx.control.members_changed() && self.start_seq.is_some() {
-            self.update_followers(cx.file.tip(), cx);
+            self.match_followers_to_members(cx.file.tip(), cx);
         }
         if cx.control.oid_limit() > before.oid_limit() {
             self.on_oid_block(before.oid_limit(), cx);
@@ -285,7 +285,8 @@ impl Master {
 
     /// When the master must next send something to a slave, in microseconds of the monotonic clock.
     pub fn next_send_to_slaves_us(&self, cx: &Context) -> Option<u64> {
-        let due = self.followers.values().filter_map(|follower| follower.deadline_us()).min()?;
+        let due =
+            self.followers.values().filter_map(|follower| follower.next_send_due_us()).min()?;
         // Data that must be repaired or fetched before it can be sent is tried again after 20 ms, not at once.
         let waits = local_file::first_suspect_offset(cx).is_some()
             || self.catch_up_prefetcher.has_pending_prefetch();
@@ -297,7 +298,7 @@ impl Master {
     pub fn note_opening_progress(&mut self, cx: &mut Context) {
         if !self.is_open {
             let incoming = cx.file.incoming_progress().map_or(0, |(_, bytes)| bytes);
-            self.opening_progress
+            self.bytes_fetched_to_open
                 .record_position(cx.file.tip().offset + cx.file.durable().offset + incoming);
         }
     }
@@ -335,7 +336,7 @@ impl Master {
             return self.on_mismatch(from, &points, (!reply.hello).then_some(reply.number), cx);
         }
         let written = reply.written.as_ref().map(|tip| wire::decode_tip("written", Some(tip)));
-        let incoming = reply.incoming.as_deref().map(wire::decode_incoming);
+        let incoming = reply.incoming.as_deref().map(wire::decode_piece_progress);
         let ack = ParsedAck {
             durable_tip,
             written_tip: written.transpose().map_err(text)?.unwrap_or(durable_tip),
@@ -359,7 +360,7 @@ impl Master {
             let why = format!("node {from} has no common point with this node, not even the seal");
             return refuse(why);
         };
-        let Some(newer_mismatch) = found.newer_mismatch else {
+        let Some(newer_mismatch) = found.oldest_mismatch else {
             if let Some(follower) = self.followers.get_mut(&from) {
                 follower.on_append_refused(found.point, number.unwrap_or(0));
                 if number.is_none() {
@@ -406,7 +407,7 @@ impl Master {
             follower.on_ack(ack, cx.now);
         }
         let counts = !ack.is_recovering || mutant!(RecoveringCounts);
-        if counts && self.quorum.record_ack(from, durable_tip.seq) {
+        if counts && self.ack_tracker.record_ack(from, durable_tip.seq) {
             cx.peers.health_mut().on_acked(from, self.epoch.0, durable_tip.seq.0);
             self.advance_committed_seq(cx);
         }
@@ -420,7 +421,7 @@ impl Master {
         let seq = cx.file.durable().seq;
         assert_eq!(self.epoch, cx.voter.promised(), "a fenced master has no role");
         let has_epoch_start = self.start_seq.is_some_and(|start| seq >= start);
-        if has_epoch_start && self.quorum.record_ack(cx.setup.id, seq) {
+        if has_epoch_start && self.ack_tracker.record_ack(cx.setup.id, seq) {
             self.advance_committed_seq(cx);
         }
     }
@@ -430,7 +431,7 @@ impl Master {
         if self.has_unsettled_voters {
             return cx.request_heartbeat();
         }
-        let Some(committed) = self.quorum.committed_seq().filter(|seq| *seq > known) else {
+        let Some(committed) = self.ack_tracker.committed_seq().filter(|seq| *seq > known) else {
             // Only the acknowledged position may have changed.
             return self.advance_acknowledged(cx);
         };

@@ -75,7 +75,7 @@ impl Role {
     }
 
     /// A master was elected in the epoch that this node has promised: this node takes its role.
-    pub fn on_elected(&mut self, elected: &Mastership, cx: &mut Context) {
+    pub fn take_role_after_election(&mut self, elected: &Mastership, cx: &mut Context) {
         let me = cx.setup.id;
         let epoch = elected.epoch;
         let floor = match wire::decode_position("floor", Some(&elected.floor)) {
@@ -105,7 +105,7 @@ impl Role {
             {
                 local_file::cut_file_back(point, "what it knows to be committed", cx);
             }
-            if local_file::is_current_file(cx) {
+            if local_file::has_elected_file(cx) {
                 self.send_hello_to_master(cx);
             }
         }

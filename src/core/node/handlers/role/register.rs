@@ -36,7 +36,7 @@ pub struct OidHolderRegistration {
     /// The node that has sent the registration, or passed it on for a proxy.
     via_node: NodeId,
     incarnation: u64,
-    notified_generation: Generation,
+    clients_told_generation: Generation,
     removed_oids_still_cached: Option<RemovedOidsStillCached>,
     /// By session: oids that the session considers unused, although a restore has brought their objects back.
     revived_oids_by_session: BTreeMap<u64, Vec<Oid>>,
@@ -59,7 +59,7 @@ impl OidHolderRegistration {
     /// generation, or if the set is unknown.
     fn cached_removed_oids(&self, generation: Generation) -> Option<&RoaringTreemap> {
         let cached = self.removed_oids_still_cached.as_ref()?;
-        (self.notified_generation < generation && cached.generation == generation)
+        (self.clients_told_generation < generation && cached.generation == generation)
             .then_some(&cached.oids)
     }
 }
@@ -124,7 +124,7 @@ impl Master {
         let is_first = !self.registered.contains_key(&host);
         let block =
             register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION_ID);
-        let key = SessionKey { host, session: BLOCK_SESSION_ID };
+        let key = SessionKey { host, conn_number: BLOCK_SESSION_ID };
         let exists = |oid| shelf.contains(oid);
         let restore = cx.control.last_restore();
         let missed_restore =
@@ -133,7 +133,7 @@ impl Master {
             .flat_map(|pool| &pool.oids)
             .map(|oid| Oid(*oid))
             .filter(|oid| !(missed_restore && is_oid_revived(*oid, cx)))
-            .map(|oid| self.oids.ownership_of(key, oid, &exists))
+            .map(|oid| self.oid_pool.ownership_of(key, oid, &exists))
             .any(|owner| matches!(owner, OidOwnership::Existing | OidOwnership::Foreign));
         is_taken.then_some("it has oids that were given to others")
     }
@@ -158,12 +158,12 @@ impl Master {
         }
         let holder = SessionHost::Proxy(proxy);
         self.registered.remove(&holder);
-        self.oids.unregister_host(holder);
+        self.oid_pool.unregister_host(holder);
         if let Some((from, register)) = cx.peers.early_registrations_mut().remove(&holder) {
             let done = self.register_or_defer(from, register, cx);
             cx.log_if_message_refused(from, done);
         }
-        self.update_usable_holes(cx);
+        self.update_reusable_oids(cx);
     }
 
     fn register_or_defer(
@@ -208,8 +208,8 @@ impl Master {
                     self.accept_registration(from, register, enrolled, cx);
                     return Ok(());
                 };
-                slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still self. Were the \
-                    disks put back to an earlier state?"; "id" => format!("{proxy:016x}"), "why" => why);
+                slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still master. Were \
+                    the disks put back to an earlier state?"; "id" => format!("{proxy:016x}"), "why" => why);
                 CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
             }
             _ => {
@@ -240,10 +240,11 @@ impl Master {
         }
         let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
         let shelf = cx.file.shelf();
-        let mut revoked = self.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
+        let mut revoked =
+            self.oid_pool.register_host_oids(holder, boot, &pools, &|oid| shelf.contains(oid));
         let knows_restore = cx.control.last_restore().is_some() && !mutant!(RevivedOidOverwritten);
         if matches!(holder, SessionHost::Proxy(_)) || knows_restore {
-            revoked = add_oids_of_stored_objects(revoked, &pools, |oid| shelf.contains(oid));
+            revoked = revoke_oids_in_use(revoked, &pools, |oid| shelf.contains(oid));
         }
         let revived_oids_by_session =
             if knows_restore { revived_by_session(&pools, cx) } else { BTreeMap::new() };
@@ -260,7 +261,7 @@ impl Master {
             boot,
             via_node: from,
             incarnation,
-            notified_generation: notified,
+            clients_told_generation: notified,
             removed_oids_still_cached,
             revived_oids_by_session,
         };
@@ -273,7 +274,7 @@ impl Master {
             revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids)).collect();
         let reply = pb::RegisterReply { epoch: self.epoch.0, boot: boot.0, revoked, enrolled };
         cx.send(from, Kind::RegisterReply(reply));
-        self.update_usable_holes(cx);
+        self.update_reusable_oids(cx);
     }
 
     pub(super) fn on_clients_notified_of_pack(
@@ -283,9 +284,9 @@ impl Master {
         cx: &mut Context,
     ) {
         if let Some(known) = self.registered.get_mut(&asker.session_host()) {
-            known.notified_generation = known.notified_generation.max(generation);
+            known.clients_told_generation = known.clients_told_generation.max(generation);
         }
-        self.update_usable_holes(cx);
+        self.update_reusable_oids(cx);
         send_answer(asker, MasterAnswer::Done, cx);
     }
 
@@ -300,14 +301,14 @@ impl Master {
         {
             known.removed_oids_still_cached = Some(cached);
         }
-        self.update_usable_holes(cx);
+        self.update_reusable_oids(cx);
         send_answer(asker, MasterAnswer::Done, cx);
     }
 
     /// Decides whether holes may be allocated. All nodes and proxies must have registered, so that every session is
     /// known. Each must also have notified its clients of the objects that the last pack removed, or have reported
     /// which of these objects its clients may still cache.
-    fn update_usable_holes(&mut self, cx: &mut Context) {
+    fn update_reusable_oids(&mut self, cx: &mut Context) {
         let generation = cx.file.generation();
         let mut hosts =
             Vec::from_iter(cx.control.data_members().map(|member| SessionHost::Node(member.id)));
@@ -315,18 +316,18 @@ impl Master {
             hosts.extend(cx.control.proxies().map(|(id, _)| SessionHost::Proxy(id)));
         }
         let has_notified = |known: &OidHolderRegistration| {
-            known.notified_generation >= generation
+            known.clients_told_generation >= generation
                 || known.cached_removed_oids(generation).is_some()
                 || mutant!(HolesBeforeTold)
         };
         let all_registered = hosts.iter().all(|id| self.registered.contains_key(id));
         let all_notified = hosts.iter().all(|id| self.registered.get(id).is_some_and(has_notified));
         let holes_are_safe = all_notified || mutant!(HolesTooEarly);
-        self.oids.set_usable_sources(all_registered || mutant!(HolesTooEarly), holes_are_safe);
+        self.oid_pool.set_usable_sources(all_registered || mutant!(HolesTooEarly), holes_are_safe);
         let cached =
             self.registered.values().filter_map(|known| known.cached_removed_oids(generation));
         let cached = cached.cloned().reduce(|all, oids| all | oids);
-        self.oids.set_still_cached_oids(if !mutant!(HolesBeforeTold) { cached } else { None });
+        self.oid_pool.set_still_cached_oids(if !mutant!(HolesBeforeTold) { cached } else { None });
         if all_registered && !self.waiting_oid_requests.is_empty() {
             self.grant_waiting_oid_requests(cx);
         }
@@ -350,7 +351,7 @@ fn revived_by_session(pools: &[(u64, Vec<Oid>)], cx: &Context) -> BTreeMap<u64, 
 
 /// Extends `revoked` by those oids of `pools` for which an object exists. Only their holder knows whether its session
 /// has stored them, or whether a lost history allocated them or a restore has brought their objects back.
-fn add_oids_of_stored_objects(
+fn revoke_oids_in_use(
     revoked: Vec<(u64, Vec<Oid>)>,
     pools: &[(u64, Vec<Oid>)],
     exists: impl Fn(Oid) -> bool,

@@ -15,7 +15,7 @@ use crate::durus::{
     OidAllocationOutcome, RequestToMaster as Request, SessionHost, SessionKey,
 };
 use crate::milestones::{self, Milestone};
-use crate::node::handlers::role::acknowledged::acknowledged_seq_for;
+use crate::node::handlers::role::acknowledged::ack_limit_for_requester;
 use crate::node::handlers::role::full_disks::WithoutSpace;
 use crate::node::handlers::role::large_commits::needs_several_steps;
 use crate::node::handlers::role::master::Master;
@@ -64,8 +64,8 @@ impl RequestKey {
         }
     }
 
-    pub fn session_key(&self, session: u64) -> SessionKey {
-        SessionKey { host: self.session_host(), session }
+    pub fn session_key(&self, conn_number: u64) -> SessionKey {
+        SessionKey { host: self.session_host(), conn_number }
     }
 }
 
@@ -101,22 +101,23 @@ fn verify_uncommitted_position(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerR
 /// Whether this node has the generation that a request refers to. If not, the sender repeats the request.
 fn check_reported_generation(asker: &RequestKey, generation: Generation, cx: &mut Context) -> bool {
     let checked = not_far_ahead("told generation", generation.0, cx.file.generation().0, 0);
-    report_if_implausible(asker, checked, cx)
+    accept_or_report_number(asker, checked, cx)
 }
 
 /// No client can know of transactions that the master does not have. With a base after the master's tip, the commit
 /// could overwrite changes that its client has not seen. Returns whether the numbers are plausible.
-fn check_commit_numbers(asker: &RequestKey, commit: &ForwardedCommit, cx: &mut Context) -> bool {
-    let base = not_far_ahead("base of a commit", commit.base.0, cx.file.tip().seq.0, 0);
+fn check_commit_plausible(asker: &RequestKey, commit: &ForwardedCommit, cx: &mut Context) -> bool {
+    let base =
+        not_far_ahead("base of a commit", commit.client_synced_seq.0, cx.file.tip().seq.0, 0);
     let session = not_far_ahead("session of a commit", commit.session, 0, SESSION_NUMBER_MAX);
     if mutant!(FarSeqBelieved) {
         return true;
     }
-    report_if_implausible(asker, base.and(session), cx)
+    accept_or_report_number(asker, base.and(session), cx)
 }
 
 /// Returns whether the number is plausible. A proxy may be ahead of the master, and its node is not to blame.
-fn report_if_implausible(asker: &RequestKey, checked: NumberCheck, cx: &mut Context) -> bool {
+fn accept_or_report_number(asker: &RequestKey, checked: NumberCheck, cx: &mut Context) -> bool {
     if !asker.is_from_client_of(asker.reply_node) {
         return checked.is_ok();
     }
@@ -129,8 +130,8 @@ impl Master {
         if self.repeat_earlier_refusal(&asker, cx) {
             return;
         }
-        let acknowledged = acknowledged_seq_for(&asker, cx);
-        match cx.file.checker().seq_of_commit(id) {
+        let acknowledged = ack_limit_for_requester(&asker, cx);
+        match cx.file.commit_checker().seq_of_commit(id) {
             Some(seq) if seq <= acknowledged || mutant!(AgainIsTold) => {
                 send_answer(asker, MasterAnswer::Committed(seq), cx);
             }
@@ -154,7 +155,7 @@ impl Master {
             cx.acknowledged_position.restart_wait_clock(cx.now);
         }
         self.unacknowledged_commits.insert(cx.file.tip().seq.next(), asker);
-        self.oids.mark_stored(request.records.iter().map(|(oid, _)| *oid));
+        self.oid_pool.mark_stored(request.records.iter().map(|(oid, _)| *oid));
         self.append_own(TransactionKind::Commit, request.commit_id, request.records, builder, cx);
     }
 
@@ -165,7 +166,7 @@ impl Master {
         let key = asker.session_key(session);
         let shelf = cx.file.shelf();
         let exists = |oid| shelf.contains(oid) || cx.file.is_oid_being_revived(oid);
-        let answer = match self.oids.allocate(key, asker.request_id, count, &exists) {
+        let answer = match self.oid_pool.allocate(key, asker.request_id, count, &exists) {
             OidAllocationOutcome::Granted(oids) => MasterAnswer::Oids(oids),
             OidAllocationOutcome::NeedBlock => return self.waiting_oid_requests.push_back(wanted),
             OidAllocationOutcome::Gone => return,
@@ -176,22 +177,23 @@ impl Master {
 
     /// How many oids earlier masters have reserved but not allocated, and whether more of them will be usable soon.
     /// That is the case if all nodes are alive and about to register their sessions.
-    fn oids_left_by_earlier_masters(&self, limit: Oid, cx: &Context) -> (u64, bool) {
-        let usable = self.oids.leftover_oid_count(false);
-        if self.oids.are_holes_usable() {
+    fn inherited_oid_count(&self, limit: Oid, cx: &Context) -> (u64, bool) {
+        let usable = self.oid_pool.leftover_oid_count(false);
+        if self.oid_pool.are_holes_usable() {
             return (usable, false);
         }
         let others = members::other_data_members(cx);
         let all_heard = others.iter().all(|id| peers::is_peer_alive(*id, cx));
         let takes_part =
             |id: &NodeId| cx.peers.health().heartbeat(*id).is_some_and(|beat| beat.takes_part);
-        let will_register = !self.oids.is_everybody_known() && others.iter().all(takes_part);
+        let will_register =
+            !self.oid_pool.are_all_hosts_registered() && others.iter().all(takes_part);
         let wait_ms = if will_register { REGISTER_MS_MAX } else { REGISTER_MS };
         let needs_none = self.available_oid_count() == 0 && self.waiting_oid_requests.is_empty();
         let left = match self.opened_at {
             None if all_heard => limit.0.saturating_sub(cx.file.shelf().next_free().0),
             Some(at) if all_heard && (cx.now.since_ms(at) < wait_ms || needs_none) => {
-                self.oids.leftover_oid_count(true)
+                self.oid_pool.leftover_oid_count(true)
             }
             _ => usable,
         };
@@ -213,7 +215,7 @@ impl Master {
             self.oid_blocks.push((from, below));
             return;
         }
-        self.oids.add_block(from, below);
+        self.oid_pool.add_block(from, below);
         self.grant_waiting_oid_requests(cx);
     }
 
@@ -268,18 +270,18 @@ impl Master {
         cx: &mut Context,
     ) -> HandlerResult {
         let session = asker.session_key(commit.session);
-        self.oids.claim_from_proxy_block(session, &commit.claimed);
-        let known_uncommitted_seq = match commit.ahead {
+        self.oid_pool.claim_from_proxy_block(session, &commit.claimed);
+        let known_uncommitted_seq = match commit.known_uncommitted_tip {
             Some((epoch, seq)) => verify_uncommitted_position(epoch, seq, cx)?,
             None => None,
         };
         let request = CommitRequest {
             commit_id: commit.commit_id,
             session,
-            base_seq: commit.base,
+            client_synced_seq: commit.client_synced_seq,
             known_uncommitted_seq,
             records: &commit.records,
-            read_set: commit.touched.as_ref(),
+            read_set: commit.read_set.as_ref(),
         };
         let verdict = self.decide_commit(&asker, &request, &commit, cx)?;
         if verdict != CommitVerdict::SendTouched {
@@ -311,7 +313,7 @@ impl Master {
             CommitVerdict::Conflict { why, dead, changed_by } => {
                 slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id,
                     "node" => asker.reply_node.0, "why" => &why);
-                MasterAnswer::Conflict { why, dead, changed_by }
+                MasterAnswer::Conflict { why, packed_away_oids: dead, conflicting_seq: changed_by }
             }
             CommitVerdict::Refused(why) => MasterAnswer::Refused(why),
         };
@@ -338,7 +340,7 @@ impl Master {
         commit: &ForwardedCommit,
         cx: &mut Context,
     ) -> HandlerResult<CommitVerdict> {
-        let acknowledged = acknowledged_seq_for(asker, cx);
+        let acknowledged = ack_limit_for_requester(asker, cx);
         // A master serves before Raft has recorded its `Opened`. While `opened_seq` is 0, its epoch start is used.
         let restored =
             cx.control.last_restore().map_or(Seq(0), |restore| match restore.opened_seq {
@@ -348,7 +350,7 @@ impl Master {
         if mutant!(RefusedBeforeLookup) && !self.voters_have_space_for(commit, cx) {
             return Ok(CommitVerdict::Accept);
         }
-        let verdict = cx.file.check_commit(request, acknowledged, restored, &self.oids)?;
+        let verdict = cx.file.check_commit(request, acknowledged, restored, &self.oid_pool)?;
         let registered = self.registered.get(&asker.session_host());
         if verdict == CommitVerdict::Accept
             && registered.is_some_and(|known| known.overwrites_revived_object(commit))
@@ -386,19 +388,19 @@ impl Master {
         match request {
             Request::Commit(_) if self.is_commit_held(&asker) => self.answer_still_held(asker, cx),
             Request::Commit(commit) => {
-                if check_commit_numbers(&asker, &commit, cx) {
+                if check_commit_plausible(&asker, &commit, cx) {
                     return self.on_commit(asker, commit, cx);
                 }
             }
-            Request::CommitAgain { commit_id, copy } => {
-                self.on_outcome_query(asker, commit_id, copy, cx)
+            Request::CommitAgain { commit_id, full_send_count } => {
+                self.on_outcome_query(asker, commit_id, full_send_count, cx)
             }
             Request::NewOids { session, count } => {
                 let count = count.min(BLOCK_OIDS_MAX);
                 self.grant_oids(OidRequest { request_key: asker, session, count }, cx);
             }
             // The request is its sender's confirmation of this epoch.
-            Request::ConfirmedSync if self.confirm_rounds.is_majority_with(from) => {
+            Request::ConfirmedSync if self.confirm_rounds.is_majority_with_master(from) => {
                 self.answer_syncs(vec![asker], cx)
             }
             Request::Sync | Request::ConfirmedSync => self.confirm_rounds.queue_read(asker),
@@ -427,7 +429,7 @@ impl Master {
             }
             Request::FreeSession { session } => {
                 let session = asker.session_key(session);
-                self.oids.free_session_oids(session);
+                self.oid_pool.free_session_oids(session);
                 self.root_creation_arbiter.forget_session(session);
                 self.turn_queue.end_turn_of_session(session, asker.request_id);
                 send_answer(asker, MasterAnswer::Done, cx);
@@ -452,7 +454,7 @@ impl Master {
     pub fn request_oid_block_if_low(&mut self, cx: &mut Context) {
         let limit = cx.control.oid_limit();
         let from = limit.max(cx.file.shelf().next_free());
-        let (earlier, is_more_coming) = self.oids_left_by_earlier_masters(limit, cx);
+        let (earlier, is_more_coming) = self.inherited_oid_count(limit, cx);
         let is_requested = !self.oid_block_request_timer.is_due(ASK_AGAIN_MS, cx.now);
         let has_enough = self.available_oid_count() + earlier >= OID_REFILL_THRESHOLD;
         let is_new = self.opened_at.is_none_or(|at| cx.now.since_ms(at) < OID_BLOCK_AFTER_MS);

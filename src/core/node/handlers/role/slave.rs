@@ -84,14 +84,14 @@ enum Received {
 #[derive(Clone, Copy)]
 struct Comparison {
     /// The files are equal up to this transaction.
-    equal_up_to: Seq,
+    last_equal_seq: Seq,
     /// They differ after it.
     is_forked: bool,
 }
 
 impl Comparison {
     fn equal_up_to(seq: Seq) -> Comparison {
-        Comparison { equal_up_to: seq, is_forked: false }
+        Comparison { last_equal_seq: seq, is_forked: false }
     }
 }
 
@@ -200,14 +200,14 @@ impl Slave {
             return Ok(());
         }
         if cx.file.is_waiting_for_space() {
-            return self.take_position(append, cx);
+            return self.learn_commit_while_full(append, cx);
         }
         let tip = cx.file.tip();
         if mutant!(CommitBeforeMatch) {
             cx.file.raise_committed_seq(append.commit.seq.min(tip.seq));
         }
         let has_prev = append.prev == tip
-            || (append.prev.seq < tip.seq && is_readable_in_file(&append.prev, cx)?)
+            || (append.prev.seq < tip.seq && file_has_readable_tip(&append.prev, cx)?)
             || (append.prev.seq <= tip.seq && mutant!(ChainNotCompared));
         if !has_prev {
             refuse_append(self.master, append, cx);
@@ -231,9 +231,9 @@ impl Slave {
             match bytes.and_then(|bytes| verify_and_append(append, bytes, None, cx)) {
                 Ok(Received::New(bytes, seq)) => {
                     appended.push(bytes);
-                    comparison.equal_up_to = seq;
+                    comparison.last_equal_seq = seq;
                 }
-                Ok(Received::Known(seq)) => comparison.equal_up_to = seq,
+                Ok(Received::Known(seq)) => comparison.last_equal_seq = seq,
                 Ok(Received::NoSpace) => break,
                 Ok(Received::Fork) => {
                     refuse_append(self.master, append, cx);
@@ -246,7 +246,7 @@ impl Slave {
                 }
             }
         }
-        self.count_corrupt_appends(outcome.is_ok(), append, cx);
+        self.track_corrupt_streak(outcome.is_ok(), append, cx);
         // Appended transactions are in the file, even if something after them in the message was wrong.
         self.learn_positions(append, comparison, old_tip.seq, cx);
         if !appended.is_empty() {
@@ -273,13 +273,13 @@ impl Slave {
             if let Some(bytes) = long_bytes
                 && !check_space_or_pause_appends(bytes, cx)
             {
-                return self.take_position(append, cx);
+                return self.learn_commit_while_full(append, cx);
             }
             let incoming = cx.file.incoming_pieces_mut();
             outcome = incoming.add_piece(&key, piece.offset, &piece.data).map_err(BadMessage::from);
         } else if !cx.file.shelf().has_tip(&key.end)? {
             refuse_append(self.master, append, cx);
-            let fork = Comparison { equal_up_to: append.prev.seq, is_forked: true };
+            let fork = Comparison { last_equal_seq: append.prev.seq, is_forked: true };
             self.learn_positions(append, fork, tip.seq, cx);
             cx.emit(Event::Committed);
             return Ok(());
@@ -289,7 +289,7 @@ impl Slave {
             && append.prev == tip
         {
             let appended = append_assembled(append, &key.end, bytes, chain, cx);
-            self.count_corrupt_appends(appended.is_ok(), append, cx);
+            self.track_corrupt_streak(appended.is_ok(), append, cx);
             outcome = appended.and(outcome);
         }
         let has_whole = append.prev.seq < tip.seq || cx.file.tip().seq > tip.seq;
@@ -303,14 +303,14 @@ impl Slave {
 
     /// Takes only the committed position from an append, while there is no space for transactions. The answer repeats
     /// the number of an earlier append, so the master does not resume its stream.
-    fn take_position(&mut self, append: &Append, cx: &mut Context) -> HandlerResult {
+    fn learn_commit_while_full(&mut self, append: &Append, cx: &mut Context) -> HandlerResult {
         let tip = cx.file.tip().seq;
-        if append.prev.seq <= tip && is_readable_in_file(&append.prev, cx)? {
+        if append.prev.seq <= tip && file_has_readable_tip(&append.prev, cx)? {
             self.learn_positions(append, Comparison::equal_up_to(append.prev.seq), tip, cx);
             cx.emit(Event::Committed);
         }
         if append.commit.seq > cx.file.committed() && !cx.file.is_behind_for_lack_of_space() {
-            let has_commit = append.commit.seq <= tip && is_readable_in_file(&append.commit, cx)?;
+            let has_commit = append.commit.seq <= tip && file_has_readable_tip(&append.commit, cx)?;
             if !has_commit {
                 cx.file.mark_behind_for_lack_of_space();
                 cx.request_heartbeat();
@@ -324,7 +324,7 @@ impl Slave {
 
     /// If the same transaction is wrong twice, this node reports it to the master, whose disk may return other bytes
     /// than were written.
-    fn count_corrupt_appends(&mut self, is_intact: bool, append: &Append, cx: &mut Context) {
+    fn track_corrupt_streak(&mut self, is_intact: bool, append: &Append, cx: &mut Context) {
         if is_intact {
             self.corrupt_append_streak = None;
             return;
@@ -353,11 +353,11 @@ impl Slave {
     ) {
         let was_prefix = self.is_verified_prefix(old_tip);
         self.has_matched_append |= !comparison.is_forked || mutant!(ForkMatches);
-        self.verified_seq = self.verified_seq.max(comparison.equal_up_to);
+        self.verified_seq = self.verified_seq.max(comparison.last_equal_seq);
         if self.is_verified_prefix(cx.file.tip().seq) != was_prefix {
             cx.request_heartbeat();
         }
-        self.learn_committed(append.commit, comparison.equal_up_to, cx);
+        self.learn_committed(append.commit, comparison.last_equal_seq, cx);
         // With durability `local` a master may have acknowledged more than it has committed or sent, but never more
         // than it has written.
         let written = peers::newest_known_seq(self.master, cx);
@@ -428,7 +428,7 @@ impl Slave {
         let mut is_recovered = false;
         let mut awaits_epoch = false;
         if let Some(loss) = cx.voter.unrecovered_loss()
-            && !voter::is_remembered_beyond(self.epoch, durable.seq, cx)
+            && !voter::peer_recalls_later_ack(self.epoch, durable.seq, cx)
         {
             let has =
                 |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().has_tip(tip).unwrap_or(false);
@@ -436,7 +436,7 @@ impl Slave {
                 loss.is_recovered(self.epoch, cx.file.generation(), durable, has_announced, has);
             awaits_epoch = has_announced && !is_recovered;
         }
-        if cx.voter.set_recovered_within_epoch(awaits_epoch.then_some(self.epoch)) {
+        if cx.voter.set_caught_up_in_epoch(awaits_epoch.then_some(self.epoch)) {
             cx.request_heartbeat();
         }
         is_recovered
@@ -458,7 +458,7 @@ fn may_accept_appends(cx: &Context) -> bool {
 
 /// Whether this node's file has `tip`. Also false if the file is damaged at that position: then this node sends the
 /// master other positions.
-fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
+fn file_has_readable_tip(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
     match cx.file.shelf().has_tip(tip) {
         Ok(found) => Ok(found),
         Err(error) if local_file::record_damage_from_error(&error, cx) => Ok(false),

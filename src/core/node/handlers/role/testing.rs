@@ -21,6 +21,6 @@ impl Master {
     }
 
     pub fn oids(&self) -> &OidPool {
-        &self.oids
+        &self.oid_pool
     }
 }

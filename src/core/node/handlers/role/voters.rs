@@ -34,8 +34,8 @@ impl Master {
     }
 
     /// Fills in the master's fields of a heartbeat that are about its voters.
-    pub(super) fn report_absent_and_ready(&self, beat: &mut Beat, cx: &Context) {
-        let ready = if self.has_unsettled_voters { self.quorum.committed_seq() } else { None };
+    pub(super) fn fill_voter_change_fields(&self, beat: &mut Beat, cx: &Context) {
+        let ready = if self.has_unsettled_voters { self.ack_tracker.committed_seq() } else { None };
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
         let me = cx.setup.id;
         let health = cx.peers.health();

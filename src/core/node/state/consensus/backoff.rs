@@ -26,7 +26,7 @@ pub(super) struct CampaignBackoff {
 
 impl CampaignBackoff {
     /// Starts again from no wait, since this term has a leader or is the one that the node has started with.
-    pub(super) fn reset(term: u64) -> CampaignBackoff {
+    pub(super) fn new_at_term(term: u64) -> CampaignBackoff {
         CampaignBackoff { term, ..CampaignBackoff::default() }
     }
 
@@ -75,19 +75,19 @@ mod tests {
         for (rank, waits_ms) in
             [(0, [120, 240, 480, 960, 1920, 1920]), (2, [240, 480, 960, 1920, 3840, 3840])]
         {
-            let mut backoff = CampaignBackoff::reset(0);
+            let mut backoff = CampaignBackoff::new_at_term(0);
             let waited_ms = [1, 2, 3, 4, 5, 6].map(|term| {
                 backoff.begin_leaderless_term(term, rank, 3, NOW);
                 backoff.earliest_campaign_us(|| 1000) / 1000 - 1000
             });
             assert_eq!(waited_ms, waits_ms);
         }
-        assert_eq!(CampaignBackoff::reset(6).earliest_campaign_us(|| 1000), 0);
+        assert_eq!(CampaignBackoff::new_at_term(6).earliest_campaign_us(|| 1000), 0);
     }
 
     #[test]
     fn a_node_gives_way_once_in_a_term() {
-        let mut backoff = CampaignBackoff::reset(1);
+        let mut backoff = CampaignBackoff::new_at_term(1);
         assert!(backoff.yield_once_per_term(NOW) && !backoff.yield_once_per_term(NOW));
         backoff.begin_leaderless_term(2, 0, 3, NOW);
         assert!(backoff.yield_once_per_term(NOW));

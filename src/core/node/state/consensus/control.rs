@@ -51,7 +51,7 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
             }
             yield_to_better_candidate(&message, cx);
         }
-        Err(DriverError::Disbelieved { number, .. }) => {
+        Err(DriverError::Disbelieved { implausible_number: number, .. }) => {
             report_implausible(from, &number.to_string(), cx)
         }
         Err(DriverError::Claimed { number, claim, .. }) => {
@@ -193,7 +193,7 @@ pub fn compact_raft_log_if_due(cx: &mut Context) {
 fn new_command(kind: CommandKind, cx: &Context) -> Command {
     // The age of an old generation counts from the election of the next one.
     let may_switch = matches!(kind, CommandKind::Elect(_)) && cx.control.pack().is_some();
-    let at_wall_us = if may_switch { cx.clock.creation_time_us() } else { cx.now.wall_us };
+    let at_wall_us = if may_switch { cx.clock.wall_us_for_new_item() } else { cx.now.wall_us };
     control::command(cx.control.epoch(), at_wall_us, cx.setup.id, kind)
 }
 
@@ -296,7 +296,7 @@ pub fn log_new_decisions(before: &State, cx: &Context) {
             number: entry.number,
             wall_us: entry.wall_us,
             epoch: entry.epoch,
-            what: entry.what.clone(),
+            what: entry.kind_name.clone(),
             why: entry.why.clone(),
             asked_by: entry.asked_by.clone(),
             node: member.map(|member| member.name.clone()),
@@ -321,7 +321,7 @@ fn log_outvoted_bases(before: &State, cx: &Context) {
     }
 }
 
-pub fn view<'a>(own_heartbeat: &'a Beat, cx: &'a Context) -> ControllerView<'a> {
+pub fn controller_view<'a>(own_heartbeat: &'a Beat, cx: &'a Context) -> ControllerView<'a> {
     ControllerView {
         me: cx.setup.id,
         now: cx.now,
@@ -395,10 +395,10 @@ pub fn announce_own_member_data(cx: &mut Context) {
 /// Logs once which values administrators have set differently from this node's configuration.
 fn log_overridden_configuration(cx: &mut Context) {
     let changed = cx.control.members_changed();
-    if cx.raft.logged_members_change == Some(changed) {
+    if cx.raft.overrides_logged_index == Some(changed) {
         return;
     }
-    cx.raft.logged_members_change = Some(changed);
+    cx.raft.overrides_logged_index = Some(changed);
     let me = cx.control.member(cx.setup.id).expect("this node is a member");
     let differs = me.differs_from_configuration();
     if !differs.is_empty() {
@@ -410,7 +410,7 @@ fn log_overridden_configuration(cx: &mut Context) {
 
 /// Replaces the state with the leader's snapshot. Returns the state before, or None if the snapshot is unusable and
 /// this node stops.
-pub fn restore_control(snapshot: &[u8], cx: &mut Context) -> Option<State> {
+pub fn install_state_snapshot(snapshot: &[u8], cx: &mut Context) -> Option<State> {
     let applied = cx.raft.driver.applied();
     let error = match State::decode(snapshot) {
         Ok(state) if state.applied() <= applied => {

@@ -27,7 +27,7 @@ pub fn poll_raft_clock(cx: &mut Context) {
     }
     peers::probe_silent_master(cx);
     campaign_if_leader_is_dead(cx);
-    resign_if_disk_hangs(cx);
+    yield_lead_if_disk_hangs(cx);
 }
 
 /// When this node campaigns next, in microseconds of the monotonic clock. None while it must not.
@@ -76,7 +76,7 @@ fn campaign_if_leader_is_dead(cx: &mut Context) {
     if let Some(leader) = cx.raft.driver.leader().filter(|leader| *leader != me) {
         let silence_ms = cx.setup.timing.silence_ms;
         let opinions = cx.peers.health().count_votes(me, leader, &voters, silence_ms, cx.now);
-        if opinions.refused + opinions.overdue_count < majority(voters.len()) {
+        if opinions.connect_refused_count + opinions.overdue_count < majority(voters.len()) {
             cx.raft.campaign_due_us = None;
             return;
         }
@@ -97,7 +97,7 @@ fn campaign_if_leader_is_dead(cx: &mut Context) {
 fn apply_campaign_backoff(cx: &mut Context) -> u64 {
     let term = cx.raft.driver.term();
     if cx.raft.driver.leader().is_some() {
-        cx.raft.backoff = CampaignBackoff::reset(term);
+        cx.raft.backoff = CampaignBackoff::new_at_term(term);
     } else if cx.raft.backoff.is_new_term(term) {
         let voters = cx.control.raft_voters();
         let rank = voters.iter().filter(|id| **id < cx.setup.id).count();
@@ -121,9 +121,9 @@ fn plan_campaign(steps_min: u64, cx: &mut Context) {
 
 /// A Raft leader whose disk hangs still sends heartbeats, so no other node replaces it. But it applies nothing, so
 /// none of its decisions takes effect. Therefore it must resign by itself.
-fn resign_if_disk_hangs(cx: &mut Context) {
+fn yield_lead_if_disk_hangs(cx: &mut Context) {
     let Some(ms) = local_file::disk_stuck_ms(cx) else { return };
-    if !cx.raft.driver.is_leader() || !cx.raft.yielded.is_due(YIELD_AGAIN_MS, cx.now) {
+    if !cx.raft.driver.is_leader() || !cx.raft.lead_transfer_timer.is_due(YIELD_AGAIN_MS, cx.now) {
         return;
     }
     let fine = |id: &NodeId| {
@@ -133,6 +133,6 @@ fn resign_if_disk_hangs(cx: &mut Context) {
     let others = cx.control.raft_voters().into_iter();
     let Some(to) = others.filter(|id| *id != cx.setup.id).find(fine) else { return };
     slog::warn!(cx.log, "the disk hangs: this node asks another one to lead Raft"; "ms" => ms, "to" => to.0);
-    cx.raft.yielded = RetryTimer::since(cx.now);
+    cx.raft.lead_transfer_timer = RetryTimer::since(cx.now);
     cx.raft.driver.transfer_leader(to);
 }

@@ -25,7 +25,7 @@ pub struct Consensus {
     pending_write_since: Option<Now>,
     /// When Raft last had nothing more to give to the disk.
     last_fully_written_time: Now,
-    yielded: RetryTimer,
+    lead_transfer_timer: RetryTimer,
     /// The Raft log was last compacted up to this index.
     compacted_index: u64,
     /// A command was proposed since Raft was last polled.
@@ -34,24 +34,24 @@ pub struct Consensus {
     /// When this node last announced its disk and addresses to the cluster (`MemberUp`).
     member_up_sent: RetryTimer,
     /// The last change of the members for which this node has logged how its configuration differs.
-    logged_members_change: Option<u64>,
+    overrides_logged_index: Option<u64>,
 }
 
 impl Consensus {
     pub fn new(driver: Driver, now: Now) -> Consensus {
         Consensus {
-            backoff: CampaignBackoff::reset(driver.term()),
+            backoff: CampaignBackoff::new_at_term(driver.term()),
             driver,
             tick_due_us: now.mono_us,
             campaign_due_us: None,
             pending_write_since: None,
             last_fully_written_time: now,
-            yielded: RetryTimer::default(),
+            lead_transfer_timer: RetryTimer::default(),
             compacted_index: 0,
             has_new_proposal: false,
             unchecked_pack_requests: Vec::new(),
             member_up_sent: RetryTimer::default(),
-            logged_members_change: None,
+            overrides_logged_index: None,
         }
     }
 

@@ -56,7 +56,7 @@ pub fn cut_file_back(point: Tip, whose: &str, cx: &mut Context) {
         }
         return cx.exit(&format!("can't read the file while cutting it back: {error}"), true);
     }
-    cx.file.checker.forget_transactions_after(point.seq);
+    cx.file.commit_checker.forget_transactions_after(point.seq);
     // The disk may still be writing transactions before the point. These are not durable yet.
     if cx.file.durable.seq > point.seq && !mutant!(CutStillDurable) {
         cx.file.durable = point;

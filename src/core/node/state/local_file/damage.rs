@@ -127,11 +127,11 @@ impl DamagedBlockTable {
         }
     }
 
-    pub fn count_repaired_blocks(&mut self, blocks: u64) {
+    pub fn add_to_repaired_count(&mut self, blocks: u64) {
         self.repaired_block_count += blocks;
     }
 
-    pub fn count_vouched_blocks(&mut self, blocks: u64) {
+    pub fn add_to_vouched_count(&mut self, blocks: u64) {
         self.vouched_block_count += blocks;
     }
 

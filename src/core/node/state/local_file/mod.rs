@@ -54,9 +54,9 @@ pub struct LocalFile {
     revived_oids: Option<RoaringTreemap>,
     /// Open files of older generations, for nodes that still need them.
     old_shelves: BTreeMap<Generation, Shelf>,
-    lists: BTreeMap<Generation, (Chain, BlockListState)>,
+    block_hash_lists: BTreeMap<Generation, (Chain, BlockListState)>,
     /// Finds conflicts and repeated commits among the newest transactions.
-    checker: CommitChecker,
+    commit_checker: CommitChecker,
     incoming_pieces: TransactionAssembler,
     /// If the current file was removed from the directory while open: why its name cannot be restored.
     unlinked_reason: Option<String>,
@@ -77,7 +77,11 @@ pub struct LocalFile {
 impl LocalFile {
     /// The file must be durable. `verified_wall_us`: when it was verified (microseconds since 1970), or None if some
     /// blocks are suspect or were not read.
-    pub fn new(shelf: Shelf, checker: CommitChecker, verified_wall_us: Option<u64>) -> LocalFile {
+    pub fn new(
+        shelf: Shelf,
+        commit_checker: CommitChecker,
+        verified_wall_us: Option<u64>,
+    ) -> LocalFile {
         let tip = shelf.tip();
         LocalFile {
             durable: tip,
@@ -91,8 +95,8 @@ impl LocalFile {
             dead_oids: None,
             revived_oids: None,
             old_shelves: BTreeMap::new(),
-            lists: BTreeMap::new(),
-            checker,
+            block_hash_lists: BTreeMap::new(),
+            commit_checker,
             incoming_pieces: TransactionAssembler::default(),
             unlinked_reason: None,
             tip_synced_while_unlinked: None,
@@ -110,7 +114,7 @@ impl LocalFile {
     getters!(copy is_cutting: bool, fetched_bytes: u64, received_repair_bytes: u64, free_disk_bytes: Option<u64>);
     getters!(copy file_bytes_max_for_pack: u64);
     getters!(ref shelf: Shelf, old_shelves: BTreeMap<Generation, Shelf>);
-    getters!(ref lists: BTreeMap<Generation, (Chain, BlockListState)>, checker: CommitChecker);
+    getters!(ref block_hash_lists: BTreeMap<Generation, (Chain, BlockListState)>, commit_checker: CommitChecker);
     getters!(ref incoming_pieces: TransactionAssembler);
 
     pub fn shelf_mut(&mut self) -> &mut Shelf {
@@ -152,7 +156,7 @@ impl LocalFile {
     /// Prepares for a file with another history, which is committed up to `end`, to replace this one.
     pub fn reset_for_other_history(&mut self, end: Seq) {
         self.committed = end;
-        self.checker.reset_to_seq(end);
+        self.commit_checker.reset_to_seq(end);
     }
 
     /// The disk has truncated the file. All earlier appends were written before that, and nothing was appended since.
@@ -196,40 +200,40 @@ impl LocalFile {
         self.tip_synced_while_unlinked.take_if(|_| self.unlinked_reason.is_none())
     }
 
-    pub fn count_repair_bytes(&mut self, bytes: u64) {
+    pub fn add_repair_bytes(&mut self, bytes: u64) {
         self.received_repair_bytes += bytes;
     }
 
-    pub fn count_fetched_bytes(&mut self, bytes: u64) {
+    pub fn add_fetched_bytes(&mut self, bytes: u64) {
         self.fetched_bytes += bytes;
     }
 
     pub fn check_commit(
         &mut self,
         request: &CommitRequest<'_>,
-        acknowledged_seq: Seq,
+        acknowledgeable_seq: Seq,
         last_restore_seq: Seq,
         oid_pool: &OidPool,
     ) -> HandlerResult<CommitVerdict> {
         let object_exists = &|oid| self.shelf.contains(oid);
         let read_committed_record = &|oid| self.shelf.load(oid);
-        let dead_oids = self.dead_oids.as_ref();
-        let revived_oids = self.revived_oids.as_ref();
+        let oids_pack_will_drop = self.dead_oids.as_ref();
+        let oids_restore_revives = self.revived_oids.as_ref();
         let context = CommitContext {
-            acknowledged_seq,
+            acknowledgeable_seq,
             object_exists,
             oid_pool,
-            dead_oids,
+            oids_pack_will_drop,
             read_committed_record,
             last_restore_seq,
-            revived_oids,
+            oids_restore_revives,
         };
-        Ok(self.checker.check_commit(request, &context)?)
+        Ok(self.commit_checker.check_commit(request, &context)?)
     }
 
     /// Records that a commit was refused, so that no later copy of it is stored.
     pub fn remember_refused_commit(&mut self, commit_id: CommitId) {
-        self.checker.remember_conflict(commit_id);
+        self.commit_checker.remember_conflict(commit_id);
     }
 
     pub fn discard_incoming_pieces(&mut self) {
@@ -289,7 +293,7 @@ pub fn assert_positions_within_file(cx: &Context) {
 }
 
 /// Whether this node's file has the generation and the base that were elected last.
-pub fn is_current_file(cx: &Context) -> bool {
+pub fn has_elected_file(cx: &Context) -> bool {
     let elected = cx.control.generation().map(|current| (current.number, current.base_hash));
     !members::is_witness(cx) && elected == Some((cx.file.generation(), cx.file.base_hash()))
 }
@@ -308,7 +312,7 @@ impl LocalFile {
         self.is_cutting = true;
     }
 
-    pub fn next_mut(&mut self) -> Option<&mut NextGenerationFile> {
+    pub fn next_file_mut(&mut self) -> Option<&mut NextGenerationFile> {
         self.next_file.as_mut()
     }
 }

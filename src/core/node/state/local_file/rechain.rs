@@ -17,7 +17,7 @@ pub struct LongTransactionRechain {
     /// The end of the transaction before it in the current file, and its own length in bytes.
     preceding_tip: Tip,
     total_bytes: usize,
-    #[serde(serialize_with = "crate::replay_log::at_once")]
+    #[serde(serialize_with = "crate::replay_log::serialize_as_byte_string")]
     read_buffer: Vec<u8>,
     /// The old chain proves that the right bytes were read. The new chain is for the next file.
     old_chain: ChainSoFar,
@@ -186,9 +186,9 @@ mod tests {
         commit(&mut shelf, &[(0, b"short again", &[])]);
         let (mut long, mut ends, mut most) = (None, Vec::new(), 0);
         while next.tip().seq < shelf.tip().seq {
-            work::take();
+            work::take_step_cost();
             let done = rechain_onto(&shelf, &mut next, &mut long, u64::MAX, 5000);
-            most = most.max(work::take().hashed_bytes);
+            most = most.max(work::take_step_cost().hashed_bytes);
             ends.extend(done.map(|(tip, ..)| tip.seq.0));
         }
         assert_eq!(ends, [1, 2, 3]);

@@ -71,7 +71,7 @@ impl LocalFile {
         generation: Generation,
         base: Chain,
     ) -> Option<Arc<BaseBlockHashes>> {
-        match self.lists.get(&generation) {
+        match self.block_hash_lists.get(&generation) {
             Some((of, BlockListState::Here(blocks))) if *of == base => Some(blocks.clone()),
             _ => None,
         }
@@ -79,7 +79,7 @@ impl LocalFile {
 
     /// Removes the lists of files that are gone.
     pub fn drop_block_lists_below(&mut self, generation: Generation) {
-        self.lists.retain(|of, _| *of >= generation);
+        self.block_hash_lists.retain(|of, _| *of >= generation);
     }
 
     pub fn set_block_list_state(
@@ -88,11 +88,11 @@ impl LocalFile {
         base: Chain,
         state: BlockListState,
     ) {
-        self.lists.insert(generation, (base, state));
+        self.block_hash_lists.insert(generation, (base, state));
     }
 
     pub fn drop_block_list(&mut self, generation: Generation) {
-        self.lists.remove(&generation);
+        self.block_hash_lists.remove(&generation);
     }
 
     pub fn add_old_shelf(&mut self, generation: Generation, shelf: Shelf) {
@@ -146,13 +146,13 @@ pub fn servable_file_with_base<'a>(
 
 /// Marks as suspect the blocks in which this node's own list of a base differs from the agreed list, which has just
 /// arrived.
-pub fn suspect_blocks_by_agreed_list(
+pub fn mark_differing_blocks(
     generation: Generation,
     base: Chain,
     agreed: &BaseBlockHashes,
     cx: &mut Context,
 ) {
-    let wrong = match cx.file.lists.get(&generation) {
+    let wrong = match cx.file.block_hash_lists.get(&generation) {
         Some((of, BlockListState::Damaged(ours))) if *of == base => agreed.differing(ours),
         _ => return,
     };

@@ -143,7 +143,7 @@ fn measure_file_bytes_max(cx: &Context) -> Option<u64> {
 }
 
 /// Whether this node has the space for `bytes` of transactions that a master has already appended.
-pub fn has_space_for_copy(bytes: u64, cx: &mut Context) -> bool {
+pub fn has_space_to_replicate(bytes: u64, cx: &mut Context) -> bool {
     measure_disk_space_if_due(bytes, cx);
     bytes <= cx.file.appendable_bytes_leaving(ELECTION_BYTES) || mutant!(FullSlaveTakes)
 }

@@ -38,9 +38,9 @@ pub enum DiskTaskPurpose {
     /// A built or fetched base gets its name.
     BaseNamed,
     /// The file for a base that is being fetched is created.
-    BaseFile { fetch: u64 },
+    BaseFile { fetch_id: u64 },
     /// A fetched block is written to that file.
-    BaseBlock { fetch: u64, block: u64 },
+    BaseBlock { fetch_id: u64, block: u64 },
     /// The marker file `recovering` is removed.
     Recovered,
     /// The marker file `rejoining` is removed.
@@ -104,7 +104,7 @@ impl PendingDiskTasks {
 
     /// How long the disk has been working on the oldest task, minus the time that a slow disk needs for all the bytes
     /// it was given.
-    pub fn late_ms(&self, now: Now, bytes_per_s_min: u64) -> u64 {
+    pub fn oldest_task_overdue_ms(&self, now: Now, bytes_per_s_min: u64) -> u64 {
         let bytes_ms = self.pending_write_bytes * 1000 / bytes_per_s_min.max(1);
         let Some((_, oldest)) = self.unfinished.first_key_value() else { return 0 };
         let took_ms = now.since_ms(oldest.queued_at).min(now.since_ms(self.last_task_end_time));
@@ -147,7 +147,7 @@ impl PendingDiskTasks {
         self.recent_sync_duration.record_measurement(ms, now);
     }
 
-    pub fn sync_ms(&self, now: Now) -> u64 {
+    pub fn recent_fsync_ms(&self, now: Now) -> u64 {
         self.recent_sync_duration.current_ms(now)
     }
 
@@ -164,7 +164,7 @@ impl PendingDiskTasks {
 impl LocalFile {
     /// Appends a verified transaction to the current file in memory. `write_appended` then sends the bytes to the disk.
     pub fn append_in_memory(&mut self, tx: &ParsedTx, bytes: Bytes) {
-        self.checker.on_transaction_appended(tx, &bytes, &|oid| self.shelf.contains(oid));
+        self.commit_checker.on_transaction_appended(tx, &bytes, &|oid| self.shelf.contains(oid));
         self.shelf.append(tx, bytes);
         milestones::record_milestone(Milestone::Appended(tx.meta.commit_id, tx.meta.seq));
     }
@@ -223,7 +223,7 @@ pub fn write_sync_marker_if_due(cx: &mut Context) {
     let every_ms = if cx.control.is_electing() {
         ELECTION_MARKER_INTERVAL_MS
     } else {
-        NOTE_SYNCED_MS.max(SYNCS_PER_SYNC_MARKER * cx.tasks.sync_ms(cx.now))
+        NOTE_SYNCED_MS.max(SYNCS_PER_SYNC_MARKER * cx.tasks.recent_fsync_ms(cx.now))
     };
     let is_enough = |noted: &LastSyncMarker| {
         noted.generation == generation
@@ -262,7 +262,7 @@ pub fn disk_stuck_ms(cx: &Context) -> Option<u64> {
     if mutant!(DiskStuckByClock) {
         bytes_per_s_min = u64::MAX;
     }
-    let late_ms = cx.tasks.late_ms(cx.now, bytes_per_s_min);
+    let late_ms = cx.tasks.oldest_task_overdue_ms(cx.now, bytes_per_s_min);
     // If most disks are that slow, another master or Raft leader would be no better.
     Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS && *ms >= speed::disk_task_ms(cx))
 }
@@ -291,14 +291,14 @@ mod tests {
         let mut tasks = PendingDiskTasks::default();
         let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 4000].into() };
         let task = tasks.register_task(DiskTaskPurpose::Housekeeping, &append, at(0));
-        assert_eq!(tasks.late_ms(at(3000), 1000), 0);
-        assert_eq!(tasks.late_ms(at(5000), 1000), 1000);
+        assert_eq!(tasks.oldest_task_overdue_ms(at(3000), 1000), 0);
+        assert_eq!(tasks.oldest_task_overdue_ms(at(5000), 1000), 1000);
         // The time of the second task begins when the first one has ended.
         let short = DiskTask::Remove { names: Vec::new() };
         tasks.register_task(DiskTaskPurpose::Housekeeping, &short, at(100));
         tasks.finish_task(task, at(5000), 1000);
-        assert_eq!(tasks.late_ms(at(5000), 1000), 0);
-        assert_eq!(tasks.late_ms(at(7000), 1000), 2000);
+        assert_eq!(tasks.oldest_task_overdue_ms(at(5000), 1000), 0);
+        assert_eq!(tasks.oldest_task_overdue_ms(at(7000), 1000), 2000);
     }
 
     #[test]

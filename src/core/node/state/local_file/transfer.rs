@@ -59,7 +59,7 @@ impl LocalFile {
     ) -> HandlerResult {
         let ours = (self.shelf.generation(), self.shelf.base_hash(), self.shelf.tip());
         let follows_tip = ours == (key.generation, key.base_hash, key.prev);
-        if follows_tip && self.incoming_pieces.is_free_for(key) {
+        if follows_tip && self.incoming_pieces.holds_no_other_than(key) {
             self.incoming_pieces.add_piece(key, piece.offset, &piece.data)?;
         }
         Ok(())

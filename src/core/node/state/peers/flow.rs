@@ -98,7 +98,7 @@ fn data_expected_from(id: NodeId, beat: &Beat, cx: &Context) -> DataExpectedFrom
     let is_damaged = |rot: Option<&Rot>| rot.is_some_and(|rot| !rot.bad.is_empty());
     let is_ready = || {
         !members::is_witness(cx)
-            && local_file::is_current_file(cx)
+            && local_file::has_elected_file(cx)
             && !cx.file.is_cutting()
             && !cx.file.is_waiting_for_space()
             && cx.file.durable().seq == tip
@@ -124,7 +124,7 @@ fn send_keepalives(cx: &mut Context) {
             continue;
         };
         if flow.wants_probes.contains(&cx.setup.id.0)
-            && let Some(probe) = cx.peers.stall_detector.take_due_probe(id, cx.now)
+            && let Some(probe) = cx.peers.stall_detector.probe_to_send_if_due(id, cx.now)
         {
             cx.send(id, Kind::Keepalive(probe));
         }

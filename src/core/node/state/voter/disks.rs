@@ -72,7 +72,7 @@ pub fn unapplied_replacement_disk(id: NodeId, cx: &Context) -> Option<[u8; 16]> 
 }
 
 /// Adds to a view the uuid of the disk that it is about, or removes the view's claims if that disk was replaced.
-pub(super) fn bind_view_to_disk(view: &mut PeerView, cx: &Context) {
+pub(super) fn tag_view_with_disk(view: &mut PeerView, cx: &Context) {
     let id = NodeId(view.node);
     if unapplied_replacement_disk(id, cx).is_some() {
         view.promised = 0;

@@ -22,7 +22,7 @@ impl Voter {
             return Some(quarantined.clone());
         }
         self.unrecovered_loss?;
-        let awaits_epoch = self.recovered_within_epoch.is_some();
+        let awaits_epoch = self.caught_up_in_epoch.is_some();
         let cause =
             if awaits_epoch { QuarantineCause::AwaitsEpoch } else { QuarantineCause::Recovering };
         let why = match self.unrepairable_offset {
@@ -89,7 +89,7 @@ pub fn replaced_data_file_error(cx: &Context) -> Option<String> {
 pub fn acknowledged_upper_bound(cx: &Context) -> Option<Position> {
     let loss = cx.voter.unrecovered_loss?;
     let tip = loss.bound?;
-    if cx.voter.quarantine().is_some() || voter::is_remembered_beyond(loss.epoch, tip.seq, cx) {
+    if cx.voter.quarantine().is_some() || voter::peer_recalls_later_ack(loss.epoch, tip.seq, cx) {
         return None;
     }
     let generation = if loss.generation.0 == u64::MAX { Generation(0) } else { loss.generation };
@@ -133,7 +133,7 @@ pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> H
         quarantined: report.quarantined,
         next_generation,
         is_file_blank: report.blank,
-        may_be_master: report.may_be_master,
+        is_not_stopping: report.may_be_master,
         is_failing: report.failing,
         first_damaged_offset: report.bad_from.checked_sub(1),
         is_recovering: report.recovering,

@@ -55,7 +55,7 @@ pub struct Voter {
     unrecovered_loss: Option<LossBound>,
     /// While recovering: this node has everything that the master of this epoch has announced. Only a later epoch
     /// proves that nothing is missing.
-    recovered_within_epoch: Option<Epoch>,
+    caught_up_in_epoch: Option<Epoch>,
     /// While recovering without a master: no node that answers has intact bytes for the damaged file at this offset.
     unrepairable_offset: Option<u64>,
     /// For each member that has lost its Raft log: the process whose `Rejoin` was applied here.
@@ -86,7 +86,7 @@ impl Voter {
             promise_recovery: is_promise_lost.then_some(lost),
             rollback_check,
             unrecovered_loss,
-            recovered_within_epoch: None,
+            caught_up_in_epoch: None,
             unrepairable_offset: None,
             rejoined_boot_by_member: BTreeMap::new(),
             rejoin_help_timers: BTreeMap::new(),
@@ -96,7 +96,7 @@ impl Voter {
     }
 
     getters!(copy promised: Epoch, durable_promise: Epoch, promise_recovery: Option<PromiseRecoveryStage>);
-    getters!(copy unrecovered_loss: Option<LossBound>, recovered_within_epoch: Option<Epoch>);
+    getters!(copy unrecovered_loss: Option<LossBound>, caught_up_in_epoch: Option<Epoch>);
     getters!(copy unrepairable_offset: Option<u64>);
 
     pub fn set_promised_epoch(&mut self, epoch: Epoch) {
@@ -114,12 +114,12 @@ impl Voter {
 
     pub fn end_recovery(&mut self) {
         self.unrecovered_loss = None;
-        self.recovered_within_epoch = None;
+        self.caught_up_in_epoch = None;
     }
 
     /// Sets the epoch that recovery awaits. Returns whether the value changed.
-    pub fn set_recovered_within_epoch(&mut self, epoch: Option<Epoch>) -> bool {
-        std::mem::replace(&mut self.recovered_within_epoch, epoch) != epoch
+    pub fn set_caught_up_in_epoch(&mut self, epoch: Option<Epoch>) -> bool {
+        std::mem::replace(&mut self.caught_up_in_epoch, epoch) != epoch
     }
 
     /// Sets the offset for which no node has intact bytes. Returns whether the value changed.

@@ -32,7 +32,7 @@ pub fn is_blank_in_raft(cx: &Context) -> bool {
     cx.raft.driver().is_blank() && cx.voter.raft_log_condition != RaftLogCondition::Lost
 }
 
-pub fn found_cluster_if_all_are_new(cx: &mut Context) {
+pub fn form_cluster_if_all_new(cx: &mut Context) {
     let is_founding = |purpose: &DiskTaskPurpose| matches!(purpose, DiskTaskPurpose::Founded);
     if !cx.voter.has_new_disk() || cx.tasks.has_purpose(is_founding) {
         return;

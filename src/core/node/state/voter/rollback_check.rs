@@ -103,7 +103,7 @@ pub fn must_stay_silent(cx: &Context) -> bool {
 }
 
 /// Whether a peer has heard that this node's file went beyond `durable` in the history of `epoch`.
-pub fn is_remembered_beyond(epoch: Epoch, durable: Seq, cx: &Context) -> bool {
+pub fn peer_recalls_later_ack(epoch: Epoch, durable: Seq, cx: &Context) -> bool {
     let me = cx.setup.id;
     let others = cx.control.members().filter(|member| member.id != me);
     let mut beats =
@@ -123,7 +123,7 @@ pub fn views_of_peers(cx: &Context) -> Vec<PeerView> {
     for view in &mut views {
         let id = NodeId(view.node);
         view.promised = view.promised.max(cx.control.promise_of(id).0);
-        voter::bind_view_to_disk(view, cx);
+        voter::tag_view_with_disk(view, cx);
     }
     views
 }

@@ -44,7 +44,7 @@ impl PruneState {
 
     /// The state for this node's next term with the same settings. While uploads fail, the nodes take turns as the
     /// archiver, and a turn must not shorten the pause between two attempts.
-    pub fn for_next_term(&self) -> PruneState {
+    pub fn for_next_assignment(&self) -> PruneState {
         PruneState { last_attempt: Mutex::new(*lock(&self.last_attempt)), ..PruneState::default() }
     }
 }
@@ -54,7 +54,7 @@ pub(super) struct Pruner<'a> {
     assignment: &'a ArchiverAssignment,
     has_listed_archive: bool,
     /// `InspectedListing::next_prunable_time_us` of the last review.
-    next_folder_removal_us: Option<u64>,
+    next_prunable_time_us: Option<u64>,
     /// The log has said that expired folders stay until the clock is confirmed.
     has_logged_clock_wait: bool,
 }
@@ -64,20 +64,20 @@ impl<'a> Pruner<'a> {
         Pruner {
             assignment,
             has_listed_archive: false,
-            next_folder_removal_us: None,
+            next_prunable_time_us: None,
             has_logged_clock_wait: false,
         }
     }
 
     pub fn on_archive_listed(&mut self, review: &InspectedListing) {
         self.has_listed_archive = true;
-        self.next_folder_removal_us = review.next_prunable_time_us();
+        self.next_prunable_time_us = review.next_prunable_time_us();
     }
 
     /// Removes old folders if that is due. Returns whether it has tried.
     pub fn prune_if_due(&mut self, store: &Arc<dyn Store>) -> bool {
         let term = self.assignment;
-        if !self.has_listed_archive || !term.pruning.is_allowed.load(Ordering::Relaxed) {
+        if !self.has_listed_archive || !term.prune_state.is_allowed.load(Ordering::Relaxed) {
             return false;
         }
         let time = term.cluster_time_now();
@@ -104,12 +104,12 @@ impl<'a> Pruner<'a> {
     fn has_expired_folder_at(&self, now_us: u64) -> bool {
         let keep_us = self.assignment.settings.archive_keep_us;
         let since_us = now_us.saturating_sub(keep_us);
-        keep_us > 0 && self.next_folder_removal_us.is_some_and(|removal_us| removal_us <= since_us)
+        keep_us > 0 && self.next_prunable_time_us.is_some_and(|removal_us| removal_us <= since_us)
     }
 
     fn is_last_attempt_too_recent(&self) -> bool {
         let term = self.assignment;
-        let Some(attempt) = *lock(&term.pruning.last_attempt) else { return false };
+        let Some(attempt) = *lock(&term.prune_state.last_attempt) else { return false };
         let pause = if !attempt.has_failed {
             PRUNE_EVERY
         } else if term.health.current_report().error.is_empty() {
@@ -122,9 +122,9 @@ impl<'a> Pruner<'a> {
 
     fn prune(&self, store: &Arc<dyn Store>, since_us: u64) {
         let term = self.assignment;
-        term.pruning.is_running.store(true, Ordering::Relaxed);
+        term.prune_state.is_running.store(true, Ordering::Relaxed);
         let pruned = archive::prune(store, since_us);
-        term.pruning.is_running.store(false, Ordering::Relaxed);
+        term.prune_state.is_running.store(false, Ordering::Relaxed);
         match &pruned {
             Ok(Some((folders, first))) => {
                 info!(term.log, "removed old folders of the archive";
@@ -138,7 +138,7 @@ impl<'a> Pruner<'a> {
             }
         }
         let attempt = PruneAttempt { end_time: Instant::now(), has_failed: pruned.is_err() };
-        *lock(&term.pruning.last_attempt) = Some(attempt);
+        *lock(&term.prune_state.last_attempt) = Some(attempt);
         term.health.set_prune_error(pruned.err().map(|error| error.to_string()));
     }
 }

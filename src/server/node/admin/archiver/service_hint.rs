@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use crate::enrolment::{ENVIRONMENT_FILE, SERVICE_MOUNTS};
 
 /// A hint to put before the error. None if this process is not such a service, or its unit is not the cause.
-pub(super) fn for_archive(url: &str) -> Option<String> {
+pub(super) fn archive_error_hint(url: &str) -> Option<String> {
     let environment = std::env::var(ENVIRONMENT_FILE).ok()?;
     if url.starts_with("s3://") {
         let is_set = |name: std::ffi::OsString| name.to_string_lossy().starts_with("AWS_");

@@ -27,7 +27,7 @@ struct ArchiveMaintenance<'a> {
     last_listing_time: Instant,
     last_probe_time: Instant,
     /// The earliest time for the next verification, after one has failed.
-    verification_due: Instant,
+    verify_not_before: Instant,
     /// Why the last verification has failed. A successful listing does not clear this.
     verification_error: Option<String>,
 }
@@ -41,7 +41,7 @@ pub(super) fn run_maintenance_loop(term: &Arc<ArchiverAssignment>, store: Arc<dy
         oldest_object_path: None,
         last_listing_time: now,
         last_probe_time: now,
-        verification_due: now,
+        verify_not_before: now,
         verification_error: None,
     };
     while term.sleep_unless_ended(Instant::now() + MAINTENANCE_STEP_INTERVAL) {
@@ -66,7 +66,7 @@ impl ArchiveMaintenance<'_> {
         let has_changed = term.needs_relisting.swap(false, Ordering::Relaxed) || has_pruned;
         // A verification may take hours, and must not delay the pruning of a store that is full.
         let may_verify =
-            term.has_uploaded.load(Ordering::Relaxed) && Instant::now() >= self.verification_due;
+            term.has_uploaded.load(Ordering::Relaxed) && Instant::now() >= self.verify_not_before;
         let verifies = may_verify
             && term.health.is_verification_due(every_us, term.cluster_time_now().wall_us);
         let pause_after_fault = term.pause(LISTING_INTERVAL_AFTER_FAULT);
@@ -84,14 +84,14 @@ impl ArchiveMaintenance<'_> {
         term.health.set_read_error(failure.clone());
         self.last_listing_time = Instant::now();
         if !self.has_known_fault() {
-            self.verification_due = self.last_listing_time;
+            self.verify_not_before = self.last_listing_time;
             return;
         }
         let report = term.health.current_report();
         warn!(term.log, "the archive is incomplete or damaged, or can't be read back";
             "why" => failure.unwrap_or(report.fault));
         if may_verify {
-            self.verification_due = self.last_listing_time + pause_after_fault;
+            self.verify_not_before = self.last_listing_time + pause_after_fault;
         }
         // The writer can only repair the newest folder. The review that the writer requests after a repair must not
         // trigger another repair.
@@ -107,7 +107,7 @@ impl ArchiveMaintenance<'_> {
         let since_us = if keep_us > 0 { now_us.saturating_sub(keep_us) } else { 0 };
         let review = term.health.inspect_and_update_report(&self.store, since_us)?;
         self.pruner.on_archive_listed(&review);
-        self.oldest_object_path = review.oldest_piece();
+        self.oldest_object_path = review.oldest_piece_location();
         if verifies {
             let every_us = term.settings.scrub_every_ms * 1000;
             let verified =

@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep};
 use super::console::ReadinessPrinter;
 use super::joining::JoinProgressBar;
 use super::{
-    EnrolmentService, ask_core, clocks, moving, other_holders, others, recovery, sharing, status,
+    EnrolmentService, ask_core, clocks, fetch_status, moving, other_ca_key_holders, other_members,
+    recovery, sharing,
 };
 use crate::config::{OneOrMore, host_and_port};
 use crate::enrolment::ledger::EnrolmentLedger;
@@ -59,7 +60,7 @@ pub(in crate::node) async fn run_background(
             reported = report;
         }
         let has_epoch = |status: &Status| status.own_node().is_some() && status.epoch > 0;
-        let Some(status) = status(&gateway).await.ok().filter(has_epoch) else {
+        let Some(status) = fetch_status(&gateway).await.ok().filter(has_epoch) else {
             if joining.is_none() {
                 print_readiness(&mut console, None);
             }
@@ -85,7 +86,7 @@ pub(in crate::node) async fn run_background(
         }
         // A decision may have changed the members, and another member may have revoked a certificate.
         let ledger = this.blocking(|this| EnrolmentLedger::read(&this.directory)).await.ok();
-        let answering = others(&status).filter(|node| node.answering).count();
+        let answering = other_members(&status).filter(|node| node.answering).count();
         let seen = (status.decisions, ledger, answering);
         refreshed.take_if(|(at, before)| at.elapsed() >= CERT_REFRESH_INTERVAL || *before != seen);
         if refreshed.is_none() || reported.trusts_older {
@@ -182,7 +183,7 @@ fn maintain_cert_and_config(
     is_member: bool,
     to_core: &InputSender,
 ) -> Result<()> {
-    let reachable = renew_cert_and_announce(this, status, to_core);
+    let reachable = keep_self_reachable(this, status, to_core);
     if !is_member {
         return reachable;
     }
@@ -190,7 +191,7 @@ fn maintain_cert_and_config(
 }
 
 /// Gets a new certificate or announces a new address if that is needed. Stops this node if it was removed.
-fn renew_cert_and_announce(
+fn keep_self_reachable(
     this: &EnrolmentService,
     status: &Status,
     to_core: &InputSender,
@@ -212,12 +213,12 @@ pub(super) fn refresh_from_ca_holders(this: &EnrolmentService, status: &Status) 
     lock(&this.issuer).sync_ledger_and_ca(status)?;
     sharing::exchange_ledgers(this, status, false)?;
     let has_key = lock(&this.issuer).has_key();
-    let others = Vec::from_iter(other_holders(status));
+    let others = Vec::from_iter(other_ca_key_holders(status));
     if has_key {
         let issuer = lock(&this.issuer);
         let own = CertificateFields::read(&this.directory.files().cert)?;
-        let lists = TrustBundle::read(&this.directory.tls())?.lists();
-        this.apply_refresh_reply(&issuer.refresh(&own, &lists, status)?)?;
+        let lists = TrustBundle::read(&this.directory.tls())?.crls_pem();
+        this.apply_refresh_reply(&issuer.answer_refresh(&own, &lists, status)?)?;
     } else if others.is_empty() {
         return Err(EnrolmentError::NotNow("no reachable member has the CA key".to_owned()));
     }
@@ -233,7 +234,7 @@ pub(super) fn refresh_from_ca_holders(this: &EnrolmentService, status: &Status) 
 /// Writes the other members into `join`. A node that lists only itself would create a new cluster if it lost its Raft
 /// log.
 fn save_members_to_config(this: &EnrolmentService, status: &Status) -> Result<()> {
-    let others = Vec::from_iter(others(status).map(|node| node.addresses.peer.clone()));
+    let others = Vec::from_iter(other_members(status).map(|node| node.addresses.peer.clone()));
     if others.is_empty() || !status.own_node().is_some_and(|own| own.in_step) {
         return Ok(());
     }

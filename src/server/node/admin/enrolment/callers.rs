@@ -13,9 +13,9 @@ use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{CaKey, Reply, node_request};
 use slog::info;
 
-use super::moving::verify_announced_address;
-use super::requests::carry_out_here;
-use super::{EnrolmentService, ask_core, member_peer_addresses, recovery, sharing, status};
+use super::moving::verify_and_adopt_address;
+use super::requests::execute_order_here;
+use super::{EnrolmentService, ask_core, fetch_status, member_peer_addresses, recovery, sharing};
 use crate::enrolment::call::CallError;
 use crate::enrolment::ledger::{EnrolmentLedger, unix_time_s};
 use crate::enrolment::token::role_name;
@@ -82,7 +82,7 @@ async fn dispatch_request(
         let reply = this.blocking(move |this| lock(&this.issuer).redeem(&redeem)).await?;
         info!(this.log, "an invitation was used";
             "by" => %CertificateFields::parse(&reply.certificate)?.identity, "from" => %address);
-        let status = status(gateway).await?;
+        let status = fetch_status(gateway).await?;
         let nodes = member_peer_addresses(&status);
         // Another member must be able to revoke this certificate, also if this node is lost right afterwards.
         this.blocking(move |this| sharing::exchange_ledgers(this, &status, false)).await?;
@@ -92,7 +92,7 @@ async fn dispatch_request(
         return Ok(Reply { now_s: unix_time_s(), ..Reply::default() });
     }
     if let EnrolmentMessage::Node(node_request::Kind::Recover(recover)) = call {
-        let status = status(gateway).await?;
+        let status = fetch_status(gateway).await?;
         let certificate = recover.certificate;
         return this.blocking(move |this| recovery::answer(this, &certificate, &status)).await;
     }
@@ -102,10 +102,10 @@ async fn dispatch_request(
     };
     // A revoked certificate may not be on the revocation list yet, because signing that list needs the CA key.
     let ledger = this.blocking(|this| EnrolmentLedger::read(&this.directory)).await?;
-    if ledger.revoked.contains(&caller.serial_hex) {
+    if ledger.revoked_serials.contains(&caller.serial_hex) {
         return refuse("this certificate was revoked");
     }
-    let status = status(gateway).await?;
+    let status = fetch_status(gateway).await?;
     let is_node = caller.identity.role == Role::Node;
     match call {
         EnrolmentMessage::Request(request) => {
@@ -121,7 +121,7 @@ async fn dispatch_request(
         }
         EnrolmentMessage::Node(node_request::Kind::CallBack(request)) if is_node => {
             let announcement = (&caller, request);
-            verify_announced_address(this, gateway, announcement, &status, try_member_address).await
+            verify_and_adopt_address(this, gateway, announcement, &status, try_member_address).await
         }
         EnrolmentMessage::Node(node_request::Kind::StoreCaKey(CaKey { key })) if is_node => {
             this.blocking(move |this| lock(&this.issuer).store_received_ca_key(&key)).await?;
@@ -146,12 +146,14 @@ async fn answer_request_needing_ca(
     }
     let reply = match request {
         Kind::Refresh(refresh) => {
-            this.blocking(move |this| lock(&this.issuer).refresh(&caller, &refresh.lists, &status))
-                .await?
+            this.blocking(move |this| {
+                lock(&this.issuer).answer_refresh(&caller, &refresh.lists, &status)
+            })
+            .await?
         }
         Kind::Admit(_) if is_node => add_invited_member(this, gateway, caller).await?,
         Kind::Order(order) if is_node => {
-            match this.blocking(move |this| Ok(carry_out_here(this, &order, &status))).await? {
+            match this.blocking(move |this| Ok(execute_order_here(this, &order, &status))).await? {
                 Ok(json) => Reply { json: json.to_string().into(), ..Reply::default() },
                 Err(CallError::Unanswered(refused)) => {
                     Reply { refused, may_pass: true, is_unknown: true, ..Reply::default() }
@@ -179,7 +181,7 @@ async fn add_invited_member(
         let peer = lock(&this.joining_node_addresses).get(&node).cloned().unwrap_or_default();
         let add = AddMember { node, peer, role: role_name(role), reason, ..AddMember::default() };
         ask_core(gateway, &asked_by, Verb::AddMember(add)).await?;
-        let status = status(gateway).await?;
+        let status = fetch_status(gateway).await?;
         this.blocking(move |this| lock(&this.issuer).record_admission(&caller, &status)).await?;
     }
     Ok(Reply::default())

@@ -9,7 +9,7 @@ use packmaster_proto::control::ClockReading;
 use packmaster_proto::entry::ReadClock;
 use packmaster_proto::entry::node_request::Kind;
 
-use super::{EnrolmentService, certified_name, others, refusing_members};
+use super::{EnrolmentService, certified_name, members_refusing_us, other_members};
 use crate::enrolment::call::send_node_request;
 use crate::enrolment::ledger::unix_time_s;
 use crate::enrolment::{Result, refuse};
@@ -24,7 +24,7 @@ pub(super) fn read_refusing_members_clocks(this: &EnrolmentService, status: &Sta
         read_member_clock(this, node)
             .or_else(|| earlier.iter().find(|reading| reading.node == node.id).copied())
     };
-    let readings = refusing_members(status).filter_map(newest).collect();
+    let readings = members_refusing_us(status).filter_map(newest).collect();
     *lock(&this.member_clock_readings) = readings;
 }
 
@@ -44,7 +44,7 @@ pub(super) fn check_clocks_agree(this: &EnrolmentService, status: &Status) -> Re
     read_refusing_members_clocks(this, status);
     let readings = lock(&this.member_clock_readings).clone();
     for reading in readings.iter().filter(|reading| reading.ahead_s != 0) {
-        if let Some(node) = others(status).find(|node| node.id == reading.node) {
+        if let Some(node) = other_members(status).find(|node| node.id == reading.node) {
             return refuse(format!(
                 "the nodes do not accept each other's certificates. {}. Correct the wrong clock, and the nodes connect \
                  again by themselves",

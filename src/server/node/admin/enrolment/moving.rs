@@ -16,7 +16,7 @@ use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{CallBack, Reply};
 use slog::warn;
 
-use super::{EnrolmentService, ask_core, others, refusing_members};
+use super::{EnrolmentService, ask_core, members_refusing_us, other_members};
 use crate::config::host_and_port;
 use crate::enrolment::call::{check_node_reachable, send_node_request};
 use crate::enrolment::issuer::member_named_by_cert;
@@ -31,7 +31,7 @@ pub(super) fn announce_own_address(this: &EnrolmentService, status: &Status) -> 
     let mut addresses = BTreeSet::new();
     let Some(own) = status.own_node() else { return Ok(()) };
     if status.raft_leader.is_none() && own.addresses.peer != peer {
-        addresses.extend(others(status).map(|node| node.addresses.peer.clone()));
+        addresses.extend(other_members(status).map(|node| node.addresses.peer.clone()));
         // The others may have moved too.
         addresses.extend(lock(&this.announced_member_addresses).values().cloned());
         let listed = this.directory.read_node()?.join.into_iter().flatten();
@@ -39,7 +39,7 @@ pub(super) fn announce_own_address(this: &EnrolmentService, status: &Status) -> 
     } else if own.in_step {
         // A member that refuses this node may have been off while this node moved. A stale copy of this node is never
         // in sync, so it does not get here.
-        addresses.extend(refusing_members(status).map(|node| node.addresses.peer.clone()));
+        addresses.extend(members_refusing_us(status).map(|node| node.addresses.peer.clone()));
     }
     let tls = this.client_tls();
     for address in addresses {
@@ -51,7 +51,7 @@ pub(super) fn announce_own_address(this: &EnrolmentService, status: &Status) -> 
 }
 
 /// Connects back to the address that a node has announced. `look_at` makes the links try another address for a member.
-pub(super) async fn verify_announced_address(
+pub(super) async fn verify_and_adopt_address(
     this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     (caller, request): (&CertificateFields, CallBack),
@@ -81,10 +81,13 @@ pub(super) async fn verify_announced_address(
     let Some(node) = moved else { return Ok(Reply::default()) };
     // A copy of a member's directory that has run beside the member must not take its place when that restarts.
     if node.answering && !is_joining {
-        lock(&this.duplicate_member_processes).insert((node.id, peer.clone()));
+        lock(&this.member_copy_addresses).insert((node.id, peer.clone()));
     }
     // The core knows of the copies that have connected without an announcement.
-    if node.answering || this.is_copy(node.id, &peer) || node.copy_address.as_ref() == Some(&peer) {
+    if node.answering
+        || this.is_copy(node.id, &peer)
+        || node.duplicate_address.as_ref() == Some(&peer)
+    {
         if !is_joining {
             warn!(this.log, "a copy of a member has announced itself, and is ignored. If the member has moved there, \
                 use `packmaster ctl member set --peer`"; "member" => &node.name, "address" => &peer);

@@ -4,7 +4,7 @@
 use packmaster_core::admin::model::Status;
 use packmaster_proto::entry::Reply;
 
-use super::{EnrolmentService, others};
+use super::{EnrolmentService, other_members};
 use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::renewal::request_anonymous_renewal;
 use crate::enrolment::{EnrolmentError, Result, refuse};
@@ -15,11 +15,11 @@ use crate::system::lock;
 /// node was removed.
 pub(super) fn renew_or_detect_removal(this: &EnrolmentService, status: &Status) -> Result<bool> {
     let is_valid = CertificateFields::read(&this.directory.files().cert)?.is_valid_now();
-    if is_valid && others(status).any(|node| node.answering) {
+    if is_valid && other_members(status).any(|node| node.answering) {
         return Ok(false);
     }
     let mut refusal = None;
-    for node in others(status) {
+    for node in other_members(status) {
         let keys = this.credentials.get();
         let reply = request_anonymous_renewal(&this.directory, &keys, &node.addresses.peer);
         match reply.map_err(EnrolmentError::from) {
@@ -41,13 +41,13 @@ pub(super) fn answer(this: &EnrolmentService, certificate: &str, status: &Status
     let Ok(issued) = CertificateFields::parse(certificate) else {
         return refuse("this is no certificate");
     };
-    if EnrolmentLedger::read(&this.directory)?.removed.contains(&issued.serial_hex) {
+    if EnrolmentLedger::read(&this.directory)?.removed_member_serials.contains(&issued.serial_hex) {
         return Ok(Reply { is_removed: true, ..Reply::default() });
     }
     let issuer = lock(&this.issuer);
     if issued.is_valid_now() || !issuer.has_key() {
         return Ok(Reply::default());
     }
-    let checked = CertificateFields::check_ignoring_time(certificate, &this.credentials.get());
+    let checked = CertificateFields::verify_as_of_expiry(certificate, &this.credentials.get());
     issuer.renew_expired(&checked.or_else(|error| refuse(error.to_string()))?, status)
 }

@@ -18,22 +18,23 @@ pub(super) struct RefusedHandshakes(Option<Series>);
 struct Series {
     last_caller_ip: IpAddr,
     first: Instant,
-    last: Instant,
+    last_failure_at: Instant,
 }
 
 impl RefusedHandshakes {
     pub fn record_failure(&mut self, caller: IpAddr, now: Instant) {
         let first = self.ongoing_series(now).map_or(now, |series| series.first);
-        self.0 = Some(Series { last_caller_ip: caller, first, last: now });
+        self.0 = Some(Series { last_caller_ip: caller, first, last_failure_at: now });
     }
 
     pub fn persistently_failing_ip(&self, now: Instant) -> Option<IpAddr> {
         let series = self.ongoing_series(now)?;
-        (series.last - series.first >= REPORT_AFTER_FAILING_FOR).then_some(series.last_caller_ip)
+        (series.last_failure_at - series.first >= REPORT_AFTER_FAILING_FOR)
+            .then_some(series.last_caller_ip)
     }
 
     fn ongoing_series(&self, now: Instant) -> Option<Series> {
-        self.0.filter(|series| now - series.last < FORGET_FAILURES_AFTER)
+        self.0.filter(|series| now - series.last_failure_at < FORGET_FAILURES_AFTER)
     }
 }
 

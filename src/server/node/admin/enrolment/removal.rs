@@ -12,21 +12,21 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, RemoveMember, TryAgain};
 use packmaster_proto::entry::Order;
 
-use super::requests::{carry_out_here, forward_order_to_member, poll_status_until};
-use super::{EnrolmentService, clocks, status};
+use super::requests::{execute_order_here, forward_order_to_member, poll_status_until};
+use super::{EnrolmentService, clocks, fetch_status};
 use crate::enrolment::call::CallResult;
 use crate::node::admin::admin_gateway::AdminGateway;
 
 const NEW_HOLDER_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Answers the removal of a member. None if the CA key is not at stake, so that the core answers alone.
-pub(in crate::node) async fn remove_member(
+pub(in crate::node) async fn remove_ca_key_holder(
     gateway: &AdminGateway,
     request: &AdminRequest,
     remove: &RemoveMember,
 ) -> Option<AdminReply> {
     let this = gateway.enrolment()?;
-    let status = status(gateway).await.ok()?;
+    let status = fetch_status(gateway).await.ok()?;
     let handover = plan_ca_key_handover(&status, &remove.node, remove.force);
     if handover == KeyHandover::NotNeeded {
         return None;
@@ -82,7 +82,7 @@ async fn copy_ca_key_and_wait(
     let status = status.clone();
     let copy = move |this: &EnrolmentService| {
         Ok(if holder.name == status.answered_by {
-            carry_out_here(this, &order, &status)
+            execute_order_here(this, &order, &status)
         } else {
             forward_order_to_member(this, &order, &holder)
         })

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use packmaster_core::admin::authority::{
-    lost_key_holder_commands, predates_ca_key_sharing, running_holders,
+    ca_key_loss_commands, predates_ca_key_sharing, running_holders,
 };
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::shell::printable;
@@ -22,8 +22,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    EnrolmentService, ask_core, background, certified_name, clocks, other_holders, others, sharing,
-    status,
+    EnrolmentService, ask_core, background, certified_name, clocks, fetch_status,
+    other_ca_key_holders, other_members, sharing,
 };
 use crate::config::host_and_port;
 use crate::enrolment::call::{CallError, CallResult, call, send_node_request};
@@ -90,7 +90,7 @@ fn execute_or_forward_order(
     status: &Status,
 ) -> CallResult<Value> {
     if !needs_key || lock(&this.issuer).has_key() {
-        return match (carry_out_here(this, order, status)?, &order.kind) {
+        return match (execute_order_here(this, order, status)?, &order.kind) {
             (Value::Bool(false), Some(Kind::Withdraw(name))) => refuse_order(format!(
                 "no invitation has the name {name:?}: see `packmaster invite --list`"
             )),
@@ -98,7 +98,7 @@ fn execute_or_forward_order(
         };
     }
     // A member of 0.3.0 knows fewer orders, and does not share its invitations.
-    match other_holders(status).min_by_key(|node| predates_ca_key_sharing(node)) {
+    match other_ca_key_holders(status).min_by_key(|node| predates_ca_key_sharing(node)) {
         Some(holder) if predates_ca_key_sharing(holder) && order.kind.is_none() => refuse_order(
             format!("{} has the CA key, and runs an older release: upgrade it first", holder.name),
         ),
@@ -123,7 +123,7 @@ fn check_ca_key_permissions(this: &EnrolmentService, status: &Status) -> Result<
         ));
     }
     let names = status.authority.as_ref().map_or(&[][..], |authority| &authority.inaccessible);
-    match others(status).find(|node| node.answering && names.contains(&node.name)) {
+    match other_members(status).find(|node| node.answering && names.contains(&node.name)) {
         Some(node) => refuse(format!(
             "{} cannot use its copy of the CA key, because of the owner or the mode of its files. `packmaster status` \
              names the file. Correct that, and repeat this command",
@@ -133,14 +133,14 @@ fn check_ca_key_permissions(this: &EnrolmentService, status: &Status) -> Result<
     }
 }
 
-pub(super) fn carry_out_here(
+pub(super) fn execute_order_here(
     this: &EnrolmentService,
     order: &Order,
     status: &Status,
 ) -> CallResult<Value> {
     let log = &this.log;
     let asked_by = &order.asked_by;
-    let old_holders = || other_holders(status).filter(|node| predates_ca_key_sharing(node));
+    let old_holders = || other_ca_key_holders(status).filter(|node| predates_ca_key_sharing(node));
     let json = match &order.kind {
         Some(Kind::Invite(invite)) => {
             let invited = sharing::invite_with_unique_name(this, invite, asked_by, status)?;
@@ -278,7 +278,7 @@ fn explain_failure(error: CallError, node: &NodeStatus, check: &str) -> CallErro
 
 fn refuse_without_ca_holder(status: &Status) -> Result<Value> {
     let holders = status.authority.as_ref().map_or(&[][..], |authority| &authority.holders);
-    let silent = Vec::from_iter(others(status).filter(|node| !node.answering));
+    let silent = Vec::from_iter(other_members(status).filter(|node| !node.answering));
     let problem = match holders {
         [] => "no reachable member has the CA key. Start the member that has the key, or run this command on its \
             host".to_owned(),
@@ -289,7 +289,7 @@ fn refuse_without_ca_holder(status: &Status) -> Result<Value> {
     };
     let commands = match &silent[..] {
         [] => "packmaster ctl authority --replace".to_owned(),
-        [node] if status.master.is_some() => lost_key_holder_commands(&node.name),
+        [node] if status.master.is_some() => ca_key_loss_commands(&node.name),
         _ => "packmaster ctl authority --replace --force".to_owned(),
     };
     refuse(format!(
@@ -314,7 +314,7 @@ pub(super) async fn poll_status_until(
 ) -> Result<Status> {
     let until = Instant::now() + patience;
     loop {
-        let status = status(gateway).await?;
+        let status = fetch_status(gateway).await?;
         if is_ready(&status) || Instant::now() >= until {
             return Ok(status);
         }
@@ -325,7 +325,7 @@ pub(super) async fn poll_status_until(
 /// The value of `--advertise`; without one, the `present` host if others can reach it, or else an address of this host.
 fn host_to_advertise(advertise: &str, present: &str) -> Result<String> {
     if !advertise.is_empty() {
-        return address::advertised_host(advertise);
+        return address::parse_advertised_host(advertise);
     }
     if !present.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified()) {
         return Ok(present.to_owned());

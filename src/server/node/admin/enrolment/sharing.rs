@@ -10,7 +10,7 @@ use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{Invite, List, Order, Reply, order};
 
 use super::requests::forward_order_to_member;
-use super::{EnrolmentService, other_holders, others};
+use super::{EnrolmentService, other_ca_key_holders, other_members};
 use crate::enrolment::call::send_node_request;
 use crate::enrolment::issuer::{NewInvitation, next_unused_name};
 use crate::enrolment::ledger::{EnrolmentLedger, InvitationRow, sha256_hex, unix_time_s};
@@ -50,7 +50,7 @@ pub(super) fn exchange_ledgers(
     let is_due = |node: &&NodeStatus| {
         always || lock(&this.last_shared_ledger_hashes).get(&node.id) != Some(&sha256_hex(&own))
     };
-    let answering = others(status).filter(|node| node.answering);
+    let answering = other_members(status).filter(|node| node.answering);
     let nodes = answering.filter(|node| !predates_ca_key_sharing(node)).filter(is_due);
     Ok(std::thread::scope(|scope| {
         let own = &own;
@@ -73,11 +73,11 @@ pub(super) fn fetch_invitations_from(
 /// Records the names that members running 0.3.0 have given out. Returns the names of the members that answered.
 fn import_names_from_old_nodes(this: &EnrolmentService, status: &Status) -> Result<Vec<String>> {
     let mut reached = Vec::new();
-    for node in other_holders(status).filter(|node| predates_ca_key_sharing(node)) {
+    for node in other_ca_key_holders(status).filter(|node| predates_ca_key_sharing(node)) {
         let Ok(listed) = fetch_invitations_from(this, node) else { continue };
         let taken = listed.into_iter().filter(InvitationRow::reserves_name);
         EnrolmentLedger::update_on_disk(&this.directory, |ledger| {
-            ledger.names.extend(taken.map(|row| row.name));
+            ledger.used_names.extend(taken.map(|row| row.name));
             Ok(())
         })?;
         reached.push(node.name.clone());

@@ -25,9 +25,10 @@ const CLASSES_PER_COMMIT_MAX: usize = 4;
 
 /// The requested state is older than the files. An archive or a backup may still have it.
 #[derive(Debug, thiserror::Error)]
-#[error("{STATE_TOO_OLD_PREFIX} {}{}", words::point(*.oldest), if *.has_gap { " without a gap" } else { "" })]
+#[error("{STATE_TOO_OLD_PREFIX} {}{}", words::point(*.oldest_available_tx),
+    if *.has_gap { " without a gap" } else { "" })]
 pub(super) struct StateTooOld {
-    oldest: TransactionRef,
+    oldest_available_tx: TransactionRef,
     has_gap: bool,
 }
 
@@ -35,10 +36,13 @@ pub(super) struct StateTooOld {
 #[derive(Default, Serialize, Deserialize)]
 pub struct RestorePreview {
     /// The state to restore. None for an uploaded file.
-    pub state: Option<PastStateId>,
-    pub classes: BTreeMap<String, ObjectChangeCounts>,
+    #[serde(rename = "state")]
+    pub target_state: Option<PastStateId>,
+    #[serde(rename = "classes")]
+    pub changes_by_class: BTreeMap<String, ObjectChangeCounts>,
     /// The commits that would be discarded. None for an uploaded file, which need not belong to this history.
-    pub given_up: Option<CommitRangeSummary>,
+    #[serde(rename = "given_up")]
+    pub discarded_commits: Option<CommitRangeSummary>,
     /// The newest transaction when the plan was computed.
     pub present_seq: u64,
     /// Every object reachable in that state is unchanged today. 0.3.0 does not send this and the following fields.
@@ -49,10 +53,12 @@ pub struct RestorePreview {
     pub damage: Option<String>,
     /// The references to objects missing from the state: their number, and the source and target oids of the first.
     #[serde(default)]
-    pub dangling: Option<(u64, (u64, u64))>,
+    #[serde(rename = "dangling")]
+    pub dangling_refs: Option<(u64, (u64, u64))>,
     /// The total length of the state's reachable records.
     #[serde(default)]
-    pub bytes: u64,
+    #[serde(rename = "bytes")]
+    pub reachable_bytes: u64,
 }
 
 /// A state in a file of the cluster. Hashes are hexadecimal.
@@ -61,7 +67,8 @@ pub struct PastStateId {
     pub generation: u64,
     pub base_hash: String,
     pub chain: String,
-    pub last: TransactionRef,
+    #[serde(rename = "last")]
+    pub last_tx: TransactionRef,
 }
 
 /// How many objects a restore would change, remove and bring back.
@@ -85,11 +92,14 @@ pub struct CommitRangeSummary {
 /// One commit in a list: its seq and time, and the number and classes of its objects.
 #[derive(Serialize, Deserialize)]
 pub struct ListedCommit {
-    pub at: TransactionRef,
-    pub objects: usize,
+    #[serde(rename = "at")]
+    pub seq_and_time: TransactionRef,
+    #[serde(rename = "objects")]
+    pub object_count: usize,
     pub classes: BTreeSet<String>,
     /// An earlier restore has discarded this commit.
-    pub is_given_up: bool,
+    #[serde(rename = "is_given_up")]
+    pub is_already_discarded: bool,
 }
 
 pub(in crate::node::admin) fn compute_restore_preview(
@@ -101,8 +111,8 @@ pub(in crate::node::admin) fn compute_restore_preview(
     let current = &files.files_newest_first[0];
     let (mut earlier, is_current) = match state.context("the request names no state")? {
         State::CommitsSinceWallUs(since_us) => {
-            let given_up = Some(summarize_commits_after(&files, Moment::Time(since_us))?);
-            return Ok(RestorePreview { given_up, ..plan });
+            let discarded_commits = Some(summarize_commits_after(&files, Moment::Time(since_us))?);
+            return Ok(RestorePreview { discarded_commits, ..plan });
         }
         State::Upload(id) => {
             let file = core_client.disk.open(&upload_name(id))?;
@@ -117,12 +127,12 @@ pub(in crate::node::admin) fn compute_restore_preview(
     plan.present_seq = last.ok().flatten().map_or(0, |last| last.seq.0);
     let mut missing = Vec::new();
     let reached = earlier.walk(&mut |from, to| missing.push((from, to)))?;
-    plan.dangling = missing.first().map(|(from, to)| (missing.len() as u64, (from.0, to.0)));
+    plan.dangling_refs = missing.first().map(|(from, to)| (missing.len() as u64, (from.0, to.0)));
     for oid in &reached {
-        plan.bytes += earlier.record(Oid(oid))?.map_or(0, <[u8]>::len) as u64;
+        plan.reachable_bytes += earlier.record(Oid(oid))?.map_or(0, <[u8]>::len) as u64;
     }
     let compared = locate_objects_at(current, current.len, None).and_then(|mut present| {
-        let classes = &mut plan.classes;
+        let classes = &mut plan.changes_by_class;
         let is_same =
             count_changes_by_class(&mut earlier, &mut present, &reached, is_current, classes)?;
         Ok(is_same && missing.iter().all(|(_, to)| present.record_offset(*to).is_none()))
@@ -156,13 +166,13 @@ fn count_changes_by_class(
                 (None, Some(now)) => (now, |changes| &mut changes.removed),
                 _ => continue,
             };
-        *count(classes.entry(class(record)).or_default()) += 1;
+        *count(classes.entry(class_name_of(record)).or_default()) += 1;
         is_same &= !reached.contains(oid.0);
     }
     Ok(is_same)
 }
 
-fn class(record: &[u8]) -> String {
+fn class_name_of(record: &[u8]) -> String {
     class_of(record).unwrap_or_else(|| "?".to_owned())
 }
 
@@ -209,16 +219,17 @@ fn find_past_state(
         }
         let base_hash = file.base_hash.to_string();
         let chain = tip.chain.to_string();
-        plan.state = Some(PastStateId { generation: file.generation.0, base_hash, chain, last });
+        plan.target_state =
+            Some(PastStateId { generation: file.generation.0, base_hash, chain, last_tx: last });
         // Later transactions may be damaged.
-        plan.given_up = summarize_commits_after(files, Moment::Seq(tip.seq)).ok();
+        plan.discarded_commits = summarize_commits_after(files, Moment::Seq(tip.seq)).ok();
         return Ok((earlier, later.is_none()));
     }
-    let oldest = later.map(|(_, first)| first).unwrap_or_default();
+    let oldest_available_tx = later.map(|(_, first)| first).unwrap_or_default();
     let has_gap = later.is_some_and(|(file, _)| {
         files.files_newest_first.last().is_some_and(|last| last.generation < file.generation)
     });
-    Err(StateTooOld { oldest, has_gap }.into())
+    Err(StateTooOld { oldest_available_tx, has_gap }.into())
 }
 
 /// For each restore, newest first: its first transaction, and the transaction whose state it restored.
@@ -289,11 +300,16 @@ fn summarize_commits_after(
             commits.last = Some(at);
             if state.is_none() {
                 let classes: BTreeSet<String> =
-                    records.iter().map(|record| class(record.record(bytes))).collect();
+                    records.iter().map(|record| class_name_of(record.record(bytes))).collect();
                 let classes = classes.into_iter().take(CLASSES_PER_COMMIT_MAX).collect();
-                let objects = records.len();
-                let is_given_up = restores.is_commit_discarded(meta.seq);
-                commits.listed.push_back(ListedCommit { at, objects, classes, is_given_up });
+                let object_count = records.len();
+                let is_already_discarded = restores.is_commit_discarded(meta.seq);
+                commits.listed.push_back(ListedCommit {
+                    seq_and_time: at,
+                    object_count,
+                    classes,
+                    is_already_discarded,
+                });
                 commits.listed.drain(..commits.listed.len().saturating_sub(LISTED_COMMITS_MAX));
             }
         })?;

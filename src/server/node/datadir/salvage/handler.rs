@@ -11,7 +11,7 @@ use packmaster_core::node::io::Input;
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Salvage, SalvageDecision};
 
-use super::{decide, examine, rescue_and_id_of};
+use super::{examine_damage, rescue_and_id_of, store_decision};
 use crate::runtime::reactor::InputSender;
 use crate::system::lock;
 
@@ -78,7 +78,7 @@ impl SalvageHandler {
     fn examine_data_file(&self) -> AdminReply {
         // The checksums in memory predate the damage. If saving them fails, as on a full disk, less can be verified.
         let _ = self.disk.save_tables(true);
-        match examine(&*self.disk, REPORTED_OBJECTS_MAX) {
+        match examine_damage(&*self.disk, REPORTED_OBJECTS_MAX) {
             Ok(finding) => {
                 done_reply(0, String::new(), serde_json::to_vec(&finding).expect("plain data"))
             }
@@ -102,7 +102,7 @@ impl SalvageHandler {
                 let why = "another salvage is being carried out: see `packmaster ctl status`";
                 return Err(why.to_owned());
             }
-            decide(&*handler.disk, &decision)
+            store_decision(&*handler.disk, &decision)
                 .map_err(|error| format!("cannot store the decision: {error}"))?;
             handler.has_stored_decision.store(true, Ordering::SeqCst);
             let to_core = handler.to_core.clone();

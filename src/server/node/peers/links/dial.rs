@@ -25,7 +25,7 @@ use crate::net::route::{ConnectFailure, PeerConnector};
 use crate::node::peers::hello::HelloError;
 use crate::node::peers::{agreed, former_members};
 use crate::runtime::backoff::Backoff;
-use crate::security::{HandshakeError, MaybeTlsStream, explain, turn_away_cause};
+use crate::security::{HandshakeError, MaybeTlsStream, explain, handshake_failure_kind};
 use crate::system::lock;
 
 const HELLO_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ impl OutboundLinkTask {
         self.report_rejection_to_core(OddityKind::TurnsAway, "");
         self.report_other_ca_to_core(false);
         self.has_logged_connect_failure = false;
-        self.rejected_since = None;
+        self.refused_by_peer_since = None;
         self.connectors.on_connected();
         self.shared_state.has_overflowed.store(false, Ordering::Release);
         self.shared_state.is_accepting_messages.store(true, Ordering::Release);
@@ -148,7 +148,7 @@ impl OutboundLinkTask {
         match failure {
             TurnedAway(cause, _) | OtherAuthority(cause, _) => {
                 let (since, is_logged) =
-                    self.rejected_since.get_or_insert_with(|| (Instant::now(), false));
+                    self.refused_by_peer_since.get_or_insert_with(|| (Instant::now(), false));
                 if since.elapsed() >= LOG_REJECTION_AFTER && !*is_logged {
                     *is_logged = true;
                     self.log_link_event("cannot connect", why);
@@ -156,13 +156,13 @@ impl OutboundLinkTask {
                 }
             }
             Starting => {
-                self.rejected_since = Some((Instant::now(), false));
+                self.refused_by_peer_since = Some((Instant::now(), false));
                 self.report_rejection_to_core(OddityKind::IsStarting, STARTING_REFUSAL);
             }
             _ => {
                 // A refusal by the previous process says nothing about the next process.
-                if refused && self.rejected_since.is_some() {
-                    self.rejected_since = None;
+                if refused && self.refused_by_peer_since.is_some() {
+                    self.refused_by_peer_since = None;
                     self.report_rejection_to_core(OddityKind::TurnsAway, "");
                 }
                 if !self.has_logged_connect_failure {
@@ -280,7 +280,7 @@ impl OutboundLinkTask {
                 Ok(Some(answer)) => Ok((socket, answer)),
                 Ok(None) => Err(Reset("it closed the connection without an answer".into())),
                 Err(frame::FrameError::Io(error)) => match explain(&error) {
-                    Some(why) => Err(TurnedAway(turn_away_cause(&error), why)),
+                    Some(why) => Err(TurnedAway(handshake_failure_kind(&error), why)),
                     None => Err(error.into()),
                 },
                 Err(error) => Err(Unusable(error.to_string())),
@@ -320,11 +320,11 @@ impl OutboundLinkTask {
         if self.peer_lacks_tls.load(Ordering::Relaxed) {
             return Ok(MaybeTlsStream::Plain(stream));
         }
-        let error = match self.transport_security.handshake(stream).await {
+        let error = match self.transport_security.connect_with_io_error(stream).await {
             Ok(socket) => return Ok(socket),
             Err(error) => error,
         };
-        let cause = turn_away_cause(&error);
+        let cause = handshake_failure_kind(&error);
         let is_other_authority = HandshakeError::is_untrusted_issuer(&error);
         let error = HandshakeError::from_io_error(error);
         if is_other_authority {

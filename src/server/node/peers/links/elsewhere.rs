@@ -90,7 +90,7 @@ impl OutboundLinkTask {
         };
         self.connectors.unreachable_since = None;
         let address = self.connectors.announced_address.as_ref().unwrap_or(&self.peer.peer);
-        if answered.is_ok_and(|(_, answer)| knows_of_move(&answer, address)) {
+        if answered.is_ok_and(|(_, answer)| hello_confirms_move(&answer, address)) {
             self.log_link_event("found at the address in the configuration", "");
             self.connectors.uses_alternative_address.store(true, Ordering::Release);
             self.shared_state.reconnect_now_signal.notify_one();
@@ -99,7 +99,7 @@ impl OutboundLinkTask {
 }
 
 /// Whether the answering process knows of the move. `agreed` is the member's replicated or announced address.
-fn knows_of_move(answer: &Hello, agreed: &str) -> bool {
+fn hello_confirms_move(answer: &Hello, agreed: &str) -> bool {
     answer.moved || answer.member.as_ref().is_some_and(|member| member.peer == agreed)
 }
 
@@ -115,9 +115,15 @@ mod tests {
             let member = Some(Member { peer: peer.into(), ..Member::default() });
             Hello { member, moved, ..Hello::default() }
         };
-        assert!(!knows_of_move(&answer("old:1", false), "new:1"), "its directory was left there");
-        assert!(knows_of_move(&answer("new:1", false), "new:1"), "reached by another address");
-        assert!(knows_of_move(&answer("old:1", true), "new:1"), "all hosts have moved back");
-        assert!(!knows_of_move(&Hello::default(), "new:1"));
+        assert!(
+            !hello_confirms_move(&answer("old:1", false), "new:1"),
+            "its directory was left there"
+        );
+        assert!(
+            hello_confirms_move(&answer("new:1", false), "new:1"),
+            "reached by another address"
+        );
+        assert!(hello_confirms_move(&answer("old:1", true), "new:1"), "all hosts have moved back");
+        assert!(!hello_confirms_move(&Hello::default(), "new:1"));
     }
 }

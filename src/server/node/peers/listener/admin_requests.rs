@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of, make_printable};
+use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of, sanitize_reason};
 use packmaster_core::admin::refusal;
 use packmaster_proto::admin::{AdminReply, AdminRequest, RefusalCode};
 use slog::info;
@@ -28,7 +28,7 @@ pub(in crate::node) async fn serve_admin_requests(
     {
         let mut request: AdminRequest = frame::decode("admin request", frame)?;
         request.asked_by = principal.asked_by(&request.asked_by);
-        make_printable(&mut request);
+        sanitize_reason(&mut request);
         let reply = match principal.refuse_in(&request, port.gateway.enrolment().is_some()) {
             None if let (AdminHandlerKind::Session, Some(durus)) =
                 (handler_of(&request), port.gateway.durus_client_state()) =>

@@ -49,7 +49,7 @@ struct ReadHalf {
     /// When the message in `partial_frame` began to arrive, or when it was last reported to the core.
     last_partial_report_time: Option<Instant>,
     /// Reports the end of the connection to its task. None after that.
-    end_sender: Option<EndSender>,
+    conn_end_sender: Option<EndSender>,
 }
 
 type EndSender = oneshot::Sender<Result<(), ProtocolError>>;
@@ -69,7 +69,7 @@ impl ReadHalf {
             message_source,
             partial_frame,
             last_partial_report_time: None,
-            end_sender: Some(end_sender),
+            conn_end_sender: Some(end_sender),
         })
     }
 
@@ -142,7 +142,7 @@ impl SocketInputSource for ReadHalf {
             Ok(Some(_)) => return ReadStatus::Enough,
             Err(error) => Err(error),
         };
-        if let Some(end_sender) = self.end_sender.take() {
+        if let Some(end_sender) = self.conn_end_sender.take() {
             // Fails if the connection was replaced.
             let _ = end_sender.send(end);
         }

@@ -257,7 +257,7 @@ fn a_bad_block_is_refused_and_after_a_crash_only_the_rest_is_fetched() {
     assert_eq!(node.wants(), [(3, 2), (3, 3), (3, 4)]);
     node.is_given_all(&base.bytes);
     assert_eq!(node.core.cx.file.generation(), Generation(2));
-    assert!(local_file::is_current_file(&node.core.cx));
+    assert!(local_file::has_elected_file(&node.core.cx));
     assert_eq!(node.partial(), None);
     let told = node.core.generations.rebase_stats.report(node.core.cx.now);
     assert_eq!(told.reused_bytes, 2 * BLOCK);
@@ -296,7 +296,7 @@ fn without_an_agreed_root_the_base_hash_exposes_a_wrong_list() {
     node.is_listed(2, &base.blocks);
     assert_eq!(node.wants(), [(2, 3)]);
     node.is_given_all(&base.bytes);
-    assert!(local_file::is_current_file(&node.core.cx));
+    assert!(local_file::has_elected_file(&node.core.cx));
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn unneeded_unfinished_bases_are_removed() {
     node.is_told_who_has_it(&[2, 3]);
     node.is_listed(3, &base.blocks);
     node.is_given_all(&base.bytes);
-    assert!(local_file::is_current_file(&node.core.cx));
+    assert!(local_file::has_elected_file(&node.core.cx));
     assert_eq!(node.partials(), [to_come]);
     // A node that starts in the current generation does not need an unfinished base of it.
     drop(disk.create(names[1]).unwrap());

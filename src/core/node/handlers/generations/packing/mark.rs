@@ -54,10 +54,10 @@ impl GenerationHandler {
                 let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled_seq(cx).0);
                 self.pack.start_phase(cx.now);
-                self.pack.mark_state = MarkState::Running { job, extensions: 0 };
+                self.pack.mark_state = MarkState::Running { job, extension_count: 0 };
                 cx.request_heartbeat();
             }
-            MarkState::Failed { proposed } if is_proposal_due(*proposed, cx) => {
+            MarkState::Failed { retry_timer: proposed } if is_proposal_due(*proposed, cx) => {
                 self.pack.mark_state = MarkState::No
             }
             MarkState::Done { proposed, .. } if is_proposal_due(*proposed, cx) => {
@@ -69,7 +69,7 @@ impl GenerationHandler {
 
     pub fn on_mark_job_done(&mut self, done: JobDone, cx: &mut Context) {
         let state = std::mem::take(&mut self.pack.mark_state);
-        let MarkState::Running { extensions, .. } = state else { return };
+        let MarkState::Running { extension_count, .. } = state else { return };
         cx.request_heartbeat();
         if let Some(source) = restore::current_restore_source(cx) {
             let marked =
@@ -78,9 +78,9 @@ impl GenerationHandler {
             return cx.drop_on_other_thread(marked);
         }
         match done.result {
-            Ok(JobOutcome::Marked(marked)) => self.seal_or_extend_mark(marked, extensions, cx),
+            Ok(JobOutcome::Marked(marked)) => self.seal_or_extend_mark(marked, extension_count, cx),
             Err(error) if !done.has_hit_damaged_block => {
-                self.pack.mark_state = MarkState::Failed { proposed: RetryTimer::since(cx.now) };
+                self.pack.mark_state = MarkState::Failed { retry_timer: RetryTimer::since(cx.now) };
                 let advice = match error {
                     JobError::Lost { .. } | JobError::TooDamaged { .. } => {
                         "; if no node and no backup can repair that, see `packmaster ctl salvage`"
@@ -104,7 +104,7 @@ impl GenerationHandler {
             let proposed = RetryTimer::since(cx.now);
             let kept_bytes = marked.kept_bytes + OFFSET_MAP_SLOT_BYTES * marked.kept.len();
             self.pack.mark_state =
-                MarkState::Done { p: marked.p, f: marked.f, kept_bytes, proposed };
+                MarkState::Done { pack_seq: marked.p, cut_seq: marked.f, kept_bytes, proposed };
             cx.drop_on_other_thread(marked);
             self.propose_seal(cx);
         } else if extensions >= MARK_EXTENSIONS_MAX {
@@ -113,7 +113,7 @@ impl GenerationHandler {
         } else {
             let mark = MarkJob::extend(cx.file.shelf().name().to_string(), marked, settled_seq(cx));
             let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
-            self.pack.mark_state = MarkState::Running { job, extensions: extensions + 1 };
+            self.pack.mark_state = MarkState::Running { job, extension_count: extensions + 1 };
         }
     }
 
@@ -130,8 +130,8 @@ impl GenerationHandler {
         if !is_master_of_pack || mutant!(LateSealBuilt) {
             return false;
         }
-        !matches!(&self.pack.mark_state, MarkState::Done { p, f, .. }
-            if (*p, *f) == (seal.pack_seq, seal.cut_seq))
+        !matches!(&self.pack.mark_state, MarkState::Done { pack_seq, cut_seq, .. }
+            if *pack_seq == seal.mark_start_seq && *cut_seq == seal.cut_seq)
     }
 
     pub(super) fn cancel_pack_for_foreign_seal(&mut self, seal: &PackMarkResult, cx: &mut Context) {
@@ -141,24 +141,26 @@ impl GenerationHandler {
         cx.request_heartbeat();
         let why = format!(
             "the agreed seal (P {}, F {}) was not made by this master: objects that it would drop may be in use",
-            seal.pack_seq, seal.cut_seq
+            seal.mark_start_seq, seal.cut_seq
         );
         self.propose_pack_cancel(&why, cx);
     }
 
     pub(super) fn propose_seal(&mut self, cx: &mut Context) {
         let Some((id, generation)) = self.pack.pack_and_generation else { return };
-        let MarkState::Done { p, f, kept_bytes, ref mut proposed } = self.pack.mark_state else {
+        let MarkState::Done { pack_seq, cut_seq, kept_bytes, ref mut proposed } =
+            self.pack.mark_state
+        else {
             return;
         };
         *proposed = RetryTimer::since(cx.now);
         let dead_count = cx.file.dead_oids().map_or(0, RoaringTreemap::len);
-        let Ok(Some(cut)) = cx.file.shelf().tip_at(f) else { return };
+        let Ok(Some(cut)) = cx.file.shelf().tip_at(cut_seq) else { return };
         let seal = PackSeal {
             pack: id.0,
             generation: generation.0,
-            pack_seq: p.0,
-            cut_seq: f.0,
+            pack_seq: pack_seq.0,
+            cut_seq: cut_seq.0,
             cut_chain: wire::put_chain(cut.chain),
             dead_count,
             file_bytes: cut.offset,
@@ -173,7 +175,7 @@ impl GenerationHandler {
         if cx.control.restoring().is_some() {
             // The sizes of a restore say nothing about garbage.
             let seal = Some(PackSeal { file_bytes: 0, tail_bytes: 0, ..seal });
-            let sealed = RestoreSeal { seal, reuses_oids: self.pack.reuses_oids };
+            let sealed = RestoreSeal { seal, reuses_oids: self.pack.restore_reuses_oids };
             return consensus::propose(CommandKind::RestoreSeal(sealed), cx);
         }
         consensus::propose(CommandKind::PackSeal(seal), cx);

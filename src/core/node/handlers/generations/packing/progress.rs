@@ -115,12 +115,12 @@ impl GenerationHandler {
     pub fn record_garbage_from_seal(&mut self, cx: &mut Context) {
         let Some(pack) = cx.control.pack() else { return };
         let Some(seal) = &pack.mark_result else { return };
-        let is_new = self.pack.garbage_recorded_for != Some(pack.id);
+        let is_new = self.pack.garbage_recorded_pack != Some(pack.id);
         if is_new && seal.file_bytes != 0 && cx.file.generation() < pack.generation {
             let garbage = seal.file_bytes.saturating_sub(seal.kept_bytes);
             let dead = garbage.saturating_sub(cx.file.shelf().garbage_bytes());
-            self.unreachable_bytes = (cx.file.generation(), dead);
-            self.pack.garbage_recorded_for = Some(pack.id);
+            self.generation_and_dead_bytes = (cx.file.generation(), dead);
+            self.pack.garbage_recorded_pack = Some(pack.id);
             self.space.adopt_mark_of_pack(seal, cx);
         }
     }
@@ -135,7 +135,7 @@ impl GenerationHandler {
         if let Some((garbage, appended)) = self.space.garbage_and_appended_bytes(cx) {
             return (garbage + likely_of(appended)).min(cx.file.tip().offset);
         }
-        let (generation, dead) = self.unreachable_bytes;
+        let (generation, dead) = self.generation_and_dead_bytes;
         let dead = if generation == cx.file.generation() { dead } else { 0 };
         let likely = likely_of(cx.file.bytes_after_base());
         (cx.file.shelf().garbage_bytes() + dead.max(likely)).min(cx.file.tip().offset)

@@ -7,7 +7,7 @@
 use packmaster_proto::control::RestoreSource;
 use roaring::RoaringTreemap;
 
-use super::{BuildState, MarkState, propose_base, settled_seq};
+use super::{BuildState, MarkState, propose_own_base_hash, settled_seq};
 use crate::control::{GenerationRecord, Pack, PackMarkResult};
 use crate::delays::RetryTimer;
 use crate::node::handlers::generations::GenerationHandler;
@@ -45,17 +45,17 @@ impl GenerationHandler {
     pub(super) fn begin_restore_mark(&mut self, source: &RestoreSource, cx: &mut Context) {
         let generation = Generation(source.generation);
         if generation == cx.file.generation() {
-            return self.seal_restore(Some(RoaringTreemap::new()), cx);
+            return self.propose_restore_seal(Some(RoaringTreemap::new()), cx);
         }
         let is_comparable = source.generation != 0 && !cx.control.has_reused_oids_since(generation);
         let file = match restore_source_file(source, cx) {
             Some(file) if is_comparable => file,
-            _ => return self.seal_restore(None, cx),
+            _ => return self.propose_restore_seal(None, cx),
         };
         let mark = MarkJob::new(file, Seq(source.seq));
         let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
         self.pack.start_phase(cx.now);
-        self.pack.mark_state = MarkState::Running { job, extensions: 0 };
+        self.pack.mark_state = MarkState::Running { job, extension_count: 0 };
     }
 
     /// Seals the restore after its mark. `kept`: the objects of the earlier state; None if this node could not read it.
@@ -66,18 +66,19 @@ impl GenerationHandler {
         cx: &mut Context,
     ) {
         let revived = kept.and_then(|kept| revived_oids(kept, Generation(source.generation), cx));
-        self.seal_restore(revived, cx);
+        self.propose_restore_seal(revived, cx);
     }
 
     /// Proposes the seal of the restore. `revived` is None if any oid may be a revived one.
-    fn seal_restore(&mut self, revived: Option<RoaringTreemap>, cx: &mut Context) {
+    fn propose_restore_seal(&mut self, revived: Option<RoaringTreemap>, cx: &mut Context) {
         let unused = revived
             .filter(|revived| revived.is_empty() || revived.is_disjoint(&cx.file.shelf().oids()));
-        self.pack.reuses_oids = unused.is_none();
+        self.pack.restore_reuses_oids = unused.is_none();
         cx.file.set_revived_oids(unused);
         let cut = settled_seq(cx);
         let proposed = RetryTimer::since(cx.now);
-        self.pack.mark_state = MarkState::Done { p: cut, f: cut, kept_bytes: 0, proposed };
+        self.pack.mark_state =
+            MarkState::Done { pack_seq: cut, cut_seq: cut, kept_bytes: 0, proposed };
         self.propose_seal(cx);
     }
 
@@ -110,9 +111,9 @@ impl GenerationHandler {
             let record = GenerationRecord {
                 number: pack.generation,
                 base_hash,
-                pack_seq: seal.pack_seq,
+                pack_seq: seal.mark_start_seq,
                 cut_seq: seal.cut_seq,
-                cut_chain: seal.cut_chain,
+                cut_chain: seal.chain_at_base_end,
                 since_wall_us: 0,
                 block_root: pack.block_root,
             };
@@ -127,11 +128,11 @@ impl GenerationHandler {
             pack.base_hash == Some(shelf.base_hash()) && self.pack.id() == Some(pack.id)
         };
         let Some(pack) = cx.control.pack().filter(is_its_pack).cloned() else {
-            self.rebase_stats.abandon_rebase();
+            self.rebase_stats.record_rebase_abandoned();
             return local_file::remove_files(vec![shelf.name().to_owned()], cx);
         };
         self.note_rebased(pack.generation, false, cx);
-        self.pack.own_base = pack.agreed();
+        self.pack.own_base = pack.agreed_base();
         cx.file.set_next_file(NextGenerationFile::new(shelf, None, cx.now));
         self.pack.start_phase(cx.now);
         self.pack.build_state = BuildState::Following { proposed: RetryTimer::default() };
@@ -142,7 +143,7 @@ impl GenerationHandler {
         let is_unreported =
             self.pack.fetched_restore.is_some() && !pack.built_bases.contains_key(&cx.setup.id);
         if is_unreported && let Some(own_base) = self.pack.own_base {
-            propose_base(pack, own_base, cx);
+            propose_own_base_hash(pack, own_base, cx);
         }
     }
 
@@ -154,10 +155,10 @@ impl GenerationHandler {
             return;
         }
         self.base_fetch = None;
-        if let Some(RebaseStage::Making { base, .. }) = self.rebase.take() {
-            base.cancel(cx);
+        if let Some(RebaseStage::Making { base_stage, .. }) = self.rebase.take() {
+            base_stage.cancel(cx);
         }
-        self.rebase_stats.abandon_rebase();
+        self.rebase_stats.record_rebase_abandoned();
         local_file::remove_files(vec![partial_name(generation, base_hash)], cx);
     }
 }

@@ -36,7 +36,7 @@ fn re_chaining() -> Core {
     }
     let mut core = first_of_three(disk.clone(), at(0));
     core.cx.file.set_committed(core.cx.file.tip().seq);
-    core.apply_committed();
+    core.make_committed_visible();
     let build = BuildBaseJob::new(FIRST.into(), Generation(2), cut, cut, "built".into());
     let Ok(JobOutcome::Built(built)) = Job::Build(build).run(&*disk) else { panic!("no base") };
     let name = file_name(Generation(2), built.base_hash);
@@ -80,7 +80,7 @@ fn a_late_rename_of_another_base_changes_nothing() {
 #[test]
 fn a_node_that_has_reported_ready_is_complete_when_it_promises() {
     let mut core = re_chaining();
-    core.cx.file.next_mut().unwrap().is_reported_ready = true;
+    core.cx.file.next_file_mut().unwrap().is_reported_ready = true;
     core.role.promise_epoch(Epoch(5), &mut core.cx);
     assert!(core.cx.file.next_complete().is_some());
 }
@@ -94,7 +94,7 @@ fn a_node_that_waits_for_the_others_follows_in_batches_until_it_promises() {
     elect_second(&mut core, 5, first);
     core.cx.setup.follow_bytes = 4096;
     local_file::rechain_into_next_file(u64::MAX, &mut core.cx);
-    core.cx.file.next_mut().unwrap().is_reported_ready = true;
+    core.cx.file.next_file_mut().unwrap().is_reported_ready = true;
     let is_complete_at = |core: &mut Core, ms| {
         core.cx.now = at(ms);
         local_file::poll_rechain(&mut core.cx);
@@ -132,7 +132,7 @@ fn a_node_that_is_late_for_the_switch_continues_and_flips() {
     }
     assert!(ms > 20, "at once");
     assert_eq!((core.cx.file.tip().seq, core.cx.file.base_hash()), (tip, base_hash));
-    assert!(local_file::is_current_file(&core.cx) && core.cx.file.next_file().is_none());
+    assert!(local_file::has_elected_file(&core.cx) && core.cx.file.next_file().is_none());
 }
 
 /// Re-chaining could never finish: a rebase must decide what to do about a file that cannot be read.

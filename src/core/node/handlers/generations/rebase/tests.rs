@@ -8,7 +8,7 @@ use packmaster_proto::replication::client_request::Ask;
 use packmaster_proto::replication::{ClientReply, ClientRequest, RegisterReply};
 
 use super::*;
-use crate::node::handlers::generations::{building_name, file_name};
+use crate::node::handlers::generations::{file_name, temporary_base_name};
 use crate::node::state::local_file;
 use crate::node::testing::{asked_for, carry_out, elect_second, first_of, first_of_three, says};
 use crate::node::{Action, Core, Input};
@@ -152,7 +152,7 @@ fn a_long_tail_is_re_chained_in_steps_and_its_objects_are_not_reported_as_remove
     };
     elect_second(&mut core, 1, elected);
     core.cx.voter.set_promised_epoch(Epoch(1));
-    core.clients.serve_at_once();
+    core.clients.force_serving_for_test();
     let (conn, mut out) = (ConnId(1), Vec::new());
     core.clients
         .on_client_input(Input::ClientOpened { conn, access: Default::default() }, &mut core.cx);
@@ -212,15 +212,19 @@ fn a_base_is_opened_after_its_own_rename_and_not_after_an_earlier_one_to_the_sam
         block_root: None,
     };
     let name = file_name(record.number, record.base_hash);
-    let work = DiskTask::Rename { from: building_name(1), to: name.clone() };
+    let work = DiskTask::Rename { from: temporary_base_name(1), to: name.clone() };
     let of_the_pack = core.cx.queue_task(DiskTaskPurpose::BaseNamed, work);
     local_file::remove_files(vec![name], &mut core.cx);
     let (base_hash, removed) = (record.base_hash, RoaringTreemap::new());
     let (generation, tip) = (record.number, Tip::default());
     let built = FinishedBase { generation, base_hash, base_len: 1, blocks: None, tip, removed };
-    let base =
-        NewBaseStage::rename_agreed_base(building_name(2), built, record.number, &mut core.cx);
-    core.generations.rebase = Some(RebaseStage::Making { base, record });
+    let base_stage = NewBaseStage::rename_agreed_base(
+        temporary_base_name(2),
+        built,
+        record.number,
+        &mut core.cx,
+    );
+    core.generations.rebase = Some(RebaseStage::Making { base_stage, record });
     let is_rename = |action: &Action| match action {
         Action::Disk { task, work: DiskTask::Rename { .. } } => Some(*task),
         _ => None,

@@ -216,7 +216,7 @@ fn asked(core: &mut Core, ms: u64, mut out: Vec<Action>) -> Vec<u64> {
 fn a_peer_that_is_opening_the_file_is_asked_again() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
     let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
-    let goal = TailFetchGoal::OldTail { until: Seq(9), chain: Chain([9; 20]) };
+    let goal = TailFetchGoal::OldTail { cut_seq: Seq(9), cut_chain: Chain([9; 20]) };
     core.generations.start_tail_fetch(goal, generation, base_hash, NodeId(2), &mut core.cx);
     assert_eq!(asked(&mut core, 0, Vec::new()), [2]);
     let id = core.generations.tail_fetch.as_ref().unwrap().id;

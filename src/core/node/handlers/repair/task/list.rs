@@ -110,7 +110,7 @@ impl BlockRepair {
                 let base = case.base_hash;
                 failed_peers.insert(from);
                 if agreed_block_root(generation, base, cx) == Some(blocks.root()) {
-                    local_file::suspect_blocks_by_agreed_list(generation, base, &blocks, cx);
+                    local_file::mark_differing_blocks(generation, base, &blocks, cx);
                     cx.file.store_block_hashes(generation, base, blocks);
                     // With the list, other hashes cover the same blocks.
                     let starts = self.current_task.take().map(|case| case.block_offsets());

@@ -91,9 +91,9 @@ pub fn plan_repair_task(
         last_affected_tip,
         fetched_blocks: BTreeMap::new(),
         failed_peers: BTreeMap::new(),
-        covers_whole_hash_range: false,
+        was_widened_to_hash_range: false,
         is_block_list_unavailable: false,
-        stage: RepairStage::Ours { job: 0 },
+        stage: RepairStage::Ours { verify_job: 0 },
     })
 }
 

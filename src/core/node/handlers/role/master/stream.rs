@@ -57,7 +57,7 @@ impl Master {
         };
         let sound = undamaged_bytes_from(prev.offset, cx);
         let needed = match plan.payload {
-            AppendPayload::Nothing | AppendPayload::Piece { bytes: 0, .. } => 0,
+            AppendPayload::Nothing | AppendPayload::Piece { byte_count: 0, .. } => 0,
             _ => cx.file.shelf().end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
         };
         let range = file_range_of(plan.payload, &prev);
@@ -112,7 +112,7 @@ fn file_range_of(payload: AppendPayload, prev: &Tip) -> Range<u64> {
     let (from, bytes) = match payload {
         AppendPayload::Nothing => (prev.offset, 0),
         AppendPayload::Whole { bytes_max, .. } => (prev.offset, bytes_max),
-        AppendPayload::Piece { offset, bytes } => (prev.offset + offset, bytes),
+        AppendPayload::Piece { offset, byte_count: bytes } => (prev.offset + offset, bytes),
     };
     from..from.saturating_add(bytes)
 }
@@ -134,8 +134,8 @@ fn read_payload(
         {
             (read_back(prev.offset, bytes_max.min(sound), cx)?, None)
         }
-        AppendPayload::Piece { offset, bytes } => {
-            (Bytes::new(), Some(cx.file.read_transaction_piece(prev, offset, bytes)?))
+        AppendPayload::Piece { offset, byte_count } => {
+            (Bytes::new(), Some(cx.file.read_transaction_piece(prev, offset, byte_count)?))
         }
         AppendPayload::Whole { .. } | AppendPayload::Nothing => (Bytes::new(), None),
     })

@@ -119,8 +119,8 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
     core.role.as_master_mut().unwrap().add_oid_block(Oid(0), Oid(100), &mut core.cx);
     out.append(&mut asked_for(&mut core));
     assert_eq!(answered(&out), [(22, 1)]);
-    let owner = core.role.as_master_mut().unwrap().oids.session_holding(Oid::ROOT).unwrap();
-    assert_eq!((owner.host, owner.session), (SessionHost::Node(NodeId(2)), 3));
+    let owner = core.role.as_master_mut().unwrap().oid_pool.session_holding(Oid::ROOT).unwrap();
+    assert_eq!((owner.host, owner.conn_number), (SessionHost::Node(NodeId(2)), 3));
 }
 
 /// Regression: beside a client that never synced, each mastership after a pack took a new block.
@@ -128,7 +128,7 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
 fn free_oids_are_used_beside_clients_that_have_not_synced() {
     let mut core = open_master(0, at(0));
     let base = crate::durus::FileOidBounds { packed_oids_end: Oid(100), ..Default::default() };
-    core.role.as_master_mut().unwrap().oids = crate::durus::OidPool::new(base, Oid(100));
+    core.role.as_master_mut().unwrap().oid_pool = crate::durus::OidPool::new(base, Oid(100));
     let generation = core.cx.file.generation().0;
     let cached = |oids: &[u64]| {
         let oids = crate::replication::requests::encode_oid_set(&oids.iter().collect());

@@ -60,7 +60,7 @@ impl Role {
     pub fn on_cut_back_done(&mut self, cx: &mut Context) {
         cx.file.finish_cut_back();
         if let Some(master) = self.as_master_mut() {
-            master.opening_progress.reset_position();
+            master.bytes_fetched_to_open.reset_position();
         }
         self.send_hello_to_master(cx);
         self.report_position_if_fenced(cx);

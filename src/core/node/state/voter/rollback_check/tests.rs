@@ -222,15 +222,15 @@ fn a_confirm_request_of_another_epoch_is_not_answered() {
 fn a_recovering_node_needs_what_others_have_heard_of_it_in_this_epoch() {
     let mut core = node(&promised(3));
     says(&mut core, at(1), 2, beat(3, 7));
-    assert!(voter::is_remembered_beyond(Epoch(3), Seq(6), &core.cx));
-    assert!(!voter::is_remembered_beyond(Epoch(3), Seq(7), &core.cx));
+    assert!(voter::peer_recalls_later_ack(Epoch(3), Seq(6), &core.cx));
+    assert!(!voter::peer_recalls_later_ack(Epoch(3), Seq(7), &core.cx));
     assert!(
-        !voter::is_remembered_beyond(Epoch(4), Seq(6), &core.cx),
+        !voter::peer_recalls_later_ack(Epoch(4), Seq(6), &core.cx),
         "a later master does not count that"
     );
     says(&mut core, at(2), 2, beat(3, 101));
     assert!(
-        !voter::is_remembered_beyond(Epoch(3), Seq(6), &core.cx),
+        !voter::peer_recalls_later_ack(Epoch(3), Seq(6), &core.cx),
         "the sender does not have that much itself"
     );
 }
