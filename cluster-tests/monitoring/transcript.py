@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from playground import BINARY, ROOT, wait_for
 
 PORT_BASE = int(os.environ.get("PORT_BASE", "2972"))
 LOAD_S = 3
+COLUMNS = 100
 transcript = []
 
 
@@ -24,10 +26,11 @@ def packmaster(directory, words):
 def start(stack, directory, words):
     """Starts packmaster in a new directory, and waits until it is ready."""
     directory.mkdir()
-    process = subprocess.Popen([BINARY, *words.split()], cwd=directory, stdout=subprocess.PIPE, text=True)
+    log = stack.enter_context((directory.parent / f"{directory.name}.log").open("w"))
+    process = subprocess.Popen([BINARY, *words.split()], cwd=directory, stdout=subprocess.PIPE, stderr=log, text=True)
     stack.enter_context(process)
     stack.callback(process.kill)
-    assert any(line.startswith("Ready") for line in process.stdout), f"`packmaster {words}` has exited"
+    assert any(line.startswith("Ready") for line in process.stdout), Path(log.name).read_text()
     return process
 
 
@@ -44,17 +47,19 @@ def start_node(stack, home, number):
 
 def record(command, comment="", output=""):
     transcript.append(f"$ {command:<44}# {comment}" if comment else f"$ {command}")
-    transcript.extend(output.splitlines())
+    for line in output.splitlines():
+        transcript.extend(textwrap.wrap(line, COLUMNS))
 
 
 with contextlib.ExitStack() as stack:
     home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
     master, *_ = [start_node(stack, home, number) for number in (1, 2, 3)]
-    start(stack, home / "app", f"{invitation(home, '--proxy')} --listen ./proxy.sock")
+    start(stack, home / "app", f"{invitation(home, '--proxy')} --listen {home}/app/proxy.sock")
     wait_for("three nodes in sync", lambda: "all nodes are in sync" in packmaster(home / "n2", "ctl status"))
 
     script = Path(__file__).with_name("counter.py")
-    client = subprocess.Popen([sys.executable, script, "proxy.sock"], cwd=home / "app", stdout=subprocess.PIPE, text=True)
+    words = [sys.executable, script, "proxy.sock"]
+    client = subprocess.Popen(words, cwd=home / "app", stdout=subprocess.PIPE, text=True)
     stack.callback(client.kill)
     record("python counter.py proxy.sock &", "a stock Durus client that commits without a pause")
     time.sleep(LOAD_S)
