@@ -61,7 +61,7 @@ pub mod shelf {
             Differences, FilePatches, FilePatches as Restored, MergeOutcome,
             MergeOutcome as Merged, Patches, RESTORED, ReconstructJob, ReconstructJob as Work,
             ReconstructOutcome as Done, ReconstructOutcome, ReconstructTarget as Damaged,
-            ReconstructTarget, reconstruct_and_save as from_copies,
+            ReconstructTarget, save_merge_of_copies as from_copies,
         };
     }
     pub mod testing {

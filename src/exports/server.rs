@@ -40,8 +40,9 @@ pub mod disk {
     }
     pub mod private {
         pub use packmaster_server::disk::private::{
-            create_dir, create_file, is_unsupported_error as is_unsupported, parent, sync_dir,
+            create_dir, create_file, is_unsupported_error as is_unsupported, sync_dir,
         };
+        pub use packmaster_server::system::parent;
     }
 }
 

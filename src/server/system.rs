@@ -11,6 +11,11 @@ use std::time::UNIX_EPOCH;
 use nix::unistd::User;
 use packmaster_core::storage::DiskError;
 
+/// The directory of `path`, which is `.` for a bare file name.
+pub fn parent(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
 /// The cargo profile of this build: `debug`, `release` or `dist`.
 pub const BUILD_PROFILE: &str = env!("PACKMASTER_PROFILE");
 /// What `--version` prints after the name of the program.

@@ -24,9 +24,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::disk::private;
 pub(crate) use packmaster_server::disk::{destination, last};
-use packmaster_server::system::print_error_and_fail;
+use packmaster_server::system::{parent, print_error_and_fail};
 use packmaster_server::terminal::EscapingWriter;
 use time::OffsetDateTime;
 use time::macros::format_description;
@@ -35,7 +34,7 @@ use time::macros::format_description;
 pub(crate) fn split_dir_and_name(file: &Path) -> Result<(&Path, &str)> {
     let name = file.file_name().and_then(|name| name.to_str());
     let name = name.with_context(|| format!("{} is not the name of a file", file.display()))?;
-    Ok((private::parent(file), name))
+    Ok((parent(file), name))
 }
 
 /// Opens a file for reading, without locking it.

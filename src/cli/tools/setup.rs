@@ -119,7 +119,7 @@ fn check_service_conflicts(home: &EnrolmentDirectory, as_service: bool) -> Resul
 fn refuse_if_node_was_removed(home: &EnrolmentDirectory) -> Result<()> {
     refuse_after_leave(home)?;
     let Some(notice) = home.removal_notice() else { return Ok(()) };
-    anyhow::bail!("{notice}\nTo move it away: {}", imported::move_away_command(home))
+    anyhow::bail!("{notice}\nTo move it away: {}", imported::move_directory_command(home))
 }
 
 fn refuse_after_leave(home: &EnrolmentDirectory) -> Result<()> {
@@ -130,7 +130,7 @@ fn refuse_after_leave(home: &EnrolmentDirectory) -> Result<()> {
          use packmaster again, give that file to `packmaster serve --file`. If it has the old file's name, first run: \
          {}\nTo start this node as it was: mv {} {}",
         home.path().display(),
-        imported::move_away_command(home),
+        imported::move_directory_command(home),
         quoted_path(&home.left()),
         quoted_path(&home.configuration())
     );

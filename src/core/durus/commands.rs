@@ -460,7 +460,7 @@ impl Sessions {
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let base = session.commit_base_seq.take().expect("C was answered");
-        let known_uncommitted_tip = session.known_uncommitted_tip.take();
+        let uncommitted_tip_seen = session.uncommitted_tip_seen.take();
         let base = if !mutant!(BaseMoved) { base } else { self.change_log.last_seq() };
         let after_ms = now.since_ms(session.commit_data_awaited_since);
         session.contention.record_client_delay(after_ms, view.is_only_node());
@@ -471,7 +471,7 @@ impl Sessions {
             }
             // The client may have aborted because of uncommitted changes that it was told of. It would load the old
             // state of these objects again, so its next sync waits until the changes are visible.
-            if touches && let Some((_, seq)) = known_uncommitted_tip {
+            if touches && let Some((_, seq)) = uncommitted_tip_seen {
                 session.next_sync_awaits_seq = session.next_sync_awaits_seq.max(seq);
             }
             session.on_conflict(now);
@@ -504,7 +504,7 @@ impl Sessions {
         let commit = CommitInFlight {
             request_id,
             base_seq: base,
-            known_uncommitted_tip,
+            uncommitted_tip_seen,
             records,
             data_bytes: bytes,
             seq: None,
@@ -543,7 +543,7 @@ impl Sessions {
             commit_id: self.commit_id_of_request(commit.request_id),
             session: conn.0,
             client_synced_seq: commit.base_seq,
-            known_uncommitted_tip: commit.known_uncommitted_tip,
+            uncommitted_tip_seen: commit.uncommitted_tip_seen,
             records: commit.records.clone(),
             read_set,
             claimed: Vec::new(),

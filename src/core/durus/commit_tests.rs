@@ -452,7 +452,7 @@ impl Bank {
                     commit_id,
                     session,
                     client_synced_seq,
-                    known_uncommitted_tip,
+                    uncommitted_tip_seen,
                     records,
                     read_set,
                     ..
@@ -464,7 +464,7 @@ impl Bank {
                         conn_number: session,
                     },
                     client_synced_seq,
-                    known_uncommitted_seq: known_uncommitted_tip.map(|(_, seq)| seq),
+                    known_uncommitted_seq: uncommitted_tip_seen.map(|(_, seq)| seq),
                     records: &records,
                     read_set: read_set.as_ref(),
                 };

@@ -135,7 +135,7 @@ impl Sessions {
             session.has_read_uncommitted_oids = !ahead.oids.is_disjoint(&session.read_set);
             changed |= &ahead.oids;
             session.reported_uncommitted_oids = ahead.oids;
-            session.known_uncommitted_tip = Some((ahead.epoch, ahead.seq));
+            session.uncommitted_tip_seen = Some((ahead.epoch, ahead.seq));
         }
         session.take_snapshot(log, now);
         if !changed.is_disjoint(&session.read_set) {

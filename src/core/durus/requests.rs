@@ -51,7 +51,7 @@ pub struct ForwardedCommit {
     /// The client was told of all changes up to this seq.
     pub client_synced_seq: Seq,
     /// The newest uncommitted transaction that the client was also told of. It counts if the master's file contains it.
-    pub known_uncommitted_tip: Option<(Epoch, Seq)>,
+    pub uncommitted_tip_seen: Option<(Epoch, Seq)>,
     pub records: Arc<Vec<(Oid, Bytes)>>,
     /// All objects that the client may have read, if the set is small or the master has asked for it.
     pub read_set: Option<RoaringTreemap>,

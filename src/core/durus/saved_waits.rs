@@ -136,7 +136,7 @@ impl Sessions {
                     let commit = CommitInFlight {
                         request_id,
                         base_seq,
-                        known_uncommitted_tip: None,
+                        uncommitted_tip_seen: None,
                         records: Arc::new(records),
                         data_bytes,
                         seq: None,

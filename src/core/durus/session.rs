@@ -37,7 +37,7 @@ pub(super) enum CommandAwaitingSeq {
 pub(super) struct CommitInFlight {
     pub request_id: u64,
     pub base_seq: Seq,
-    pub known_uncommitted_tip: Option<(Epoch, Seq)>,
+    pub uncommitted_tip_seen: Option<(Epoch, Seq)>,
     pub records: Arc<Vec<(Oid, Bytes)>>,
     /// Length of the data, as counted in `commits_waiting_bytes_max`.
     pub data_bytes: u64,
@@ -158,10 +158,10 @@ pub(super) struct Session {
     /// `C` was answered as of this seq, and the client's data has not arrived yet.
     pub commit_base_seq: Option<Seq>,
     /// Epoch and seq of the newest uncommitted transaction that the client was told of in the answer to `C`.
-    pub known_uncommitted_tip: Option<(Epoch, Seq)>,
+    pub uncommitted_tip_seen: Option<(Epoch, Seq)>,
     /// The objects of those transactions. The client is told of them again, unless its commit is stored.
     pub reported_uncommitted_oids: RoaringTreemap,
-    /// The uncommitted transactions up to `known_uncommitted_tip` changed something that the client may have read.
+    /// The uncommitted transactions up to `uncommitted_tip_seen` changed something that the client may have read.
     pub has_read_uncommitted_oids: bool,
     /// A transaction that made the last commit fail and may not be visible yet: the next sync waits for it.
     pub next_sync_awaits_seq: Seq,

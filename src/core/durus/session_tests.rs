@@ -273,7 +273,7 @@ fn the_answer_to_c_includes_uncommitted_changes() {
     node.send(A, &commit_data(&[(1, record(1, b"mine"))]));
     let (id, commit) = node.asked_commit();
     assert_eq!(
-        (commit.client_synced_seq, commit.known_uncommitted_tip),
+        (commit.client_synced_seq, commit.uncommitted_tip_seen),
         (Seq(10), Some((Epoch(7), Seq(12))))
     );
     let touched: Vec<u64> = commit.read_set.unwrap().iter().collect();

@@ -92,7 +92,7 @@ fn a_turn_tells_the_client_of_changes_that_are_not_here_yet() {
     node.send(A, &commit_data(&mine));
     let (id, commit) = node.asked_commit();
     assert_eq!(
-        (commit.known_uncommitted_tip, commit.read_set),
+        (commit.uncommitted_tip_seen, commit.read_set),
         (Some((Epoch(7), Seq(11))), Some([1].into()))
     );
     node.others_change(&[2]);

@@ -125,6 +125,8 @@ pub enum JobOutcome {
     Indexed(Box<NewlySavedIndex>),
 }
 
+pub(crate) type JobResult = Result<JobOutcome, JobError>;
+
 /// A new base, complete and durable under its temporary name.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FinishedBase {

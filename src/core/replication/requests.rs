@@ -81,8 +81,8 @@ fn encode_commit(commit: &ForwardedCommit) -> pb::Commit {
         commit_id: Bytes::copy_from_slice(&commit.commit_id.0),
         session: commit.session,
         base_seq: commit.client_synced_seq.0,
-        ahead_epoch: commit.known_uncommitted_tip.map_or(0, |(epoch, _)| epoch.0),
-        ahead_seq: commit.known_uncommitted_tip.map_or(0, |(_, seq)| seq.0),
+        ahead_epoch: commit.uncommitted_tip_seen.map_or(0, |(epoch, _)| epoch.0),
+        ahead_seq: commit.uncommitted_tip_seen.map_or(0, |(_, seq)| seq.0),
         records: commit.records.iter().map(record).collect(),
         has_touched: commit.read_set.is_some(),
         touched: encode_touched_oids(commit.read_set.as_ref()),
@@ -162,13 +162,13 @@ fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
 fn decode_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
     let records =
         commit.records.into_iter().map(|object| (Oid(object.oid), object.record)).collect();
-    let known_uncommitted_tip =
+    let uncommitted_tip_seen =
         (commit.ahead_seq != 0).then_some((Epoch(commit.ahead_epoch), Seq(commit.ahead_seq)));
     Ok(ForwardedCommit {
         commit_id: wire::decode_commit_id(&commit.commit_id)?,
         session: commit.session,
         client_synced_seq: Seq(commit.base_seq),
-        known_uncommitted_tip,
+        uncommitted_tip_seen,
         records: Arc::new(records),
         read_set: decode_touched_oids(commit.has_touched, &commit.touched)?,
         claimed: commit.claimed.into_iter().map(Oid).collect(),
@@ -253,7 +253,7 @@ mod tests {
             commit_id: CommitId([3; 16]),
             session: 4,
             client_synced_seq: Seq(5),
-            known_uncommitted_tip: Some((Epoch(6), Seq(7))),
+            uncommitted_tip_seen: Some((Epoch(6), Seq(7))),
             records: Arc::new(vec![(Oid(8), Bytes::from_static(b"record"))]),
             read_set: touched.clone(),
             claimed: vec![Oid(8)],
@@ -271,7 +271,7 @@ mod tests {
             RequestToMaster::Sync,
             RequestToMaster::ConfirmedSync,
             RequestToMaster::Commit(Arc::new(ForwardedCommit {
-                known_uncommitted_tip: None,
+                uncommitted_tip_seen: None,
                 read_set: None,
                 ..commit.clone()
             })),

@@ -153,7 +153,7 @@ impl ReconstructJob {
 }
 
 /// Reconstructs a file that a stopped node has set aside, from these copies. The node's next start uses the result.
-pub fn reconstruct_and_save(
+pub fn save_merge_of_copies(
     disk: &dyn Disk,
     kept: &SetAsideFile,
     copies: &[Arc<dyn DiskFile>],

@@ -5,7 +5,8 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::disk::private::{create_dir, create_file, parent, sync_dir};
+use crate::disk::private::{create_dir, create_file, sync_dir};
+use crate::system::parent;
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 

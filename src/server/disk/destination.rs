@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::disk::private::parent;
+use crate::system::parent;
 use anyhow::{Result, bail};
 use packmaster_core::admin::shell::quoted;
 

@@ -244,7 +244,7 @@ impl PosixDisk {
             inner.file().set_len(0).map_err(to_disk_error("create", &path))?;
             if self.permissions == CreationPermissions::Copies {
                 // Restrict the mode even if an interrupted run has left the file, since its content will be a new copy.
-                private::set_private_mode(&inner.file(), private::parent(&path));
+                private::set_private_mode(&inner.file(), crate::system::parent(&path));
             }
         }
         Ok(Arc::new(PosixFile { name: name.to_string(), path, open_file: inner }))

@@ -10,11 +10,9 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-const SETGID: u32 = 0o2000;
+use crate::system::parent;
 
-pub fn parent(path: &Path) -> &Path {
-    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
+const SETGID: u32 = 0o2000;
 
 fn has_setgid_bit(dir: &Path) -> bool {
     fs::metadata(dir).is_ok_and(|meta| meta.mode() & SETGID != 0)

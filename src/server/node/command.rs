@@ -221,7 +221,7 @@ struct StateAcrossRestarts {
     sighup_notifier: Arc<Notify>,
     /// Handed to the signal handlers when the first core is ready. Until then, a signal terminates the process.
     stop_sender: Option<Arc<ShutdownSender>>,
-    startup_signals: Pid1StartupSignals,
+    pid1_exit_on_signal: Pid1StartupSignals,
     signals_before_exec: StopSignalsBeforeExec,
     stop_receiver: ShutdownReceiver,
     /// The directory and the verified file, which the next core need not read again.
@@ -250,7 +250,7 @@ fn run_node(
         runtime,
         sighup_notifier,
         stop_sender: Some(stop),
-        startup_signals: early_signals,
+        pid1_exit_on_signal: early_signals,
         signals_before_exec: StopSignalsBeforeExec::default(),
         stop_receiver,
         reusable_directory_and_file: None,
@@ -301,7 +301,7 @@ impl StateAcrossRestarts {
         if let Some(stop) = self.stop_sender.take() {
             stop_on_signals(&self.runtime, stop, log.clone())?;
             self.signals_before_exec.start_recording();
-            self.startup_signals.stop_exiting_on_signals();
+            self.pid1_exit_on_signal.stop_exiting_on_signals();
         }
         Ok(tasks)
     }

@@ -230,7 +230,7 @@ pub(crate) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
 }
 
 fn sync_parent(path: &Path) -> std::io::Result<()> {
-    match File::open(crate::disk::private::parent(path))?.sync_all() {
+    match File::open(crate::system::parent(path))?.sync_all() {
         // Some network file systems cannot sync a directory.
         Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
         synced => synced,

@@ -9,7 +9,7 @@ use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
 
 use super::identity::parse;
 use super::{PemFilePaths, Result, SecurityError, pem};
-use crate::disk::private::parent;
+use crate::system::parent;
 
 /// The name of the file with revocation lists, in the directory of the CA certificates.
 pub const CRL_FILE_NAME: &str = "crl.pem";

@@ -20,7 +20,7 @@
 //!   change of a disk: `crash::cluster` (its scripts with `Step::Pack`) and `crash::generations`.
 //! * A node is slow, frozen, cut off or without disk space; all nodes lose power; somebody asks for a promote or a
 //!   second pack: the points that follow those. With real processes and stock clients: `real_faults`, `ten_packs`.
-//! * A node makes no progress at all: `failover::packs_tests`.
+//! * A node makes no progress at all: `failover::packs::tests`.
 //! * A node builds wrong bytes, also the first one that builds: the fault "disk: wrong bytes in a build". The points
 //!   show that the alarm was raised ("another base ... noticed"), that two right bases outvoted a wrong first one
 //!   ("wrong base outvoted"), and that a node fetched the agreed base when its second build was wrong too. The last

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use packmaster_core::replica::Origin;
 use packmaster_server::disk::private;
-use packmaster_server::system::with_suffix;
+use packmaster_server::system::{parent, with_suffix};
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use time::OffsetDateTime;
 
@@ -97,7 +97,7 @@ impl PartialBackupFile {
         }
         rename_without_replacing(path, dest)
             .map_err(|error| refused(error_with_path("create", dest, &error)))?;
-        let dir = private::parent(dest);
+        let dir = parent(dest);
         private::sync_dir(dir).map_err(|error| refused(error_with_path("sync", dir, &error)))?;
         Ok(dest.clone())
     }

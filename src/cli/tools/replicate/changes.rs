@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
-use packmaster_server::disk::private::parent;
+use packmaster_server::system::parent;
 
 /// How often a file is checked if the system does not report changes.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -20,7 +20,7 @@ use super::{has_database, quoted_path};
 use crate::tools::{open_read_only, own_command_replacing};
 
 /// The `mv` command that renames the directory out of the way, and keeps its files.
-pub(super) fn move_away_command(home: &EnrolmentDirectory) -> String {
+pub(super) fn move_directory_command(home: &EnrolmentDirectory) -> String {
     let mut names = (1..).map(|nth| with_suffix(home.path(), &format!(".old{nth}")));
     let free = names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default();
     format!("mv {} {}", quoted_path(home.path()), quoted_path(&free))
@@ -130,7 +130,7 @@ pub(super) fn refuse_stale_unserved_import(file: &Path, home: &EnrolmentDirector
          this command after you run: {}",
         file.display(),
         home.path().display(),
-        move_away_command(home)
+        move_directory_command(home)
     );
     Ok(())
 }

@@ -83,7 +83,7 @@ fn reconstruct_set_aside_file(
     path: &str,
 ) -> Result<()> {
     let piece = &kept.pieces[0].name;
-    let merged = reconstruct::reconstruct_and_save(disk, kept, std::slice::from_ref(copy));
+    let merged = reconstruct::save_merge_of_copies(disk, kept, std::slice::from_ref(copy));
     let merged = merged.with_context(|| {
         format!("reconstruct {path} with {piece}, where the node has kept its damaged part")
     })?;

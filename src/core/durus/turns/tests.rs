@@ -55,7 +55,7 @@ fn commit(records: Vec<(Oid, Bytes)>) -> ForwardedCommit {
         commit_id: CommitId::NONE,
         session: 0,
         client_synced_seq: Seq(0),
-        known_uncommitted_tip: None,
+        uncommitted_tip_seen: None,
         records: Arc::new(records),
         read_set: None,
         claimed: Vec::new(),

@@ -18,12 +18,11 @@ use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::failover::speed::Steps;
-use crate::node::handlers::JobResult;
 use crate::node::state::{
     Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file, speed,
 };
 use crate::pack::blocks::ReadBlockJob;
-use crate::pack::{Job, JobOutcome};
+use crate::pack::{Job, JobOutcome, JobResult};
 use crate::replication::requests::ReplyEnvelope;
 use crate::storage::DiskError;
 use crate::types::{NodeId, Now};

@@ -24,7 +24,3 @@ pub(super) mod reconstruct;
 pub(super) mod repair;
 pub(super) mod role;
 pub(super) mod scrub;
-
-use crate::pack::{JobError, JobOutcome};
-
-type JobResult = Result<JobOutcome, JobError>;

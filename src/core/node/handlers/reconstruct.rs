@@ -24,12 +24,11 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{RECONSTRUCT_AFTER_MS, RECONSTRUCT_AGAIN_MS_MAX, REPAIR_PEER_TIMEOUT_MS};
-use crate::node::handlers::JobResult;
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, jobs, local_file, peers, refuse,
     voter,
 };
-use crate::pack::{Job, JobOutcome};
+use crate::pack::{Job, JobOutcome, JobResult};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::policy::eligible;
 use crate::shelf::reconstruct::ReconstructOutcome::{Merged, Saved, Sums};

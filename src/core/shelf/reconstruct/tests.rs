@@ -57,7 +57,7 @@ fn restore_as(kept: &SetAsideFile, ours: &[u8], copies: &[&[u8]]) -> Result<Vec<
         disk.open(&nth.to_string()).unwrap()
     };
     let copies: Vec<_> = copies.iter().enumerate().map(open).collect();
-    let merged = reconstruct_and_save(&disk, kept, &copies).unwrap();
+    let merged = save_merge_of_copies(&disk, kept, &copies).unwrap();
     assert!(get(&disk, PIECE) == ours, "the damaged file is never changed");
     let saved = FilePatches::read(&disk, kept).unwrap();
     if let MergeOutcome::Lacks(offset) = merged {

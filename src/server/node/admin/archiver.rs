@@ -165,7 +165,9 @@ fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
         }
         if term.is_none() && orders.is_archiver {
             let pruning = match former_term.take() {
-                Some(former) if former.orders == orders => former.prune_state.for_next_assignment(),
+                Some(former) if former.orders == orders => {
+                    former.prune_state.fresh_with_last_attempt()
+                }
                 _ => PruneState::default(),
             };
             let new = ArchiverAssignment::start(orders, known, time, pruning, core, directory, log);

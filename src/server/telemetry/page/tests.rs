@@ -44,7 +44,7 @@ fn decisions_become_elections_and_packs_with_their_causes() {
         ("opened", ""),
         ("pack start", ""),
     ]);
-    page.history.decisions[0].asked_by = "automatic: garbage".into();
+    page.history.decisions[0].asked_by = "automatic, garbage".into();
     page.history.decisions[6].asked_by = "ann".into();
     let told = Vec::from_iter(
         events::events_in_history(&page.history)
@@ -54,7 +54,7 @@ fn decisions_become_elections_and_packs_with_their_causes() {
     assert_eq!(
         told,
         [
-            "Pack not completed: automatic: garbage; lost",
+            "Pack not completed: automatic, garbage; lost",
             "Election without result: dead",
             "n1 elected: again",
             "Pack in progress: asked for by ann"

@@ -22,13 +22,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
-use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::NewBaseStage;
 use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, HandlerResult, jobs, refuse};
 use crate::pack::blocks::{CheckCopyJob, CopyCheckResult, PartialHashList};
-use crate::pack::{BaseBlockHashes, Job, JobOutcome};
+use crate::pack::{BaseBlockHashes, Job, JobOutcome, JobResult};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::sources::{BaseFetchSources, BlockFetchScheduler};
 use crate::replication::wire;

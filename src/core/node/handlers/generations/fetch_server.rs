@@ -13,14 +13,13 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
-use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::state::{
     BlockListState, Context, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
     VisibleExtent, jobs, local_file,
 };
 use crate::pack::blocks::{HashBlocksJob, ReadBlockJob};
-use crate::pack::{BaseBlockHashes, Job, JobOutcome};
+use crate::pack::{BaseBlockHashes, Job, JobOutcome, JobResult};
 use crate::replication::{points, wire};
 use crate::shelf::Shelf;
 use crate::types::{Generation, NodeId, Seq, Tip};

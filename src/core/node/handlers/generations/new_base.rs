@@ -14,12 +14,12 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
-use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::{file_name, find_generation_file, temporary_base_name};
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
 use crate::pack::{
-    BaseBlockHashes, BuildBaseJob, FinishedBase, Job, JobError, JobOutcome, RestoreBuildParams,
+    BaseBlockHashes, BuildBaseJob, FinishedBase, Job, JobError, JobOutcome, JobResult,
+    RestoreBuildParams,
 };
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
-use crate::node::handlers::JobResult;
 use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
 use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
 use crate::node::handlers::generations::{GenerationHandler, find_generation_file};
@@ -21,7 +20,7 @@ use crate::node::state::{
     Context, DiskTaskPurpose, Event, GenerationJob, NextGenerationFile, RebasedFile, jobs,
     local_file, members, rechain_onto,
 };
-use crate::pack::{Job, JobOutcome};
+use crate::pack::{Job, JobOutcome, JobResult};
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
 use crate::types::{Generation, NodeId, Now, Seq, Tip};

@@ -10,9 +10,8 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use super::{FileReconstructor, start_job};
-use crate::node::handlers::JobResult;
 use crate::node::state::{Context, HandlerResult, jobs, refuse};
-use crate::pack::JobOutcome;
+use crate::pack::{JobOutcome, JobResult};
 use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
 use crate::storage::CHECK_BLOCK;
 use crate::storage::set_aside::SetAsidePiece;

@@ -11,11 +11,10 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::node::handlers::JobResult;
 use crate::node::handlers::repair::BlockRepair;
 use crate::node::state::{Context, HandlerResult, JobPurpose, jobs, local_file, refuse};
 use crate::pack::blocks::ReadBlockJob;
-use crate::pack::{Job, JobOutcome};
+use crate::pack::{Job, JobOutcome, JobResult};
 use crate::replication::wire::{self, WireError};
 use crate::shelf::ShelfError;
 use crate::types::{NodeId, Seq, Tip};

@@ -11,14 +11,13 @@ use serde::{Deserialize, Serialize};
 use super::block_server::REPAIR_REPLY_BYTES_MAX;
 use crate::delays::{LENDER_BUSY_MS, REPAIR_PEER_TIMEOUT_MS};
 use crate::failover::health::PeerLiveness;
-use crate::node::handlers::JobResult;
 use crate::node::handlers::repair::BlockRepair;
 use crate::node::state::{
     Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, RepairBlocker, jobs, local_file,
     refuse,
 };
 use crate::pack::blocks::PartialHashList;
-use crate::pack::{BlockVerdict, BlockVerifier, HashCheckPlan, Job, JobOutcome};
+use crate::pack::{BlockVerdict, BlockVerifier, HashCheckPlan, Job, JobOutcome, JobResult};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::wire;
 use crate::shelf::blocks_covering;
@@ -108,7 +107,7 @@ impl PendingBlockRequest {
 }
 
 impl RepairTask {
-    fn block_offsets(&self) -> BTreeSet<u64> {
+    fn suspect_offsets(&self) -> BTreeSet<u64> {
         self.block_lengths.keys().copied().collect()
     }
 
@@ -239,7 +238,7 @@ impl BlockRepair {
 
     fn postpone_task(&mut self, why: RepairBlocker, cx: &mut Context) {
         if let Some(case) = self.current_task.take() {
-            local_file::postpone_repair(case.generation, &case.block_offsets(), why, cx);
+            local_file::postpone_repair(case.generation, &case.suspect_offsets(), why, cx);
         }
     }
 
@@ -301,19 +300,19 @@ impl BlockRepair {
     /// Restarts the repair task with additional blocks, since more damage was found.
     fn extend_task_with_blocks(&mut self, more: BTreeSet<u64>, cx: &mut Context) -> bool {
         let Some(old) = self.current_task.take() else { return false };
-        let mut starts = old.block_offsets();
+        let mut starts = old.suspect_offsets();
         starts.extend(more);
         let new = match plan_repair_task(old.generation, starts, cx) {
             Ok(new) => new,
             Err(why) => {
-                why.postpone(old.generation, &old.block_offsets(), cx);
+                why.postpone(old.generation, &old.suspect_offsets(), cx);
                 return false;
             }
         };
         let bytes: u64 = new.block_lengths.values().sum();
         if bytes > TASK_BYTES_MAX {
             let why = format!("{bytes} bytes in one piece are damaged, more than can be repaired");
-            let blocks = new.block_offsets();
+            let blocks = new.suspect_offsets();
             local_file::postpone_repair(old.generation, &blocks, RepairBlocker::Here(why), cx);
             return false;
         }

@@ -36,7 +36,7 @@ pub struct OidHolderRegistration {
     /// The node that has sent the registration, or passed it on for a proxy.
     via_node: NodeId,
     incarnation: u64,
-    clients_told_generation: Generation,
+    notified_generation: Generation,
     removed_oids_still_cached: Option<RemovedOidsStillCached>,
     /// By session: oids that the session considers unused, although a restore has brought their objects back.
     revived_oids_by_session: BTreeMap<u64, Vec<Oid>>,
@@ -59,7 +59,7 @@ impl OidHolderRegistration {
     /// generation, or if the set is unknown.
     fn cached_removed_oids(&self, generation: Generation) -> Option<&RoaringTreemap> {
         let cached = self.removed_oids_still_cached.as_ref()?;
-        (self.clients_told_generation < generation && cached.generation == generation)
+        (self.notified_generation < generation && cached.generation == generation)
             .then_some(&cached.oids)
     }
 }
@@ -261,7 +261,7 @@ impl Master {
             boot,
             via_node: from,
             incarnation,
-            clients_told_generation: notified,
+            notified_generation: notified,
             removed_oids_still_cached,
             revived_oids_by_session,
         };
@@ -284,7 +284,7 @@ impl Master {
         cx: &mut Context,
     ) {
         if let Some(known) = self.registered.get_mut(&asker.session_host()) {
-            known.clients_told_generation = known.clients_told_generation.max(generation);
+            known.notified_generation = known.notified_generation.max(generation);
         }
         self.update_reusable_oids(cx);
         send_answer(asker, MasterAnswer::Done, cx);
@@ -316,7 +316,7 @@ impl Master {
             hosts.extend(cx.control.proxies().map(|(id, _)| SessionHost::Proxy(id)));
         }
         let has_notified = |known: &OidHolderRegistration| {
-            known.clients_told_generation >= generation
+            known.notified_generation >= generation
                 || known.cached_removed_oids(generation).is_some()
                 || mutant!(HolesBeforeTold)
         };

@@ -271,7 +271,7 @@ impl Master {
     ) -> HandlerResult {
         let session = asker.session_key(commit.session);
         self.oid_pool.claim_from_proxy_block(session, &commit.claimed);
-        let known_uncommitted_seq = match commit.known_uncommitted_tip {
+        let known_uncommitted_seq = match commit.uncommitted_tip_seen {
             Some((epoch, seq)) => verify_uncommitted_position(epoch, seq, cx)?,
             None => None,
         };

@@ -14,8 +14,7 @@ use rustix::io::Errno;
 
 use super::service_hint;
 use crate::archive::local_path;
-use crate::disk::private::parent;
-use crate::system::lock;
+use crate::system::{lock, parent};
 
 /// How often a directory that is in use is checked. `ctl config set` waits for the checks of a new one.
 const IN_USE_CHECK_INTERVAL: Duration = Duration::from_secs(5);

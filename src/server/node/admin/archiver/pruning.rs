@@ -44,7 +44,7 @@ impl PruneState {
 
     /// The state for this node's next term with the same settings. While uploads fail, the nodes take turns as the
     /// archiver, and a turn must not shorten the pause between two attempts.
-    pub fn for_next_assignment(&self) -> PruneState {
+    pub fn fresh_with_last_attempt(&self) -> PruneState {
         PruneState { last_attempt: Mutex::new(*lock(&self.last_attempt)), ..PruneState::default() }
     }
 }

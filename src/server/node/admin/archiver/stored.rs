@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use packmaster_proto::control::ArchiveReport;
 use prost::Message;
 
-use crate::disk::private::{create_file, parent, sync_dir};
+use crate::disk::private::{create_file, sync_dir};
+use crate::system::parent;
 
 const REPORT_FILE_NAME: &str = "archive-state";
 const PROGRESS_SAVE_INTERVAL: Duration = Duration::from_secs(60);

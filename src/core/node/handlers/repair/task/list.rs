@@ -113,7 +113,7 @@ impl BlockRepair {
                     local_file::mark_differing_blocks(generation, base, &blocks, cx);
                     cx.file.store_block_hashes(generation, base, blocks);
                     // With the list, other hashes cover the same blocks.
-                    let starts = self.current_task.take().map(|case| case.block_offsets());
+                    let starts = self.current_task.take().map(|case| case.suspect_offsets());
                     match plan_repair_task(generation, starts.unwrap_or_default(), cx) {
                         Ok(case) => self.current_task = Some(case),
                         Err(why) => {
