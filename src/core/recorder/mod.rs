@@ -129,8 +129,8 @@ impl Recorder {
         }
     }
 
-    /// The parts of everything that is kept, for [`file()`]. Nothing is copied. After a panic in a step, this must be
-    /// called on the same thread, and the recording ends with that step.
+    /// The parts of everything that is kept, for [`assemble_file`]. Nothing is copied. After a panic in a step, this
+    /// must be called on the same thread, and the recording ends with that step.
     pub fn recording(&mut self, head: &RecordingHeader) -> Vec<Bytes> {
         self.end_step(PANICKED_STEP_CHECKSUM);
         self.end_segment();
