@@ -67,6 +67,11 @@ fn surface(program: &Path) -> BTreeSet<String> {
     has_commits(&cluster, 0, b"root");
     done(program, &cluster, "ctl pack --wait");
     cluster.wait_level();
+    // The election at the end of a pack does not wait long for the report of a busy master.
+    if cluster.master() != 0 {
+        done(program, &cluster, "ctl promote n1");
+        cluster.wait_level();
+    }
     let example = done(program, &cluster, "config example");
     let keys = example.lines().filter_map(|line| line.trim_start_matches("# ").split_once(" = "));
     lines.extend(keys.filter(|(key, _)| !key.contains(' ')).map(|(key, _)| format!("key {key}")));
