@@ -1,4 +1,4 @@
-//! The only code that reads sentences.
+//! Reads the sentences in replies, reports, the history and the status.
 //!
 //! Since 0.5.0, a message has a code beside each sentence on which a decision depends. Older nodes send only the
 //! sentence, and older programs search for it, so the words in this file must not change. The history and the status
