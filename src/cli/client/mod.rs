@@ -118,6 +118,17 @@ impl Client {
         Client { node_addresses: vec![node.to_owned()], relay_socket, ..self.clone() }
     }
 
+    /// A client that also tries these peer addresses, after its own.
+    pub(crate) fn with_more_nodes(&self, peers: impl Iterator<Item = String>) -> Client {
+        let mut client = self.clone();
+        client.node_addresses.extend(peers.filter(|peer| !self.node_addresses.contains(peer)));
+        client
+    }
+
+    pub(crate) fn asks_only_this_host(&self) -> bool {
+        self.node_addresses.iter().all(|address| is_unix_socket(address))
+    }
+
     /// Connects to `node`. A client with a certificate bypasses the relay, since the certificate may grant more rights
     /// than the user has on the local socket.
     fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {

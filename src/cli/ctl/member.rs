@@ -18,6 +18,7 @@ use packmaster_proto::admin::AdminReply;
 use packmaster_proto::admin::admin_request::Verb as Request;
 use packmaster_proto::control::MemberChange;
 use packmaster_server::config::DurusAddress;
+use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
 
 use self::request::request;
@@ -208,7 +209,8 @@ pub(super) fn run(
             let role = role.map(cli_value_name).unwrap_or_default();
             let add = admin::AddMember { node, peer, dry_run, role, reason };
             let reply = request(client, Request::AddMember(add), common.wait)?;
-            wait_if_wanted(client, common, reply, "is a member and in sync", is_in_sync_in_role)
+            let goal = WaitGoal::new("is a member and in sync");
+            wait_if_wanted(client, common, reply, goal, is_in_sync_in_role)
         }
         Verb::Set(args) => change_member(client, args),
         Verb::Remove(args) => remove_member(client, args, certificate),
@@ -231,14 +233,30 @@ fn remove_member(
     let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
     copy_ca_key_for_old_release(client, &before, &remove)?;
     let reply = request(client, Request::RemoveMember(remove), false)?;
-    let mut answer =
-        wait_if_wanted(client, common, reply, "is no longer a member", |row| row.is_none())?;
+    // A removed node stops, so it cannot report the end of its removal. Its directory or the other members can.
+    let own_dir = directory_of_asked_node(client, &before, &common.node);
+    let peers = before.nodes.iter().map(|node| node.addresses.peer.clone());
+    let client = &if own_dir.is_some() { client.clone() } else { client.with_more_nodes(peers) };
+    let goal = WaitGoal { text: "is no longer a member", or_removal_noted_in: own_dir.as_ref() };
+    let mut answer = wait_if_wanted(client, common, reply, goal, |row| row.is_none())?;
     if !dry_run {
         let outcome =
             revocation::revoke(client, &common.node, &before, certificate, !keep_certificate);
         add_revocation_outcome(&mut answer, outcome);
     }
     Ok(answer)
+}
+
+/// The directory that `serve` or `join` has created for `node`, if that node has answered on this host.
+fn directory_of_asked_node(
+    client: &Client,
+    status: &Status,
+    node: &str,
+) -> Option<EnrolmentDirectory> {
+    let own = status.own_node()?;
+    let directory = EnrolmentDirectory::new(Path::new(own.data_dir.as_ref()?)).ok()?;
+    (own.name == node && client.asks_only_this_host() && directory.has_metadata())
+        .then_some(directory)
 }
 
 /// A node passes the CA key on before it removes the last holder. Nodes up to 0.4.0 do not, so it is done here.
@@ -285,8 +303,8 @@ fn replace_member_disk(
         errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
-    let mut answer =
-        wait_if_wanted(client, common, reply, "is in sync on its new disk", is_in_sync_in_role)?;
+    let goal = WaitGoal::new("is in sync on its new disk");
+    let mut answer = wait_if_wanted(client, common, reply, goal, is_in_sync_in_role)?;
     if !dry_run {
         let outcome = revocation::revoke_old_disk_cert(client, &common.node, &before, certificate);
         add_revocation_outcome(&mut answer, outcome);
@@ -316,7 +334,7 @@ fn change_member(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> 
     let node = wanted.name.as_ref().unwrap_or(&common.node).clone();
     let common = &MemberChangeArgs { node, ..common.clone() };
     let reply = request(client, Request::SetMember(set), false)?;
-    wait_if_wanted(client, common, reply, "is changed, and in sync", |row| {
+    wait_if_wanted(client, common, reply, WaitGoal::new("is changed, and in sync"), |row| {
         row.is_some_and(|row| {
             let has_role =
                 wanted.role.is_none_or(|role| (role == Role::Learner) == row.is(NodeRole::Learner));
@@ -326,12 +344,26 @@ fn change_member(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> 
     })
 }
 
-/// Answers with the reply. With `--wait`, polls the node's status row until `is_complete`, and answers with `complete`.
+/// What `--wait` waits for.
+struct WaitGoal<'a> {
+    /// Follows the node's name in the answer.
+    text: &'a str,
+    /// The wait also ends when the node has noted its own removal in this directory.
+    or_removal_noted_in: Option<&'a EnrolmentDirectory>,
+}
+
+impl WaitGoal<'_> {
+    fn new(text: &str) -> WaitGoal<'_> {
+        WaitGoal { text, or_removal_noted_in: None }
+    }
+}
+
+/// Answers with the reply. With `--wait`, polls the node's status row until `is_complete`.
 fn wait_if_wanted(
     client: &Client,
     MemberChangeArgs { node, wait, .. }: &MemberChangeArgs,
     reply: AdminReply,
-    complete: &str,
+    goal: WaitGoal<'_>,
     is_complete: impl Fn(Option<&NodeStatus>) -> bool,
 ) -> Result<CtlOutput, Failure> {
     let answer = success_output(reply);
@@ -343,11 +375,15 @@ fn wait_if_wanted(
     let mut last_print_time = Instant::now();
     let mut last_line = String::new();
     let mut disk_checked = Instant::now();
+    let complete = CtlOutput::from_message(format!("{node} {}", goal.text));
     loop {
+        if goal.or_removal_noted_in.is_some_and(|home| home.removal_notice().is_some()) {
+            return Ok(complete);
+        }
         if let Ok(status) = client.status() {
             let row = status.node(node);
             if is_complete(row) {
-                return Ok(CtlOutput::from_message(format!("{node} {complete}")));
+                return Ok(complete);
             }
             let is_silent = row.is_some_and(|row| !row.answering && !row.is(NodeRole::Leaving));
             if is_silent && disk_checked.elapsed() >= SHOW_EVERY {

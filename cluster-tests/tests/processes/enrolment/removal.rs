@@ -38,6 +38,23 @@ fn the_last_holder_passes_the_key_on_when_it_is_removed() {
 }
 
 #[test]
+fn a_node_is_removed_by_a_command_that_asks_only_that_node() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [_first, mut second, mut third] = hosts.three_nodes();
+    let remove = "packmaster ctl member remove --force --reason test --wait";
+    let printed = hosts.type_in(2, &format!("{remove} n3"));
+    assert!(printed.contains("n3 is no longer a member"), "{printed}");
+    assert!(third.wait_ended().success());
+
+    hosts.wait_healthy(0, 2);
+    let exports = hosts.type_in(APP, &hosts.type_in(0, "packmaster invite --role admin"));
+    let only_second = format!("--node {}", hosts.net.address(1));
+    let printed = hosts.type_in(APP, &format!("{exports}; {remove} n2 {only_second}"));
+    assert!(printed.contains("n2 is no longer a member"), "{printed}");
+    assert!(second.wait_ended().success());
+}
+
+#[test]
 fn the_last_holder_is_not_removed_while_it_is_down() {
     let Some(mut hosts) = Hosts::new() else { return };
     let [first, second, _third] = hosts.three_nodes();
