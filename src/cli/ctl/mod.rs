@@ -198,7 +198,15 @@ impl CtlOutput {
 pub fn run(args: Args) -> ExitCode {
     let Args { options, verb } = args;
     let output = options.output;
-    let client = match options.build_client() {
+    // A search of this host would advise starting the nodes that these commands need stopped.
+    let has_own_places = match &verb {
+        Verb::Rescue(_) => true,
+        Verb::Salvage(args) => args.dir.is_some(),
+        _ => false,
+    };
+    let client =
+        if has_own_places { options.build_client_for(Vec::new()) } else { options.build_client() };
+    let client = match client {
         Ok(client) => client,
         Err(error) => return print_error_and_fail("packmaster ctl", error),
     };
@@ -234,7 +242,7 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Resume(args) => pause::resume_elections(&client, args),
     };
     let result = match result {
-        Err(Failure::Unreachable(why)) if options.has_no_node_address() => {
+        Err(Failure::Unreachable(why)) if options.has_no_node_address() && !has_own_places => {
             status::report_local_services(why, is_for_people)
         }
         other => other,

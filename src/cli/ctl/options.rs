@@ -40,11 +40,15 @@ pub(super) struct Options {
 
 impl Options {
     pub fn build_client(&self) -> anyhow::Result<Client> {
+        self.build_client_for(self.resolve_node_addresses()?)
+    }
+
+    pub fn build_client_for(&self, node_addresses: Vec<String>) -> anyhow::Result<Client> {
         if let Some(directory) = self.tls.directory() {
             // A failed renewal does no harm while the certificate is valid, and there is a warning in its last weeks.
             let _ = renew_if_due(&PemFilePaths::of_directory(directory));
         }
-        Ok(Client::new(self.resolve_node_addresses()?, self.timeout).with(self.tls.credentials()?))
+        Ok(Client::new(node_addresses, self.timeout).with(self.tls.credentials()?))
     }
 
     /// Whether the command looks for a node on this host.

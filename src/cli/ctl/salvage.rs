@@ -41,7 +41,7 @@ Examples: packmaster ctl salvage
           packmaster ctl salvage /var/lib/packmaster")]
 pub struct Args {
     /// Only for a node that does not start: its data directory on this host
-    dir: Option<String>,
+    pub(super) dir: Option<String>,
     /// The loss that you accept, as the list prints it
     #[arg(long, value_name = "LOSS")]
     accept_loss: Option<String>,
