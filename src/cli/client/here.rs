@@ -46,12 +46,16 @@ pub(crate) fn running_in(home: &EnrolmentDirectory) -> Option<RunningNode> {
     running().into_iter().find(|node| node.directory.is_same(home))
 }
 
+/// Whatever is in the working directory, and that directory itself, as candidates for a node's directory.
+pub(crate) fn working_directory_and_entries() -> impl Iterator<Item = EnrolmentDirectory> {
+    let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
+    entries.chain([".".into()]).filter_map(|path| EnrolmentDirectory::new(&path).ok())
+}
+
 /// The node and proxy directories that `fits` accepts. They are looked for in the working directory, or else among the
 /// running processes and systemd units, or else where the packages have them.
 pub(crate) fn node_dirs(fits: impl Fn(&EnrolmentDirectory) -> bool) -> Vec<EnrolmentDirectory> {
-    let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
-    let near = entries.chain([".".into()]).filter_map(|path| EnrolmentDirectory::new(&path).ok());
-    let mut found = Vec::from_iter(near.filter(&fits));
+    let mut found = Vec::from_iter(working_directory_and_entries().filter(&fits));
     if found.is_empty() {
         let units = units::installed().into_iter().map(|unit| unit.node_dir);
         for home in running().into_iter().map(|node| node.directory).chain(units).filter(&fits) {

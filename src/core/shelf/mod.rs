@@ -63,6 +63,7 @@ pub use moment::Moment;
 pub use offset_map::{MAP_HEAD, OffsetMap, OffsetMapLayout, SlotValueGenerator};
 pub use oid_map::OidMap;
 pub(crate) use open::ShelfLoader;
+pub use open::empty_base;
 pub use prefetch::{UncachedReadRequest, UncachedReadResult};
 pub use reader::Reader;
 pub(crate) use reader::hash_file_prefix;

@@ -17,6 +17,12 @@ use crate::types::{Chain, Generation, Seq, Tip};
 
 const COPY_CHUNK_BYTES: u64 = 1 << 20;
 
+/// The bytes of a plain Durus file without objects.
+pub fn empty_base() -> Vec<u8> {
+    let empty_map = OffsetMapLayout::new(16, None).expect("an empty map fits");
+    [&PREFIX[..], &[0; 8], &empty_map.head()].concat()
+}
+
 impl Shelf {
     /// Creates a file without objects: an empty base and its seal. When it returns, the file and its name are durable.
     pub fn create(disk: &dyn Disk, name: &str) -> Result<Shelf, ShelfError> {
@@ -25,11 +31,11 @@ impl Shelf {
         }
         let unfinished = format!("{name}.new");
         let file = disk.create(&unfinished)?;
-        let empty_map = OffsetMapLayout::new(16, None).expect("an empty map fits");
-        file.write_at(0, &[&PREFIX[..], &[0; 8], &empty_map.head()].concat())?;
-        let before = hash_file_prefix(&file, empty_map.end())?;
+        let base = empty_base();
+        file.write_at(0, &base)?;
+        let before = hash_file_prefix(&file, base.len() as u64)?;
         let seal = transaction::build(&before, &seal_meta(Generation(1), Tip::default(), 0), &[]);
-        file.write_at(empty_map.end(), &seal.bytes)?;
+        file.write_at(base.len() as u64, &seal.bytes)?;
         file.sync()?;
         disk.rename(&unfinished, name)?;
         disk.sync_dir()?;

@@ -130,9 +130,7 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
 
 /// Without this check, a repeated command would search the host, and could end another cluster.
 fn refuse_if_node_here_has_left() -> Result<()> {
-    let entries = std::fs::read_dir(".").into_iter().flatten().flatten();
-    let paths = entries.map(|entry| entry.path()).chain([".".into()]);
-    let homes = Vec::from_iter(paths.filter_map(|path| EnrolmentDirectory::new(&path).ok()));
+    let homes = Vec::from_iter(here::working_directory_and_entries());
     if homes.iter().any(|home| home.configuration().exists() && home.is_node()) {
         return Ok(());
     }
@@ -258,7 +256,11 @@ fn export_and_verify(source: &Path, file: &Path) -> Result<String> {
     let (directory, name) = split_dir_and_name(file)?;
     let disk = PosixDisk::new(directory).for_copies().writing_behind();
     let committed = FilePrefix::of(open_read_only(source)?, objects.reached().end);
-    let built = export::write(&committed, &disk, name)?;
+    let length = if objects.oids().next().is_some() {
+        export::write(&committed, &disk, name)?.base_len
+    } else {
+        export::write_empty(&disk, name)?
+    };
     verify::verify_named_file(&PosixDisk::read_only(directory), name)?;
-    Ok(format!("all commits up to {} ({})", past::describe(&objects), HumanBytes(built.base_len)))
+    Ok(format!("all commits up to {} ({})", past::describe(&objects), HumanBytes(length)))
 }

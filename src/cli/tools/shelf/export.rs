@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
 use packmaster_core::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome, JobStepResult};
+use packmaster_core::shelf::empty_base;
 use packmaster_core::storage::view::{DiskWithExtraFile, FilePrefix};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
@@ -53,6 +54,18 @@ pub fn write(from: &Arc<dyn DiskFile>, disk: &dyn Disk, name: &str) -> Result<Fi
     let reading = DiskWithExtraFile { disk, name: SOURCE_PLACEHOLDER_NAME, file: from.clone() };
     let build = BuildBaseJob::plain(SOURCE_PLACEHOLDER_NAME.to_owned(), partial_file_name(name));
     build_and_rename(build, &reading, name)
+}
+
+/// Writes a plain file without objects, and returns its length. Stock Durus adds the root when it opens the file.
+pub(crate) fn write_empty(disk: &dyn Disk, name: &str) -> Result<u64> {
+    let bytes = empty_base();
+    let part = partial_file_name(name);
+    let file = disk.create(&part)?;
+    file.write_at(0, &bytes)?;
+    file.sync()?;
+    disk.rename(&part, name)?;
+    disk.sync_dir()?;
+    Ok(bytes.len() as u64)
 }
 
 /// Name of a new file until it is complete.
