@@ -142,6 +142,9 @@ fn replace_first_node(hosts: &mut Hosts) -> Terminal {
     let node = hosts.start(0, &join);
     let replace = hosts.advice(1, "member replace n1");
     let next = hosts.wait_until(1, "a status", |_| true).next;
+    hosts.wait_until(1, "the problem of the new disk", |status| {
+        status.problems.iter().any(|problem| problem.text.starts_with("n1 runs on a new disk"))
+    });
     assert!(!next.iter().any(|line| line.starts_with("packmaster invite")), "{next:?}");
     hosts.type_in(1, &replace);
     hosts.wait_healthy(0, 3);

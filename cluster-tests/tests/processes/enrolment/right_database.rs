@@ -194,6 +194,29 @@ fn leave_tries_the_disk_first_and_serve_comes_back_from_the_old_name() {
 }
 
 #[test]
+fn a_database_that_was_never_written_goes_back_to_stock_durus_and_returns() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let _empty = hosts.serve();
+    hosts.type_in(0, "packmaster leave stock.durus");
+    hosts.type_in(0, &set("stock.durus", "'stock'"));
+    let printed = hosts.refuses(0, "packmaster shelf verify stock.durus", "next: ");
+    let _node = start(&mut hosts, 0, after(&printed, "next: "));
+    assert_eq!(hosts.type_in(0, &get("2972")), "stock");
+}
+
+#[test]
+fn commands_for_a_stopped_node_do_not_advise_starting_it() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.serve().stop();
+    hosts.refuses(0, "packmaster status", "To start it");
+    for command in ["rescue show site.packmaster", "salvage site.packmaster --dry-run"] {
+        let printed = hosts.type_in(0, &format!("packmaster ctl {command} 2>&1"));
+        assert!(!printed.contains("To start it"), "{printed}");
+    }
+    hosts.refuses(0, "packmaster ctl rescue show 127.0.0.1:3972", "data directories of stopped");
+}
+
+#[test]
 fn join_waits_for_an_inviter_that_is_starting() {
     let Some(mut hosts) = Hosts::new() else { return };
     let node = hosts.serve();

@@ -163,8 +163,8 @@ pub fn verify_and_print_result(args: &Args) -> Result<u8> {
         Some(SuggestedRemedy::Import) => {
             writeln!(
                 out,
-                "next: packmaster config single --file {}  # prints a configuration for a node that serves a copy of \
-                 it; for a cluster, add to the configuration: import = {name:?}",
+                "next: packmaster serve --file {}  # starts a node that serves a copy of it. For a node that is \
+                 configured by hand, add to its configuration: import = {name:?}",
                 quoted(&name)
             )?;
             let restored =

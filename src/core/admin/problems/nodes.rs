@@ -32,7 +32,10 @@ pub(super) fn findings_per_member(
 pub(super) fn find_down_nodes(facts: &Facts<'_>) -> Vec<Finding> {
     findings_per_member(facts, |node| {
         let is_needed = !node.is(NodeRole::Learner) && !node.is(NodeRole::Leaving);
-        let text = if facts.view.has_other_database_at(NodeId(node.id)) {
+        let id = NodeId(node.id);
+        let text = if facts.view.other_disks.contains_key(&id) {
+            "runs on a new disk, which the cluster has not admitted".to_owned()
+        } else if facts.view.has_other_database_at(id) {
             format!("does not answer: {}", node.state)
         } else {
             "does not answer".to_owned()

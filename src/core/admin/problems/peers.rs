@@ -45,13 +45,15 @@ pub(super) fn find_unknown_caller(facts: &Facts<'_>) -> Vec<Finding> {
     let name = &member.name;
     let caller = &report.refused_caller;
     let text = format!(
-        "A program at {caller} keeps connecting to {name}, and the two do not accept each other's certificates. If \
-         {name} was a member of a cluster before, it now serves a second database."
+        "A program at {caller} keeps connecting to {name}, and the two do not accept each other's certificates. It may \
+         be a node or proxy of an earlier cluster at this address. If {name} should be a member of that cluster, it \
+         now serves a second database."
     );
     let advice = format!(
         "packmaster status  # on {caller}: shows which cluster looks for {name}. If {name} belongs to that cluster, \
-         stop {name}, and mount its old disk or follow \"A lost disk\" in guides/trouble.md. Otherwise check the \
-         clock of that host, or stop that program"
+         stop {name}, and mount its old disk or follow \"A lost disk\" in guides/trouble.md. If {name} has \
+         replaced that cluster on purpose, stop the old nodes and proxies on that host, and invite new ones. \
+         Otherwise check the clock of that host"
     );
     vec![Finding::new(text, advice).about(name)]
 }

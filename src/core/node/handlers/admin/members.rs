@@ -380,8 +380,8 @@ pub(super) fn member_set_reply_text(set: &MemberSet) -> String {
     if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {
         return format!(
             "the member is called {name} now. Its old name stays valid in its configuration and its certificate until \
-             it starts with the new name. Also correct the name in the other nodes' [[member]] lists: a node with a \
-             new disk relies on that list"
+             it starts with the new name. If the nodes are configured by hand, also correct the name in their \
+             [[member]] lists: a node with a new disk relies on that list"
         );
     }
     match set.change.as_ref().and_then(|change| change.role.as_deref()) {
