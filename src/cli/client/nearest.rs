@@ -93,7 +93,10 @@ pub(crate) fn sockets_of_nearby_nodes() -> Result<Vec<String>> {
         return sockets_if_one_cluster(near);
     }
     let homes = directories.iter().filter_map(|path| EnrolmentDirectory::new(path).ok());
-    let mut stopped = Vec::from_iter(homes.filter(|home| home.configuration().exists()));
+    // After `leave`, a command must not fall back to another cluster on this host.
+    let is_or_was_set_up =
+        |home: &EnrolmentDirectory| home.configuration().exists() || home.left().exists();
+    let mut stopped = Vec::from_iter(homes.filter(is_or_was_set_up));
     stopped.retain(|home| home.has_metadata() && home.is_node());
     stopped.sort_by(|one, other| one.path().cmp(other.path()));
     stopped.dedup_by(|one, other| one.path() == other.path());
@@ -125,6 +128,13 @@ fn why_silent(home: &EnrolmentDirectory) -> String {
         return notice;
     }
     let title = printable(&home.title());
+    if home.left().exists() {
+        return format!(
+            "`packmaster leave` has ended {title}, in {}. For another cluster, run this command in the directory of \
+             one of its nodes, give --node, or move the old directory away.",
+            quoted(&home.path().to_string_lossy())
+        );
+    }
     let unit = SystemdUnit::find_for_directory(home);
     let state = unit.as_ref().and_then(|unit| unit.state().ok());
     let reason = state.as_ref().map_or(String::new(), |state| printable(&state.status_text));

@@ -119,9 +119,9 @@ fn join_cluster(args: &Args) -> Result<()> {
 /// Finds the directory to start without a token. Unless one is given, a node's is preferred to a proxy's.
 fn find_directory_without_token(data: Option<&Path>) -> Result<EnrolmentDirectory> {
     data.into_iter().try_for_each(refuse_empty_or_after_leave)?;
-    let has_node = data.is_none() && !here::node_dirs(EnrolmentDirectory::is_node).is_empty();
     let runs =
         |home: &EnrolmentDirectory| matches!(home.role(), Some(Certified::Node | Certified::Proxy));
+    let has_node = data.is_none() && here::node_dirs(runs).iter().any(EnrolmentDirectory::is_node);
     let found = here::choose_node_dir(
         data,
         |home| if has_node { home.is_node() } else { runs(home) },

@@ -65,6 +65,11 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
         None => refuse_if_node_here_has_left()?,
     }
     let home = here::choose_node_dir(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
+    if let Some(notice) = home.removal_notice() {
+        bail!(
+            "{notice}\nTo end the cluster, run `packmaster leave` on the host of a remaining member"
+        );
+    }
     refuse_copied_node_directory(&home)?;
     let raw = home.read_node()?;
     let usual = || home.path().with_file_name(format!("{}-stock.durus", raw.cluster));
