@@ -57,6 +57,7 @@ pub(crate) struct EnrolmentService {
     /// The node's peer port is on loopback, and also accepts `local_user_roles` without TLS.
     is_loopback_only: AtomicBool,
     pub(in crate::node) local_user_roles: CtlSocketConfig,
+    configured_client_address: String,
     /// The peer address in the configuration. `new_peer_address` has the new one if it has changed since the start.
     configured_peer_address: String,
     new_peer_address: Mutex<Option<String>>,
@@ -97,6 +98,7 @@ impl EnrolmentService {
             is_loopback_only: AtomicBool::new(home.metadata()?.is_private && is_on_loopback),
             directory: home,
             local_user_roles: config.ctl.clone(),
+            configured_client_address: config.me().durus.clone(),
             configured_peer_address: config.me().peer.clone(),
             new_peer_address: Mutex::default(),
             last_shared_ledger_hashes: Mutex::default(),

@@ -44,7 +44,7 @@ pub(in crate::node) async fn run_background(
     let mut joining = note.is_joining.then(JoinProgressBar::new);
     let mut pack_bytes = note.pack_bytes;
     let mut settings = note.settings;
-    let mut console = Some(ReadinessPrinter::new());
+    let mut console = Some(ReadinessPrinter::new(this.configured_client_address.clone()));
     let mut reported = EnrolmentReport::default();
     let mut failures = FailureChangeLogger::default();
     let began = Instant::now();

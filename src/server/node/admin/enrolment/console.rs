@@ -12,18 +12,24 @@ const EXPLAIN_SLOW_START_AFTER: Duration = Duration::from_secs(5);
 
 /// Prints that the node is ready, or why it is not ready yet.
 pub(super) struct ReadinessPrinter {
+    /// From the configuration, since the status has a changed address only after Raft has agreed on it.
+    client_address: String,
     start_time: Instant,
     has_printed_not_ready: bool,
 }
 
 impl ReadinessPrinter {
-    pub fn new() -> ReadinessPrinter {
-        ReadinessPrinter { start_time: Instant::now(), has_printed_not_ready: false }
+    pub fn new(client_address: String) -> ReadinessPrinter {
+        ReadinessPrinter {
+            client_address,
+            start_time: Instant::now(),
+            has_printed_not_ready: false,
+        }
     }
 
     /// Prints what has changed. `status` is None until the node knows a master's epoch. Returns true once it is ready.
     pub fn print_readiness(&mut self, status: Option<&Status>) -> bool {
-        if let Some(line) = status.and_then(ready_message) {
+        if let Some(line) = status.and_then(|status| ready_message(status, &self.client_address)) {
             outln!("`packmaster status` shows the cluster, and `packmaster ctl log` the log.");
             outln!("{}", printable(&line));
             return true;
@@ -37,11 +43,11 @@ impl ReadinessPrinter {
     }
 }
 
-fn ready_message(status: &Status) -> Option<String> {
+fn ready_message(status: &Status, client_address: &str) -> Option<String> {
     let own = status.own_node()?;
     let cluster = &status.cluster;
     match is_ready(status) {
-        Ok(_) => Some(format!("Ready: {} serves {cluster} on {}.", own.name, own.addresses.durus)),
+        Ok(_) => Some(format!("Ready: {} serves {cluster} on {client_address}.", own.name)),
         Err(ReadinessFailure::Witness) if own.has_its_role() && status.master.is_some() => {
             Some(format!("Ready: {} is a witness of {cluster}.", own.name))
         }
