@@ -232,7 +232,12 @@ fn remove_member(
     let before = client.status()?;
     let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
     copy_ca_key_for_old_release(client, &before, &remove)?;
-    let reply = request(client, Request::RemoveMember(remove), false)?;
+    let is_leaving = before.node(&common.node).is_some_and(|row| row.is(NodeRole::Leaving));
+    let reply = if is_leaving && common.wait {
+        AdminReply { message: format!("{} is leaving already", common.node), ..Default::default() }
+    } else {
+        request(client, Request::RemoveMember(remove), false)?
+    };
     // A removed node stops, so it cannot report the end of its removal. Its directory or the other members can.
     let own_dir = directory_of_asked_node(client, &before, &common.node);
     let peers = before.nodes.iter().map(|node| node.addresses.peer.clone());

@@ -46,6 +46,7 @@ pub use pause::rewrite_pause_node_flag;
 use serde_json::json;
 
 use self::options::Options;
+use crate::client::nearest;
 pub use crate::client::{self, Failure};
 use crate::tools::print;
 
@@ -198,14 +199,17 @@ impl CtlOutput {
 pub fn run(args: Args) -> ExitCode {
     let Args { options, verb } = args;
     let output = options.output;
-    // A search of this host would advise starting the nodes that these commands need stopped.
+    // The usual search of this host would advise starting the nodes that these commands need stopped.
     let has_own_places = match &verb {
         Verb::Rescue(_) => true,
         Verb::Salvage(args) => args.dir.is_some(),
         _ => false,
     };
-    let client =
-        if has_own_places { options.build_client_for(Vec::new()) } else { options.build_client() };
+    let client = if has_own_places && options.has_no_node_address() {
+        options.build_client_for(nearest::sockets_of_host().unwrap_or_default())
+    } else {
+        options.build_client()
+    };
     let client = match client {
         Ok(client) => client,
         Err(error) => return print_error_and_fail("packmaster ctl", error),

@@ -29,8 +29,8 @@ pub(super) enum Verb {
     /// Show what each remaining node has, which node has the most data, and what may be lost
     #[command(after_help = "\
 It changes nothing. Other members are asked too, if a given node knows their addresses. Whatever accepts a
-connection counts as running: with TLS, this command needs an administrator's certificate (--tls), also on a node's \
-host.
+connection counts as running. With TLS, this command needs a user's certificate (--tls), except on the host of a \
+running node of `serve` or `join`.
 Example: packmaster ctl rescue show /var/lib/packmaster 10.0.0.2:3972")]
     Show {
         /// Data directories of stopped nodes on this host, and peer addresses of running ones

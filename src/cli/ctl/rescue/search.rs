@@ -60,7 +60,7 @@ impl SearchResult {
                     "{place} is neither a data directory on this host nor the peer address HOST:PORT of a running node"
                 )));
             } else {
-                match client.status_of_node(place) {
+                match client.only(place).status_of_node(place) {
                     Ok(status) => search.add_running_node(place, &status),
                     Err(Absent(why)) => absent.push((place.clone(), why)),
                     Err(Running(why)) => search.add_silent_node(place, place, why),
@@ -123,7 +123,7 @@ impl SearchResult {
     }
 
     fn add_member_if_running(&mut self, client: &Client, name: &str, peer: &str) {
-        match client.status_of_node(peer) {
+        match client.only(peer).status_of_node(peer) {
             Ok(status) => {
                 // The member may have another name by now, and its address may belong to another cluster.
                 let is_ours = |node: &Survivor| {
@@ -169,8 +169,9 @@ fn silent_nodes_failure(silent_nodes: &[SilentNode]) -> Failure {
         text += &format!("\n  {name}{at}: {why}");
     }
     text += "\nThey may have a master, and a rescue would create a second cluster beside it. Fix the cause, and repeat \
-        this command:\n  nodes with TLS need a valid administrator's certificate (--tls DIR or PACKMASTER_TLS); for \
-        nodes without TLS, give none;\n  a node of another version needs the ctl of that version, and a node that is \
+        this command:\n  nodes of `serve` and `join` can be asked on the host of one that runs;\n  otherwise, nodes \
+        with TLS need a user's valid certificate (--tls DIR or PACKMASTER_TLS); for nodes without TLS, give \
+        none;\n  a node of another version needs the ctl of that version, and a node that is \
         starting needs time;\n  a process that hangs, or is no longer a node of this cluster, must be stopped on its \
         host.";
     Failure::Refused(text)
