@@ -235,11 +235,11 @@ def leave(life, writers):
     life.db3.power_off()
     life.db3.boot()
     wait_for('the reason', lambda: 'was removed' in life.fails(life.db3, 'packmaster status'))
-    places = {'this host': life.db2, life.db1.address: life.db1, MOVED: life.db3, 'app': life.app}
-    for command, place in re.findall(r'^  (.*--remove.*?)  # on (this host|[\w.]+)', said, re.MULTILINE):
+    places = {'this host': life.db2, life.db1.address: life.db1, MOVED: life.db3, 'proxy1': life.app}
+    for command, place in re.findall(r'^  (.*--remove.*?)  # on (?:the host of )?(this host|[\w.]+)', said, re.MULTILINE):
         # The line for other hosts with a proxy may also be about the proxy's process before the power cut.
-        if place != 'other' or 'app' in places:
-            life.as_installer(places.pop('app' if place == 'other' else place), command)
+        if place != 'other' or 'proxy1' in places:
+            life.as_installer(places.pop('proxy1' if place == 'other' else place), command)
     assert not places, said
     for host in life.hosts:
         assert root(host, "! pgrep packmaster && find /etc /home -name 'packmaster-*.service' -o -name 'packmaster-*.env'") == ''

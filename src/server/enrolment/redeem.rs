@@ -89,7 +89,7 @@ fn check_directory_fits_token(home: &EnrolmentDirectory, token: &Token) -> Resul
     if identity.cluster == token.cluster && !is_same_cluster(home, token)? {
         return refuse(format!(
             "{path} has the keys of another cluster that is also named {}, or of a CA that was replaced: name a \
-             new directory with --data",
+             new directory with --data, and repeat the addresses that it was given, such as --listen or --port",
             token.cluster
         ));
     }

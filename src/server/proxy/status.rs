@@ -147,6 +147,10 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
     if status.other_cluster || status.nodes.iter().any(|node| node.state == "in another cluster") {
         let advice = "correct the list of nodes, or restart the proxy if the cluster was replaced";
         lines.push(format!("next    {advice}"));
+    } else if followed.is_none() && certificate_days_left.is_some() && !status.draining {
+        let advice = "packmaster status  # on a node's host. If the cluster runs, check the network; if it has \
+                      replaced this proxy's cluster, the proxy needs a new certificate or invitation";
+        lines.push(format!("next    {advice}"));
     }
     lines.push(format!("proxy   {}, process {pid}, version {version}", status.name));
     lines.push(format!("listens {}", listeners.join(", ")));

@@ -61,7 +61,7 @@ impl Leftovers {
         self.proxy_cleanup_commands =
             Vec::from_iter(status.proxies.connected.iter().map(|proxy| {
                 let name = printable(&proxy.name);
-                format!("packmaster service --remove  # on {name}: a proxy, which still runs")
+                format!("packmaster service --remove  # on the host of {name}: a proxy, which still runs")
             }));
         // A proxy that is just changing its node has no name in the status.
         if status.proxies.silent > 0 {

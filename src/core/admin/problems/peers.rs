@@ -50,10 +50,10 @@ pub(super) fn find_unknown_caller(facts: &Facts<'_>) -> Vec<Finding> {
          now serves a second database."
     );
     let advice = format!(
-        "packmaster status  # on {caller}: shows which cluster looks for {name}. If {name} belongs to that cluster, \
-         stop {name}, and mount its old disk or follow \"A lost disk\" in guides/trouble.md. If {name} has \
-         replaced that cluster on purpose, stop the old nodes and proxies on that host, and invite new ones. \
-         Otherwise check the clock of that host"
+        "packmaster status  # on {caller}: shows which cluster looks for {name}; for a proxy, run `packmaster proxy \
+         status`. If {name} belongs to that cluster, stop {name}, and mount its old disk or follow \"A lost disk\" in \
+         guides/trouble.md. If {name} has replaced that cluster on purpose, stop the old nodes and proxies on that \
+         host, and invite new ones. Otherwise check the clock of that host"
     );
     vec![Finding::new(text, advice).about(name)]
 }
