@@ -42,9 +42,16 @@ fn a_node_is_removed_by_a_command_that_asks_only_that_node() {
     let Some(mut hosts) = Hosts::new() else { return };
     let [_first, mut second, mut third] = hosts.three_nodes();
     let remove = "packmaster ctl member remove --force --reason test --wait";
-    let printed = hosts.type_in(2, &format!("{remove} n3"));
-    assert!(printed.contains("n3 is no longer a member"), "{printed}");
+    // While elections are paused, the member stays, so this command finds it leaving.
+    hosts.type_in(2, "packmaster ctl pause; packmaster ctl member remove n3 --force --reason test");
+    hosts.wait_until(2, "its role", |status| status.node("n3").unwrap().role == "leaving");
+    let mut repeated = hosts.start(2, &format!("{remove} n3"));
+    repeated.wait_for_text("n3 is leaving already");
+    hosts.type_in(0, "packmaster ctl resume");
+    assert!(repeated.wait_ended().success(), "{}", repeated.text());
+    assert!(repeated.text().contains("n3 is no longer a member"), "{}", repeated.text());
     assert!(third.wait_ended().success());
+    hosts.refuses(2, "packmaster leave --yes", "was removed from its cluster");
 
     hosts.wait_healthy(0, 2);
     let exports = hosts.type_in(APP, &hosts.type_in(0, "packmaster invite --role admin"));

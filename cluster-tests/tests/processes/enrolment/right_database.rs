@@ -205,6 +205,30 @@ fn a_database_that_was_never_written_goes_back_to_stock_durus_and_returns() {
 }
 
 #[test]
+fn commands_after_leave_do_not_reach_another_cluster_on_the_host() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let line = |name| format!("packmaster serve --file {name}/data.durus --address {name}/socket");
+    let _nodes = ["blog", "shop"].map(|name| {
+        hosts.type_in(0, &format!("mkdir {name}; {}", set(&format!("{name}/data.durus"), "1")));
+        start(&mut hosts, 0, &line(name))
+    });
+    hosts.type_in(0, "cd blog; packmaster leave");
+    for command in ["status", "ctl pause", "invite", "leave"] {
+        hosts.refuses(0, &format!("env -C blog packmaster {command}"), "`packmaster leave` has");
+    }
+    assert!(!hosts.wait_healthy(0, 1).paused);
+}
+
+#[test]
+fn the_advice_for_a_lost_majority_works_without_a_certificate() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [first, _second, third] = hosts.three_nodes();
+    drop((first, third));
+    let printed = hosts.type_in(1, &hosts.advice(1, "packmaster ctl rescue show"));
+    assert!(printed.contains("n2 has the most data"), "{printed}");
+}
+
+#[test]
 fn commands_for_a_stopped_node_do_not_advise_starting_it() {
     let Some(mut hosts) = Hosts::new() else { return };
     hosts.serve().stop();

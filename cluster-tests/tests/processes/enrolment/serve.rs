@@ -173,7 +173,7 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
     );
     hosts.refuses(2, "packmaster status", "was removed from its cluster");
     // A removed member lacks what came after its removal.
-    hosts.refuses(0, "packmaster leave", "others may have newer commits");
+    hosts.refuses(0, "packmaster leave", "on the host of a remaining member");
     assert!(!fs::exists(hosts.path(0, "site-stock.durus")).unwrap());
 }
 
@@ -182,15 +182,21 @@ fn join_moves_the_client_port_of_a_single_node() {
     let Some(mut hosts) = Hosts::new() else { return };
     hosts.type_in(0, WRITE);
     drop(hosts.serve());
-    let _node = hosts.start(0, "packmaster join --data site.packmaster --port 2980");
-    wait_for("the new port", || hosts.attempt(0, ": </dev/tcp/127.0.0.1/2980"));
+    let node = hosts.start(0, "packmaster join --data site.packmaster --port 2980");
+    node.wait_for_text("Ready: ");
+    assert!(node.text().contains("serves site on 127.0.0.1:2980."), "{}", node.text());
+    hosts.type_in(0, ": </dev/tcp/127.0.0.1/2980");
 }
 
 #[test]
 fn a_repeated_leave_lists_the_members_that_the_first_attempt_has_removed() {
     let Some(mut hosts) = Hosts::new() else { return };
     hosts.type_in(0, WRITE);
-    let _nodes = (hosts.serve(), hosts.join(0, 1));
+    let (_first, second) = (hosts.serve(), hosts.join(0, 1));
+    hosts.wait_healthy(0, 2);
+    second.stop();
+    hosts.refuses(1, "packmaster leave --yes", "others may have newer commits");
+    let _second = hosts.start(1, "packmaster join");
     hosts.wait_healthy(0, 2);
     // This makes the last step fail, which renames the configuration.
     let obstacle = "site.packmaster/packmaster.toml.left";
