@@ -64,6 +64,11 @@ fn replace_ca(client: &Client, force: bool) -> Result<Replacement, Failure> {
             quoted(role)
         );
     }
+    if !left_behind.is_empty() {
+        errln!(
+            "The nodes that answer are changing to the new CA. That continues without this command."
+        );
+    }
     let old = authority.fingerprint.clone();
     let mut printed_step = String::new();
     let mut step_began = Instant::now();
@@ -151,7 +156,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
         }
     }
     let holders = match &authority.holders[..] {
-        [] => "no member has its key".to_owned(),
+        [] => "no member has its key, as far as this node knows. Start the member that has it, or see \"The CA key \
+               is lost\" in guides/security.md"
+            .to_owned(),
         [one] => format!("only {one} has its key"),
         several => format!("{} have its key", several.join(", ")),
     };
