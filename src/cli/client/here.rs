@@ -5,11 +5,12 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::shell::quoted;
 use packmaster_server::enrolment::findable;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::security::Role;
 
 use super::{Client, units};
 
@@ -50,6 +51,22 @@ pub(crate) fn running_in(home: &EnrolmentDirectory) -> Option<RunningNode> {
 pub(crate) fn working_directory_and_entries() -> impl Iterator<Item = EnrolmentDirectory> {
     let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
     entries.chain([".".into()]).filter_map(|path| EnrolmentDirectory::new(&path).ok())
+}
+
+/// Refuses a node that was found elsewhere on this host, if the working directory has only proxies of other clusters.
+pub(crate) fn refuse_other_cluster_than_of_proxy_here(node: &EnrolmentDirectory) -> Result<()> {
+    let is_readable = |home: &EnrolmentDirectory| home.check_access().is_ok();
+    let homes = Vec::from_iter(working_directory_and_entries().filter(is_readable));
+    let proxy = homes.iter().find(|home| home.role() == Some(Role::Proxy));
+    let Some(proxy) = proxy else { return Ok(()) };
+    ensure!(
+        !is_readable(node) || homes.iter().any(|home| home.shares_authority(node)),
+        "the proxy in {} belongs to another cluster than the node on this host. For that node, run this command in \
+         {}. For the proxy: packmaster proxy status",
+        quoted(&proxy.path().to_string_lossy()),
+        quoted(&node.path().to_string_lossy())
+    );
+    Ok(())
 }
 
 /// The node and proxy directories that `fits` accepts. They are looked for in the working directory, or else among the

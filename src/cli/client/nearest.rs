@@ -81,14 +81,34 @@ fn nearby_directories() -> Vec<PathBuf> {
     all.map(|path| canonical_path(&path)).chain(here.ancestors().map(Path::to_owned)).collect()
 }
 
+/// The running nodes that have one of these directories, and the others.
+fn running_candidates_near_and_far(
+    directories: &[PathBuf],
+) -> (Vec<LocalNodeCandidate>, Vec<LocalNodeCandidate>) {
+    let is_here = |node: &LocalNodeCandidate| {
+        node.directory.as_ref().is_some_and(|home| directories.iter().any(|dir| dir == home.path()))
+    };
+    running_candidates().into_iter().partition(is_here)
+}
+
+/// The sockets of the running nodes of the working directory, or else of this host; none of several clusters.
+pub(crate) fn sockets_of_nearest_running_nodes() -> Vec<String> {
+    let (near, far) = running_candidates_near_and_far(&nearby_directories());
+    sockets_if_one_cluster(if near.is_empty() { far } else { near }).unwrap_or_default()
+}
+
+/// The sockets of the running nodes that have the same CA as one of these directories.
+pub(crate) fn sockets_of_nodes_with_ca_of(homes: &[EnrolmentDirectory]) -> Vec<String> {
+    let mut nodes = running_candidates();
+    nodes.retain(|node| homes.iter().any(|home| node.has_same_ca_as(home)));
+    nodes.into_iter().map(|node| node.socket_address).collect()
+}
+
 /// The sockets of the nodes of the working directory; empty if it has none. It is an error if they belong to several
 /// clusters.
 pub(crate) fn sockets_of_nearby_nodes() -> Result<Vec<String>> {
     let directories = nearby_directories();
-    let is_here = |node: &LocalNodeCandidate| {
-        node.directory.as_ref().is_some_and(|home| directories.iter().any(|dir| dir == home.path()))
-    };
-    let (near, far): (Vec<_>, Vec<_>) = running_candidates().into_iter().partition(is_here);
+    let (near, far) = running_candidates_near_and_far(&directories);
     if !near.is_empty() {
         return sockets_if_one_cluster(near);
     }
@@ -100,6 +120,13 @@ pub(crate) fn sockets_of_nearby_nodes() -> Result<Vec<String>> {
     stopped.retain(|home| home.has_metadata() && home.is_node());
     stopped.sort_by(|one, other| one.path().cmp(other.path()));
     stopped.dedup_by(|one, other| one.path() == other.path());
+    if stopped.is_empty()
+        && let [first, ..] = &far[..]
+        && let Some(home) = &first.directory
+        && far.iter().all(|node| node.has_same_ca_as(home))
+    {
+        here::refuse_other_cluster_than_of_proxy_here(home)?;
+    }
     let is_fellow =
         |node: &LocalNodeCandidate| stopped.iter().any(|home| node.has_same_ca_as(home));
     let fellows = Vec::from_iter(far.into_iter().filter(is_fellow));

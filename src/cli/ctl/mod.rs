@@ -46,7 +46,6 @@ pub use pause::rewrite_pause_node_flag;
 use serde_json::json;
 
 use self::options::Options;
-use crate::client::nearest;
 pub use crate::client::{self, Failure};
 use crate::tools::print;
 
@@ -206,7 +205,7 @@ pub fn run(args: Args) -> ExitCode {
         _ => false,
     };
     let client = if has_own_places && options.has_no_node_address() {
-        options.build_client_for(nearest::sockets_of_host().unwrap_or_default())
+        options.build_client_for(Vec::new())
     } else {
         options.build_client()
     };

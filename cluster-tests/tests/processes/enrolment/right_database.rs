@@ -212,7 +212,14 @@ fn commands_after_leave_do_not_reach_another_cluster_on_the_host() {
         hosts.type_in(0, &format!("mkdir {name}; {}", set(&format!("{name}/data.durus"), "1")));
         start(&mut hosts, 0, &line(name))
     });
+    let join = hosts.type_in(0, "cd blog; packmaster invite --proxy");
+    hosts.type_in(0, "mkdir app");
+    let proxy = hosts.start(0, &format!("env -C app {join}"));
+    proxy.wait_for_text("Ready: ");
     hosts.type_in(0, "cd blog; packmaster leave");
+    for command in ["status", "ctl pause", "invite", "leave"] {
+        hosts.refuses(0, &format!("env -C app packmaster {command}"), "belongs to another cluster");
+    }
     for command in ["status", "ctl pause", "invite", "leave"] {
         hosts.refuses(0, &format!("env -C blog packmaster {command}"), "`packmaster leave` has");
     }
@@ -226,6 +233,33 @@ fn the_advice_for_a_lost_majority_works_without_a_certificate() {
     drop((first, third));
     let printed = hosts.type_in(1, &hosts.advice(1, "packmaster ctl rescue show"));
     assert!(printed.contains("n2 has the most data"), "{printed}");
+}
+
+#[test]
+fn a_rescue_tells_its_own_cluster_from_another_on_the_host() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let first = hosts.serve();
+    let second = hosts.join(0, 1);
+    hosts.wait_healthy(0, 2);
+    second.stop();
+    first.stop();
+    hosts.type_in(0, &format!("mkdir other; {}", set("other/site.durus", "1")));
+    let address = hosts.net.address(0);
+    let _other = start(&mut hosts, 0, &format!("env -C other {SERVE} --advertise {address}"));
+    let lost = hosts.path(1, "site-n2.packmaster");
+    let show = format!("packmaster ctl rescue show '{}'", lost.display());
+    hosts.refuses(0, &show, "cannot be asked");
+}
+
+#[test]
+fn a_rescue_finds_a_master_on_the_host_that_has_moved_to_another_port() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let first = hosts.serve();
+    first.stop();
+    hosts.type_in(0, "cp -a site.packmaster old");
+    let _moved = start(&mut hosts, 0, &format!("{SERVE} --peer 127.0.0.1:3999"));
+    let apply = "packmaster ctl rescue apply old --accept-loss unknown";
+    hosts.refuses(0, apply, "no rescue is needed");
 }
 
 #[test]

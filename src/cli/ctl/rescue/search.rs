@@ -15,7 +15,7 @@ use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 
 use crate::client::StatusRequestError::{Absent, Running};
-use crate::client::{Client, Failure};
+use crate::client::{Client, Failure, nearest};
 
 /// A node at whose address something accepts connections, but returns no status.
 pub(super) struct SilentNode {
@@ -51,6 +51,16 @@ impl SearchResult {
             running_without_status: Vec::new(),
             directory_locks: Vec::new(),
         };
+        // Nodes on this host pass on requests without a certificate, so they must be of the right cluster.
+        let directories = places.iter().map(Path::new).filter(|place| place.is_dir());
+        let homes = Vec::from_iter(directories.flat_map(EnrolmentDirectory::new));
+        let fellows = nearest::sockets_of_nodes_with_ca_of(&homes);
+        let relays = if homes.is_empty() {
+            nearest::sockets_of_nearest_running_nodes()
+        } else {
+            fellows.clone()
+        };
+        let client = &client.with_more_nodes(relays.into_iter());
         let mut absent = Vec::new();
         for place in places {
             if Path::new(place).is_dir() {
@@ -71,6 +81,10 @@ impl SearchResult {
         while let Some((name, peer)) = search.next_untried_member(&tried_addresses) {
             search.add_member_if_running(client, &name, &peer);
             tried_addresses.insert(peer);
+        }
+        // These may have moved to addresses that no survivor knows.
+        for socket in &fellows {
+            search.add_member_if_running(client, socket, socket);
         }
         let has_master = search.surviving_nodes.running_node_with_master().is_some();
         if !search.running_without_status.is_empty() && !has_master {

@@ -54,7 +54,7 @@ pub struct Args {
     #[arg(long)]
     host: Option<String>,
     /// Port for Durus clients; the port for nodes is 1000 higher, and the port for the status pages 2000 higher. A
-    /// node that `serve` has created keeps those two [default: 2972, or the next free one]
+    /// single node that `serve` has created keeps those two [default: 2972, or the next free one]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(u16::MAX - HTTP_PLUS)))]
     port: Option<u16>,
     /// Address for other nodes, proxies and `packmaster ctl` [default: the advertised host, port + 1000]

@@ -65,6 +65,9 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
         None => refuse_if_node_here_has_left()?,
     }
     let home = here::choose_node_dir(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
+    if args.data.is_none() {
+        here::refuse_other_cluster_than_of_proxy_here(&home)?;
+    }
     if let Some(notice) = home.removal_notice() {
         bail!(
             "{notice}\nTo end the cluster, run `packmaster leave` on the host of a remaining member"
