@@ -143,12 +143,8 @@ fn folders_begun_by(listing: &mut ArchiveListing, moment: Moment) -> Result<usiz
         let oldest = earlier.iter_mut().find(|folder| folder.name.timeline == timeline);
         let oldest = oldest.expect("the timeline has a folder");
         oldest.load_head_and_pieces()?;
-        if !oldest
-            .last_known_piece()
-            .1
-            .first_tx
-            .is_some_and(|first| is_moment_before_tx(moment, first))
-        {
+        let first = oldest.last_known_piece().1.first_tx;
+        if !first.is_some_and(|first| is_moment_before_tx(moment, first)) {
             folders = nth;
         }
     }
@@ -203,15 +199,14 @@ pub fn newest_verified_state(
 ) -> Result<Option<VerifiedState>, ReplicaError> {
     let mut best: Option<(u32, VerifiedState)> = None;
     for folder in folders.iter_mut().rev() {
+        folder.load_head_and_pieces()?;
         // The file before a pack may go further than the remains of the file after it.
         if let Some((timeline, whole)) = &best {
-            folder.load_head_and_pieces()?;
             let goes_further = seq_of(folder.summary().last_transaction()) > seq_of(whole.last_tx);
             if *timeline != folder.name.timeline || whole.last_tx.is_none() || !goes_further {
                 break;
             }
         }
-        folder.load_head_and_pieces()?;
         folder.verify_all_pieces()?;
         let Some(whole) = restorable_state(folder) else { continue };
         if best.as_ref().is_none_or(|(_, best)| seq_of(whole.last_tx) > seq_of(best.last_tx)) {

@@ -5,15 +5,8 @@ use std::collections::BTreeMap;
 const REQUIRED_KEYS: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 const OPTIONAL_KEY: &str = "AWS_SESSION_TOKEN";
 
-/// Reads the keys of a profile, indexed by the names of the corresponding environment variables.
-pub(super) fn read_profile_keys(
-    path: &str,
-    profile: &str,
-) -> Result<BTreeMap<String, String>, String> {
-    parse_profile_keys(&std::fs::read_to_string(path).map_err(|error| error.to_string())?, profile)
-}
-
-fn parse_profile_keys(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
+/// Parses the keys of a profile, indexed by the names of the corresponding environment variables.
+pub fn parse_profile_keys(text: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
     let mut keys = BTreeMap::new();
     let mut section = "default";
     for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {

@@ -27,14 +27,11 @@ const CACHED_BYTES_MAX: u64 = 8 << 20;
 
 /// Reads the pieces of a folder as one file, with read-ahead.
 #[derive(Clone)]
-pub struct Fetcher(Arc<PieceFileView>);
-
-/// The pieces of one folder, and the state of reading them as one file.
-struct PieceFileView {
+pub struct Fetcher {
     store: Arc<dyn Store>,
     folder: FolderName,
     file_pieces: Arc<[Piece]>,
-    read_ahead: Mutex<ReadAheadState>,
+    read_ahead: Arc<Mutex<ReadAheadState>>,
 }
 
 #[derive(Default)]
@@ -57,21 +54,14 @@ impl ReadAheadState {
     }
 }
 
-impl PieceFileView {
-    fn fetch_piece(&self, piece: &Piece) -> Result<Option<Bytes>, ObjectError> {
-        Ok(get_piece(&*self.store, &self.folder, piece)?.1)
-    }
-}
-
 impl Fetcher {
     /// The pieces in `file_pieces` must cover a file from its first byte on, and may overlap.
     pub fn new(store: Arc<dyn Store>, folder: FolderName, file_pieces: Arc<[Piece]>) -> Fetcher {
-        let read_ahead = Mutex::default();
-        Fetcher(Arc::new(PieceFileView { store, folder, file_pieces, read_ahead }))
+        Fetcher { store, folder, file_pieces, read_ahead: Arc::default() }
     }
 
     pub fn len(&self) -> u64 {
-        self.0.file_pieces.last().map_or(0, |piece| piece.to)
+        self.file_pieces.last().map_or(0, |piece| piece.to)
     }
 
     pub fn as_file(&self) -> Arc<dyn DiskFile> {
@@ -80,23 +70,23 @@ impl Fetcher {
 
     /// Takes the piece that has made a read fail, with its error.
     pub fn take_bad_piece(&self) -> Option<(Piece, ObjectError)> {
-        lock(&self.0.read_ahead).bad_piece.take()
+        lock(&self.read_ahead).bad_piece.take()
     }
 
     /// Whether a piece could not be fetched.
     pub fn has_failed(&self) -> bool {
-        lock(&self.0.read_ahead).has_failed
+        lock(&self.read_ahead).has_failed
     }
 
     pub fn verified_pieces(&self) -> &[Piece] {
-        &self.0.file_pieces[..lock(&self.0.read_ahead).verified_count]
+        &self.file_pieces[..lock(&self.read_ahead).verified_count]
     }
 
     pub fn read_exact_at(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), SourceError> {
         while !buf.is_empty() {
-            let nth = self.0.file_pieces.partition_point(|piece| piece.to <= offset);
-            let Some(piece) = self.0.file_pieces.get(nth) else {
-                let folder = &self.0.folder;
+            let nth = self.file_pieces.partition_point(|piece| piece.to <= offset);
+            let Some(piece) = self.file_pieces.get(nth) else {
+                let folder = &self.folder;
                 return Err(SourceError::Refused(format!("{folder} ends before offset {offset}")));
             };
             let needs_key = || SourceError::Refused(NEEDS_IDENTITY_MESSAGE.to_owned());
@@ -112,7 +102,7 @@ impl Fetcher {
 
     /// The bytes of the piece with this index; None if it is sound, but encrypted.
     pub fn piece_bytes(&self, nth: usize) -> Result<Option<Bytes>, SourceError> {
-        let mut state = lock(&self.0.read_ahead);
+        let mut state = lock(&self.read_ahead);
         let first_kept = state.next_piece_index - state.cached_pieces.len();
         if (first_kept..state.next_piece_index).contains(&nth) {
             return Ok(state.cached_pieces[nth - first_kept].clone());
@@ -120,12 +110,12 @@ impl Fetcher {
         if nth != state.next_piece_index {
             state.restart_at(nth);
         }
-        if self.0.store.should_prefetch() {
+        if self.store.should_prefetch() {
             self.start_prefetches(&mut state);
         }
         let fetched = match state.prefetch_threads.pop_front() {
             Some(fetching) => fetching.join().unwrap_or_else(|panic| resume_unwind(panic)),
-            None => self.0.fetch_piece(&self.0.file_pieces[nth]),
+            None => self.fetch_piece(&self.file_pieces[nth]),
         };
         let bytes = match fetched {
             Ok(bytes) => bytes,
@@ -135,8 +125,8 @@ impl Fetcher {
                 if let ObjectError::Store(error) = error {
                     return Err(error);
                 }
-                let piece = self.0.file_pieces[nth];
-                let why = format!("{}/{piece} {error}", self.0.folder);
+                let piece = self.file_pieces[nth];
+                let why = format!("{}/{piece} {error}", self.folder);
                 state.bad_piece = Some((piece, error));
                 return Err(SourceError::Refused(why));
             }
@@ -144,9 +134,9 @@ impl Fetcher {
         while state.cached_bytes > CACHED_BYTES_MAX {
             let oldest = state.next_piece_index - state.cached_pieces.len();
             state.cached_pieces.pop_front();
-            state.cached_bytes -= self.0.file_pieces[oldest].len();
+            state.cached_bytes -= self.file_pieces[oldest].len();
         }
-        state.cached_bytes += self.0.file_pieces[nth].len();
+        state.cached_bytes += self.file_pieces[nth].len();
         state.cached_pieces.push_back(bytes.clone());
         state.verified_count += usize::from(nth == state.verified_count);
         state.next_piece_index = nth + 1;
@@ -154,9 +144,13 @@ impl Fetcher {
         Ok(bytes)
     }
 
+    fn fetch_piece(&self, piece: &Piece) -> Result<Option<Bytes>, ObjectError> {
+        Ok(get_piece(&*self.store, &self.folder, piece)?.1)
+    }
+
     fn start_prefetches(&self, state: &mut ReadAheadState) {
         let count = (state.sequential_read_count + 1).min(PREFETCH_PIECES_MAX);
-        let wanted = self.0.file_pieces[state.next_piece_index..].iter().take(count);
+        let wanted = self.file_pieces[state.next_piece_index..].iter().take(count);
         let mut bytes = 0;
         for (nth, piece) in wanted.copied().enumerate() {
             bytes += piece.len();
@@ -164,7 +158,7 @@ impl Fetcher {
                 return;
             }
             if nth == state.prefetch_threads.len() {
-                let shared = self.0.clone();
+                let shared = self.clone();
                 state.prefetch_threads.push_back(spawn(move || shared.fetch_piece(&piece)));
             }
         }
@@ -173,7 +167,7 @@ impl Fetcher {
 
 impl ReadableFile for Fetcher {
     fn name(&self) -> &str {
-        self.0.folder.as_str()
+        self.folder.as_str()
     }
 
     fn size(&self) -> Result<u64, DiskError> {

@@ -13,6 +13,7 @@ use super::fetch::Fetcher;
 use super::names::{FolderName, HEAD_OBJECT, NEXT, Piece};
 use super::object::{
     self, FolderHead, NextFolder, ObjectError, ObjectResult, PieceSummary, get_piece,
+    split_off_store_error,
 };
 use super::store::Store;
 use super::version_1;
@@ -384,13 +385,6 @@ impl Folder {
             summary.current_us = summary.current_us.max(head.summary.current_us);
         }
         Ok(summary)
-    }
-}
-
-fn split_off_store_error<T>(read: ObjectResult<T>) -> Result<ObjectResult<T>, SourceError> {
-    match read {
-        Err(ObjectError::Store(error)) => Err(error),
-        read => Ok(read),
     }
 }
 

@@ -10,7 +10,7 @@ use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult};
 use super::choice::{VerifiedState, restorable_state};
 use super::folder::{Folder, FolderRecipients};
 use super::names::{NEXT, Piece};
-use super::object::{ObjectError, TransactionRef, get_piece};
+use super::object::{TransactionRef, get_piece, split_off_store_error};
 use super::store::Store;
 use super::survey::{ArchiveListing, NOT_AN_ARCHIVE};
 use crate::disk::HashBehind;
@@ -142,10 +142,8 @@ fn unused_piece_damage(store: &dyn Store, folder: &Folder) -> Result<Vec<String>
     let is_spare = |piece: &&Piece| folder.file_pieces().binary_search(piece).is_err();
     for piece in folder.pieces.iter().filter(is_spare) {
         let name = &folder.name;
-        match get_piece(store, name, piece) {
-            Ok(_) => {}
-            Err(ObjectError::Store(error)) => return Err(error),
-            Err(why) => damaged.push(format!("{name}/{piece}, which no restore uses, {why}")),
+        if let Err(why) = split_off_store_error(get_piece(store, name, piece))? {
+            damaged.push(format!("{name}/{piece}, which no restore uses, {why}"));
         }
     }
     Ok(damaged)

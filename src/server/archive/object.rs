@@ -29,6 +29,13 @@ pub enum ObjectError {
     Store(#[from] SourceError),
 }
 
+pub fn split_off_store_error<T>(read: ObjectResult<T>) -> Result<ObjectResult<T>, SourceError> {
+    match read {
+        Err(ObjectError::Store(error)) => Err(error),
+        read => Ok(read),
+    }
+}
+
 /// The header of an object: its name, the encoding of its payload, and the fields of its kind.
 #[derive(Serialize, Deserialize)]
 struct ObjectHeader<T> {

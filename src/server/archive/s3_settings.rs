@@ -42,7 +42,9 @@ impl AwsVariables {
     /// Reads the keys in the credentials file, by the names of their variables. Empty if no such file is in use.
     pub fn keys_in_file(&self) -> Result<BTreeMap<String, String>, String> {
         let Some(path) = self.credentials_file() else { return Ok(BTreeMap::new()) };
-        credentials::read_profile_keys(path, self.get("AWS_PROFILE").unwrap_or("default"))
+        let profile = self.get("AWS_PROFILE").unwrap_or("default");
+        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+        text.and_then(|text| credentials::parse_profile_keys(&text, profile))
             .map_err(|why| format!("AWS_SHARED_CREDENTIALS_FILE, {path}: {why}"))
     }
 

@@ -11,7 +11,7 @@ use packmaster_core::shelf::{Scan, ScanItem, ScanStepResult, TxMeta};
 
 use super::names::{FolderName, Piece};
 use super::object::{
-    self, LastCompleteTransaction, ObjectError, PieceSummary, TransactionRef, get_piece,
+    self, LastCompleteTransaction, PieceSummary, TransactionRef, get_piece, split_off_store_error,
 };
 use super::store::Store;
 
@@ -137,12 +137,10 @@ impl Upload<'_> {
         piece: &Piece,
         summary: &PieceSummary,
     ) -> Result<u64> {
-        if self.existing_pieces.contains(piece) {
-            match get_piece(self.store, self.folder, piece) {
-                Ok(_) => return Ok(0),
-                Err(ObjectError::Store(error)) => return Err(error.into()),
-                Err(ObjectError::Missing | ObjectError::Damaged(_)) => {}
-            }
+        if self.existing_pieces.contains(piece)
+            && split_off_store_error(get_piece(self.store, self.folder, piece))?.is_ok()
+        {
+            return Ok(0);
         }
         let bytes = read_file_range(replica, piece.from, piece.to)?;
         if !piece.matches_bytes(&bytes) {
