@@ -63,7 +63,7 @@ pub fn create_ca_and_first_cert(
 ) -> Result<()> {
     let key = ensure_key_pair(&home.tls())?;
     create_new_ca(home, cluster, 0)?.write(&home.tls())?;
-    let certificate = Authority::open(&home.authority())?.issue(Role::Node, node, &key, &[])?;
+    let certificate = Authority::open(&home.authority())?.issue(Role::Node, node, &key)?;
     Ok(replace_file(&home.files().cert, &certificate, 0o644)?)
 }
 
@@ -309,8 +309,7 @@ impl Issuer {
                 ledger.redeem(&redeem.secret, &redeem.public_key, unix_time_s())?;
             let role = entry::Role::try_from(role)
                 .or_else(|_| refuse("the role of this invitation is not known"))?;
-            let certificate =
-                authority.issue(certified_role(role), &name, &redeem.public_key, &[])?;
+            let certificate = authority.issue(certified_role(role), &name, &redeem.public_key)?;
             let issued = CertificateFields::parse(&certificate)?;
             if bundle.has_revoked(&issued) || ledger.revoked_serials.contains(&issued.serial_hex) {
                 return refuse(format!(

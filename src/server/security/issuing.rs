@@ -256,14 +256,8 @@ impl TrustBundle {
 
 impl Authority {
     /// Certifies a key, given as SubjectPublicKeyInfo. Returns PEM.
-    pub(crate) fn issue(
-        &self,
-        role: Role,
-        name: &str,
-        public_key: &[u8],
-        hosts: &[String],
-    ) -> Result<String> {
-        self.issue_with_min_expiry(role, name, public_key, hosts, 0)
+    pub(crate) fn issue(&self, role: Role, name: &str, public_key: &[u8]) -> Result<String> {
+        self.issue_with_min_expiry(role, name, public_key, &[], 0)
     }
 
     /// Issues a certificate that is valid at least until `expires_s`, in seconds since 1970.
@@ -291,13 +285,8 @@ impl Authority {
     /// Renews a certificate. The new one never expires before the old one, even if this host's clock is behind.
     pub(crate) fn renew(&self, old: &CertificateFields) -> Result<String> {
         let Identity { role, name, .. } = &old.identity;
-        self.issue_with_min_expiry(
-            *role,
-            name,
-            &old.public_key,
-            &old.hosts,
-            old.expires_s.unsigned_abs(),
-        )
+        let expires_s = old.expires_s.unsigned_abs();
+        self.issue_with_min_expiry(*role, name, &old.public_key, &old.hosts, expires_s)
     }
 
     /// Like `renew`, but reuses an earlier renewal until that one is due for renewal too. So callers cannot make

@@ -107,12 +107,7 @@ impl Authority {
         let known: BTreeSet<Vec<u8>> =
             revoked.iter().map(|entry| entry.serial_number.to_bytes()).collect();
         let new: BTreeSet<Vec<u8>> = serials.difference(&known).cloned().collect();
-        revoked.extend(new.iter().map(|serial| RevokedCertParams {
-            serial_number: SerialNumber::from_slice(serial),
-            revocation_time: now,
-            reason_code: None,
-            invalidity_date: None,
-        }));
+        revoked.extend(new.iter().map(|serial| revoked_entry(serial, now)));
         let params = CertificateRevocationListParams {
             this_update: now,
             next_update: now + DAY * CA_VALIDITY_DAYS,
@@ -136,12 +131,10 @@ impl Authority {
         for list in lists::read_crls(&path)? {
             let (_, list) = x509_parser::parse_x509_crl(&list)
                 .map_err(|why| SecurityError::invalid(&path, why.to_string()))?;
-            revoked.extend(list.iter_revoked_certificates().map(|entry| RevokedCertParams {
-                serial_number: SerialNumber::from_slice(entry.raw_serial()),
-                revocation_time: entry.revocation_date.to_datetime(),
-                reason_code: None,
-                invalidity_date: None,
-            }));
+            for entry in list.iter_revoked_certificates() {
+                let time = entry.revocation_date.to_datetime();
+                revoked.push(revoked_entry(entry.raw_serial(), time));
+            }
         }
         Ok(revoked)
     }
@@ -213,6 +206,11 @@ pub fn revoke_replaced_disk_cert(directory: &Path, serial: &str) -> Result<Optio
     Authority::open(directory)?
         .revoke(&CertificateSubject::from_certificate(certificate, true)?)?;
     Ok(Some(directory.join(CRL_FILE_NAME)))
+}
+
+fn revoked_entry(serial: &[u8], revocation_time: OffsetDateTime) -> RevokedCertParams {
+    let serial_number = SerialNumber::from_slice(serial);
+    RevokedCertParams { serial_number, revocation_time, reason_code: None, invalidity_date: None }
 }
 
 fn find_issued_by_serial(authority: &Path, serial: &str) -> Option<CertificateDer<'static>> {

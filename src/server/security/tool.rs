@@ -60,9 +60,8 @@ impl Credentials {
         if self.0.is_some() {
             return Ok(self.0.clone());
         }
-        let keys = playground_cert_directory(address)
-            .map(|directory| PemFilePaths::of_directory(&directory).load());
-        Ok(keys.transpose().map_err(io::Error::other)?.map(Arc::new))
+        let playground = Credentials::load(playground_cert_directory(address).as_deref());
+        Ok(playground.map_err(io::Error::other)?.0)
     }
 
     /// Whether no directory was given.
