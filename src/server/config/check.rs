@@ -22,11 +22,8 @@ const DEFAULT_KEEP_GENERATIONS: u32 = 1;
 type Result<T> = std::result::Result<T, ConfigError>;
 
 impl RawConfig {
-    pub fn check(self) -> Result<Config> {
-        self.with_default_ports().into_checked_config()
-    }
-
-    fn into_checked_config(self) -> Result<Config> {
+    pub fn check(mut self) -> Result<Config> {
+        self.add_default_ports();
         check_name("cluster", &self.cluster)?;
         let members = check_members(&super::join::configured_members(&self)?, self.join.is_some())?;
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();

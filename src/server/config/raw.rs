@@ -187,7 +187,7 @@ impl RawConfig {
         parse(text, origin, overrides)
     }
 
-    pub(super) fn with_default_ports(mut self) -> RawConfig {
+    pub(super) fn add_default_ports(&mut self) {
         let complete = |address: &mut String, port| *address = with_port(address, port);
         for RawMember { durus, peer, http, .. } in &mut self.member {
             complete(durus, DURUS_PORT);
@@ -200,7 +200,6 @@ impl RawConfig {
         durus.chain(listeners).for_each(|address| complete(address, DURUS_PORT));
         self.join.iter_mut().flatten().chain(peer).for_each(|address| complete(address, PEER_PORT));
         http.iter_mut().for_each(|address| complete(address, HTTP_PORT));
-        self
     }
 
     /// The text of a configuration file.
