@@ -5,7 +5,6 @@
 //! node does not provide its status in time, all pages report that. No page changes anything.
 
 use std::fmt::Display;
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,14 +71,12 @@ where
     let slave = async |State(send): State<A>, Query(wanted): Query<LagQuery>| {
         answer_probe(send, move |status| check_is_slave(status, wanted.lag_bytes_limit)).await
     };
+    let status = async |State(send): State<A>| status_json_response(send).await;
     Router::new()
         .route("/", get_and_options_route(front))
         .route("/page.js", get_and_options_route(script))
         .route("/page.css", get_and_options_route(stylesheet))
-        .route(
-            "/status",
-            get_and_options_route(async |State(send): State<A>| status_json_response(send).await),
-        )
+        .route("/status", get_and_options_route(status))
         .route("/metrics", get_and_options_route(metrics))
         .route("/master", get_and_options_route(master))
         .route("/ready", get_and_options_route(ready))
@@ -185,15 +182,13 @@ async fn front_page(
         Ok((status, history, settings)) => {
             let samples = super::lock(&monitor.status_samples).samples();
             let wall_us = super::wall_us();
-            Html(
-                StatusPageContent { status, history, settings, samples, wall_us, chart_minutes }
-                    .html(),
-            )
-            .into_response()
+            let page =
+                StatusPageContent { status, history, settings, samples, wall_us, chart_minutes };
+            Html(page.html()).into_response()
         }
         Err(why) => {
-            (StatusCode::SERVICE_UNAVAILABLE, Html(html::render_failure_page(&why.to_string())))
-                .into_response()
+            let page = html::render_failure_page(&why.to_string());
+            (StatusCode::SERVICE_UNAVAILABLE, Html(page)).into_response()
         }
     }
 }

@@ -79,10 +79,8 @@ impl SharedLogState {
 
     pub(super) fn answer_read_log(&self, id: u64, wanted: &ReadLog) -> AdminReply {
         let excerpt = lock(&self.tail).read_excerpt(wanted);
-        data_reply(
-            id,
-            &Excerpt { raised: self.levels.active_raised_levels(Instant::now()), ..excerpt },
-        )
+        let raised = self.levels.active_raised_levels(Instant::now());
+        data_reply(id, &Excerpt { raised, ..excerpt })
     }
 
     pub(super) fn answer_set_log_level(&self, id: u64, wanted: &SetLogLevel) -> AdminReply {
