@@ -86,19 +86,15 @@ fn list_commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
     let left_out = commits.count - commits.listed.len() as u64;
     let mut text = format!("{:>10}  {:24}  {:>7}  CLASSES", "SEQ", "TIME", "OBJECTS");
     let mut rows = Vec::new();
-    for ListedCommit {
-        seq_and_time: at,
-        object_count: objects,
-        classes,
-        is_already_discarded: is_given_up,
-    } in commits.listed
+    for ListedCommit { seq_and_time, object_count, classes, is_already_discarded } in commits.listed
     {
-        let time = rfc3339(at.time_us).unwrap_or_default();
-        rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes,
-            "given_up": is_given_up}));
+        let seq = seq_and_time.seq;
+        let time = rfc3339(seq_and_time.time_us).unwrap_or_default();
+        rows.push(json!({"seq": seq, "time": time, "objects": object_count, "classes": classes,
+            "given_up": is_already_discarded}));
         let classes = printable(&Vec::from_iter(classes).join(" "));
-        text += &format!("\n{:>10}  {time:24}  {objects:>7}  {classes}", at.seq);
-        if is_given_up {
+        text += &format!("\n{seq:>10}  {time:24}  {object_count:>7}  {classes}");
+        if is_already_discarded {
             text += "  (discarded by a restore)";
         }
     }

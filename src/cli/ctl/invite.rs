@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
+use crate::tools::borderless_table;
 
 /// The status only shows whether disks are slow, so an order does not wait long for it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -136,9 +137,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
 fn list_invitations(client: &Client) -> Result<CtlOutput, Failure> {
     let json = send_order_of_kind(client, Kind::List(List {}))?;
     let all: Vec<InvitationRow> = serde_json::from_value(json.clone()).map_err(refused)?;
-    let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header(["name", "role", "state", "expires", "invited by"]);
+    let mut table = borderless_table(["name", "role", "state", "expires", "invited by"]);
     for InvitationRow { name, role, state, expires, asked_by } in all {
         table.add_row([name, role, state, expires.unwrap_or_default(), asked_by]);
     }

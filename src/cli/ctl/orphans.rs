@@ -21,6 +21,7 @@ use serde_json::json;
 use super::CtlOutput;
 use super::backup::copy_source_to_file;
 use crate::client::{Client, Failure, refused};
+use crate::tools::borderless_table;
 use crate::tools::destination::check_new_file_path;
 use crate::tools::replicate::remote::{READ_REQUEST_BYTES, RemoteSource};
 use crate::tools::shelf::past::class_name;
@@ -159,9 +160,7 @@ fn list_orphans(client: &Client) -> Result<CtlOutput, Failure> {
     let orphans: Vec<OrphanFileOnNode> =
         orphans.into_iter().map(|orphan| orphan.with_header(client)).collect::<Result<_, _>>()?;
     let time = |orphan: &OrphanFileOnNode| orphan.set_aside_wall_us().and_then(rfc3339);
-    let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header(["NODE", "NAME", "BYTES", "KEPT", "WHAT"]);
+    let mut table = borderless_table(["NODE", "NAME", "BYTES", "KEPT", "WHAT"]);
     for orphan in &orphans {
         let name = orphan.file_name().to_owned();
         let kept = time(orphan).unwrap_or_default();
@@ -289,7 +288,7 @@ impl OrphanedTailSource {
     fn new(client: &Client, address: &str, cut: &OrphanFileHeader, tail: &[u8]) -> Result<Self> {
         let mut remote_source = RemoteSource::connect_to_node(address, client.credentials())?;
         // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
-        remote_source.set_allow_stale(true);
+        remote_source.allow_stale = true;
         let files = remote_source.files()?;
         let fits = |file: &FileOffer| {
             u64::from(file.id & !STALE_FILE) == cut.generation && file.len >= cut.after.1

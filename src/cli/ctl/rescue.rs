@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
+use crate::tools::borderless_table;
 
 /// What to do instead of a rescue from a removed node.
 const REMOVED_NODE_ADVICE: &str = "Use the directory of a remaining member, the archive or a backup. If this is the \
@@ -151,9 +152,7 @@ fn rescue_apply_command(remains: &Survivors, chosen: &Survivor, loss: &MissingDa
 }
 
 fn survivors_table(remains: &Survivors) -> String {
-    let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header(["NODE", "GENERATION", "EPOCH", "SEQ", "TIME", "STATE"]);
+    let mut table = borderless_table(["NODE", "GENERATION", "EPOCH", "SEQ", "TIME", "STATE"]);
     for survivor in &remains.survivors {
         let tip = survivor.tip.unwrap_or_default();
         let state = match (&survivor.run_state, survivor.problems.is_empty()) {

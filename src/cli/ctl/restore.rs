@@ -93,7 +93,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut json = planned.preview_json();
     json["dry_run"] = args.dry_run.into();
     if planned.has_no_effect() {
-        let state = planned.target_description();
+        let state = &planned.target_description;
         let text = format!("nothing to restore: the present state is the same as {state}");
         json["generation"] = status.generation.map(|current| current.number).into();
         json["message"] = text.clone().into();

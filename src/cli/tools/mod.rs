@@ -100,6 +100,13 @@ pub(crate) fn file_name_timestamp() -> String {
     OffsetDateTime::now_utc().format(&format).unwrap_or_default()
 }
 
+/// A table without lines.
+pub(crate) fn borderless_table<const N: usize>(header: [&str; N]) -> comfy_table::Table {
+    let mut table = comfy_table::Table::new();
+    table.load_preset(comfy_table::presets::NOTHING).set_header(header);
+    table
+}
+
 /// A progress bar for bytes. It is only visible on a terminal.
 pub(crate) fn progress_bar() -> ProgressBar {
     ProgressBar::new(0).with_style(bar_style("{bar:40} {bytes}/{total_bytes} {bytes_per_sec}"))

@@ -35,7 +35,7 @@ const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A restore that is planned but not yet requested, with what the user is shown about it.
 pub(super) struct PreparedRestore {
     preview: RestorePreview,
-    target_description: String,
+    pub target_description: String,
     upload_id: Option<u64>,
     /// Whose database the source is, if it is known to be another one.
     foreign_cluster: Option<String>,
@@ -234,10 +234,6 @@ impl PreparedRestore {
         let dangling = warnings::dangling_refs_warning(&self.preview);
         self.warnings.extend([owner, damage, dangling].into_iter().flatten());
         self.warnings.extend(warnings::disk_space_warnings(&self.preview, status));
-    }
-
-    pub fn target_description(&self) -> &str {
-        &self.target_description
     }
 
     /// Whether the restore would have no effect. A restore of the present state still replaces a damaged file.

@@ -56,10 +56,9 @@ impl SharedLagMetrics {
 
     /// Adds the metrics of an archive that is updated at this interval.
     pub fn enable_archive_metrics(&self, update_interval: Duration) {
-        let last_in_sync_time = Instant::now();
         lock(&self.0).archive_metrics = Some(ArchiveLagMetrics {
             update_interval,
-            last_in_sync_time,
+            last_in_sync_time: Instant::now(),
             last_update_succeeded: false,
             failed_update_count: 0,
             uploaded_bytes: 0,

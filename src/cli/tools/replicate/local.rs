@@ -55,14 +55,11 @@ impl LocalFileSource {
 
     fn open_current_file(&self) -> Result<File> {
         let until = Instant::now() + MISSING_FILE_WAIT_MAX;
+        let is_packing = || self.paths_from_before_packs().iter().any(|path| path.exists());
+        let may_reappear = || Instant::now() < until && is_packing();
         loop {
             match File::open(&self.path) {
-                Err(error) if error.kind() == ErrorKind::NotFound && Instant::now() < until => {
-                    let older = self.paths_from_before_packs();
-                    let is_packing = older.iter().any(|path| path.exists());
-                    if !is_packing {
-                        return Err(source_error_from_io(&self.path, &error));
-                    }
+                Err(error) if error.kind() == ErrorKind::NotFound && may_reappear() => {
                     sleep(Duration::from_millis(5));
                 }
                 opened => return opened.map_err(|error| source_error_from_io(&self.path, &error)),

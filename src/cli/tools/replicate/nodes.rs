@@ -5,7 +5,6 @@
 //! learned address counts only if the node there has the same origin, since it may mean another host from here.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -46,7 +45,8 @@ pub struct ClusterSource {
 }
 
 /// Why no node has offered its files.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, thiserror::Error)]
+#[error("{}", .failure_messages.join("; "))]
 pub struct NoSourceNodeError {
     /// For each node, its address and the cause.
     failure_messages: Vec<String>,
@@ -265,7 +265,7 @@ impl SourceNode {
 
     /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
     fn list_files(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<NodeListing> {
-        self.remote.set_allow_stale(allow_stale);
+        self.remote.allow_stale = allow_stale;
         let files = self.remote.files()?;
         let listing = match self.remote.provenance() {
             Some(provenance) => NodeListing { files, provenance },
@@ -302,12 +302,6 @@ fn is_loopback(address: &str) -> bool {
         let ip = host.parse::<IpAddr>();
         host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
     })
-}
-
-impl fmt::Display for NoSourceNodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.failure_messages.join("; "))
-    }
 }
 
 impl From<NoSourceNodeError> for SourceError {

@@ -115,7 +115,8 @@ pub struct RemoteSource {
     /// File and offset of the next byte to be received.
     next_read_position: (u32, u64),
     buffered_reply_data: Bytes,
-    allow_stale: bool,
+    /// The node should offer all the data that it has, without asking a majority.
+    pub allow_stale: bool,
     last_listing_provenance: Option<Provenance>,
 }
 
@@ -167,11 +168,6 @@ impl RemoteSource {
             allow_stale: false,
             last_listing_provenance: None,
         }
-    }
-
-    /// Sets whether the node should offer all the data that it has, without asking a majority.
-    pub fn set_allow_stale(&mut self, allow: bool) {
-        self.allow_stale = allow;
     }
 
     /// The cluster as the node sees it.
@@ -235,12 +231,8 @@ impl RemoteSource {
                 return Ok(());
             }
             let len = (upto - offset).min(u64::from(READ_REQUEST_BYTES)) as u32;
-            let id = self.send_request(Verb::ReadFile(ReadFile {
-                file,
-                offset,
-                len,
-                ..ReadFile::default()
-            }))?;
+            let read = ReadFile { file, offset, len, ..ReadFile::default() };
+            let id = self.send_request(Verb::ReadFile(read))?;
             self.outstanding_reads.push_back((id, offset, len));
         }
     }

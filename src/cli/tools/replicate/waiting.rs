@@ -93,13 +93,11 @@ impl ArchiveQueue {
         let last_queue_number = left.last().map_or(0, |last| last.queue_number);
         let replaced_files = left.into();
         let state = ArchiveQueueState { replaced_files, last_queue_number, ..Default::default() };
-        let replica = replica.to_owned();
-        let shared = SharedArchiveQueue {
-            replica_path: replica,
+        Ok(ArchiveQueue(Arc::new(SharedArchiveQueue {
+            replica_path: replica.to_owned(),
             state: Mutex::new(state),
             wake_condvar: Condvar::new(),
-        };
-        Ok(ArchiveQueue(Arc::new(shared)))
+        })))
     }
 
     /// Queues the replica's file just before a new file replaces it.

@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::past::{PointInTime, class_name, parse_oid};
 use super::{OutputFormat, progress_bar, scan_up_to};
 use crate::tools::moments::parse_time_us;
-use crate::tools::open_read_only;
+use crate::tools::{borderless_table, open_read_only};
 
 /// Bytes that are read of a record to find its class.
 const CLASS_NAME_READ_BYTES: u64 = 512;
@@ -91,11 +91,9 @@ struct TransactionRow {
     offset: u64,
     bytes: u64,
     /// The transaction's chain hash, as 40 hex digits.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "chain")]
+    #[serde(rename = "chain", skip_serializing_if = "Option::is_none")]
     chain_hash: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "generation")]
+    #[serde(rename = "generation", skip_serializing_if = "Option::is_none")]
     seal_generation: Option<u64>,
 }
 
@@ -183,9 +181,8 @@ fn print_transaction_rows(rows: &VecDeque<TransactionRow>, output: OutputFormat)
             }
         }
         OutputFormat::Table => {
-            let mut table = comfy_table::Table::new();
-            table.load_preset(comfy_table::presets::NOTHING);
-            table.set_header(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
+            let mut table =
+                borderless_table(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
             table.add_rows(rows.iter().map(TransactionRow::table_cells));
             writeln!(out, "{}", table.trim_fmt())?;
         }
