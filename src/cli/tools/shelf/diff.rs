@@ -42,8 +42,6 @@ enum ObjectChangeKind {
 }
 
 impl ObjectChangeKind {
-    const ALL: [Self; 3] = [Self::Added, Self::Changed, Self::Gone];
-
     fn name(self) -> &'static str {
         ["added", "changed", "gone"][self as usize]
     }
@@ -103,11 +101,8 @@ fn print_counts_by_class(
     output: OutputFormat,
 ) -> Result<()> {
     if output == OutputFormat::Json {
-        for (class, counts) in classes {
-            let mut row = json!({"class": class});
-            for change in ObjectChangeKind::ALL {
-                row[change.name()] = counts[change as usize].into();
-            }
+        for (class, [added, changed, gone]) in classes {
+            let row = json!({"class": class, "added": added, "changed": changed, "gone": gone});
             writeln!(out, "{row}")?;
         }
         return Ok(());

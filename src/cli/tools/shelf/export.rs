@@ -9,6 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
 use packmaster_core::pack::{BuildBaseJob, FinishedBase, Job, JobOutcome, JobStepResult};
+use packmaster_core::replica::partial_file_name;
 use packmaster_core::shelf::empty_base;
 use packmaster_core::storage::view::{DiskWithExtraFile, FilePrefix};
 use packmaster_core::storage::{Disk, DiskFile};
@@ -66,11 +67,6 @@ pub(crate) fn write_empty(disk: &dyn Disk, name: &str) -> Result<u64> {
     disk.rename(&part, name)?;
     disk.sync_dir()?;
     Ok(bytes.len() as u64)
-}
-
-/// Name of a new file until it is complete.
-pub(super) fn partial_file_name(name: &str) -> String {
-    format!("{name}.part")
 }
 
 /// Runs a build into a partial file, and renames that to `name`.

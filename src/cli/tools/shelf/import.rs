@@ -15,6 +15,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use indicatif::HumanBytes;
 use packmaster_core::pack::{BuildBaseJob, FinishedBase};
+use packmaster_core::replica::partial_file_name;
 use packmaster_core::shelf::{OffsetMapLayout, PREFIX, check_record, refs};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::Oid;
@@ -23,7 +24,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::{errln, outln};
 use roaring::RoaringTreemap;
 
-use super::export::{build_and_rename, partial_file_name};
+use super::export::build_and_rename;
 use crate::client::durus::{DurusClient, LoadResponse};
 use crate::tools::destination::check_new_file_path;
 use crate::tools::split_dir_and_name;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::replica::partial_file_name;
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::Generation;
@@ -14,7 +15,6 @@ use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::OutputFormat;
-use super::export::partial_file_name;
 use crate::tools::destination::check_new_file_path;
 use crate::tools::split_dir_and_name;
 
