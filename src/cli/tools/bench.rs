@@ -185,7 +185,7 @@ fn run_timed_clients(
     let mut total = BenchMeasurements::new()?;
     let run_clients = |(sockets, mut generators): (Vec<Socket>, Vec<RequestGenerator<'_>>)| {
         start_barrier.wait();
-        run_client_thread(args, sockets, &mut generators, &stop, &requests)
+        run_client_thread(sockets, &mut generators, &stop, &requests)
     };
     let seconds = std::thread::scope(|scope| -> Result<f64> {
         let shares = split_among_threads(args, clients, oids).into_iter();
@@ -237,14 +237,13 @@ fn split_among_threads<'a>(
 }
 
 fn run_client_thread(
-    args: &Args,
     sockets: Vec<Socket>,
     workers: &mut [RequestGenerator<'_>],
     stop: &AtomicBool,
     requests: &AtomicU64,
 ) -> Result<BenchMeasurements> {
     let mut total = BenchMeasurements::new()?;
-    let next = |nth: usize| workers[nth].next_request(args.workload);
+    let next = |nth: usize| workers[nth].next_request();
     let count = |outcome: RequestResult, took: Duration| {
         let us = u64::try_from(took.as_micros()).unwrap_or(RECORDED_LATENCY_US_MAX);
         total.object_count += outcome.object_count;
@@ -266,9 +265,9 @@ struct RequestGenerator<'a> {
 }
 
 impl RequestGenerator<'_> {
-    fn next_request(&mut self, workload: Workload) -> Request {
+    fn next_request(&mut self) -> Request {
         self.request_count += 1;
-        match workload {
+        match self.args.workload {
             Workload::Bulk => {
                 let from = self.random_oid_index();
                 let around = self.all_oids.iter().cycle().skip(from).take(self.args.bulk as usize);

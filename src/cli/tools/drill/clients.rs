@@ -159,11 +159,10 @@ impl Clients {
                 .stdout(Stdio::null())
                 .stderr(File::create(&stderr_log_path)?);
             let child = command.spawn().context("cannot start a client")?;
-            let partial_line = String::new();
             self.processes.push(PythonClientProcess {
                 child,
                 journal_reader,
-                partial_line,
+                partial_line: String::new(),
                 stderr_log_path,
             });
             self.histories.push(ClientHistory::default());

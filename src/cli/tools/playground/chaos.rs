@@ -237,8 +237,6 @@ impl ChaosRunner {
     }
 
     fn run_pack_and_wait(&self, before: &Status) -> Result<String> {
-        let generation =
-            |status: &Status| status.generation.as_ref().map_or(0, |generation| generation.number);
         let peers = self.nodes.iter().map(|node| node.peer.clone()).collect();
         let client = Client::new(peers, STATUS_TIMEOUT);
         // A user may be playing with the cluster as well, and may have started a pack.
@@ -247,8 +245,8 @@ impl ChaosRunner {
         }
         self.retry_until_timeout("finished its pack", || {
             let status = client.status()?;
-            ensure!(generation(&status) > generation(before), status.summary);
-            Ok(format!("pack, to generation {}", generation(&status)))
+            ensure!(status.generation_number() > before.generation_number(), status.summary);
+            Ok(format!("pack, to generation {}", status.generation_number()))
         })
     }
 

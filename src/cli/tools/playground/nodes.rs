@@ -191,11 +191,9 @@ pub struct Node {
 
 impl Node {
     pub fn start(plan: &NodePlan) -> Result<Node> {
-        let child = spawn_node_process(plan)?;
-        let plan = plan.clone();
         Ok(Node {
-            plan,
-            child,
+            plan: plan.clone(),
+            child: spawn_node_process(plan)?,
             exit_noticed_at: None,
             is_removed_from_cluster: false,
             killed_on_purpose: false,

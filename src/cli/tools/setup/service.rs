@@ -68,10 +68,8 @@ fn install_service(args: &Args) -> Result<()> {
         |home: &EnrolmentDirectory| matches!(home.role(), Some(Role::Node | Role::Proxy));
     let home = here::choose_node_dir(args.data.as_deref(), is_server, "")?;
     if args.print {
-        let plan = SystemdUnitSpec::new(
-            place::existing_or_new_unit(&home)?,
-            user::data_directory_owner(&home)?,
-        )?;
+        let unit = place::existing_or_new_unit(&home)?;
+        let plan = SystemdUnitSpec::new(unit, user::owner_of(home.path())?)?;
         outln!("{}", plan.render_unit_file()?.trim_end());
         return Ok(());
     }
@@ -138,11 +136,9 @@ fn check_common_user_allowed(home: &EnrolmentDirectory) -> Result<()> {
 /// Stops the node, and gives its directory to the user `packmaster`, unless that user has it already.
 fn stop_and_chown_to_common(home: &EnrolmentDirectory) -> Result<()> {
     refuse_mixed_or_copied_dir(home)?;
-    let former = user::data_directory_owner(home)?;
-    let common = user::ensure_packmaster_user(&SystemdUnitSpec::new(
-        place::existing_or_new_unit(home)?,
-        former,
-    )?)?;
+    let former = user::owner_of(home.path())?;
+    let plan = SystemdUnitSpec::new(place::existing_or_new_unit(home)?, former)?;
+    let common = user::ensure_packmaster_user(&plan)?;
     if former.uid == common.uid {
         return Ok(());
     }
@@ -258,7 +254,7 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
         user::create_packaged_users()?;
         place::warn_if_installed_twice();
     }
-    let mut user = user::data_directory_owner(home)?;
+    let mut user = user::owner_of(home.path())?;
     if chooses_user {
         user = user::choose_non_root_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
     }

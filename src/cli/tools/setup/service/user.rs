@@ -36,12 +36,8 @@ impl From<&Account> for ServiceUser {
     }
 }
 
-fn owner_of(path: &Path) -> std::io::Result<ServiceUser> {
+pub(super) fn owner_of(path: &Path) -> std::io::Result<ServiceUser> {
     path.metadata().map(|file| ServiceUser { uid: file.uid(), gid: file.gid() })
-}
-
-pub(super) fn data_directory_owner(home: &EnrolmentDirectory) -> Result<ServiceUser> {
-    Ok(owner_of(home.path())?)
 }
 
 fn run_program(program: &str, arguments: &[&str]) -> Result<()> {
