@@ -107,7 +107,7 @@ fn salvage_running_cluster(client: &Client, args: &Args) -> Result<CtlOutput, Fa
     for name in members.unreachable_names().into_iter().map(quoted) {
         text += &format!("\nnext: packmaster ctl member replace {name}  # when it runs again");
     }
-    Ok(listing.output_with_outcome("done", text, None))
+    Ok(listing.success_output(text))
 }
 
 fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure> {
@@ -164,7 +164,7 @@ fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOu
     for name in others.iter().map(|other| quoted(&other.name)) {
         text += &format!("\nnext: packmaster ctl member replace {name}  # when both run");
     }
-    Ok(listing.output_with_outcome("done", text, None))
+    Ok(listing.success_output(text))
 }
 
 fn build_salvage_decision(
@@ -254,6 +254,10 @@ impl SalvageLossPreview {
 
     fn not_needed_output(&self, why: &str) -> CtlOutput {
         self.output_with_outcome("needless", format!("{}\n{why}", self.text), None)
+    }
+
+    fn success_output(&self, text: String) -> CtlOutput {
+        self.output_with_outcome("done", text, None)
     }
 
     fn output_with_outcome(&self, outcome: &str, text: String, next: Option<String>) -> CtlOutput {

@@ -219,10 +219,10 @@ pub fn load_trust_store(
         roots.add(authority.clone()).map_err(|error| SecurityError::from_tls_error(ca, &error))?;
     }
     let path = ca.with_file_name(CRL_FILE_NAME);
-    let (lists, warnings) = lists::read_newest_crls(&path, &[&authorities, chain].concat())?;
-    let trust = TrustStore::new(roots, lists)
+    let lists = lists::read_newest_crls(&path, &[&authorities, chain].concat())?;
+    let trust = TrustStore::new(roots, lists.lists_in_use)
         .map_err(|error| SecurityError::from_tls_error(&path, &error))?;
-    Ok((trust, warnings))
+    Ok((trust, lists.unused_list_warnings))
 }
 
 pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {

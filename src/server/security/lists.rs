@@ -16,6 +16,12 @@ pub const CRL_FILE_NAME: &str = "crl.pem";
 
 type List = CertificateRevocationListDer<'static>;
 
+pub struct SelectedRevocationLists {
+    pub lists_in_use: Vec<List>,
+    /// A sentence for each list that has no effect, or may have none.
+    pub unused_list_warnings: Vec<String>,
+}
+
 /// All revocation lists in the file. Empty if the file does not exist.
 pub fn read_crls(path: &Path) -> Result<Vec<List>> {
     if path.try_exists().is_ok_and(|exists| !exists) {
@@ -26,12 +32,11 @@ pub fn read_crls(path: &Path) -> Result<Vec<List>> {
     all.ok_or_else(|| SecurityError::invalid(path, why))
 }
 
-/// The newest list of each CA, and a sentence for each list that has no effect, or may have none. `authorities` are the
-/// CAs that this side knows.
+/// The newest list of each CA. `authorities` are the CAs that this side knows.
 pub fn read_newest_crls(
     path: &Path,
     authorities: &[CertificateDer<'_>],
-) -> Result<(Vec<List>, Vec<String>)> {
+) -> Result<SelectedRevocationLists> {
     let mut by_scope = BTreeMap::<_, Vec<_>>::new();
     let mut unused = Vec::new();
     let file = path.display();
@@ -64,7 +69,7 @@ pub fn read_newest_crls(
             unused.push(format!("{name} is not used, since there is a newer one"));
         }
     }
-    Ok((lists_in_use, unused))
+    Ok(SelectedRevocationLists { lists_in_use, unused_list_warnings: unused })
 }
 
 /// A sentence for each file that looks like a revocation list, and is in a place or has a name that is not read.
