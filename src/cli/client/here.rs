@@ -55,12 +55,12 @@ pub(crate) fn working_directory_and_entries() -> impl Iterator<Item = EnrolmentD
 
 /// Refuses a node that was found elsewhere on this host, if the working directory has only proxies of other clusters.
 pub(crate) fn refuse_other_cluster_than_of_proxy_here(node: &EnrolmentDirectory) -> Result<()> {
-    let is_readable = |home: &EnrolmentDirectory| home.check_access().is_ok();
-    let homes = Vec::from_iter(working_directory_and_entries().filter(is_readable));
+    let homes = Vec::from_iter(working_directory_and_entries());
     let proxy = homes.iter().find(|home| home.role() == Some(Role::Proxy));
     let Some(proxy) = proxy else { return Ok(()) };
+    // A directory that this user cannot read has no role.
     ensure!(
-        !is_readable(node) || homes.iter().any(|home| home.shares_authority(node)),
+        node.role().is_none() || homes.iter().any(|home| home.shares_authority(node)),
         "the proxy in {} belongs to another cluster than the node on this host. For that node, run this command in \
          {}. For the proxy: packmaster proxy status",
         quoted(&proxy.path().to_string_lossy()),

@@ -210,7 +210,7 @@ pub(super) fn run(
             let add = admin::AddMember { node, peer, dry_run, role, reason };
             let reply = request(client, Request::AddMember(add), common.wait)?;
             let goal = WaitGoal::new("is a member and in sync");
-            wait_if_wanted(client, common, reply, goal, is_in_sync_in_role)
+            wait_if_wanted(client, common, reply, goal, is_in_sync_in_role(&common.node))
         }
         Verb::Set(args) => change_member(client, args),
         Verb::Remove(args) => remove_member(client, args, certificate),
@@ -218,8 +218,8 @@ pub(super) fn run(
     }
 }
 
-fn is_in_sync_in_role(row: Option<&NodeStatus>) -> bool {
-    row.is_some_and(NodeStatus::has_its_role)
+fn is_in_sync_in_role(node: &str) -> impl Fn(&Status) -> bool {
+    move |status| status.node(node).is_some_and(NodeStatus::has_its_role)
 }
 
 fn remove_member(
@@ -241,9 +241,15 @@ fn remove_member(
     // A removed node stops, so it cannot report the end of its removal. Its directory or the other members can.
     let own_dir = directory_of_asked_node(client, &before, &common.node);
     let peers = before.nodes.iter().map(|node| node.addresses.peer.clone());
-    let client = &if own_dir.is_some() { client.clone() } else { client.with_more_nodes(peers) };
+    let asks_others = common.wait && own_dir.is_none();
+    let client = &if asks_others { client.with_more_nodes(peers) } else { client.clone() };
     let goal = WaitGoal { text: "is no longer a member", or_removal_noted_in: own_dir.as_ref() };
-    let mut answer = wait_if_wanted(client, common, reply, goal, |row| row.is_none())?;
+    // A member that is behind may not know the node yet.
+    let is_gone = |status: &Status| {
+        let is_newer = status.cluster == before.cluster && status.decisions >= before.decisions;
+        is_newer && status.node(&common.node).is_none()
+    };
+    let mut answer = wait_if_wanted(client, common, reply, goal, is_gone)?;
     if !dry_run {
         let outcome =
             revocation::revoke(client, &common.node, &before, certificate, !keep_certificate);
@@ -309,7 +315,7 @@ fn replace_member_disk(
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
     let goal = WaitGoal::new("is in sync on its new disk");
-    let mut answer = wait_if_wanted(client, common, reply, goal, is_in_sync_in_role)?;
+    let mut answer = wait_if_wanted(client, common, reply, goal, is_in_sync_in_role(&common.node))?;
     if !dry_run {
         let outcome = revocation::revoke_old_disk_cert(client, &common.node, &before, certificate);
         add_revocation_outcome(&mut answer, outcome);
@@ -339,8 +345,8 @@ fn change_member(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> 
     let node = wanted.name.as_ref().unwrap_or(&common.node).clone();
     let common = &MemberChangeArgs { node, ..common.clone() };
     let reply = request(client, Request::SetMember(set), false)?;
-    wait_if_wanted(client, common, reply, WaitGoal::new("is changed, and in sync"), |row| {
-        row.is_some_and(|row| {
+    wait_if_wanted(client, common, reply, WaitGoal::new("is changed, and in sync"), |status| {
+        status.node(&common.node).is_some_and(|row| {
             let has_role =
                 wanted.role.is_none_or(|role| (role == Role::Learner) == row.is(NodeRole::Learner));
             let is_there = wanted.peer.as_ref().is_none_or(|peer| row.addresses.peer == *peer);
@@ -363,13 +369,13 @@ impl WaitGoal<'_> {
     }
 }
 
-/// Answers with the reply. With `--wait`, polls the node's status row until `is_complete`.
+/// Answers with the reply. With `--wait`, polls the status until `is_complete`.
 fn wait_if_wanted(
     client: &Client,
     MemberChangeArgs { node, wait, .. }: &MemberChangeArgs,
     reply: AdminReply,
     goal: WaitGoal<'_>,
-    is_complete: impl Fn(Option<&NodeStatus>) -> bool,
+    is_complete: impl Fn(&Status) -> bool,
 ) -> Result<CtlOutput, Failure> {
     let answer = success_output(reply);
     if !wait {
@@ -386,10 +392,10 @@ fn wait_if_wanted(
             return Ok(complete);
         }
         if let Ok(status) = client.status() {
-            let row = status.node(node);
-            if is_complete(row) {
+            if is_complete(&status) {
                 return Ok(complete);
             }
+            let row = status.node(node);
             let is_silent = row.is_some_and(|row| !row.answering && !row.is(NodeRole::Leaving));
             if is_silent && disk_checked.elapsed() >= SHOW_EVERY {
                 fail_if_disk_not_admitted(client, node)?;

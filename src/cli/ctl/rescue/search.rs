@@ -78,13 +78,11 @@ impl SearchResult {
             }
         }
         let mut tried_addresses: BTreeSet<String> = places.iter().cloned().collect();
-        while let Some((name, peer)) = search.next_untried_member(&tried_addresses) {
-            search.add_member_if_running(client, &name, &peer);
-            tried_addresses.insert(peer);
-        }
+        search.ask_untried_members(client, &mut tried_addresses);
         // These may have moved to addresses that no survivor knows.
         for socket in &fellows {
             search.add_member_if_running(client, socket, socket);
+            search.ask_untried_members(client, &mut tried_addresses);
         }
         let has_master = search.surviving_nodes.running_node_with_master().is_some();
         if !search.running_without_status.is_empty() && !has_master {
@@ -136,6 +134,13 @@ impl SearchResult {
         missing.find(|(_, peer)| !tried_addresses.contains(peer)).cloned()
     }
 
+    fn ask_untried_members(&mut self, client: &Client, tried_addresses: &mut BTreeSet<String>) {
+        while let Some((name, peer)) = self.next_untried_member(tried_addresses) {
+            self.add_member_if_running(client, &name, &peer);
+            tried_addresses.insert(peer);
+        }
+    }
+
     fn add_member_if_running(&mut self, client: &Client, name: &str, peer: &str) {
         match client.only(peer).status_of_node(peer) {
             Ok(status) => {
@@ -183,9 +188,9 @@ fn silent_nodes_failure(silent_nodes: &[SilentNode]) -> Failure {
         text += &format!("\n  {name}{at}: {why}");
     }
     text += "\nThey may have a master, and a rescue would create a second cluster beside it. Fix the cause, and repeat \
-        this command:\n  nodes of `serve` and `join` can be asked on the host of one that runs;\n  otherwise, nodes \
-        with TLS need a user's valid certificate (--tls DIR or PACKMASTER_TLS); for nodes without TLS, give \
-        none;\n  a node of another version needs the ctl of that version, and a node that is \
+        this command:\n  nodes with TLS need a user's valid certificate (--tls DIR or PACKMASTER_TLS); for nodes \
+        without TLS, give none;\n  if you have no certificate, and `packmaster status` on their hosts shows no \
+        master, stop them;\n  a node of another version needs the ctl of that version, and a node that is \
         starting needs time;\n  a process that hangs, or is no longer a node of this cluster, must be stopped on its \
         host.";
     Failure::Refused(text)
