@@ -38,7 +38,8 @@ impl SmallDisk {
         stock::run(&mut mount).expect("resize a small disk");
     }
 
-    /// Fills the disk until about `free` bytes are left.
+    /// Fills the disk until about `free` bytes are left. Unless `free` is 0, space that the node releases meanwhile
+    /// stays free.
     pub fn fill(&self, free: u64) {
         let mut ballast = File::options()
             .create(true)
@@ -46,7 +47,9 @@ impl SmallDisk {
             .open(self.ballast())
             .expect("open the ballast");
         let chunk = [0x5a; 4096];
-        while self.free_bytes() > free {
+        let mut wanted = if free == 0 { u64::MAX } else { self.free_bytes().saturating_sub(free) };
+        while wanted > 0 && self.free_bytes() > free {
+            wanted = wanted.saturating_sub(chunk.len() as u64);
             // The node may take the last block first.
             if ballast.write_all(&chunk).is_err() {
                 return;
