@@ -3,7 +3,7 @@
 //! be no election.
 
 use std::path::Path;
-
+use std::time::Instant;
 use std::{fs, thread};
 
 use cluster_tests::client::{Client, Committed, Loaded, record};
@@ -63,9 +63,12 @@ fn long_run_large_commits_reach_all_nodes_also_one_that_was_down() {
     // The late node fetches the old transactions in pieces that are shorter than a transaction.
     cluster.kill(other);
     store(&cluster, &[], slave, master, &[20 * MIB, MIB]);
+    let pack_began = Instant::now();
     cluster.ctl(&["pack", "--wait", "--timeout", "60s"]).done();
+    // The late node repeats the pack's work at a low priority, which takes as long as the machine's load allows.
+    let limit_s = 60 + 2 * pack_began.elapsed().as_secs();
     cluster.launch(other);
-    cluster.wait_for("the late node in the new generation", 60, |cluster| {
+    cluster.wait_for("the late node in the new generation", limit_s, |cluster| {
         let status = cluster.try_status().ok()?;
         let flipped = status.nodes.iter().all(|node| node.generation == 2);
         (flipped && status.is_healthy() && status.is_level()).then_some(())
