@@ -12,7 +12,7 @@ use packmaster_server::enrolment::findable;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::security::Role;
 
-use super::{Client, units};
+use super::{Client, process, units};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 const PACKAGED_DIRECTORIES: [&str; 2] = ["/var/lib/packmaster", "/var/lib/packmaster-proxy"];
@@ -53,11 +53,13 @@ pub(crate) fn working_directory_and_entries() -> impl Iterator<Item = EnrolmentD
     entries.chain([".".into()]).filter_map(|path| EnrolmentDirectory::new(&path).ok())
 }
 
-/// Refuses a node that was found elsewhere on this host, if the working directory has only proxies of other clusters.
+/// Refuses a node that was found elsewhere on this host, if a proxy of another cluster runs in the working directory.
 pub(crate) fn refuse_other_cluster_than_of_proxy_here(node: &EnrolmentDirectory) -> Result<()> {
     let homes = Vec::from_iter(working_directory_and_entries());
-    let proxy = homes.iter().find(|home| home.role() == Some(Role::Proxy));
-    let Some(proxy) = proxy else { return Ok(()) };
+    let is_running_proxy = |home: &&EnrolmentDirectory| {
+        home.role() == Some(Role::Proxy) && process::find_pid_using(home).is_some()
+    };
+    let Some(proxy) = homes.iter().find(is_running_proxy) else { return Ok(()) };
     // A directory that this user cannot read has no role.
     ensure!(
         node.role().is_none() || homes.iter().any(|home| home.shares_authority(node)),

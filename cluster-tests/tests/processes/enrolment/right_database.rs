@@ -220,6 +220,8 @@ fn commands_after_leave_do_not_reach_another_cluster_on_the_host() {
     for command in ["status", "ctl pause", "invite", "leave"] {
         hosts.refuses(0, &format!("env -C app packmaster {command}"), "belongs to another cluster");
     }
+    proxy.stop();
+    hosts.type_in(0, "cd app; packmaster status");
     for command in ["status", "ctl pause", "invite", "leave"] {
         hosts.refuses(0, &format!("env -C blog packmaster {command}"), "`packmaster leave` has");
     }
