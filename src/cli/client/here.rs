@@ -54,7 +54,7 @@ pub(crate) fn working_directory_and_entries() -> impl Iterator<Item = EnrolmentD
 }
 
 /// Refuses a node that was found elsewhere on this host, if a proxy of another cluster runs in the working directory.
-pub(crate) fn refuse_other_cluster_than_of_proxy_here(node: &EnrolmentDirectory) -> Result<()> {
+pub(crate) fn refuse_if_foreign_proxy_runs_here(node: &EnrolmentDirectory) -> Result<()> {
     let homes = Vec::from_iter(working_directory_and_entries());
     let is_running_proxy = |home: &&EnrolmentDirectory| {
         home.role() == Some(Role::Proxy) && process::find_pid_using(home).is_some()

@@ -118,7 +118,7 @@ impl Client {
         Client { node_addresses: vec![node.to_owned()], relay_socket, ..self.clone() }
     }
 
-    /// A client that also tries these peer addresses, after its own.
+    /// A client that also tries these peer addresses or sockets, after its own.
     pub(crate) fn with_more_nodes(&self, peers: impl Iterator<Item = String>) -> Client {
         let mut client = self.clone();
         client.node_addresses.extend(peers.filter(|peer| !self.node_addresses.contains(peer)));

@@ -125,7 +125,7 @@ pub(crate) fn sockets_of_nearby_nodes() -> Result<Vec<String>> {
         && let Some(home) = &first.directory
         && far.iter().all(|node| node.has_same_ca_as(home))
     {
-        here::refuse_other_cluster_than_of_proxy_here(home)?;
+        here::refuse_if_foreign_proxy_runs_here(home)?;
     }
     let is_fellow =
         |node: &LocalNodeCandidate| stopped.iter().any(|home| node.has_same_ca_as(home));

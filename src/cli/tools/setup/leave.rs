@@ -66,7 +66,7 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     }
     let home = here::choose_node_dir(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
     if args.data.is_none() {
-        here::refuse_other_cluster_than_of_proxy_here(&home)?;
+        here::refuse_if_foreign_proxy_runs_here(&home)?;
     }
     if let Some(notice) = home.removal_notice() {
         bail!(
