@@ -1,6 +1,6 @@
 //! Small disks that fill with garbage or with live data, while nobody asks for a pack.
 
-use cluster_tests::binary::{PREVIOUS, release};
+use cluster_tests::binary::{RELEASE_0_4, release};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::print;
 use packmaster::admin::model::Status;
@@ -257,8 +257,8 @@ fn files_for_the_archive_are_released_last_and_their_space_becomes_free() {
 #[test]
 #[ignore = "the long run"]
 fn long_run_a_cluster_that_is_upgraded_gets_the_command_and_can_still_go_back() {
-    let Some(old) = release(PREVIOUS) else {
-        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
+    let Some(old) = release(RELEASE_0_4) else {
+        return print("SKIPPED: upgrade: this checkout lacks the commit of 0.4.0");
     };
     if !small_disks("low space") {
         return;
