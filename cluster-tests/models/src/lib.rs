@@ -14,6 +14,7 @@ pub mod early_promise;
 pub mod election;
 pub mod identity;
 pub mod log;
+pub mod outdated_file;
 pub mod packs;
 pub mod raft_rejoin;
 pub mod raft_voters;

@@ -8,6 +8,7 @@
 use packmaster_models::archiver::Archiver;
 use packmaster_models::early_promise::{self, EarlyPromise};
 use packmaster_models::election::{Election, Step};
+use packmaster_models::outdated_file::{self, OutdatedFile};
 use packmaster_models::packs::Packs;
 use packmaster_models::restore::Restore;
 use packmaster_models::saved_index::{self, SavedIndex};
@@ -532,6 +533,31 @@ fn each_rule_of_an_early_promise_is_needed() {
     for rule in [OnlyNextEpoch, SilentUntilNextEpoch, PromiseBinds] {
         fall("early promise", EarlyPromise::new(EARLY_PROMISE).without(rule), "LeaderCompleteness");
     }
+}
+
+// ---- an outdated file is given up ----
+
+/// The master of the old generation has no room.
+const OUTDATED: outdated_file::Scope =
+    outdated_file::Scope { nodes: 3, without_room: 0b1, writes: 2 };
+
+#[test]
+fn a_file_that_is_given_up_loses_no_commit_and_no_orphan() {
+    let _guard = one_at_a_time();
+    for (nodes, without_room) in [(3, 0b1), (3, 0b10), (4, 0b10), (5, 0b11), (5, 0b110)] {
+        let scope = outdated_file::Scope { nodes, without_room, ..OUTDATED };
+        hold("outdated file", OutdatedFile::new(scope));
+    }
+}
+
+#[test]
+fn each_rule_for_giving_up_a_file_is_needed() {
+    use outdated_file::Rule::*;
+    let _guard = one_at_a_time();
+    let slave_without_room = outdated_file::Scope { without_room: 0b10, ..OUTDATED };
+    let early = OutdatedFile::new(slave_without_room).without(OthersHoldAll);
+    fall("outdated file", early, "LeaderCompleteness");
+    fall("outdated file", OutdatedFile::new(OUTDATED).without(OrphansSaved), "NothingErased");
 }
 
 // ---- still larger scopes ----
