@@ -83,6 +83,7 @@ messages!(
     control::Command,
     control::EnrolmentReport,
     control::Maintenance,
+    control::GarbageMark,
     control::Member,
     control::Process,
     control::Quarantine,

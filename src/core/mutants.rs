@@ -18,7 +18,7 @@ macro_rules! mutant {
     };
 }
 
-macro_rules! mutants {
+macro_rules! mutant_enum {
     ($($name:ident: $rule:literal, $source:literal;)*) => {
         /// The rules, each with the name of its switch.
         #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,6 +47,39 @@ macro_rules! mutants {
             /// Where the rule comes from: a bug in another system, a bug of packmaster, or its design.
             pub fn source(self) -> &'static str {
                 match self { $(Mutant::$name => $source,)* }
+            }
+        }
+    };
+}
+
+macro_rules! mutants {
+    ($($name:ident: $rule:literal, $source:literal;)* @not_exported $($later:tt)*) => {
+        mutant_enum!($($name: $rule, $source;)* $($later)*);
+
+        /// The rules that the library exports. A released enum gains no variants.
+        pub mod released {
+            mutant_enum!($($name: $rule, $source;)*);
+
+            const fn current(mutant: Mutant) -> super::Mutant {
+                match mutant { $(Mutant::$name => super::Mutant::$name,)* }
+            }
+
+            /// See [`super::broken`].
+            #[cfg(debug_assertions)]
+            pub fn broken(mutant: Mutant) -> bool {
+                super::broken(current(mutant))
+            }
+
+            /// See [`super::broken`].
+            #[cfg(not(debug_assertions))]
+            pub const fn broken(mutant: Mutant) -> bool {
+                super::broken(current(mutant))
+            }
+
+            /// See [`super::with`].
+            #[cfg(debug_assertions)]
+            pub fn with<T>(mutant: Mutant, run: impl FnOnce() -> T) -> (T, u64) {
+                super::with(current(mutant), run)
             }
         }
     };
@@ -342,6 +375,23 @@ mutants! {
     CandidatesCompete: "a candidate lets a better one go first", "packmaster 0.4.0";
     ProposalsPileUp: "a command that waits in the Raft log is not appended again", "packmaster 0.4.0";
     PromiseAwaitsRaft: "after the loss of a master, the voters promise while Raft stores the fence", "packmaster 0.4.0";
+    @not_exported
+    // Room for a pack.
+    PackRoomTaken: "commits never take the room that a majority needs for a pack", "packmaster 0.5.0";
+    FindingHoldsForEver: "a mark's finding holds only until the file has grown by a worthwhile gain", "design";
+    UselessPackAwaited: "commits do not wait for a pack that would not help", "design";
+    PausedPackAwaited: "commits do not wait for a pack while the cluster is paused", "design";
+    LimitFixedDuringPack: "commits resume on an enlarged disk, also during a pack", "packmaster 0.5.0";
+    UrgentJobStarves: "a mark or pack that holds back commits runs at normal priority", "packmaster 0.5.0";
+    ShortSlaveStopsPack: "a majority with room is enough for a pack that disk space calls for", "packmaster 0.5.0";
+    MasterWithoutRoomStays: "a master without room for such a pack hands over", "packmaster 0.5.0";
+    JoinerPreventsPack: "a node that is joining does not prevent the pack that it needs", "packmaster 0.5.0";
+    GarbageFetchedUntilFull: "a slave takes none of the missed commits unless all fit", "packmaster 0.5.0";
+    NoPackForWaitingNode: "a node that only the packed file fits on gets a pack", "packmaster 0.5.0";
+    OutdatedFileKept: "a node gives up an outdated file that is in the way of the current one", "packmaster 0.5.0";
+    FileGivenUpEarly: "a node gives up its file only when a majority without it has a later epoch's start", "design";
+    OrphansGivenUp: "a node saves its orphans before it gives up its file", "design";
+    OldFileReleasedEarly: "older files go when their space is needed, not before", "packmaster 0.5.0";
 }
 
 #[cfg(debug_assertions)]

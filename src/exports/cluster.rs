@@ -204,8 +204,8 @@ pub mod milestones {
 
 pub mod mutants {
     #[cfg(debug_assertions)]
-    pub use packmaster_core::mutants::with;
-    pub use packmaster_core::mutants::{Mutant, broken};
+    pub use packmaster_core::mutants::released::with;
+    pub use packmaster_core::mutants::released::{Mutant, broken};
 }
 
 pub mod raft {

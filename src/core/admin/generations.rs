@@ -2,18 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use packmaster_proto::control::{Beat, Member, OldFile, ReleasedFile, RetentionClass};
+use packmaster_proto::control::{
+    Beat, GenerationRecord, Member, OldFile, ReleasedFile, RetentionClass,
+};
 use serde::{Deserialize, Serialize};
 
 use super::backups::newest_archive_report;
 use super::maintenance::rfc3339_whole_seconds;
 use super::past::{pre_restore_files_to_keep, trusted_time_for_file_ages_us};
-use super::view::ClusterView;
+use super::view::{ClusterView, LastBeat};
 use super::{rfc3339, to_hex};
 use crate::control::{ARCHIVE_URL, Settings};
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept, why_was_kept_text,
 };
+use crate::shelf;
 use crate::types::NodeId;
 
 /// `ctl generations --output json`.
@@ -186,9 +189,37 @@ fn old_generation_sizes(beat: &Beat) -> Vec<OldGenerationSize> {
     generations.map(size).collect()
 }
 
+/// The oldest generation up to which the nodes have all files, if the one before it would be kept by number or age.
+pub(super) fn oldest_state_if_history_is_short(view: &ClusterView) -> Option<&GenerationRecord> {
+    let (_, older) = view.state.generations.split_last()?;
+    let blank_bytes = shelf::blank_file_bytes().len() as u64;
+    let is_on_a_disk = |number: u64| {
+        view.heard.values().any(|LastBeat { beat, .. }| {
+            let mut old_files = beat.report().old_files.iter();
+            beat.position.as_ref().is_some_and(|it| it.generation == number && !beat.blank)
+                || old_files.any(|file| file.generation == number && file.bytes > blank_bytes)
+        })
+    };
+    let gone = older.iter().rposition(|record| !is_on_a_disk(record.number))?;
+    let size = |it: &GenerationRecord| OldGenerationSize { generation: it.number, bytes: 0 };
+    let sizes = Vec::from_iter(older[gone..].iter().map(size));
+    let why = why_files_are_kept(view, view.fresh_beat(view.serving_master()?)?, &sizes, &[]);
+    matches!(why[0], Some(KeepReason::Number | KeepReason::Age))
+        .then(|| &view.state.generations[gone + 1])
+}
+
 fn keep_reasons(
     view: &ClusterView,
     beat: &Beat,
+    members: &[MemberGeneration],
+) -> Vec<Option<KeepReason>> {
+    why_files_are_kept(view, beat, &old_generation_sizes(beat), members)
+}
+
+fn why_files_are_kept(
+    view: &ClusterView,
+    beat: &Beat,
+    files: &[OldGenerationSize],
     members: &[MemberGeneration],
 ) -> Vec<Option<KeepReason>> {
     let since: BTreeMap<u64, u64> =
@@ -202,7 +233,7 @@ fn keep_reasons(
         wall_us_for_ages: trusted_time_for_file_ages_us(view, beat),
         pre_restore_files: &pre_restore_files_to_keep(view, beat),
     };
-    why_kept(&old_generation_sizes(beat), &rules)
+    why_kept(files, &rules)
 }
 
 fn files_of_node(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<GenerationFile> {

@@ -187,6 +187,12 @@ fn degraded_reasons_text(view: &ClusterView, status: &Status) -> String {
 
 /// Which commits the master refuses and why, as in "commits, because the disks of n1 and n2 are full".
 pub(super) fn refused_commits_text(view: &ClusterView, bytes: u64) -> String {
+    if view.are_commits_held_for_pack() {
+        let size = render::bytes(bytes);
+        return format!(
+            "commits of {size}, because they would take the disk space that a pack needs"
+        );
+    }
     let names =
         Vec::from_iter(view.voters_without_space(bytes).into_iter().map(|id| view.name(id)));
     let disks = match names.as_slice() {

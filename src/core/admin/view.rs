@@ -335,6 +335,12 @@ impl ClusterView {
         space.refuses_commits.then_some(space.refused_bytes)
     }
 
+    /// Whether the master keeps commits from taking the room for a pack.
+    pub(crate) fn are_commits_held_for_pack(&self) -> bool {
+        let master = self.serving_master().and_then(|master| self.beat(master));
+        master.and_then(|beat| beat.pack_space).is_some_and(|space| space.holds_commits)
+    }
+
     /// The voters that have no space for a commit of `bytes`.
     pub(crate) fn voters_without_space(&self, bytes: u64) -> Vec<NodeId> {
         let master = self.serving_master().and_then(|master| self.beat(master));

@@ -396,6 +396,7 @@ impl State {
         self.history.back_mut().expect("just recorded").clients_waited_us =
             opened.clients_waited_us;
         self.epoch_start_seq = Some(seq);
+        self.record_epoch_end();
         self.record_restore_opened_seq(seq);
         Ok(())
     }

@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::apply::{COUNTER_MAX, EPOCH_MAX};
 use super::levels::{COMMAND_LEVEL, INSTALL_NEWER};
-use super::losses::{LOCAL_DURABILITY_EPOCHS_MAX, LOSSES_MAX, decode_lost_tail, encode_lost_tail};
+use super::losses::{LOSSES_MAX, REMEMBERED_EPOCHS_MAX, decode_lost_tail, encode_lost_tail};
 use super::state::{
     BuiltBase, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
     Mastership, Member, MemberConfig, OutvotedBuild, Pack, PackMarkResult, PackToRestart,
@@ -99,6 +99,7 @@ impl State {
             rested_failed: self.last_pack_end.failed,
             garbage_permille: self.garbage_permille,
             alone: self.alone_masters.iter().map(|(epoch, node)| (epoch.0, node.0)).collect(),
+            epoch_ends: self.epoch_ends.iter().map(|(epoch, seq)| (epoch.0, seq.0)).collect(),
             losses: self.lost_tails.iter().map(encode_lost_tail).collect(),
             lost_transactions: self.lost_transaction_count,
             promises: self.promises.iter().map(|(node, epoch)| (node.0, epoch.0)).collect(),
@@ -122,7 +123,10 @@ impl State {
     /// Decodes the output of `encode`, and checks every field.
     pub fn decode(bytes: &[u8]) -> Result<State, StateError> {
         let state = pb::ControlState::decode(bytes);
-        let state = state.map_err(|error| StateError::Decode(error.to_string()))?;
+        State::from_protobuf(state.map_err(|error| StateError::Decode(error.to_string()))?)
+    }
+
+    pub(crate) fn from_protobuf(state: pb::ControlState) -> Result<State, StateError> {
         if state.format != STATE_FORMAT {
             return Err(StateError::Format(state.format));
         }
@@ -148,6 +152,7 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
     let odd_builds = state.odd_builds.iter().map(decode_outvoted_build);
     let rescues = state.rescues.iter().map(|id| decode_uuid(id));
     let alone_masters = state.alone.iter().map(|(epoch, node)| (Epoch(*epoch), NodeId(*node)));
+    let epoch_ends = state.epoch_ends.iter().map(|(epoch, seq)| (Epoch(*epoch), Seq(*seq)));
     let lost_tails = state.losses.iter().map(decode_lost_tail);
     let restart_id = pack_id_or_legacy_id(state.pack_again_id, state.fenced_wall_us);
     let restart = PackToRestart { id: restart_id, asked_by: state.pack_again };
@@ -179,6 +184,7 @@ fn decode_state(state: pb::ControlState) -> Result<State, InvalidField> {
         outvoted_builds: odd_builds.collect::<Result<_, InvalidField>>()?,
         garbage_permille: state.garbage_permille.min(1000),
         alone_masters: alone_masters.collect(),
+        epoch_ends: epoch_ends.collect(),
         lost_tails: lost_tails.collect::<Result<_, InvalidField>>()?,
         lost_transaction_count: state.lost_transactions,
         last_pack_end,
@@ -234,7 +240,7 @@ fn check_state_invariants(state: &State) -> Result<(), InvalidField> {
     let few = state.generations.len() <= GENERATIONS_MAX && state.history.len() <= HISTORY_MAX;
     must(few, "there are more generations or decisions than may be kept")?;
     let few = state.lost_tails.len() <= LOSSES_MAX
-        && state.alone_masters.len() <= LOCAL_DURABILITY_EPOCHS_MAX;
+        && state.alone_masters.len().max(state.epoch_ends.len()) <= REMEMBERED_EPOCHS_MAX;
     must(few, "there are more losses, or epochs with possible losses, than may be kept")?;
     let restoring = state.restoring().map(|restore| restore.generation);
     let is_pack =

@@ -7,6 +7,8 @@
 //! bound: clients of other nodes wait until a transaction is committed, and the last transactions may not have been
 //! acknowledged before the process exited.
 
+use std::collections::BTreeMap;
+
 use packmaster_proto::control as pb;
 
 use super::DecisionKind;
@@ -18,8 +20,8 @@ use super::state::{LostTail, State};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Seq};
 
-/// Number of remembered epochs in which a master could acknowledge alone.
-pub(super) const LOCAL_DURABILITY_EPOCHS_MAX: usize = 1024;
+/// Number of epochs of which the end is remembered, and of those in which a master could acknowledge alone.
+pub(super) const REMEMBERED_EPOCHS_MAX: usize = 1024;
 /// Number of losses that are listed one by one.
 pub(super) const LOSSES_MAX: usize = 256;
 /// Greatest length of a file name in bytes.
@@ -31,12 +33,32 @@ impl State {
         self.lost_tails.iter()
     }
 
+    /// By ended epoch: the seq of its last transaction that the history has. One master wrote all transactions of an
+    /// epoch, so a node can tell by this which of its own are orphans. The oldest epochs are forgotten, and a snapshot
+    /// of 0.5.0 has none.
+    pub(crate) fn epoch_ends(&self) -> &BTreeMap<Epoch, Seq> {
+        &self.epoch_ends
+    }
+
+    /// The elected master has begun serving, so the history continues after its floor.
+    pub(super) fn record_epoch_end(&mut self) {
+        let Some(floor) = self.mastership.as_ref().and_then(|it| it.floor.tip.as_ref()) else {
+            return;
+        };
+        // An administrator may have accepted the loss of later epochs.
+        self.epoch_ends.split_off(&Epoch(floor.epoch));
+        self.epoch_ends.insert(Epoch(floor.epoch), Seq(floor.seq));
+        if self.epoch_ends.len() > REMEMBERED_EPOCHS_MAX {
+            self.epoch_ends.pop_first();
+        }
+    }
+
     /// Notes that the present master may acknowledge alone, if the setting is `local`.
     pub(super) fn record_local_durability_epoch(&mut self) {
         let is_local = self.setting(DURABILITY) == Some(Durability::Local.name());
         if is_local && let Some((master, _)) = self.master() {
             self.alone_masters.insert(self.epoch, master);
-            while self.alone_masters.len() > LOCAL_DURABILITY_EPOCHS_MAX {
+            while self.alone_masters.len() > REMEMBERED_EPOCHS_MAX {
                 self.alone_masters.pop_first();
             }
         }

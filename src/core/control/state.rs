@@ -384,6 +384,8 @@ pub struct State {
     pub(super) garbage_permille: u64,
     /// Epochs in which durability was `local` at some time, with their masters. The oldest are forgotten.
     pub(super) alone_masters: BTreeMap<Epoch, NodeId>,
+    /// See [`State::epoch_ends`].
+    pub(super) epoch_ends: BTreeMap<Epoch, Seq>,
     pub(super) lost_tails: VecDeque<LostTail>,
     pub(super) lost_transaction_count: u64,
     /// Members whose votes and acknowledgements count in Raft. The others only learn.

@@ -16,7 +16,6 @@ use super::hold_down::ElectionRateLimiter;
 use super::maintenance::MaintenanceTimers;
 pub use super::maintenance::check_successor_for_drain;
 use super::packs::PackScheduler;
-pub use super::packs::preflight;
 pub use super::progress::PromoteRequest;
 use super::progress::{OpeningProgress, PendingPromotion, PromoteStep};
 pub use super::promote::may_promote;

@@ -14,26 +14,26 @@ use crate::control::{ApplyOutcome, Member, Role, State, command};
 use crate::types::{NodeId, Now};
 
 /// 2026-11-25, 03:00 UTC.
-pub(super) const NIGHT_US: u64 = 1_795_575_600_000_000;
+pub(crate) const NIGHT_US: u64 = 1_795_575_600_000_000;
 /// Node 1 is the open master and the Raft leader.
-pub(super) struct ControllerFixture {
-    pub(super) state: State,
-    pub(super) index: u64,
-    pub(super) beats: BTreeMap<NodeId, Beat>,
-    pub(super) controller: Controller,
-    pub(super) now: Now,
+pub(crate) struct ControllerFixture {
+    pub(crate) state: State,
+    pub(crate) index: u64,
+    pub(crate) beats: BTreeMap<NodeId, Beat>,
+    pub(crate) controller: Controller,
+    pub(crate) now: Now,
 }
 
-pub(super) fn bytes20(fill: u8) -> Bytes {
+pub(crate) fn bytes20(fill: u8) -> Bytes {
     Bytes::from(vec![fill; 20])
 }
 
 impl ControllerFixture {
-    pub(super) fn new() -> ControllerFixture {
+    pub(crate) fn new() -> ControllerFixture {
         ControllerFixture::with_node_count(3)
     }
 
-    pub(super) fn with_node_count(nodes: u64) -> ControllerFixture {
+    pub(crate) fn with_node_count(nodes: u64) -> ControllerFixture {
         let member = |id: u64| Member {
             id: NodeId(id),
             name: format!("n{id}"),
@@ -66,11 +66,11 @@ impl ControllerFixture {
         fixture
     }
 
-    pub(super) fn heartbeat_mut(&mut self, id: u64) -> &mut Beat {
+    pub(crate) fn heartbeat_mut(&mut self, id: u64) -> &mut Beat {
         self.beats.get_mut(&NodeId(id)).unwrap()
     }
 
-    pub(super) fn elect_node_1_in_epoch(&mut self, epoch: u64) {
+    pub(crate) fn elect_node_1_in_epoch(&mut self, epoch: u64) {
         let reason = if epoch == 1 { Reason::Bootstrap } else { Reason::MasterDead };
         let fence = pb::FenceCommand { epoch, reason: reason.into(), ..Default::default() };
         self.ok(Kind::Fence(fence));
@@ -96,7 +96,7 @@ impl ControllerFixture {
     }
 
     #[track_caller]
-    pub(super) fn ok(&mut self, kind: Kind) {
+    pub(crate) fn ok(&mut self, kind: Kind) {
         self.index += 1;
         let kind = complete_legacy_command(&self.state, kind);
         let command = command(self.state.epoch(), self.now.wall_us, NodeId(1), kind);
@@ -104,18 +104,18 @@ impl ControllerFixture {
         self.controller.on_state_changed();
     }
 
-    pub(super) fn apply_setting(&mut self, name: &str, value: &str) {
+    pub(crate) fn apply_setting(&mut self, name: &str, value: &str) {
         let name = name.to_string();
         let value = value.to_string();
         self.ok(Kind::Setting(pb::Setting { name, value, asked_by: "ann".into(), after: 0 }));
     }
 
-    pub(super) fn advance_us(&mut self, us: u64) {
+    pub(crate) fn advance_us(&mut self, us: u64) {
         self.now.mono_us += us;
         self.now.wall_us += us;
     }
 
-    pub(super) fn with_view<T>(
+    pub(crate) fn with_view<T>(
         &mut self,
         look: impl FnOnce(&mut Controller, &ControllerView<'_>) -> T,
     ) -> T {
@@ -133,7 +133,7 @@ impl ControllerFixture {
         look(&mut self.controller, &view)
     }
 
-    pub(super) fn decide(&mut self) -> Vec<ControllerAction> {
+    pub(crate) fn decide(&mut self) -> Vec<ControllerAction> {
         self.with_view(|controller, view| controller.decide_next_actions(view))
     }
 }

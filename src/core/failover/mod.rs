@@ -14,7 +14,7 @@ mod archiver;
 pub mod controller;
 pub mod election;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 pub mod flow;
 pub mod health;
 mod hold_down;

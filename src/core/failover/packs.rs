@@ -18,12 +18,10 @@ use packmaster_proto::control::{DamageContent, PackCancel, PackProgress, PackSta
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, member_name};
-use crate::control::{
-    AUTOMATIC, ElectionPhase, LastPackEnd, Member, NO_MASTER, Pack, PackObstacle, Refusal, Role,
-    Settings, TOO_FEW_IN_SYNC, is_automatic,
-};
+use crate::control::{AUTOMATIC, LastPackEnd, Pack, PackObstacle, Settings, is_automatic};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
-use crate::policy::{commit_space, disk_space, eligible};
+use crate::policy::disk_space;
+use crate::policy::pack_start::{self, Purpose, Start};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, PackId};
 
@@ -124,7 +122,8 @@ impl Controller {
             return;
         };
         self.pack_scheduler.active_pack.update_build_progress(view, pack);
-        if pack.mark_result.is_none()
+        if self.replace_master_without_room(view, pack, out)
+            || pack.mark_result.is_none()
             || self.cancel_hopeless_pack(view, pack, out)
             || self.fence_for_switch_if_ready(view, pack, out)
         {
@@ -336,8 +335,11 @@ impl Controller {
         let hours = Settings::of(view.state).hours;
         let out_of_hours = is_automatic(asked_by) && !hours.contains_time(view.now.wall_us);
         let out_of_hours = out_of_hours && !self.needs_pack_to_remove_damage(view);
-        if self.is_master_open_long_enough(view) && !out_of_hours && preflight(view).is_ok() {
-            self.propose_pack_start(view, asked_by.to_owned(), out);
+        if self.is_master_open_long_enough(view)
+            && !out_of_hours
+            && let Ok(start) = view.pack_facts().check_start(Purpose::Pack)
+        {
+            self.start_pack(view, start, asked_by.to_owned(), out);
         }
     }
 
@@ -356,9 +358,9 @@ impl Controller {
         if !self.is_master_open_long_enough(view) || !is_in_hours || !is_rested {
             return;
         }
-        match preflight(view) {
-            Ok(()) => self.propose_pack_start(view, format!("{AUTOMATIC}, {cause}"), out),
-            Err(Refusal(why)) if self.pack_scheduler.last_reported_obstacle != why => {
+        match view.pack_facts().check_start(Purpose::Pack).map_err(|why| why.to_string()) {
+            Ok(start) => self.start_pack(view, start, format!("{AUTOMATIC}, {cause}"), out),
+            Err(why) if self.pack_scheduler.last_reported_obstacle != why => {
                 self.pack_scheduler.last_reported_obstacle.clone_from(&why);
                 out.push(ControllerAction::PackWaits { why_due: cause, why_blocked: why });
             }
@@ -416,12 +418,17 @@ impl Controller {
         rested_ms >= distance_ms.max(failed_ms)
     }
 
-    fn propose_pack_start(
+    fn start_pack(
         &mut self,
         view: &ControllerView<'_>,
+        start: Start,
         asked_by: String,
         out: &mut Vec<ControllerAction>,
     ) {
+        if let Start::AfterHandover(successors) = start {
+            self.hand_over_for_pack(view, &successors, out);
+            return;
+        }
         let generation = view.state.generation().map_or(1, |current| current.number.next().0);
         let after = view.state.packs_changed();
         self.propose(view, Kind::PackStart(PackStart { generation, asked_by, after }), out);
@@ -434,7 +441,7 @@ fn pack_turn(pack: &Pack, node: NodeId, transfer_target: Option<NodeId>) -> Cont
 
 /// What the damaged blocks of the node's current file hold. None if it reports none.
 fn damage_of(view: &ControllerView<'_>, id: NodeId) -> Option<DamageContent> {
-    view.heartbeat(id).and_then(eligible::damage).map(|bad| bad.content())
+    view.heartbeat(id).and_then(pack_start::damage_content)
 }
 
 fn master_damage_content(view: &ControllerView<'_>) -> Option<DamageContent> {
@@ -452,24 +459,6 @@ fn would_pack_remove_damage(view: &ControllerView<'_>) -> bool {
         view.is_alive(**id) && matches!(damage_of(view, **id), None | Some(DamageContent::Garbage))
     };
     voters.iter().filter(can_build).count() >= majority(voters.len())
-}
-
-/// Refuses a pack of damaged files if it would wait forever for nodes whose older version cannot skip damage.
-fn check_versions_can_pack_damage(view: &ControllerView<'_>) -> Result<(), Refusal> {
-    let voters = view.state.voters();
-    let is_old = |id: &&NodeId| damage_of(view, **id) == Some(DamageContent::NotExamined);
-    let old: Vec<String> = voters.iter().filter(is_old).map(|id| member_name(view, *id)).collect();
-    let is_lasting =
-        matches!(master_damage_content(view), Some(DamageContent::Garbage | DamageContent::Needed));
-    if is_lasting && voters.len() - old.len() < majority(voters.len()) {
-        return Err(format!(
-            "the files of {} are damaged, and their packmaster version cannot pack a damaged file; see `packmaster ctl \
-             status`",
-            old.join(", ")
-        )
-        .into());
-    }
-    Ok(())
 }
 
 /// The reason to cancel a pack whose build has failed on the master, or on so many nodes that no majority is left.
@@ -546,77 +535,6 @@ fn build_phase_and_bytes(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> 
 fn still_has_to_build(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
     let has_built = pack.ready.contains(&id) || pack.has_disputed_base(id) || pack.is_outvoted(id);
     !has_built && why_build_failed(view, pack, id).is_none() && view.is_alive(id)
-}
-
-/// Checks that a pack can begin now: the cluster's state, the voters and their disk space.
-pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
-    check_cluster_allows_pack(view)?;
-    check_no_second_voter_awaited(view)?;
-    check_majority_in_sync(view)?;
-    for id in view.state.voters() {
-        let Some(beat) = view.live_heartbeat(id) else { continue };
-        // A voter that a full disk has left behind counts as away, so that the others can still make space.
-        if commit_space::is_disk_full(beat) && !beat.in_step {
-            continue;
-        }
-        disk_space::check(beat).map_err(|why| format!("{} {why}", member_name(view, id)))?;
-    }
-    Ok(())
-}
-
-/// Checks that a master serves, and that neither another pack nor a pause is in the way.
-fn check_cluster_allows_pack(view: &ControllerView<'_>) -> Result<(), Refusal> {
-    let state = view.state;
-    if !matches!(state.phase(), ElectionPhase::Elected { opened: true, .. }) {
-        return Err(format!("{NO_MASTER}; see `packmaster ctl status`").into());
-    }
-    if state.restoring().is_some() {
-        return Err("a restore is in progress; `packmaster ctl pack --cancel` cancels it".into());
-    }
-    if let Some(pack) = state.pack() {
-        return Err(format!(
-            "a pack to generation {} is in progress; `packmaster ctl pack --wait` follows it",
-            pack.generation
-        )
-        .into());
-    }
-    if state.paused() {
-        let why = "elections are paused, and a pack needs an election to finish: run `packmaster ctl resume` first";
-        return Err(why.into());
-    }
-    Ok(())
-}
-
-/// Refuses a pack while the only voter waits for a second one: no other build would reveal a wrong base, and the pack
-/// would delay the second copy.
-fn check_no_second_voter_awaited(view: &ControllerView<'_>) -> Result<(), Refusal> {
-    let state = view.state;
-    let voters = state.voters();
-    let is_awaited = |member: &&Member| {
-        member.role == Role::Voter && !voters.contains(&member.id) && !state.is_leaving(member.id)
-    };
-    // If the master's file is damaged, there may be no second copy without a pack.
-    let is_sound = matches!(master_damage_content(view), None | Some(DamageContent::NotExamined));
-    if voters.len() == 1
-        && is_sound
-        && let Some(Member { name, .. }) = state.members().find(is_awaited)
-    {
-        let why =
-            format!("there is no second copy: wait until {name} counts as a voter, or remove it");
-        return Err(why.into());
-    }
-    Ok(())
-}
-
-/// Checks that a majority is in sync, and can pack its files.
-fn check_majority_in_sync(view: &ControllerView<'_>) -> Result<(), Refusal> {
-    let total = view.state.voters().len();
-    let healthy = view.count_voters_in_sync();
-    if healthy < majority(total) {
-        let why = format!("only {healthy} of {total}; `packmaster ctl status` shows why");
-        return Err(format!("{TOO_FEW_IN_SYNC}: {why}").into());
-    }
-    check_versions_can_pack_damage(view)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use crate::control::State;
 use crate::policy::commit_space;
 use crate::policy::eligible::{CandidateRank, is_allowed_as_master, is_fit_to_take_over};
 use crate::policy::links::MemberConnectivity;
+use crate::policy::pack_start::PackFacts;
 use crate::types::{NodeId, Now};
 
 /// Everything that a decision depends on.
@@ -58,9 +59,8 @@ impl ControllerView<'_> {
         self.phase_limit_ms(self.timing.straggler_ms)
     }
 
-    pub(crate) fn count_voters_in_sync(&self) -> usize {
-        let is_in_sync = |id: &NodeId| self.live_heartbeat(*id).is_some_and(|beat| beat.in_step);
-        self.state.voters().into_iter().filter(is_in_sync).count()
+    pub(crate) fn pack_facts(&self) -> PackFacts<'_> {
+        PackFacts::new(self.state, |id| self.live_heartbeat(id))
     }
 
     pub(super) fn connectivity<'a>(
@@ -116,7 +116,7 @@ impl ControllerView<'_> {
             .or_else(|| self.best_successor_where(master, |_, beat| works(beat) && has_space(beat)))
     }
 
-    fn best_successor_where(
+    pub(super) fn best_successor_where(
         &self,
         master: NodeId,
         fit: impl Fn(NodeId, &Beat) -> bool,

@@ -65,7 +65,11 @@ const HANDLER_POLLS: [fn(&mut Core); 24] = [
         }
     },
     |core| core.generations.poll_pack(core.role.mastership_info(), &mut core.cx),
-    |core| core.generations.poll_old_files_and_space(&mut core.cx),
+    |core| {
+        let waiting =
+            core.role.as_master().map(|master| master.commits_waiting_for_space(&core.cx));
+        core.generations.poll_old_files_and_space(waiting.unwrap_or_default(), &mut core.cx);
+    },
     |core| core.scrub.poll_scrub(core.generations.is_rebasing_or_fetching(), &mut core.cx),
     |core| {
         let is_fetching = core.generations.is_fetching_tail();
@@ -282,6 +286,13 @@ impl Core {
         admin::state_seen_by_request(message, &self.cx)
     }
 
+    /// The jobs that commits or backups wait for. They run at normal priority, and all others at a low one.
+    pub fn urgent_jobs(&self) -> Vec<u64> {
+        let mut urgent = self.generations.urgent_jobs(&self.cx);
+        urgent.extend(self.repair.examination_job());
+        urgent
+    }
+
     /// The generation of the current file.
     pub fn generation(&self) -> Generation {
         self.cx.file.generation()
@@ -430,6 +441,7 @@ impl Core {
             Purpose::BaseBlock { fetch_id, block } => {
                 self.generations.on_block_written(fetch_id, block, cx)
             }
+            Purpose::BlankFile => self.generations.on_blank_file_created(done, cx),
             Purpose::Recovered => self.role.on_recovered(cx),
             Purpose::Rejoined => voter::on_rejoining_marker_removed(cx),
             Purpose::Founded => voter::on_first_promise_durable(cx),

@@ -168,6 +168,7 @@ pub fn start_with(
     let OpenedDataFile { mut shelf, commit_checker: checker, reconstructed_tip } =
         open_data_file(&setup, &votes, promised, verified, hashing, now, &log)?;
     rewrite_unsynced_data(&*disk, &shelf, ended, &log)?;
+    generations::outdated_file::remove_given_up_files(&*disk, &shelf)?;
     disk_space::create_or_clear_record(&*disk)?;
     let unreported_cut_tails = UnreportedCutTails::new(read_earlier_losses(&*disk, setup.id)?);
     let voter =

@@ -1,10 +1,11 @@
-//! How much disk space a node needs for a pack, and how much a pack would free.
+//! How much disk space a node needs for a pack, and how much it has.
 //!
-//! The check before a pack, the node that is about to build, and the status all use these functions, so they agree
-//! about what is enough.
+//! The *capacity* of a node is what it can use for its current file and the next one: their lengths, the free space,
+//! and the older files that it can release. Commits and packs do not change it. The *room* is the capacity less the
+//! current file.
 
 use crate::types::bytes_text as bytes;
-use packmaster_proto::control::Beat;
+use packmaster_proto::control::{Beat, SpaceReport};
 
 /// Bytes that must stay free on a disk, whatever a node fetches, builds or keeps. With less, a node hands over its
 /// mastership, while there is still space for commits in progress.
@@ -13,16 +14,10 @@ pub const FREE_BYTES_MIN: u64 = 16 << 20;
 /// The part of `FREE_BYTES_MIN` that even a pack which is the last way to free space must leave.
 const LAST_RESORT_FREE_BYTES_MIN: u64 = 4 << 20;
 
-/// Free bytes that a node needs to build a new base beside its present file: the part that is not garbage, plus a
-/// quarter for new transactions (and because the garbage is an estimate), plus the minimum that must always stay free.
-pub fn needed_for_pack(file_bytes: u64, garbage_bytes: u64) -> u64 {
-    let live = file_bytes.saturating_sub(garbage_bytes);
-    live.saturating_add(live / 4).saturating_add(FREE_BYTES_MIN)
-}
-
-/// Like `needed_for_pack`, for a base whose length is known.
+/// Free bytes that a node needs to build a new base beside its present file: the base, plus a quarter for new
+/// transactions, plus the minimum that must always stay free.
 pub fn needed_for_base(base_bytes: u64) -> u64 {
-    needed_for_pack(base_bytes, 0)
+    base_bytes.saturating_add(base_bytes / 4).saturating_add(FREE_BYTES_MIN)
 }
 
 /// Free bytes without which a node does not begin to write a new file of this length.
@@ -30,22 +25,49 @@ pub(crate) fn needed_to_write_file(bytes: u64) -> u64 {
     bytes.saturating_add(LAST_RESORT_FREE_BYTES_MIN)
 }
 
-/// The least free space with which a pack may begin. The disk may then be nearly full until the pack has ended.
+/// The least room with which a pack may begin. Commits then wait for its end. The sixteenth is for the index, and
+/// because the length of the base is an estimate.
 pub(crate) fn least_needed_for_base(base_bytes: u64) -> u64 {
-    needed_to_write_file(base_bytes.saturating_add(base_bytes / 4))
+    needed_to_write_file(base_bytes.saturating_add(base_bytes / 16))
 }
 
-/// Free bytes that this node needs before a pack may begin. A node that is low on space gets its pack as long as that
-/// is possible at all, since nothing else would free the space.
-pub(crate) fn needed_for_pack_on_node(beat: &Beat) -> u64 {
-    let live = beat.file_bytes.saturating_sub(beat.garbage_bytes);
-    let is_due = beat.pack_space.is_some_and(|space| space.is_pack_due);
-    if is_due { least_needed_for_base(live) } else { needed_for_base(live) }
+/// The node's report, if it has the sizes. That of 0.5.0 does not.
+pub(crate) fn reported_sizes(beat: &Beat) -> Option<SpaceReport> {
+    beat.pack_space.filter(|space| space.capacity_bytes != 0)
 }
 
-/// The node's free space, plus the older files that it would remove for a pack.
+pub(crate) fn capacity_bytes(beat: &Beat) -> u64 {
+    let estimate = beat.free_bytes.saturating_add(beat.releasable_bytes);
+    reported_sizes(beat).map_or(estimate.saturating_add(beat.file_bytes), |it| it.capacity_bytes)
+}
+
 pub(crate) fn room_bytes(beat: &Beat) -> u64 {
-    beat.free_bytes.saturating_add(beat.releasable_bytes)
+    capacity_bytes(beat).saturating_sub(beat.file_bytes)
+}
+
+/// The most that a pack would keep of the node's file.
+pub(crate) fn live_bytes(beat: &Beat) -> u64 {
+    let estimate = beat.file_bytes.saturating_sub(beat.garbage_bytes);
+    reported_sizes(beat).map_or(estimate, |space| space.live_bytes)
+}
+
+/// Whether the node could store a file of this length, if it kept no other.
+pub(crate) fn can_hold(beat: &Beat, file_bytes: u64) -> bool {
+    capacity_bytes(beat) >= needed_to_write_file(file_bytes)
+}
+
+/// Whether the node is out of sync, and the master's file is too long for it. It then waits for a base. A node of
+/// 0.5.0 does not.
+pub(crate) fn is_waiting_for_base(beat: &Beat, master_file_bytes: u64) -> bool {
+    !beat.in_step && reported_sizes(beat).is_some() && !can_hold(beat, master_file_bytes)
+}
+
+/// The room that this node needs for a pack. A node that is low on space gets its pack as long as that is possible at
+/// all, since nothing else would free the space.
+pub(crate) fn needed_for_pack_on_node(beat: &Beat) -> u64 {
+    let live = live_bytes(beat);
+    let is_due = beat.pack.is_some() || beat.pack_space.is_some_and(|space| space.is_pack_due);
+    if is_due { least_needed_for_base(live) } else { needed_for_base(live) }
 }
 
 /// Free bytes that commits may need until a node has noticed a shortage of space and removed older files.
@@ -90,8 +112,6 @@ mod tests {
 
     #[test]
     fn garbage_needs_no_space() {
-        assert_eq!(needed_for_pack(400 << 20, 200 << 20), (250 << 20) + FREE_BYTES_MIN);
-        assert_eq!(needed_for_pack(100, 200), FREE_BYTES_MIN, "an estimate may be too high");
         let beat = |free_bytes, garbage_bytes| Beat {
             file_bytes: 400 << 20,
             free_bytes,
@@ -99,6 +119,7 @@ mod tests {
             ..Beat::default()
         };
         assert_eq!(check(&beat(300 << 20, 200 << 20)), Ok(()));
+        assert_eq!(check(&beat(FREE_BYTES_MIN, 500 << 20)), Ok(()), "an estimate may be too high");
         let why = check(&beat(300 << 20, 0)).unwrap_err().to_string();
         assert_eq!(
             why,

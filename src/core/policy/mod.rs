@@ -9,6 +9,8 @@ pub mod eligible;
 pub mod keep;
 pub mod links;
 pub mod low_space;
+pub mod pack_room;
+pub mod pack_start;
 pub mod patience;
 pub mod quorums;
 pub mod way_back;

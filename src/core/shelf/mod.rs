@@ -63,6 +63,7 @@ pub use moment::Moment;
 pub use offset_map::{MAP_HEAD, OffsetMap, OffsetMapLayout, SlotValueGenerator};
 pub use oid_map::OidMap;
 pub(crate) use open::ShelfLoader;
+pub(crate) use open::blank_file_bytes;
 pub use open::empty_base;
 pub use prefetch::{UncachedReadRequest, UncachedReadResult};
 pub use reader::Reader;

@@ -23,6 +23,14 @@ pub fn empty_base() -> Vec<u8> {
     [&PREFIX[..], &[0; 8], &empty_map.head()].concat()
 }
 
+/// The bytes that `Shelf::create` writes.
+pub(crate) fn blank_file_bytes() -> Vec<u8> {
+    let base = empty_base();
+    let before = Chain(Sha1::digest(&base).into());
+    let seal = transaction::build(&before, &seal_meta(Generation(1), Tip::default(), 0), &[]);
+    [&base[..], &seal.bytes].concat()
+}
+
 impl Shelf {
     /// Creates a file without objects: an empty base and its seal. When it returns, the file and its name are durable.
     pub fn create(disk: &dyn Disk, name: &str) -> Result<Shelf, ShelfError> {

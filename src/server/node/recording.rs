@@ -214,6 +214,10 @@ impl Machine for RecordedCore {
     fn work(&self) -> StepCostCounters {
         self.core.work()
     }
+
+    fn urgent_jobs(&self) -> Vec<u64> {
+        self.core.urgent_jobs()
+    }
 }
 
 fn write_recording_file(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {

@@ -411,6 +411,10 @@ impl ActionSink<NodeExitOutcome> for NodeActionDispatcher {
         ControlFlow::Continue(())
     }
 
+    fn set_urgent_jobs(&mut self, jobs: Vec<u64>) {
+        self.job_threads.set_urgent(jobs);
+    }
+
     fn flush(&mut self) {
         if !self.pending_disk_tasks.is_empty() {
             self.disk_worker.give(std::mem::take(&mut self.pending_disk_tasks));

@@ -39,6 +39,10 @@ pub trait Machine {
     fn work(&self) -> StepCostCounters {
         StepCostCounters::default()
     }
+    /// The jobs that run at normal priority.
+    fn urgent_jobs(&self) -> Vec<u64> {
+        Vec::new()
+    }
 }
 
 /// Receives the actions.
@@ -47,6 +51,9 @@ pub trait ActionSink<E> {
 
     /// No more actions come for now, so everything that was held back must be sent.
     fn flush(&mut self);
+
+    /// Called before the actions of a round, which may start one of these jobs.
+    fn set_urgent_jobs(&mut self, _jobs: Vec<u64>) {}
 }
 
 /// A closure is an outlet that buffers nothing.
@@ -135,6 +142,7 @@ pub fn run<M: Machine, E>(
         if now.mono_us >= machine.deadline() {
             step(machine, now, Input::Tick, PollTiming::Now);
         }
+        outlet.set_urgent_jobs(machine.urgent_jobs());
         for action in out.drain(..) {
             if let ControlFlow::Break(end) = outlet.dispatch(action) {
                 outlet.flush();

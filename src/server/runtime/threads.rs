@@ -170,27 +170,37 @@ pub struct JobThreads {
     disk: Arc<dyn Disk>,
     to_core: InputSender,
     rate_limits: Arc<RwLock<JobRateLimits>>,
-    running_jobs: HashMap<u64, (Arc<AtomicBool>, JoinHandle<()>)>,
+    running_jobs: HashMap<u64, (Arc<JobOrders>, JoinHandle<()>)>,
+    urgent_jobs: Vec<u64>,
     nice_log: Arc<NiceFailureLogger>,
+}
+
+/// What the core's thread tells a running job. It takes no lock, which a starving job might hold.
+#[derive(Default)]
+struct JobOrders {
+    is_cancelled: AtomicBool,
+    is_urgent: AtomicBool,
 }
 
 impl JobThreads {
     pub fn new(disk: Arc<dyn Disk>, to_core: InputSender, log: Logger) -> JobThreads {
         let nice_log = Arc::new(NiceFailureLogger { log, has_logged: AtomicBool::new(false) });
         let rate_limits = Arc::default();
-        JobThreads { disk, to_core, rate_limits, running_jobs: HashMap::new(), nice_log }
+        let running_jobs = HashMap::new();
+        JobThreads { disk, to_core, rate_limits, running_jobs, urgent_jobs: Vec::new(), nice_log }
     }
 
     pub fn start(&mut self, number: u64, job: Job) -> io::Result<()> {
         self.running_jobs.retain(|_, (_, thread)| !thread.is_finished());
-        let cancelled = Arc::new(AtomicBool::new(false));
+        let orders = Arc::new(JobOrders::default());
+        orders.is_urgent.store(self.urgent_jobs.contains(&number), Ordering::Relaxed);
         let mut running = RunningJob {
             job_id: number,
             job,
             disk: self.disk.clone(),
             to_core: self.to_core.clone(),
             rate_limits: self.rate_limits.clone(),
-            is_cancelled: cancelled.clone(),
+            orders: orders.clone(),
             rate_limiter: JobRateLimiter::default(),
             start_time: Instant::now(),
             last_progress_report_time: Instant::now(),
@@ -204,7 +214,7 @@ impl JobThreads {
             running.clean_up_and_report();
         };
         let thread = Builder::new().name(format!("job-{number}")).spawn(work)?;
-        self.running_jobs.insert(number, (cancelled, thread));
+        self.running_jobs.insert(number, (orders, thread));
         Ok(())
     }
 
@@ -212,17 +222,27 @@ impl JobThreads {
         *self.rate_limits.write().expect("nobody panics while it holds this") = rates;
     }
 
+    /// These jobs run at normal priority from their next step on, and all others at a low one.
+    pub fn set_urgent(&mut self, jobs: Vec<u64>) {
+        if jobs != self.urgent_jobs {
+            for (number, (orders, _)) in &self.running_jobs {
+                orders.is_urgent.store(jobs.contains(number), Ordering::Relaxed);
+            }
+            self.urgent_jobs = jobs;
+        }
+    }
+
     /// The job stops after its present step and reports nothing more.
     pub fn cancel(&mut self, number: u64) {
-        if let Some((cancelled, _)) = self.running_jobs.get(&number) {
-            cancelled.store(true, Ordering::Relaxed);
+        if let Some((orders, _)) = self.running_jobs.get(&number) {
+            orders.is_cancelled.store(true, Ordering::Relaxed);
         }
     }
 
     /// Cancels all jobs without waiting for them. They leave the same partial files as a crash would.
     pub fn cancel_all(&self) {
-        for (cancelled, _) in self.running_jobs.values() {
-            cancelled.store(true, Ordering::Relaxed);
+        for (orders, _) in self.running_jobs.values() {
+            orders.is_cancelled.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -256,7 +276,7 @@ struct RunningJob {
     disk: Arc<dyn Disk>,
     to_core: InputSender,
     rate_limits: Arc<RwLock<JobRateLimits>>,
-    is_cancelled: Arc<AtomicBool>,
+    orders: Arc<JobOrders>,
     rate_limiter: JobRateLimiter,
     start_time: Instant,
     last_progress_report_time: Instant,
@@ -267,6 +287,9 @@ struct RunningJob {
 impl RunningJob {
     /// Runs the job on a separate thread, since an unprivileged thread cannot raise its priority again.
     fn run_at_low_priority(&mut self, nice_log: &NiceFailureLogger) -> ControlFlow<()> {
+        if self.orders.is_urgent.load(Ordering::Relaxed) {
+            return ControlFlow::Continue(());
+        }
         let builder = Builder::new().name(format!("job-{}", self.job_id));
         std::thread::scope(|scope| {
             let thread = builder.spawn_scoped(scope, || {
@@ -286,20 +309,26 @@ impl RunningJob {
         let mut quantum = JobTimeSlice::after_waiting(Duration::ZERO, Instant::now());
         let mut usage = ThreadCpuSample::now();
         let result = loop {
-            if self.is_cancelled.load(Ordering::Relaxed) {
+            if self.orders.is_cancelled.load(Ordering::Relaxed) {
                 return ControlFlow::Break(());
             }
             let now_us = self.start_time.elapsed().as_micros() as u64;
             let rate =
                 job.rate(&self.rate_limits.read().expect("nobody panics while it holds this"));
             let wait_us = self.rate_limiter.wait_us(now_us, job.moved(), rate);
-            if wait_us > 0 && priority == Priority::Low {
+            let is_urgent = self.orders.is_urgent.load(Ordering::Relaxed);
+            if is_urgent && priority == Priority::Low {
+                return ControlFlow::Continue(());
+            }
+            if wait_us > 0 && (is_urgent || priority == Priority::Low) {
                 // Sleeps in short intervals, since the job may be cancelled or its rate changed.
                 std::thread::sleep(Duration::from_micros(wait_us).min(JOB_PROGRESS_INTERVAL));
                 usage = ThreadCpuSample::now();
                 continue;
             }
-            if wait_us > 0 || usage.poll_priority_switch(priority, ThreadCpuSample::now) {
+            if !is_urgent
+                && (wait_us > 0 || usage.poll_priority_switch(priority, ThreadCpuSample::now))
+            {
                 return ControlFlow::Continue(());
             }
             match job.step(&**disk) {

@@ -159,6 +159,14 @@ impl NodeLocation {
         })
     }
 
+    /// The commands that let the node fetch its data again, and keep its present file in `/var/tmp`.
+    pub(in crate::admin) fn move_data_file_command(&self) -> String {
+        let current = format!("{}/{CURRENT}", self.data_dir_or_dot());
+        let target = quoted(&format!("/var/tmp/{}-outdated.durus", self.name));
+        let move_away = format!("mv -n \"$(readlink -f {current})\" {target}");
+        format!("{} && {move_away}; {}", self.stop_command(), self.start_command())
+    }
+
     /// The command that stops the node. It never uses the reported pid, which another program may have after a reboot.
     pub(super) fn stop_command(&self) -> String {
         self.supervisor_command("stop").unwrap_or_else(|| match self.quoted_data_dir() {

@@ -111,11 +111,11 @@ fn disk_or_certificate_advice(
         let why = format!("cannot recreate files that were removed: {why}");
         return Some(Advice::LookAtDirectory { at, why });
     }
+    if let Some(why) = why_master_file_is_too_long(view, node) {
+        return Some(Advice::FreeSpaceToPack { at, why });
+    }
     // A node only reports `failing` about its disk.
-    if let Some(mut why) = node.failing.clone() {
-        if let Some(needed_bytes) = bytes_needed_for_missed_pack(view, node) {
-            why += &format!(", and it needs {} free for the packed file", bytes_text(needed_bytes));
-        }
+    if let Some(why) = node.failing.clone() {
         return Some(Advice::LookAtDisk { at, why });
     }
     if let Some(why) = node.odd_build.clone() {
@@ -133,11 +133,21 @@ fn disk_or_certificate_advice(
     space::shortage(view, member).map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
 }
 
-/// The free bytes that the node needs for the current generation's file. None if it has that file.
-fn bytes_needed_for_missed_pack(view: &ClusterView, node: &NodeStatus) -> Option<u64> {
+/// What the node lacks to catch up. None unless it waits for a base.
+fn why_master_file_is_too_long(view: &ClusterView, node: &NodeStatus) -> Option<String> {
     let master = view.fresh_beat(view.serving_master()?)?;
-    let has_missed_pack = (1..master.position.as_ref()?.generation).contains(&node.generation);
-    has_missed_pack.then(|| disk_space::needed_for_base(master.file_bytes))
+    let beat = view.fresh_beat(NodeId(node.id))?;
+    let live_bytes = disk_space::live_bytes(master);
+    let is_pack_enough = master.pack_space.is_some_and(|space| space.would_pack_help)
+        && disk_space::can_hold(beat, live_bytes);
+    disk_space::is_waiting_for_base(beat, master.file_bytes).then(|| {
+        format!(
+            "can use {} of its disk, and needs {} to catch up: {}free up space on that disk, or enlarge it",
+            bytes_text(disk_space::capacity_bytes(beat)),
+            bytes_text(disk_space::needed_to_write_file(master.file_bytes)),
+            if is_pack_enough { "a pack solves that. Otherwise " } else { "" }
+        )
+    })
 }
 
 fn certificate_advice(at: NodeLocation, certificate: &CertificateStatus) -> Advice {

@@ -2,10 +2,11 @@
 
 use super::{Facts, Finding};
 use crate::admin::advice::{Advice, NodeLocation};
-use crate::admin::model::{NodeStatus, Status};
+use crate::admin::model::Status;
 use crate::admin::render;
 use crate::admin::summary::refused_commits_text;
 use crate::policy::commit_space;
+use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::types::NodeId;
 
 pub(super) const DISK_FULL_CODE: &str = "disk_full";
@@ -39,6 +40,9 @@ fn refused_commits_finding(facts: &Facts<'_>, bytes: u64) -> Finding {
     let text = format!("The master refuses {}.", refused_commits_text(facts.view, bytes));
     let short = facts.view.voters_without_space(bytes);
     let advice = match short.first().and_then(|id| facts.view.member(*id)) {
+        _ if facts.view.are_commits_held_for_pack() => "packmaster ctl status --watch  # commits resume when a pack \
+            has ended, or when the disks are enlarged. A pack needs a majority with room, and `pack.rate` slows it down"
+            .to_owned(),
         Some(member) => {
             let at = NodeLocation::new(facts.view, member);
             let needed = if bytes == 0 { "commits".to_owned() } else { render::bytes(bytes) };
@@ -58,11 +62,14 @@ pub(super) fn find_full_disks(facts: &Facts<'_>) -> Vec<Finding> {
         if node.stopped.is_some() {
             Some("has stopped, because its disk is full".to_owned())
         } else {
-            is_node_disk_full(facts, node).then(|| "has a full disk".to_owned())
+            let beat = facts.view.fresh_beat(NodeId(node.id))?;
+            let is_behind = !beat.in_step && beat.free_bytes >= FREE_BYTES_MIN;
+            let what = if is_behind {
+                "has no space for the commits that it has missed"
+            } else {
+                "has a full disk"
+            };
+            commit_space::is_disk_full(beat).then(|| what.to_owned())
         }
     })
-}
-
-fn is_node_disk_full(facts: &Facts<'_>, node: &NodeStatus) -> bool {
-    facts.view.fresh_beat(NodeId(node.id)).is_some_and(commit_space::is_disk_full)
 }

@@ -1,14 +1,15 @@
-//! The pack that begins because a voter is about to lack the disk space for it.
+//! The pack that disk space calls for (`policy::pack_start`).
 //!
-//! Each node says in its heartbeats whether such a pack is due on its disk (`policy::low_space`). The leader adds no
-//! state of its own, so a change of the leader neither repeats nor delays the pack.
+//! The leader adds no state of its own to what the heartbeats say, so a change of the leader neither repeats nor delays
+//! the pack.
 
-use super::{check_cluster_allows_pack, check_majority_in_sync};
-use crate::control::AUTOMATIC;
+use packmaster_proto::control::{Beat, Reason};
+
+use crate::control::{AUTOMATIC, Pack};
 use crate::failover::controller::{Controller, ControllerAction, ControllerView, member_name};
-use crate::policy::disk_space;
-use crate::policy::low_space::consecutive_failed_packs;
-use crate::replication::quorum::majority;
+use crate::policy::pack_room::consecutive_failed_packs;
+use crate::policy::pack_start::{Purpose, SpaceCause, Start};
+use crate::policy::{commit_space, disk_space};
 use crate::types::{NodeId, bytes_text};
 
 /// The wait after a failed pack is 4 times as long with each failure, and reaches `Timing::pack_failed_ms` after this
@@ -16,52 +17,77 @@ use crate::types::{NodeId, bytes_text};
 const FAILURES_UNTIL_FULL_BACKOFF: usize = 3;
 
 impl Controller {
-    /// Starts a pack if a voter is low on space and the pack would help. Returns true if it did.
+    /// Starts a pack if disk space calls for one. Returns true if it did.
     pub(super) fn start_pack_if_space_is_low(
         &mut self,
         view: &ControllerView<'_>,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let Some((voter, room_bytes)) = voter_due_for_space_pack(view) else { return false };
         if !view.state.packs_on_low_space() || mutant!(NoPackOnLowSpace) {
             return false;
         }
-        let was_interrupted = view.state.pack_again().is_some();
-        let may_begin = (self.is_master_open_long_enough(view) || !was_interrupted)
-            && self.ms_since_last_pack(view).is_some_and(|rested_ms| rested_ms >= wait_ms(view))
-            && check_cluster_allows_pack(view).is_ok()
-            && check_majority_in_sync(view).is_ok()
-            && has_majority_room_to_pack(view);
+        let facts = view.pack_facts();
+        let Some(cause) = facts.space_cause() else { return false };
+        let Ok(start) = facts.check_start(Purpose::Pack) else { return false };
+        let is_at_once = view.state.pack_again().is_none() && start == Start::Now;
+        let may_begin = (is_at_once || self.is_master_open_long_enough(view))
+            && self.ms_since_last_pack(view).is_some_and(|rested_ms| rested_ms >= wait_ms(view));
         if may_begin {
-            let room = bytes_text(room_bytes);
-            let cause = format!("disk space is low on {} ({room} left)", member_name(view, voter));
-            self.propose_pack_start(view, format!("{AUTOMATIC}, {cause}"), out);
+            self.start_pack(view, start, format!("{AUTOMATIC}, {}", cause_text(view, cause)), out);
         }
         may_begin
     }
+
+    /// Replaces the master of a pack if the others have room to build, and it has none. The election interrupts the
+    /// pack, which then starts again. Returns true if it made a decision.
+    pub(super) fn replace_master_without_room(
+        &mut self,
+        view: &ControllerView<'_>,
+        pack: &Pack,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let Some((master, _)) = view.state.master() else { return false };
+        let has_to_build = view.heartbeat(master).and_then(disk_space::reported_sizes).is_some()
+            && !pack.built_bases.contains_key(&master);
+        if !has_to_build || view.state.restoring().is_some() || view.state.paused() {
+            return false;
+        }
+        match view.pack_facts().check_room_on_majority() {
+            Ok(Start::AfterHandover(successors)) => self.hand_over_for_pack(view, &successors, out),
+            _ => false,
+        }
+    }
+
+    /// Returns false if none of the successors can take over at present.
+    pub(super) fn hand_over_for_pack(
+        &mut self,
+        view: &ControllerView<'_>,
+        successors: &[NodeId],
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
+        let Some((master, _)) = view.state.master() else { return false };
+        let is_fit = |id, beat: &Beat| {
+            successors.contains(&id)
+                && commit_space::is_healthy_except_for_space(beat)
+                && !beat.leaving
+        };
+        let Some(target) = view.best_successor_where(master, is_fit) else { return false };
+        let why = format!("{} has no disk space for the pack", member_name(view, master));
+        self.start_election(view, Reason::Promote, Some(target), AUTOMATIC, &why, out);
+        true
+    }
 }
 
-fn has_room_for_pack(view: &ControllerView<'_>, id: NodeId) -> bool {
-    view.live_heartbeat(id).is_some_and(|beat| disk_space::check(beat).is_ok())
-}
-
-/// A voter on which a pack is due and still fits, and its room in bytes. A report about an older file does not count.
-fn voter_due_for_space_pack(view: &ControllerView<'_>) -> Option<(NodeId, u64)> {
-    let current = view.state.generation()?.number;
-    view.state.voters().into_iter().find_map(|id| {
-        let beat = view.heartbeat(id)?;
-        let is_due =
-            beat.pack_space?.is_pack_due && beat.position.as_ref()?.generation == current.0;
-        (is_due && has_room_for_pack(view, id)).then(|| (id, disk_space::room_bytes(beat)))
-    })
-}
-
-/// Whether the master and a majority can build. One full disk must not keep the others from packing.
-fn has_majority_room_to_pack(view: &ControllerView<'_>) -> bool {
-    let voters = view.state.voters();
-    let builders = voters.iter().filter(|id| has_room_for_pack(view, **id)).count();
-    builders >= majority(voters.len())
-        && view.state.master().is_some_and(|(master, _)| has_room_for_pack(view, master))
+fn cause_text(view: &ControllerView<'_>, cause: SpaceCause) -> String {
+    match cause {
+        SpaceCause::Low(voter) => {
+            let room = bytes_text(view.heartbeat(voter).map_or(0, disk_space::room_bytes));
+            format!("disk space is low on {} ({room} left)", member_name(view, voter))
+        }
+        SpaceCause::Behind(member) => {
+            format!("only the packed file fits on the disk of {}", member_name(view, member))
+        }
+    }
 }
 
 /// How long no pack begins after the end of the last one.
@@ -119,6 +145,17 @@ mod tests {
             change(&mut fixture);
             assert_eq!(proposed_pack(&mut fixture).is_some(), begins, "case {nth}");
         }
+    }
+
+    #[test]
+    fn a_master_without_room_hands_over_first_if_it_may() {
+        let mut fixture = due_on_n2();
+        fixture.heartbeat_mut(1).free_bytes = 0;
+        let decided = fixture.decide();
+        let [ControllerAction::Propose(Kind::Fence(fence))] = &decided[..] else {
+            panic!("{decided:?}")
+        };
+        assert_eq!((fence.target, &*fence.why), (2, "n1 has no disk space for the pack"));
     }
 
     #[test]

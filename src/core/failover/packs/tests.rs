@@ -112,7 +112,7 @@ fn damaged_garbage_asks_for_a_pack_if_a_majority_can_build() {
         fixture.advance_us(2_000_000);
         assert_eq!(fixture.started().is_some(), starts, "{contents:?}");
         assert_eq!(
-            fixture.with_view(|_, view| preflight(view).is_ok()),
+            fixture.with_view(|_, view| view.pack_facts().check_start(Purpose::Pack).is_ok()),
             is_permitted,
             "{contents:?}"
         );
@@ -345,7 +345,10 @@ fn impossible_packs_are_refused_with_the_reason() {
     let why = |spoil: &dyn Fn(&mut ControllerFixture)| {
         let mut fixture = ControllerFixture::new();
         spoil(&mut fixture);
-        fixture.with_view(|_, view| preflight(view)).unwrap_err().0
+        fixture
+            .with_view(|_, view| view.pack_facts().check_start(Purpose::Pack))
+            .unwrap_err()
+            .to_string()
     };
     assert!(
         why(&|it| it.heartbeat_mut(3).free_bytes = 1 << 30)
@@ -360,7 +363,10 @@ fn impossible_packs_are_refused_with_the_reason() {
         it.heartbeat_mut(3).in_step = false;
     });
     assert!(alone.starts_with("too few nodes are in sync: only 1 of 3"), "{alone}");
-    assert_eq!(fixture.with_view(|_, view| preflight(view)), Ok(()));
+    assert_eq!(
+        fixture.with_view(|_, view| view.pack_facts().check_start(Purpose::Pack)),
+        Ok(Start::Now)
+    );
 }
 
 /// A pack is sealed, and the setting asks the master to hand over.

@@ -5,9 +5,10 @@ use packmaster_proto::control::{Beat, FenceRequest, NodeReport, PackTurn};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::CONTROLLER_EVERY_US;
-use crate::failover::controller::{Controller, ControllerAction, PromoteRequest, preflight};
+use crate::failover::controller::{Controller, ControllerAction, PromoteRequest};
 use crate::failover::election::VoterPositionReport;
 use crate::node::state::{Context, consensus, members};
+use crate::policy::pack_start::Purpose;
 use crate::types::{Epoch, NodeId};
 
 /// Runs the failover controller while this node is the Raft leader.
@@ -47,8 +48,9 @@ impl ControllerRunner {
         members::propose_certified_new_address(cx);
         members::propose_disk_replacement_if_safe(own, cx);
         for command in cx.raft.take_pack_requests() {
-            match preflight(&consensus::controller_view(own, cx)) {
-                Ok(()) => consensus::propose_unless_in_log(&command, cx),
+            let start = consensus::controller_view(own, cx).pack_facts().check_start(Purpose::Pack);
+            match start {
+                Ok(_) => consensus::propose_unless_in_log(&command, cx),
                 Err(why) => slog::info!(cx.log, "no pack now"; "why" => %why),
             }
         }

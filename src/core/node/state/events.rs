@@ -68,3 +68,12 @@ pub struct MastershipInfo {
     pub epoch: Epoch,
     pub is_open: bool,
 }
+
+/// What other handlers need to know of the commits for which this master has no space.
+#[derive(Clone, Copy, Default)]
+pub struct WaitingCommits {
+    /// The length of the longest one that waits; 0 if none does.
+    pub bytes: u64,
+    /// One that waits, or was refused lately, would take the room for a pack.
+    pub are_held_for_pack: bool,
+}

@@ -37,13 +37,14 @@ pub mod way_back;
 
 pub use consensus::Consensus;
 pub use context::{BadMessage, Context, HandlerResult, LoopbackMessage, refuse};
-pub use events::{Event, MastershipInfo, RebasedFile};
+pub use events::{Event, MastershipInfo, RebasedFile, WaitingCommits};
 pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, PollTiming};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
-    BlockListState, DamageAssessment, DamageRelevance, DamagedBlockTable, DiskTaskPurpose,
-    FETCH_BYTES_MAX, LocalFile, NextGenerationFile, RepairBlocker, ServedFile, TransactionPiece,
-    UnreportedCutTails, VisibleExtent, read_earlier_losses, rechain_onto,
+    BlockListState, DamageAssessment, DamageRelevance, DamagedBlockTable, DiskCapacity,
+    DiskTaskPurpose, FETCH_BYTES_MAX, KnownMark, LocalFile, NextGenerationFile, RepairBlocker,
+    ServedFile, TransactionPiece, UnreportedCutTails, VisibleExtent, read_earlier_losses,
+    rechain_onto,
 };
 pub use members::IgnoreReason;
 pub use peers::Peers;

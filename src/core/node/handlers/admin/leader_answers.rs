@@ -17,8 +17,9 @@ use super::plan::{AdminRequestPlan, member_named};
 use super::rejection::Rejection;
 use super::restore;
 use crate::control::{Refusal, settings};
-use crate::failover::controller::{PromoteRequest, may_promote, preflight};
+use crate::failover::controller::{PromoteRequest, may_promote};
 use crate::node::state::{Context, Event, consensus};
+use crate::policy::pack_start::Purpose;
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId};
 
@@ -151,7 +152,7 @@ fn plan_pack_request(
     match verb {
         PackVerb::Start => {
             let view = consensus::controller_view(own, cx);
-            preflight(&view).map_err(|why| Rejection::from_pack_check(why, &view))?;
+            view.pack_facts().check_start(Purpose::Pack).map_err(Rejection::from_pack_check)?;
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let generation = current.number.next().0;
             let start = PackStart { generation, asked_by, after: seen.packs_changed };

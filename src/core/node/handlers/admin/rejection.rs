@@ -6,9 +6,8 @@ use packmaster_proto::control::Seen;
 
 use super::reply;
 use crate::control::Refusal;
-use crate::failover::controller::ControllerView;
 use crate::node::state::Context;
-use crate::replication::quorum::majority;
+use crate::policy::pack_start::StartObstacle;
 
 /// Why a request was refused, and whether it is worth repeating.
 pub(super) struct Rejection {
@@ -33,15 +32,12 @@ impl Rejection {
         Rejection { code: RefusalCode::Election, ..Rejection::from(why) }
     }
 
-    /// The rejection of a pack or a restore by `preflight`.
-    pub(super) fn from_pack_check(why: Refusal, view: &ControllerView<'_>) -> Rejection {
-        let state = view.state;
-        let is_otherwise_free = state.pack().is_none() && !state.paused();
-        let lacks_voters = view.count_voters_in_sync() < majority(state.voters().len());
-        if !state.is_open() || is_otherwise_free && lacks_voters {
-            Rejection::caused_by_election(why)
-        } else {
-            why.into()
+    pub(super) fn from_pack_check(why: StartObstacle) -> Rejection {
+        match why {
+            StartObstacle::NoMaster | StartObstacle::TooFewInSync { .. } => {
+                Rejection::caused_by_election(why.to_string().into())
+            }
+            _ => why.to_string().into(),
         }
     }
 

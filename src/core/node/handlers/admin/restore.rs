@@ -7,8 +7,8 @@ use packmaster_proto::control::{Beat, PackStart, RestoreStart, Seen};
 use super::plan::{AdminRequestPlan, dry_run_command};
 use super::rejection::Rejection;
 use crate::control;
-use crate::failover::controller::preflight;
 use crate::node::state::{Context, consensus};
+use crate::policy::pack_start::Purpose;
 
 pub(super) fn plan_restore(
     restore: Restore,
@@ -23,7 +23,7 @@ pub(super) fn plan_restore(
             `packmaster ctl pack --wait`, and then restore"
             .into());
     }
-    preflight(&view).map_err(|why| Rejection::from_pack_check(why, &view))?;
+    view.pack_facts().check_start(Purpose::Restore).map_err(Rejection::from_pack_check)?;
     let beats = cx.control.members().filter_map(|member| view.heartbeat(member.id));
     let mut proxies = beats.flat_map(|beat| &beat.report().proxies);
     if let Some(old) = proxies.find(|proxy| !proxy.knows_restores) {

@@ -28,7 +28,7 @@ use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, HandlerResult, jobs, refuse};
 use crate::pack::blocks::{CheckCopyJob, CopyCheckResult, PartialHashList};
 use crate::pack::{BaseBlockHashes, Job, JobOutcome, JobResult};
-use crate::policy::disk_space::FREE_BYTES_MIN;
+use crate::policy::disk_space;
 use crate::replication::sources::{BaseFetchSources, BlockFetchScheduler};
 use crate::replication::wire;
 use crate::storage::DiskFile;
@@ -106,6 +106,10 @@ pub fn partial_name(generation: Generation, base_hash: Chain) -> String {
     format!("{PARTIAL}-g{:08}-{}.durus", generation.0, &base_hash.to_string()[..8])
 }
 
+pub fn is_partial(name: &str) -> bool {
+    name.starts_with(PARTIAL)
+}
+
 /// The generation in the name of an unfinished base; 0 if there is none.
 fn generation_of_partial(partial: &str) -> Generation {
     let number = partial.strip_prefix(PARTIAL).and_then(|rest| rest.get(2..10));
@@ -117,9 +121,7 @@ fn remove_unneeded_partials(wanted: Option<&str>, cx: &mut Context) {
     let Some(current) = cx.control.generation().map(|record| record.number) else { return };
     let names = cx.setup.disk.list().unwrap_or_default();
     let is_unneeded = |name: &String| {
-        name.starts_with(PARTIAL)
-            && Some(name.as_str()) != wanted
-            && generation_of_partial(name) <= current
+        is_partial(name) && Some(name.as_str()) != wanted && generation_of_partial(name) <= current
     };
     let names: Vec<String> = names.into_iter().filter(is_unneeded).collect();
     if !names.is_empty() {
@@ -288,7 +290,8 @@ impl GenerationHandler {
         let disk = cx.setup.disk.clone();
         let partial_len = disk.open(&name).and_then(|file| file.len());
         let base_len = list.block_hashes.base_len();
-        let wanted = base_len.saturating_sub(*partial_len.as_ref().unwrap_or(&0)) + FREE_BYTES_MIN;
+        let missing_bytes = base_len.saturating_sub(*partial_len.as_ref().unwrap_or(&0));
+        let wanted = disk_space::needed_to_write_file(missing_bytes);
         if let Some(free) = disk.free_bytes().ok().filter(|free| *free < wanted) {
             let why = format!("the base needs {wanted} bytes on the disk, and {free} are free");
             if fetch.generation.block_root.is_none() {

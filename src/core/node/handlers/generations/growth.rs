@@ -12,7 +12,7 @@ const MEASURED_TIME_US_MIN: u64 = 1_000_000;
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Sample {
     wall_us: u64,
-    /// All bytes that this process has appended to its current files.
+    /// All bytes that this process has seen the master append.
     appended_bytes: u64,
     /// The free space plus this node's data files. It shrinks when another program writes to the disk.
     usable_bytes: u64,
@@ -21,8 +21,9 @@ struct Sample {
 /// The growth of the current file, in the last moments and in the last days.
 #[derive(Default, Serialize, Deserialize)]
 pub struct GrowthMeter {
-    /// The generation and the length of the current file at the last update.
-    last_file_length: Option<(Generation, u64, Now)>,
+    /// The generation and the length of the master's file at the last update, if they were known, and its time.
+    last_file: Option<(Generation, u64)>,
+    updated_at: Now,
     appended_bytes: u64,
     /// The appended bytes, each weighted by how recent it is.
     recent_growth_bytes: u64,
@@ -31,29 +32,25 @@ pub struct GrowthMeter {
 }
 
 impl GrowthMeter {
-    pub fn growth_since_update_bytes(&self, generation: Generation, file_bytes: u64) -> u64 {
-        match self.last_file_length {
-            Some((known, length, _)) if known == generation => file_bytes.saturating_sub(length),
-            _ => 0,
-        }
-    }
-
-    /// Notes the length of the file. `recent_growth_bytes` then estimates the growth of the last `window_ms`.
+    /// Notes the generation and the length of the master's file. `recent_growth_bytes` then estimates the growth of the
+    /// last `window_ms`. What the file has grown while this node did not know it does not count.
     pub fn record_file_length(
         &mut self,
-        generation: Generation,
-        file_bytes: u64,
+        file: Option<(Generation, u64)>,
         window_ms: u64,
         now: Now,
     ) {
-        let grown = self.growth_since_update_bytes(generation, file_bytes);
-        let passed_ms =
-            self.last_file_length.map_or(0, |(_, _, at)| now.since_ms(at)).min(window_ms);
+        let grown = match (std::mem::replace(&mut self.last_file, file), file) {
+            (Some((known, before)), Some((generation, bytes))) if known == generation => {
+                bytes.saturating_sub(before)
+            }
+            _ => 0,
+        };
+        let passed_ms = now.since_ms(std::mem::replace(&mut self.updated_at, now)).min(window_ms);
         let faded = (u128::from(self.recent_growth_bytes) * u128::from(passed_ms))
             .div_ceil(u128::from(window_ms.max(1)));
-        self.recent_growth_bytes = self.recent_growth_bytes - faded as u64 + grown;
-        self.appended_bytes += grown;
-        self.last_file_length = Some((generation, file_bytes, now));
+        self.recent_growth_bytes = (self.recent_growth_bytes - faded as u64).saturating_add(grown);
+        self.appended_bytes = self.appended_bytes.saturating_add(grown);
     }
 
     pub fn recent_growth_bytes(&self) -> u64 {
@@ -71,7 +68,7 @@ impl GrowthMeter {
         };
         self.daily_samples = Some((older, newer));
         let appended = present.appended_bytes - older.appended_bytes;
-        let used = appended + older.usable_bytes.saturating_sub(usable_bytes);
+        let used = appended.saturating_add(older.usable_bytes.saturating_sub(usable_bytes));
         bytes_per_day(used, wall_us - older.wall_us)
     }
 }
@@ -97,23 +94,26 @@ mod tests {
     fn recent_growth_approaches_what_is_written_in_the_window_and_fades() {
         let mut meter = GrowthMeter::default();
         for step in 0..1000 {
-            meter.record_file_length(Generation(1), step * 1000, 5000, at(step * 100));
+            meter.record_file_length(Some((Generation(1), step * 1000)), 5000, at(step * 100));
         }
         assert!(
             (49_000..=50_000).contains(&meter.recent_growth_bytes()),
             "{}",
             meter.recent_growth_bytes()
         );
-        meter.record_file_length(Generation(2), 5_000_000, 5000, at(200_000));
+        meter.record_file_length(Some((Generation(2), 5_000_000)), 5000, at(200_000));
         assert_eq!(meter.recent_growth_bytes(), 0, "a new file is no growth");
+        meter.record_file_length(None, 5000, at(200_100));
+        meter.record_file_length(Some((Generation(2), 9_000_000)), 5000, at(200_200));
+        assert_eq!(meter.recent_growth_bytes(), 0, "nor is what this node has missed");
     }
 
     #[test]
     fn daily_growth_counts_commits_and_other_programs_but_not_a_larger_disk() {
         let mut meter = GrowthMeter::default();
-        meter.record_file_length(Generation(1), 0, 5000, at(0));
+        meter.record_file_length(Some((Generation(1), 0)), 5000, at(0));
         assert_eq!(meter.update_bytes_per_day(10_000, DAY_US), None);
-        meter.record_file_length(Generation(1), 100, 5000, at(1));
+        meter.record_file_length(Some((Generation(1), 100)), 5000, at(1));
         assert_eq!(meter.update_bytes_per_day(9_700, DAY_US * 3 / 2), Some(800));
         assert_eq!(meter.update_bytes_per_day(90_000, DAY_US * 2), Some(100));
         assert_eq!(meter.update_bytes_per_day(90_000, 5), None, "the clock was set back");

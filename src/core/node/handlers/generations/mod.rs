@@ -5,6 +5,7 @@ pub mod fetch_server;
 mod growth;
 pub mod new_base;
 mod old_files;
+pub mod outdated_file;
 pub mod packing;
 pub mod rebase;
 pub mod rebase_stats;
@@ -14,12 +15,13 @@ pub mod tail_fetch;
 
 use std::cmp::Ordering;
 
-use packmaster_proto::control::{Beat, NodeReport};
+use packmaster_proto::control::{Beat, NodeReport, SpaceReport};
 use serde::{Deserialize, Serialize};
 
 use crate::node::handlers::generations::base_fetch::BaseFetch;
 use crate::node::handlers::generations::fetch_server::BaseFetchServer;
 use crate::node::handlers::generations::old_files::OldFiles;
+use crate::node::handlers::generations::outdated_file::RoomWait;
 use crate::node::handlers::generations::packing::PackRun;
 use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::handlers::generations::rebase_stats::RebaseStats;
@@ -50,6 +52,12 @@ pub fn discard_job_result(done: JobDone, cx: &mut Context) {
 /// Whether this is the name of an unfinished base: one that is being built, or one that a crash has left behind.
 pub fn is_building(name: &str) -> bool {
     name.starts_with(BUILDING_FILE_PREFIX)
+}
+
+/// Whether a pack or a rebase is writing this file, to make it the current one.
+fn is_new_file(name: &str, cx: &Context) -> bool {
+    let is_later = generation_of(name).is_some_and(|number| number > cx.file.generation());
+    name.ends_with(".durus") && (is_later || is_building(name) || base_fetch::is_partial(name))
 }
 
 /// The file name of a generation that was made by a pack.
@@ -111,6 +119,8 @@ fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) -> O
 pub struct GenerationHandler {
     pack: PackRun,
     rebase: Option<RebaseStage>,
+    /// Why the last attempt to rebase has not begun.
+    room_wait: Option<RoomWait>,
     tail_fetch: Option<TailFetch>,
     /// A tail fetch whose epoch has ended. Its last answer may still arrive.
     abandoned_tail_request: Option<tail_fetch::AbandonedFetchRequest>,
@@ -159,8 +169,17 @@ impl GenerationHandler {
     }
 
     pub fn on_generation_switched(&mut self, cx: &mut Context) {
+        self.room_wait = None;
         self.space.on_generation_switched(cx);
         self.old_files.rescan_directory_soon();
+    }
+
+    /// The jobs of a mark or a pack that holds back commits. A pack of a damaged file holds back the backups.
+    pub fn urgent_jobs(&self, cx: &Context) -> Vec<u64> {
+        let mut jobs = self.pack.running_jobs().chain(self.space.mark_job()).peekable();
+        let is_urgent = jobs.peek().is_some()
+            && (self.space.are_commits_held(cx) || local_file::is_damage_only_garbage(cx));
+        jobs.filter(|_| is_urgent && !mutant!(UrgentJobStarves)).collect()
     }
 
     /// A job has ended. The pack, rebase or fetch that started it may have ended before.
@@ -168,7 +187,7 @@ impl GenerationHandler {
         let job = done.job_id;
         match purpose {
             GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job_done(done, cx),
-            GenerationJob::Mark if self.space.is_own_mark_job(job) => {
+            GenerationJob::Mark if self.space.mark_job() == Some(job) => {
                 self.space.on_mark_job_done(done, cx)
             }
             GenerationJob::NewBase if self.pack.has_job(job) => {
@@ -212,8 +231,9 @@ impl GenerationHandler {
     pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
         beat.pack = self.pack_progress(cx);
         beat.garbage_bytes = self.estimated_garbage_bytes(cx);
-        beat.releasable_bytes = self.old_files.releasable_bytes();
-        beat.pack_space = self.space.report();
+        beat.releasable_bytes = self.old_files.releasable_bytes(cx);
+        let keeps_outdated_file = self.room_wait == Some(RoomWait::Orphans);
+        beat.pack_space = self.space.report().map(|it| SpaceReport { keeps_outdated_file, ..it });
     }
 
     pub fn fill_node_report(&self, report: &mut NodeReport, cx: &Context) {

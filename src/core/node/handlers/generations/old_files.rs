@@ -7,11 +7,10 @@
 use packmaster_proto::control::{NodeReport, OldFile, ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
-use super::release::{PendingSpace, SpaceNeed};
+use super::release::PendingSpace;
 use super::{GenerationHandler, generation_of_file, is_cancelled_pack_leftover};
 use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
-use crate::node::state::{Context, archive, local_file, peers, way_back};
-use crate::policy::disk_space;
+use crate::node::state::{Context, WaitingCommits, archive, local_file, peers, way_back};
 use crate::policy::keep::{
     KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, retention_class_of, why_kept,
 };
@@ -21,6 +20,8 @@ use crate::types::Generation;
 #[derive(Default, Serialize, Deserialize)]
 pub struct OldFiles {
     directory_scan_timer: RetryTimer,
+    /// At the last search this node had the current file, and was fetching nothing.
+    was_settled: bool,
     /// Oldest first.
     pub(super) files: Vec<RetainedFile>,
     pub(super) space_being_freed: Option<PendingSpace>,
@@ -60,15 +61,8 @@ impl OldFiles {
         report.released_files.clone_from(&self.removed_for_space);
     }
 
-    /// Decides again about the files that others need, since they may have caught up.
-    pub(super) fn reclassify_needed_files(&mut self, cx: &Context) {
-        if self.bytes_others_need() > 0 {
-            self.classify_for_retention(cx);
-        }
-    }
-
     /// Decides for each file whether it is kept, and how soon it is released.
-    fn classify_for_retention(&mut self, cx: &Context) {
+    pub(super) fn classify_for_retention(&mut self, cx: &Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
         let mut members = Vec::from_iter(others.map(|member| {
             let beat = cx.peers.health().heartbeat(member.id);
@@ -138,11 +132,10 @@ fn remove_pack_leftovers(names: &mut Vec<String>, cx: &mut Context) {
 
 impl GenerationHandler {
     /// Removes the files that need not be kept, and those whose space is needed.
-    pub fn poll_old_files_and_space(&mut self, cx: &mut Context) {
+    pub fn poll_old_files_and_space(&mut self, waiting: WaitingCommits, cx: &mut Context) {
         self.scan_and_prune_old_files(cx);
-        self.poll_disk_space(cx);
-        let needed = disk_space::reserve_bytes_for_commits(cx.file.tip().offset);
-        self.old_files.remove_files_for_space(needed, SpaceNeed::Commits, cx);
+        self.poll_disk_space(waiting, cx);
+        self.release_files_for_commits(waiting, cx);
     }
 
     /// Searches the directory periodically. While this node rebases, it removes nothing but may need to release files.
@@ -150,10 +143,12 @@ impl GenerationHandler {
         let due = self.old_files.directory_scan_timer.is_due(OLD_FILES_EVERY_MS, cx.now);
         let is_sound = cx.voter.quarantine().is_none() && cx.voter.unrecovered_loss().is_none();
         let settled = local_file::has_elected_file(cx) && !self.is_rebasing_or_fetching();
-        let may_need_space = self.is_rebasing() && cx.setup.timing.pack_gain_bytes_min.is_some();
-        if !due || !is_sound || !(settled || may_need_space) {
+        let may_need_space = cx.setup.timing.pack_gain_bytes_min.is_some();
+        let has_just_settled = settled && !self.old_files.was_settled;
+        if !(due || has_just_settled) || !is_sound || !(settled || may_need_space) {
             return;
         }
+        self.old_files.was_settled = settled;
         self.old_files.directory_scan_timer = RetryTimer::since(cx.now);
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };

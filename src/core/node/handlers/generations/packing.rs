@@ -130,7 +130,11 @@ impl PackRun {
         self.running_jobs().any(|mine| mine == job)
     }
 
-    fn running_jobs(&self) -> impl Iterator<Item = u64> {
+    pub fn is_writing_new_file(&self) -> bool {
+        matches!(self.build_state, BuildState::Making { .. } | BuildState::Following { .. })
+    }
+
+    pub fn running_jobs(&self) -> impl Iterator<Item = u64> {
         let marking = match &self.mark_state {
             MarkState::Running { job, .. } => Some(*job),
             _ => None,
@@ -299,19 +303,6 @@ impl GenerationHandler {
         }
     }
 
-    /// Releases older files if the build needs their space. Returns whether the build should wait for that space.
-    fn make_space_to_build(
-        &mut self,
-        pack: &Pack,
-        seal: &PackMarkResult,
-        cx: &mut Context,
-    ) -> bool {
-        let wanted = disk_space::needed_for_base(self.estimated_base_bytes(pack, seal, cx));
-        let least = self.least_space_to_build(pack, seal, cx);
-        self.old_files.remove_files_for_space(wanted, SpaceNeed::Build, cx)
-            || self.old_files.remove_files_for_space(least, SpaceNeed::Build, cx)
-    }
-
     /// Handles an agreed base that differs from this node's. Drops this node's base if it was outvoted, or if the node
     /// has already continued with it. Otherwise keeps it, since it may still become the agreed one.
     fn drop_own_base_if_outvoted(&mut self, pack: &Pack, cx: &mut Context) {
@@ -416,7 +407,9 @@ impl GenerationHandler {
                 if !self.pack.may_build || !has_cut || local_file::is_damage_unassessed(cx) {
                     return;
                 }
-                let is_freeing_space = self.make_space_to_build(pack, seal, cx);
+                let needed = self.least_space_to_build(pack, seal, cx);
+                let is_freeing_space =
+                    self.old_files.remove_files_for_space(needed, SpaceNeed::Whole, cx);
                 !is_freeing_space
             }
             // The other nodes may have agreed on this base by now.

@@ -5,7 +5,7 @@
 //! the cut, and then builds. If that is impossible, it fetches the base (`base_fetch`). In any case its own
 //! transactions after the cut are re-chained onto the new base, so that no acknowledged position is discarded. The
 //! old file does not change until the new one is complete and durable. Bases are built for one generation after the
-//! other.
+//! other. `outdated_file` makes room for that on a tight disk.
 
 use packmaster_proto::control::{Beat, RebaseMethod};
 use roaring::RoaringTreemap;
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
 use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
+use crate::node::handlers::generations::outdated_file::{EMPTIED, has_room_beside_base};
 use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
 use crate::node::handlers::generations::{GenerationHandler, find_generation_file};
 use crate::node::state::{
@@ -36,6 +37,8 @@ pub enum RebaseStage {
     /// Fetching the missing transactions of this node's generation.
     FetchingTail,
     Fetching,
+    /// Replacing the outdated file by a blank one.
+    Emptying,
     Failed {
         why: String,
         at: Now,
@@ -47,7 +50,7 @@ pub enum RebaseStage {
 }
 
 /// Whether this node's file is the one that the cluster had for this generation, as far as is known.
-fn is_own_base_the_agreed_one(ours: Generation, cx: &Context) -> bool {
+pub(super) fn is_own_base_the_agreed_one(ours: Generation, cx: &Context) -> bool {
     cx.control.generation_record(ours).is_none_or(|record| record.base_hash == cx.file.base_hash())
 }
 
@@ -78,6 +81,7 @@ impl GenerationHandler {
             RebaseStage::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
             RebaseStage::Fetching => format!("rebasing: fetching the base{progress}"),
             RebaseStage::Making { .. } => format!("rebasing: verifying{progress}"),
+            RebaseStage::Emptying => "rebasing: removing its outdated file".to_owned(),
             RebaseStage::Failed { why, .. } => format!("can't rebase: {why}"),
             RebaseStage::Damaged { .. } => {
                 "rebasing: its own file is being repaired first".to_string()
@@ -219,10 +223,19 @@ impl GenerationHandler {
             return self.continue_late_rechain(cx);
         }
         self.remove_next_generation_file(cx);
+        if !self.make_room_for_rebase(cx) {
+            return;
+        }
         let next = cx.control.generation_record(ours.next()).cloned();
         // After a rescue without a Raft log, it is not known at which transaction the pack marked.
         let next = next.filter(|record| record.pack_seq.0 > 0 || cx.control.rescues().is_empty());
-        let can_build = ours < current.number && is_own_base_the_agreed_one(ours, cx);
+        // The base of a generation in between may be as long as this node's file.
+        let has_room =
+            ours.next() == current.number || has_room_beside_base(cx.file.tip().offset, cx);
+        let can_build = ours < current.number
+            && is_own_base_the_agreed_one(ours, cx)
+            && has_room
+            && cx.file.shelf().name() != EMPTIED;
         match next {
             Some(record) if can_build && !mutant!(NeedlessCopy) => self.start_rebase_to(record, cx),
             _ => self.start_base_fetch(current, cx),

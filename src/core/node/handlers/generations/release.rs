@@ -1,12 +1,11 @@
-//! Removes older files that would otherwise be kept, when the disk is short of space. `policy::keep` gives the order.
+//! Removes older files that would otherwise be kept, when their space is needed. `policy::keep` gives the order.
 
 use packmaster_proto::control::{ReleasedFile, RetentionClass};
 use serde::{Deserialize, Serialize};
 
 use super::GenerationHandler;
 use super::old_files::{OldFiles, RetainedFile};
-use super::rebase::RebaseStage;
-use crate::node::state::Context;
+use crate::node::state::{Context, WaitingCommits, local_file};
 use crate::policy::disk_space;
 use crate::policy::keep::why_was_kept_text;
 use crate::types::Now;
@@ -24,28 +23,19 @@ pub(super) struct PendingSpace {
     removed_at: Now,
 }
 
-/// What space is needed for. This decides which files may be released.
+/// Whether a part of the needed space is of use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SpaceNeed {
-    /// A later pack: only the files that are kept by number or age.
-    Reserve,
-    /// A new base: any file, but none if all of them together are not enough.
-    Build,
-    /// Commits: any file.
-    Commits,
+    /// A file or a transaction: nothing is released if all older files together are not enough.
+    Whole,
+    /// The next commits.
+    AnyPart,
 }
 
 impl OldFiles {
     /// The space that this node can free, or is freeing.
-    pub fn releasable_bytes(&self) -> u64 {
-        let releasable = self.files.iter().filter(|file| file.class.is_some());
-        releasable.map(|file| file.bytes).sum::<u64>() + self.bytes_being_freed()
-    }
-
-    /// The part of `releasable_bytes` that members, the archive or the undoing of a restore need.
-    pub fn bytes_others_need(&self) -> u64 {
-        let held = self.files.iter().filter(|file| file.class > Some(RetentionClass::Spare));
-        held.map(|file| file.bytes).sum()
+    pub fn releasable_bytes(&self, cx: &Context) -> u64 {
+        self.removable_files(cx).map(|file| file.bytes).sum::<u64>() + self.bytes_being_freed()
     }
 
     pub fn is_freeing_space(&self) -> bool {
@@ -63,7 +53,7 @@ impl OldFiles {
             Some(PendingSpace { bytes, lowest_free_bytes_seen, removed_at: cx.now });
     }
 
-    fn stop_waiting_if_freed(&mut self, free_bytes: u64, now: Now) {
+    pub(super) fn stop_waiting_if_freed(&mut self, free_bytes: u64, now: Now) {
         let Some(pending) = &mut self.space_being_freed else { return };
         pending.lowest_free_bytes_seen = pending.lowest_free_bytes_seen.min(free_bytes);
         let has_arrived = free_bytes - pending.lowest_free_bytes_seen >= pending.bytes / 2;
@@ -85,12 +75,16 @@ impl OldFiles {
             return false;
         }
         let mut expected = free + self.bytes_being_freed();
-        let mut candidates = self.removable_files(need, cx);
+        // Members and the archive may have caught up since the files were classified.
+        if self.files.iter().any(|file| file.class > Some(RetentionClass::Spare)) {
+            self.classify_for_retention(cx);
+        }
+        let mut candidates = Vec::from_iter(self.removable_files(cx));
         let most: u64 = candidates.iter().map(|file| file.bytes).sum();
         let is_worthwhile = match need {
-            SpaceNeed::Build => expected + most >= needed,
+            SpaceNeed::Whole => expected + most >= needed,
             // The files may matter more than the few commits for which they would make room.
-            _ => most >= cx.setup.timing.pack_gain_bytes_min.unwrap_or(0) / 4,
+            SpaceNeed::AnyPart => most >= cx.setup.timing.pack_gain_bytes_min.unwrap_or(0) / 4,
         };
         if !is_worthwhile {
             return expected >= needed;
@@ -114,21 +108,14 @@ impl OldFiles {
         expected >= needed
     }
 
-    fn removable_files(&self, need: SpaceNeed, cx: &Context) -> Vec<&RetainedFile> {
+    fn removable_files(&self, cx: &Context) -> impl Iterator<Item = &RetainedFile> {
         let source = cx.control.restoring().and_then(|restore| restore.source.as_ref());
-        let is_source = |file: &RetainedFile| {
-            source.is_some_and(|source| source.generation == file.generation.0)
-        };
+        let source = source.map(|source| source.generation);
         // On a disk that has lost data, an older file may be the only copy of it.
         let is_sound = cx.voter.quarantine().is_none() && cx.voter.unrecovered_loss().is_none();
-        let may_remove = |file: &&RetainedFile| match file.class {
-            None => false,
-            Some(_) if is_source(file) || !is_sound => false,
-            Some(_) if mutant!(OldFileNotReleased) => false,
-            Some(RetentionClass::Spare) => true,
-            Some(_) => need != SpaceNeed::Reserve,
-        };
-        self.files.iter().filter(may_remove).collect()
+        let may_remove = is_sound && !mutant!(OldFileNotReleased);
+        let files = self.files.iter().filter(move |file| may_remove && file.class.is_some());
+        files.filter(move |file| source != Some(file.generation.0))
     }
 
     fn log_and_record_release(&mut self, file: &RetainedFile, needed: u64, cx: &Context) {
@@ -156,21 +143,19 @@ impl OldFiles {
 }
 
 impl GenerationHandler {
-    /// Keeps the space for the next base free, whether a pack or a rebase will write it.
-    pub(super) fn free_space_for_next_base(&mut self, cx: &mut Context) {
-        self.old_files.reclassify_needed_files(cx);
+    /// Releases what the next commits need beside the file of a pack, and what a transaction waits for.
+    pub(super) fn release_files_for_commits(&mut self, waiting: WaitingCommits, cx: &mut Context) {
         let file_bytes = cx.file.tip().offset;
-        let mut needed = disk_space::needed_for_pack(file_bytes, self.estimated_garbage_bytes(cx));
-        let mut need = SpaceNeed::Reserve;
-        if self.is_rebasing() {
-            let master = cx.control.master().and_then(|(id, _)| cx.peers.health().heartbeat(id));
-            let base_bytes =
-                master.map_or(0, |beat| beat.file_bytes.saturating_sub(beat.tail_bytes));
-            needed = disk_space::needed_for_base(base_bytes);
-            if matches!(self.rebase, Some(RebaseStage::Failed { .. })) {
-                need = SpaceNeed::Build;
-            }
+        let sizes = local_file::file_sizes(cx).filter(|_| self.pack.is_writing_new_file());
+        let unwritten_bytes =
+            sizes.map_or(0, |sizes| sizes.live_bytes.saturating_sub(self.space.new_file_bytes));
+        let ahead_bytes = if !mutant!(OldFileReleasedEarly) { unwritten_bytes } else { file_bytes };
+        let needed = disk_space::reserve_bytes_for_commits(file_bytes) + ahead_bytes;
+        self.old_files.remove_files_for_space(needed, SpaceNeed::AnyPart, cx);
+        let own_commit = (waiting.bytes > 0 && !waiting.are_held_for_pack).then_some(waiting.bytes);
+        if let Some(bytes) = own_commit.or(cx.file.awaited_space_bytes()) {
+            let needed = disk_space::needed_to_write_file(bytes);
+            self.old_files.remove_files_for_space(needed, SpaceNeed::Whole, cx);
         }
-        self.old_files.remove_files_for_space(needed, need, cx);
     }
 }

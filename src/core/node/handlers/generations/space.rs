@@ -1,23 +1,29 @@
-//! Watches this node's disk space, and says in heartbeats whether a pack is due (`policy::low_space`).
+//! Measures this node's capacity and the garbage in its file, and reports both in heartbeats.
 //!
-//! The index knows the replaced records, but not the unreachable objects. So when space may be low, the node marks its
-//! own file. Such a mark changes nothing, and needs neither the master nor disk space.
+//! When space may be low (`policy::low_space`), the node marks its own file. Such a mark changes nothing, and needs
+//! neither the master nor disk space. All nodes have the same file, so they share the results.
 
-use packmaster_proto::control::SpaceReport;
+use packmaster_proto::control::{Beat, GarbageMark, SpaceReport};
 use serde::{Deserialize, Serialize};
 
-use super::GenerationHandler;
 use super::growth::{GrowthMeter, bytes_per_day};
 use super::packing::settled_seq;
+use super::{GenerationHandler, is_new_file};
 use crate::control::PackMarkResult;
 use crate::delays::{
-    GARBAGE_MARK_AGAIN_MS, LOW_SPACE_CHECK_EVERY_MS, RetryTimer, SPACE_FREED_AFTER_PACK_MS,
+    FREE_SPACE_EVERY_MS, GARBAGE_MARK_AGAIN_MS, LOW_SPACE_CHECK_EVERY_MS, RetryTimer,
+    SPACE_FREED_AFTER_PACK_MS,
 };
-use crate::node::state::{Context, GenerationJob, JobDone, jobs, local_file, members};
+use crate::node::state::{
+    Context, DiskCapacity, GenerationJob, JobDone, KnownMark, WaitingCommits, jobs, local_file,
+    members, peers,
+};
 use crate::pack::{Job, JobOutcome, MarkJob, MarkResult};
+use crate::policy::disk_space;
 use crate::policy::low_space::{SpaceFacts, estimated_pack_ms};
+use crate::policy::pack_room::FileSizes;
 use crate::shelf::OffsetMapLayout;
-use crate::types::{Generation, Now, Oid, Seq};
+use crate::types::{Generation, Now, Oid};
 
 /// A file that grows little is marked again after this multiple of the last mark's duration.
 const MARK_PAUSE_FACTOR: u64 = 20;
@@ -28,43 +34,20 @@ const URGENT_MARK_PAUSE_FACTOR: u64 = 3;
 #[derive(Default, Serialize, Deserialize)]
 pub struct SpaceWatch {
     check_timer: RetryTimer,
+    /// The length of the file at the last check.
+    checked_file_bytes: u64,
+    measure_timer: RetryTimer,
     growth: GrowthMeter,
-    /// The job that marks, and the file as it was when the job began.
-    running_mark: Option<(u64, MarkedFile)>,
-    last_mark: Option<MarkedFile>,
+    /// The job that marks, and what counts if it fails.
+    running_mark: Option<(u64, KnownMark)>,
+    /// When the last mark began or was adopted, and how long this node's last one took.
+    marked_at: Now,
+    mark_duration_ms: u64,
     /// When a pack or a rebase last had files on the disk that it removes or makes current at its end.
     last_pack_or_rebase: RetryTimer,
+    /// The length of these files.
+    pub(super) new_file_bytes: u64,
     last_report: Option<SpaceReport>,
-}
-
-/// The current file as of one transaction, and what a pack would keep of it.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct MarkedFile {
-    generation: Generation,
-    seq: Seq,
-    file_bytes: u64,
-    live_bytes: u64,
-    /// The garbage that the index had counted.
-    indexed_garbage_bytes: u64,
-    mark_started_at: Now,
-    mark_duration_ms: u64,
-}
-
-impl MarkedFile {
-    fn gain_bytes(&self) -> u64 {
-        self.file_bytes.saturating_sub(self.live_bytes)
-    }
-
-    /// Whether another mark may have a different result. One small commit can make much of the file unreachable.
-    fn is_stale(&self, facts: &SpaceFacts, cx: &Context) -> bool {
-        let grown = facts.file_bytes.saturating_sub(self.file_bytes);
-        let factor =
-            if facts.has_room_for_pack() { MARK_PAUSE_FACTOR } else { URGENT_MARK_PAUSE_FACTOR };
-        let pause_ms = GARBAGE_MARK_AGAIN_MS.max(self.mark_duration_ms.saturating_mul(factor));
-        settled_seq(cx) > self.seq
-            && (grown >= facts.worthwhile_gain_bytes() / 2
-                || cx.now.since_ms(self.mark_started_at) >= pause_ms)
-    }
 }
 
 /// The length of the base that a pack would build from this mark.
@@ -73,66 +56,82 @@ fn base_bytes_after_pack(marked: &MarkResult) -> u64 {
     map.map_or(u64::MAX, |map| map.end())
 }
 
+fn mark_of_current_file(file_bytes: u64, live_bytes: u64, cx: &Context) -> KnownMark {
+    KnownMark {
+        found: GarbageMark { file_bytes, live_bytes: live_bytes.min(file_bytes) },
+        indexed_garbage_bytes: cx.file.shelf().garbage_bytes(),
+        is_estimate: false,
+    }
+}
+
+/// The heartbeats of the other members that answer.
+fn peer_heartbeats(cx: &Context) -> impl Iterator<Item = &Beat> {
+    cx.control.data_members().filter_map(|member| peers::live_heartbeat(member.id, cx))
+}
+
+fn has_same_file(beat: &Beat, cx: &Context) -> bool {
+    beat.position.as_ref().is_some_and(|it| it.base_hash[..] == cx.file.base_hash().0)
+}
+
+/// The length of the files that a pack or a rebase is writing. None if one was renamed or removed just now.
+fn measure_new_files(cx: &Context) -> Option<u64> {
+    let names = cx.setup.disk.list().ok()?;
+    let new = names.iter().filter(|name| is_new_file(name, cx));
+    new.map(|name| cx.setup.disk.open(name).and_then(|file| file.len()).ok()).sum()
+}
+
 impl SpaceWatch {
     pub fn report(&self) -> Option<SpaceReport> {
         self.last_report
     }
 
-    pub fn is_own_mark_job(&self, job: u64) -> bool {
-        self.running_mark.is_some_and(|(own, _)| own == job)
+    pub fn mark_job(&self) -> Option<u64> {
+        self.running_mark.map(|(job, _)| job)
     }
 
-    fn mark_of_current_file(&self, cx: &Context) -> Option<MarkedFile> {
-        self.last_mark.filter(|marked| marked.generation == cx.file.generation())
-    }
-
-    /// The garbage that the last mark has found plus the records that were replaced since, and the bytes that were
-    /// appended since. None if the current file was not marked.
-    pub fn garbage_and_appended_bytes(&self, cx: &Context) -> Option<(u64, u64)> {
-        let marked = self.mark_of_current_file(cx)?;
-        let replaced = cx.file.shelf().garbage_bytes().saturating_sub(marked.indexed_garbage_bytes);
-        let appended = cx.file.tip().offset.saturating_sub(marked.file_bytes);
-        Some((marked.gain_bytes() + replaced, appended))
-    }
-
-    /// The most that a pack can keep: everything that is not known to be garbage.
-    fn live_bytes_upper_bound(&self, cx: &Context) -> u64 {
-        let garbage = self.garbage_and_appended_bytes(cx).map(|(garbage, _)| garbage);
-        let garbage = garbage.unwrap_or_else(|| cx.file.shelf().garbage_bytes());
-        cx.file.tip().offset.saturating_sub(garbage)
+    /// Whether the master keeps commits waiting for a mark or a pack.
+    pub fn are_commits_held(&self, cx: &Context) -> bool {
+        let master = cx.control.master().and_then(|(id, _)| peers::live_heartbeat(id, cx));
+        let report = master.map_or(self.last_report, |beat| beat.pack_space);
+        report.is_some_and(|report| report.holds_commits)
     }
 
     /// Another file has become the current one. The base of a pack counts as the result of a mark.
     pub fn on_generation_switched(&mut self, cx: &mut Context) {
         self.cancel_mark(cx);
         self.check_timer.reset();
-        self.last_mark = None;
-        let Some(report) = &mut self.last_report else { return };
-        report.is_pack_due = false;
-        report.file_bytes_max = 0;
-        cx.file.set_file_bytes_max_for_pack(0);
-        let shelf = cx.file.shelf();
-        if shelf.generation() > Generation(1) {
-            self.last_mark = Some(MarkedFile {
-                generation: shelf.generation(),
-                seq: shelf.cut(),
-                file_bytes: shelf.base_end(),
-                live_bytes: shelf.base_end(),
-                indexed_garbage_bytes: 0,
-                mark_started_at: cx.now,
-                mark_duration_ms: 0,
-            });
+        self.last_pack_or_rebase = RetryTimer::since(cx.now);
+        if self.last_report.is_some() && cx.file.generation() > Generation(1) {
+            let base_bytes = cx.file.shelf().base_end();
+            let base = mark_of_current_file(base_bytes, base_bytes, cx);
+            self.adopt_mark(KnownMark { indexed_garbage_bytes: 0, ..base }, cx);
         }
     }
 
     /// The mark of a pack counts like this node's own, also if the pack is cancelled.
-    pub fn adopt_mark_of_pack(&mut self, seal: &PackMarkResult, cx: &Context) {
-        let Some(marked) = &mut self.last_mark else { return };
-        if marked.generation == cx.file.generation() && marked.seq < seal.cut_seq {
-            marked.seq = seal.cut_seq;
-            marked.file_bytes = seal.file_bytes;
-            marked.live_bytes = seal.kept_bytes.min(seal.file_bytes);
-            marked.indexed_garbage_bytes = cx.file.shelf().garbage_bytes();
+    pub fn adopt_mark_of_pack(&mut self, seal: &PackMarkResult, cx: &mut Context) {
+        if self.last_report.is_some() {
+            self.adopt_mark(mark_of_current_file(seal.file_bytes, seal.kept_bytes, cx), cx);
+        }
+    }
+
+    fn adopt_marks_of_peers(&mut self, cx: &mut Context) {
+        let reports = peer_heartbeats(cx).filter(|beat| has_same_file(beat, cx));
+        let marks = reports.filter_map(|beat| beat.pack_space?.mark);
+        if let Some(newest) = marks.max_by_key(|mark| mark.file_bytes) {
+            self.adopt_mark(mark_of_current_file(newest.file_bytes, newest.live_bytes, cx), cx);
+        }
+    }
+
+    fn adopt_mark(&mut self, mark: KnownMark, cx: &mut Context) {
+        if cx.file.adopt_mark(mark) {
+            self.marked_at = cx.now;
+            if self
+                .running_mark
+                .is_some_and(|(_, own)| own.found.file_bytes <= mark.found.file_bytes)
+            {
+                self.cancel_mark(cx);
+            }
         }
     }
 
@@ -142,21 +141,30 @@ impl SpaceWatch {
         }
     }
 
-    fn begin_mark(&mut self, facts: &SpaceFacts, cx: &mut Context) {
+    /// Marks the file if another mark may have a different result. That is after half of the growth for which the last
+    /// one holds, so that commits need not wait. And it is after some time, since one small commit can make much of the
+    /// file unreachable.
+    fn mark_if_stale(&mut self, sizes: &FileSizes, facts: &SpaceFacts, cx: &mut Context) {
         let seq = settled_seq(cx);
-        let Ok(Some(tip)) = cx.file.shelf().tip_at(seq) else { return };
-        let estimate = MarkedFile {
-            generation: cx.file.generation(),
-            seq,
-            file_bytes: tip.offset,
-            live_bytes: facts.live_bytes.min(tip.offset),
-            indexed_garbage_bytes: cx.file.shelf().garbage_bytes(),
-            mark_started_at: cx.now,
-            mark_duration_ms: 0,
-        };
+        let Some(file_bytes) = cx.file.shelf().end_of(seq) else { return };
+        let factor =
+            if facts.has_room_for_pack() { MARK_PAUSE_FACTOR } else { URGENT_MARK_PAUSE_FACTOR };
+        let pause_ms = GARBAGE_MARK_AGAIN_MS.max(self.mark_duration_ms.saturating_mul(factor));
+        let is_stale = sizes.mark.is_none_or(|mark| {
+            let grown_bytes = file_bytes.saturating_sub(mark.file_bytes);
+            grown_bytes >= sizes.worthwhile_gain_bytes() / 2
+                || (grown_bytes > 0 && cx.now.since_ms(self.marked_at) >= pause_ms)
+        });
+        if !is_stale || self.running_mark.is_some() || !cx.control.is_open() {
+            return;
+        }
+        self.marked_at = cx.now;
+        let unreplaced_bytes = file_bytes.saturating_sub(cx.file.shelf().garbage_bytes());
+        let estimate = mark_of_current_file(file_bytes, sizes.live_bytes.min(unreplaced_bytes), cx);
+        let estimate = KnownMark { is_estimate: true, ..estimate };
         // No pack of a small file helps, and a damaged file is for the repair.
-        if tip.offset < facts.gain_bytes_min || local_file::first_suspect_offset(cx).is_some() {
-            self.last_mark = Some(estimate);
+        if file_bytes < sizes.gain_bytes_min || local_file::first_suspect_offset(cx).is_some() {
+            cx.file.adopt_mark(estimate);
             return;
         }
         let mark = MarkJob::new(cx.file.shelf().name().to_owned(), seq);
@@ -166,13 +174,14 @@ impl SpaceWatch {
 
     /// The mark has ended. If it has failed, the estimate counts until the next one.
     pub fn on_mark_job_done(&mut self, done: JobDone, cx: &mut Context) {
-        let Some((_, mut file)) = self.running_mark.take() else { return };
-        file.mark_duration_ms = cx.now.since_ms(file.mark_started_at);
+        let Some((_, mut mark)) = self.running_mark.take() else { return };
+        self.mark_duration_ms = cx.now.since_ms(self.marked_at);
         match done.result {
             Ok(JobOutcome::Marked(marked)) => {
-                file.live_bytes = base_bytes_after_pack(&marked).min(file.file_bytes);
-                slog::debug!(cx.log, "disk space is low: measured the garbage"; "file_bytes" => file.file_bytes,
-                    "live_bytes" => file.live_bytes, "took_ms" => file.mark_duration_ms);
+                mark.found.live_bytes = base_bytes_after_pack(&marked).min(mark.found.file_bytes);
+                mark.is_estimate = false;
+                slog::debug!(cx.log, "disk space is low: measured the garbage"; "file_bytes" => mark.found.file_bytes,
+                    "live_bytes" => mark.found.live_bytes, "took_ms" => self.mark_duration_ms);
                 cx.drop_on_other_thread(marked);
             }
             Ok(_) => {}
@@ -180,55 +189,78 @@ impl SpaceWatch {
                 slog::warn!(cx.log, "disk space is low, and the garbage cannot be measured"; "why" => %error);
             }
         }
-        self.last_mark = Some(file);
+        cx.file.adopt_mark(mark);
         self.check_timer.reset();
     }
 
-    /// Judges the disk, and marks the file if the judgement depends on that. `facts` has the most that can be live.
-    fn assess_disk_space(&mut self, facts: SpaceFacts, cx: &mut Context) -> SpaceReport {
-        let may_be_low = facts.is_space_low();
-        let is_stale =
-            self.mark_of_current_file(cx).is_none_or(|marked| marked.is_stale(&facts, cx));
-        if may_be_low && is_stale && self.running_mark.is_none() && cx.control.is_open() {
-            self.begin_mark(&facts, cx);
-        }
-        let Some(marked) = self.mark_of_current_file(cx) else {
-            return SpaceReport { is_measuring: may_be_low, ..SpaceReport::default() };
+    /// Notes how fast the master's file grows. This node's own also grows when it catches up.
+    fn record_growth(&mut self, sizes: &FileSizes, cx: &Context) {
+        let file_bytes = match cx.control.master() {
+            Some((master, _)) if master == cx.setup.id => Some(sizes.file_bytes),
+            master => {
+                let beat = master.and_then(|(master, _)| peers::live_heartbeat(master, cx));
+                beat.filter(|beat| has_same_file(beat, cx)).map(|beat| beat.file_bytes)
+            }
         };
-        let facts = SpaceFacts { live_bytes: marked.live_bytes, ..facts };
-        let is_worthwhile =
-            marked.gain_bytes() >= facts.worthwhile_gain_bytes() || mutant!(UselessPackRepeated);
-        let has_settled = self.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
-        let was_outgrown = self.last_report.is_some_and(|report| report.is_outgrown);
-        SpaceReport {
-            is_pack_due: facts.is_space_low() && is_worthwhile,
-            is_outgrown: facts.is_disk_too_small() && (has_settled || was_outgrown),
-            is_measuring: !has_settled,
-            growth_bytes_per_day: 0,
-            file_bytes_max: facts.file_limit_during_pack().unwrap_or(0),
-        }
+        let voters = cx.control.voters().len() as u64;
+        let window_ms =
+            estimated_pack_ms(sizes.file_bytes, sizes.live_bytes, voters, cx.settings.rate);
+        let file = file_bytes.map(|bytes| (cx.file.generation(), bytes));
+        self.growth.record_file_length(file, window_ms, cx.now);
     }
 
-    fn growth_bytes_per_day(&mut self, facts: &SpaceFacts, cx: &Context) -> u64 {
-        let usable =
-            facts.spare_bytes.saturating_add(facts.needed_old_file_bytes + facts.file_bytes);
+    fn growth_bytes_per_day(&mut self, capacity_bytes: u64, cx: &Context) -> u64 {
         let since_pack = || {
             let current = cx.control.generation().filter(|record| record.number > Generation(1))?;
             let passed_us = cx.now.wall_us.saturating_sub(current.since_wall_us);
             bytes_per_day(cx.file.bytes_after_base(), passed_us)
         };
-        self.growth.update_bytes_per_day(usable, cx.now.wall_us).or_else(since_pack).unwrap_or(0)
+        let measured = self.growth.update_bytes_per_day(capacity_bytes, cx.now.wall_us);
+        measured.or_else(since_pack).unwrap_or(0)
     }
 
-    fn store_report(&mut self, report: SpaceReport, facts: &SpaceFacts, cx: &mut Context) {
+    /// Judges the disk, and marks the file if the judgement depends on that.
+    fn judge(&mut self, capacity_bytes: u64, holds_commits: bool, is_busy: bool, cx: &mut Context) {
+        let Some(sizes) = local_file::file_sizes(cx) else { return };
+        let facts = SpaceFacts {
+            capacity_bytes,
+            file_bytes: sizes.file_bytes,
+            live_bytes: sizes.marked_live_bytes(),
+            growth_during_pack_bytes: self.growth.recent_growth_bytes(),
+            gain_bytes_min: sizes.gain_bytes_min,
+        };
+        // The first mark comes early, since the warnings take the whole file for live without it.
+        let live_bytes = sizes.mark.map_or(sizes.file_bytes / 4 * 5, |_| sizes.live_bytes);
+        let is_master = cx.control.master().is_some_and(|(master, _)| master == cx.setup.id);
+        let is_base_awaited = is_master
+            && peer_heartbeats(cx).any(|it| disk_space::is_waiting_for_base(it, sizes.file_bytes));
+        let may_be_low = SpaceFacts { live_bytes, ..facts }.is_space_low();
+        if is_busy {
+            self.cancel_mark(cx);
+        } else if may_be_low || holds_commits || is_base_awaited {
+            self.mark_if_stale(&sizes, &facts, cx);
+        }
+        let would_pack_help = sizes.would_pack_help() || mutant!(UselessPackRepeated);
+        let report = SpaceReport {
+            is_pack_due: would_pack_help && (facts.is_space_low() || holds_commits),
+            is_outgrown: facts.is_disk_too_small(),
+            growth_bytes_per_day: self.growth_bytes_per_day(capacity_bytes, cx),
+            capacity_bytes,
+            live_bytes: sizes.live_bytes,
+            mark: cx.file.last_mark().filter(|mark| !mark.is_estimate).map(|mark| mark.found),
+            would_pack_help,
+            holds_commits,
+            // For the status of 0.5.0, which takes the free space for the room.
+            is_measuring: !self.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now),
+            ..SpaceReport::default()
+        };
         let before = self.last_report.replace(report).unwrap_or_default();
-        cx.file.set_file_bytes_max_for_pack(report.file_bytes_max);
-        if report.is_outgrown && !before.is_outgrown {
+        if report.is_outgrown && !before.is_outgrown && sizes.mark.is_some() {
             slog::warn!(cx.log, "disk space is low, and a pack would not free enough: enlarge the disk or delete data";
-                "room_bytes" => facts.spare_bytes.saturating_add(facts.needed_old_file_bytes),
+                "room_bytes" => capacity_bytes.saturating_sub(sizes.file_bytes),
                 "growth_bytes_per_day" => report.growth_bytes_per_day);
         }
-        if report.is_pack_due != before.is_pack_due {
+        if (report.is_pack_due, holds_commits) != (before.is_pack_due, before.holds_commits) {
             cx.request_heartbeat();
         }
     }
@@ -236,47 +268,65 @@ impl SpaceWatch {
 
 impl GenerationHandler {
     /// Checks the disk space at short intervals, and whenever the file has grown noticeably.
-    pub(super) fn poll_disk_space(&mut self, cx: &mut Context) {
+    pub(super) fn poll_disk_space(&mut self, waiting: WaitingCommits, cx: &mut Context) {
         let Some(gain_bytes_min) = cx.setup.timing.pack_gain_bytes_min else { return };
-        let generation = cx.file.generation();
-        let file_bytes = cx.file.tip().offset;
-        let grown_bytes = self.space.growth.growth_since_update_bytes(generation, file_bytes);
-        let is_due = self.space.check_timer.is_due(LOW_SPACE_CHECK_EVERY_MS, cx.now);
-        if (grown_bytes < gain_bytes_min / 8 && !is_due) || members::is_witness(cx) {
+        let space = &mut self.space;
+        let has_grown =
+            cx.file.tip().offset.abs_diff(space.checked_file_bytes) >= gain_bytes_min / 8;
+        let held_before = space.last_report.is_some_and(|report| report.holds_commits);
+        let is_due = has_grown
+            || waiting.are_held_for_pack != held_before
+            || space.check_timer.is_due(LOW_SPACE_CHECK_EVERY_MS, cx.now);
+        if !is_due || members::is_witness(cx) {
             return;
         }
-        self.space.check_timer = RetryTimer::since(cx.now);
-        let live_bytes = self.space.live_bytes_upper_bound(cx);
-        let voters = cx.control.voters().len() as u64;
-        let window_ms = estimated_pack_ms(file_bytes, live_bytes, voters, cx.settings.rate);
-        self.space.growth.record_file_length(generation, file_bytes, window_ms, cx.now);
+        space.check_timer = RetryTimer::since(cx.now);
+        space.checked_file_bytes = cx.file.tip().offset;
         let is_busy = cx.control.pack().is_some() || !local_file::has_elected_file(cx);
-        let is_changing =
-            is_busy || !self.space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
-        let grows_fast = self.space.growth.recent_growth_bytes() >= gain_bytes_min / 8;
-        if grows_fast || is_changing || self.old_files.is_freeing_space() {
-            cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
-        }
-        self.free_space_for_next_base(cx);
-        let Some(free_bytes) = cx.file.free_disk_bytes() else { return };
         if is_busy {
-            self.space.last_pack_or_rebase = RetryTimer::since(cx.now);
-            self.space.last_report.get_or_insert_default().is_measuring = true;
-            return self.space.cancel_mark(cx);
+            space.last_pack_or_rebase = RetryTimer::since(cx.now);
         }
-        let needed_old_file_bytes = self.old_files.bytes_others_need();
-        let facts = SpaceFacts {
-            spare_bytes: free_bytes
-                .saturating_add(self.old_files.releasable_bytes() - needed_old_file_bytes),
-            needed_old_file_bytes,
-            file_bytes,
-            live_bytes,
-            growth_during_pack_bytes: self.space.growth.recent_growth_bytes(),
-            gain_bytes_min,
+        space.adopt_marks_of_peers(cx);
+        let Some(sizes) = local_file::file_sizes(cx) else { return };
+        space.record_growth(&sizes, cx);
+        let is_changing = has_grown
+            || space.growth.recent_growth_bytes() >= gain_bytes_min / 8
+            || !space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now)
+            || self.old_files.is_freeing_space();
+        if is_changing
+            || waiting.bytes > 0
+            || space.measure_timer.is_due(FREE_SPACE_EVERY_MS, cx.now)
+        {
+            self.measure_capacity(is_busy, cx);
+        }
+        if let Some(capacity) = cx.file.capacity() {
+            self.space.judge(capacity.bytes, waiting.are_held_for_pack, is_busy, cx);
+        }
+    }
+
+    fn measure_capacity(&mut self, is_busy: bool, cx: &mut Context) {
+        self.space.measure_timer = RetryTimer::since(cx.now);
+        // The lengths are read first, so that bytes which are written meanwhile do not count twice.
+        let Some(new_file_bytes) = (if is_busy { measure_new_files(cx) } else { Some(0) }) else {
+            return;
         };
-        let growth_bytes_per_day = self.space.growth_bytes_per_day(&facts, cx);
-        let report =
-            SpaceReport { growth_bytes_per_day, ..self.space.assess_disk_space(facts, cx) };
-        self.space.store_report(report, &facts, cx);
+        let Ok(file_bytes) = cx.file.shelf().file().len() else { return };
+        cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
+        let Some(free_bytes) = cx.file.free_disk_bytes() else { return };
+        self.space.new_file_bytes = new_file_bytes;
+        self.old_files.stop_waiting_if_freed(free_bytes, cx.now);
+        let releasable_bytes = self.old_files.releasable_bytes(cx);
+        let mut bytes = free_bytes.saturating_add(file_bytes + new_file_bytes + releasable_bytes);
+        let has_settled = self.space.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now);
+        if let Some(before) = cx.file.capacity() {
+            // The files of a pack that has just ended take a moment to go, or to count as older files.
+            if !is_busy && !has_settled {
+                bytes = bytes.max(before.bytes);
+            }
+            if cx.control.pack().is_some() && mutant!(LimitFixedDuringPack) {
+                bytes = bytes.min(before.bytes);
+            }
+        }
+        cx.file.set_capacity(DiskCapacity { bytes, releasable_bytes });
     }
 }

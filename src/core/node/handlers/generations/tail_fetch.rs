@@ -20,6 +20,7 @@ use crate::delays::{
     TAIL_FETCH_PATIENCE_MS,
 };
 use crate::node::handlers::generations::GenerationHandler;
+use crate::node::handlers::generations::outdated_file::has_room_beside_base;
 use crate::node::state::{Context, HandlerResult, local_file, refuse};
 use crate::replication::points;
 use crate::replication::transfer::TransactionKey;
@@ -480,7 +481,16 @@ impl GenerationHandler {
                 mismatch.seq
             }
         };
-        if mismatch == Seq(0) || point == cx.file.tip() {
+        let has_no_fork = mismatch == Seq(0) || point == cx.file.tip();
+        let goal = fetch.goal;
+        if has_no_fork
+            && matches!(goal, TailFetchGoal::OldTail { .. })
+            && !has_room_beside_base(reply.file_len.saturating_sub(point.offset), cx)
+        {
+            // Most of the tail may be garbage, so the base is fetched instead.
+            self.tail_fetch = None;
+            self.on_tail_fetch_failed(goal, cx);
+        } else if has_no_fork {
             self.fetch_transaction_after(from, point, reply.next.as_ref(), cx)?;
         } else if mismatch > point.seq.next() {
             let sample_tips = cx.file.tips_at(&points::sample_seqs_between(point.seq, mismatch));

@@ -60,6 +60,11 @@ impl BlockRepair {
         }
     }
 
+    /// The job that finds out whether the damage is garbage. Until then there is no backup.
+    pub fn examination_job(&self) -> Option<u64> {
+        self.garbage_check.running.map(|(job, _)| job)
+    }
+
     pub fn on_examination_done(&mut self, done: JobDone, cx: &mut Context) {
         let examining = &mut self.garbage_check;
         let Some((_, seq)) = examining.running.take_if(|(job, _)| *job == done.job_id) else {

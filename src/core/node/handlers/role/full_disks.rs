@@ -4,8 +4,10 @@
 //! that does not fit (`policy::commit_space`) waits, and is then checked again from the start. So a repeated commit
 //! that any master has appended is recognised, and never refused. A refusal is final, like a conflict.
 //!
-//! **A slave** that has no space for a transaction takes no more appends until it has. It still votes, confirms syncs,
-//! and learns what is committed.
+//! A commit that would take the room for a pack (`policy::pack_room`) waits in the same way.
+//!
+//! **A slave** that has no space for a transaction, or for all that it has missed, takes no more appends until it has.
+//! It still votes, confirms syncs, and learns what is committed.
 
 use std::sync::Arc;
 
@@ -17,11 +19,11 @@ use crate::durus::ForwardedCommit;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::RequestKey;
-use crate::node::state::{Context, local_file, peers};
+use crate::node::state::{Context, WaitingCommits, local_file, peers};
 use crate::policy::commit_space::{self, Admission, VoterSpace};
-use crate::policy::disk_space::FREE_BYTES_MIN;
-use crate::policy::eligible;
-use crate::replication::quorum::majority;
+use crate::policy::disk_space::{self, FREE_BYTES_MIN};
+use crate::policy::pack_room::{Line, Room, Voter};
+use crate::policy::{eligible, pack_start};
 use crate::types::{NodeId, Now, bytes_text};
 
 /// Upper bounds for the bytes that a transaction has besides its records: once, and for each record.
@@ -56,6 +58,11 @@ impl CommitsWithoutSpace {
         self.waiting.iter().map(|waiting| waiting.transaction_bytes)
     }
 
+    fn recently_refused_bytes(&self, now: Now) -> Option<u64> {
+        let (bytes, at) = self.last_refused_len_and_time?;
+        (now.since_ms(at) < NO_SPACE_REPORTED_MS).then_some(bytes)
+    }
+
     pub fn contains(&self, asker: &RequestKey) -> bool {
         self.waiting.iter().any(|waiting| waiting.request_key == *asker)
     }
@@ -70,16 +77,40 @@ fn voter_space_for(voter: NodeId, bytes: u64, cx: &Context) -> VoterSpace {
     let Some(beat) = cx.peers.health().heartbeat(voter) else { return VoterSpace::Unknown };
     let has_same_file =
         eligible::counts(beat, Some((cx.file.generation(), Some(cx.file.base_hash()))));
-    if commit_space::is_disk_full(beat) {
+    let end_offset = cx.file.tip().offset + bytes;
+    let is_short = commit_space::is_disk_full(beat)
+        || (has_same_file && !commit_space::can_file_grow_to(beat, end_offset));
+    let will_release = beat.releasable_bytes > 0 && disk_space::can_hold(beat, end_offset);
+    if is_short && !(has_same_file && will_release) {
         VoterSpace::Short
-    } else if !has_same_file {
-        VoterSpace::Unknown
-    } else if !commit_space::can_file_grow_to(beat, cx.file.tip().offset + bytes) {
-        VoterSpace::Short
-    } else if peers::is_peer_alive(voter, cx) {
+    } else if !is_short && has_same_file && peers::is_peer_alive(voter, cx) {
         VoterSpace::Enough
     } else {
         VoterSpace::Unknown
+    }
+}
+
+/// Whether the commit fits on this node once its older files are gone.
+fn fits_after_release(bytes: u64, cx: &Context) -> bool {
+    let needed = disk_space::needed_to_write_file(cx.file.tip().offset + bytes);
+    cx.file.capacity().is_some_and(|it| it.releasable_bytes > 0 && it.bytes >= needed)
+}
+
+fn voter_after_commit(id: NodeId, bytes: u64, line: &Line, cx: &Context) -> Voter {
+    let is_master = id == cx.setup.id;
+    let capacity_bytes = if is_master {
+        cx.file.capacity().map(|capacity| capacity.bytes)
+    } else {
+        // A node of 0.5.0 does not say how much of its space the new file of a pack has taken.
+        let beat = cx.peers.health().heartbeat(id);
+        let beat = beat.filter(|it| it.pack.is_none() || disk_space::reported_sizes(it).is_some());
+        beat.map(disk_space::capacity_bytes)
+    };
+    Voter {
+        room: capacity_bytes.map_or(Room::Kept, |it| line.room_after_commit(it, bytes)),
+        is_master,
+        is_running: is_master || peers::is_peer_alive(id, cx),
+        may_take_over: pack_start::may_take_over(&cx.control, id),
     }
 }
 
@@ -94,26 +125,30 @@ impl Master {
         let may_shrink = cx.control.may_shrink();
         let fits = fits_on_own_disk(bytes, cx);
         match commit_space::decide_admission(fits, &others, cx.settings.durability, may_shrink) {
-            Admission::Append if self.takes_space_needed_by_pack(bytes, cx) => Admission::Wait,
+            Admission::Append if self.takes_room_for_pack(bytes, cx) => Admission::Wait,
+            Admission::Refuse if !fits && fits_after_release(bytes, cx) => Admission::Wait,
+            // Only the end of a pack frees space.
+            Admission::Refuse if self.takes_room_for_pack(bytes, cx) => Admission::Wait,
             admission => admission,
         }
     }
 
-    /// Whether the commit would leave this master, or all but a minority, too little space to finish the pack in
-    /// progress. The disks would then stay full, since only the end of a pack frees space.
-    fn takes_space_needed_by_pack(&self, bytes: u64, cx: &Context) -> bool {
-        if cx.control.pack().is_none() || cx.control.restoring().is_some() {
-            return false;
+    fn takes_room_for_pack(&self, bytes: u64, cx: &Context) -> bool {
+        let line = local_file::file_sizes(cx).and_then(|sizes| Line::new(sizes, &cx.control));
+        line.is_some_and(|line| {
+            let voters =
+                self.data_voters.iter().map(|id| voter_after_commit(*id, bytes, &line, cx));
+            line.holds_back(&Vec::from_iter(voters), &cx.control)
+        })
+    }
+
+    pub fn commits_waiting_for_space(&self, cx: &Context) -> WaitingCommits {
+        let longest = self.commits_without_space.transaction_lengths().max();
+        let wanted = longest.max(self.commits_without_space.recently_refused_bytes(cx.now));
+        WaitingCommits {
+            bytes: longest.unwrap_or(0),
+            are_held_for_pack: wanted.is_some_and(|bytes| self.takes_room_for_pack(bytes, cx)),
         }
-        let end_offset = cx.file.tip().offset + bytes;
-        let exceeds = |limit_bytes: u64| limit_bytes != 0 && end_offset > limit_bytes;
-        let is_short = |voter: &&NodeId| {
-            let space = cx.peers.health().heartbeat(**voter).and_then(|beat| beat.pack_space);
-            space.is_some_and(|space| space.is_pack_due && exceeds(space.file_bytes_max))
-        };
-        let others = self.data_voters.iter().filter(|voter| **voter != cx.setup.id);
-        let builders = self.data_voters.len() - others.filter(is_short).count();
-        exceeds(cx.file.file_bytes_max_for_pack()) || builders < majority(self.data_voters.len())
     }
 
     /// Whether a waiting commit must be checked again now, because it fits or has waited long enough.
@@ -132,9 +167,8 @@ impl Master {
         if self.decide_space_admission(0, cx) == Admission::Refuse {
             return Some(0);
         }
-        let (bytes, at) = self.commits_without_space.last_refused_len_and_time?;
-        let is_recent = cx.now.since_ms(at) < NO_SPACE_REPORTED_MS;
-        (is_recent && self.decide_space_admission(bytes, cx) != Admission::Append).then_some(bytes)
+        let refused = self.commits_without_space.recently_refused_bytes(cx.now);
+        refused.filter(|bytes| self.decide_space_admission(*bytes, cx) != Admission::Append)
     }
 
     pub(super) fn report_space_needs(&self, space: &mut DiskSpace, cx: &Context) {
@@ -182,12 +216,18 @@ impl Master {
     pub(super) fn refuse_commit_for_space(&mut self, commit: &ForwardedCommit, cx: &mut Context) {
         cx.file.remember_refused_commit(commit.commit_id);
         let bytes = estimated_tx_bytes(commit);
-        let before = self.commits_without_space.last_refused_len_and_time.replace((bytes, cx.now));
-        if before.is_none_or(|(_, at)| cx.now.since_ms(at) >= NO_SPACE_REPORTED_MS) {
+        let is_news = self.commits_without_space.recently_refused_bytes(cx.now).is_none();
+        self.commits_without_space.last_refused_len_and_time = Some((bytes, cx.now));
+        if !is_news {
+            return;
+        }
+        if self.takes_room_for_pack(bytes, cx) {
+            slog::error!(cx.log, "commits are refused until a pack has freed disk space"; "commit_bytes" => bytes);
+        } else {
             slog::error!(cx.log, "commits are refused, because too few voters have disk space for them: free disk \
                 space; `packmaster ctl status` shows where"; "commit_bytes" => bytes);
-            cx.request_heartbeat();
         }
+        cx.request_heartbeat();
     }
 
     /// Appends or refuses the commits that have waited for space.
@@ -219,6 +259,8 @@ impl Master {
     fn bytes_for_other_master(&self, cx: &Context) -> Option<u64> {
         let fits_only_elsewhere = |bytes: &u64| {
             !fits_on_own_disk(*bytes, cx)
+                && !fits_after_release(*bytes, cx)
+                && !self.takes_room_for_pack(*bytes, cx)
                 && self.decide_space_admission(*bytes, cx) == Admission::Wait
         };
         self.commits_without_space.transaction_lengths().filter(fits_only_elsewhere).max()
@@ -236,6 +278,9 @@ impl Role {
     }
 
     pub(super) fn own_disk_shortage_reason(&self, cx: &Context) -> Option<String> {
+        if cx.file.is_waiting_for_space() && cx.file.space_for_commits_bytes() >= FREE_BYTES_MIN {
+            return Some("the commits that it has missed do not fit on its disk".to_owned());
+        }
         if cx.file.is_disk_full() {
             return Some("its disk is full".to_owned());
         }
@@ -247,14 +292,15 @@ impl Role {
     }
 }
 
-/// Whether this slave has the space to write `bytes`. If not, it takes no more appends until it has.
+/// Whether this slave has the space to write `bytes`, and to catch up. If not, it takes no more appends until it has.
 pub(super) fn check_space_or_pause_appends(bytes: u64, cx: &mut Context) -> bool {
-    if local_file::has_space_to_replicate(bytes, cx) {
+    let needed_bytes = bytes.max(cx.file.missed_bytes());
+    if local_file::has_space_to_replicate(needed_bytes, cx) {
         return true;
     }
     if !cx.file.is_waiting_for_space() {
         slog::warn!(cx.log, "the disk is full: this node takes no more transactions until space is freed";
-            "needed_bytes" => bytes);
+            "needed_bytes" => needed_bytes);
         cx.request_heartbeat();
     }
     cx.file.begin_wait_for_space(bytes);

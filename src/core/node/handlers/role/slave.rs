@@ -199,6 +199,7 @@ impl Slave {
             refuse_append(self.master, append, cx);
             return Ok(());
         }
+        cx.file.set_committed_file_bytes(append.commit.offset);
         if cx.file.is_waiting_for_space() {
             return self.learn_commit_while_full(append, cx);
         }

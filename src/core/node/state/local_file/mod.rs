@@ -6,6 +6,7 @@ mod damage;
 mod follow;
 mod garbage;
 mod losses;
+mod marked;
 mod rechain;
 mod served;
 mod space;
@@ -18,8 +19,8 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    acknowledged::*, cut_back::*, damage::*, follow::*, garbage::*, losses::*, rechain::*,
-    served::*, space::*, tasks::*, transfer::*,
+    acknowledged::*, cut_back::*, damage::*, follow::*, garbage::*, losses::*, marked::*,
+    rechain::*, served::*, space::*, tasks::*, transfer::*,
 };
 use crate::durus::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, OidPool};
 use crate::node::state::{Context, HandlerResult, members};
@@ -68,8 +69,8 @@ pub struct LocalFile {
     received_repair_bytes: u64,
     /// Free bytes on the disk when it was last checked; None if that is unknown.
     free_disk_bytes: Option<u64>,
-    /// A pack cannot finish if the file grows beyond this length meanwhile; 0 if that is unknown.
-    file_bytes_max_for_pack: u64,
+    capacity: Option<DiskCapacity>,
+    last_mark: Option<KnownMark>,
     /// How far the file can grow; None if the data directory has no reserve.
     space_limit: Option<SpaceLimit>,
 }
@@ -103,7 +104,8 @@ impl LocalFile {
             fetched_bytes: 0,
             received_repair_bytes: 0,
             free_disk_bytes: None,
-            file_bytes_max_for_pack: 0,
+            capacity: None,
+            last_mark: None,
             space_limit: None,
             shelf,
         }
@@ -112,7 +114,7 @@ impl LocalFile {
     getters!(as_ref next_file: NextGenerationFile, dead_oids: RoaringTreemap, unlinked_reason: String);
     getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, last_verified: (Seq, u64));
     getters!(copy is_cutting: bool, fetched_bytes: u64, received_repair_bytes: u64, free_disk_bytes: Option<u64>);
-    getters!(copy file_bytes_max_for_pack: u64);
+    getters!(copy capacity: Option<DiskCapacity>, last_mark: Option<KnownMark>);
     getters!(ref shelf: Shelf, old_shelves: BTreeMap<Generation, Shelf>);
     getters!(ref block_hash_lists: BTreeMap<Generation, (Chain, BlockListState)>, commit_checker: CommitChecker);
     getters!(ref incoming_pieces: TransactionAssembler);
@@ -175,10 +177,6 @@ impl LocalFile {
 
     pub fn set_free_disk_bytes(&mut self, bytes: Option<u64>) {
         self.free_disk_bytes = bytes;
-    }
-
-    pub fn set_file_bytes_max_for_pack(&mut self, bytes: u64) {
-        self.file_bytes_max_for_pack = bytes;
     }
 
     pub fn set_dead_oids(&mut self, dead: Option<RoaringTreemap>) {
@@ -273,6 +271,7 @@ pub fn make_file_current(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     cx.file.shelf.keep_reads(true);
     cx.file.durable = durable;
     cx.file.end_wait_for_space();
+    cx.file.last_mark = None;
     cx.queue_task(DiskTaskPurpose::Flip, DiskTask::Flip { target });
     // The disk does this after the flip and before any append. The sync marker of the old file does not apply to the
     // new one.

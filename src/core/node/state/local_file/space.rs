@@ -29,6 +29,8 @@ pub struct SpaceLimit {
     file_bytes_max: u64,
     /// This slave has not taken a transaction of this many bytes, and waits for the space.
     awaited_space_bytes: Option<u64>,
+    /// The length of the master's committed file, by its last append.
+    committed_file_bytes: u64,
     /// Transactions after the end of the file are committed, while this slave waits for space.
     lacks_committed_data: bool,
 }
@@ -76,10 +78,27 @@ impl LocalFile {
         }
     }
 
+    pub fn set_committed_file_bytes(&mut self, bytes: u64) {
+        if let Some(space) = &mut self.space_limit {
+            space.committed_file_bytes = if !mutant!(GarbageFetchedUntilFull) { bytes } else { 0 };
+        }
+    }
+
+    /// The committed bytes that this slave lacks. It takes none of them unless all fit: a part would fill its disk, and
+    /// leave it out of sync all the same.
+    pub fn missed_bytes(&self) -> u64 {
+        let committed = self.space_limit.as_ref().map_or(0, |space| space.committed_file_bytes);
+        committed.saturating_sub(self.tip().offset)
+    }
+
+    /// The space that this slave waits for, if it does.
+    pub fn awaited_space_bytes(&self) -> Option<u64> {
+        Some(self.space_limit.as_ref()?.awaited_space_bytes?.max(self.missed_bytes()))
+    }
+
     /// Whether the space that this slave waits for is there, with as much as new commits need.
     pub fn is_awaited_space_free(&self) -> bool {
-        let awaited_bytes = self.space_limit.as_ref().and_then(|space| space.awaited_space_bytes);
-        awaited_bytes.is_some_and(|bytes| bytes <= self.space_for_commits_bytes())
+        self.awaited_space_bytes().is_some_and(|bytes| bytes <= self.space_for_commits_bytes())
     }
 
     pub fn mark_behind_for_lack_of_space(&mut self) {
@@ -91,6 +110,7 @@ impl LocalFile {
     pub fn end_wait_for_space(&mut self) {
         if let Some(space) = &mut self.space_limit {
             space.awaited_space_bytes = None;
+            space.committed_file_bytes = 0;
             space.lacks_committed_data = false;
         }
     }

@@ -7,7 +7,7 @@ use super::{BuildState, MarkState};
 use crate::control::PackObstacle;
 use crate::node::handlers::generations::GenerationHandler;
 use crate::node::handlers::generations::new_base::NewBaseStage;
-use crate::node::state::{Context, local_file};
+use crate::node::state::{Context, KnownMark, local_file};
 use crate::replication::wire;
 
 /// The progress of a job: an estimate in permille, and the bytes that it has read and written.
@@ -114,14 +114,14 @@ impl GenerationHandler {
     /// amount stays valid for the generation, even if the pack is cancelled.
     pub fn record_garbage_from_seal(&mut self, cx: &mut Context) {
         let Some(pack) = cx.control.pack() else { return };
-        let Some(seal) = &pack.mark_result else { return };
+        let Some(seal) = pack.mark_result.clone() else { return };
         let is_new = self.pack.garbage_recorded_pack != Some(pack.id);
         if is_new && seal.file_bytes != 0 && cx.file.generation() < pack.generation {
             let garbage = seal.file_bytes.saturating_sub(seal.kept_bytes);
             let dead = garbage.saturating_sub(cx.file.shelf().garbage_bytes());
             self.generation_and_dead_bytes = (cx.file.generation(), dead);
             self.pack.garbage_recorded_pack = Some(pack.id);
-            self.space.adopt_mark_of_pack(seal, cx);
+            self.space.adopt_mark_of_pack(&seal, cx);
         }
     }
 
@@ -132,8 +132,11 @@ impl GenerationHandler {
         let likely_of = |bytes: u64| {
             (u128::from(bytes) * u128::from(cx.control.garbage_permille()) / 1000) as u64
         };
-        if let Some((garbage, appended)) = self.space.garbage_and_appended_bytes(cx) {
-            return (garbage + likely_of(appended)).min(cx.file.tip().offset);
+        if let Some(KnownMark { found, indexed_garbage_bytes, .. }) = cx.file.last_mark() {
+            let replaced = cx.file.shelf().garbage_bytes().saturating_sub(indexed_garbage_bytes);
+            let likely = likely_of(cx.file.tip().offset - found.file_bytes);
+            return (found.file_bytes - found.live_bytes + replaced.max(likely))
+                .min(cx.file.tip().offset);
         }
         let (generation, dead) = self.generation_and_dead_bytes;
         let dead = if generation == cx.file.generation() { dead } else { 0 };

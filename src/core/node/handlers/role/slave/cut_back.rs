@@ -47,6 +47,7 @@ impl Slave {
         }
         // What is cut off is first copied to an orphan file.
         let cut_bytes = cx.file.tip().offset.saturating_sub(point.offset);
+        cx.file.set_committed_file_bytes(0);
         if mismatch == point.seq.next()
             && (cut_bytes <= SMALL_CUT_BYTES || check_space_or_pause_appends(cut_bytes, cx))
         {

@@ -1,0 +1,59 @@
+//! What the last mark has found in the current file, and how much the disk can hold: the facts for `policy::pack_room`.
+
+use packmaster_proto::control::GarbageMark;
+use serde::{Deserialize, Serialize};
+
+use super::LocalFile;
+use crate::node::state::Context;
+use crate::policy::pack_room::FileSizes;
+
+/// The last mark, by this node or by another.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct KnownMark {
+    pub found: GarbageMark,
+    /// The garbage that this node's index had counted by then.
+    pub indexed_garbage_bytes: u64,
+    /// The file could not be marked, and the index stands in. Other nodes are not told.
+    pub is_estimate: bool,
+}
+
+/// The last measurement of the disk of a node that watches its space.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct DiskCapacity {
+    pub bytes: u64,
+    /// The part of it that older files take.
+    pub releasable_bytes: u64,
+}
+
+impl LocalFile {
+    /// Keeps the mark if it is about a part of this file, and newer than the last one. Returns whether it was.
+    pub fn adopt_mark(&mut self, mark: KnownMark) -> bool {
+        let GarbageMark { file_bytes, live_bytes } = mark.found;
+        let rank = |mark: KnownMark| (mark.found.file_bytes, !mark.is_estimate);
+        let is_new = live_bytes <= file_bytes
+            && self.shelf.end_of(self.committed).is_some_and(|end| file_bytes <= end)
+            && self.last_mark.is_none_or(|last| rank(last) < rank(mark));
+        if is_new {
+            self.last_mark = Some(mark);
+        }
+        is_new
+    }
+
+    pub fn set_capacity(&mut self, capacity: DiskCapacity) {
+        self.capacity = Some(capacity);
+    }
+}
+
+/// None if nodes do not watch their space.
+pub fn file_sizes(cx: &Context) -> Option<FileSizes> {
+    let gain_bytes_min = cx.setup.timing.pack_gain_bytes_min?;
+    let file_bytes = cx.file.tip().offset;
+    let mark = cx.file.last_mark().map(|mark| mark.found);
+    let garbage_bytes = match mark {
+        Some(mark) => mark.file_bytes - mark.live_bytes,
+        // The index only estimates the records of the base. But without it, commits would wait after most restarts.
+        None => cx.file.shelf.garbage_bytes(),
+    };
+    let live_bytes = file_bytes.saturating_sub(garbage_bytes);
+    Some(FileSizes { file_bytes, live_bytes, mark, gain_bytes_min })
+}
