@@ -22,6 +22,7 @@
 //! | QuorumsOverlap | every commit and every election | `claim`, `voters` |
 //! | NothingBeforeOpened | the first commit of every epoch | `voters` |
 //! | SoundNotAccused | every heartbeat | `messages::on_heartbeat` |
+//! | OthersHoldAll | a node replaces its file by a blank one | `given_up` |
 //! | AmnesiacSilent | every message; every commit | `messages::on_send`, `claim` |
 //! | RefusedStays | every answer to a commit | `fresh` |
 //! | FreshRead | every answer to a sync | `fresh` |
@@ -48,6 +49,7 @@
 
 mod file;
 mod fresh;
+mod given_up;
 mod in_step;
 mod messages;
 mod raft;
@@ -228,6 +230,9 @@ impl Ledger {
         let (changed, names_changed) = disk_state.take_changes();
         if changed.is_empty() && !names_changed {
             return;
+        }
+        if names_changed {
+            self.check_if_file_is_given_up(node, &disk_state);
         }
         let view = &mut self.disks[node];
         if names_changed {

@@ -23,7 +23,7 @@ use crate::world::script::{
     APPEND_AT_CUT, CUT_ID, LATE_ACK, LATE_CUT, LATE_SEAL, LOST_ELSEWHERE, SHOWN_ALONE, STOPPED,
     Script,
 };
-use crate::{Options, StallScenario, crash, run};
+use crate::{Crowding, Options, StallScenario, crash, run};
 
 fn with_speed(physics: ThroughputLimits) -> Options {
     Options { faults_ms: 2000, physics: Some(physics), ..Options::default() }
@@ -44,6 +44,7 @@ impl MutantTestSetup {
     pub fn new(mutant: Mutant) -> MutantTestSetup {
         use Mutant as M;
         let usual = Options::default();
+        let crowded = Options::with_crowded_disks;
         let options = match mutant {
             M::OpenedNotAwaited | M::SettledAtElection | M::DroppedStillCounts => {
                 Options { every_us: Some(300_000), ..Options::with_witness() }
@@ -69,6 +70,18 @@ impl MutantTestSetup {
             M::NoPackOnLowSpace | M::OldFileNotReleased | M::UselessPackRepeated => {
                 Options::with_filling_disks()
             }
+            M::PackRoomTaken | M::UrgentJobStarves | M::FindingHoldsForEver => {
+                crowded(Crowding::Bursts)
+            }
+            M::UselessPackAwaited => crowded(Crowding::NoGarbage),
+            M::PausedPackAwaited => crowded(Crowding::Pause),
+            M::LimitFixedDuringPack => crowded(Crowding::Enlargement),
+            M::ShortSlaveStopsPack | M::MasterWithoutRoomStays => crowded(Crowding::SmallMaster),
+            M::OutdatedFileKept | M::FileGivenUpEarly => crowded(Crowding::SmallSlave),
+            M::GarbageFetchedUntilFull | M::NoPackForWaitingNode => crowded(Crowding::Return),
+            M::JoinerPreventsPack => Options { nodes: 1, ..crowded(Crowding::Join) },
+            M::OrphansGivenUp => crowded(Crowding::Orphans),
+            M::OldFileReleasedEarly => crowded(Crowding::History),
             M::RefusedBeforeLookup | M::FullSlaveTakes => Options::with_full_disks(),
             M::OwnClockBelieved => Options::with_wrong_clock(),
             M::StatelessNotChecked | M::ReferencedNotTold => Options::with_computed_values(),

@@ -127,6 +127,8 @@ pub struct Options {
     pub starving: bool,
     /// Nodes watch their disk space, and garbage fills all disks at the end of the run.
     pub fills_disks: bool,
+    /// The run ends on crowded disks, with this hardship.
+    pub crowding: Option<Crowding>,
     /// At the end, all nodes restart, and heartbeats of the old processes arrive late.
     pub late_beats: bool,
     /// The speeds of links, disks and processors. `None`: all are unlimited, so the size of data costs no time.
@@ -135,6 +137,31 @@ pub struct Options {
     pub disk_bytes: Option<u64>,
     /// With `disk_bytes`: the nodes have reserves, and another program fills their disks.
     pub has_reserves: bool,
+}
+
+/// What makes crowded disks harder (`world::crowded`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Crowding {
+    /// Jobs of low priority starve, so no forecast is in time.
+    Bursts,
+    /// One slave has a much smaller disk.
+    SmallSlave,
+    /// The master has no room for a pack.
+    SmallMaster,
+    /// A node returns, and has missed more than its disk holds.
+    Return,
+    /// A node joins, and the file is longer than its disk.
+    Join,
+    /// A node returns after a pack, with transactions that no other node has, and with no room for the packed file.
+    Orphans,
+    /// Commits wait for a slow pack, and the disks are enlarged.
+    Enlargement,
+    /// Little is free beside an older file.
+    History,
+    /// The cluster is paused.
+    Pause,
+    /// The disks are nearly full, but not of garbage.
+    NoGarbage,
 }
 
 impl Default for Options {
@@ -189,6 +216,7 @@ impl Default for Options {
             last_pack_permille: 250,
             starving: false,
             fills_disks: false,
+            crowding: None,
             late_beats: false,
             physics: None,
             disk_bytes: None,
@@ -368,6 +396,17 @@ impl Options {
         let calm =
             Options { faults: false, faults_ms: 500, last_pack_permille: 0, ..Options::default() };
         Options { fills_disks: true, ..calm }
+    }
+
+    /// No faults but those of `crowding`.
+    pub fn with_crowded_disks(crowding: Crowding) -> Options {
+        Options {
+            crowding: Some(crowding),
+            fills_disks: false,
+            disk_bytes: Some(256 << 20),
+            spares: usize::from(crowding == Crowding::Join),
+            ..Options::with_filling_disks()
+        }
     }
 
     /// No faults but the partitions that a load balancer has to notice.

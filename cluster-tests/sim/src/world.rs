@@ -10,6 +10,7 @@ mod away;
 mod clients;
 mod common_rot;
 mod copies;
+mod crowded;
 mod cuts;
 mod decisions;
 mod disks;
@@ -97,6 +98,7 @@ pub struct World {
     /// The requests of administrators that are not answered yet, by number.
     open_requests: BTreeMap<u64, requests::OpenRequest>,
     copies: copies::Copies,
+    crowded: crowded::CrowdedDisks,
     maintainer: maintenance::MaintenanceAdminState,
     restorer: restores::RestoreAndArchiveState,
     promises: recovery::Promises,
@@ -258,6 +260,7 @@ impl World {
             askers: AdminRequests::default(),
             open_requests: BTreeMap::new(),
             copies: copies::Copies::default(),
+            crowded: Default::default(),
             maintainer: Default::default(),
             restorer: Default::default(),
             promises: Default::default(),
@@ -285,9 +288,9 @@ impl World {
             priorities,
             never_master: None,
             keep_generations,
-            block_bytes: 64 << (seed % 4),
+            block_bytes: if options.crowding.is_some() { 64 << 10 } else { 64 << (seed % 4) },
             record_cache_bytes: [0, 1 << 20, 1 << 10][(seed % 3) as usize],
-            short_pieces: seed.is_multiple_of(3),
+            short_pieces: seed.is_multiple_of(3) && options.crowding.is_none(),
             asked_commits: BTreeMap::new(),
             payload: (options.differing_files || seed % 5 == 4)
                 .then(|| (seed as usize / 5 % options.data_nodes(), first_file(seed))),
@@ -346,7 +349,7 @@ impl World {
         }
         self.begin_proxies();
         self.begin_copies();
-        if self.options.spares > 0 && !self.options.away {
+        if self.options.spares > 0 && !self.options.away && self.options.crowding.is_none() {
             self.at(1_500_000, Event::Members);
         }
         if self.options.maintenance {
@@ -419,6 +422,7 @@ impl World {
         );
         self.last_starving();
         self.last_filling();
+        self.last_crowding();
         self.last_hindrance();
         self.last_large();
         self.last_pack();

@@ -6,6 +6,7 @@ use packmaster_core::pack::{Job, JobStepResult};
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::task::{DiskTask, DiskTaskResult};
 
+use super::crowded::STARVED_STEP_US;
 use super::{Event, World};
 
 /// A job that is throttled by its rate limit checks again after this time, since the limit may have changed.
@@ -179,6 +180,9 @@ impl World {
                 self.put(node, Input::JobProgress { job, permille, moved });
                 self.process(node).jobs.insert(job, (work, pace));
                 let after = self.rng.delay(200, 60_000);
+                let is_urgent = self.process(node).core.urgent_jobs().contains(&job);
+                let is_starved = self.crowded.do_jobs_starve && !is_urgent;
+                let after = if is_starved { STARVED_STEP_US } else { after };
                 self.at(after, Event::JobStep { node, life, job });
                 return;
             }

@@ -45,12 +45,12 @@ impl World {
         self.rest_equal();
     }
 
-    fn newest_generation(&mut self) -> u64 {
+    pub(super) fn newest_generation(&mut self) -> u64 {
         let files = (0..self.hosts.len()).filter_map(|node| self.ledger.current(node));
         files.map(|(generation, _)| generation).max().unwrap_or(0)
     }
 
-    fn let_clients_write(&mut self, may_write: bool) {
+    pub(super) fn let_clients_write(&mut self, may_write: bool) {
         for client in 0..self.clients.len() {
             let was_quiet = std::mem::replace(&mut self.clients[client].quiet, !may_write);
             if was_quiet && may_write {

@@ -148,7 +148,7 @@ impl World {
     }
 
     /// Adds a client that uses only this node or proxy, and returns its index.
-    fn add_probe(&mut self, home: usize) -> usize {
+    pub(super) fn add_probe(&mut self, home: usize) -> usize {
         let index = self.clients.len();
         let mut client = Client::new(7000 + index as u64);
         client.probing = Some(home);

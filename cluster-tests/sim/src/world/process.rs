@@ -81,10 +81,10 @@ impl World {
                 silence_adapts_after_ms: Some(1000),
                 stall_ms: Timing::default().stall_ms.filter(|_| self.options.judges_progress),
                 pack_failed_ms: 2000,
-                pack_gain_bytes_min: self
-                    .options
-                    .fills_disks
-                    .then_some(super::filling::GAIN_BYTES_MIN),
+                pack_gain_bytes_min: match self.options.crowding {
+                    Some(_) => Timing::default().pack_gain_bytes_min,
+                    None => self.options.fills_disks.then_some(super::filling::GAIN_BYTES_MIN),
+                },
                 proxy_forgotten_ms: if self.options.forgets_proxies { 1000 } else { 13_000 },
                 opening_bytes_per_s_min: 300,
                 raft_compact_every: self
@@ -160,7 +160,7 @@ impl World {
         let opened = self.trace.said(BAD_BASE);
         let by_index = self.trace.said(BY_INDEX);
         let started = known.map_err(|error| error.to_string()).and_then(|known| {
-            if self.options.has_reserves {
+            if self.options.has_reserves || self.options.crowding.is_some() {
                 reserve::create(&*disk).map_err(|error| error.to_string())?;
             }
             setup.born = known.born;

@@ -251,6 +251,7 @@ impl World {
                     self.hosts[node].disk.as_ref().map(|disk| disk.exists("restored"));
                 self.count(match is_restored {
                     Some(Ok(true)) => "node starts again with its restored file",
+                    _ if reason.contains("outdated file") => "node starts again without its file",
                     _ if reason.contains("verifies all of it") => {
                         "node starts again to verify its whole file"
                     }

@@ -37,6 +37,7 @@ mod away;
 mod branches;
 mod common_rot;
 mod computed;
+mod crowded;
 mod damaged_everywhere;
 mod filling;
 mod full_disks;
