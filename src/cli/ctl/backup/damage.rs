@@ -7,15 +7,20 @@ use std::time::{Duration, Instant};
 use packmaster_core::admin::model::DamageExaminationStatus::{
     self, Examining, Garbage, Needed, Repairing, Unknown,
 };
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{NodePackProgress, Status};
 use packmaster_server::errln;
 
 use crate::client::Client;
 
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The longest wait while no node examines the damage and no pack runs, and the longest wait overall.
-const IDLE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-const REPAIR_WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The longest time without progress while no node examines the damage and no pack runs.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same during a pack. It shows no progress while a node syncs its new file.
+const PACK_STALL_TIMEOUT: Duration = Duration::from_secs(300);
+/// The same during an examination, which reads the whole file and shows no progress at all.
+const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(3600);
+const STALLED_PACK_ADVICE: &str = "The pack that removes the damage has made no progress for 5 minutes. The status \
+    shows what each node is doing. Try again after the pack.\nnext: packmaster ctl status";
 
 pub(super) enum RepairWaitOutcome {
     /// The status shows no damage, or there is no status.
@@ -25,38 +30,71 @@ pub(super) enum RepairWaitOutcome {
     Stays(&'static str),
 }
 
+/// How far the repair or the pack has come. Rates and forecasts are left out, since they change while nothing happens.
+#[derive(PartialEq)]
+struct Progress {
+    content: DamageExaminationStatus,
+    repaired_blocks: u64,
+    /// The phase of each node and the bytes that it has processed; `None` if no pack runs.
+    pack: Option<Vec<(String, u64)>>,
+}
+
 pub(super) fn wait_for_repair(client: &Client) -> RepairWaitOutcome {
-    let begun = Instant::now();
-    let mut last_activity = Instant::now();
-    let mut last_content = None;
+    let Some(first) = client.status().ok().as_ref().and_then(Progress::of) else {
+        return RepairWaitOutcome::NoDamage;
+    };
+    if !matches!(first.content, Needed | Unknown) {
+        errln!(
+            "the file is damaged: waiting for its repair, or for a pack that removes the damage"
+        );
+    }
+    let mut watch = ProgressWatch { progress: first, since: Instant::now() };
     loop {
-        match client.status() {
-            Ok(status) => {
-                let content = match master_damage_verdict(&status) {
-                    None if last_content.is_some() => return RepairWaitOutcome::Gone,
-                    None => return RepairWaitOutcome::NoDamage,
-                    Some(content @ (Needed | Unknown)) => {
-                        return RepairWaitOutcome::Stays(advice_for_damage(content));
-                    }
-                    Some(content) => content,
-                };
-                if last_content.is_none() {
-                    errln!(
-                        "the file is damaged: waiting for its repair, or for a pack that removes the damage"
-                    );
-                }
-                last_content = Some(content);
-                if content == Examining || status.pack.is_some() {
-                    last_activity = Instant::now();
-                }
-            }
-            Err(_) if last_content.is_none() => return RepairWaitOutcome::NoDamage,
-            Err(_) => {}
-        }
-        if last_activity.elapsed() >= IDLE_WAIT_TIMEOUT || begun.elapsed() >= REPAIR_WAIT_TIMEOUT {
-            return RepairWaitOutcome::Stays(advice_for_damage(last_content.unwrap_or_default()));
+        if let Some(advice) = watch.reason_to_give_up(Instant::now()) {
+            return RepairWaitOutcome::Stays(advice);
         }
         thread::sleep(STATUS_POLL_INTERVAL);
+        if let Ok(status) = client.status() {
+            let Some(progress) = Progress::of(&status) else { return RepairWaitOutcome::Gone };
+            watch.observe(progress, Instant::now());
+        }
+    }
+}
+
+impl Progress {
+    /// `None` if there is no damage.
+    fn of(status: &Status) -> Option<Progress> {
+        let of_node = |node: &NodePackProgress| (node.phase.clone(), node.done_bytes);
+        Some(Progress {
+            content: master_damage_verdict(status)?,
+            repaired_blocks: status.nodes.iter().map(|node| node.rot.repaired_blocks).sum(),
+            pack: status.pack.as_ref().map(|pack| pack.nodes.iter().map(of_node).collect()),
+        })
+    }
+}
+
+/// The newest progress, and since when it has been the same.
+struct ProgressWatch {
+    progress: Progress,
+    since: Instant,
+}
+
+impl ProgressWatch {
+    fn observe(&mut self, progress: Progress, now: Instant) {
+        if progress != self.progress {
+            *self = ProgressWatch { progress, since: now };
+        }
+    }
+
+    fn reason_to_give_up(&self, now: Instant) -> Option<&'static str> {
+        let content = self.progress.content;
+        let (patience, advice) = match content {
+            Needed | Unknown => (Duration::ZERO, advice_for_damage(content)),
+            _ if self.progress.pack.is_some() => (PACK_STALL_TIMEOUT, STALLED_PACK_ADVICE),
+            Examining => (EXAMINATION_TIMEOUT, advice_for_damage(content)),
+            Repairing | Garbage => (IDLE_TIMEOUT, advice_for_damage(content)),
+        };
+        (now - self.since >= patience).then_some(advice)
     }
 }
 
@@ -87,5 +125,37 @@ fn advice_for_damage(content: DamageExaminationStatus) -> &'static str {
             "The file is damaged. If the damage affects only garbage, a pack removes it: try again afterwards.\nnext: \
              packmaster ctl status"
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn packing(done_bytes: u64) -> Progress {
+        let pack = Some(vec![("build".to_owned(), done_bytes), ("wait".to_owned(), 0)]);
+        Progress { content: Garbage, repaired_blocks: 0, pack }
+    }
+
+    #[test]
+    fn a_pack_is_awaited_for_as_long_as_it_progresses() {
+        let mut now = Instant::now();
+        let mut watch = ProgressWatch { progress: packing(0), since: now };
+        for minute in 1..=600 {
+            now += Duration::from_secs(60);
+            assert_eq!(watch.reason_to_give_up(now), None);
+            watch.observe(packing(minute), now);
+        }
+        now += PACK_STALL_TIMEOUT;
+        watch.observe(packing(600), now);
+        assert_eq!(watch.reason_to_give_up(now), Some(STALLED_PACK_ADVICE));
+    }
+
+    #[test]
+    fn a_pack_that_does_not_start_is_advised() {
+        let since = Instant::now();
+        let watch = ProgressWatch { progress: Progress { pack: None, ..packing(0) }, since };
+        assert_eq!(watch.reason_to_give_up(since), None);
+        assert_eq!(watch.reason_to_give_up(since + IDLE_TIMEOUT), Some(advice_for_damage(Garbage)));
     }
 }
