@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.control.ArchiveReport.verification")
         .boxed(".packmaster.control.Process.container")
         .boxed(".packmaster.admin.ArchiveTurn.stored")
+        .boxed(".packmaster.admin.ArchiveTurn.refused_backup")
         .boxed(".packmaster.replication.Append.piece")
         .boxed(".packmaster.replication.AppendReply.incoming")
         .boxed(".packmaster.replication.AppendReply.bad_after")

@@ -96,6 +96,7 @@ messages!(
     proxy::LinkMessage,
     proxy::Load,
     control::ArchiveDirectory,
+    control::RefusedBackup,
     control::ArchiveReport,
     control::Archiver,
     control::Restores,

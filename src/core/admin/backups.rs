@@ -55,12 +55,16 @@ pub(super) fn newest_archive_report(view: &ClusterView) -> Option<&ArchiveReport
     present.max_by_key(|report| (report.generation, report.seq, report.wall_us))
 }
 
+/// The time of the newest backup that any node knows of; 0 if there is none.
+pub(super) fn last_backup_wall_us(view: &ClusterView) -> u64 {
+    view.heard.values().map(|heard| heard.beat.report().backup_wall_us).max().unwrap_or(0)
+}
+
 pub(super) fn backup_status(view: &ClusterView) -> Backups {
     let ago = |wall_us: u64| {
         (wall_us > 0).then(|| (view.now_wall_us.saturating_sub(wall_us) / 1000) as f64 / 1000.0)
     };
-    let backup_us =
-        view.heard.values().map(|heard| heard.beat.report().backup_wall_us).max().unwrap_or(0);
+    let backup_us = last_backup_wall_us(view);
     let archive = view.state.settings.get(ARCHIVE_URL).map(|url| {
         let mut report = newest_archive_report(view).cloned().unwrap_or_default();
         if !report.missing.is_empty() {

@@ -8,6 +8,7 @@
 
 mod archive;
 pub(super) mod archive_directory;
+mod backup;
 mod certificates;
 mod clocks;
 mod data;
@@ -53,6 +54,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("archive_not_shared", Warning, archive_directory::find_unusable_directory),
     problem_kind("archive_gap", Warning, archive::find_recent_archive_gap),
     problem_kind("archive_unverified", Warning, archive::find_overdue_verification),
+    problem_kind("backup_refused", Warning, backup::find_refused_backup),
     problem_kind("backup_old", Warning, archive::find_outdated_backup),
     problem_kind("clock_wrong", Warning, clocks::find_wrong_clocks),
     problem_kind("ca_key_missing", Warning, certificates::find_missing_ca_key),

@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders, BackupNoted};
-use packmaster_proto::control::{ArchiveDirectory, ArchiveReport, NodeReport};
+use packmaster_proto::control::{ArchiveDirectory, ArchiveReport, NodeReport, RefusedBackup};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::done_reply;
+use crate::admin::render::shorten;
 use crate::control::{ARCHIVE_URL, PACK_ON_LOW_SPACE};
 use crate::delays::ARCHIVE_FAILED_MS;
 use crate::node::state::{Context, time};
 use crate::types::Now;
+
+/// The reason for a refused backup is in every heartbeat.
+const REFUSAL_CHARS_MAX: usize = 400;
 
 /// What the shell has reported about the archive and about backups.
 #[derive(Default, Serialize, Deserialize)]
@@ -21,6 +25,7 @@ pub struct ArchiveReportState {
     /// The shell's last report, and when it came.
     report: Option<(ArchiveReport, Now)>,
     last_backup_wall_us: u64,
+    refused_backup: Option<RefusedBackup>,
     is_archive_unseen: bool,
     archive_directory: Option<ArchiveDirectory>,
     is_pruning: bool,
@@ -60,13 +65,14 @@ pub fn has_archiving_failed_recently(cx: &Context) -> bool {
 pub fn fill_report(report: &mut NodeReport, cx: &Context) {
     report.archive = own_archive_report(cx).cloned();
     report.backup_wall_us = cx.archive.last_backup_wall_us;
+    report.refused_backup = cx.archive.refused_backup.clone();
     if cx.control.data_members().any(|member| member.id == cx.setup.id) {
         report.is_archive_unseen = cx.archive.is_archive_unseen;
         report.archive_directory = cx.archive.archive_directory;
     }
 }
 
-/// Answers `ArchiveTurn` and `NoteBackup`. None for any other request.
+/// Answers `ArchiveTurn`, `NoteBackup` and `NoteRefusedBackup`. None for any other request.
 pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
     let done = done_reply(request.id, String::new(), Vec::new());
     let turn = match &request.verb {
@@ -79,6 +85,11 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
                 restores: cx.control.finished_restores().to_vec(),
             };
             return Some(AdminReply { data: noted.encode_to_vec().into(), ..done });
+        }
+        Some(Verb::NoteRefusedBackup(note)) => {
+            let why = shorten(&note.why, REFUSAL_CHARS_MAX);
+            cx.archive.refused_backup = Some(RefusedBackup { wall_us: cx.now.wall_us, why });
+            return Some(done);
         }
         _ => return None,
     };
@@ -107,6 +118,14 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         .chain([turn.backup_wall_us, cx.archive.last_backup_wall_us]);
     cx.archive.last_backup_wall_us =
         known.filter(|wall_us| *wall_us <= cx.now.wall_us).max().unwrap_or(0);
+    let since_backup = cx.archive.last_backup_wall_us.saturating_add(1)..=cx.now.wall_us;
+    cx.archive.refused_backup = peer_reports(cx)
+        .filter_map(|report| report.refused_backup.as_ref())
+        .chain(turn.refused_backup.as_deref())
+        .chain(&cx.archive.refused_backup)
+        .filter(|refused| since_backup.contains(&refused.wall_us))
+        .max_by_key(|refused| refused.wall_us)
+        .cloned();
     let mut settings: BTreeMap<String, String> =
         cx.control.settings().map(|(name, value)| (name.into(), value.into())).collect();
     if cx.control.packs_on_low_space() {
@@ -120,6 +139,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
         settings,
         known: furthest_archive_report(cx).cloned(),
         backup_wall_us: cx.archive.last_backup_wall_us,
+        refused_backup: cx.archive.refused_backup.clone(),
         time: time::cluster_time(cx),
         generation: cx.file.generation().0,
     };

@@ -26,7 +26,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ArchiveOrders, ArchiveTurn, ClusterTime};
-use packmaster_proto::control::ArchiveReport;
+use packmaster_proto::control::{ArchiveReport, RefusedBackup};
 use prost::Message;
 use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
@@ -49,6 +49,8 @@ use crate::system::lock;
 pub const TAKEOVER_MARKER_FILE: &str = "archive-taken-over";
 /// A file in the data directory with the time of the newest backup, in microseconds since 1970.
 const LAST_BACKUP_TIME_FILE: &str = "last-backup";
+/// A file in the data directory with the newest `RefusedBackup`. It means nothing once a later backup has succeeded.
+const REFUSED_BACKUP_FILE: &str = "refused-backup";
 /// How often the core is asked, with and without an archive.
 const CORE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_CORE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -109,6 +111,9 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()
 fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
     let backup_file = directory.join(LAST_BACKUP_TIME_FILE);
     let mut backup_wall_us = read_backup_time_us(&backup_file).unwrap_or(0);
+    let refusal_file = directory.join(REFUSED_BACKUP_FILE);
+    let mut refused_backup =
+        std::fs::read(&refusal_file).ok().and_then(|bytes| RefusedBackup::decode(&bytes[..]).ok());
     let mut term = None::<Arc<ArchiverAssignment>>;
     let mut reported = None;
     let mut former_term: Option<Arc<ArchiverAssignment>> = None;
@@ -123,6 +128,7 @@ fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
         let turn = ArchiveTurn {
             report,
             backup_wall_us,
+            refused_backup: refused_backup.clone().map(Box::new),
             stored: stored.clone().map(Box::new),
             is_unseen: found.is_archive_invisible_here,
             directory: found.directory_access,
@@ -140,6 +146,13 @@ fn follow_orders_from_core(core: &CoreClient, directory: &Path, log: &Logger) {
             backup_wall_us = orders.backup_wall_us;
             // A failed write is tolerable: the other nodes also remember the time of the backup.
             let _ = std::fs::write(&backup_file, format!("{backup_wall_us}\n"));
+        }
+        // The disk may be full, so a failed write is repeated in the next turn.
+        if let Some(refused) = orders.refused_backup.take()
+            && refused_backup.as_ref() != Some(&refused)
+            && std::fs::write(&refusal_file, refused.encode_to_vec()).is_ok()
+        {
+            refused_backup = Some(refused);
         }
         let known = orders.known.take();
         let pause =

@@ -80,6 +80,11 @@ const BESIDE_THE_VERDICT: &[(&str, Damage)] = &[
         archive(view);
         report(view, 1).is_archive_unseen = true;
     }),
+    ("backup_refused", |view| {
+        let (wall_us, why) = (view.now_wall_us, "/backup has 1 B free".into());
+        report(view, 2).refused_backup =
+            Some(packmaster_proto::control::RefusedBackup { wall_us, why });
+    }),
     ("backup_old", |view| report(view, 1).backup_wall_us = 1),
     ("ca_key_missing", |view| enrol(view, &[])),
     ("certificate_expiring", |view| {

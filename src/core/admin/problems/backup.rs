@@ -1,0 +1,18 @@
+//! A backup for which there was no disk space.
+
+use super::{Facts, Finding};
+use crate::admin::backups::{age, last_backup_wall_us};
+
+pub(super) fn find_refused_backup(facts: &Facts<'_>) -> Vec<Finding> {
+    let view = facts.view;
+    let known = view.heard.values().filter_map(|heard| heard.beat.report().refused_backup.as_ref());
+    let newest = known.max_by_key(|refused| refused.wall_us);
+    let Some(refused) = newest.filter(|refused| refused.wall_us > last_backup_wall_us(view)) else {
+        return Vec::new();
+    };
+    let ago = age(view.now_wall_us.saturating_sub(refused.wall_us) as f64 / 1e6);
+    vec![Finding::new(
+        format!("A backup was refused {ago} ago: {}.", refused.why),
+        "packmaster ctl backup --help  # free space for the backup, or choose another disk. Then make a backup",
+    )]
+}
