@@ -45,7 +45,7 @@ pub fn type_in(cluster: &Cluster, dir: &Path, line: &str) -> Ctl {
 }
 
 #[track_caller]
-fn assert_refused(ctl: &Ctl, code: i32, why: &str) {
+pub fn assert_refused(ctl: &Ctl, code: i32, why: &str) {
     assert!(ctl.code == Some(code) && ctl.stderr.contains(why), "expected {why:?}: {ctl:?}");
 }
 

@@ -12,6 +12,7 @@ mod archive;
 mod archive_encrypted;
 mod backup;
 mod backup_rotation;
+mod backup_space;
 mod bench_tool;
 mod client_limits;
 mod cold_reads;

@@ -27,7 +27,7 @@ pub fn wait_for_problem(cluster: &Cluster, code: &str) -> Value {
 }
 
 #[track_caller]
-fn wait_for_end(cluster: &Cluster, code: &str) {
+pub fn wait_for_end(cluster: &Cluster, code: &str) {
     cluster.wait_for(code, SOON_S, |cluster| find(cluster, code).is_none().then_some(()));
 }
 

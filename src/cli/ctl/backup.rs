@@ -6,6 +6,7 @@
 //!
 //! * `transfer`: reads the file from the nodes, and verifies it on the way
 //! * `damage`: waits if no node has an undamaged file
+//! * `space`: stops a copy that does not fit, or would take the disk space that a node needs
 //! * `part`: the file until it is complete; `unnamed`: the file of `ctl at`
 //! * `name`: the names of backups in a directory
 //! * `rotation`: removes the backups that `retention` does not keep
@@ -30,7 +31,7 @@ use packmaster_core::replica::{
 use packmaster_core::storage::view::ReadOnlyFileAdapter;
 use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{BackupNoted, NoteBackup};
+use packmaster_proto::admin::{BackupNoted, NoteBackup, NoteRefusedBackup};
 use packmaster_server::config::OutputFormat;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
@@ -56,6 +57,7 @@ mod name;
 mod part;
 mod retention;
 mod rotation;
+mod space;
 mod transfer;
 mod unnamed;
 
@@ -65,6 +67,7 @@ const STDOUT_DESTINATION: &str = "-";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 A backup has every commit that was acknowledged before the command began, and is verified by its hash chain.
+It is refused if it does not fit, or if it would take the disk space that a node on this host needs for a pack.
 A new cluster can start with a backup: import = \"FILE\" in its configuration, or packmaster playground --import FILE.
 Examples: packmaster ctl backup /backup --keep 7
           packmaster ctl backup /backup --keep-daily 7 --keep-monthly 12
@@ -108,24 +111,44 @@ pub(super) fn run(
     output: OutputFormat,
 ) -> Result<CtlOutput, Failure> {
     args.state.at.refuse_if_clocks_disagree(client)?;
-    let answer = write_backup(client, args, output)?;
+    let transfer = BackupTransfer::new(client, args.state);
+    let answer = write_backup(client, &transfer, args, output);
     if args.state.at.requested_moment().is_none() && !args.state.allow_stale {
-        // The notice only updates the time of the last backup in the status, so a failure is ignored. Nodes of 0.2.0
-        // refuse it.
-        let _ = client.look(Verb::NoteBackup(NoteBackup {}));
+        // The notices only update the status, so a failure is ignored. Nodes of 0.2.0 refuse both.
+        if answer.is_ok() {
+            let _ = client.look(Verb::NoteBackup(NoteBackup {}));
+        } else if let Some(why) = transfer.lack_of_space() {
+            note_refusal(client, why);
+        }
     }
-    Ok(answer)
+    answer
 }
 
-fn write_backup(client: &Client, args: &Args, output: OutputFormat) -> Result<CtlOutput, Failure> {
+/// Tells one node, which tells the others. Nodes before 0.6.0 refuse the notice, so the other members are tried too.
+fn note_refusal(client: &Client, why: &str) {
+    let note = Verb::NoteRefusedBackup(NoteRefusedBackup { why: why.to_owned() });
+    let is_accepted = |client: &Client| client.look(note.clone()).is_ok();
+    if !is_accepted(client)
+        && let Ok(status) = client.status()
+    {
+        let mut members = status.nodes.iter().filter(|node| node.answering);
+        members.any(|node| is_accepted(&client.only(&node.addresses.peer)));
+    }
+}
+
+fn write_backup(
+    client: &Client,
+    transfer: &BackupTransfer<'_>,
+    args: &Args,
+    output: OutputFormat,
+) -> Result<CtlOutput, Failure> {
     let dest = &args.dest;
-    let transfer = BackupTransfer::new(client, args.state);
     let rotates = args.retention.has_any_keep_option();
     if dest == Path::new(STDOUT_DESTINATION) {
         if rotates {
             return Err(refused("--keep needs a directory, and - is standard output"));
         }
-        let answer = back_up_to_stdout(&transfer)?;
+        let answer = back_up_to_stdout(transfer)?;
         match output {
             OutputFormat::Table => errln!("{}", answer.text),
             OutputFormat::Json => errln!("{:#}", answer.json),
@@ -134,7 +157,7 @@ fn write_backup(client: &Client, args: &Args, output: OutputFormat) -> Result<Ct
     }
     check_local_path(dest).map_err(refused)?;
     if dest.is_dir() {
-        return back_up_to_directory(client, &transfer, dest, args.retention);
+        return back_up_to_directory(client, transfer, dest, args.retention);
     }
     if rotates || has_trailing_slash(dest) {
         let dir = dest.to_string_lossy();
@@ -158,8 +181,8 @@ fn back_up_to_stdout(transfer: &BackupTransfer<'_>) -> Result<CtlOutput, Failure
     }
     let failed = |error| refused(format!("cannot write to standard output: {error}"));
     // `Stdout` would search all bytes for the ends of lines.
-    let mut out = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
-    let copied = transfer.copy_to_stream(&mut out)?;
+    let out = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(failed)?);
+    let copied = transfer.copy_to_stream(&out)?;
     if out.metadata().map_err(failed)?.is_file() {
         out.sync_data().map_err(failed)?;
     }
@@ -225,8 +248,12 @@ pub(super) fn serve_past_state(client: &Client, args: &AtArgs) -> Result<CtlOutp
     // Binds first, so that nothing is copied if the address is in use.
     let listener = TcpListener::bind(&args.listen)
         .map_err(|error| Failure::Refused(format!("cannot listen on {}: {error}", args.listen)))?;
-    let (file, copied) =
-        BackupTransfer::new(client, args.state).copy_to_new_writer(|_| UnnamedFile::create())?;
+    let transfer = BackupTransfer::new(client, args.state);
+    let copy = transfer.copy_to_new_writer(|_| UnnamedFile::create());
+    let (file, copied) = copy.map_err(|failure| match transfer.lack_of_space() {
+        Some(why) => refused(format!("{why}\nSet TMPDIR to a directory with more space.")),
+        None => failure,
+    })?;
     if let Some(warning) = stale_warning(&copied) {
         errln!("{warning}");
     }

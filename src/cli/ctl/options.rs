@@ -14,7 +14,7 @@ use crate::client::{Client, is_unix_socket, nearest};
 
 const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
 /// The socket of a node that systemd has started on this host (see `peers::host_socket`).
-const SYSTEM_NODE_SOCKET: &str = "/run/packmaster/ctl.sock";
+pub(super) const SYSTEM_NODE_SOCKET: &str = "/run/packmaster/ctl.sock";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {

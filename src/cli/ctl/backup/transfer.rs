@@ -3,7 +3,10 @@
 //! If the node fails, another node that has the same file continues. If none has it, or a node's file is damaged or
 //! does not contain the point in time, the copy restarts with the next node, unless part of it has gone to a stream.
 
-use std::io::{self, Write};
+use std::cell::OnceCell;
+use std::fs::File;
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -19,6 +22,7 @@ use packmaster_server::system::{disk_error, lock};
 
 use super::WantedStateArgs;
 use super::damage::{self, RepairWaitOutcome};
+use super::space::SpaceGuard;
 use crate::client::{Client, Failure, refused};
 use crate::tools::last::LastTransaction;
 use crate::tools::replicate::nodes::{ClusterSource, NoSourceNodeError};
@@ -38,6 +42,7 @@ pub(super) struct BackupTransfer<'a> {
     cluster_source: Arc<Mutex<ClusterSource>>,
     point_in_time: Option<Moment>,
     allow_stale: bool,
+    lack_of_space: OnceCell<String>,
 }
 
 /// What a node has offered, and which file of it is copied.
@@ -70,7 +75,13 @@ impl<'a> BackupTransfer<'a> {
         let source =
             ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
         let cluster_source = Arc::new(Mutex::new(source));
-        BackupTransfer { client, cluster_source, point_in_time: at.requested_moment(), allow_stale }
+        let (point_in_time, lack_of_space) = (at.requested_moment(), OnceCell::new());
+        BackupTransfer { client, cluster_source, point_in_time, allow_stale, lack_of_space }
+    }
+
+    /// The place and the sizes, if the copy has failed for lack of disk space.
+    pub fn lack_of_space(&self) -> Option<&str> {
+        self.lack_of_space.get().map(String::as_str)
     }
 
     /// The node that has provided the end of the copy.
@@ -79,7 +90,7 @@ impl<'a> BackupTransfer<'a> {
     }
 
     /// Copies into the writer that `open` returns. Each attempt opens a new writer, after the previous one was dropped.
-    pub fn copy_to_new_writer<W: Write>(
+    pub fn copy_to_new_writer<W: Write + AsFd>(
         &self,
         mut open: impl FnMut(&TransferPlan) -> Result<W, Failure>,
     ) -> Result<(W, VerifiedCopy), Failure> {
@@ -91,7 +102,7 @@ impl<'a> BackupTransfer<'a> {
     }
 
     /// Copies into a stream, from which nothing can be taken back.
-    pub fn copy_to_stream(&self, out: &mut dyn Write) -> Result<VerifiedCopy, Failure> {
+    pub fn copy_to_stream(&self, out: &File) -> Result<VerifiedCopy, Failure> {
         let mut out = StdoutSink { out, has_written: false };
         self.try_nodes_or_await_repair(|plan| match self.copy(plan, &mut out) {
             Err(AttemptError::OfNode(why)) if out.has_written => {
@@ -216,8 +227,17 @@ impl<'a> BackupTransfer<'a> {
         })
     }
 
-    fn copy(&self, plan: TransferPlan, out: &mut dyn Write) -> Result<VerifiedCopy, AttemptError> {
+    fn copy(
+        &self,
+        plan: TransferPlan,
+        out: &mut (impl Write + AsFd),
+    ) -> Result<VerifiedCopy, AttemptError> {
         let offer = &plan.file_to_copy;
+        // Only the scan finds the end of an earlier state.
+        let known_len = if self.point_in_time.is_some() { 0 } else { offer.len };
+        let mut guard = SpaceGuard::new(self.client, out, known_len);
+        let mut write =
+            |bytes: &[u8]| guard.write_all(bytes).map_err(|error| self.write_error(&error));
         let reading = BufferedSource::open(&self.cluster_source, offer).map_err(node_error)?;
         let file = Arc::new(ReadOnlyFileAdapter(reading));
         let scan = Scan::up_to(file.clone(), offer.len).hashed_by(HashBehind::start());
@@ -232,15 +252,25 @@ impl<'a> BackupTransfer<'a> {
             }
             // The last byte is written only after everything is verified, so a failed copy never looks complete.
             let scanned = scan.reached().map_or(scan.position().0, |reached| reached.end);
-            file.0.write_buffered_up_to(scanned.saturating_sub(1), out)?;
+            file.0.write_buffered_up_to(scanned.saturating_sub(1), &mut write)?;
             show(scanned, offer.len);
         };
         show(offer.len, offer.len);
         let reached = scan.reached().unwrap_or_default();
         let checked = plan.check_reached_wanted_state(&reached, has_stopped);
         let seq = checked.map_err(|why| node_error(format!("{} {why}", offer.name)))?;
-        file.0.write_buffered_up_to(reached.end, out)?;
+        file.0.write_buffered_up_to(reached.end, &mut write)?;
         Ok(VerifiedCopy { plan, len: reached.end, seq, time_us: reached.time_us })
+    }
+
+    fn write_error(&self, error: &io::Error) -> AttemptError {
+        if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            return AttemptError::Final(refused(error));
+        }
+        let why = self.lack_of_space.get_or_init(|| error.to_string());
+        AttemptError::Final(refused(format!(
+            "{why}\nNo backup was made, and no older one was removed. Free space on that disk, or choose another disk."
+        )))
     }
 }
 
@@ -269,8 +299,14 @@ fn node_error(why: impl ToString) -> AttemptError {
 
 /// Standard output as the destination of a backup. Records whether writing has begun.
 struct StdoutSink<'a> {
-    out: &'a mut dyn Write,
+    out: &'a File,
     has_written: bool,
+}
+
+impl AsFd for StdoutSink<'_> {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.out.as_fd()
+    }
 }
 
 impl Write for StdoutSink<'_> {
@@ -318,11 +354,15 @@ impl BufferedSource {
         })
     }
 
-    fn write_buffered_up_to(&self, end: u64, out: &mut dyn Write) -> Result<(), AttemptError> {
+    fn write_buffered_up_to(
+        &self,
+        end: u64,
+        write: impl FnOnce(&[u8]) -> Result<(), AttemptError>,
+    ) -> Result<(), AttemptError> {
         let mut pending = lock(&self.unwritten_bytes);
         let len = end.saturating_sub(pending.file_offset) as usize;
         let bytes = pending.bytes.get(..len).ok_or_else(|| node_error("its file is damaged"))?;
-        out.write_all(bytes).map_err(|error| AttemptError::Final(refused(error)))?;
+        write(bytes)?;
         pending.bytes.drain(..len);
         pending.file_offset += len as u64;
         Ok(())
