@@ -6,6 +6,7 @@ mod console;
 mod expiry;
 mod hosts;
 mod lost_directory;
+mod outgrown;
 mod permissions;
 mod removal;
 mod right_database;
