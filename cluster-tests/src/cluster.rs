@@ -24,7 +24,7 @@ use serde::Deserialize;
 use tempfile::TempDir;
 
 use crate::binary::packmaster;
-use crate::disks::{SlowDisk, SmallDisk};
+use crate::disks::{AS_SERVICE_USER, FileSystem, SERVICE_USER, SlowDisk, SmallDisk};
 use crate::lines::{Lines, Way};
 use crate::net::Net;
 use crate::ports::{BLOCK, Ports};
@@ -58,7 +58,7 @@ pub struct Node {
     config: PathBuf,
     child: Option<Child>,
     frozen: bool,
-    /// The first words of each command that runs on this node's host; empty without a network of its own.
+    /// The first words of the command that starts this node, for its network and its user; may be empty.
     host: Vec<String>,
     small_disk: Option<SmallDisk>,
     slow_disk: Option<SlowDisk>,

@@ -1,74 +1,140 @@
 //! Disks for single nodes that a test can fill or slow down.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use rustix::fs::{FallocateFlags, fallocate};
 
+use crate::fixture::print;
 use crate::stock;
 
+/// With the id of the test process, this names a tmpfs, or the image of another file system.
 const SOURCE: &str = "pmtest-";
+/// The user and group `nobody`, which stand for those of a service.
+pub const SERVICE_USER: u32 = 65534;
+/// The first words of a command that runs as `SERVICE_USER`.
+pub const AS_SERVICE_USER: [&str; 4] =
+    ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
+/// XFS refuses to be smaller than 300 MiB.
+const IMAGE_MIB_MIN: u64 = 320;
 
-/// A small file system in memory, which stays mounted on a directory until it is dropped.
+/// The kind of a small disk. Ext4 and XFS are on loop devices, with the options that a large disk gets by default.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileSystem {
+    Tmpfs,
+    /// Root can still write at least 16 MiB when nothing is free for other users.
+    Ext4,
+    Xfs,
+}
+
+impl FileSystem {
+    /// Whether this machine can mount it. If not, prints that `test` is skipped, and why.
+    pub fn is_available(self, test: &str) -> bool {
+        let dir = tempfile::tempdir().expect("create a directory");
+        let tried = SmallDisk::mount_as(self, &dir.path().join("disk"), 1);
+        tried.inspect_err(|why| print(&format!("SKIPPED: {test}: no {self:?}: {why:#}"))).is_ok()
+    }
+}
+
+/// A small file system that every user can write to. It stays mounted on a directory until it is dropped.
 pub struct SmallDisk {
     at: PathBuf,
+    /// The free bytes of an empty ext4 or XFS. The file `padding` takes what is more than the disk's size.
+    image_free_bytes: Option<u64>,
 }
 
 impl SmallDisk {
-    /// Creates the directory `at` and mounts the file system there. The error says why this machine does not allow it.
+    /// Creates the directory `at` and mounts a tmpfs there. The error says why this machine does not allow it.
     pub fn mount(at: &Path, mib: u32) -> Result<SmallDisk> {
-        unmount_stale();
-        fs::create_dir_all(at).with_context(|| format!("make {}", at.display()))?;
-        let options = format!("size={mib}m,mode=755");
-        let source = format!("{SOURCE}{}", std::process::id());
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &options, &source]).arg(at);
-        let output = mount.output().context("run mount")?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{}", said.trim());
-        Ok(SmallDisk { at: at.to_path_buf() })
+        SmallDisk::mount_as(FileSystem::Tmpfs, at, mib)
     }
 
-    /// Changes the size, and keeps the files.
+    /// Like `mount`, for any file system. `mib` is what a user other than root can store.
+    pub fn mount_as(file_system: FileSystem, at: &Path, mib: u32) -> Result<SmallDisk> {
+        unmount_stale();
+        fs::create_dir_all(at).with_context(|| format!("make {}", at.display()))?;
+        let source = format!("{SOURCE}{}", std::process::id());
+        let image = at.with_extension(&source);
+        match file_system {
+            FileSystem::Tmpfs => {
+                stock::run(Command::new("mount").args(["-t", "tmpfs", &source]).arg(at))?;
+            }
+            FileSystem::Ext4 => mount_image(&["mkfs.ext4", "-q", "-b", "4096"], &image, at, mib)?,
+            FileSystem::Xfs => mount_image(&["mkfs.xfs", "-q"], &image, at, mib)?,
+        }
+        let mut disk = SmallDisk { at: at.to_path_buf(), image_free_bytes: None };
+        fs::set_permissions(at, PermissionsExt::from_mode(0o1777))?;
+        disk.image_free_bytes = (file_system != FileSystem::Tmpfs).then(|| disk.free_bytes());
+        disk.resize(mib);
+        Ok(disk)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.at
+    }
+
+    /// Changes the size, and keeps the files. Ext4 and XFS can grow to three times their first size.
     pub fn resize(&self, mib: u32) {
-        let mut mount = Command::new("mount");
-        mount.args(["-o", &format!("remount,size={mib}m")]).arg(&self.at);
-        stock::run(&mut mount).expect("resize a small disk");
+        let Some(image_free_bytes) = self.image_free_bytes else {
+            let mut mount = Command::new("mount");
+            mount.args(["-o", &format!("remount,size={mib}m")]).arg(&self.at);
+            return stock::run(&mut mount).expect("resize a small disk");
+        };
+        let wanted = image_free_bytes.checked_sub(u64::from(mib) << 20).expect("a larger image");
+        let padding = self.open("padding");
+        let len = padding.metadata().expect("measure the padding").len();
+        if wanted > len {
+            fallocate(&padding, FallocateFlags::empty(), len, wanted - len).expect("shrink a disk");
+        } else {
+            padding.set_len(wanted).expect("enlarge a disk");
+        }
     }
 
     /// Fills the disk until about `free` bytes are left. Unless `free` is 0, space that the node releases meanwhile
-    /// stays free.
+    /// stays free. With 0, this also takes the blocks that ext4 keeps for root.
     pub fn fill(&self, free: u64) {
-        let mut ballast = File::options()
-            .create(true)
-            .append(true)
-            .open(self.ballast())
-            .expect("open the ballast");
-        let chunk = [0x5a; 4096];
+        let ballast = self.open("ballast");
         let mut wanted = if free == 0 { u64::MAX } else { self.free_bytes().saturating_sub(free) };
-        while wanted > 0 && self.free_bytes() > free {
-            wanted = wanted.saturating_sub(chunk.len() as u64);
-            // The node may take the last block first.
-            if ballast.write_all(&chunk).is_err() {
-                return;
+        for piece in [1 << 20, 4096] {
+            while wanted >= piece && (free == 0 || self.free_bytes() >= free + piece) {
+                let len = ballast.metadata().expect("measure the ballast").len();
+                // The node may take the last block first.
+                if fallocate(&ballast, FallocateFlags::empty(), len, piece).is_err() {
+                    break;
+                }
+                wanted -= piece;
             }
         }
     }
 
     pub fn empty(&self) {
-        fs::remove_file(self.ballast()).expect("remove the ballast");
+        // XFS would free the blocks of a removed file only some time later.
+        self.open("ballast").set_len(0).expect("empty the ballast");
     }
 
+    /// What a user other than root can still write.
     pub fn free_bytes(&self) -> u64 {
         let stat = rustix::fs::statvfs(&self.at).expect("read the free space of a small disk");
         stat.f_bavail * stat.f_frsize
     }
 
-    fn ballast(&self) -> PathBuf {
-        self.at.join("ballast")
+    fn open(&self, name: &str) -> File {
+        let file = File::options().create(true).append(true).open(self.at.join(name));
+        file.unwrap_or_else(|error| panic!("open the {name} of a small disk: {error}"))
     }
+}
+
+/// Makes a file system in a sparse file, and mounts it. The file has no name afterwards, and ends with the mount.
+fn mount_image(mkfs: &[&str], image: &Path, at: &Path, mib: u32) -> Result<()> {
+    let image_mib = IMAGE_MIB_MIN.max(4 * u64::from(mib) + 128);
+    File::create(image)?.set_len(image_mib << 20)?;
+    let mounted = stock::run(Command::new(mkfs[0]).args(&mkfs[1..]).arg(image))
+        .and_then(|()| stock::run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(at)));
+    fs::remove_file(image)?;
+    mounted
 }
 
 impl Drop for SmallDisk {
@@ -93,7 +159,11 @@ fn unmount_stale() {
     for line in mounts.lines() {
         let mut words = line.split(' ');
         let (Some(source), Some(at)) = (words.next(), words.next()) else { continue };
-        if let Some(pid) = source.strip_prefix(SOURCE)
+        let image = source.strip_prefix("/dev/").and_then(|device| {
+            fs::read_to_string(format!("/sys/block/{device}/loop/backing_file")).ok()
+        });
+        if let Some((_, rest)) = image.as_deref().unwrap_or(source).rsplit_once(SOURCE)
+            && let Some(pid) = rest.split_whitespace().next()
             && !Path::new("/proc").join(pid).exists()
         {
             // The kernel writes a space in a path like this.

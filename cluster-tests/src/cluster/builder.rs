@@ -13,7 +13,10 @@ pub struct Builder {
     import: Option<PathBuf>,
     binary: Option<PathBuf>,
     net: Option<Net>,
-    small_disks_mib: Option<u32>,
+    /// The size of each node's disk; the last one also counts for further nodes. Empty: no disks of their own.
+    disks_mib: Vec<u32>,
+    file_system: FileSystem,
+    service_user: bool,
     slow_disks: bool,
     lines: bool,
     delay: Duration,
@@ -33,7 +36,9 @@ impl Default for Builder {
             import: None,
             binary: None,
             net: None,
-            small_disks_mib: None,
+            disks_mib: Vec::new(),
+            file_system: FileSystem::Tmpfs,
+            service_user: false,
             slow_disks: false,
             lines: false,
             delay: Duration::ZERO,
@@ -101,8 +106,26 @@ impl Builder {
     }
 
     /// Gives every node a file system of its own with this size, which a test can fill.
-    pub fn small_disks_mib(mut self, mib: u32) -> Self {
-        self.small_disks_mib = Some(mib);
+    pub fn small_disks_mib(self, mib: u32) -> Self {
+        self.disks_mib(&[mib])
+    }
+
+    /// Does the same with a size for each node, in order. The last size also counts for further nodes.
+    pub fn disks_mib(mut self, sizes: &[u32]) -> Self {
+        self.disks_mib = sizes.to_vec();
+        self
+    }
+
+    /// Makes the small disks of this kind instead of tmpfs.
+    pub fn file_system(mut self, file_system: FileSystem) -> Self {
+        self.file_system = file_system;
+        self
+    }
+
+    /// Runs the nodes as a user that is not root, as the packages do. That user must be able to read a file to
+    /// `import`. The test itself and `ctl` stay root.
+    pub fn service_user(mut self) -> Self {
+        self.service_user = true;
         self
     }
 
@@ -162,7 +185,12 @@ impl Builder {
     /// Makes directories, ports and configurations, but starts no process.
     pub fn prepare(self) -> Cluster {
         let ports = Ports::reserve();
-        let runs = stock::target_dir().join("cluster-tests/runs");
+        // The target directory may be in the home of root.
+        let runs = if self.service_user {
+            std::env::temp_dir()
+        } else {
+            stock::target_dir().join("cluster-tests/runs")
+        };
         fs::create_dir_all(&runs).expect("make the directory of test runs");
         let thread = thread::current();
         let test = thread.name().and_then(|name| name.rsplit("::").next()).unwrap_or("test");
@@ -178,8 +206,8 @@ impl Builder {
             .map(|i| {
                 let name = format!("n{}", i + 1);
                 let disk = dir.path().join(format!("{name}.disk"));
-                let small_disk = self.small_disks_mib.map(|mib| {
-                    SmallDisk::mount(&disk, mib)
+                let small_disk = self.disks_mib.get(i).or(self.disks_mib.last()).map(|mib| {
+                    SmallDisk::mount_as(self.file_system, &disk, *mib)
                         .unwrap_or_else(|e| panic!("mount a small disk: {e:#}"))
                 });
                 let data = if small_disk.is_some() { disk } else { dir.path().to_path_buf() };
@@ -187,6 +215,10 @@ impl Builder {
                     let control = dir.path().join(format!("{name}.slow"));
                     SlowDisk::make(control).unwrap_or_else(|e| panic!("prepare a slow disk: {e:#}"))
                 });
+                let mut host = self.net.as_ref().map_or(Vec::new(), |net| net.command(i));
+                if self.service_user {
+                    host.extend(AS_SERVICE_USER.map(String::from));
+                }
                 Node {
                     is_witness: self.witness && i + 1 == self.nodes,
                     durus: address(0, i),
@@ -197,7 +229,7 @@ impl Builder {
                     config: dir.path().join(format!("{name}.toml")),
                     child: None,
                     frozen: false,
-                    host: self.net.as_ref().map_or(Vec::new(), |net| net.command(i)),
+                    host,
                     small_disk,
                     slow_disk,
                     name,
@@ -225,8 +257,23 @@ impl Builder {
             (0..count).for_each(|i| cluster.protect(i, &certs, "tls"));
             cluster.certificate = Some(certs.issue(Role::Admin, "tester"));
         }
+        if self.service_user {
+            give_to_service_user(&mut cluster);
+        }
         cluster
     }
+}
+
+/// Gives that user the directory of the cluster, with the program in it.
+fn give_to_service_user(cluster: &mut Cluster) {
+    let owner = format!("{SERVICE_USER}:{SERVICE_USER}");
+    stock::run(Command::new("chown").args(["-R", &owner]).arg(cluster.dir())).expect("run chown");
+    let binary = cluster.binary.take().unwrap_or_else(packmaster);
+    let reachable = cluster.dir().join("packmaster");
+    fs::hard_link(&binary, &reachable)
+        .or_else(|_| fs::copy(&binary, &reachable).map(drop))
+        .expect("copy the program");
+    cluster.binary = Some(reachable);
 }
 
 /// A proxied way from each node to each other node.
