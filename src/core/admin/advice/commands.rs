@@ -160,9 +160,9 @@ impl NodeLocation {
     }
 
     /// The commands that let the node fetch its data again, and keep its present file in `/var/tmp`.
-    pub(in crate::admin) fn move_data_file_command(&self) -> String {
+    pub(in crate::admin) fn move_data_file_command(&self, seq: u64) -> String {
         let current = format!("{}/{CURRENT}", self.data_dir_or_dot());
-        let target = quoted(&format!("/var/tmp/{}-outdated.durus", self.name));
+        let target = quoted(&format!("/var/tmp/{}-seq-{seq}.durus", self.name));
         let move_away = format!("mv -n \"$(readlink -f {current})\" {target}");
         format!("{} && {move_away}; {}", self.stop_command(), self.start_command())
     }

@@ -152,7 +152,7 @@ pub(super) fn find_outdated_files_in_the_way(facts: &Facts<'_>) -> Vec<Finding> 
         let at = NodeLocation::new(facts.view, member);
         let advice = format!(
             "{}  # {at} then fetches the packed file. /var/tmp must be on another file system, with {} free",
-            at.move_data_file_command(),
+            at.move_data_file_command(beat.written_seq),
             bytes(beat.file_bytes)
         );
         Some(Finding::new(text, advice).about(&member.name))

@@ -124,6 +124,7 @@ impl GenerationHandler {
             // Files that were removed a moment ago may still take space.
             RoomWait::Freeing
         } else {
+            self.old_files.remove_files_for_space(needed, SpaceNeed::AnyPart, cx);
             let Err(wait) = self.give_up_outdated_file(cx) else {
                 self.room_wait = waited_for;
                 return false;
