@@ -15,7 +15,7 @@ use super::health::FailureVotes;
 use super::hold_down::ElectionRateLimiter;
 use super::maintenance::MaintenanceTimers;
 pub use super::maintenance::check_successor_for_drain;
-use super::packs::PackScheduler;
+use super::packs::{self, PackScheduler};
 pub use super::progress::PromoteRequest;
 use super::progress::{OpeningProgress, PendingPromotion, PromoteStep};
 pub use super::promote::may_promote;
@@ -258,6 +258,11 @@ impl Controller {
         // The administrator has chosen this node, so it gets as much time as an elected master gets to open.
         let is_promoted = |id: &NodeId| fence.reason == Reason::Promote && voters.contains(id);
         if waited_ms < limit_ms && fence.target.filter(is_promoted).iter().any(is_expected) {
+            return;
+        }
+        if waited_ms < limit_ms
+            && packs::builders_needed_for_switch(view, fence).iter().any(is_expected)
+        {
             return;
         }
         let is_final = !is_any_awaited || waited_ms >= limit_ms;

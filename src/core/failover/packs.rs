@@ -18,7 +18,9 @@ use packmaster_proto::control::{DamageContent, PackCancel, PackProgress, PackSta
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, member_name};
-use crate::control::{AUTOMATIC, LastPackEnd, Pack, PackObstacle, Settings, is_automatic};
+use crate::control::{
+    AUTOMATIC, LastPackEnd, Pack, PackObstacle, PendingElection, Settings, is_automatic,
+};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::disk_space;
 use crate::policy::pack_start::{self, Purpose, Start};
@@ -433,6 +435,19 @@ impl Controller {
         let after = view.state.packs_changed();
         self.propose(view, Kind::PackStart(PackStart { generation, asked_by, after }), out);
     }
+}
+
+/// The voters whose reports the switch needs, because another one could not build. That one's report would complete a
+/// majority without the new generation, and so cancel the pack.
+pub(super) fn builders_needed_for_switch(
+    view: &ControllerView<'_>,
+    fence: &PendingElection,
+) -> Vec<NodeId> {
+    let pack = view.state.pack().filter(|pack| pack.id == fence.switch_pack_id);
+    let has_failure = |pack: &&Pack| {
+        view.state.voters().into_iter().any(|id| why_build_failed(view, pack, id).is_some())
+    };
+    pack.filter(has_failure).map_or(Vec::new(), |pack| pack.ready.iter().copied().collect())
 }
 
 fn pack_turn(pack: &Pack, node: NodeId, transfer_target: Option<NodeId>) -> ControllerAction {

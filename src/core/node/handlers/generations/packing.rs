@@ -402,6 +402,12 @@ impl GenerationHandler {
             return self.fail_build_for_damage(cx);
         }
         let due = match &self.pack.build_state {
+            // The others must not wait for this node's turn.
+            BuildState::Waiting if cx.file.is_behind_for_lack_of_space() => {
+                let why = "it is out of sync for lack of disk space";
+                self.pack.build_state = BuildState::Failed(why.to_owned());
+                return cx.request_heartbeat();
+            }
             BuildState::Waiting => {
                 let has_cut = settled_seq(cx) >= seal.cut_seq || mutant!(BuiltBeforeCut);
                 if !self.pack.may_build || !has_cut || local_file::is_damage_unassessed(cx) {
