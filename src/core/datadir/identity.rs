@@ -143,7 +143,9 @@ fn write_both_files(
     known: DiskIdentity,
 ) -> Result<(), IdentityError> {
     let text = format_identity_file(cluster, node, known);
-    Ok([NAME, COPY_NAME].iter().try_for_each(|name| whole::write(disk, name, text.as_bytes()))?)
+    // A first start needs these names to be durable before it creates others.
+    let write = if known.born { whole::write_again } else { whole::write };
+    Ok([NAME, COPY_NAME].iter().try_for_each(|name| write(disk, name, text.as_bytes()))?)
 }
 
 fn any_identity_file_exists(disk: &dyn Disk) -> Result<bool, DiskError> {

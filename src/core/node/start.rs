@@ -170,6 +170,7 @@ pub fn start_with(
     rewrite_unsynced_data(&*disk, &shelf, ended, &log)?;
     generations::outdated_file::remove_given_up_files(&*disk, &shelf)?;
     disk_space::create_or_clear_record(&*disk)?;
+    reserve::hold_blocks_of_current(&*disk, &*shelf.file());
     let unreported_cut_tails = UnreportedCutTails::new(read_earlier_losses(&*disk, setup.id)?);
     let voter =
         standing::create_voter(&*disk, &votes, promised, &shelf, reconstructed_tip, now, &log)?;

@@ -3,7 +3,9 @@
 //! `append` returns when the record is durable in both copies. The log is rewritten when a snapshot makes earlier
 //! entries useless, when enough of it is garbage, and to repair it. A rewrite creates two new files under temporary
 //! names, syncs them, renames a, syncs the directory, renames b, and syncs the directory again. So if copy a has a
-//! newer generation than copy b, nothing was appended since, and either of them is the whole log.
+//! newer generation than copy b, nothing was appended since, and either of them is the whole log. On a
+//! full disk, only a repair rewrites the log. A snapshot is then appended like any record, into blocks that both files
+//! hold beyond their ends.
 //!
 //! Disk errors are final. It is unknown how much of a failed write is on the disk, so nothing is retried: every later
 //! append fails, and the node must restart and read its log again. What it reads then may be in the page cache only
@@ -32,6 +34,8 @@ const DAMAGED_FILE_NAMES: [&str; 2] = ["raft-a.lost", "raft-b.lost"];
 const REWRITE_ABOVE_BYTES: u64 = 1 << 20;
 /// A file is rewritten when it has grown by this factor since the last rewrite.
 const REWRITE_GROWTH_FACTOR: u64 = 4;
+/// Each file holds blocks for at least this many bytes beyond its end: enough for hundreds of elections.
+const HELD_BYTES: u64 = 256 << 10;
 /// Both copies are read back after this many calls of `repair_files_if_needed`: ten minutes, at two calls per second.
 const FILE_CHECKS_PER_READ_BACK: u32 = 1200;
 
@@ -207,7 +211,8 @@ impl RaftLog {
         }
         let large = self.file_len
             > REWRITE_ABOVE_BYTES.max(REWRITE_GROWTH_FACTOR * self.file_bytes_after_rewrite);
-        let done = if record.snapshot.is_some() || large {
+        let is_rewrite_due = record.snapshot.is_some() || large;
+        let done = if is_rewrite_due && !reserve::is_nearly_full(&*self.disk) {
             self.rewrite()
         } else {
             self.append_to_both_copies(record)
@@ -224,6 +229,7 @@ impl RaftLog {
         if self.has_write_failed {
             return Ok(false);
         }
+        hold_blocks(&self.files, self.file_len);
         let mut named = true;
         for (file, name) in self.files.iter().zip(FILE_NAMES) {
             named = named && file.is_named(name)?;
@@ -286,9 +292,9 @@ impl RaftLog {
         // Each attempt writes the same bytes and replaces what is left of earlier ones.
         let files = whole::retry_if_removed(|| {
             for name in TEMPORARY {
-                let file = reserve::retry_with_reserve(&*disk, || disk.create(name))?;
-                reserve::retry_with_reserve(&*disk, || file.write_at(0, &bytes))?;
-                file.sync()?;
+                let write = |file: &dyn DiskFile| file.write_at(0, &bytes);
+                let create = || reserve::write_new_file(&*disk, name, bytes.len() as u64, write);
+                reserve::retry_with_reserve(&*disk, create)?.sync()?;
             }
             for (temporary, name) in TEMPORARY.iter().zip(FILE_NAMES) {
                 disk.rename(temporary, name)?;
@@ -307,6 +313,7 @@ impl RaftLog {
         last_seq: u64,
         file_len: u64,
     ) -> RaftLog {
+        hold_blocks(&files, file_len);
         RaftLog {
             disk,
             files,
@@ -318,6 +325,13 @@ impl RaftLog {
             has_write_failed: false,
             file_check_count: 0,
         }
+    }
+}
+
+fn hold_blocks(files: &[Arc<dyn DiskFile>], file_len: u64) {
+    for file in files {
+        // Without space, the file keeps the blocks that it has.
+        let _ = file.hold_blocks(file_len.next_multiple_of(HELD_BYTES / 4) + HELD_BYTES);
     }
 }
 

@@ -16,6 +16,8 @@ struct Inner {
     durable_names: BTreeMap<String, usize>,
     /// The disk fails permanently after this many changes; None: never.
     changes_until_failure: Option<u64>,
+    /// The disk reports no free space. Writes still succeed.
+    looks_full: bool,
 }
 
 #[derive(Clone, Default)]
@@ -43,6 +45,10 @@ impl TestDisk {
     /// Lets `changes` more changes succeed, and fails every later one.
     pub fn fail_after_changes(&self, changes: u64) {
         self.lock().changes_until_failure = Some(changes);
+    }
+
+    pub fn report_no_free_space(&self) {
+        self.lock().looks_full = true;
     }
 
     /// A copy of the disk as it would be found after a power failure. `self` stays unchanged.
@@ -210,6 +216,6 @@ impl Disk for TestDisk {
     }
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
-        Ok(u64::MAX)
+        Ok(if self.lock().looks_full { 0 } else { u64::MAX })
     }
 }

@@ -49,6 +49,8 @@ impl Disk for RecordedHandle<dyn Disk> {
         set_link(name: &str, target: &str) -> Result<(), DiskError>;
         read_link(name: &str) -> Result<Option<String>, DiskError>;
         free_bytes() -> Result<u64, DiskError>;
+        refill_spare_files();
+        take_spare_file(name: &str, bytes: u64) -> bool;
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
@@ -80,6 +82,7 @@ impl DiskFile for RecordedHandle<dyn DiskFile> {
         mend(offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
         write_at(offset: u64, data: &[u8]) -> Result<(), DiskError>;
         allocate(offset: u64, len: u64) -> Result<(), DiskError>;
+        hold_blocks(end: u64) -> Result<(), DiskError>;
         truncate(len: u64) -> Result<(), DiskError>;
         sync() -> Result<(), DiskError>;
     }

@@ -12,7 +12,7 @@ use super::scan::{IncrementalSha1, PREFIX, Scan, ScanItem, ScanResult, ScanStepR
 use super::store::{LoadedShelfParts, OpenedShelf, RecentChains, Shelf, push_recent_chain_record};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::DataFileIdentity;
-use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
+use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space, reserve};
 use crate::types::{Chain, Generation, Seq, Tip};
 
 const COPY_CHUNK_BYTES: u64 = 1 << 20;
@@ -108,8 +108,8 @@ impl Shelf {
         keep_as: &str,
     ) -> Result<(), ShelfError> {
         let file = disk.open(name)?;
-        let kept = disk.create(keep_as)?;
-        if let Err(error) = copy_torn(&*file, torn, &*kept) {
+        let copy = |kept: &dyn DiskFile| copy_torn(&*file, torn, kept);
+        if let Err(error) = reserve::write_new_file(disk, keep_as, torn.len, copy) {
             // The next start uses another name, so an incomplete copy would only take space.
             let _ = disk.remove(keep_as);
             return Err(disk_space::note_if_full(disk, error, torn.len).into());

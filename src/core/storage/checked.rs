@@ -35,7 +35,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use self::file::CheckedFile;
 use self::table::FileChecksumState;
 use super::task::CURRENT;
-use super::{Disk, DiskError, DiskFile, table_file};
+use super::{Disk, DiskError, DiskFile, reserve, table_file};
 
 /// Name of the copy of a Durus file while it is imported.
 pub const IMPORTED: &str = "import.partial";
@@ -86,8 +86,11 @@ impl CheckedDisk {
     }
 
     /// Saves the tables that have changed much since they were last saved; with `all`, all that have changed. Returns
-    /// their number.
+    /// their number. On a full disk they wait, so that they leave the reserve to files that cannot.
     pub fn save_tables(&self, all: bool) -> Result<u64, DiskError> {
+        if reserve::is_nearly_full(self) {
+            return Ok(0);
+        }
         let _one = self.table_save_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let tables = self.lock_checksum_tables().clone();
         let mut saved = 0;
@@ -208,6 +211,14 @@ impl Disk for CheckedDisk {
 
     fn free_bytes(&self) -> Result<u64, DiskError> {
         self.disk.free_bytes()
+    }
+
+    fn refill_spare_files(&self) {
+        self.disk.refill_spare_files();
+    }
+
+    fn take_spare_file(&self, name: &str, bytes: u64) -> bool {
+        !is_data_file_name(name) && self.disk.take_spare_file(name, bytes)
     }
 }
 

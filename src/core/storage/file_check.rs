@@ -118,6 +118,7 @@ pub fn restore_missing_files(disk: &dyn Disk, expected: &ExpectedFiles) -> FileC
         findings.create_if_missing(disk, mark, || whole::write(disk, mark, &[]));
     }
     if expected.marks.contains(&reserve::FILE_NAME) {
+        reserve::hold_blocks_of_current(disk, &*expected.file);
         findings.record_outcome(reserve::FILE_NAME, reserve::refill(disk).map(|()| false));
     }
     if let Some((generation, offset)) = expected.synced

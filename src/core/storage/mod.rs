@@ -237,6 +237,12 @@ pub trait DiskFile: Send + Sync {
     fn allocate(&self, offset: u64, len: u64) -> Result<(), DiskError> {
         self.write_at(offset, &vec![0; len as usize])
     }
+    /// Lets the file have blocks up to the offset `end`, and not many more, so that it can grow that far on a full
+    /// disk. Its length and content stay. Only the thread that writes the file may call this. `truncate` may free the
+    /// blocks. Does nothing on file systems that do not need it (see `reserve`).
+    fn hold_blocks(&self, _end: u64) -> Result<(), DiskError> {
+        Ok(())
+    }
     /// Shortens the file, or extends it with zeros. Not durable before `sync`.
     fn truncate(&self, len: u64) -> Result<(), DiskError>;
     /// Calls fdatasync. After an error, nothing is known about unsynced bytes, so the call must not be repeated.
@@ -271,4 +277,11 @@ pub trait Disk: Send + Sync {
     }
     /// Number of bytes that can still be written.
     fn free_bytes(&self) -> Result<u64, DiskError>;
+    /// Sets a few empty files with blocks aside, as far as there is space. `list` does not return them.
+    fn refill_spare_files(&self) {}
+    /// Replaces or creates `name` with such a file, if there is one with blocks for `bytes`. Returns whether it did.
+    /// The name is not durable before `sync_dir`.
+    fn take_spare_file(&self, _name: &str, _bytes: u64) -> bool {
+        false
+    }
 }

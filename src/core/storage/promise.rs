@@ -39,8 +39,7 @@ pub fn read(disk: &dyn Disk) -> Result<Option<Epoch>, PromiseError> {
     let promised = greatest_valid_epoch(&*file)?.ok_or(PromiseError::Damaged)?;
     // It may have been read from the page cache, after a process was killed before its sync, or its sync failed.
     if !mutant!(PromiseFromCache) {
-        // This also makes the name durable.
-        replace_file_atomically(disk, promised)?;
+        whole::write_again(disk, NAME, &encode_both_copies(promised))?;
     } else {
         file.sync()?;
         disk.sync_dir()?;

@@ -210,8 +210,8 @@ fn write_append_using_reserve(
     offset: u64,
     bytes: &[u8],
 ) -> Result<(), DiskError> {
-    let kept_bytes =
-        if bytes.len() <= SHORT_APPEND_BYTES { 0 } else { reserve::ELECTION_BYTES / 2 };
+    reserve::hold_blocks_for_append(disk, file, offset, bytes.len() as u64);
+    let kept_bytes = if bytes.len() <= SHORT_APPEND_BYTES { 0 } else { reserve::LAST_BYTES };
     let write = || file.write_at(offset, bytes);
     let Err(error) = reserve::retry_with_reserve_down_to(disk, kept_bytes, write) else {
         return Ok(());
@@ -296,6 +296,7 @@ fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskRe
             let cut = || save_tail_and_truncate(disk, &*file, offset, &keep_as, &header);
             reserve::retry_with_reserve(disk, || whole::retry_if_removed(cut))
                 .map_err(|error| disk_space::note_if_full(disk, error, cut_bytes))?;
+            reserve::hold_blocks_of_current(disk, &*file);
         }
         DiskTask::Mend(work) => {
             return block_repair::repair_blocks(disk, &work).map(DiskTaskResult::Mended);
@@ -304,6 +305,7 @@ fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskRe
             return Ok(DiskTaskResult::Looked(file_check::restore_missing_files(disk, &expected)));
         }
         DiskTask::Flip { target } => {
+            reserve::pass_held_blocks_to(disk, &target);
             if mutant!(FlipInTwoSteps) {
                 disk.remove(CURRENT)?;
                 disk.sync_dir()?;
@@ -358,16 +360,19 @@ fn save_tail_and_truncate(
         file.truncate(offset)?;
         return file.sync();
     }
-    let kept = disk.create(keep_as)?;
-    kept.write_at(0, header.as_bytes())?;
     let chunks =
         || (offset..end).step_by(CHUNK as usize).map(|at| (at, CHUNK.min(end - at) as usize));
-    for (at, len) in chunks() {
-        // The bytes are saved as they are, damaged or not.
-        let mut chunk = vec![0; len];
-        file.read_unchecked(at, &mut chunk)?;
-        kept.write_at(header.len() as u64 + at - offset, &chunk)?;
-    }
+    let kept =
+        reserve::write_new_file(disk, keep_as, header.len() as u64 + end - offset, |kept| {
+            kept.write_at(0, header.as_bytes())?;
+            for (at, len) in chunks() {
+                // The bytes are saved as they are, damaged or not.
+                let mut chunk = vec![0; len];
+                file.read_unchecked(at, &mut chunk)?;
+                kept.write_at(header.len() as u64 + at - offset, &chunk)?;
+            }
+            Ok(())
+        })?;
     kept.sync()?;
     disk.sync_dir()?;
     // A read may be misdirected to another offset. So the copy is compared before the original is truncated.

@@ -3,7 +3,7 @@
 //! Another process may be removing the files of the directory at the same time (see `file_check`). Then the write is
 //! repeated. A process that removes a directory reaches each name only once or twice, so a few attempts are enough.
 
-use super::{Disk, DiskError, DiskFile, reserve};
+use super::{Disk, DiskError, DiskFile, again, reserve};
 
 /// Greatest number of attempts if files are removed in the meantime.
 const WRITE_ATTEMPTS_MAX: u32 = 10;
@@ -30,6 +30,21 @@ pub fn write(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError>
     })
 }
 
+/// Like `write`, for a file that a start writes again. On a full disk, a file that has these bytes is overwritten in
+/// place. Its name is then durable once the start has set the link again (`again::rewrite_link_and_sync_dir`).
+pub(crate) fn write_again(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
+    if reserve::is_nearly_full(disk)
+        && read_if_exists(disk, name, bytes.len() as u64 + 1)?.as_deref() == Some(bytes)
+    {
+        // A file system that copies on write needs space even for this.
+        let file = disk.open(name)?;
+        return reserve::retry_with_reserve(disk, || {
+            again::rewrite_and_sync_small_file(&*file, bytes)
+        });
+    }
+    write(disk, name, bytes)
+}
+
 /// Like `write`, but the directory entry is durable only after the caller has called `sync_dir`.
 pub fn write_without_dir_sync(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
     retry_if_removed(|| write_temporary_and_rename(disk, name, bytes))
@@ -51,9 +66,8 @@ pub fn retry_if_removed<T>(
 fn write_temporary_and_rename(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
     let temporary_name = format!("{name}.new");
     reserve::retry_with_reserve(disk, || {
-        let file = disk.create(&temporary_name)?;
-        file.write_at(0, bytes)?;
-        file.sync()?;
+        let write = |file: &dyn DiskFile| file.write_at(0, bytes);
+        reserve::write_new_file(disk, &temporary_name, bytes.len() as u64, write)?.sync()?;
         disk.rename(&temporary_name, name)
     })
 }

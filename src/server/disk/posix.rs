@@ -16,12 +16,16 @@
 //! **Reads from memory.** `read_cached` is preadv2 with RWF_NOWAIT, which ext4, XFS and Btrfs support. On other file
 //! systems (tmpfs, some network file systems), it is an ordinary read.
 //!
+//! **Blocks.** A node's files have blocks beyond their ends, but only as many as it asks for (`blocks`).
+//!
 //! **Copies.** Tools write backups and replicas wherever people tell them to, also to shares (`for_copies`).
 //!
 //! **Large files** that have lost their last name are closed by another thread (`release`). So their space is free only
 //! some time after `remove` has returned.
 //!
 //! This module does not repeat failed calls, does not cache, and does not know the meaning of names.
+
+mod blocks;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -38,6 +42,7 @@ use packmaster_core::storage::{Disk, DiskError, DiskFile, SYNC_DIRECTORY_VERB, S
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, ReadWriteFlags};
 
+use self::blocks::HeldBlocks;
 use super::write_behind::BackgroundWrittenFile;
 use super::{private, release};
 
@@ -241,13 +246,15 @@ impl PosixDisk {
         };
         drop(table);
         if empty {
+            inner.held_blocks.forget();
             inner.file().set_len(0).map_err(to_disk_error("create", &path))?;
             if self.permissions == CreationPermissions::Copies {
                 // Restrict the mode even if an interrupted run has left the file, since its content will be a new copy.
                 private::set_private_mode(&inner.file(), crate::system::parent(&path));
             }
         }
-        Ok(Arc::new(PosixFile { name: name.to_string(), path, open_file: inner }))
+        let holds_blocks = self.holds_blocks();
+        Ok(Arc::new(PosixFile { name: name.to_string(), path, open_file: inner, holds_blocks }))
     }
 
     fn may_ignore_error(&self, error: &io::Error) -> bool {
@@ -407,6 +414,15 @@ impl Disk for PosixDisk {
             .map_err(|error| to_disk_error("measure", &self.root)(error.into()))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
+
+    fn refill_spare_files(&self) {
+        // The next call tries again.
+        let _ = self.create_missing_spares();
+    }
+
+    fn take_spare_file(&self, name: &str, bytes: u64) -> bool {
+        self.rename_spare_to(name, bytes)
+    }
 }
 
 /// Points where a test can interrupt a thread.
@@ -463,6 +479,7 @@ struct SharedOpenFile {
     has_sync_failed: AtomicBool,
     /// The file system cannot tell whether a read would wait.
     lacks_nowait_reads: AtomicBool,
+    held_blocks: HeldBlocks,
 }
 
 struct DescriptorAndInode {
@@ -477,7 +494,8 @@ impl SharedOpenFile {
         let descriptor = RwLock::new(opened);
         let has_sync_failed = AtomicBool::new(false);
         let lacks_nowait_reads = AtomicBool::new(false);
-        Self { descriptor, disk_state, has_sync_failed, lacks_nowait_reads }
+        let held_blocks = HeldBlocks::default();
+        Self { descriptor, disk_state, has_sync_failed, lacks_nowait_reads, held_blocks }
     }
 
     fn file(&self) -> Arc<File> {
@@ -493,6 +511,7 @@ impl SharedOpenFile {
     fn replace_descriptor(&self, file: File, device_and_inode: (u64, u64)) -> (u64, u64) {
         let mut opened = self.descriptor.write().unwrap_or_else(PoisonError::into_inner);
         let new = DescriptorAndInode { file: Some(Arc::new(file)), device_and_inode };
+        self.held_blocks.forget();
         std::mem::replace(&mut *opened, new).device_and_inode
     }
 }
@@ -516,9 +535,14 @@ struct PosixFile {
     /// The full path, for error messages.
     path: PathBuf,
     open_file: Arc<SharedOpenFile>,
+    holds_blocks: bool,
 }
 
 impl PosixFile {
+    fn held_blocks(&self) -> Option<&HeldBlocks> {
+        self.holds_blocks.then_some(&self.open_file.held_blocks)
+    }
+
     fn check_no_failed_sync(&self, verb: &'static str) -> Result<(), DiskError> {
         if self.open_file.has_sync_failed.load(Ordering::Acquire) {
             let why = io::Error::other("an earlier sync of this file failed");
@@ -613,7 +637,16 @@ impl DiskFile for PosixFile {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         self.check_no_failed_sync("write")?;
-        self.open_file.file().write_all_at(data, offset).map_err(to_disk_error("write", &self.path))
+        let file = self.open_file.file();
+        self.held_blocks()
+            .map_or(Ok(()), |blocks| blocks.prepare_write(&file, offset + data.len() as u64))
+            .and_then(|()| file.write_all_at(data, offset))
+            .map_err(to_disk_error("write", &self.path))
+    }
+
+    fn hold_blocks(&self, end: u64) -> Result<(), DiskError> {
+        let Some(blocks) = self.held_blocks() else { return Ok(()) };
+        blocks.hold(&self.open_file.file(), end).map_err(to_disk_error("allocate", &self.path))
     }
 
     fn allocate(&self, offset: u64, len: u64) -> Result<(), DiskError> {
@@ -631,7 +664,10 @@ impl DiskFile for PosixFile {
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
         self.check_no_failed_sync("truncate")?;
-        self.open_file.file().set_len(len).map_err(to_disk_error("truncate", &self.path))
+        let file = self.open_file.file();
+        self.held_blocks()
+            .map_or_else(|| file.set_len(len), |blocks| blocks.set_len(&file, len))
+            .map_err(to_disk_error("truncate", &self.path))
     }
 
     fn sync(&self) -> Result<(), DiskError> {

@@ -278,6 +278,20 @@ fn a_snapshot_shortens_the_files() {
 }
 
 #[test]
+fn on_a_full_disk_a_snapshot_is_appended() {
+    let disk = TestDisk::default();
+    log_of(&disk, 50);
+    let (mut log, _) = open(&disk).unwrap();
+    let before = disk.contents(FILE_NAMES[0]);
+    disk.report_no_free_space();
+    log.append(&snapshot(49)).unwrap();
+    assert!(disk.contents(FILE_NAMES[0]).starts_with(&before));
+    let recovered = recover(&disk.copy_after_crash(UnsyncedDataSurvival::Nothing, false)).unwrap();
+    assert_eq!(recovered.snapshot, snapshot(49).snapshot);
+    assert_eq!(recovered.entries, [entry(50, 50)]);
+}
+
+#[test]
 fn garbage_is_dropped_without_a_snapshot_too() {
     let disk = TestDisk::default();
     let (mut log, _) = open(&disk).unwrap();

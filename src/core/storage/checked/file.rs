@@ -389,6 +389,10 @@ impl DiskFile for CheckedFile {
         written
     }
 
+    fn hold_blocks(&self, end: u64) -> Result<(), DiskError> {
+        self.inner_file.hold_blocks(end)
+    }
+
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
         let _changing = self.checksum_state.lock_for_change();
         let rests = self.checksums_around_range(len..u64::MAX, &[]);
