@@ -9,21 +9,23 @@
 //! ```
 
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use packmaster_core::admin::authority::{CA_DIRECTORY_NAME, CONFIG_FILE_NAME};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::storage::{reserve, whole};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::original::ImportedFileStamp;
 use super::{EnrolmentError, Result, refuse};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
-use crate::security::issuing::{CertificateFields, TrustBundle, replace_file};
-use crate::security::{Identity, PemFilePaths, Role};
+use crate::disk::posix::PosixDisk;
+use crate::security::issuing::{self, CertificateFields, TrustBundle};
+use crate::security::{Identity, PemFilePaths, Role, SecurityError};
 use crate::sudo;
 use crate::system::{normalise_path, with_suffix};
 
@@ -143,7 +145,7 @@ impl EnrolmentDirectory {
     pub(crate) fn mark_removed(&self) -> Result<()> {
         let text =
             "This node was removed from its cluster, and does not start while this file exists.\n";
-        Ok(replace_file(&self.removal_marker_path(), text, 0o644)?)
+        replace_file(&self.removal_marker_path(), text, 0o644)
     }
 
     /// A message that this node was removed from its cluster, with what to do. None if there is no such marker file.
@@ -252,7 +254,7 @@ impl EnrolmentDirectory {
     }
 
     pub(crate) fn write_configuration(&self, text: &str) -> Result<()> {
-        Ok(replace_file(&self.configuration(), &format!("{CONFIG_HEADER_COMMENT}{text}"), 0o600)?)
+        replace_file(&self.configuration(), &format!("{CONFIG_HEADER_COMMENT}{text}"), 0o600)
     }
 }
 
@@ -278,5 +280,32 @@ pub(super) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T>
 pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
     let json =
         serde_json::to_string_pretty(value).map_err(|error| file_error(path, error.into()))?;
-    Ok(replace_file(path, &json, 0o600)?)
+    replace_file(path, &json, 0o600)
+}
+
+/// Replaces a file of a home atomically. On a full disk, a node's reserve provides the space.
+pub(super) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
+    let replaced = issuing::replace_file(path, text, mode);
+    if let Err(SecurityError::Write { path: unfinished, source }) = &replaced
+        && matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+        && unfinished != path
+    {
+        let _ = std::fs::remove_file(unfinished);
+        if replace_using_reserve(path, text, mode).is_some() {
+            return Ok(());
+        }
+    }
+    Ok(replaced?)
+}
+
+fn replace_using_reserve(path: &Path, text: &str, mode: u32) -> Option<()> {
+    let home =
+        path.ancestors().skip(1).take(2).find(|dir| dir.join(reserve::FILE_NAME).exists())?;
+    // Root must not follow the links that another user can put into that user's directory.
+    if home.metadata().ok()?.uid() != rustix::process::geteuid().as_raw() {
+        return None;
+    }
+    let name = path.strip_prefix(home).ok()?.to_str()?;
+    whole::write(&PosixDisk::new(home).private(), name, text.as_bytes()).ok()?;
+    std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).ok()
 }

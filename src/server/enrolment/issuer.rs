@@ -16,15 +16,13 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 
-use super::home::{EnrolmentDirectory, file_error, is_read_denied};
+use super::home::{EnrolmentDirectory, file_error, is_read_denied, replace_file};
 use super::ledger::{EnrolmentLedger, Invitation, InvitationRow, sha256_hex, unix_time_s};
 use super::renewal::CERT_REFRESH_INTERVAL;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::private::sync_dir;
-use crate::security::issuing::{
-    CertificateFields, TrustBundle, check_name, ensure_key_pair, replace_file,
-};
+use crate::security::issuing::{CertificateFields, TrustBundle, check_name, ensure_key_pair};
 use crate::security::{Authority, Role, SecurityError};
 use crate::system::{wall_us, with_suffix};
 
@@ -64,7 +62,7 @@ pub fn create_ca_and_first_cert(
     let key = ensure_key_pair(&home.tls())?;
     create_new_ca(home, cluster, 0)?.write(&home.tls())?;
     let certificate = Authority::open(&home.authority())?.issue(Role::Node, node, &key)?;
-    Ok(replace_file(&home.files().cert, &certificate, 0o644)?)
+    replace_file(&home.files().cert, &certificate, 0o644)
 }
 
 /// Creates a CA that is newer than one that became valid at `earlier_s`, and moves an existing CA aside.

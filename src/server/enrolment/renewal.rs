@@ -8,10 +8,10 @@ use packmaster_proto::entry::{Recover, Refresh, Reply, node_request};
 use slog::{Logger, info, warn};
 
 use super::call::{CallError, CallResult, call, send_node_request};
-use super::home::{EnrolmentDirectory, file_error};
+use super::home::{EnrolmentDirectory, file_error, replace_file};
 use super::{EnrolmentError, Result, refuse};
 use crate::config::host_and_port;
-use crate::security::issuing::{CertificateFields, TrustBundle, replace_file};
+use crate::security::issuing::{CertificateFields, TrustBundle};
 use crate::security::{LoadedTlsCredentials, PemFilePaths, ReloadableTlsCredentials, entry};
 
 /// How often nodes and proxies ask for a refresh. A revocation takes this long to reach them.

@@ -70,8 +70,8 @@ fn write_configuration(
     let text = if path.exists() { file::read(&path)? } else { String::new() };
     let mut table: Table =
         text.parse().or_else(|why| refuse(format!("{}: {why}", path.display())))?;
+    let saved = table.clone();
     let note = home.metadata()?;
-    table.insert("nodes".into(), note.nodes.clone().into());
     let members_file = home.path().join("members");
     table.insert("members_file".into(), members_file.to_string_lossy().as_ref().into());
     let tls = Value::try_from(home.raw_tls()).or_else(|why| refuse(why.to_string()))?;
@@ -89,5 +89,9 @@ fn write_configuration(
             ports.insert("durus".into(), usual(first_free_port(candidates, usual)).into());
         }
     }
-    home.write_configuration(&table.to_string())
+    let has_changes = table != saved || !saved.contains_key("nodes");
+    table.insert("nodes".into(), note.nodes.into());
+    // On a full disk, the proxy starts with the members that it has saved.
+    let written = home.write_configuration(&table.to_string());
+    if has_changes { written } else { Ok(()) }
 }

@@ -401,7 +401,11 @@ fn merge_with_saved_config(
         Some(member) => member.durus.clone_from(&me.durus),
         None => {}
     }
-    raw.listen.durus = given.listen.durus.or_else(|| Some(OneOrMore(vec![me.durus.clone()])));
+    // The same options leave the configuration as it is, so that a start on a full disk need not write it.
+    let is_default =
+        raw.listen.durus.is_none() && raw.listener.is_empty() && !raw.member.is_empty();
+    raw.listen.durus =
+        given.listen.durus.or_else(|| (!is_default).then(|| OneOrMore(vec![me.durus.clone()])));
     raw.listen.unix = given.listen.unix;
     raw.limits.allow_quit = given.limits.allow_quit.or(raw.limits.allow_quit);
     raw.log.level = given.log.level.or(raw.log.level);

@@ -313,7 +313,13 @@ fn start_unit(plan: &SystemdUnitSpec) -> Result<()> {
     let _ = unit.run_systemctl(&["reset-failed", &unit.name]);
     unit.run_systemctl(&["start", "--no-block", &unit.name])?;
     let file = unit.node_dir.tls().join(START_INPUTS_HASH_FILE);
-    environment::write_file_atomically(&file, &hash_service_inputs(plan)?, 0o644)?;
+    let hash = hash_service_inputs(plan)?;
+    if let Err(error) = environment::write_file_atomically(&file, &hash, 0o644) {
+        // The service starts even on a full disk. Without the hash, the next command restarts it.
+        errln!("warning: {error:#}");
+        let _ = std::fs::remove_file(&file);
+        return Ok(());
+    }
     Ok(user::give_root_files_to_user(&file, plan.user)?)
 }
 

@@ -64,8 +64,16 @@ pub(super) fn paths_named_by_variables(file: &Path) -> Vec<PathBuf> {
     paths.filter(|path| path.is_absolute() && path.exists()).collect()
 }
 
-/// Replaces the file atomically, so that a power cut leaves no partial unit.
+/// Replaces the file atomically, so that a power cut leaves no partial unit. A file that would not change is left
+/// alone, since the disk may be full.
 pub(super) fn write_file_atomically(file: &Path, text: &str, mode: u32) -> Result<()> {
+    let is_alike =
+        |meta: std::fs::Metadata| meta.is_file() && meta.permissions().mode() & 0o7777 == mode;
+    if file.symlink_metadata().is_ok_and(is_alike)
+        && std::fs::read(file).is_ok_and(|present| present == text.as_bytes())
+    {
+        return Ok(());
+    }
     let write = || {
         let directory = file.parent().unwrap_or(Path::new("/"));
         std::fs::create_dir_all(directory)?;
