@@ -23,18 +23,18 @@ fn problem_codes(cluster: &Cluster) -> Vec<String> {
     problems.filter_map(|problem| problem["code"].as_str().map(str::to_owned)).collect()
 }
 
-fn wait_until_refused(cluster: &Cluster) {
+pub fn wait_until_refused(cluster: &Cluster) {
     cluster.wait_for("the status to say that commits are refused", PATIENCE_S, |cluster| {
         problem_codes(cluster).iter().any(|code| code == "commits_refused").then_some(())
     });
 }
 
-fn fill_all(cluster: &Cluster) {
+pub fn fill_all(cluster: &Cluster) {
     cluster.nodes.iter().for_each(|node| node.small_disk().fill(0));
 }
 
 /// A new stock client reads the old value, and gets a conflict for its commit.
-fn check_only_reads(address: SocketAddr) {
+pub fn check_only_reads(address: SocketAddr) {
     let mut client = StockClient::connect(address);
     assert_eq!(client.run(SMALL_COMMIT), "WriteConflictError");
     assert_eq!(client.run("c.abort(); result = root['n']"), "1");
@@ -54,10 +54,13 @@ fn module_error(address: SocketAddr) -> String {
 
 #[test]
 fn full_disks_stop_commits_but_not_reads_failovers_or_restarts() {
-    if !small_disks("full disks") {
-        return;
+    if small_disks("full disks") {
+        check_reads_failovers_and_restarts(Builder::default());
     }
-    let mut cluster = Builder::default().small_disks_mib(DISK_MIB).steady().start();
+}
+
+pub fn check_reads_failovers_and_restarts(builder: Builder) {
+    let mut cluster = builder.small_disks_mib(DISK_MIB).steady().start();
     StockClient::connect(cluster.nodes[0].durus).commit("root['n'] = 1");
     let proxy = Proxy::start(&cluster, &[]);
     fill_all(&cluster);
@@ -116,10 +119,13 @@ fn a_single_node_refuses_only_the_commits_that_do_not_fit() {
 
 #[test]
 fn a_master_with_a_full_disk_hands_over_and_sends_its_clients_away_when_it_lacks_commits() {
-    if !small_disks("one full disk") {
-        return;
+    if small_disks("one full disk") {
+        check_one_full_disk(Builder::default());
     }
-    let mut cluster = Builder::default().small_disks_mib(DISK_MIB).steady().start();
+}
+
+pub fn check_one_full_disk(builder: Builder) {
+    let mut cluster = builder.small_disks_mib(DISK_MIB).steady().start();
     let full = cluster.master();
     let other = cluster.nodes[(full + 1) % 3].durus;
     let mut client = StockClient::connect(other);

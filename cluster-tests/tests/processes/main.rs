@@ -63,6 +63,7 @@ mod proxy_syncs;
 mod python_helper;
 mod readiness;
 mod real_faults;
+mod real_file_systems;
 mod rebase;
 mod recorder;
 mod reimport;
