@@ -140,11 +140,13 @@ fn why_master_file_is_too_long(view: &ClusterView, node: &NodeStatus) -> Option<
     let live_bytes = disk_space::live_bytes(master);
     let is_pack_enough = master.pack_space.is_some_and(|space| space.would_pack_help)
         && disk_space::can_hold(beat, live_bytes);
+    let has_missed_pack = node.generation < master.position.as_ref()?.generation;
     disk_space::is_waiting_for_base(beat, master.file_bytes).then(|| {
         format!(
-            "can use {} of its disk, and needs {} to catch up: {}free up space on that disk, or enlarge it",
+            "can use {} of its disk, and needs {} {}: {}free up space on that disk, or enlarge it",
             bytes_text(disk_space::capacity_bytes(beat)),
             bytes_text(disk_space::needed_to_write_file(master.file_bytes)),
+            if has_missed_pack { "for the packed file" } else { "to catch up" },
             if is_pack_enough { "a pack solves that. Otherwise " } else { "" }
         )
     })
