@@ -12,7 +12,7 @@ use crate::stock;
 
 /// The version and the commit of the last release before this one. To be changed after each release.
 pub const PREVIOUS: (&str, &str) = ("0.5.0", "1b9ad1e9543ecbe449fcc242efe11e41c43dd611");
-/// The last release whose clusters do not pack by themselves when disk space is low.
+/// The release that wrote the first ledgers of invitations. Its clusters do not pack when disk space is low.
 pub const RELEASE_0_4: (&str, &str) = ("0.4.0", "b4d0971268f2c5367988820b622cfdcd455cd1b0");
 /// The release that wrote the first saved indexes, tokens, and directories of `serve` and `join`.
 pub const RELEASE_0_3: (&str, &str) = ("0.3.0", "7ee180ee9cdcc7fac3265f7993b6dabb1ee660f1");

@@ -15,7 +15,7 @@ const DISK_MIB: u32 = 64;
 const SETTING: &str = "pack.on_low_space";
 
 /// Replaces the object at `key` with one of 1 MiB. The old object becomes unreachable, which only a mark can tell.
-fn store(client: &mut StockClient, key: usize) {
+pub fn store(client: &mut StockClient, key: usize) {
     client.commit(&format!("import os; root[{key}] = Dict(data=os.urandom(1 << 20))"));
 }
 
@@ -26,7 +26,7 @@ fn make_garbage(cluster: &Cluster, mib: usize, free_mib: u64) {
     cluster.nodes.iter().for_each(|node| node.small_disk().fill(free_mib << 20));
 }
 
-fn wait_generation(cluster: &Cluster, number: u64) {
+pub fn wait_generation(cluster: &Cluster, number: u64) {
     cluster.wait_for("the pack", 120, |cluster| {
         let status = cluster.try_status().ok()?;
         let mut running = status.nodes.iter().filter(|node| node.answering);
@@ -34,20 +34,20 @@ fn wait_generation(cluster: &Cluster, number: u64) {
     });
 }
 
-fn wait_problem(cluster: &Cluster, code: &str) -> Problem {
+pub fn wait_problem(cluster: &Cluster, code: &str) -> Problem {
     cluster.wait_for(code, 60, |cluster| {
         let status: Status = serde_json::from_str(&cluster.ctl(&["status"]).stdout).ok()?;
         status.problems.into_iter().find(|problem| problem.code == code)
     })
 }
 
-fn wait_no_problem(cluster: &Cluster) {
+pub fn wait_no_problem(cluster: &Cluster) {
     cluster.wait_for("the check to pass", 60, |cluster| {
         (cluster.ctl(&["status", "--check"]).code == Some(0)).then_some(())
     });
 }
 
-fn packs_started(cluster: &Cluster) -> usize {
+pub fn packs_started(cluster: &Cluster) -> usize {
     let history = cluster.ctl(&["history"]).done().json();
     let decisions = history["decisions"].as_array().unwrap();
     decisions.iter().filter(|decision| decision["what"] == "pack start").count()
@@ -256,7 +256,7 @@ fn files_for_the_archive_are_released_last_and_their_space_becomes_free() {
 
 #[test]
 #[ignore = "the long run"]
-fn long_run_a_cluster_that_is_upgraded_gets_the_command_and_can_still_go_back() {
+fn long_run_a_cluster_of_release_0_4_gets_the_command_and_can_still_go_back() {
     let Some(old) = release(RELEASE_0_4) else {
         return print("SKIPPED: upgrade: this checkout lacks the commit of 0.4.0");
     };

@@ -53,6 +53,7 @@ mod members;
 mod own_archive;
 mod pack;
 mod pack_objects;
+mod pack_room;
 mod picky_s3;
 mod playground;
 mod problems;

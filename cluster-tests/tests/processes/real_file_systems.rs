@@ -19,7 +19,7 @@ use crate::stock_client::StockClient;
 const DISK_MIB: u32 = 64;
 const PATIENCE_S: u64 = 60;
 
-fn on_ext4_and_xfs(test: &str, check: impl Fn(Builder)) {
+pub fn on_ext4_and_xfs(test: &str, check: impl Fn(Builder)) {
     for file_system in [FileSystem::Ext4, FileSystem::Xfs] {
         if file_system.is_available(test) {
             println!("on {file_system:?}");
