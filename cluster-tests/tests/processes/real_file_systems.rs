@@ -90,7 +90,8 @@ fn long_run_a_full_disk_lasts_for_many_starts_and_a_long_raft_log() {
     on_ext4_and_xfs("many starts on a full disk", |builder| {
         let mut cluster = builder.nodes(1).small_disks_mib(DISK_MIB).start();
         StockClient::connect(cluster.nodes[0].durus).commit("root['n'] = 1");
-        for _ in 0..10 {
+        // The disk is filled again after each start, which takes whatever that start has released.
+        for _ in 0..20 {
             cluster.kill(0);
             fill_all(&cluster);
             cluster.launch(0);
@@ -144,7 +145,8 @@ fn long_run_a_former_master_cuts_its_file_back_on_a_full_disk() {
         let file = cluster.nodes[former].file();
         let committed_bytes = file.metadata().unwrap().len();
         slaves.into_iter().for_each(|node| cluster.stop(node));
-        client.run("import threading; root['n'] = 5; threading.Thread(target=c.commit).start()");
+        client.run("import threading; threading.excepthook = lambda _: None");
+        client.run("root['n'] = 5; threading.Thread(target=c.commit).start()");
         cluster.wait_for("the master to append", PATIENCE_S, |_| {
             (file.metadata().unwrap().len() > committed_bytes).then_some(())
         });

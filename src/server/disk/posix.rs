@@ -393,8 +393,16 @@ impl Disk for PosixDisk {
         {
             return Err(to_disk_error("link", &path)(error));
         }
-        let linked =
-            std::os::unix::fs::symlink(target, &fresh).and_then(|()| fs::rename(&fresh, &path));
+        let linked = match std::os::unix::fs::symlink(target, &fresh) {
+            // A full XFS has no inode for a new link. A second name for the same one also changes the directory.
+            Err(error)
+                if error.kind() == io::ErrorKind::StorageFull
+                    && fs::read_link(&path).is_ok_and(|present| present == Path::new(target)) =>
+            {
+                fs::hard_link(&path, &fresh).and_then(|()| fs::remove_file(&fresh))
+            }
+            made => made.and_then(|()| fs::rename(&fresh, &path)),
+        };
         self.mark_parent_dirs_dirty(&path);
         linked.map_err(to_disk_error("link", &path))
     }

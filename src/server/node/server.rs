@@ -270,7 +270,7 @@ impl NodeActionDispatcher {
     ) -> Result<NodeActionDispatcher, ServeError> {
         let NodeResources { config, limits, admission, me, guard, disk, log, .. } = parts;
         let NodeListeners { durus, peer_listener, http_port, ctl_socket } =
-            runtime.block_on(bind_all(&config, parts.passed, &admission, &log))?;
+            runtime.block_on(bind_all(&config, &*disk, parts.passed, &admission, &log))?;
         let syncs = Default::default();
         let prefetch_queue = readers::start_reader_threads(&to_core, &syncs).map_err(no_thread)?;
         let disk_worker =
@@ -438,6 +438,7 @@ struct NodeListeners {
 
 async fn bind_all(
     config: &Config,
+    disk: &dyn Disk,
     passed: Vec<SystemdListener>,
     admission: &Arc<IpAllowlistFilter>,
     log: &Logger,
@@ -446,7 +447,7 @@ async fn bind_all(
     let peer_listener = bind::bind_tcp("listen.peer", &listen.peer).await?;
     let http_port =
         HttpPort::bind(&listen.http, &config.http, &config.cluster, admission.clone(), log).await?;
-    let ctl_socket = host_socket::bind(config, log)?;
+    let ctl_socket = host_socket::bind(config, Some(disk), log)?;
     let addresses = (&listen.durus[..], &config.listeners[..]);
     let durus =
         durus_listener::bind_all(addresses, passed, &listen.unix, &config.cluster, log).await?;

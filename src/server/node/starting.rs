@@ -98,7 +98,7 @@ impl StartupServer {
         let _inside = runtime.enter();
         let cluster = self.config.cluster.clone();
         let quiet = Logger::root(slog::Discard, slog::o!());
-        let Ok(Some(socket)) = host_socket::bind(&self.config, &quiet) else { return };
+        let Ok(Some(socket)) = host_socket::bind(&self.config, None, &quiet) else { return };
         runtime.spawn(async move {
             loop {
                 let Ok(stream) = socket.accept().await else {

@@ -4,12 +4,14 @@
 //! Root and the user of the node have the role `admin`. Other users get their role from the groups in `[ctl]`.
 
 use std::ffi::CString;
+use std::io::ErrorKind;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use packmaster_core::storage::{Disk, reserve};
 use packmaster_proto::control::{Hello, Lane};
 use slog::{Logger, debug, info, warn};
 use tokio::net::{UnixListener, UnixStream};
@@ -26,11 +28,13 @@ use crate::enrolment::home::EnrolmentDirectory;
 use crate::net::bind::{BindError, unix};
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
 use crate::net::strangers::{Place, UnknownConnectionSlots};
-use crate::net::unix_socket::SocketFile;
+use crate::net::unix_socket::{SocketFile, UnixError};
 use crate::net::{ACCEPT_PAUSE, HELLO_TIMEOUT, frame, unix_socket};
 use crate::security::{Identity, Principal, Role};
 
 const SOCKET_FILE_NAME: &str = "ctl.sock";
+/// About the free space that XFS asks for before it creates a file.
+const SOCKET_BYTES: u64 = 256 << 10;
 
 /// The listening Unix sockets for `ctl`, with the roles of their users.
 pub struct HostListener {
@@ -56,8 +60,12 @@ pub fn ctl_socket_path(config: &Config) -> PathBuf {
 }
 
 /// Opens the socket. A failure is fatal only if the path is configured. Must be called before other threads create
-/// files (see `unix_socket::listen`).
-pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindError> {
+/// files (see `unix_socket::listen`). On a full XFS, the socket gets its space from the reserve of `disk`.
+pub fn bind(
+    config: &Config,
+    disk: Option<&dyn Disk>,
+    log: &Logger,
+) -> Result<Option<HostListener>, BindError> {
     const KEY: &str = "ctl.socket";
     let rules = config.ctl.clone();
     let path = ctl_socket_path(config);
@@ -69,7 +77,16 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
     let failed = |source| BindError::Socket { key: KEY, name: name.clone(), source };
     let mut sockets = Vec::new();
     let mut file = None;
-    match unix_socket::listen(&path, &permissions) {
+    let release_space =
+        |disk| reserve::release_space(disk, SOCKET_BYTES, reserve::RESERVE_BYTES / 2);
+    let listening = loop {
+        match unix_socket::listen(&path, &permissions) {
+            Err(UnixError::Io { source, .. })
+                if source.kind() == ErrorKind::StorageFull && disk.is_some_and(release_space) => {}
+            listening => break listening,
+        }
+    };
+    match listening {
         Ok((listener, made)) => {
             info!(log, "listening for ctl on this host"; "listener" => &name);
             sockets.push(unix(listener).map_err(failed)?);
