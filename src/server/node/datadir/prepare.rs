@@ -294,11 +294,14 @@ mod tests {
             names.sort();
             names
         };
-        // The code that waits for free space, marks an import, or looks for the cluster or its id reads no data file.
+        // The code that waits for free space, writes a configuration, marks an import, or looks for the cluster or its
+        // id reads no data file.
         assert_eq!(
             users("PosixDisk"),
             [
                 "disk/posix.rs",
+                "disk/posix/blocks.rs",
+                "enrolment/home.rs",
                 "enrolment/redeem.rs",
                 "node/datadir/creation_mark.rs",
                 "node/datadir/import_mark.rs",
