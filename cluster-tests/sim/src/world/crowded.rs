@@ -88,6 +88,9 @@ impl World {
         self.hosts[third].sync_us = 50_000;
         self.write_through_packs(1);
         self.hosts[third].sync_us = 0;
+        self.hosts[third].stalled = true;
+        self.until(self.now + NOTICED_US, |_| false);
+        self.resume(third);
         self.await_equal_files("the node with the small disk");
     }
 
@@ -164,7 +167,7 @@ impl World {
     /// The free space is too little for a copy of the whole file, but nothing needs more at present.
     fn keep_history_while_it_fits(&mut self) {
         self.set(0, "keep.generations", "1");
-        self.write_through_packs(1);
+        self.set(0, "pack.on_low_space", "off");
         (0..self.hosts.len()).for_each(|node| self.resize(node, 4 * GUIDE_BYTES));
         self.write_until_file_has(12 * MIB);
         self.await_equal_files("every node");
@@ -175,8 +178,9 @@ impl World {
         self.hosts.iter().for_each(|host| host.medium.lock().fill(23 * MIB));
         self.until(self.now + 5 * NOTICED_US, |_| false);
         for node in 0..self.hosts.len() {
-            let files = self.ledger.seals_on(node).unwrap_or_default().len();
-            assert!(files > 1, "violated HistoryKept: n{} keeps no older file", node + 1);
+            let stored_bytes = self.hosts[node].medium.lock().stored_bytes();
+            let is_kept = stored_bytes > RESERVE_BYTES + self.file_bytes() + 12 * MIB;
+            assert!(is_kept, "violated HistoryKept: n{} keeps no older file", node + 1);
         }
     }
 

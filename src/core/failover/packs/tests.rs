@@ -27,7 +27,7 @@ impl ControllerFixture {
         turn.collect()
     }
 
-    fn start_pack(&mut self) {
+    pub(crate) fn start_pack(&mut self) {
         let start = PackStart { generation: 2, asked_by: "ann".into(), after: 0 };
         self.ok(Kind::PackStart(start));
     }

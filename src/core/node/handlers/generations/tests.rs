@@ -81,7 +81,7 @@ fn leftovers_of_packs_that_were_cancelled_are_removed() {
     for name in left {
         put(&disk, name, b"whatever");
     }
-    core.generations.poll_old_files_and_space(&mut core.cx);
+    core.generations.poll_old_files_and_space(Default::default(), &mut core.cx);
     let out = asked_for(&mut core);
     let removed = out.iter().find_map(|action| match action {
         Action::Disk { work: DiskTask::Remove { names }, .. } => Some(names.clone()),
