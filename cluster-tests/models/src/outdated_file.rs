@@ -1,10 +1,10 @@
 //! A voter without room for the packed file gives up its outdated one, and with it what it has acknowledged.
 //!
 //! * Epoch 0 has the old generation, and node 0 is its master. Epoch 1 is the switch, and epoch 2 a failover.
-//! * A file is its generation, the epoch of its tip, and the number of epoch 0's transactions after the cut that it has.
-//!   Later epochs write only their epoch start.
-//! * The nodes with room have built the new generation, and flip when they promise the switch. The others can only fetch
-//!   its base, after they have given up their file. A report counts only with the new generation.
+//! * A file is its generation, the epoch of its tip, and the number of epoch 0's transactions after the cut that it
+//!   has. Later epochs write only their epoch start.
+//! * The nodes with room have built the new generation, and flip when they promise the switch. The others can only
+//!   fetch its base, after they have given up their file. A report counts only with the new generation.
 //! * An elected master has the greatest reported position at once.
 
 use stateright::{Model, Property};

@@ -69,6 +69,11 @@ fn a_backup_leaves_the_room_for_a_pack_and_its_refusal_shows_until_one_succeeds(
     wait_for_problem(&cluster, PROBLEM);
     cluster.wait_healthy();
 
+    // The new process takes the unreachable objects for live until it has marked its file.
+    cluster.wait_for("the mark", 60, |cluster| {
+        let status = cluster.ctl(&["status"]).json();
+        status["nodes"][0]["disk"]["garbage_bytes"].as_u64().filter(|bytes| *bytes > 10 * MIB)
+    });
     leave_free(&cluster, 32);
     type_in(&cluster, &dir, BACKUP).done();
     wait_for_end(&cluster, PROBLEM);

@@ -133,7 +133,7 @@ fn properties_md_lists_all_properties_and_mutants() {
     assert!(gone.is_empty(), "in PROPERTIES.md but not in the code: {gone:?}");
     #[cfg(debug_assertions)]
     {
-        let all = packmaster::mutants::Mutant::ALL.iter().map(|mutant| mutant.name());
+        let all = packmaster_core::mutants::Mutant::ALL.iter().map(|mutant| mutant.name());
         assert_eq!(names(3), all.collect(), "the mutants in PROPERTIES.md and in the code");
     }
 }

@@ -59,9 +59,10 @@ fn long_run_a_short_slave_stops_no_pack_and_gives_up_its_outdated_file() {
         let master = cluster.master();
         let short = (master + 1) % 3;
         set(&cluster, "pack.on_low_space", "off");
-        write_garbage(&cluster, master, 16);
+        // More than root's share of an ext4, so that the node gets some of it back.
+        write_garbage(&cluster, master, 32);
         cluster.wait_level();
-        cluster.nodes[short].small_disk().fill(2 * MIB);
+        cluster.nodes[short].small_disk().fill(0);
         set(&cluster, "pack.on_low_space", "on");
         write_until_generation(&cluster, master, 2);
         wait_in_sync(&cluster, short, 2);
