@@ -137,17 +137,21 @@ fn disk_or_certificate_advice(
 fn why_master_file_is_too_long(view: &ClusterView, node: &NodeStatus) -> Option<String> {
     let master = view.fresh_beat(view.serving_master()?)?;
     let beat = view.fresh_beat(NodeId(node.id))?;
-    let live_bytes = disk_space::live_bytes(master);
-    let is_pack_enough = master.pack_space.is_some_and(|space| space.would_pack_help)
-        && disk_space::can_hold(beat, live_bytes);
     let has_missed_pack = node.generation < master.position.as_ref()?.generation;
+    let needed = |bytes| bytes_text(disk_space::needed_to_write_file(bytes));
+    let live_bytes = disk_space::live_bytes(master);
+    let has_garbage = live_bytes < master.file_bytes / 16 * 15;
     disk_space::is_waiting_for_base(beat, master.file_bytes).then(|| {
         format!(
-            "can use {} of its disk, and needs {} {}: {}free up space on that disk, or enlarge it",
+            "can use {} of its disk, and needs {} {}{}: free up space on that disk, or enlarge it",
             bytes_text(disk_space::capacity_bytes(beat)),
-            bytes_text(disk_space::needed_to_write_file(master.file_bytes)),
+            needed(master.file_bytes),
             if has_missed_pack { "for the packed file" } else { "to catch up" },
-            if is_pack_enough { "a pack solves that. Otherwise " } else { "" }
+            if has_garbage {
+                format!(" ({} after the next pack)", needed(live_bytes))
+            } else {
+                String::new()
+            }
         )
     })
 }

@@ -12,6 +12,10 @@ use crate::types::NodeId;
 pub(super) const DISK_FULL_CODE: &str = "disk_full";
 /// The code of the problem that a recent commit did not fit, while smaller ones do.
 pub(super) const LARGE_COMMIT_REFUSED_CODE: &str = "large_commit_refused";
+const HELD_COMMITS_ADVICE: &str = "packmaster ctl status --watch  # commits resume when the master has measured the \
+    garbage and the cluster has packed, or when the disks are enlarged. A low `pack.rate` delays both steps, and a \
+    pack needs a majority that is in sync and has room. `packmaster ctl pause` lets commits take that room, but then \
+    only larger disks may help";
 
 impl Status {
     /// Whether the disk of the member with this name is full.
@@ -40,9 +44,7 @@ fn refused_commits_finding(facts: &Facts<'_>, bytes: u64) -> Finding {
     let text = format!("The master refuses {}.", refused_commits_text(facts.view, bytes));
     let short = facts.view.voters_without_space(bytes);
     let advice = match short.first().and_then(|id| facts.view.member(*id)) {
-        _ if facts.view.are_commits_held_for_pack() => "packmaster ctl status --watch  # commits resume when a pack \
-            has ended, or when the disks are enlarged. A pack needs a majority with room, and `pack.rate` slows it down"
-            .to_owned(),
+        _ if facts.view.are_commits_held_for_pack() => HELD_COMMITS_ADVICE.to_owned(),
         Some(member) => {
             let at = NodeLocation::new(facts.view, member);
             let needed = if bytes == 0 { "commits".to_owned() } else { render::bytes(bytes) };

@@ -27,7 +27,14 @@ pub(in crate::admin) fn shortage(view: &ClusterView, member: &Member) -> Option<
     let is_settled = beat.pack.is_none() && beat.pack_space.is_none_or(|space| !space.is_measuring);
     let is_reported = disk_space::reported_sizes(beat).is_some()
         || (is_settled && (beat.free_bytes, beat.file_bytes) != (0, 0));
-    disk_space::check(beat).err().filter(|_| is_reported && !view.is_witness(id))
+    let is_judged = is_reported && !view.is_witness(id) && !is_waiting_for_base(view, beat);
+    disk_space::check(beat).err().filter(|_| is_judged)
+}
+
+/// The file of such a node says nothing about the space that it needs.
+fn is_waiting_for_base(view: &ClusterView, beat: &Beat) -> bool {
+    let master = view.serving_master().and_then(|master| view.fresh_beat(master));
+    master.is_some_and(|master| disk_space::is_waiting_for_base(beat, master.file_bytes))
 }
 
 pub(super) fn find_no_space_for_pack(facts: &Facts<'_>) -> Vec<Finding> {
@@ -42,14 +49,18 @@ pub(super) fn find_no_space_for_pack(facts: &Facts<'_>) -> Vec<Finding> {
 
 pub(super) fn find_outgrown_disks(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(member, beat): (&Member, &Beat)| {
-        if !beat.pack_space?.is_outgrown || shortage(facts.view, member).is_some() {
+        let space = beat.pack_space?;
+        if !space.is_outgrown
+            || shortage(facts.view, member).is_some()
+            || is_waiting_for_base(facts.view, beat)
+        {
             return None;
         }
         let text = format!(
             "Disk space is low on {}, and a pack would not free enough: {} are left, and {} of its file are live.{}",
             member.name,
             bytes(disk_space::room_bytes(beat)),
-            bytes(disk_space::live_bytes(beat)),
+            bytes(space.mark.map_or(disk_space::live_bytes(beat), |mark| mark.live_bytes)),
             sizes_text(beat)
         );
         let why = "needs more disk space: enlarge its disk, or remove other files from it. Or delete objects from the \
@@ -67,8 +78,9 @@ pub(super) fn find_due_pack_not_starting(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 fn due_pack_not_starting(view: &ClusterView) -> Option<Finding> {
-    let may_be_wanted =
-        |beat: &Beat| beat.pack_space.is_some_and(|it| it.is_pack_due || it.would_pack_help);
+    let may_be_wanted = |beat: &Beat| {
+        beat.pack_space.is_some_and(|it| it.is_pack_due || it.holds_commits || !beat.in_step)
+    };
     view.fresh_beats().find(|(_, beat)| may_be_wanted(beat))?;
     let state = State::from_protobuf(view.state.clone()).ok()?;
     let facts = PackFacts::new(&state, |id| view.fresh_beat(id));
@@ -165,8 +177,8 @@ pub(super) fn find_short_history(facts: &Facts<'_>) -> Vec<Finding> {
     let Some(oldest) = oldest_state_if_history_is_short(facts.view) else { return Vec::new() };
     let has_archive = facts.view.state.settings.contains_key(ARCHIVE_URL);
     let text = format!(
-        "Undo and restore reach back only to seq {}, of about {}. The older files are gone, although keep.generations \
-         or keep.age would keep them.{}",
+        "Undo and restore reach back only to seq {}, from the pack that ended at {}. The older files are gone, \
+         although keep.generations or keep.age would keep them.{}",
         oldest.cut_seq,
         rfc3339_whole_seconds(oldest.since_wall_us),
         if has_archive { " The archive may have earlier states." } else { "" }

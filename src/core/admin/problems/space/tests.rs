@@ -93,12 +93,7 @@ fn a_node_that_waits_for_a_base_is_advised_a_pack_only_if_it_could_hold_that() {
 #[test]
 fn a_running_mark_hides_no_warning() {
     let mut fixture = cluster([90, 900, 900]);
-    let unmarked = SpaceReport {
-        mark: None,
-        live_bytes: 100 * MIB,
-        is_measuring: true,
-        ..*report(&mut fixture, 1)
-    };
+    let unmarked = SpaceReport { mark: None, live_bytes: 100 * MIB, ..*report(&mut fixture, 1) };
     *report(&mut fixture, 1) = unmarked;
     assert_eq!(codes(&fixture), ["no_space_for_pack"]);
 }
