@@ -390,6 +390,7 @@ mutants! {
     NoPackForWaitingNode: "a node that only the packed file fits on gets a pack", "packmaster 0.5.0";
     OutdatedFileKept: "a node gives up an outdated file that is in the way of the current one", "packmaster 0.5.0";
     FileGivenUpEarly: "a node gives up its file only when a majority without it has a later epoch's start", "design";
+    SilentVoterHoldsAll: "only voters that answer count for that majority", "design";
     OrphansGivenUp: "a node saves its orphans before it gives up its file", "design";
     OldFileReleasedEarly: "older files go when their space is needed, not before", "packmaster 0.5.0";
 }

@@ -80,6 +80,7 @@ impl MutantTestSetup {
             M::OutdatedFileKept | M::FileGivenUpEarly => crowded(Crowding::SmallSlave),
             M::GarbageFetchedUntilFull | M::NoPackForWaitingNode => crowded(Crowding::Return),
             M::JoinerPreventsPack => Options { nodes: 1, ..crowded(Crowding::Join) },
+            M::SilentVoterHoldsAll => crowded(Crowding::LostVoter),
             M::OrphansGivenUp => crowded(Crowding::Orphans),
             M::OldFileReleasedEarly => crowded(Crowding::History),
             M::RefusedBeforeLookup | M::FullSlaveTakes => Options::with_full_disks(),

@@ -154,6 +154,8 @@ pub enum Crowding {
     Join,
     /// A node returns after a pack, with transactions that no other node has, and with no room for the packed file.
     Orphans,
+    /// A node has a use for giving up its outdated file only after another node has died.
+    LostVoter,
     /// Commits wait for a slow pack, and the disks are enlarged.
     Enlargement,
     /// Little is free beside an older file.

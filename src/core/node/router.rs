@@ -441,7 +441,6 @@ impl Core {
             Purpose::BaseBlock { fetch_id, block } => {
                 self.generations.on_block_written(fetch_id, block, cx)
             }
-            Purpose::BlankFile => self.generations.on_blank_file_created(done, cx),
             Purpose::Recovered => self.role.on_recovered(cx),
             Purpose::Rejoined => voter::on_rejoining_marker_removed(cx),
             Purpose::Founded => voter::on_first_promise_durable(cx),

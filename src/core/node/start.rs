@@ -168,7 +168,9 @@ pub fn start_with(
     let OpenedDataFile { mut shelf, commit_checker: checker, reconstructed_tip } =
         open_data_file(&setup, &votes, promised, verified, hashing, now, &log)?;
     rewrite_unsynced_data(&*disk, &shelf, ended, &log)?;
-    generations::outdated_file::remove_given_up_files(&*disk, &shelf)?;
+    if setup.timing.pack_gain_bytes_min.is_some() {
+        generations::outdated_file::prepare_at_start(&*disk, &shelf)?;
+    }
     disk_space::create_or_clear_record(&*disk)?;
     reserve::hold_blocks_of_current(&*disk, &*shelf.file());
     let unreported_cut_tails = UnreportedCutTails::new(read_earlier_losses(&*disk, setup.id)?);

@@ -63,10 +63,11 @@ pub(crate) fn is_waiting_for_base(beat: &Beat, master_file_bytes: u64) -> bool {
 }
 
 /// The room that this node needs for a pack. A node that is low on space gets its pack as long as that is possible at
-/// all, since nothing else would free the space.
+/// all, since nothing else would free the space. Sizes that may be too high get no margin either.
 pub(crate) fn needed_for_pack_on_node(beat: &Beat) -> u64 {
     let live = live_bytes(beat);
-    let is_due = beat.pack.is_some() || beat.pack_space.is_some_and(|space| space.is_pack_due);
+    let is_due =
+        beat.pack.is_some() || beat.pack_space.is_some_and(|it| it.is_pack_due || it.is_measuring);
     if is_due { least_needed_for_base(live) } else { needed_for_base(live) }
 }
 

@@ -9,9 +9,10 @@
 //!
 //! * No pack fits on a majority anyway.
 //! * The mark has shown that a pack would not help. That holds until the file has grown by a worthwhile gain.
-//! * The cluster does not pack: it is paused, `pack.on_low_space` is off, or packs keep failing.
+//! * No pack is coming: the cluster is paused or restores, `pack.on_low_space` is off, or packs keep failing.
 //!
-//! During a pack, commits may use the margin that the line has kept, until only the new file fits.
+//! During a pack, whoever has started it, commits may use the margin that the line has kept, until only the new file
+//! fits. Then only a pause lets them cross.
 
 use packmaster_proto::control::GarbageMark;
 
@@ -76,7 +77,7 @@ pub enum Room {
 pub struct Voter {
     pub room: Room,
     pub is_master: bool,
-    pub is_running: bool,
+    pub is_in_sync: bool,
     pub may_take_over: bool,
 }
 
@@ -102,19 +103,16 @@ impl Line {
         let FileSizes { file_bytes, live_bytes, .. } = self.sizes;
         let room_bytes = capacity_bytes.saturating_sub(file_bytes);
         let base_bytes = live_bytes + commit_bytes;
-        // The next mark may find that nothing is live. And if the running pack does not fit, the next one may.
-        let is_recent = self.sizes.is_mark_recent();
+        // Only a recent mark can show that no pack fits. Otherwise the next one may find that nothing is live.
+        let marked_bytes =
+            if self.sizes.is_mark_recent() { self.sizes.marked_live_bytes() } else { 0 };
         let (wanted, least) = if self.is_packing {
-            let marked_bytes = if is_recent { self.sizes.marked_live_bytes() } else { 0 };
             (
                 least_needed_for_base(base_bytes) + SMALL_FILES_BYTES,
                 needed_to_write_file(marked_bytes),
             )
         } else {
-            (
-                needed_for_base(base_bytes),
-                least_needed_for_base(if is_recent { live_bytes } else { 0 }),
-            )
+            (needed_for_base(base_bytes), least_needed_for_base(marked_bytes))
         };
         if room_bytes >= commit_bytes + wanted {
             Room::Kept
@@ -125,14 +123,18 @@ impl Line {
         }
     }
 
-    /// Whether the commit that does this to the voters must wait.
-    pub fn holds_back(&self, voters: &[Voter], state: &State) -> bool {
-        let failed_packs = || consecutive_failed_packs(state.history().map(|entry| entry.kind()));
-        takes_room_of_majority(voters) && (self.is_packing || failed_packs() < FAILED_PACKS_MAX)
+    /// Whether the commit that does this to the voters must wait. `has_old_leader`: a node of 0.5.0 leads Raft, and
+    /// starts no pack unless every voter has room.
+    pub fn holds_back(&self, voters: &[Voter], has_old_leader: bool, state: &State) -> bool {
+        let is_pack_coming = || {
+            consecutive_failed_packs(state.history().map(|entry| entry.kind())) < FAILED_PACKS_MAX
+                && !(has_old_leader && voters.iter().any(|voter| voter.room == Room::Lacking))
+        };
+        takes_room_of_majority(voters) && (self.is_packing || is_pack_coming())
     }
 }
 
-/// A voter that is away may return, so it counts. But the voters that run must not lose their room because of it.
+/// A voter that is away may return, so it counts. But the voters in sync must not lose their room because of it.
 /// Neither must the master, which saves an election.
 fn takes_room_of_majority(voters: &[Voter]) -> bool {
     let able = || voters.iter().filter(|voter| voter.room != Room::Lacking);
@@ -140,9 +142,9 @@ fn takes_room_of_majority(voters: &[Voter]) -> bool {
         able().filter(is_counted).count() >= majority(voters.len())
     };
     let can_pack = is_majority(&|_| true) && able().any(|it| it.is_master || it.may_take_over);
-    let must_be_running = is_majority(&|voter| voter.is_running);
+    let must_be_in_sync = is_majority(&|voter| voter.is_in_sync);
     let keeps_room =
-        |voter: &&Voter| voter.room == Room::Kept && (voter.is_running || !must_be_running);
+        |voter: &&Voter| voter.room == Room::Kept && (voter.is_in_sync || !must_be_in_sync);
     can_pack
         && (!is_majority(&keeps_room) || able().any(|it| it.is_master && it.room == Room::Taken))
 }
@@ -155,17 +157,21 @@ pub fn consecutive_failed_packs(history: impl DoubleEndedIterator<Item = Decisio
 
 #[cfg(test)]
 mod tests {
+    use packmaster_proto::control::PackCancel;
+    use packmaster_proto::control::command::Kind;
+
     use super::Room::{Kept, Lacking, Taken};
     use super::*;
+    use crate::failover::fixture::ControllerFixture;
 
     const MIB: u64 = 1 << 20;
 
-    /// The first is the master. The last `away` ones do not run.
+    /// The first is the master. The last `away` ones are not in sync.
     fn voters(rooms: &[Room], away: usize) -> Vec<Voter> {
         let voter = |(nth, room): (usize, &Room)| Voter {
             room: *room,
             is_master: nth == 0,
-            is_running: nth < rooms.len() - away,
+            is_in_sync: nth < rooms.len() - away,
             may_take_over: true,
         };
         rooms.iter().enumerate().map(voter).collect()
@@ -192,6 +198,21 @@ mod tests {
         let mut barred = voters(&[Lacking, Taken, Taken], 0);
         barred.iter_mut().for_each(|voter| voter.may_take_over = false);
         assert!(!takes_room_of_majority(&barred));
+    }
+
+    #[test]
+    fn commits_do_not_wait_for_a_pack_that_is_not_coming() {
+        let mut fixture = ControllerFixture::new();
+        let line = Line { sizes: FileSizes::default(), is_packing: false };
+        let one_short = voters(&[Taken, Kept, Lacking], 0);
+        assert!(!line.holds_back(&one_short, true, &fixture.state));
+        assert!(line.holds_back(&voters(&[Taken, Kept, Kept], 0), true, &fixture.state));
+        for _ in 0..FAILED_PACKS_MAX {
+            assert!(line.holds_back(&one_short, false, &fixture.state));
+            fixture.start_pack();
+            fixture.ok(Kind::PackCancel(PackCancel { generation: 2, ..PackCancel::default() }));
+        }
+        assert!(!line.holds_back(&one_short, false, &fixture.state));
     }
 
     #[test]

@@ -71,10 +71,13 @@ pub struct PackFacts<'a> {
     beats: Vec<(NodeId, &'a Beat)>,
 }
 
-/// Whether the administrators let this voter take over from the master.
-pub fn may_take_over(state: &State, id: NodeId) -> bool {
+/// Whether this voter may take over from a master that has no room for a pack.
+pub fn may_take_over(state: &State, id: NodeId, beat: &Beat) -> bool {
     let maintenance = state.maintenance();
     eligible::is_allowed_as_master(state, id)
+        && commit_space::is_healthy_except_for_space(beat)
+        && beat.rot.as_ref().is_none_or(|rot| rot.bad.is_empty())
+        && !beat.leaving
         && !maintenance.is_drained(id)
         && !maintenance.is_paused(id)
         && state.master().is_none_or(|(master, _)| !maintenance.is_paused(master))
@@ -105,7 +108,7 @@ impl<'a> PackFacts<'a> {
         Ok(Start::Now)
     }
 
-    /// None unless a mark has shown that a pack would help. A report about an older file does not count.
+    /// None unless a pack would help that node. A report about an older file does not count.
     pub fn space_cause(&self) -> Option<SpaceCause> {
         let master = self.master()?.1;
         let current = self.state.generation()?.number.0;
@@ -118,7 +121,7 @@ impl<'a> PackFacts<'a> {
                 && check_room(beat, master).is_ok()
         };
         let needs_base = |beat: &Beat| {
-            sizes.would_pack_help
+            sizes.capacity_bytes != 0
                 && disk_space::is_waiting_for_base(beat, master.file_bytes)
                 && disk_space::can_hold(beat, sizes.live_bytes)
                 && !mutant!(NoPackForWaitingNode)
@@ -141,8 +144,8 @@ impl<'a> PackFacts<'a> {
             self.check_majority_in_sync()?;
         }
         let Err(why) = check_room(master, master) else { return Ok(Start::Now) };
-        let builders = builders().map(|(id, _)| id);
-        let successors = Vec::from_iter(builders.filter(|id| may_take_over(self.state, *id)));
+        let successors = builders().filter(|(id, beat)| may_take_over(self.state, *id, beat));
+        let successors = Vec::from_iter(successors.map(|(id, _)| id));
         if successors.is_empty() || mutant!(MasterWithoutRoomStays) {
             return Err(self.no_room(master_id, why));
         }

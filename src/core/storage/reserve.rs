@@ -22,7 +22,7 @@ pub const FILE_NAME: &str = "reserve";
 pub const RESERVE_BYTES: u64 = 4 << 20;
 /// The part that commits leave for the Raft log, promises, epoch starts and restarts.
 pub(crate) const ELECTION_BYTES: u64 = 2 << 20;
-/// The part that only epoch starts and small files may use, and no longer append.
+/// The part that only epoch starts and small files may use. An append of commits leaves it.
 pub(crate) const LAST_BYTES: u64 = ELECTION_BYTES / 2;
 /// With less free space, a file that gives up its blocks may not get others.
 pub const NEARLY_FULL_BYTES: u64 = 1 << 20;

@@ -317,12 +317,7 @@ fn perform_non_append_task(disk: &dyn Disk, task: DiskTask) -> Result<DiskTaskRe
         }
         DiskTask::Create { name } => {
             let create = || {
-                // A blank data file is written when the disk is full. A marker needs no block.
-                let bytes = if generation_of(&name).is_some() { super::CHECK_BLOCK } else { 0 };
-                let hold = |file: &dyn DiskFile| file.hold_blocks(bytes);
-                let file = reserve::retry_with_reserve(disk, || {
-                    reserve::write_new_file(disk, &name, bytes, hold)
-                })?;
+                let file = reserve::retry_with_reserve(disk, || disk.create(&name))?;
                 disk.sync_dir().map(|()| file)
             };
             return whole::retry_if_removed(create).map(DiskTaskResult::Created);

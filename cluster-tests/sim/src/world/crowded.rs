@@ -68,6 +68,7 @@ impl World {
             Crowding::Return => self.return_to_much_garbage(slave),
             Crowding::Join => self.join_beside_much_garbage(),
             Crowding::Orphans => self.return_with_orphans(master),
+            Crowding::LostVoter => self.find_room_beside_lost_voter(slave),
             Crowding::Enlargement => self.enlarge_during_pack(),
             Crowding::History => self.keep_history_while_it_fits(),
             Crowding::Pause => self.cross_the_line_while_paused(),
@@ -147,6 +148,34 @@ impl World {
         self.write_through_packs(1);
         self.start(master);
         self.await_equal_files("the node with orphans");
+    }
+
+    /// A node waits, because the current file is too long for it. It gets more space when the third node is gone.
+    fn find_room_beside_lost_voter(&mut self, small: usize) {
+        let third = (small + 1) % self.options.nodes;
+        self.set(0, "pack.on_low_space", "off");
+        self.write_until_file_has(10 * MIB);
+        self.await_equal_files("every node");
+        self.dies(small, false, u64::MAX / 2);
+        self.until(self.now + NOTICED_US, |_| false);
+        self.ask(third, Verb::Pack(Pack { verb: PackVerb::Start.into() }));
+        self.until(self.now + 5 * NOTICED_US, |_| false);
+        self.write_until_file_has(8 * MIB);
+        let stored_bytes = self.hosts[small].medium.lock().stored_bytes();
+        self.resize(small, stored_bytes + MIB / 2);
+        self.start(small);
+        self.until(self.now + NOTICED_US, |_| false);
+        self.dies(third, false, u64::MAX / 2);
+        self.until(self.now + NOTICED_US, |_| false);
+        self.resize(small, stored_bytes + PACK_MARGIN_BYTES);
+        self.until(self.now + 2 * NOTICED_US, |_| false);
+        assert!(
+            self.hosts[small].medium.lock().stored_bytes() >= stored_bytes,
+            "violated OthersHoldAll: n{} has given up its file beside a single copy",
+            small + 1
+        );
+        self.start(third);
+        self.await_equal_files("the node with the small disk");
     }
 
     fn enlarge_during_pack(&mut self) {

@@ -11,6 +11,7 @@ short_and_long!(
     a_returning_node_waits_for_a_base,
     a_joining_node_gets_the_pack_that_it_needs,
     orphans_are_saved_before_a_file_is_given_up,
+    no_file_is_given_up_beside_a_lost_voter,
     commits_resume_on_enlarged_disks,
     older_files_stay_while_they_fit,
     commits_cross_the_line_while_paused,
@@ -47,6 +48,10 @@ fn a_joining_node_gets_the_pack_that_it_needs(length: Length) {
 
 fn orphans_are_saved_before_a_file_is_given_up(length: Length) {
     run(length, Crowding::Orphans);
+}
+
+fn no_file_is_given_up_beside_a_lost_voter(length: Length) {
+    run(length, Crowding::LostVoter);
 }
 
 fn commits_resume_on_enlarged_disks(length: Length) {

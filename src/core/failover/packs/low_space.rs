@@ -7,9 +7,9 @@ use packmaster_proto::control::{Beat, Reason};
 
 use crate::control::{AUTOMATIC, Pack};
 use crate::failover::controller::{Controller, ControllerAction, ControllerView, member_name};
+use crate::policy::disk_space;
 use crate::policy::pack_room::consecutive_failed_packs;
 use crate::policy::pack_start::{Purpose, SpaceCause, Start};
-use crate::policy::{commit_space, disk_space};
 use crate::types::{NodeId, bytes_text};
 
 /// The wait after a failed pack is 4 times as long with each failure, and reaches `Timing::pack_failed_ms` after this
@@ -30,6 +30,15 @@ impl Controller {
         let Some(cause) = facts.space_cause() else { return false };
         let Ok(start) = facts.check_start(Purpose::Pack) else { return false };
         let is_at_once = view.state.pack_again().is_none() && start == Start::Now;
+        // A pack that frees little for the sake of one node must not keep the others busy.
+        let master = view.state.master().and_then(|(master, _)| view.heartbeat(master)?.pack_space);
+        let frees_little = master.is_some_and(|space| !space.would_pack_help);
+        if matches!(cause, SpaceCause::Behind(_))
+            && frees_little
+            && !self.is_pause_between_packs_over(view)
+        {
+            return false;
+        }
         let may_begin = (is_at_once || self.is_master_open_long_enough(view))
             && self.ms_since_last_pack(view).is_some_and(|rested_ms| rested_ms >= wait_ms(view));
         if may_begin {
@@ -66,11 +75,7 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let Some((master, _)) = view.state.master() else { return false };
-        let is_fit = |id, beat: &Beat| {
-            successors.contains(&id)
-                && commit_space::is_healthy_except_for_space(beat)
-                && !beat.leaving
-        };
+        let is_fit = |id, _: &Beat| successors.contains(&id);
         let Some(target) = view.best_successor_where(master, is_fit) else { return false };
         let why = format!("{} has no disk space for the pack", member_name(view, master));
         self.start_election(view, Reason::Promote, Some(target), AUTOMATIC, &why, out);

@@ -42,9 +42,9 @@ pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, PollTiming};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
     BlockListState, DamageAssessment, DamageRelevance, DamagedBlockTable, DiskCapacity,
-    DiskTaskPurpose, FETCH_BYTES_MAX, KnownMark, LocalFile, NextGenerationFile, RepairBlocker,
-    ServedFile, TransactionPiece, UnreportedCutTails, VisibleExtent, read_earlier_losses,
-    rechain_onto,
+    DiskTaskPurpose, FETCH_BYTES_MAX, KnownMark, LocalFile, MarkOrigin, NextGenerationFile,
+    RepairBlocker, ServedFile, TransactionPiece, UnreportedCutTails, VisibleExtent,
+    read_earlier_losses, rechain_onto,
 };
 pub use members::IgnoreReason;
 pub use peers::Peers;

@@ -4,8 +4,8 @@
 //! outdated file is in the way, it gives that up, and fetches the base like a new node. It may do so on two conditions
 //! (model `outdated_file`):
 //!
-//! * A majority of the voters without this node has the start of the present epoch. This node has acknowledged only in
-//!   earlier ones, so every election finds all that was committed with its help.
+//! * A majority of the voters without this node runs, and has the start of the present epoch. This node has
+//!   acknowledged only in earlier ones, so every election finds all that was committed with its help.
 //! * Each transaction of the file is known to be committed, or was saved as an orphan.
 //!
 //! The node makes a blank file current and restarts, so that nothing keeps the old files open. The start removes them.
@@ -16,24 +16,26 @@ use serde::{Deserialize, Serialize};
 use super::GenerationHandler;
 use super::rebase::{RebaseStage, is_own_base_the_agreed_one};
 use super::release::SpaceNeed;
-use crate::node::state::{Context, DiskTaskPurpose, local_file};
+use crate::node::state::{Context, DiskTaskPurpose, local_file, peers};
 use crate::policy::disk_space::needed_to_write_file;
 use crate::policy::eligible;
 use crate::replication::quorum::majority;
 use crate::shelf::{self, Shelf};
-use crate::storage::task::{DiskTask, DiskTaskResult, generation_of};
-use crate::storage::{Disk, DiskError};
-use crate::types::{Generation, NodeId, Seq, bytes_text};
+use crate::storage::task::{DiskTask, generation_of};
+use crate::storage::{Disk, DiskError, whole};
+use crate::types::{Generation, NodeId, Seq, Tip, bytes_text};
 
 /// The name of the blank file that replaces an outdated one.
 pub const EMPTIED: &str = "g00000001-emptied.durus";
+/// That file until it is needed. It cannot be written then, since the disk may have no block left.
+const SPARE_BLANK: &str = "spare/blank";
 
 /// Why a node cannot begin its rebase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RoomWait {
-    #[error("it is freeing space for the current file")]
+    #[error("it is freeing disk space for the packed file")]
     Freeing,
-    #[error("the current file is too long for its disk")]
+    #[error("the database does not fit on its disk; `packmaster status` says what to do")]
     TooLong,
     #[error(
         "its outdated file is in the way, and must stay until a majority without it is in sync"
@@ -43,14 +45,27 @@ pub enum RoomWait {
     Orphans,
 }
 
-/// At a start: removes the data files that the previous process has replaced by the blank `current` one.
-pub fn remove_given_up_files(disk: &dyn Disk, current: &Shelf) -> Result<(), DiskError> {
-    if current.name() != EMPTIED || current.tip().seq > Seq(0) {
+/// At a start: removes the data files that the previous process has replaced by the blank `current` one, and writes the
+/// next blank file if there is space.
+pub fn prepare_at_start(disk: &dyn Disk, current: &Shelf) -> Result<(), DiskError> {
+    if current.name() == EMPTIED && current.tip().seq == Seq(0) {
+        let is_given_up = |name: &&String| generation_of(name).is_some() && *name != EMPTIED;
+        disk.list()?.iter().filter(is_given_up).try_for_each(|name| disk.remove(name))?;
+        disk.sync_dir()?;
+    }
+    if has_spare_blank(disk) {
         return Ok(());
     }
-    let is_given_up = |name: &&String| generation_of(name).is_some() && *name != EMPTIED;
-    disk.list()?.iter().filter(is_given_up).try_for_each(|name| disk.remove(name))?;
-    disk.sync_dir()
+    match whole::write(disk, SPARE_BLANK, &shelf::blank_file_bytes()) {
+        Err(error) if error.is_no_space() && !error.is_failed_sync() => Ok(()),
+        written => written,
+    }
+}
+
+fn has_spare_blank(disk: &dyn Disk) -> bool {
+    let blank = shelf::blank_file_bytes();
+    whole::read_if_exists(disk, SPARE_BLANK, blank.len() as u64 + 1)
+        .is_ok_and(|it| it == Some(blank))
 }
 
 /// The master's heartbeat, if it is about the current generation.
@@ -77,31 +92,34 @@ pub(super) fn has_room_beside_base(more_bytes: u64, cx: &Context) -> bool {
 fn do_others_hold_all(cx: &Context) -> bool {
     let epoch = cx.control.epoch();
     let has_epoch_start = |id: &&NodeId| {
-        let beat = cx.peers.health().heartbeat(**id).filter(|beat| has_current_file(beat, cx));
+        // A node that is silent may have lost its disk since its last heartbeat.
+        let last = cx.peers.health().heartbeat(**id);
+        let beat = last.filter(|_| peers::is_peer_alive(**id, cx) || mutant!(SilentVoterHoldsAll));
+        let beat = beat.filter(|beat| has_current_file(beat, cx));
         let tip = beat.and_then(|beat| beat.position.as_ref()?.tip.as_ref());
         **id != cx.setup.id && tip.is_some_and(|tip| tip.epoch == epoch.0)
     };
     let voters = cx.control.voters();
     // Without the promise, the others would take the blank file for a disk that has forgotten its acknowledgements.
-    cx.control.is_open()
-        && cx.voter.durable_promise() == epoch
+    cx.voter.durable_promise() == epoch
+        && cx.control.is_open()
         && voters.iter().filter(has_epoch_start).count() >= majority(voters.len())
 }
 
-/// How far this node's file is known to be a part of the cluster's history.
-fn proved_seq(cx: &Context) -> Seq {
-    let own_tip_at = |seq: Seq| cx.file.shelf().tip_at(seq).ok().flatten();
-    let next = cx.control.generation_record(cx.file.generation().next());
-    let cut = next.filter(|it| own_tip_at(it.cut_seq).is_some_and(|own| own.chain == it.cut_chain));
+/// The last transaction that this node's file shares with the cluster's history. None if the state does not tell.
+fn last_shared_tip(cx: &Context) -> Option<Tip> {
     let tip = cx.file.tip();
-    let in_history =
-        cx.control.epoch_ends().range(..=tip.epoch).rev().find_map(|(epoch, end)| {
-            own_tip_at(tip.seq.min(*end)).filter(|own| own.epoch == *epoch)
-        });
+    if cx.file.committed() == tip.seq || mutant!(OrphansGivenUp) {
+        return Some(tip);
+    }
     // The cluster that a rescue has replaced may have gone on to use the same epochs.
-    let in_history = in_history.filter(|_| cx.control.rescues().is_empty());
-    let proofs = [cut.map(|next| next.cut_seq), in_history.map(|own| own.seq)];
-    proofs.into_iter().flatten().fold(cx.file.committed(), Seq::max)
+    if !cx.control.rescues().is_empty() {
+        return None;
+    }
+    let shared = cx.control.epoch_ends().range(..=tip.epoch).rev().find_map(|(epoch, end)| {
+        cx.file.shelf().tip_at(tip.seq.min(*end)).ok()?.filter(|own| own.epoch == *epoch)
+    });
+    shared.filter(|shared| shared.seq >= cx.file.committed())
 }
 
 impl GenerationHandler {
@@ -124,8 +142,7 @@ impl GenerationHandler {
             // Files that were removed a moment ago may still take space.
             RoomWait::Freeing
         } else {
-            self.old_files.remove_files_for_space(needed, SpaceNeed::AnyPart, cx);
-            let Err(wait) = self.give_up_outdated_file(cx) else {
+            let Err(wait) = self.give_up_outdated_file(needed, cx) else {
                 self.room_wait = waited_for;
                 return false;
             };
@@ -142,43 +159,37 @@ impl GenerationHandler {
         false
     }
 
-    /// Takes the next step: saves what is not known to be committed, or creates the blank file.
-    fn give_up_outdated_file(&mut self, cx: &mut Context) -> Result<(), RoomWait> {
+    /// Takes the next step: saves the orphans, or replaces the file. `needed`: the space for the base.
+    fn give_up_outdated_file(&mut self, needed: u64, cx: &mut Context) -> Result<(), RoomWait> {
         if !do_others_hold_all(cx) && !mutant!(FileGivenUpEarly) {
             return Err(RoomWait::NoMajority);
         }
+        // The older files must go as well, also if an operator has to move this one.
+        self.old_files.remove_files_for_space(needed, SpaceNeed::AnyPart, cx);
         let ours = cx.file.generation();
         let is_history_known =
             cx.control.generation_record(ours).is_some() || cx.control.rescues().is_empty();
-        if !is_history_known || !is_own_base_the_agreed_one(ours, cx) {
-            return Err(RoomWait::Orphans);
-        }
-        let tip = cx.file.tip();
-        let proved = if !mutant!(OrphansGivenUp) { proved_seq(cx) } else { tip.seq };
-        if proved == tip.seq {
-            slog::warn!(cx.log, "rebase: the outdated file is in the way, and the other nodes have all of it: it is \
-                removed"; "generation" => ours.0, "bytes" => tip.offset);
-            cx.queue_task(DiskTaskPurpose::BlankFile, DiskTask::Create { name: EMPTIED.into() });
-            self.rebase = Some(RebaseStage::Emptying);
+        let shared = last_shared_tip(cx)
+            .filter(|_| is_history_known && is_own_base_the_agreed_one(ours, cx));
+        let shared = shared.ok_or(RoomWait::Orphans)?;
+        let orphan_bytes = cx.file.tip().offset - shared.offset;
+        if orphan_bytes > 0 && local_file::has_space_to_replicate(orphan_bytes, cx) {
+            local_file::cut_file_back(shared, "the history of a later generation", cx);
             return Ok(());
         }
-        let point = cx.file.shelf().tip_at(proved).ok().flatten();
-        let point =
-            point.filter(|it| local_file::has_space_to_replicate(tip.offset - it.offset, cx));
-        let why = "disk space: these transactions are not known to be committed";
-        local_file::cut_file_back(point.ok_or(RoomWait::Orphans)?, why, cx);
-        Ok(())
-    }
-
-    pub fn on_blank_file_created(&mut self, done: DiskTaskResult, cx: &mut Context) {
-        let DiskTaskResult::Created(file) = done else { return };
+        if orphan_bytes > 0 || !has_spare_blank(&*cx.setup.disk) {
+            return Err(RoomWait::Orphans);
+        }
+        slog::warn!(cx.log, "rebase: the outdated file is in the way, and the other nodes have all of it: this node \
+            removes it, and restarts"; "generation" => ours.0, "bytes" => shared.offset);
         for task in [
-            DiskTask::Append { file, offset: 0, bytes: shelf::blank_file_bytes().into() },
+            DiskTask::Rename { from: SPARE_BLANK.into(), to: EMPTIED.into() },
             DiskTask::NoteSynced { generation: Generation(1), offset: 0 },
             DiskTask::Flip { target: EMPTIED.into() },
         ] {
             cx.queue_task(DiskTaskPurpose::Housekeeping, task);
         }
         cx.exit_and_restart("it gives up its outdated file, to have space for the current one");
+        Ok(())
     }
 }

@@ -37,8 +37,6 @@ pub enum RebaseStage {
     /// Fetching the missing transactions of this node's generation.
     FetchingTail,
     Fetching,
-    /// Replacing the outdated file by a blank one.
-    Emptying,
     Failed {
         why: String,
         at: Now,
@@ -81,7 +79,6 @@ impl GenerationHandler {
             RebaseStage::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
             RebaseStage::Fetching => format!("rebasing: fetching the base{progress}"),
             RebaseStage::Making { .. } => format!("rebasing: verifying{progress}"),
-            RebaseStage::Emptying => "rebasing: removing its outdated file".to_owned(),
             RebaseStage::Failed { why, .. } => format!("can't rebase: {why}"),
             RebaseStage::Damaged { .. } => {
                 "rebasing: its own file is being repaired first".to_string()

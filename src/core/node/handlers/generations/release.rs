@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::GenerationHandler;
 use super::old_files::{OldFiles, RetainedFile};
-use crate::node::state::{Context, WaitingCommits, local_file};
+use crate::control::Member;
+use crate::node::state::{Context, WaitingCommits, local_file, peers};
 use crate::policy::disk_space;
 use crate::policy::keep::why_was_kept_text;
 use crate::types::Now;
@@ -119,7 +120,23 @@ impl OldFiles {
     }
 
     fn log_and_record_release(&mut self, file: &RetainedFile, needed: u64, cx: &Context) {
-        let class = file.class.unwrap_or_default();
+        // Right after a switch, the heartbeats of the other builders are still about the old file.
+        let has_moved_on = |member: &Member| {
+            member.id == cx.setup.id
+                || peers::live_heartbeat(member.id, cx).is_some_and(|beat| {
+                    beat.pack.as_ref().is_some_and(|pack| !pack.base_hash.is_empty())
+                        || beat
+                            .position
+                            .as_ref()
+                            .is_some_and(|it| it.generation > file.generation.0)
+                })
+        };
+        let class = match file.class.unwrap_or_default() {
+            RetentionClass::Member if cx.control.data_members().all(has_moved_on) => {
+                RetentionClass::Spare
+            }
+            class => class,
+        };
         let kept = why_was_kept_text(class);
         slog::warn!(cx.log, "the disk is short of space: removing an older generation"; "was_kept" => kept,
             "generation" => file.generation.0, "bytes" => file.bytes, "free_bytes" => cx.file.free_disk_bytes(),

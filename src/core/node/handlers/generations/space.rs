@@ -15,8 +15,8 @@ use crate::delays::{
     SPACE_FREED_AFTER_PACK_MS,
 };
 use crate::node::state::{
-    Context, DiskCapacity, GenerationJob, JobDone, KnownMark, WaitingCommits, jobs, local_file,
-    members, peers,
+    Context, DiskCapacity, GenerationJob, JobDone, KnownMark, MarkOrigin, WaitingCommits, jobs,
+    local_file, members, peers,
 };
 use crate::pack::{Job, JobOutcome, MarkJob, MarkResult};
 use crate::policy::disk_space;
@@ -27,7 +27,7 @@ use crate::types::{Generation, Now, Oid};
 
 /// A file that grows little is marked again after this multiple of the last mark's duration.
 const MARK_PAUSE_FACTOR: u64 = 20;
-/// The same while no pack fits. Somebody may have deleted objects to change that.
+/// The same while commits wait, or no pack fits. Somebody may have deleted objects to change that.
 const URGENT_MARK_PAUSE_FACTOR: u64 = 3;
 
 /// What this node knows about its disk space.
@@ -56,11 +56,11 @@ fn base_bytes_after_pack(marked: &MarkResult) -> u64 {
     map.map_or(u64::MAX, |map| map.end())
 }
 
-fn mark_of_current_file(file_bytes: u64, live_bytes: u64, cx: &Context) -> KnownMark {
+fn known_mark(file_bytes: u64, live_bytes: u64, origin: MarkOrigin, cx: &Context) -> KnownMark {
     KnownMark {
         found: GarbageMark { file_bytes, live_bytes: live_bytes.min(file_bytes) },
         indexed_garbage_bytes: cx.file.shelf().garbage_bytes(),
-        is_estimate: false,
+        origin,
     }
 }
 
@@ -103,7 +103,7 @@ impl SpaceWatch {
         self.last_pack_or_rebase = RetryTimer::since(cx.now);
         if self.last_report.is_some() && cx.file.generation() > Generation(1) {
             let base_bytes = cx.file.shelf().base_end();
-            let base = mark_of_current_file(base_bytes, base_bytes, cx);
+            let base = known_mark(base_bytes, base_bytes, MarkOrigin::Pack, cx);
             self.adopt_mark(KnownMark { indexed_garbage_bytes: 0, ..base }, cx);
         }
     }
@@ -111,7 +111,7 @@ impl SpaceWatch {
     /// The mark of a pack counts like this node's own, also if the pack is cancelled.
     pub fn adopt_mark_of_pack(&mut self, seal: &PackMarkResult, cx: &mut Context) {
         if self.last_report.is_some() {
-            self.adopt_mark(mark_of_current_file(seal.file_bytes, seal.kept_bytes, cx), cx);
+            self.adopt_mark(known_mark(seal.file_bytes, seal.kept_bytes, MarkOrigin::Pack, cx), cx);
         }
     }
 
@@ -119,7 +119,10 @@ impl SpaceWatch {
         let reports = peer_heartbeats(cx).filter(|beat| has_same_file(beat, cx));
         let marks = reports.filter_map(|beat| beat.pack_space?.mark);
         if let Some(newest) = marks.max_by_key(|mark| mark.file_bytes) {
-            self.adopt_mark(mark_of_current_file(newest.file_bytes, newest.live_bytes, cx), cx);
+            self.adopt_mark(
+                known_mark(newest.file_bytes, newest.live_bytes, MarkOrigin::Measurement, cx),
+                cx,
+            );
         }
     }
 
@@ -144,12 +147,19 @@ impl SpaceWatch {
     /// Marks the file if another mark may have a different result. That is after half of the growth for which the last
     /// one holds, so that commits need not wait. And it is after some time, since one small commit can make much of the
     /// file unreachable.
-    fn mark_if_stale(&mut self, sizes: &FileSizes, facts: &SpaceFacts, cx: &mut Context) {
+    fn mark_if_stale(
+        &mut self,
+        sizes: &FileSizes,
+        has_room: bool,
+        holds_commits: bool,
+        cx: &mut Context,
+    ) {
         let seq = settled_seq(cx);
         let Some(file_bytes) = cx.file.shelf().end_of(seq) else { return };
         let factor =
-            if facts.has_room_for_pack() { MARK_PAUSE_FACTOR } else { URGENT_MARK_PAUSE_FACTOR };
-        let pause_ms = GARBAGE_MARK_AGAIN_MS.max(self.mark_duration_ms.saturating_mul(factor));
+            if has_room && !holds_commits { MARK_PAUSE_FACTOR } else { URGENT_MARK_PAUSE_FACTOR };
+        let pause_ms_min = if holds_commits { 0 } else { GARBAGE_MARK_AGAIN_MS };
+        let pause_ms = pause_ms_min.max(self.mark_duration_ms.saturating_mul(factor));
         let is_stale = sizes.mark.is_none_or(|mark| {
             let grown_bytes = file_bytes.saturating_sub(mark.file_bytes);
             grown_bytes >= sizes.worthwhile_gain_bytes() / 2
@@ -160,8 +170,8 @@ impl SpaceWatch {
         }
         self.marked_at = cx.now;
         let unreplaced_bytes = file_bytes.saturating_sub(cx.file.shelf().garbage_bytes());
-        let estimate = mark_of_current_file(file_bytes, sizes.live_bytes.min(unreplaced_bytes), cx);
-        let estimate = KnownMark { is_estimate: true, ..estimate };
+        let estimate =
+            known_mark(file_bytes, sizes.live_bytes.min(unreplaced_bytes), MarkOrigin::Index, cx);
         // No pack of a small file helps, and a damaged file is for the repair.
         if file_bytes < sizes.gain_bytes_min || local_file::first_suspect_offset(cx).is_some() {
             cx.file.adopt_mark(estimate);
@@ -179,7 +189,7 @@ impl SpaceWatch {
         match done.result {
             Ok(JobOutcome::Marked(marked)) => {
                 mark.found.live_bytes = base_bytes_after_pack(&marked).min(mark.found.file_bytes);
-                mark.is_estimate = false;
+                mark.origin = MarkOrigin::Measurement;
                 slog::debug!(cx.log, "disk space is low: measured the garbage"; "file_bytes" => mark.found.file_bytes,
                     "live_bytes" => mark.found.live_bytes, "took_ms" => self.mark_duration_ms);
                 cx.drop_on_other_thread(marked);
@@ -238,23 +248,27 @@ impl SpaceWatch {
         if is_busy {
             self.cancel_mark(cx);
         } else if may_be_low || holds_commits || is_base_awaited {
-            self.mark_if_stale(&sizes, &facts, cx);
+            self.mark_if_stale(&sizes, facts.has_room_for_pack(), holds_commits, cx);
         }
         let would_pack_help = sizes.would_pack_help() || mutant!(UselessPackRepeated);
+        let before = self.last_report.unwrap_or_default();
+        let mark = cx.file.last_mark();
+        // After a burst, much of what a pack has kept is garbage. The next mark follows if that matters.
+        let is_overrated = mark.is_some_and(|mark| mark.origin == MarkOrigin::Pack);
         let report = SpaceReport {
             is_pack_due: would_pack_help && (facts.is_space_low() || holds_commits),
-            is_outgrown: facts.is_disk_too_small(),
+            is_outgrown: facts.is_disk_too_small() && (before.is_outgrown || !is_overrated),
             growth_bytes_per_day: self.growth_bytes_per_day(capacity_bytes, cx),
             capacity_bytes,
             live_bytes: sizes.live_bytes,
-            mark: cx.file.last_mark().filter(|mark| !mark.is_estimate).map(|mark| mark.found),
+            mark: mark.filter(|mark| mark.origin == MarkOrigin::Measurement).map(|mark| mark.found),
             would_pack_help,
             holds_commits,
-            // For the status of 0.5.0, which takes the free space for the room.
-            is_measuring: !self.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now),
+            is_measuring: (is_overrated && may_be_low)
+                || !self.last_pack_or_rebase.is_due(SPACE_FREED_AFTER_PACK_MS, cx.now),
             ..SpaceReport::default()
         };
-        let before = self.last_report.replace(report).unwrap_or_default();
+        self.last_report = Some(report);
         if report.is_outgrown && !before.is_outgrown && sizes.mark.is_some() {
             slog::warn!(cx.log, "disk space is low, and a pack would not free enough: enlarge the disk or delete data";
                 "room_bytes" => capacity_bytes.saturating_sub(sizes.file_bytes),

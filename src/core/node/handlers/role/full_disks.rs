@@ -98,20 +98,27 @@ fn fits_after_release(bytes: u64, cx: &Context) -> bool {
 
 fn voter_after_commit(id: NodeId, bytes: u64, line: &Line, cx: &Context) -> Voter {
     let is_master = id == cx.setup.id;
+    let beat = cx.peers.health().heartbeat(id);
     let capacity_bytes = if is_master {
         cx.file.capacity().map(|capacity| capacity.bytes)
     } else {
         // A node of 0.5.0 does not say how much of its space the new file of a pack has taken.
-        let beat = cx.peers.health().heartbeat(id);
         let beat = beat.filter(|it| it.pack.is_none() || disk_space::reported_sizes(it).is_some());
         beat.map(disk_space::capacity_bytes)
     };
     Voter {
         room: capacity_bytes.map_or(Room::Kept, |it| line.room_after_commit(it, bytes)),
         is_master,
-        is_running: is_master || peers::is_peer_alive(id, cx),
-        may_take_over: pack_start::may_take_over(&cx.control, id),
+        is_in_sync: is_master || peers::live_heartbeat(id, cx).is_some_and(|beat| beat.in_step),
+        may_take_over: beat.is_none_or(|beat| pack_start::may_take_over(&cx.control, id, beat)),
     }
+}
+
+/// Whether a data node of 0.5.0 leads Raft.
+fn has_old_leader(cx: &Context) -> bool {
+    let leader = cx.raft.driver().leader().filter(|id| !cx.control.is_witness(*id));
+    let beat = leader.and_then(|id| cx.peers.health().heartbeat(id));
+    beat.is_some_and(|beat| disk_space::reported_sizes(beat).is_none())
 }
 
 fn fits_on_own_disk(bytes: u64, cx: &Context) -> bool {
@@ -138,7 +145,7 @@ impl Master {
         line.is_some_and(|line| {
             let voters =
                 self.data_voters.iter().map(|id| voter_after_commit(*id, bytes, &line, cx));
-            line.holds_back(&Vec::from_iter(voters), &cx.control)
+            line.holds_back(&Vec::from_iter(voters), has_old_leader(cx), &cx.control)
         })
     }
 
@@ -287,7 +294,10 @@ impl Role {
         if let Some(bytes) = self.as_master().and_then(|master| master.bytes_for_other_master(cx)) {
             return Some(format!("its disk has no space for a commit of {}", bytes_text(bytes)));
         }
-        let free_bytes = cx.file.free_disk_bytes().filter(|bytes| *bytes < FREE_BYTES_MIN)?;
+        // Older files and the file of a pack take their space only for a time.
+        let room_bytes = cx.file.capacity().map(|it| it.bytes.saturating_sub(cx.file.tip().offset));
+        let free_bytes =
+            room_bytes.or(cx.file.free_disk_bytes()).filter(|bytes| *bytes < FREE_BYTES_MIN)?;
         Some(format!("its disk is nearly full: {} KiB are left", free_bytes >> 10))
     }
 }

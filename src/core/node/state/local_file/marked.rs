@@ -13,8 +13,18 @@ pub struct KnownMark {
     pub found: GarbageMark,
     /// The garbage that this node's index had counted by then.
     pub indexed_garbage_bytes: u64,
-    /// The file could not be marked, and the index stands in. Other nodes are not told.
-    pub is_estimate: bool,
+    pub origin: MarkOrigin,
+}
+
+/// Where the sizes of a mark come from, the least exact first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum MarkOrigin {
+    /// The file could not be marked, and the index stands in.
+    Index,
+    /// A pack, which also keeps all that was stored while it marked.
+    Pack,
+    /// A node has marked the file to measure its garbage. Only this is shared with the others.
+    Measurement,
 }
 
 /// The last measurement of the disk of a node that watches its space.
@@ -29,7 +39,7 @@ impl LocalFile {
     /// Keeps the mark if it is about a part of this file, and newer than the last one. Returns whether it was.
     pub fn adopt_mark(&mut self, mark: KnownMark) -> bool {
         let GarbageMark { file_bytes, live_bytes } = mark.found;
-        let rank = |mark: KnownMark| (mark.found.file_bytes, !mark.is_estimate);
+        let rank = |mark: KnownMark| (mark.found.file_bytes, mark.origin);
         let is_new = live_bytes <= file_bytes
             && self.shelf.end_of(self.committed).is_some_and(|end| file_bytes <= end)
             && self.last_mark.is_none_or(|last| rank(last) < rank(mark));

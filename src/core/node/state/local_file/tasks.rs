@@ -41,8 +41,6 @@ pub enum DiskTaskPurpose {
     BaseFile { fetch_id: u64 },
     /// A fetched block is written to that file.
     BaseBlock { fetch_id: u64, block: u64 },
-    /// The file that replaces an outdated one is created.
-    BlankFile,
     /// The marker file `recovering` is removed.
     Recovered,
     /// The marker file `rejoining` is removed.
