@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use cluster_tests::client::{Client, Committed, record};
 use cluster_tests::cluster::{Builder, Cluster};
 
 use crate::low_space::{packs_started, store, wait_generation, wait_no_problem, wait_problem};
@@ -124,8 +125,11 @@ fn long_run_a_file_whose_orphans_do_not_fit_stays_until_the_advice_moves_it() {
         set(&cluster, "durability", "local");
         write_garbage(&cluster, master, 8);
         cluster.wait_level();
+        let mut client = Client::connect(cluster.nodes[master].durus).unwrap();
+        client.sync().unwrap();
         others.iter().for_each(|node| cluster.kill(*node));
-        write_garbage(&cluster, master, 8);
+        let orphan = client.commit(&[(0, record(0, &vec![7; 8 << 20], &[]))]);
+        assert!(matches!(orphan, Ok(Committed::Yes)), "{orphan:?}");
         cluster.kill(master);
         others.iter().for_each(|node| cluster.launch(*node));
         cluster.wait_for("the pack", 60, |it| {
