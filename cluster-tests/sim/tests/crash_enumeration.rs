@@ -56,6 +56,7 @@ fn a_start_rewrites_data_that_is_not_noted_as_synced() {
 const NOT_MISSED: &[(&str, &str, &str)] = &[
     (ALL, "synced.new", "without a note the whole file is rewritten"),
     (ALL, "room.new", "only a hint"),
+    (ALL, "spare/blank.new", "each start compares its bytes, and writes it again"),
     ("identity: made", "the directory, change 4", "synced again with the second file"),
     (ALL, "copy.durus.replica.new", "without a note the whole replica is read again"),
     (ALL, "copy.durus.part.replica.new", "without a note the whole replica is read again"),
