@@ -16,7 +16,7 @@
 //! The decision "conflict" is final for this process, and repeated requests get it, too. So a client that was told of a
 //! conflict never has its data stored after all.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -36,7 +36,7 @@ const REMEMBERED_CHANGED_OIDS_MAX: usize = 1_000_000;
 const REMEMBERED_COMMIT_IDS_MAX: usize = 262_144;
 /// Greatest number of oids that a client is told of before they are visible.
 const UNCOMMITTED_TAIL_OIDS_MAX: usize = 20_000;
-const REMEMBERED_CONFLICTS_MAX: usize = 65_536;
+const REMEMBERED_REFUSALS_MAX: usize = 65_536;
 
 pub struct CommitRequest<'a> {
     pub commit_id: CommitId,
@@ -82,8 +82,17 @@ pub enum CommitVerdict {
     /// The commit is not stored and never will be. `dead`: the objects it uses that a pack drops. `changed_by`: a
     /// transaction that it conflicts with, visible or not; 0 if there is none.
     Conflict { why: String, dead: Vec<Oid>, changed_by: Seq },
+    /// An earlier copy of the commit was refused for lack of disk space.
+    NoSpace,
     /// Close the session.
     Refused(String),
+}
+
+/// Why a commit is not stored and never will be.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum FinalRefusal {
+    Conflict,
+    NoSpace,
 }
 
 /// Why nothing was decided about a commit.
@@ -120,9 +129,9 @@ pub struct CommitChecker {
     ids_known_after: Seq,
     last_seq: Seq,
     #[serde(skip)]
-    conflicted_commit_ids: BTreeSet<CommitId>,
+    refusal_by_commit_id: BTreeMap<CommitId, FinalRefusal>,
     #[serde(skip)]
-    conflicted_ids_in_order: VecDeque<CommitId>,
+    refused_ids_in_order: VecDeque<CommitId>,
 }
 
 impl CommitChecker {
@@ -266,20 +275,20 @@ impl CommitChecker {
         if let CommitVerdict::Conflict { .. } = verdict
             && !mutant!(ConflictForgotten)
         {
-            self.remember_conflict(request.commit_id);
+            self.remember_refusal(request.commit_id, FinalRefusal::Conflict);
         }
         Ok(verdict)
     }
 
-    /// Makes all later requests for this commit conflict.
-    pub fn remember_conflict(&mut self, id: CommitId) {
-        if self.conflicted_commit_ids.insert(id) {
-            self.conflicted_ids_in_order.push_back(id);
+    /// Makes all later requests for this commit get the same refusal.
+    pub fn remember_refusal(&mut self, id: CommitId, refusal: FinalRefusal) {
+        if self.refusal_by_commit_id.insert(id, refusal).is_none() {
+            self.refused_ids_in_order.push_back(id);
         }
-        while self.conflicted_ids_in_order.len() > REMEMBERED_CONFLICTS_MAX
-            && let Some(id) = self.conflicted_ids_in_order.pop_front()
+        while self.refused_ids_in_order.len() > REMEMBERED_REFUSALS_MAX
+            && let Some(id) = self.refused_ids_in_order.pop_front()
         {
-            self.conflicted_commit_ids.remove(&id);
+            self.refusal_by_commit_id.remove(&id);
         }
     }
 
@@ -299,8 +308,13 @@ impl CommitChecker {
         let base = request.client_synced_seq;
         let last = self.last_seq;
         let id = request.commit_id;
-        if replay_log::record_or_replay(|| self.conflicted_commit_ids.contains(&id)) {
-            return Ok(conflict_verdict("an earlier copy of this request had a conflict", Seq(0)));
+        match replay_log::record_or_replay(|| self.refusal_by_commit_id.get(&id).copied()) {
+            Some(FinalRefusal::Conflict) => {
+                let why = "an earlier copy of this request had a conflict";
+                return Ok(conflict_verdict(why, Seq(0)));
+            }
+            Some(FinalRefusal::NoSpace) => return Ok(CommitVerdict::NoSpace),
+            None => {}
         }
         if base < self.ids_known_after {
             let after = self.ids_known_after;

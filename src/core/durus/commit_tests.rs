@@ -500,7 +500,9 @@ impl Bank {
                     CommitVerdict::SendTouched => {
                         asking.sessions.resend_commit_with_read_set(id, &mut out)
                     }
-                    CommitVerdict::Refused(why) => panic!("{why}"),
+                    other @ (CommitVerdict::Refused(_) | CommitVerdict::NoSpace) => {
+                        panic!("{other:?}")
+                    }
                 }
             }
             // Granted at once: delaying the commits of others does not change which commits are accepted.

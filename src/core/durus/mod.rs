@@ -79,7 +79,7 @@ mod testing;
 
 pub use attempts::LARGE_COMMIT_BYTES;
 pub use close::CloseReason;
-pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict};
+pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal};
 pub(crate) use first_root::RootCreationArbiter;
 pub use invalidating::INVALIDATIONS_AT_ONCE;
 pub use limits::{

@@ -315,6 +315,7 @@ impl Master {
                     "node" => asker.reply_node.0, "why" => &why);
                 MasterAnswer::Conflict { why, packed_away_oids: dead, conflicting_seq: changed_by }
             }
+            CommitVerdict::NoSpace => MasterAnswer::NoSpace,
             CommitVerdict::Refused(why) => MasterAnswer::Refused(why),
         };
         self.answer_commit(asker, answer, cx);

@@ -22,7 +22,9 @@ pub use self::{
     acknowledged::*, cut_back::*, damage::*, follow::*, garbage::*, losses::*, marked::*,
     rechain::*, served::*, space::*, tasks::*, transfer::*,
 };
-use crate::durus::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, OidPool};
+use crate::durus::{
+    CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal, OidPool,
+};
 use crate::node::state::{Context, HandlerResult, members};
 use crate::replication::transfer::TransactionAssembler;
 use crate::replication::wire::Position;
@@ -229,9 +231,9 @@ impl LocalFile {
         Ok(self.commit_checker.check_commit(request, &context)?)
     }
 
-    /// Records that a commit was refused, so that no later copy of it is stored.
+    /// Records that a commit was refused for lack of disk space, so that no later copy of it is stored.
     pub fn remember_refused_commit(&mut self, commit_id: CommitId) {
-        self.commit_checker.remember_conflict(commit_id);
+        self.commit_checker.remember_refusal(commit_id, FinalRefusal::NoSpace);
     }
 
     pub fn discard_incoming_pieces(&mut self) {

@@ -703,3 +703,14 @@ fn a_sync_that_its_sender_confirms_needs_no_round() {
     assert_eq!(answered(&says(&mut core, at(2), 2, sync(1, true))), [(21, 1)]);
     assert_eq!(answered(&says(&mut core, at(3), 2, sync(2, false))), []);
 }
+
+/// A proxy that changes its node repeats its commit in another request, and may have missed the first answer.
+#[test]
+fn a_commit_that_was_refused_for_lack_of_space_is_refused_again_for_that_cause() {
+    let mut core = two_sessions();
+    let base = core.cx.file.tip().seq;
+    core.cx.file.remember_refused_commit(crate::types::CommitId([4; 16]));
+    let said = answers(hears(&mut core, at(3), 2, stores(4, 4, &[1], base)));
+    assert!(matches!(said[..], [(4, Answer::Conflict(pb::Conflict { no_space: true, .. }))]));
+    assert_eq!(core.cx.file.tip().seq, base);
+}
