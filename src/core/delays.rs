@@ -150,7 +150,7 @@ pub const REGISTER_MS_MAX: u64 = 200;
 /// command would delay the commits that have waited for the master.
 pub const OID_BLOCK_AFTER_MS: u64 = 10;
 /// The shortest turn: a fast, nearby client has sent its data by then. The turn of a starving client grows
-/// (`durus::attempts`).
+/// (`durus::turns`).
 pub const RESERVATION_MS: u64 = 30;
 /// The longest commit turn. In a cluster of one node, other commits wait this long for a client's data.
 pub(crate) const COMMIT_TURN_MS_MAX: u64 = 500;
@@ -160,7 +160,7 @@ pub const COMMIT_TURN_WAIT_MS: u64 = 100;
 pub const STARVING_MS: u64 = 500;
 /// The time that a turn allows a client between the answer to `C` and its data, beside the round trip to the master.
 pub const PROMPT_MS: u64 = 10;
-/// For this long after a conflict, sessions wait for each other's commits (`durus::contention`).
+/// For this long after a conflict, sessions wait for each other's commits (`durus::turns`).
 pub const CONTENTION_MS: u64 = 2000;
 /// After a conflict, a session waits this long for the other transaction to become visible, then reads without it.
 pub const CONFLICT_SHOWN_MS: u64 = 10_000;

@@ -13,7 +13,7 @@ use super::session::{
     CommandAwaitingSeq, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
 };
 use super::sessions::{CommittedSeqWaiter, Sessions, open_session_mut};
-use super::waiting_notice::is_thread_marker;
+use super::turns::is_thread_marker;
 use super::wire::{self, Command};
 use crate::milestones::{self, ConflictCause, DurusCommandKind, Milestone};
 use crate::types::{CommitId, ConnId, Now, Oid};

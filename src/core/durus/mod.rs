@@ -14,8 +14,8 @@
 //! as much as possible before it sends its data, and decides itself:
 //!
 //! * The answer to `C` also names the changes of transactions that are appended, but not committed yet.
-//! * A *turn* keeps further commits away (`turns`, `taking_turns`). It covers the commit of a session whose cache
-//!   others change (`contention`), or the whole transaction of a client that starves (`attempts`).
+//! * A *turn* keeps further commits away (`turns`). It covers the commit of a session whose cache others change, or the
+//!   whole transaction of a client that starves.
 //!
 //! Only one client creates the first root of an empty database (`first_root`).
 //!
@@ -24,11 +24,9 @@
 
 pub(crate) mod activity;
 mod answers;
-mod attempts;
 mod close;
 mod commands;
 mod commit;
-mod contention;
 mod delayed_syncs;
 mod first_root;
 mod invalidating;
@@ -47,15 +45,11 @@ mod sessions;
 mod snapshots;
 mod stateless;
 mod still_cached;
-mod taking_turns;
 mod turns;
 mod unused;
 mod unused_ranges;
-mod waiting_notice;
 pub mod wire;
 
-#[cfg(test)]
-mod attempts_tests;
 #[cfg(test)]
 mod close_tests;
 #[cfg(test)]
@@ -73,11 +67,8 @@ mod session_tests;
 #[cfg(test)]
 mod snapshots_tests;
 #[cfg(test)]
-mod taking_turns_tests;
-#[cfg(test)]
 mod testing;
 
-pub use attempts::LARGE_COMMIT_BYTES;
 pub use close::CloseReason;
 pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, FinalRefusal};
 pub(crate) use first_root::RootCreationArbiter;
@@ -97,5 +88,7 @@ pub(crate) use saved_waits::SavedWaitingCommands;
 pub(crate) use session::OIDS_PER_WORK_SHARE;
 pub(crate) use sessions::Sessions;
 pub(crate) use still_cached::RemovedOidsStillCached;
-pub(crate) use turns::{QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnStatus, allowed_turn_ms};
-pub(crate) use waiting_notice::ClientThread;
+pub use turns::LARGE_COMMIT_BYTES;
+pub(crate) use turns::{
+    ClientThread, QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnStatus, allowed_turn_ms,
+};

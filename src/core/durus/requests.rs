@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::node::UncommittedTail;
 use super::still_cached::RemovedOidsStillCached;
-use super::turns::TurnRequest;
-use super::waiting_notice::ClientThread;
+use super::turns::{ClientThread, TurnRequest};
 use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 
 /// A request to the master. `session` is the connection's number on the asking node.

@@ -12,8 +12,8 @@ use super::node::{CommittedStateView, SessionAction};
 use super::saved_waits::encode_command_to_repeat;
 use super::session::Session;
 use super::sessions::{CommittedSeqWaiter, Sessions};
+use super::turns::ClientThread;
 use super::unused::UnusedOids;
-use super::waiting_notice::ClientThread;
 use crate::types::{ConnId, Generation, Now, Seq};
 
 /// All sessions in serialized form, so that another process can continue them.

@@ -13,7 +13,7 @@ use super::node::SessionAction;
 use super::read_ahead;
 use super::session::{BulkLoadProgress, CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::Sessions;
-use super::taking_turns::CommandAwaitingTurn;
+use super::turns::CommandAwaitingTurn;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
 
 /// The commands that wait for the cluster, by connection, in serialized form.

@@ -6,18 +6,18 @@ use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::attempts::{SYNCS_BETWEEN_ATTEMPTS_MAX, StarvationTracker};
 use super::close::CloseReason;
-use super::contention::Contention;
 use super::delayed_syncs::RecentWrites;
 use super::invalidations::{ChangeLog, SessionInvalidations};
 use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
 use super::snapshots::Snapshot;
 use super::stateless::has_none_as_state;
-use super::taking_turns::{CommandAwaitingTurn, RequestedTurn};
+use super::turns::{
+    ClientThread, CommandAwaitingTurn, Contention, RequestedTurn, SYNCS_BETWEEN_ATTEMPTS_MAX,
+    StarvationTracker,
+};
 use super::unused::UnusedOids;
-use super::waiting_notice::ClientThread;
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
 use crate::{milestones, shelf};
 

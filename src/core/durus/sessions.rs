@@ -41,7 +41,6 @@ use serde::{Deserialize, Serialize};
 
 use super::activity::{ActivityCounters, RecentCommitLatency, RecentOutcomeCounts};
 use super::close::CloseReason;
-use super::contention::LastCollision;
 use super::delayed_syncs::DelayedSync;
 use super::invalidations::ChangeLog;
 use super::limits::{Limits, ListenerPolicy};
@@ -49,6 +48,7 @@ use super::node::SessionAction;
 use super::requests::RequestToMaster;
 use super::session::{CommitInFlight, Session, WaitState};
 use super::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
+use super::turns::LastCollision;
 use crate::delays::CONFLICT_SHOWN_MS;
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 
@@ -126,7 +126,7 @@ impl Sessions {
         Sessions { invalidations_per_share, ..self }
     }
 
-    /// Sets from which size on a commit counts as large (`attempts`).
+    /// Sets from which size on a commit counts as large (`turns`).
     pub fn with_large_commit_threshold(self, large_commit_threshold_bytes: u64) -> Sessions {
         Sessions { large_commit_threshold_bytes, ..self }
     }

@@ -1,8 +1,8 @@
 //! The session's side of commit turns: when it asks for one, how it uses it, and how it ends.
 
-use super::testing::*;
-use super::*;
 use crate::delays::{COMMIT_TURN_MS_MAX, CONTENTION_MS, RESERVATION_MS};
+use crate::durus::testing::*;
+use crate::durus::*;
 use crate::types::{ConnId, Epoch, Oid, Seq};
 
 /// The only request, which is for a commit turn, and its id.

@@ -21,7 +21,7 @@ const TURN_TO_COMMIT_TIME_RATIO: u64 = 2;
 
 /// When the commits of a node's or a proxy's sessions have last got in each other's way.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct LastCollision(Option<Now>);
+pub(in crate::durus) struct LastCollision(Option<Now>);
 
 impl LastCollision {
     pub fn record_collision(&mut self, now: Now) {
@@ -35,7 +35,7 @@ impl LastCollision {
 
 /// Whether one session's next commit takes a turn, and for how long.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Contention {
+pub(in crate::durus) struct Contention {
     /// How many further commits take a turn, unless the client's cache is changed again.
     commits_left_with_turn: u32,
     /// What the last refusal has set `commits_left_with_turn` to; 0 before the first one.

@@ -7,14 +7,14 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::close::CloseReason;
-use super::commands::ATTACHED_READ_SET_BYTES_MAX;
-use super::node::{CommittedStateView, SessionAction};
-use super::requests::{RequestToMaster, TurnGrant};
-use super::session::{CommandAwaitingSeq, WaitState};
-use super::sessions::Sessions;
-use super::turns::{TurnKind, TurnRequest};
+use super::queue::{TurnKind, TurnRequest};
 use crate::delays::{COMMIT_TURN_MS_MAX, COMMIT_TURN_WAIT_MS};
+use crate::durus::close::CloseReason;
+use crate::durus::commands::ATTACHED_READ_SET_BYTES_MAX;
+use crate::durus::node::{CommittedStateView, SessionAction};
+use crate::durus::requests::{RequestToMaster, TurnGrant};
+use crate::durus::session::{CommandAwaitingSeq, WaitState};
+use crate::durus::sessions::Sessions;
 use crate::types::{ConnId, Now, Oid, Seq};
 
 /// A session waits for a commit turn as long as this many turns may last, and then commits without one.
@@ -22,21 +22,21 @@ const TURNS_WAITED_MAX: u64 = 4;
 
 /// The turn that a session has asked for, until it ends.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct RequestedTurn {
+pub(in crate::durus) struct RequestedTurn {
     pub request_id: u64,
     pub kind: TurnKind,
 }
 
 /// The command that a session answers when it has its turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum CommandAwaitingTurn {
+pub(in crate::durus) enum CommandAwaitingTurn {
     Sync,
     Commit,
 }
 
 impl Sessions {
     /// Handles `S` from the client, which ends one attempt and begins the next.
-    pub(super) fn on_sync_command(
+    pub(in crate::durus) fn on_sync_command(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -75,7 +75,7 @@ impl Sessions {
     }
 
     /// Handles `C` from the client: answers it, or first asks for a turn.
-    pub(super) fn on_commit_command(
+    pub(in crate::durus) fn on_commit_command(
         &mut self,
         conn: ConnId,
         now: Now,
@@ -160,7 +160,11 @@ impl Sessions {
 
     /// Asks a new master for the commit turns of clients that have not sent their data yet. On the only node, that is
     /// the same process after a pack. The requests keep their ids, so they precede those of the waiting sessions.
-    pub(super) fn request_turns_from_new_master(&mut self, now: Now, out: &mut Vec<SessionAction>) {
+    pub(in crate::durus) fn request_turns_from_new_master(
+        &mut self,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         for (conn, session) in &self.sessions {
             let left_ms =
                 COMMIT_TURN_MS_MAX.saturating_sub(now.since_ms(session.commit_data_awaited_since));
@@ -247,7 +251,7 @@ impl Sessions {
     }
 
     /// Called for each commit of `conn`. If it makes the attempt of its own thread fail, a longer turn would not help.
-    pub(super) fn detect_same_thread_conflict(
+    pub(in crate::durus) fn detect_same_thread_conflict(
         &mut self,
         conn: ConnId,
         oids: impl Iterator<Item = Oid>,
@@ -260,7 +264,7 @@ impl Sessions {
     }
 
     /// The turn did not come in time: the session syncs without it, or answers `C` at the next wake.
-    pub(super) fn continue_without_turn(
+    pub(in crate::durus) fn continue_without_turn(
         &mut self,
         conn: ConnId,
         then: CommandAwaitingTurn,
@@ -278,7 +282,10 @@ impl Sessions {
     }
 
     /// Forgets the session's turn, and returns it.
-    pub(super) fn remove_requested_turn(&mut self, conn: ConnId) -> Option<RequestedTurn> {
+    pub(in crate::durus) fn remove_requested_turn(
+        &mut self,
+        conn: ConnId,
+    ) -> Option<RequestedTurn> {
         let turn =
             self.sessions.get_mut(&conn).expect("the session exists").requested_turn.take()?;
         self.session_by_request_id.remove(&turn.request_id);
@@ -286,10 +293,13 @@ impl Sessions {
     }
 
     /// Tells the master that the session does not need its turn any more.
-    pub(super) fn release_turn(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+    pub(in crate::durus) fn release_turn(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         if let Some(turn) = self.remove_requested_turn(conn) {
             let id = self.next_request_id();
             out.push(SessionAction::Release { id, session: conn.0, asked: turn.request_id });
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -23,17 +23,17 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::limits::Limits;
 use crate::delays::{RESERVATION_MS, STARVING_MS};
+use crate::durus::limits::Limits;
 use crate::types::{Now, Oid};
 
 /// A client starves after this many failures in a row. Fewer are common among equally fast clients, for which
 /// turns would only lower the throughput.
-pub(super) const FAILURES_MAX: u32 = 8;
+pub(in crate::durus) const FAILURES_MAX: u32 = 8;
 /// A client whose last commit had this many bytes starves after one failure, since each attempt costs much.
 pub const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 /// Applications sync more than once between two attempts. A client that syncs more often than this has given up.
-pub(super) const SYNCS_BETWEEN_ATTEMPTS_MAX: u32 = 4;
+pub(in crate::durus) const SYNCS_BETWEEN_ATTEMPTS_MAX: u32 = 4;
 /// A turn is at most this many times as long as the one before. An attempt may be slow only because it has
 /// waited for an election, or for the turn of another session.
 const TURN_GROWTH_FACTOR_MAX: u64 = 8;
@@ -46,7 +46,7 @@ const PROTECTED_SET_BYTES_MAX: usize = 1 << 20;
 
 /// The recent transaction attempts of one session. They show whether its client starves and needs a turn.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct StarvationTracker {
+pub(in crate::durus) struct StarvationTracker {
     has_ever_begun_commit: bool,
     is_last_commit_large: bool,
     /// How long the next turn lasts, if that is longer than `RESERVATION_MS`.
@@ -275,3 +275,5 @@ impl StarvationTracker {
 
 #[cfg(test)]
 mod competing_tests;
+#[cfg(test)]
+mod tests;

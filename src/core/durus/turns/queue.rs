@@ -18,11 +18,11 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::oids::{ExistsFn, SessionKey};
-use super::requests::ForwardedCommit;
-use super::stateless::has_none_as_state;
 use super::waiting_notice::ClientThread;
 use crate::delays::RESERVATION_MS;
+use crate::durus::oids::{ExistsFn, SessionKey};
+use crate::durus::requests::ForwardedCommit;
+use crate::durus::stateless::has_none_as_state;
 use crate::types::{Now, Oid, Seq};
 
 /// Greatest number of sessions that wait for a turn. Further ones get none, and commit without it.

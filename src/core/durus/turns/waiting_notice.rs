@@ -8,9 +8,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::node::SessionAction;
-use super::session::WaitState;
-use super::sessions::Sessions;
+use crate::durus::node::SessionAction;
+use crate::durus::session::WaitState;
+use crate::durus::sessions::Sessions;
 use crate::types::{ConnId, Oid};
 
 /// The upper 32 bits of a marker. The lower 32 bits are the thread's number.
@@ -24,12 +24,12 @@ const STILL_WAITING_BYTE: u8 = b'W';
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientThread(pub u32);
 
-pub(super) fn is_thread_marker(oid: Oid) -> bool {
+pub(in crate::durus) fn is_thread_marker(oid: Oid) -> bool {
     oid.0 >> 32 == THREAD_MARKER_PREFIX
 }
 
 impl Sessions {
-    pub(super) fn answer_thread_marker(
+    pub(in crate::durus) fn answer_thread_marker(
         &mut self,
         conn: ConnId,
         oid: Oid,

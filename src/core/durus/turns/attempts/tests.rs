@@ -2,9 +2,9 @@
 
 use roaring::RoaringTreemap;
 
-use super::attempts::{FAILURES_MAX, LARGE_COMMIT_BYTES, SYNCS_BETWEEN_ATTEMPTS_MAX};
-use super::testing::*;
-use super::*;
+use super::{FAILURES_MAX, LARGE_COMMIT_BYTES, SYNCS_BETWEEN_ATTEMPTS_MAX};
+use crate::durus::testing::*;
+use crate::durus::*;
 
 /// What a session has asked for.
 #[derive(Debug, PartialEq)]
