@@ -48,7 +48,7 @@ def main(scratch):
             cluster = {"PACKMASTER_BIN": options.binary, "FIRST_PORT": options.first_port}
             pip(python, "install", "--prefer-binary", "--target", scratch / f"pytest-{name}", "pytest", "gevent")
             paths = f"{scratch / name}:{scratch}/pytest-{name}"
-            for tests in ["tests.py", "read_ahead_tests.py", "turn_tests.py"]:
+            for tests in ["argument_tests.py", "tests.py", "read_ahead_tests.py", "turn_tests.py"]:
                 run(python, "-B", HERE / tests, PYTHONPATH=scratch / name, **cluster)
             run(python, "-B", HERE / "interrupt_tests.py", PYTHONPATH=paths, **cluster)
             run(python, "-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", HERE / "test_plugin.py", PYTHONPATH=paths, **cluster)

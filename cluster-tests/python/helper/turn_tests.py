@@ -64,6 +64,21 @@ class Tests(unittest.TestCase):
         self.assertEqual(stored, [None])
         self.assertIs(web.storage._link, link)
 
+    def test_transact_syncs_after_a_retry_that_only_reads(self):
+        job, syncs, tries = self.connect(), [], []
+        sync = job.storage.sync
+        job.storage.sync = lambda: (syncs.append(len(tries)), [])[1]
+
+        def read(_root):
+            tries.append(None)
+            if len(tries) == 1:
+                raise ConflictError
+
+        transact(job, read)
+        transact(job, read)
+        job.storage.sync = sync
+        self.assertEqual(syncs, [0, 1, 2, 2])
+
 
 cluster = Cluster()
 try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import numbers
 import random
 import time
 import traceback
@@ -30,7 +31,8 @@ def transact(
 ) -> _Result:
     """Calls `work(root)` on the newest state, commits, and returns its result. After a conflict it does so again.
 
-    If `work` changes nothing, the only request besides its loads is the sync at the start.
+    If `work` changes nothing, the only request besides its loads is the sync at the start. After a conflict, a sync
+    at the end tells the cluster that the client needs its turn no longer.
 
     It works with any storage. `work` must have no other effects than on the database. A commit with an unknown outcome
     is repeated only if `work` is `idempotent`: it looks whether it was done already. Any other exception, and that of
@@ -40,6 +42,12 @@ def transact(
     If a commit may be stored, the error says so: it is `CommitOutcomeUnknown`, or the application's own exception with
     a note.
     """
+    if not hasattr(connection, "changed"):
+        raise TypeError(f"connection must be a durus.connection.Connection, not {connection!r}")
+    if not isinstance(attempts, numbers.Real):
+        raise TypeError(f"attempts must be a number, not {attempts!r}")
+    if idempotent not in (True, False, None):
+        raise TypeError(f"idempotent must be True or False, not {idempotent!r}")
     if attempts < 1:
         raise ValueError("attempts must be at least 1")
     if connection.changed:
@@ -61,14 +69,14 @@ class _Transaction:
         self._was_unknown = False  # Whether an attempt that has failed may be stored.
 
     def run(self, work: Callable[[Any], _Result], attempts: int) -> _Result:
-        connection, pause = self._connection, _FIRST_PAUSE_S
+        connection, pause, is_retry = self._connection, _FIRST_PAUSE_S, False
         while True:
             attempts -= 1
             try:
                 connection.abort()
                 result = work(connection.get_root())
                 self._is_committing = bool(connection.changed)
-                if self._is_committing or connection.invalid_oids:
+                if self._is_committing or connection.invalid_oids or is_retry:
                     connection.commit()
                 else:
                     # All that `commit` does without changes, except its sync. The loads have shown one snapshot.
@@ -88,7 +96,7 @@ class _Transaction:
             else:
                 return result
             time.sleep(random.uniform(0, pause))
-            pause = min(2 * pause, _PAUSE_MAX_S)
+            pause, is_retry = min(2 * pause, _PAUSE_MAX_S), True
 
     def give_up(self, error: BaseException) -> None:
         if (self._was_unknown or self._may_be_stored(error)) and not isinstance(error, CommitOutcomeUnknown):

@@ -25,7 +25,6 @@ data is sent. New objects are remembered until they are stored, and the next com
 from __future__ import annotations
 
 import logging
-import os
 import ssl
 import time
 import weakref
@@ -36,10 +35,10 @@ from durus.error import ConflictError, DurusError, DurusKeyError, ReadConflictEr
 from durus.persistent import PersistentObject
 from durus.serialize import ObjectWriter, split_oids, unpack_record
 from durus.storage import Storage
-from durus.storage_server import SocketAddress
 from durus.utils import int4_to_str, int8_to_str, loads
 
 from .addresses import Address, Addresses, Endpoint, endpoints
+from .arguments import checks_types, is_address, is_port
 from .connection_state import RETIRED_OID, caller, invalidate, retire, take_back
 from .link import Answer, Link, LinkError
 from .outcome import Outcome, note_unknown_outcome
@@ -96,6 +95,7 @@ class ClientStorage(Storage):
     read_ahead: bytes of memory for records that are fetched before they are needed. 0 fetches none.
     """
 
+    @checks_types
     def __init__(
         self,
         addresses: Addresses | None = None,
@@ -111,12 +111,12 @@ class ClientStorage(Storage):
         if read_ahead < 0:
             raise ValueError(f"read_ahead is {read_ahead}: give a number of bytes, or 0 to turn it off")
         # The class of Durus takes the port and the address in these places.
-        if isinstance(tls, (int, str)):
+        if is_port(tls):
             tls, port = None, tls
-        if isinstance(timeout, (tuple, str, os.PathLike, SocketAddress)):
+        if is_address(timeout):
             timeout, address = 10.0, timeout
         self._addresses = endpoints(addresses, address, host, port)
-        self._tls, self._timeout, self._retry_for = tls, timeout, retry_for
+        self._tls, self._timeout, self._retry_for = tls or None, timeout, retry_for
         self._read_ahead_bytes, self._credit = read_ahead, Credit()
         self._closed = False
         self._loss = None  # Why the last link ended.
