@@ -22,6 +22,7 @@ pub mod restore;
 pub mod saved_index;
 pub mod switch;
 pub mod syncs;
+pub mod turn_queue;
 pub mod turns;
 
 use std::collections::BTreeSet;

@@ -14,6 +14,7 @@ use packmaster_models::restore::Restore;
 use packmaster_models::saved_index::{self, SavedIndex};
 use packmaster_models::switch::Switch;
 use packmaster_models::syncs::{self, Syncs};
+use packmaster_models::turn_queue::{self, TurnQueue};
 use packmaster_models::turns::{self, Turns};
 use packmaster_models::{archiver, election, fall, hold, one_at_a_time, packs, restore, switch};
 
@@ -592,6 +593,22 @@ fn larger_scopes() {
 }
 
 // ---- turns and snapshot reads ----
+
+#[test]
+fn turns_of_several_clients_are_exact_and_delay_only_rivals() {
+    use turn_queue::Rule::*;
+    let _guard = one_at_a_time();
+    hold("turn queue", TurnQueue::new(()));
+    for (rule, property) in [
+        (CommitTurnBeginsAtOnce, "OnlyRivalsWait"),
+        (HolderTakesCommitTurn, "TurnIsExact"),
+        (HeldCommitEndsItsTurn, "OnlyRivalsWait"),
+        (RivalsTakeTurns, "NoneStarves"),
+        (OlderTurnWins, "NoDeadlock"),
+    ] {
+        fall("turn queue", TurnQueue::new(()).without(rule), property);
+    }
+}
 
 #[test]
 fn turns_and_snapshots_keep_a_client_consistent() {
