@@ -158,6 +158,8 @@ pub(crate) const COMMIT_TURN_MS_MAX: u64 = 500;
 pub const COMMIT_TURN_WAIT_MS: u64 = 100;
 /// A client whose attempts have failed for this long starves, even if they were few.
 pub const STARVING_MS: u64 = 500;
+/// A sync that comes sooner than this after the answer to another one, with nothing in between, continues its turn.
+pub(crate) const SYNC_AT_ONCE_MS: u64 = 100;
 /// The time that a turn allows a client between the answer to `C` and its data, beside the round trip to the master.
 pub const PROMPT_MS: u64 = 10;
 /// For this long after a conflict, sessions wait for each other's commits (`durus::turns`).

@@ -12,6 +12,7 @@ use packmaster_proto::control::Reason;
 use packmaster_proto::proxy::Measured;
 use serde::{Deserialize, Serialize};
 
+use crate::durus::TurnKind;
 use crate::types::{CommitId, Epoch, Now, Seq};
 
 /// Something that has happened in a step.
@@ -97,10 +98,25 @@ pub enum WholeFilePassKind {
     WriteAgain,
 }
 
+/// On the master: how long clients have waited for the turns of others, in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TurnWaitTotals {
+    /// Waits for turns that cover a commit.
+    pub for_commit_us: u64,
+    /// Waits for turns that cover a transaction.
+    pub for_transaction_us: u64,
+}
+
+impl TurnWaitTotals {
+    /// Nobody has waited.
+    pub const NONE: TurnWaitTotals = TurnWaitTotals { for_commit_us: 0, for_transaction_us: 0 };
+}
+
 type Watcher = fn(WholeFilePassKind, u64, u64);
 
 thread_local! {
     static REACHED: RefCell<Option<Vec<Milestone>>> = const { RefCell::new(None) };
+    static TURN_WAITS: Cell<TurnWaitTotals> = const { Cell::new(TurnWaitTotals::NONE) };
     static WATCHER: Cell<Option<Watcher>> = const { Cell::new(None) };
 }
 
@@ -139,4 +155,18 @@ pub(crate) fn record_milestone(milestone: Milestone) {
 
 pub(crate) fn record_conflict(id: CommitId, why: ConflictCause) {
     record_milestone(Milestone::Conflict(id, why));
+}
+
+/// The waits for turns since the last call.
+pub fn take_turn_waits() -> TurnWaitTotals {
+    TURN_WAITS.replace(TurnWaitTotals::NONE)
+}
+
+pub(crate) fn record_turn_wait(kind: TurnKind, us: u64) {
+    let mut totals = TURN_WAITS.get();
+    match kind {
+        TurnKind::Commit => totals.for_commit_us += us,
+        TurnKind::Attempt => totals.for_transaction_us += us,
+    }
+    TURN_WAITS.set(totals);
 }

@@ -393,6 +393,14 @@ mutants! {
     SilentVoterHoldsAll: "only voters that answer count for that majority", "design";
     OrphansGivenUp: "a node saves its orphans before it gives up its file", "design";
     OldFileReleasedEarly: "older files go when their space is needed, not before", "packmaster 0.5.0";
+    CommitTurnAwaitsAttempt: "a commit turn begins at once beside an attempt turn", "packmaster 0.5.0";
+    AttemptTurnsExclusive: "attempt turns wait for each other only if their clients compete", "packmaster 0.5.0";
+    StreakOutlivesSuccess: "an attempt that does not fail ends the streak of failures", "packmaster 0.5.0";
+    TurnAtEverySync: "a failure earns one turn, however often the client syncs", "packmaster 0.5.0";
+    RepeatedSyncEndsTurn: "a sync that follows another one at once continues its turn", "design";
+    RetriesNotLearned: "a turn begins at the sync with which the client begins its attempts", "design";
+    SnapshotOnlyAtFollowedNode: "all nodes keep the versions of a proxy's snapshots", "packmaster 0.5.0";
+    PreferenceEndsSnapshot: "a proxy postpones a move to a better node that cannot read a snapshot", "packmaster 0.5.0";
 }
 
 #[cfg(debug_assertions)]

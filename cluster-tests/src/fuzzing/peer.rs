@@ -445,6 +445,8 @@ impl Node {
                 is_for_commit: session & 1 != 0,
                 changes_after: Some(session),
                 thread: Some(session as u32),
+                contested: (session & 2 != 0).then(|| vec![0; 8].into()),
+                client: session.to_string(),
             }),
             7 => Ask::Release(pb::Release { session }),
             _ => Ask::Commit(pb::Commit {

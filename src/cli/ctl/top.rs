@@ -6,10 +6,12 @@ use std::thread;
 use std::time::Duration;
 
 use packmaster_core::admin::model::NodeStatus;
-use packmaster_core::admin::render::{bytes, plain_table};
+use packmaster_core::admin::proxies::clients;
+use packmaster_core::admin::render::{bytes, milliseconds, plain_table};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::top::{
-    ActivityCounts, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX, TopObject,
+    ActivityCounts, ActivityWithTurns, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX,
+    TopObject,
 };
 use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin::Top;
@@ -23,7 +25,8 @@ use crate::client::{Client, Failure, refused};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 A conflict is blamed on every object that was in the client's cache and had changed.
-`packmaster shelf show FILE OID` prints an object. The nodes count only while this command runs.
+`packmaster shelf show FILE OID` prints an object. The nodes count only for this command.
+If another count runs, also of an interrupted command, this command waits for that one.
 Example: packmaster ctl top --for 10s")]
 pub struct Args {
     /// How long to count, at most 30s
@@ -43,7 +46,7 @@ fn count_ms(text: &str) -> anyhow::Result<u32> {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
-    let ask = |node: &NodeStatus| -> Result<NodeActivityReport, Failure> {
+    let ask = |node: &NodeStatus| -> Result<ActivityWithTurns, Failure> {
         if !node.answering {
             return Err(refused(&node.state));
         }
@@ -54,13 +57,17 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
             .map_err(refused)
     };
     let mut tops = Vec::new();
+    let mut awaited = Vec::new();
     let mut missing = Vec::new();
     thread::scope(|scope| {
         let serving = status.nodes.iter().filter(|node| !node.is(NodeRole::Witness));
         let threads: Vec<_> = serving.map(|node| (node, scope.spawn(|| ask(node)))).collect();
         for (node, thread) in threads {
             match thread.join().expect("a request does not panic") {
-                Ok(top) => tops.push(top),
+                Ok(top) => {
+                    tops.push(top.activity);
+                    awaited.extend(top.awaited_clients);
+                }
                 Err(why) => {
                     let why = printable(why.to_string().lines().next().unwrap_or_default());
                     errln!("{} is not counted: {why}", node.name);
@@ -75,8 +82,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
     let objects = sum_object_counts(&tops);
     let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects,
-        "missing": missing});
-    Ok(CtlOutput { text: render_report(&tops, &objects, args.rows.into()), json, exit_code: 0 })
+        "awaited_clients": awaited, "missing": missing});
+    let rows = args.rows.into();
+    let text = render_report(&tops, &objects, rows) + &render_awaited_clients(&awaited, rows);
+    Ok(CtlOutput { text, json, exit_code: 0 })
 }
 
 /// The objects' counts summed over all nodes, with the most conflicts first.
@@ -99,8 +108,9 @@ fn render_report(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize
     let ActivityCounts { commits, conflicts, loads } = total;
     let seconds = tops.iter().map(|top| top.seconds).fold(0.0, f64::max);
     let connected: u64 = tops.iter().map(|top| top.connected).sum();
+    let connected = clients(connected);
     let mut out = format!(
-        "in the last {seconds:.1} s: {connected} clients, {commits} commits, {conflicts} conflicts, {loads} loads"
+        "in the last {seconds:.1} s: {connected}, {commits} commits, {conflicts} conflicts, {loads} loads"
     );
     let mut clients: Vec<_> =
         tops.iter().flat_map(|top| top.clients.iter().map(move |client| (top, client))).collect();
@@ -121,6 +131,18 @@ fn render_report(tops: &[NodeActivityReport], objects: &[TopObject], rows: usize
     };
     out + &render_counts_table("by conflicts", "class", by(|counts| counts.conflicts))
         + &render_counts_table("by loads", "class", by(|counts| counts.loads))
+}
+
+/// The clients for whose turns others have waited. Returns an empty text if there are none.
+fn render_awaited_clients(awaited: &[AwaitedClient], rows: usize) -> String {
+    let mut table = plain_table();
+    table.set_width(80).set_header(["others waited for the turns of", "in all", "at most"]);
+    for AwaitedClient { client, total_wait_us, longest_wait_us } in awaited.iter().take(rows) {
+        let [total, longest] =
+            [total_wait_us, longest_wait_us].map(|us| milliseconds(*us as f64 / 1000.0));
+        table.add_row([printable(client), total, longest]);
+    }
+    if table.is_empty() { String::new() } else { format!("\n\n{}", table.trim_fmt()) }
 }
 
 /// Renders one table. Returns an empty text if there are no rows.

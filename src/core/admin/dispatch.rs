@@ -58,9 +58,11 @@ pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
             AdminHandlerKind::Copies
         }
-        Verb::Status(_) | Verb::History(_) | Verb::ConfigShow(_) | Verb::Generations(_) => {
-            AdminHandlerKind::AnyNode
-        }
+        Verb::Status(_)
+        | Verb::History(_)
+        | Verb::ConfigShow(_)
+        | Verb::Generations(_)
+        | Verb::NameClient(_) => AdminHandlerKind::AnyNode,
         Verb::Promote(_)
         | Verb::SchedulePromote(_)
         | Verb::Drain(_)

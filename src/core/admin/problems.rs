@@ -78,6 +78,7 @@ pub const PROBLEM_KINDS: &[ProblemKind] = &[
     problem_kind("proxy_silent", Info, proxies::find_silent_proxies),
     problem_kind("pack_failed", Info, load::find_failed_pack),
     problem_kind("commits_slow", Info, load::find_slow_commits),
+    problem_kind("turn_awaited", Info, load::find_awaited_turns),
     problem_kind("many_conflicts", Info, load::find_many_conflicts),
     problem_kind("import_doubtful", Info, data::find_suspicious_import),
     problem_kind("history_shortened", Info, space::find_short_history),
@@ -96,7 +97,7 @@ pub struct Problem {
     pub code: String,
     /// How urgent it is.
     pub severity: Severity,
-    /// The member or proxy that has the problem; `null` if it concerns the cluster.
+    /// The member, proxy or client that has the problem; `null` if it concerns the cluster.
     pub subject: Option<String>,
     /// What is wrong, for people.
     pub text: String,

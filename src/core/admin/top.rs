@@ -24,6 +24,28 @@ pub struct NodeActivityReport {
     pub objects: Vec<TopObject>,
 }
 
+/// A node's whole answer to `ctl top`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ActivityWithTurns {
+    /// Its fields are at the top level of the JSON.
+    #[serde(flatten)]
+    pub activity: NodeActivityReport,
+    /// On the master: the clients of all nodes and proxies for whose turns others have waited, the longest waits first.
+    #[serde(default)]
+    pub awaited_clients: Vec<AwaitedClient>,
+}
+
+/// A client for whose turns others have waited in the sampling period.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct AwaitedClient {
+    /// Where the client comes from, and its node or proxy.
+    pub client: String,
+    /// The sum of all these waits, in microseconds.
+    pub total_wait_us: u64,
+    /// The longest time for which one turn has kept others waiting, in microseconds.
+    pub longest_wait_us: u64,
+}
+
 /// The numbers of commits, conflicts and loads in the sampling period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ActivityCounts {

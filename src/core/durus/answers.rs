@@ -10,6 +10,7 @@ use super::node::{CommittedStateView, SessionAction};
 use super::requests::MasterAnswer;
 use super::session::{CommandAwaitingSeq, CommitInFlight, WaitState};
 use super::sessions::{CommittedSeqWaiter, Sessions};
+use super::turns::Failure;
 use super::wire;
 use crate::milestones::{self, DurusCommandKind, Milestone};
 use crate::types::{ConnId, Now, Oid, Seq};
@@ -162,7 +163,7 @@ impl Sessions {
             Some(WaitState::Commit(commit)) => {
                 session.unused_oids.on_commit_stored(&commit.records);
                 session.starvation.on_commit_stored(&self.limits, now);
-                self.commit_latency.add(session.waiting_since, now);
+                self.commit_latency.add(session.commit_timed_since(), now);
                 self.outcomes.current_period_mut(now).commits += 1;
                 if let Some(activity) = &mut self.activity_counters {
                     activity.count_stored_commit(conn, &commit);
@@ -201,7 +202,7 @@ impl Sessions {
     ) {
         let commit_id = self.commit_id_of_request(commit.request_id);
         let command = DurusCommandKind::Commit(commit_id, commit.seq);
-        let since = self.sessions[&conn].waiting_since;
+        let since = self.sessions[&conn].commit_timed_since();
         milestones::record_milestone(Milestone::Answered(command, since));
         self.session_by_request_id.remove(&commit.request_id);
         self.pending_commit_bytes -= commit.data_bytes;
@@ -277,7 +278,10 @@ impl Sessions {
         if dead.is_empty() {
             self.last_collision.record_collision(now);
             session.contention.on_commit_refused();
-            session.starvation.on_attempt_failed(&self.limits, now);
+            let written = commit.records.iter().map(|(oid, _)| *oid);
+            let changed = written.filter(|oid| !session.unused_oids.contains(*oid));
+            session.starvation.add_contested_oids(changed.map(|oid| oid.0).collect());
+            session.starvation.on_attempt_failed(Failure::Refused, &self.limits, now);
         }
         session.next_sync_awaits_seq = session.next_sync_awaits_seq.max(changed_by);
         session.on_conflict(now);

@@ -300,6 +300,8 @@ impl Sessions {
         session.restart_input_timeout(now);
         session.commit_base_seq = Some(self.change_log.last_seq());
         session.commit_data_awaited_since = now;
+        session.commit_command_wait_us =
+            now.mono_us.saturating_sub(session.commit_command_at.mono_us);
         self.send_invalidations(conn, ahead, now, out);
     }
 
@@ -490,13 +492,14 @@ impl Sessions {
                 format!("{pending} bytes of commits are waiting, and {bytes} bytes more were sent");
             return Err(CloseReason::limit_exceeded("commits_waiting_bytes_max", limit, what));
         }
+        let is_large = bytes >= self.large_commit_threshold_bytes;
+        session.starvation.on_commit_data(&session.read_set, is_large);
         for (oid, record) in records.iter() {
             session.record_referenced_oids(*oid, record);
             session.add_to_read_set(*oid);
         }
         session.last_commit_lacked_space = false;
         session.unused_oids.on_commit_sent(&records);
-        session.starvation.on_commit_data(bytes >= self.large_commit_threshold_bytes);
         // The master ends the turn when it gets the commit.
         self.remove_requested_turn(conn);
         self.detect_same_thread_conflict(conn, records.iter().map(|(oid, _)| *oid));

@@ -149,7 +149,7 @@ impl Sessions {
             activity.on_invalidations_sent(conn, &changed, &session.read_set);
         }
         let commits = session.commit_base_seq.is_some();
-        session.starvation.on_invalidations_sent(&changed, &session.read_set, commits);
+        session.starvation.on_invalidations_sent(&changed, &session.read_set, commits, now);
         session.on_invalidations_sent(&changed);
         let after = session.invalid.known_generation();
         let first = wire::invalid_oids(&mut changed, at_once);

@@ -35,6 +35,7 @@ impl Sessions {
     ) -> Result<(), CloseReason> {
         let snapshot = self.readable_snapshot_seq(&self.sessions[&conn], now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
+        session.starvation.on_load(&oids);
         if let Some(activity) = &mut self.activity_counters {
             let Session { invalid, read_set, .. } = session;
             activity.on_load(conn, &oids, |oid| {
@@ -57,8 +58,7 @@ impl Sessions {
             load_share(session, &oids, 0, &mut read_ahead_bytes_left, &self.limits, &mut find)?;
         let (done, waits_for_disk) = match loaded {
             LoadBatchOutcome::Answers(answers, done) => {
-                self.outcomes.current_period_mut(now).conflicts += u64::from(answers.has_conflict);
-                answers.send(conn, out);
+                self.send_load_answers(conn, answers, now, out);
                 (done, false)
             }
             LoadBatchOutcome::NotCached => (0, true),
@@ -70,7 +70,8 @@ impl Sessions {
         };
         if done < oids.len() {
             let rest = oids[done..].iter().copied();
-            let Session { invalid, read_set, .. } = session;
+            let Session { invalid, read_set, .. } =
+                self.sessions.get_mut(&conn).expect("an open session");
             let changed =
                 |oid: &Oid| invalid.check_load_is_invalid(conn, *oid, read_set, &self.change_log);
             let invalid_oids = match snapshot {
@@ -92,6 +93,20 @@ impl Sessions {
             }
         }
         Ok(())
+    }
+
+    fn send_load_answers(
+        &mut self,
+        conn: ConnId,
+        answers: LoadReplyBuffer,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
+        self.outcomes.current_period_mut(now).conflicts += u64::from(answers.has_conflict);
+        if answers.has_failed {
+            self.count_lost_snapshot(conn, now);
+        }
+        answers.send(conn, out);
     }
 
     /// Suspends a load whose next object is not in memory, and prefetches all objects that the next share may answer.
@@ -151,7 +166,7 @@ impl Sessions {
         let optional_bytes = &mut bulk.read_ahead_bytes_left;
         match load_share(session, &bulk.oids, first, optional_bytes, &self.limits, &mut find)? {
             LoadBatchOutcome::Answers(answers, done) => {
-                answers.send(conn, out);
+                self.send_load_answers(conn, answers, now, out);
                 bulk.answered_count = done;
                 if bulk.answered_count < bulk.oids.len() {
                     self.set_wait_state(conn, WaitState::Bulk(bulk), now);
@@ -173,6 +188,8 @@ struct LoadReplyBuffer {
     /// The last piece, still being written.
     open_piece: BytesMut,
     has_conflict: bool,
+    /// The conflict is over an object that the client needs, and does not only read ahead.
+    has_failed: bool,
     /// How many answers this share may still have, including the next one.
     remaining_answer_count: usize,
     /// The next record is optional, and is skipped if it is longer than this.
@@ -319,7 +336,11 @@ fn load_share(
             Err(wire::READ_AHEAD_SKIPPED_STATUS) => {}
             Err(wire::INVALID) => {
                 session.on_conflict(session.last_activity_time);
-                session.starvation.on_invalid_load(*oid, limits, session.last_activity_time);
+                // A client that needs an object which it has only read ahead loads it again.
+                if !is_optional {
+                    answers.has_failed = true;
+                    session.starvation.on_invalid_load(*oid, limits, session.last_activity_time);
+                }
             }
             _ => session.add_to_read_set(*oid),
         }

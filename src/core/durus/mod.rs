@@ -87,8 +87,10 @@ pub(crate) use saved::{SavedReferences, SavedSessions, SavedThreads};
 pub(crate) use saved_waits::SavedWaitingCommands;
 pub(crate) use session::OIDS_PER_WORK_SHARE;
 pub(crate) use sessions::Sessions;
+pub use snapshots::LostSnapshots;
 pub(crate) use still_cached::RemovedOidsStillCached;
 pub use turns::LARGE_COMMIT_BYTES;
 pub(crate) use turns::{
-    ClientThread, QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnStatus, allowed_turn_ms,
+    ClientThread, QueuedTurn, TurnKind, TurnQueue, TurnRequest, TurnScope, TurnStatus, TurnWait,
+    TurnWaitMeter, allowed_turn_ms,
 };

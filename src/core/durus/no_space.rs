@@ -30,7 +30,7 @@ impl Sessions {
         let Some((conn, commit)) = self.take_undecided_commit(id) else { return };
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         session.last_commit_lacked_space = true;
-        session.starvation.on_no_space();
+        session.starvation.end_streak();
         session.master_syncs_left = STRICT_SYNCS_AFTER_CONFLICT;
         self.answer_refused_commit(conn, commit, now, view, out);
     }

@@ -27,7 +27,7 @@ pub enum RequestToMaster {
     /// Asks for `count` unused oids. Answer: `Oids` or `Refused`.
     NewOids { session: u64, count: u32 },
     /// Asks for a turn. Answer: `Turn`.
-    Turn(TurnRequest),
+    Turn(Box<TurnRequest>),
     /// The session does not need its turn any more.
     Release { session: u64 },
     /// The client has found no root and may create one. Answer: `Root`.

@@ -167,7 +167,10 @@ pub(super) struct Session {
     pub next_sync_awaits_seq: Seq,
     /// While a command waits for a transaction that may never be committed: the seq that it really needs.
     pub fallback_seq: Option<Seq>,
-    /// When the client's commit command (`C`) was answered.
+    /// When the client's commit command (`C`) arrived, and how long it waited for its answer.
+    pub commit_command_at: Now,
+    pub commit_command_wait_us: u64,
+    /// When `C` was answered.
     pub commit_data_awaited_since: Now,
     pub requested_turn: Option<RequestedTurn>,
     pub contention: Contention,
@@ -175,6 +178,7 @@ pub(super) struct Session {
     pub thread: Option<ClientThread>,
     /// None before the first sync, and after a handover.
     pub snapshot: Option<Snapshot>,
+    pub is_snapshot_loss_counted: bool,
     pub starvation: StarvationTracker,
     pub last_commit_lacked_space: bool,
     pub has_synced: bool,
@@ -295,6 +299,15 @@ impl Session {
     /// Records that the client's cache belongs to the newest state of `log`.
     pub fn take_snapshot(&mut self, log: &ChangeLog, now: Now) {
         self.snapshot = Some(Snapshot { seq: log.last_seq(), taken_at: now });
+        self.is_snapshot_loss_counted = false;
+    }
+
+    /// The start of the commit in progress, such that its duration has the client's waits for both answers.
+    pub fn commit_timed_since(&self) -> Now {
+        let Now { mono_us, wall_us } = self.waiting_since;
+        let [mono_us, wall_us] =
+            [mono_us, wall_us].map(|us| us.saturating_sub(self.commit_command_wait_us));
+        Now { mono_us, wall_us }
     }
 
     /// All that the client may have read; None if it is longer than `bytes_max` when encoded.

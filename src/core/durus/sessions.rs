@@ -35,6 +35,7 @@
 //! client leaves earlier, its session remains until the outcome is known, because its oids are not free until then.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,7 @@ use super::limits::{Limits, ListenerPolicy};
 use super::node::SessionAction;
 use super::requests::RequestToMaster;
 use super::session::{CommitInFlight, Session, WaitState};
+use super::snapshots::SnapshotLosses;
 use super::still_cached::{RemovedOidCacheScan, RemovedOidsStillCached};
 use super::turns::LastCollision;
 use crate::delays::CONFLICT_SHOWN_MS;
@@ -69,13 +71,15 @@ pub struct Sessions {
     pub(super) large_commit_threshold_bytes: u64,
     boot: BootId,
     pub(super) sessions: BTreeMap<ConnId, Session>,
-    /// The starving session that most recently got an attempt turn.
-    pub(super) last_attempt_turn_holder: Option<ConnId>,
+    /// The sessions that have got an attempt turn, and have neither ended it nor been overtaken.
+    pub(super) attempt_turn_holders: BTreeSet<ConnId>,
+    pub(super) client_names: BTreeMap<ConnId, Arc<str>>,
     pub(super) last_collision: LastCollision,
     /// The master has changed since the last tick, and knows no turns.
     pub(super) must_request_turns_again: bool,
     /// For how long a snapshot can be read. None: snapshot reads are off.
     pub(super) snapshot_age_ms_max: Option<u64>,
+    pub(super) snapshot_losses: SnapshotLosses,
     pub(super) open_connection_count: usize,
     pub(super) change_log: ChangeLog,
     /// Number of open sessions by the generation up to which their clients know the removed objects.
@@ -124,6 +128,11 @@ pub(super) fn open_session_mut(
 impl Sessions {
     pub fn with_invalidations_per_share(self, invalidations_per_share: usize) -> Sessions {
         Sessions { invalidations_per_share, ..self }
+    }
+
+    /// Keeps the names of the clients that have connected before these sessions began.
+    pub fn with_client_names_of(self, earlier: &Sessions) -> Sessions {
+        Sessions { client_names: earlier.client_names.clone(), ..self }
     }
 
     /// Sets from which size on a commit counts as large (`turns`).

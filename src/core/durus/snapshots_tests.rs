@@ -95,3 +95,39 @@ fn after_a_long_idle_time_an_earlier_version_and_its_references_are_still_report
     node.sync_all();
     assert_eq!(node.sent(A), told(&[1, 2]));
 }
+
+#[test]
+fn a_lost_snapshot_is_counted_once_by_its_cause() {
+    type Loss = fn(&mut Node);
+    let losses: [(&str, Loss); 5] = [
+        ("too_old", |node| node.later(REACH_MS)),
+        ("too_many_versions", |node| node.store.before.clear()),
+        ("pack", |node| {
+            node.sessions.on_objects_packed_away(Generation(2), &[4].into(), &mut node.out)
+        }),
+        ("node_change", |node| {
+            node.sessions.on_node_lacks_snapshots(node.now);
+            node.store.before.clear();
+        }),
+        ("reload", |node| node.sessions.sessions.get_mut(&A).unwrap().snapshot = None),
+    ];
+    for (cause, lose) in losses {
+        let mut node = Node::with_two();
+        node.sessions.allow_snapshot_reads(REACH_MS);
+        node.later(1);
+        node.send(A, b"S");
+        node.sync_all();
+        node.others_change(&[1]);
+        lose(&mut node);
+        for _ in 0..2 {
+            node.sent(A);
+            node.send(A, &load(1));
+            if node.asked().iter().any(|action| matches!(action, SessionAction::Prefetch { .. })) {
+                node.prefetched(A);
+            }
+            assert_eq!(node.sent(A), b"I", "{cause}");
+        }
+        let counted = node.sessions.lost_snapshots().by_cause();
+        assert_eq!(Vec::from_iter(counted.into_iter().filter(|it| it.1 > 0)), [(cause, 1)]);
+    }
+}

@@ -11,6 +11,7 @@ mod timers;
 use std::mem;
 
 use packmaster_proto::admin::AdminRequest;
+use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{PeerMessage, Seen};
 use packmaster_proto::proxy::{LinkMessage, link_message};
@@ -377,6 +378,7 @@ impl Core {
                     self.with_master(|master, cx| master.hold_commits_for_handover(slave, cx))
                 }
                 Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
+                Event::TurnAwaited(wait) => self.clients.on_turn_awaited(wait, cx),
                 Event::EndHold => self.with_master(|master, _| master.end_handover_hold()),
             }
         }
@@ -384,6 +386,9 @@ impl Core {
 
     fn on_admin_request(&mut self, request: u64, message: AdminRequest) {
         let cx = &mut self.cx;
+        if let Some(Verb::NameClient(client)) = &message.verb {
+            return self.clients.name_client(client, cx);
+        }
         let id = message.id;
         let reply = match handler_of(&message) {
             Handler::Scrub => {

@@ -38,6 +38,8 @@ mod status;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use packmaster_proto::admin::AdminRequest;
+use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::Member;
 use slog::Logger;
 
@@ -48,7 +50,9 @@ pub use self::handover::{HandoverError, SAVED_FORMAT};
 use self::loads::PendingLoads;
 use self::local_reads::StalenessTracker;
 use self::nodes::NodeSelector;
-pub use self::status::{CacheStatus, FullStatus, NO_MAJORITY, NodeStatus, Status, SyncStatus};
+pub use self::status::{
+    CacheStatus, FullStatus, NO_MAJORITY, NodeStatus, Status, StatusWithSnapshots, SyncStatus,
+};
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, RetryTimer, STOP_PATIENCE_MS};
 use crate::durus::{CloseReason, Limits, RequestToMaster, SessionAction, Sessions};
@@ -220,8 +224,8 @@ impl Proxy {
         self.is_refused_by_other_cluster = is_refused;
     }
 
-    /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the
-    /// [`FullStatus`].
+    /// Handles one input, and ignores those that are only for nodes. Every request of an administrator is answered with
+    /// the [`FullStatus`], and the counts of lost snapshots.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
         if self.lifecycle == ProxyLifecycle::Ended {
             return;
@@ -245,8 +249,17 @@ impl Proxy {
             | Input::ClientDrained { .. }
             | Input::ClientFinished { .. }
             | Input::ClientClosed { .. } => self.on_client_input(input),
+            Input::Admin {
+                message: AdminRequest { verb: Some(Verb::NameClient(client)), .. },
+                ..
+            } => {
+                let name = format!("{} at proxy {}", client.from, self.setup.name);
+                self.enrollment.sessions.set_client_name(ConnId(client.connection), Some(name));
+            }
             Input::Admin { request, message } => {
-                let reply = data_reply(message.id, &self.full_status());
+                let lost_snapshots = self.enrollment.sessions.lost_snapshots();
+                let status = StatusWithSnapshots { full: self.full_status(), lost_snapshots };
+                let reply = data_reply(message.id, &status);
                 self.actions.push(Action::AdminReply { request, reply });
             }
             Input::Hold(on) => self.hold_or_release_input(on),
@@ -313,6 +326,9 @@ impl Proxy {
     }
 
     fn on_client_input(&mut self, input: Input) {
+        if let Input::ClientClosed { conn } = input {
+            self.enrollment.sessions.set_client_name(conn, None);
+        }
         let Some(input) = self.intercept_handover_input(input) else { return };
         let is_stray = self.nodes.reaches_only_other_cluster(self.now);
         if is_stray && let Input::ClientOpened { conn, .. } = input {

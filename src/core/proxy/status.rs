@@ -4,6 +4,7 @@ use packmaster_proto::control::proxy_trouble::Cause;
 use serde::{Deserialize, Serialize};
 
 use super::{Proxy, ProxyLifecycle};
+use crate::durus::LostSnapshots;
 
 /// The `state` of a node whose master hears no majority of the voters.
 #[doc(hidden)]
@@ -46,6 +47,16 @@ pub struct FullStatus {
     /// How syncs were answered. A proxy of 0.3.0 does not report this.
     #[serde(default)]
     pub syncs: SyncStatus,
+}
+
+/// All that the core says of a proxy.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StatusWithSnapshots {
+    /// Its fields are at the top level of the JSON.
+    #[serde(flatten)]
+    pub full: FullStatus,
+    /// Conflicts in spite of `snapshot_reads`, since the process began or the cluster forgot the proxy.
+    pub lost_snapshots: LostSnapshots,
 }
 
 /// How the proxy answers syncs. Syncs that arrive together are confirmed together, and count once.

@@ -12,9 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::wire::{self, WireError};
 use crate::durus::{
     ClientThread, ForwardedCommit, MasterAnswer, RemovedOidsStillCached, RequestToMaster,
-    TurnGrant, TurnKind, TurnRequest, UncommittedTail,
+    TurnGrant, TurnKind, TurnRequest, TurnScope, UncommittedTail,
 };
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
+
+const CLIENT_NAME_CHARS_MAX: usize = 200;
 
 /// A request from the sessions of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -52,12 +54,14 @@ pub(crate) fn encode_request(request: RequestEnvelope) -> pb::ClientRequest {
         }
         RequestToMaster::Turn(turn) => PbAsk::Reserve(pb::Reserve {
             session: turn.session,
-            touched: encode_touched_oids(turn.protected_oids.as_ref()),
-            has_touched: turn.protected_oids.is_some(),
+            touched: encode_touched_oids(turn.scope.protected_oids.as_ref()),
+            has_touched: turn.scope.protected_oids.is_some(),
             hold_ms: turn.hold_ms,
             is_for_commit: turn.kind == TurnKind::Commit,
             changes_after: turn.report_changes_after.map(|seq| seq.0),
             thread: turn.thread.map(|thread| thread.0),
+            contested: turn.scope.contested_oids.as_ref().map(encode_oid_set),
+            client: turn.client_name.to_string(),
         }),
         RequestToMaster::Release { session } => PbAsk::Release(pb::Release { session }),
         RequestToMaster::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
@@ -133,7 +137,7 @@ pub fn decode_request(request: pb::ClientRequest) -> Result<RequestEnvelope, Wir
         PbAsk::NewOids(pb::NewOids { session, count }) => {
             RequestToMaster::NewOids { session, count }
         }
-        PbAsk::Reserve(turn) => RequestToMaster::Turn(decode_turn_request(&turn)?),
+        PbAsk::Reserve(turn) => RequestToMaster::Turn(decode_turn_request(&turn)?.into()),
         PbAsk::Release(turn) => RequestToMaster::Release { session: turn.session },
         PbAsk::FirstRoot(wanted) => RequestToMaster::FirstRoot { session: wanted.session },
         PbAsk::FreeSession(gone) => RequestToMaster::FreeSession { session: gone.session },
@@ -153,9 +157,13 @@ fn decode_turn_request(turn: &pb::Reserve) -> Result<TurnRequest, WireError> {
         session: turn.session,
         kind: if is_for_commit { TurnKind::Commit } else { TurnKind::Attempt },
         hold_ms: turn.hold_ms,
-        protected_oids: decode_touched_oids(turn.has_touched, &turn.touched)?,
+        scope: TurnScope {
+            protected_oids: decode_touched_oids(turn.has_touched, &turn.touched)?,
+            contested_oids: turn.contested.as_deref().map(decode_oid_set).transpose()?,
+        },
         report_changes_after: turn.changes_after.map(Seq),
         thread: turn.thread.map(ClientThread),
+        client_name: String::from_iter(turn.client.chars().take(CLIENT_NAME_CHARS_MAX)).into(),
     })
 }
 
@@ -263,7 +271,8 @@ mod tests {
             session: 1,
             kind: TurnKind::Attempt,
             hold_ms: 240,
-            protected_oids: None,
+            scope: TurnScope::default(),
+            client_name: "a client".into(),
             report_changes_after: None,
             thread: None,
         };
@@ -278,14 +287,14 @@ mod tests {
             RequestToMaster::Commit(Arc::new(commit)),
             RequestToMaster::CommitAgain { commit_id: CommitId([9; 16]), full_send_count: 2 },
             RequestToMaster::NewOids { session: 1, count: 2 },
-            RequestToMaster::Turn(turn.clone()),
-            RequestToMaster::Turn(TurnRequest {
+            RequestToMaster::Turn(turn.clone().into()),
+            RequestToMaster::Turn(Box::new(TurnRequest {
                 kind: TurnKind::Commit,
-                protected_oids: touched,
+                scope: TurnScope { protected_oids: touched.clone(), contested_oids: touched },
                 report_changes_after: Some(Seq(0)),
                 thread: Some(ClientThread(9)),
                 ..turn
-            }),
+            })),
             RequestToMaster::Release { session: 1 },
             RequestToMaster::FirstRoot { session: 1 },
             RequestToMaster::FreeSession { session: 1 },

@@ -14,7 +14,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
 use packmaster_core::admin::shell::printable;
-use packmaster_core::proxy::{FullStatus, Status, SyncStatus};
+use packmaster_core::durus::LostSnapshots;
+use packmaster_core::proxy::{FullStatus, Status, StatusWithSnapshots, SyncStatus};
 use packmaster_core::types::BootId;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -49,6 +50,8 @@ pub struct ProxyStatusReport {
     pub status: Status,
     #[serde(default)]
     pub syncs: SyncStatus,
+    #[serde(default)]
+    pub lost_snapshots: LostSnapshots,
 }
 
 /// Serves a proxy's status, on its Unix socket and its HTTP port.
@@ -74,7 +77,7 @@ impl ProxyStatusServer {
     /// Fails if the core does not answer.
     async fn report(&self) -> Result<ProxyStatusReport, StatusCode> {
         let reply = self.admin_gateway.ask(Default::default()).await;
-        let FullStatus { mut status, syncs } =
+        let StatusWithSnapshots { full: FullStatus { mut status, syncs }, lost_snapshots } =
             serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         for node in &mut status.nodes {
             node.error = self.dialer.lock_link_errors().get(&node.address).map(ToString::to_string);
@@ -86,6 +89,7 @@ impl ProxyStatusServer {
             certificate_days_left: self.dialer.tls_credentials().map(|keys| keys.days_left()),
             status,
             syncs,
+            lost_snapshots,
         })
     }
 
@@ -175,7 +179,8 @@ async fn serve_status_page(
 async fn serve_metrics_page(
     State(monitor): State<Arc<ProxyStatusServer>>,
 ) -> Result<impl IntoResponse, StatusCode> {
-    let ProxyStatusReport { status, certificate_days_left, syncs, .. } = monitor.report().await?;
+    let ProxyStatusReport { status, certificate_days_left, syncs, lost_snapshots, .. } =
+        monitor.report().await?;
     let mut out = Exposition::default();
     let usable = status.nodes.iter().filter(|node| node.is_ready()).count();
     crate::metrics! { out;
@@ -189,6 +194,8 @@ async fn serve_metrics_page(
         "proxy_local_syncs_total", "Syncs answered without the cluster, by max_staleness." => syncs.local;
         "proxy_direct_syncs_total", "Syncs that the master and a voter confirmed directly." => syncs.direct;
         "proxy_forwarded_syncs_total", "Syncs that went through the followed node." => syncs.forwarded;
+        "proxy_lost_snapshots_total", "Snapshots whose client has had a read conflict all the same.",
+            for (cause, count) in lost_snapshots.by_cause() => {"cause": cause} count;
         "proxy_certificate_left_seconds", "Time until the certificate expires, rounded down to days."
             => certificate_days_left.map(|days| days as f64 * 86_400.0);
     }

@@ -107,7 +107,7 @@ fn reload_proxy_and_wait(
 }
 
 fn format_status_report(report: &ProxyStatusReport) -> String {
-    let ProxyStatusReport { pid, version, listeners, certificate_days_left, status, syncs } =
+    let ProxyStatusReport { pid, version, listeners, certificate_days_left, status, syncs, .. } =
         report;
     let followed = status.nodes.iter().find(|node| node.followed);
     let spare = status.nodes.iter().filter(|node| !node.followed && node.is_ready()).count();
@@ -167,6 +167,11 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
             "reads   see the state in which their transaction began, for {limit} (snapshot_reads)"
         )
     }));
+    let lost = report.lost_snapshots.by_cause().into_iter().filter(|(_, count)| *count > 0);
+    let lost = Vec::from_iter(lost.map(|(cause, count)| format!("{cause} {count}")));
+    if !lost.is_empty() {
+        lines.push(format!("reads   lost snapshots, by cause: {}", lost.join(", ")));
+    }
     if let Some(days) = certificate_days_left {
         lines.push(format!("tls     days until the certificate expires: {days}"));
     }

@@ -48,6 +48,7 @@ fn required_role(verb: &Verb) -> (Role, &'static str) {
         Verb::Enrol(_) => (Role::Admin, "invite and authority"),
         Verb::OpenSession(_) => (Role::Admin, "undo"),
         Verb::ReplaceDisk(_) => (Role::Admin, "member replace"),
+        Verb::NameClient(_) => (Role::Admin, "naming a client"),
         Verb::NoteHook(_) => (Role::Admin, "writing to the history"),
         Verb::AddMember(_) => (Role::Admin, "member add"),
         Verb::RemoveMember(_) => (Role::Admin, "member remove"),

@@ -76,6 +76,7 @@ impl Observer {
         });
         self.steps[at].1.observe(seconds_between(began, ended));
         milestones::drain_milestones(|milestone| self.on_milestone(milestone, began, ended));
+        self.sinks.metrics.add_turn_waits(milestones::take_turn_waits());
     }
 
     /// Milestones that the input brings are dated at the step's beginning, and those that the step causes at its end.

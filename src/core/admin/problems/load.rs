@@ -1,10 +1,12 @@
 //! Packs that do not finish, and signs of overload.
 
+use packmaster_proto::control::TurnStall;
+
 use super::{Facts, Finding};
 use crate::admin::advice::{Advice, advise_on_endless_pack};
 use crate::admin::glance::recent_latency_ms;
 use crate::admin::model::NodeStatus;
-use crate::admin::render::format_ms_whole;
+use crate::admin::render::{format_ms_whole, milliseconds};
 
 /// The limit of the alert `PackmasterPackSlow`.
 const SLOW_PACK_THRESHOLD_MS: u64 = 6 * 3_600_000;
@@ -51,6 +53,20 @@ pub(super) fn find_slow_commits(facts: &Facts<'_>) -> Vec<Finding> {
         Some(Finding::new(text, advice).about(&node.name).omit_from_summary())
     };
     facts.status.nodes.iter().filter_map(finding).collect()
+}
+
+/// Turns are how slow clients get through. So this is no warning.
+pub(super) fn find_awaited_turns(facts: &Facts<'_>) -> Vec<Finding> {
+    let finding = |TurnStall { client, ms }: &TurnStall| {
+        let text = format!(
+            "Other clients have waited {} for a turn of {client}.",
+            milliseconds(*ms as f64)
+        );
+        let advice = "packmaster ctl top  # shows the clients that others wait for";
+        Finding::new(text, advice).about(client).omit_from_summary()
+    };
+    let stalls = facts.view.fresh_beats().filter_map(|(_, beat)| beat.report().turn_stall.as_ref());
+    stalls.map(finding).collect()
 }
 
 /// The status knows only the last seconds, and bursts of conflicts are normal. So this is no warning.

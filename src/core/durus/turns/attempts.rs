@@ -2,8 +2,8 @@
 //!
 //! An *attempt* lasts from a sync to the outcome of the commit. It fails if a load is invalid, if the client aborts
 //! because of changes that `C` tells it of, or if the master refuses the commit. A client that is slower than others
-//! that change the same objects can fail for ever. So after some failures in a row its session takes a turn for each
-//! whole attempt, beginning at the sync.
+//! that change the same objects can fail for ever. So after some failures in a row, each further failure earns a turn
+//! for the whole next attempt.
 //!
 //! No fixed time is long enough for every client on every machine. A turn lasts twice as long as the client's last
 //! attempt in a turn took. So it grows until it is long enough, and a client that then idles or hangs delays others
@@ -14,16 +14,18 @@
 //! attempts take longer the longer the turns are. The Python module names its threads, and then no such wait occurs
 //! (`waiting_notice`). For other clients, two rules bound the growth for commits that are not large:
 //!
-//! * An attempt is *overtaken* if another session of this node gets a turn before the client has sent its data. The
-//!   next turn is then the shortest one. The only exception is a failure of the session that has starved longest. So
-//!   slow clients of one node get through one after the other, and only one has a growing turn.
+//! * An attempt is *overtaken* if a rival at this node gets a turn before the client has sent its data. The next turn
+//!   is then the shortest one. The only exception is a failure of the rival that has starved longest. So slow rivals at
+//!   one node get through one after the other, and only one has a growing turn.
 //! * If a turn was twice as long as the attempt before and is too short again, the client *waits for itself*. It starts
 //!   over, without a turn.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{RESERVATION_MS, STARVING_MS};
+use super::retries::{Failure, RetryPattern};
+use super::scope::TurnScope;
+use crate::delays::{RESERVATION_MS, STARVING_MS, SYNC_AT_ONCE_MS};
 use crate::durus::limits::Limits;
 use crate::types::{Now, Oid};
 
@@ -32,8 +34,6 @@ use crate::types::{Now, Oid};
 pub(in crate::durus) const FAILURES_MAX: u32 = 8;
 /// A client whose last commit had this many bytes starves after one failure, since each attempt costs much.
 pub const LARGE_COMMIT_BYTES: u64 = 1 << 20;
-/// Applications sync more than once between two attempts. A client that syncs more often than this has given up.
-pub(in crate::durus) const SYNCS_BETWEEN_ATTEMPTS_MAX: u32 = 4;
 /// A turn is at most this many times as long as the one before. An attempt may be slow only because it has
 /// waited for an election, or for the turn of another session.
 const TURN_GROWTH_FACTOR_MAX: u64 = 8;
@@ -53,20 +53,39 @@ pub(in crate::durus) struct StarvationTracker {
     next_turn_ms: u64,
     present: TransactionAttempt,
     failure_streak: FailureStreak,
+    retries: RetryPattern,
+}
+
+/// What a sync means for the session's attempt turn.
+#[derive(PartialEq, Eq)]
+pub(super) enum TurnAtSync {
+    /// A turn that the session has ends.
+    None,
+    Continues,
+    /// A turn that the session has ends, and the next one is requested.
+    Begins,
 }
 
 /// One attempt of a client to run and commit a transaction.
 #[derive(Default, Serialize, Deserialize)]
 struct TransactionAttempt {
     start_time: Now,
-    has_turn: bool,
+    /// What the attempt's turn covers, if it has one.
+    turn: Option<TurnScope>,
+    /// When the last sync was answered, if the client has neither loaded nor committed since.
+    idle_since: Option<Now>,
+    has_loaded: bool,
+    /// The client has loaded an object over which it has had a conflict. So this is no other work between two attempts.
+    has_loaded_contested: bool,
+    /// The attempt may have failed over an object that its turn does not protect.
+    has_turn_missed_object: bool,
     /// The answer to `C` has named objects that the client may have read.
     has_read_changed_objects: bool,
     has_failed: bool,
     has_sent_data: bool,
-    /// Another session of this node has got a turn meanwhile.
+    /// A rival at this node has got a turn meanwhile.
     is_overtaken: bool,
-    /// When the attempt was overtaken, no session of this node had starved longer than this session.
+    /// When the attempt was overtaken, no rival at this node had starved longer than this session.
     was_longest_starving: bool,
 }
 
@@ -74,16 +93,19 @@ impl TransactionAttempt {
     fn new(start_time: Now) -> TransactionAttempt {
         TransactionAttempt { start_time, ..TransactionAttempt::default() }
     }
+
+    fn is_any_unprotected(&self, oids: &RoaringTreemap) -> bool {
+        self.turn.as_ref().is_some_and(|turn| !turn.protects_all_of(oids))
+    }
 }
 
-/// The failures since the last stored commit.
+/// The failures since the last attempt that has succeeded.
 #[derive(Default, Serialize, Deserialize)]
 struct FailureStreak {
     failures: u32,
     /// The time of the first failure.
     first_failure_time: Now,
     last_failure_time: Now,
-    syncs_since_failure: u32,
     /// Objects that others have changed, and that the client will load again.
     contested_oids: RoaringTreemap,
     /// It is not known which objects the client needs, so all commits must wait.
@@ -93,8 +115,7 @@ struct FailureStreak {
 }
 
 impl StarvationTracker {
-    /// Whether the next attempt needs a turn.
-    pub fn is_starving(&self) -> bool {
+    fn is_starving(&self) -> bool {
         let FailureStreak { failures, first_failure_time, last_failure_time, .. } =
             self.failure_streak;
         let is_costly = self.is_last_commit_large
@@ -104,65 +125,113 @@ impl StarvationTracker {
 
     /// The time of the first failure in the streak. None if the client does not starve, has begun no attempt within
     /// `command_max_ms`, or has a large commit.
-    pub fn starves_since_us(&self, limits: &Limits, now: Now) -> Option<u64> {
+    pub(super) fn starves_since_us(&self, limits: &Limits, now: Now) -> Option<u64> {
         let tries = now.since_ms(self.present.start_time) <= limits.command_max_ms;
         (self.is_starving() && tries && !self.is_last_commit_large)
             .then_some(self.failure_streak.first_failure_time.mono_us)
     }
 
+    /// Whether this client has had conflicts over an object that `turn` protects.
+    pub(super) fn is_rival_of(&self, turn: &TurnScope) -> bool {
+        turn.protects_any_of(&self.failure_streak.contested_oids)
+    }
+
+    /// What the turn of the present attempt covers, if it has one.
+    pub(super) fn turn(&self) -> Option<&TurnScope> {
+        self.present.turn.as_ref()
+    }
+
     /// How long the turn must last.
-    pub fn needed_turn_ms(&self) -> u64 {
+    pub(super) fn needed_turn_ms(&self) -> u64 {
         let needed_ms = self.next_turn_ms.max(RESERVATION_MS);
         if !mutant!(ReservationNeverGrows) { needed_ms } else { RESERVATION_MS }
     }
 
-    /// The objects that others must not change during the attempt; None: all. `touched`: what the client may have read.
-    pub fn objects_to_protect(&self, touched: &RoaringTreemap) -> Option<RoaringTreemap> {
-        if self.failure_streak.must_protect_all_objects {
-            return None;
-        }
-        let mut objects = self.failure_streak.contested_oids.clone();
-        if touched.serialized_size() <= PROTECTED_SET_BYTES_MAX {
-            objects |= touched;
-        }
-        Some(objects)
+    /// Records that the session asks for a turn, and returns its scope. `read_set`: what the client may have read.
+    pub(super) fn on_turn_requested(&mut self, read_set: &RoaringTreemap, now: Now) -> TurnScope {
+        self.restart_attempt_clock(now);
+        let contested = &self.failure_streak.contested_oids;
+        let protected_oids = if self.failure_streak.must_protect_all_objects {
+            None
+        } else if read_set.serialized_size() <= PROTECTED_SET_BYTES_MAX {
+            Some(contested | read_set)
+        } else {
+            Some(contested.clone())
+        };
+        let scope = TurnScope { protected_oids, contested_oids: Some(contested.clone()) };
+        self.present.turn.insert(scope).clone()
     }
 
-    /// The client has sent `S`.
-    pub fn on_sync(&mut self, now: Now) {
-        self.present = TransactionAttempt::new(now);
-        self.failure_streak.syncs_since_failure += 1;
-        if self.failure_streak.syncs_since_failure > SYNCS_BETWEEN_ATTEMPTS_MAX {
-            self.failure_streak = FailureStreak::default();
-        }
+    /// Records that the session continues without the turn that it has asked for.
+    pub(super) fn on_turn_missed(&mut self, now: Now) {
+        self.present.turn = None;
+        self.restart_attempt_clock(now);
     }
 
-    /// The client has sent `C`. After a failure it may do so without a sync.
-    pub fn on_commit_begun(&mut self) {
-        self.has_ever_begun_commit = true;
-        self.present.has_read_changed_objects = false;
-        self.present.has_failed = false;
-    }
-
-    /// The commit was refused for lack of disk space. A turn would not help the next attempt.
-    pub fn on_no_space(&mut self) {
-        self.failure_streak = FailureStreak::default();
-    }
-
-    /// Records that the session asks for, gets, or continues without a turn. Waiting is not part of the attempt.
-    pub fn restart_attempt_clock(&mut self, has_turn: bool, now: Now) {
-        self.present.has_turn = has_turn;
+    /// Waiting for the turn is not part of the attempt.
+    pub(super) fn restart_attempt_clock(&mut self, now: Now) {
         self.present.start_time = now;
         self.present.is_overtaken = false;
     }
 
-    /// Whether the client may be waiting for another connection instead of finishing its attempt.
-    pub fn can_be_overtaken(&self) -> bool {
-        self.present.has_turn && !self.present.has_sent_data && !self.is_last_commit_large
+    /// The client has sent `S`.
+    pub(super) fn on_sync(&mut self, now: Now) -> TurnAtSync {
+        let TransactionAttempt { idle_since, has_loaded, has_loaded_contested, has_failed, .. } =
+            self.present;
+        let has_turn = self.present.turn.is_some();
+        let follows_at_once = idle_since.is_some_and(|at| now.since_ms(at) < SYNC_AT_ONCE_MS);
+        self.retries.on_sync(follows_at_once);
+        if follows_at_once && has_turn && !mutant!(RepeatedSyncEndsTurn) {
+            return TurnAtSync::Continues;
+        }
+        self.present = TransactionAttempt::new(now);
+        let has_succeeded = has_loaded && !has_failed;
+        if has_succeeded && self.is_starving() && mutant!(StreakOutlivesSuccess) {
+            return TurnAtSync::Begins;
+        }
+        if has_succeeded && has_loaded_contested || self.retries.has_given_up() {
+            self.end_streak();
+        } else if has_succeeded && has_turn {
+            // If the attempt is still to come, `retries` learns from it that this turn came too early.
+            self.failure_streak = FailureStreak::default();
+        }
+        let is_due = self.is_starving() && self.retries.is_attempt_beginning();
+        if is_due { TurnAtSync::Begins } else { TurnAtSync::None }
     }
 
-    /// Records that another session has got a turn, or that the client's own thread has made the attempt fail.
-    pub fn on_overtaken(&mut self, was_longest_starving: bool) {
+    pub fn on_load(&mut self, oids: &[Oid]) {
+        let contested = &self.failure_streak.contested_oids;
+        self.present.idle_since = None;
+        self.present.has_loaded = true;
+        self.present.has_loaded_contested |=
+            !contested.is_empty() && oids.iter().any(|oid| contested.contains(oid.0));
+    }
+
+    /// The client has sent `C`. Returns whether that begins an attempt which needs a turn: after a failure, a client of
+    /// the storage interface may send its commit again without a sync.
+    pub(super) fn on_commit_begun(&mut self) -> bool {
+        self.has_ever_begun_commit = true;
+        self.present.idle_since = None;
+        self.present.has_read_changed_objects = false;
+        self.present.has_failed = false;
+        self.is_starving() && self.retries.has_just_failed()
+    }
+
+    /// The attempt has succeeded, or has failed for a cause against which no turn helps.
+    pub fn end_streak(&mut self) {
+        self.present.turn = None;
+        self.failure_streak = FailureStreak::default();
+        self.retries = RetryPattern::default();
+    }
+
+    /// Whether the client may be waiting for another connection instead of finishing its attempt.
+    pub(super) fn can_be_overtaken_by(&self, other: &TurnScope) -> bool {
+        let is_rival = self.present.turn.as_ref().is_some_and(|turn| turn.competes_with(other));
+        is_rival && !self.present.has_sent_data && !self.is_last_commit_large
+    }
+
+    /// Records that a rival has got a turn, or that the client's own thread has made the attempt fail.
+    pub(super) fn on_overtaken(&mut self, was_longest_starving: bool) {
         self.present.is_overtaken = true;
         self.present.was_longest_starving = was_longest_starving;
     }
@@ -171,68 +240,74 @@ impl StarvationTracker {
     pub fn on_invalidations_sent(
         &mut self,
         invalid: &RoaringTreemap,
-        touched: &RoaringTreemap,
+        read_set: &RoaringTreemap,
         commits: bool,
+        now: Now,
     ) {
-        if (commits || self.failure_streak.failures > 0) && !invalid.is_disjoint(touched) {
+        self.present.idle_since = (!commits).then_some(now);
+        if (commits || self.failure_streak.failures > 0) && !invalid.is_disjoint(read_set) {
+            let changed = invalid & read_set;
             self.present.has_read_changed_objects = commits;
-            self.failure_streak.contested_oids |= invalid & touched;
-            self.protect_all_if_too_many();
+            self.present.has_turn_missed_object =
+                commits && self.present.is_any_unprotected(&changed);
+            self.add_contested_oids(changed);
         }
     }
 
     pub fn on_invalid_load(&mut self, oid: Oid, limits: &Limits, now: Now) {
         if self.has_ever_begun_commit {
-            self.failure_streak.contested_oids.insert(oid.0);
-            self.protect_all_if_too_many();
-            self.on_attempt_failed(limits, now);
+            let changed = RoaringTreemap::from([oid.0]);
+            self.present.has_turn_missed_object = self.present.is_any_unprotected(&changed);
+            self.add_contested_oids(changed);
+            self.on_attempt_failed(Failure::InvalidLoad, limits, now);
         }
     }
 
-    fn protect_all_if_too_many(&mut self) {
-        if self.failure_streak.contested_oids.serialized_size() > PROTECTED_SET_BYTES_MAX {
-            self.failure_streak.contested_oids.clear();
-            self.failure_streak.must_protect_all_objects = true;
+    /// Adds objects that the next turn must protect. If they are too many, that turn will miss some.
+    pub fn add_contested_oids(&mut self, oids: RoaringTreemap) {
+        let contested = &mut self.failure_streak.contested_oids;
+        if contested.serialized_size() + oids.serialized_size() <= PROTECTED_SET_BYTES_MAX {
+            *contested |= oids;
         }
     }
 
     /// The client has sent no data after `C`.
     pub fn on_aborted(&mut self, limits: &Limits, now: Now) {
         if self.present.has_read_changed_objects {
-            self.on_attempt_failed(limits, now);
+            self.on_attempt_failed(Failure::Aborted, limits, now);
         } else {
-            self.failure_streak = FailureStreak::default();
+            self.end_streak();
         }
-        self.present.has_turn = false;
     }
 
-    pub fn on_commit_data(&mut self, is_large: bool) {
+    /// The client has sent its data. If the master refuses it, the cause can be any object in `read_set`.
+    pub fn on_commit_data(&mut self, read_set: &RoaringTreemap, is_large: bool) {
         self.is_last_commit_large = is_large;
         self.present.has_sent_data = true;
+        self.present.has_turn_missed_object = self.present.is_any_unprotected(read_set);
     }
 
     /// Records a failure: others have changed something that the attempt has read, or wants to read.
-    pub fn on_attempt_failed(&mut self, limits: &Limits, now: Now) {
+    pub fn on_attempt_failed(&mut self, failure: Failure, limits: &Limits, now: Now) {
         if self.present.has_failed {
             return;
         }
         let next = TransactionAttempt { has_failed: true, ..TransactionAttempt::new(now) };
-        let TransactionAttempt { start_time, has_turn, is_overtaken, was_longest_starving, .. } =
-            std::mem::replace(&mut self.present, next);
+        let failed = std::mem::replace(&mut self.present, next);
+        self.retries.on_failure(failure);
         if self.failure_streak.failures == 0 {
             self.failure_streak.first_failure_time = now;
         }
         self.failure_streak.failures = self.failure_streak.failures.saturating_add(1);
         self.failure_streak.last_failure_time = now;
-        self.failure_streak.syncs_since_failure = 0;
-        if is_overtaken && !was_longest_starving {
+        if failed.is_overtaken && !failed.was_longest_starving {
             self.next_turn_ms = 0;
             return;
         }
-        if !has_turn && !self.is_last_commit_large {
+        if failed.turn.is_none() && !self.is_last_commit_large {
             return;
         }
-        let took_ms = now.since_ms(start_time);
+        let took_ms = now.since_ms(failed.start_time);
         let waits_for_itself = self.failure_streak.is_turn_doubled
             && !self.is_last_commit_large
             && took_ms >= self.needed_turn_ms();
@@ -241,8 +316,9 @@ impl StarvationTracker {
             self.failure_streak = FailureStreak::default();
             return;
         }
-        // The turn was long enough, so it did not cover the right objects.
-        self.failure_streak.must_protect_all_objects |= has_turn && took_ms < self.needed_turn_ms();
+        if failed.turn.is_some() && took_ms < self.needed_turn_ms() {
+            self.failure_streak.must_protect_all_objects = failed.has_turn_missed_object;
+        }
         self.next_turn_ms = self.next_turn_ms.max(self.sufficient_turn_ms(took_ms, limits));
         self.failure_streak.is_turn_doubled = self.next_turn_ms >= 2 * took_ms;
     }
@@ -250,13 +326,13 @@ impl StarvationTracker {
     pub fn on_commit_stored(&mut self, limits: &Limits, now: Now) {
         self.next_turn_ms = if self.present.is_overtaken {
             0
-        } else if self.present.has_turn {
+        } else if self.present.turn.is_some() {
             self.sufficient_turn_ms(now.since_ms(self.present.start_time), limits)
         } else {
             self.next_turn_ms / 2
         };
         self.present = TransactionAttempt::new(now);
-        self.failure_streak = FailureStreak::default();
+        self.end_streak();
     }
 
     fn sufficient_turn_ms(&self, took_ms: u64, limits: &Limits) -> u64 {

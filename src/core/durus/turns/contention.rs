@@ -1,4 +1,4 @@
-//! Decides which commits of a session take a commit turn (`turns`).
+//! Decides which commits of a session take a commit turn.
 //!
 //! In a cluster of one node, all do. Elsewhere a turn costs a round trip to the master, so a session takes turns only
 //! while it is *contended*. That begins when its commit is refused, or when others change its cache shortly after a

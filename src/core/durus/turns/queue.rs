@@ -1,32 +1,27 @@
-//! The master's side of *turns*. While a session has a turn, the master delays the commits of others that would make
-//! its commit fail.
+//! The master's side of turns: who has one, who is next, and which commits wait.
 //!
-//! Stock Durus serves nobody else between its answer to `C` and the client's data. So the client knows all changes when
-//! it decides whether it has a conflict. Here another commit can come in between, and the master must then refuse the
-//! data if the client merely has a changed object in its cache. A *commit turn* restores the rule of stock Durus: it
-//! lasts from before the answer to `C` until the data arrives, and only one session has it.
-//!
-//! An *attempt turn* begins at the sync, for a client that starves (`attempts`). Only one session has that, too. Commit
-//! turns wait for its end only as long as they would last themselves, and then continue beside it.
-//!
-//! Safety does not depend on turns. Each one ends after its time, and the commit is then checked like any other.
 //! Requests are repeated and may be late, so no request affects a turn that was requested after it.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use bytes::Bytes;
-use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::scope::TurnScope;
 use super::waiting_notice::ClientThread;
+use super::waits::AwaitedTurn;
 use crate::delays::RESERVATION_MS;
 use crate::durus::oids::{ExistsFn, SessionKey};
 use crate::durus::requests::ForwardedCommit;
-use crate::durus::stateless::has_none_as_state;
-use crate::types::{Now, Oid, Seq};
+use crate::types::{Now, Seq};
 
 /// Greatest number of sessions that wait for a turn. Further ones get none, and commit without it.
 const WAITING_REQUESTS_MAX: usize = 16_384;
+/// Limits for the work of comparing attempt turns: how many run at once, and how far into the queue the next may be.
+const RUNNING_ATTEMPTS_MAX: usize = 16;
+const COMPARED_REQUESTS_MAX: usize = 64;
+/// After an attempt turn that protects all objects, the next such turn waits this many times as long as it has lasted.
+const REST_TO_TURN_RATIO: u64 = 4;
 
 /// How much of a transaction a turn covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +32,16 @@ pub enum TurnKind {
     Attempt,
 }
 
+impl TurnKind {
+    /// What the turn is for, in the words of the guides.
+    pub fn name(self) -> &'static str {
+        match self {
+            TurnKind::Commit => "commit",
+            TurnKind::Attempt => "transaction",
+        }
+    }
+}
+
 /// The turn that a session asks for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TurnRequest {
@@ -45,11 +50,22 @@ pub struct TurnRequest {
     pub kind: TurnKind,
     /// How long the turn lasts at most, once it is granted.
     pub hold_ms: u64,
-    /// The objects that others must not change meanwhile. None: all objects.
-    pub protected_oids: Option<RoaringTreemap>,
+    pub scope: TurnScope,
     /// The answer should name the objects that have changed after this transaction.
     pub report_changes_after: Option<Seq>,
     pub thread: Option<ClientThread>,
+    /// For people: where the client comes from, and its node or proxy.
+    pub client_name: Arc<str>,
+}
+
+impl TurnRequest {
+    fn is_attempt(&self) -> bool {
+        self.kind == TurnKind::Attempt
+    }
+
+    fn stops_all_commits(&self) -> bool {
+        self.is_attempt() && self.scope.protects_all_objects()
+    }
 }
 
 /// A request as the master keeps it. `A` identifies the recipient of the answer.
@@ -68,11 +84,16 @@ impl<A> QueuedTurn<A> {
         thread.is_some() && thread == self.request.thread
     }
 
-    fn protects_any_record(&self, records: &[(Oid, Bytes)], exists: ExistsFn<'_>) -> bool {
-        let Some(objects) = &self.request.protected_oids else { return true };
-        let is_protected =
-            |oid: Oid, record| objects.contains(oid.0) || has_none_as_state(record) && exists(oid);
-        records.iter().any(|(oid, record)| is_protected(*oid, record))
+    /// Whether this turn would make a commit of `session` wait.
+    pub fn delays_commit(
+        &self,
+        session: SessionKey,
+        commit: &ForwardedCommit,
+        exists: ExistsFn<'_>,
+    ) -> bool {
+        self.session != session
+            && !self.is_of_thread(commit.client_thread)
+            && self.request.scope.protects_any_record(&commit.records, exists)
     }
 }
 
@@ -82,6 +103,9 @@ struct GrantedTurn<A> {
     granted_at: Now,
     /// `TurnQueue::mark_expired_turns` has found that its time is over.
     has_expired: bool,
+    delayed_commit_count: u64,
+    /// Since when commits or other turns wait for this turn.
+    awaited_since: Option<Now>,
 }
 
 impl<A> GrantedTurn<A> {
@@ -104,16 +128,18 @@ pub enum TurnStatus {
     MayContinue,
 }
 
-/// Grants turns in the order of the requests.
+/// Grants turns in the order of the requests. A request passes those that wait for an attempt turn of a stranger.
 #[derive(Serialize, Deserialize)]
 pub struct TurnQueue<A> {
-    /// At most one of each kind. An expired turn stays until the next one of its kind begins.
+    /// The oldest first. An expired turn stays until the next one of its kind begins.
     granted_turns: Vec<GrantedTurn<A>>,
     waiting: VecDeque<QueuedTurn<A>>,
     /// A turn has ended since the last call of `take_has_turn_ended`.
     has_any_turn_ended: bool,
     /// How many commit turns in a row have expired.
     expired_in_a_row: u32,
+    /// No attempt turn that protects all objects begins before this time, in microseconds of the monotonic clock.
+    rest_ends_us: u64,
 }
 
 impl<A> Default for TurnQueue<A> {
@@ -123,12 +149,14 @@ impl<A> Default for TurnQueue<A> {
             waiting: VecDeque::new(),
             has_any_turn_ended: false,
             expired_in_a_row: 0,
+            rest_ends_us: 0,
         }
     }
 }
 
 impl<A> TurnQueue<A> {
-    /// Adds a request, replacing an earlier request of the same session. A repeated request keeps its place.
+    /// Adds a request. A repeated one keeps its place. A new one replaces the earlier requests of its session, except
+    /// that an attempt turn continues beside a commit turn.
     pub fn enqueue_request(&mut self, new: QueuedTurn<A>, now: Now) -> TurnStatus {
         let covers = |known: &QueuedTurn<A>| {
             known.session == new.session && known.request_id >= new.request_id
@@ -139,8 +167,15 @@ impl<A> TurnQueue<A> {
         if self.waiting.iter().any(covers) {
             return TurnStatus::StillWaiting;
         }
-        self.end_turn_of_session(new.session, new.request_id);
-        if self.running_turns(now).any(|granted| granted.turn.is_of_thread(new.request.thread)) {
+        match new.request.kind {
+            TurnKind::Commit => self.end_commit_turn(new.session, new.request_id),
+            TurnKind::Attempt => self.end_turn_of_session(new.session, new.request_id),
+        }
+        let may_block =
+            |turn: &QueuedTurn<A>| new.request.is_attempt() || !turn.request.is_attempt();
+        let is_own =
+            |turn: &QueuedTurn<A>| may_block(turn) && turn.is_of_thread(new.request.thread);
+        if self.running_turns(now).any(|granted| is_own(&granted.turn)) {
             return TurnStatus::MayContinue;
         }
         if self.waiting.len() < WAITING_REQUESTS_MAX {
@@ -156,8 +191,9 @@ impl<A> TurnQueue<A> {
 
     /// Like `end_turn_of_session`, but an attempt turn continues.
     pub fn end_commit_turn(&mut self, session: SessionKey, id: u64) {
-        let is_attempt = |known: &QueuedTurn<A>| known.request.kind == TurnKind::Attempt;
-        self.retain(|known| known.session != session || known.request_id > id || is_attempt(known));
+        self.retain(|known| {
+            known.session != session || known.request_id > id || known.request.is_attempt()
+        });
     }
 
     /// Keeps only the turns and the requests for which `keep` returns true.
@@ -178,8 +214,13 @@ impl<A> TurnQueue<A> {
     }
 
     fn mark_expired_turns(&mut self, now: Now) {
-        for granted in &mut self.granted_turns {
-            if !granted.has_expired && !granted.is_running(now) {
+        for granted in self.granted_turns.iter_mut().filter(|granted| !granted.has_expired) {
+            if granted.turn.request.stops_all_commits() {
+                let until_us = now.mono_us.min(granted.ends_us());
+                let lasted_us = until_us.saturating_sub(granted.granted_at.mono_us);
+                self.rest_ends_us = until_us + REST_TO_TURN_RATIO * lasted_us;
+            }
+            if !granted.is_running(now) {
                 granted.has_expired = true;
                 self.has_any_turn_ended = true;
                 self.expired_in_a_row += u32::from(granted.turn.request.kind == TurnKind::Commit);
@@ -201,64 +242,123 @@ impl<A> TurnQueue<A> {
         self.granted_turns.iter().any(|granted| granted.turn.session == session)
     }
 
-    /// Grants the next turn, if one may begin. The caller must answer its request.
-    pub fn grant_next_turn(&mut self, now: Now) -> Option<&QueuedTurn<A>> {
+    /// Grants the next turn, if one may begin. The caller must answer its request. `delays_held_commit` says whether a
+    /// turn would delay a commit that waits already. Such a turn waits too, or overlapping turns could starve it.
+    pub fn grant_next_turn(
+        &mut self,
+        delays_held_commit: impl Fn(&QueuedTurn<A>) -> bool,
+        now: Now,
+    ) -> Option<&QueuedTurn<A>> {
         self.mark_expired_turns(now);
-        if self.running_turns(now).any(|granted| granted.turn.request.kind == TurnKind::Commit) {
+        if self.running_turns(now).any(|granted| !granted.turn.request.is_attempt()) {
             return None;
         }
-        let attempt_ms =
-            self.running_turns(now).next().map(|attempt| now.since_ms(attempt.granted_at));
-        let may_begin = |TurnRequest { kind, hold_ms, .. }: &TurnRequest| {
-            attempt_ms.is_none_or(|ms| *kind == TurnKind::Commit && ms >= *hold_ms)
+        let may_begin = |(place, next): (usize, &QueuedTurn<A>)| match next.request.kind {
+            TurnKind::Commit if mutant!(CommitTurnAwaitsAttempt) => {
+                self.running_turns(now).all(|granted| granted.turn.session == next.session)
+            }
+            TurnKind::Commit => true,
+            TurnKind::Attempt => self.may_attempt_begin(place, now) && !delays_held_commit(next),
         };
-        let place = self.waiting.iter().position(|next| may_begin(&next.request))?;
+        let place = self.waiting.iter().enumerate().position(may_begin)?;
         let mut turn = self.waiting.remove(place)?;
-        if turn.request.kind == TurnKind::Commit {
+        let kind = turn.request.kind;
+        if kind == TurnKind::Commit {
             // Many clients may stall at once. From the third on, each gets half the time of the one before.
             let halvings = self.expired_in_a_row.saturating_sub(1).min(u64::BITS - 1);
             turn.request.hold_ms = (turn.request.hold_ms >> halvings).max(RESERVATION_MS);
         }
-        self.granted_turns.retain(|granted| granted.turn.request.kind != turn.request.kind);
-        self.granted_turns.push(GrantedTurn { turn, granted_at: now, has_expired: false });
+        self.granted_turns.retain(|old| !old.has_expired || old.turn.request.kind != kind);
+        self.granted_turns.push(GrantedTurn {
+            turn,
+            granted_at: now,
+            has_expired: false,
+            delayed_commit_count: 0,
+            awaited_since: None,
+        });
         self.granted_turns.last().map(|granted| &granted.turn)
     }
 
-    /// Whether this commit of `session` must wait for the turn of another session to end.
-    pub fn must_delay_commit(
-        &self,
+    /// Whether the attempt turn at this place in the queue has no rival that runs, or that has asked earlier.
+    fn may_attempt_begin(&self, place: usize, now: Now) -> bool {
+        let request = &self.waiting[place].request;
+        let must_rest =
+            |request: &TurnRequest| request.stops_all_commits() && now.mono_us < self.rest_ends_us;
+        let running = self.running_turns(now).map(|granted| &granted.turn.request);
+        let earlier = self.waiting.range(..place).map(|turn| &turn.request);
+        let mut others = running.chain(earlier.filter(|other| !must_rest(other)));
+        place < COMPARED_REQUESTS_MAX
+            && self.running_turns(now).count() < RUNNING_ATTEMPTS_MAX
+            && !must_rest(request)
+            && !others.any(|other| other.scope.competes_with(&request.scope))
+    }
+
+    /// The turn of another session for which this commit of `session` must wait, if any. The commit then counts as
+    /// waiting until `forget_delayed_commits`.
+    pub fn delay_commit_if_protected(
+        &mut self,
         session: SessionKey,
         commit: &ForwardedCommit,
         exists: ExistsFn<'_>,
         now: Now,
-    ) -> bool {
-        self.running_turns(now).any(|GrantedTurn { turn, .. }| {
-            turn.session != session
-                && !turn.is_of_thread(commit.client_thread)
-                && turn.protects_any_record(&commit.records, exists)
-        })
+    ) -> Option<&TurnRequest> {
+        let mut has_older_turn = false;
+        for granted in self.granted_turns.iter_mut().filter(|granted| granted.is_running(now)) {
+            let is_attempt = granted.turn.request.is_attempt();
+            // Two attempt turns must not wait for each other, so the older one wins.
+            let is_outranked = is_attempt && has_older_turn;
+            if !is_outranked && granted.turn.delays_commit(session, commit, exists) {
+                granted.delayed_commit_count += 1;
+                return Some(&granted.turn.request);
+            }
+            has_older_turn |= is_attempt && granted.turn.session == session;
+        }
+        None
     }
 
-    /// When a turn expires or a waiting one may begin, in microseconds of the monotonic clock.
+    /// To be called before all delayed commits are checked again.
+    pub fn forget_delayed_commits(&mut self) {
+        self.granted_turns.iter_mut().for_each(|granted| granted.delayed_commit_count = 0);
+    }
+
+    /// The running turns for which others wait. A request waits for its oldest rival, or else for the commit turn.
+    pub fn awaited_turns(&mut self, now: Now) -> Vec<AwaitedTurn> {
+        let compared = self.waiting.iter().take(COMPARED_REQUESTS_MAX).map(|turn| &turn.request);
+        let mut attempts = Vec::from_iter(compared.filter(|request| request.is_attempt()));
+        let commit_request_count = self.waiting.len() - attempts.len();
+        let mut awaited = Vec::new();
+        for granted in self.granted_turns.iter_mut().filter(|granted| granted.is_running(now)) {
+            let TurnRequest { kind, scope, client_name, .. } = &granted.turn.request;
+            let request_count = match kind {
+                TurnKind::Commit => commit_request_count,
+                TurnKind::Attempt => {
+                    attempts.extract_if(.., |request| request.scope.competes_with(scope)).count()
+                }
+            };
+            let waiter_count = granted.delayed_commit_count + request_count as u64;
+            granted.awaited_since =
+                (waiter_count > 0).then(|| granted.awaited_since.unwrap_or(now));
+            awaited.extend(granted.awaited_since.map(|awaited_since| AwaitedTurn {
+                client_name: client_name.clone(),
+                kind: *kind,
+                waiter_count,
+                awaited_since,
+            }));
+        }
+        awaited
+    }
+
+    /// When the next turn expires, in microseconds of the monotonic clock.
     pub fn next_change_due_us(&self) -> Option<u64> {
-        let unexpired = || self.granted_turns.iter().filter(|granted| !granted.has_expired);
-        let next_commit = self.waiting.iter().find(|next| next.request.kind == TurnKind::Commit);
-        let is_committing =
-            unexpired().any(|granted| granted.turn.request.kind == TurnKind::Commit);
-        let beside_attempt = match (unexpired().next(), next_commit) {
-            (Some(attempt), Some(next)) if !is_committing => {
-                Some(attempt.granted_at.mono_us + next.request.hold_ms * 1000)
-            }
-            _ => None,
-        };
-        unexpired().map(GrantedTurn::ends_us).chain(beside_attempt).min()
+        let unexpired = self.granted_turns.iter().filter(|granted| !granted.has_expired);
+        unexpired.map(GrantedTurn::ends_us).min()
     }
 }
 
 /// How long the master lets a turn last, if the setting `turn.max` allows `max_ms`. None: the turn would not help.
 pub fn allowed_turn_ms(request: &TurnRequest, max_ms: u64) -> Option<u64> {
     // A client asks for twice the time that its attempts take.
-    let is_too_short = request.kind == TurnKind::Attempt && request.hold_ms / 2 > max_ms;
+    let is_too_short = request.is_attempt() && request.hold_ms / 2 > max_ms;
     if max_ms == 0 || is_too_short || mutant!(TurnsHoldNothing) {
         return None;
     }

@@ -1,26 +1,30 @@
-//! The session's side of turns (`turns` is the master's).
+//! The session's side of turns (`queue` is the master's).
 //!
 //! A session asks for a commit turn before it answers `C` (`contention`), and for an attempt turn before it syncs
 //! (`attempts`). It tells its client of all changes up to the turn. The master ends the turn when it gets the commit.
-//! The session releases the turn if the client aborts the commit, syncs again or leaves.
+//! The session releases the turn if the client aborts the commit, begins another transaction or leaves.
+
+use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use super::attempts::TurnAtSync;
 use super::queue::{TurnKind, TurnRequest};
+use super::scope::TurnScope;
 use crate::delays::{COMMIT_TURN_MS_MAX, COMMIT_TURN_WAIT_MS};
 use crate::durus::close::CloseReason;
 use crate::durus::commands::ATTACHED_READ_SET_BYTES_MAX;
 use crate::durus::node::{CommittedStateView, SessionAction};
 use crate::durus::requests::{RequestToMaster, TurnGrant};
-use crate::durus::session::{CommandAwaitingSeq, WaitState};
+use crate::durus::session::{CommandAwaitingSeq, Session, WaitState};
 use crate::durus::sessions::Sessions;
 use crate::types::{ConnId, Now, Oid, Seq};
 
 /// A session waits for a commit turn as long as this many turns may last, and then commits without one.
 const TURNS_WAITED_MAX: u64 = 4;
 
-/// The turn that a session has asked for, until it ends.
+/// The turn that a session has asked for last, until it ends.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(in crate::durus) struct RequestedTurn {
     pub request_id: u64,
@@ -34,6 +38,15 @@ pub(in crate::durus) enum CommandAwaitingTurn {
     Commit,
 }
 
+impl Session {
+    /// Counts a commit that begins. Returns the length of its commit turn, if it takes one.
+    fn take_commit_turn_ms(&mut self, is_only_node: bool) -> Option<u64> {
+        // A master before 0.6.0 would end an attempt turn for it. The only node is its own master.
+        let may_take = self.has_synced && (self.requested_turn.is_none() || is_only_node);
+        may_take.then(|| self.contention.take_commit_turn_ms(is_only_node)).flatten()
+    }
+}
+
 impl Sessions {
     /// Handles `S` from the client, which ends one attempt and begins the next.
     pub(in crate::durus) fn on_sync_command(
@@ -43,13 +56,15 @@ impl Sessions {
         view: &dyn CommittedStateView,
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
-        self.release_turn(conn, out);
+        let turn = self.sessions.get_mut(&conn).expect("an open session").starvation.on_sync(now);
+        if turn != TurnAtSync::Continues {
+            self.release_turn(conn, out);
+        }
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.starvation.on_sync(now);
         let is_strict = session.master_syncs_left > 0 && !mutant!(LocalReadWhenStrict);
         session.master_syncs_left = session.master_syncs_left.saturating_sub(1);
         let is_busy_writer = session.recent_writes.take_is_busy_writer(now);
-        if session.starvation.is_starving() {
+        if turn == TurnAtSync::Begins {
             self.request_attempt_turn(conn, CommandAwaitingTurn::Sync, now, out);
         } else if is_busy_writer {
             self.sync_after_pending_commits(conn, now, out);
@@ -83,19 +98,27 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.starvation.on_commit_begun();
+        let begins_attempt = session.starvation.on_commit_begun();
         session.recent_writes.on_commit();
-        if session.requested_turn.is_some() || !session.has_synced {
-            return self.read(conn, CommandAwaitingSeq::Commit, now, view, out);
-        }
-        if session.starvation.is_starving() {
+        session.commit_command_at = now;
+        if session.has_synced && begins_attempt && session.requested_turn.is_none() {
             self.request_attempt_turn(conn, CommandAwaitingTurn::Commit, now, out);
-            return Ok(());
-        }
-        let is_only_node = view.is_only_node();
-        let Some(hold_ms) = session.contention.take_commit_turn_ms(is_only_node) else {
+        } else if let Some(hold_ms) = session.take_commit_turn_ms(view.is_only_node()) {
+            self.request_commit_turn(conn, hold_ms, view.is_only_node(), now, out);
+        } else {
             return self.read(conn, CommandAwaitingSeq::Commit, now, view, out);
-        };
+        }
+        Ok(())
+    }
+
+    fn request_commit_turn(
+        &mut self,
+        conn: ConnId,
+        hold_ms: u64,
+        is_only_node: bool,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         // On the only node, exactness comes first. No other node can be slow to use or release a turn.
         let wait_ms = if is_only_node {
             self.limits.turn_ms_max()
@@ -104,7 +127,18 @@ impl Sessions {
         };
         let request = self.commit_turn_request(conn, hold_ms);
         self.request_turn(conn, request, CommandAwaitingTurn::Commit, wait_ms, now, out);
-        Ok(())
+    }
+
+    /// Sets or removes the name under which the status shows a client whose turns make others wait.
+    pub fn set_client_name(&mut self, conn: ConnId, name: Option<String>) {
+        match name {
+            Some(name) => self.client_names.insert(conn, name.into()),
+            None => self.client_names.remove(&conn),
+        };
+    }
+
+    fn client_name(&self, conn: ConnId) -> Arc<str> {
+        self.client_names.get(&conn).cloned().unwrap_or_default()
     }
 
     fn commit_turn_request(&self, conn: ConnId, hold_ms: u64) -> TurnRequest {
@@ -113,9 +147,13 @@ impl Sessions {
             session: conn.0,
             kind: TurnKind::Commit,
             hold_ms,
-            protected_oids: session.read_set_if_small(ATTACHED_READ_SET_BYTES_MAX),
+            scope: TurnScope {
+                protected_oids: session.read_set_if_small(ATTACHED_READ_SET_BYTES_MAX),
+                contested_oids: None,
+            },
             report_changes_after: Some(self.change_log.last_seq()),
             thread: session.thread,
+            client_name: self.client_name(conn),
         }
     }
 
@@ -127,15 +165,15 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
-        session.starvation.restart_attempt_clock(true, now);
         let request = TurnRequest {
             session: conn.0,
             kind: TurnKind::Attempt,
             hold_ms: session.starvation.needed_turn_ms(),
-            protected_oids: session.starvation.objects_to_protect(&session.read_set),
+            scope: session.starvation.on_turn_requested(&session.read_set, now),
             report_changes_after: (then == CommandAwaitingTurn::Commit)
                 .then_some(self.change_log.last_seq()),
             thread: session.thread,
+            client_name: self.client_name(conn),
         };
         self.request_turn(conn, request, then, self.limits.turn_ms_max(), now, out);
     }
@@ -155,7 +193,7 @@ impl Sessions {
         self.set_wait_state(conn, WaitState::Turn { then, wait_ms }, now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.requested_turn = Some(RequestedTurn { request_id: id, kind: request.kind });
-        out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request) });
+        out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request.into()) });
     }
 
     /// Asks a new master for the commit turns of clients that have not sent their data yet. On the only node, that is
@@ -174,7 +212,7 @@ impl Sessions {
             if kind == TurnKind::Commit && session.commit_base_seq.is_some() && left_ms > 0 {
                 self.session_by_request_id.insert(id, *conn);
                 let request = self.commit_turn_request(*conn, left_ms);
-                out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request) });
+                out.push(SessionAction::Ask { id, ask: RequestToMaster::Turn(request.into()) });
             }
         }
     }
@@ -196,7 +234,7 @@ impl Sessions {
         let Some(WaitState::Turn { then, .. }) = session.wait_state else { return };
         session.wait_state = None;
         if turn.kind == TurnKind::Attempt {
-            session.starvation.restart_attempt_clock(true, now);
+            session.starvation.restart_attempt_clock(now);
             self.record_attempt_turn_holder(conn, now);
         }
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
@@ -205,6 +243,10 @@ impl Sessions {
             // The client will load objects, so the changes must be visible.
             session.next_sync_awaits_seq = session.next_sync_awaits_seq.max(grant.seq);
             self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out);
+        } else if turn.kind == TurnKind::Attempt
+            && let Some(hold_ms) = session.take_commit_turn_ms(view.is_only_node())
+        {
+            self.request_commit_turn(conn, hold_ms, view.is_only_node(), now, out);
         } else if grant.seq <= visible_seq || grant.tail.is_some() {
             let tail = if grant.seq <= visible_seq { None } else { grant.tail.clone() };
             self.answer_commit_command(conn, tail, now, out);
@@ -222,32 +264,37 @@ impl Sessions {
         self.awaiting_visible_seq.insert((seq, conn));
     }
 
-    /// Records that `conn` has the attempt turn now, so that the session before it is overtaken.
+    /// Records that `conn` has an attempt turn now. The turns of its rivals must have expired, so they are overtaken.
     fn record_attempt_turn_holder(&mut self, conn: ConnId, now: Now) {
         // The master lets a session continue without a turn, if another session of its thread has one.
         if self.same_thread_turn_holder(conn).is_some() {
             return;
         }
-        let Some(before) = self.last_attempt_turn_holder.replace(conn) else { return };
-        let can_be_overtaken =
-            self.sessions.get(&before).is_some_and(|session| session.starvation.can_be_overtaken());
-        if before == conn || !can_be_overtaken {
-            return;
+        let Some(turn) = self.sessions[&conn].starvation.turn() else { return };
+        let is_overtaken =
+            |other: &ConnId| self.sessions[other].starvation.can_be_overtaken_by(turn);
+        for rival in Vec::from_iter(self.attempt_turn_holders.extract_if(.., is_overtaken)) {
+            let is_oldest = self.has_starved_longest(rival, now);
+            self.sessions.get_mut(&rival).expect("just seen").starvation.on_overtaken(is_oldest);
         }
-        let starving = self.sessions.iter().filter_map(|(conn, session)| {
-            Some((session.starvation.starves_since_us(&self.limits, now)?, *conn))
-        });
-        let is_oldest = starving.min().is_some_and(|(_, oldest)| oldest == before);
-        self.sessions.get_mut(&before).expect("just seen").starvation.on_overtaken(is_oldest);
+        self.attempt_turn_holders.insert(conn);
     }
 
-    /// The session with the attempt turn, if it is another session of the thread that uses `conn`.
+    /// Whether a session with an attempt turn has starved longer than all its rivals at this node.
+    fn has_starved_longest(&self, holder: ConnId, now: Now) -> bool {
+        let Some(turn) = self.sessions[&holder].starvation.turn() else { return false };
+        let rivals = self.sessions.iter().filter_map(|(conn, session)| {
+            let since_us = session.starvation.starves_since_us(&self.limits, now)?;
+            (*conn == holder || session.starvation.is_rival_of(turn)).then_some((since_us, *conn))
+        });
+        rivals.min().is_some_and(|(_, oldest)| oldest == holder)
+    }
+
+    /// Another session of the thread that uses `conn`, if it has an attempt turn.
     fn same_thread_turn_holder(&self, conn: ConnId) -> Option<ConnId> {
         let thread = self.sessions[&conn].thread?;
-        let other = self.last_attempt_turn_holder?;
-        let session = self.sessions.get(&other)?;
-        (other != conn && session.thread == Some(thread) && session.requested_turn.is_some())
-            .then_some(other)
+        let mut holders = self.attempt_turn_holders.iter().copied();
+        holders.find(|other| *other != conn && self.sessions[other].thread == Some(thread))
     }
 
     /// Called for each commit of `conn`. If it makes the attempt of its own thread fail, a longer turn would not help.
@@ -272,7 +319,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
-        session.starvation.restart_attempt_clock(false, now);
+        session.starvation.on_turn_missed(now);
         self.release_turn(conn, out);
         match then {
             CommandAwaitingTurn::Sync => self.begin_sync(conn, CommandAwaitingSeq::Sync, now, out),
@@ -289,6 +336,7 @@ impl Sessions {
         let turn =
             self.sessions.get_mut(&conn).expect("the session exists").requested_turn.take()?;
         self.session_by_request_id.remove(&turn.request_id);
+        self.attempt_turn_holders.remove(&conn);
         Some(turn)
     }
 

@@ -44,6 +44,7 @@ pub fn heartbeat_with_report(core: &Core) -> Beat {
     report.unrestored_from = cx.voter.unrepairable_offset().map_or(0, |offset| offset + 1);
     report.files = core.file_checker.files_report(cx);
     if cx.setup.timing.reports_times {
+        report.turn_stall = core.clients.recent_turn_stall(cx);
         (report.recent_commits, report.recent_conflicts) =
             core.proxies.outcome_counts_with_proxies(core.clients.recent_outcome_counts(cx));
     }

@@ -4,6 +4,7 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
+use crate::durus::TurnWait;
 use crate::failover::controller::PromoteRequest;
 use crate::failover::election::VoterPositionReport;
 use crate::replication::wire::Position;
@@ -47,6 +48,8 @@ pub enum Event {
     EndHold,
     /// The master of this epoch takes no request before this node has registered.
     NotRegistered(Epoch),
+    /// On the master: others have waited for a client's turn.
+    TurnAwaited(TurnWait),
 }
 
 /// The file that a rebase has produced, which replaces the current file.

@@ -132,6 +132,7 @@ impl AdminGateway {
             (AdminHandlerKind::Archive, Verb::ArchiveTurn(_)) => {
                 Some(refusal(0, "only the node itself reports on the archive"))
             }
+            (_, Verb::NameClient(_)) => Some(refusal(0, "only the node itself names its clients")),
             _ => None,
         }
     }

@@ -1,12 +1,15 @@
-//! Where each Durus client comes from. The core knows only connection numbers, so the shell adds this for `ctl top`.
+//! Where each Durus client comes from. The shell adds this to the rows of `ctl top`, and tells the core, which
+//! names the clients whose turns make others wait.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use packmaster_core::admin::data_reply;
-use packmaster_core::admin::top::NodeActivityReport;
+use packmaster_core::admin::top::ActivityWithTurns;
+use packmaster_core::node::Input;
 use packmaster_core::types::ConnId;
-use packmaster_proto::admin::AdminReply;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest, NameClient};
 
 use crate::system::lock;
 
@@ -21,6 +24,12 @@ impl Drop for ClientNameGuard<'_> {
     fn drop(&mut self) {
         lock(&self.0.0).remove(&self.1);
     }
+}
+
+/// The input that tells the core where a client comes from.
+pub(super) fn naming_input(conn: ConnId, from: &str) -> Input {
+    let verb = Some(Verb::NameClient(NameClient { connection: conn.0, from: from.to_owned() }));
+    Input::Admin { request: u64::MAX, message: AdminRequest { verb, ..AdminRequest::default() } }
 }
 
 impl ClientNames {
@@ -41,10 +50,10 @@ impl ClientNames {
 
     /// Adds the clients' names to a reply for `ctl top`. A refusal is returned unchanged.
     pub fn add_to_top_reply(&self, reply: AdminReply) -> AdminReply {
-        let Ok(mut top) = serde_json::from_slice::<NodeActivityReport>(&reply.json) else {
+        let Ok(mut top) = serde_json::from_slice::<ActivityWithTurns>(&reply.json) else {
             return reply;
         };
-        for client in top.clients.iter_mut().filter(|client| client.from.is_none()) {
+        for client in top.activity.clients.iter_mut().filter(|client| client.from.is_none()) {
             client.from = self.of(ConnId(client.connection));
         }
         data_reply(reply.id, &top)

@@ -311,6 +311,7 @@ pub(in crate::node) async fn serve(
     listener: &Arc<str>,
 ) {
     let _named = port.names.enter(conn, from);
+    port.to_core.put(super::client_names::naming_input(conn, from));
     let ended = run_client_connection(port, conn, access, stream, listener.clone()).await;
     let listener = &**listener;
     let limit =

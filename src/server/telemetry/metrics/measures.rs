@@ -1,10 +1,11 @@
 //! The histograms and counters of events.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use packmaster_core::control::Reason;
-use packmaster_core::milestones::ConflictCause;
+use packmaster_core::milestones::{ConflictCause, TurnWaitTotals};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -68,6 +69,7 @@ pub struct EventMetrics {
     commit_phase_durations: Labelled<Histogram>,
     step_durations: Labelled<Histogram>,
     conflicts: Labelled<Counter>,
+    turn_waits: Labelled<Counter<f64, AtomicU64>>,
     packs_by_outcome: Labelled<Counter>,
     elections_by_reason: Family<[(&'static str, String); 1], Counter>,
     latency: Mutex<CommitLatencyTotals>,
@@ -91,6 +93,7 @@ impl Default for EventMetrics {
             commit_phase_durations,
             step_durations: Labelled::new_with_constructor(|| Histogram::new(STEP_BUCKET_BOUNDS_S)),
             conflicts: Family::default(),
+            turn_waits: Family::default(),
             packs_by_outcome: Family::default(),
             elections_by_reason: Family::default(),
             latency: Mutex::default(),
@@ -99,6 +102,9 @@ impl Default for EventMetrics {
         use ConflictCause::*;
         for why in [Write, Read, Packed, TooOld, Aborted, StaleLoad] {
             measures.conflict(why);
+        }
+        for turn in ["commit", "transaction"] {
+            measures.turn_waits.get_or_create_owned(&[("turn", turn)]);
         }
         for outcome in ["done", "cancelled", "interrupted"] {
             measures.pack(outcome);
@@ -125,6 +131,13 @@ impl EventMetrics {
             ConflictCause::StaleLoad => "stale_load",
         };
         self.conflicts.get_or_create_owned(&[("reason", reason)])
+    }
+
+    pub(in crate::telemetry) fn add_turn_waits(&self, waits: TurnWaitTotals) {
+        let by_turn = [("commit", waits.for_commit_us), ("transaction", waits.for_transaction_us)];
+        for (turn, us) in by_turn.into_iter().filter(|(_, us)| *us > 0) {
+            self.turn_waits.get_or_create(&[("turn", turn)]).inc_by(us as f64 / 1e6);
+        }
     }
 
     pub fn pack(&self, outcome: &'static str) -> Counter {
@@ -162,8 +175,8 @@ impl EventMetrics {
             ($($name:literal, $help:literal => $metric:expr;)*) => { $(to.register($name, $help, $metric.clone());)* };
         }
         rows! {
-            "commit_duration_seconds", "Stored commits of the clients of this node and its proxies, from their data to \
-                the answer"
+            "commit_duration_seconds", "Stored commits of the clients of this node and its proxies, with their waits \
+                for turns"
                 => self.commit;
             "commit_part_duration_seconds", "Commits on the master, in three parts: queue, disk and quorum"
                 => self.commit_phase_durations;
@@ -176,6 +189,8 @@ impl EventMetrics {
             "commits", "Stored commits of the clients of this node and its proxies" => self.commits;
             "loads", "Objects that the clients of this node and its proxies have asked for" => self.loads;
             "conflicts", "Conflicts that this node and its proxies have found" => self.conflicts;
+            "turn_wait_seconds", "On the master: the sum of all waits for the turns of other clients"
+                => self.turn_waits;
             "elections", "Elections that began in the cluster" => self.elections_by_reason;
             "packs", "Packs of the cluster: done, cancelled, or interrupted by an election" => self.packs_by_outcome;
             "pack_interruptions", "How often elections have interrupted the present pack" => self.pack_interruptions;

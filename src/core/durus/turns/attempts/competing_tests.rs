@@ -61,7 +61,7 @@ impl Contest {
                         reply_to: id,
                         request_id: id,
                         session: key(request.session),
-                        request,
+                        request: *request,
                     };
                     self.turns.enqueue_request(wanted, self.node.now);
                 }
@@ -101,7 +101,10 @@ impl Contest {
                 self.next(thread, Awaits::Changes, Awaits::Sync);
             }
             Awaits::Master { commit, .. }
-                if self.turns.must_delay_commit(key(conn.0), &commit, &|_| true, self.node.now) =>
+                if self
+                    .turns
+                    .delay_commit_if_protected(key(conn.0), &commit, &|_| true, self.node.now)
+                    .is_some() =>
             {
                 return false;
             }
@@ -159,7 +162,8 @@ fn compete(threads: &[(u64, u64)], fast_writers: bool, ms: u64) -> Vec<Thread> {
         if fast_writers && contest.turns.is_free(contest.node.now) {
             contest.node.others_change(&[1]);
         }
-        if let Some(id) = contest.turns.grant_next_turn(contest.node.now).map(|turn| turn.reply_to)
+        if let Some(id) =
+            contest.turns.grant_next_turn(|_| false, contest.node.now).map(|turn| turn.reply_to)
         {
             contest.node.turn(id, contest.node.store.applied.0);
         }

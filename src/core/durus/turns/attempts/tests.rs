@@ -2,7 +2,8 @@
 
 use roaring::RoaringTreemap;
 
-use super::{FAILURES_MAX, LARGE_COMMIT_BYTES, SYNCS_BETWEEN_ATTEMPTS_MAX};
+use super::{FAILURES_MAX, LARGE_COMMIT_BYTES};
+use crate::delays::SYNC_AT_ONCE_MS;
 use crate::durus::testing::*;
 use crate::durus::*;
 
@@ -19,7 +20,7 @@ fn served(node: &mut Node, command: &[u8]) -> Option<Wanted> {
     node.sync_all();
     let wanted = node.asked().into_iter().find_map(|action| match action {
         SessionAction::Ask { id, ask: RequestToMaster::Turn(turn) } => {
-            Some((id, Wanted { hold_ms: turn.hold_ms, oids: turn.protected_oids }))
+            Some((id, Wanted { hold_ms: turn.hold_ms, oids: turn.scope.protected_oids }))
         }
         _ => None,
     });
@@ -94,7 +95,7 @@ fn a_starving_sync_waits_for_its_turn_and_for_the_changes_before_it() {
         panic!()
     };
     assert_eq!(
-        turn.protected_oids,
+        turn.scope.protected_oids,
         Some([1].into()),
         "the client has dropped it, and will load it again"
     );
@@ -120,13 +121,63 @@ fn a_sync_whose_turn_does_not_come_is_answered_before_the_client_is_disconnected
 }
 
 #[test]
-fn a_client_that_gives_up_loses_its_turns() {
+fn a_sync_at_once_continues_the_turn_and_a_later_one_ends_it() {
     let mut node = starving();
-    (0..SYNCS_BETWEEN_ATTEMPTS_MAX).for_each(|_| assert!(served(&mut node, b"S").is_some()));
+    assert!(served(&mut node, b"S").is_some());
+    for _ in 0..10 {
+        node.send(A, b"S");
+        node.sync_all();
+        assert_eq!((node.sent(A), node.asked()), (told(&[]), vec![]));
+    }
+    node.later(SYNC_AT_ONCE_MS);
     node.send(A, b"S");
     node.sync_all();
     assert!(matches!(node.asked_one(), SessionAction::Release { .. }));
+    (0..5).for_each(|_| assert_eq!(served(&mut node, b"S"), None));
+}
+
+#[test]
+fn an_attempt_that_only_reads_ends_the_streak() {
+    let mut node = starving();
+    assert!(served(&mut node, b"S").is_some());
+    served(&mut node, &load(1));
     assert_eq!(served(&mut node, b"S"), None);
+    assert_eq!([(); 2].map(|()| attempt(&mut node, 1).0), [0, 0]);
+}
+
+/// Durus syncs after an invalid load, and continues the transaction if it has not used a changed object.
+#[test]
+fn a_stock_client_gets_its_turn_when_its_attempt_begins_however_it_fails_and_retries() {
+    let pause = |node: &mut Node| node.later(2 * SYNC_AT_ONCE_MS);
+    for (aborts_before_pause, pauses) in [(0, false), (1, false), (0, true), (1, true)] {
+        let mut node = Node::with_two();
+        served(&mut node, b"C\0\0\0\0");
+        let invalid_load = |node: &mut Node, oid| {
+            node.others_change(&[oid]);
+            served(node, &load(oid));
+            served(node, b"S").is_some()
+        };
+        let mut has_turn = false;
+        for round in 0..FAILURES_MAX + 4 {
+            has_turn |= served(&mut node, b"S").is_some();
+            assert!(has_turn || round < FAILURES_MAX, "{aborts_before_pause}, {pauses}: {round}");
+            served(&mut node, &load(1));
+            invalid_load(&mut node, 2);
+            served(&mut node, &load(2));
+            node.others_change(&[1]);
+            has_turn = if round % 2 == 0 {
+                invalid_load(&mut node, 3)
+            } else {
+                served(&mut node, b"C\0\0\0\0").is_some()
+            };
+            (0..aborts_before_pause).for_each(|_| has_turn |= served(&mut node, b"S").is_some());
+            if pauses {
+                assert!(!has_turn || round < FAILURES_MAX, "a turn in the pause of round {round}");
+                pause(&mut node);
+                has_turn = false;
+            }
+        }
+    }
 }
 
 #[test]
@@ -153,6 +204,21 @@ fn all_commits_wait_after_a_turn_has_missed_an_object() {
     node.others_change(&[3]);
     served(&mut node, &load(3));
     assert_eq!(served(&mut node, b"S"), Some(Wanted { hold_ms: 30, oids: None }));
+    // If that turn does not help either, another one like it would not.
+    node.others_change(&[3]);
+    served(&mut node, &load(3));
+    assert!(served(&mut node, b"S").is_some_and(|wanted| wanted.oids.is_some()));
+}
+
+/// The master may have lost the turn, or ended it a little earlier than the session thinks.
+#[test]
+fn a_failure_over_a_protected_object_does_not_make_all_commits_wait() {
+    let mut node = starving();
+    served(&mut node, b"S");
+    served(&mut node, &load(1));
+    node.others_change(&[1]);
+    served(&mut node, b"C\0\0\0\0");
+    assert_eq!(served(&mut node, b"S"), Some(Wanted { hold_ms: 30, oids: Some([1].into()) }));
 }
 
 /// A client of the storage interface may send the same commit again without a sync.

@@ -1,10 +1,10 @@
-use std::sync::Arc;
+use bytes::Bytes;
 
 use super::*;
 use crate::delays::COMMIT_TURN_MS_MAX;
-use crate::durus::SessionHost;
 use crate::durus::testing::{record, stateless};
-use crate::types::{CommitId, NodeId};
+use crate::durus::{SessionHost, TurnWaitMeter};
+use crate::types::{CommitId, NodeId, Oid};
 
 type Queue = TurnQueue<u64>;
 
@@ -18,7 +18,8 @@ fn turn(of: u64) -> QueuedTurn<u64> {
         session: of,
         kind: TurnKind::Commit,
         hold_ms: RESERVATION_MS,
-        protected_oids: None,
+        scope: TurnScope::default(),
+        client_name: format!("client {of}").into(),
         report_changes_after: None,
         thread: None,
     };
@@ -27,8 +28,14 @@ fn turn(of: u64) -> QueuedTurn<u64> {
 
 impl QueuedTurn<u64> {
     fn protecting(mut self, oids: &[u64]) -> Self {
-        self.request.protected_oids = Some(oids.iter().collect());
+        self.request.scope.protected_oids = Some(oids.iter().collect());
         self
+    }
+
+    /// A long attempt turn of a client that has also read the root.
+    fn starving_for(mut self, oid: u64) -> Self {
+        self.request.scope.contested_oids = Some([oid].into());
+        self.protecting(&[0, oid]).lasting(TurnKind::Attempt, 1000)
     }
 
     fn lasting(mut self, kind: TurnKind, hold_ms: u64) -> Self {
@@ -47,7 +54,7 @@ fn at(ms: u64) -> Now {
 }
 
 fn begin(turns: &mut Queue, ms: u64) -> Option<u64> {
-    turns.grant_next_turn(at(ms)).map(|turn| turn.reply_to)
+    turns.grant_next_turn(|_| false, at(ms)).map(|turn| turn.reply_to)
 }
 
 fn commit(records: Vec<(Oid, Bytes)>) -> ForwardedCommit {
@@ -67,8 +74,8 @@ fn storing(oids: &[u64]) -> ForwardedCommit {
     commit(oids.iter().map(|oid| (Oid(*oid), record(*oid, b"state"))).collect())
 }
 
-fn held(turns: &Queue, of: u64, oids: &[u64], ms: u64) -> bool {
-    turns.must_delay_commit(session(of), &storing(oids), &|_| true, at(ms))
+fn held(turns: &mut Queue, of: u64, oids: &[u64], ms: u64) -> bool {
+    turns.delay_commit_if_protected(session(of), &storing(oids), &|_| true, at(ms)).is_some()
 }
 
 #[test]
@@ -95,13 +102,16 @@ fn turns_are_granted_one_by_one_in_the_order_of_requests() {
 fn only_commits_that_store_protected_or_stateless_objects_wait() {
     let mut turns = Queue::default();
     turns.enqueue_request(turn(1).protecting(&[7, 8]), at(0));
-    assert!(!held(&turns, 2, &[7], 0));
+    assert!(!held(&mut turns, 2, &[7], 0));
     begin(&mut turns, 0);
-    assert!(held(&turns, 2, &[6, 7], 1) && !held(&turns, 2, &[6, 9], 1));
-    assert!(!held(&turns, 1, &[7], 1));
+    assert!(held(&mut turns, 2, &[6, 7], 1) && !held(&mut turns, 2, &[6, 9], 1));
+    assert!(!held(&mut turns, 1, &[7], 1));
     let computed = commit(vec![(Oid(9), stateless(9))]);
     for exists in [true, false] {
-        assert_eq!(turns.must_delay_commit(session(2), &computed, &|_| exists, at(1)), exists);
+        assert_eq!(
+            turns.delay_commit_if_protected(session(2), &computed, &|_| exists, at(1)).is_some(),
+            exists
+        );
     }
 }
 
@@ -112,41 +122,42 @@ fn a_turn_ends_after_its_time() {
     begin(&mut turns, 5);
     let end = 5 + RESERVATION_MS;
     assert_eq!(turns.next_change_due_us(), Some(end * 1000));
-    assert!(held(&turns, 3, &[1], end - 1) && begin(&mut turns, end - 1).is_none());
-    assert!(!held(&turns, 3, &[1], end) && turns.take_has_turn_ended(at(end)));
+    assert!(held(&mut turns, 3, &[1], end - 1) && begin(&mut turns, end - 1).is_none());
+    assert!(!held(&mut turns, 3, &[1], end) && turns.take_has_turn_ended(at(end)));
     assert_eq!((turns.next_change_due_us(), begin(&mut turns, end)), (None, Some(2)));
     // The late release of the first turn does not end the second.
     turns.end_turn_of_session(session(1), 2);
-    assert!(held(&turns, 3, &[1], end + 1));
+    assert!(held(&mut turns, 3, &[1], end + 1));
 }
 
 #[test]
 fn repeated_and_late_requests_cost_no_place_and_no_turn() {
     let mut turns = Queue::default();
-    let long = |of| QueuedTurn { request_id: 7, ..turn(of).lasting(TurnKind::Attempt, 1000) };
+    let long = |of| QueuedTurn { request_id: 7, ..turn(of).starving_for(1) };
     (1..=3).for_each(|of| assert_eq!(turns.enqueue_request(long(of), at(0)), TurnStatus::Queued));
     assert_eq!(begin(&mut turns, 0), Some(1));
     assert_eq!(turns.enqueue_request(long(2), at(300)), TurnStatus::StillWaiting);
     assert_eq!(turns.enqueue_request(long(1), at(300)), TurnStatus::MayContinue);
     turns.end_turn_of_session(session(1), 6);
-    assert!(held(&turns, 4, &[1], 999) && !held(&turns, 4, &[1], 1000));
+    assert!(held(&mut turns, 4, &[1], 999) && !held(&mut turns, 4, &[1], 1000));
     assert_eq!(begin(&mut turns, 1000), Some(2));
 }
 
 #[test]
-fn commit_turns_continue_beside_a_long_attempt() {
+fn commit_turns_begin_at_once_beside_a_long_attempt() {
     let mut turns = Queue::default();
     for of in [1, 2] {
         turns.enqueue_request(turn(of).lasting(TurnKind::Attempt, 20_000).protecting(&[7]), at(0));
     }
     turns.enqueue_request(turn(3).lasting(TurnKind::Commit, 500).protecting(&[8]), at(0));
-    assert_eq!([begin(&mut turns, 0), begin(&mut turns, 499)], [Some(1), None]);
-    assert_eq!((turns.next_change_due_us(), begin(&mut turns, 500)), (Some(500_000), Some(3)));
+    assert_eq!([(); 3].map(|()| begin(&mut turns, 0)), [Some(1), Some(3), None]);
     assert!(
-        held(&turns, 4, &[7], 501) && held(&turns, 4, &[8], 501) && !held(&turns, 4, &[9], 501)
+        held(&mut turns, 4, &[7], 1)
+            && held(&mut turns, 4, &[8], 1)
+            && !held(&mut turns, 4, &[9], 1)
     );
     (1..=3).for_each(|of| turns.end_commit_turn(session(of), 2));
-    assert!(held(&turns, 4, &[7], 502) && !held(&turns, 4, &[8], 502));
+    assert!(held(&mut turns, 4, &[7], 2) && !held(&mut turns, 4, &[8], 2));
 }
 
 #[test]
@@ -156,11 +167,71 @@ fn a_thread_never_waits_for_its_own_turn() {
     begin(&mut turns, 0);
     for (thread, waits) in [(5, false), (6, true)] {
         let commit = ForwardedCommit { client_thread: Some(ClientThread(thread)), ..storing(&[1]) };
-        assert_eq!(turns.must_delay_commit(session(2), &commit, &|_| true, at(1)), waits);
-        let status = turns.enqueue_request(turn(2).in_thread(thread), at(1));
+        assert_eq!(
+            turns.delay_commit_if_protected(session(2), &commit, &|_| true, at(1)).is_some(),
+            waits
+        );
+        let attempt = turn(2).lasting(TurnKind::Attempt, 100).in_thread(thread);
+        let status = turns.enqueue_request(attempt, at(1));
         assert_eq!(status == TurnStatus::Queued, waits);
     }
-    assert!(held(&turns, 3, &[1], 2), "the turn continues");
+    // The commits of that thread, and of the turn's own session, stay exact.
+    for of in [1, 4] {
+        let commit_turn = QueuedTurn { request_id: 2, ..turn(of).protecting(&[]).in_thread(5) };
+        assert_eq!(turns.enqueue_request(commit_turn, at(2)), TurnStatus::Queued);
+    }
+    assert_eq!(begin(&mut turns, 2), Some(1));
+    assert!(held(&mut turns, 3, &[1], 2), "the attempt turn continues");
+}
+
+#[test]
+fn attempt_turns_wait_only_for_rivals_and_the_older_one_wins() {
+    let mut turns = Queue::default();
+    for (of, oid) in [(1, 7), (2, 7), (3, 8)] {
+        turns.enqueue_request(turn(of).starving_for(oid), at(0));
+    }
+    assert_eq!([(); 3].map(|()| begin(&mut turns, 0)), [Some(1), Some(3), None]);
+    assert!(!held(&mut turns, 1, &[0], 1) && held(&mut turns, 3, &[0], 1));
+    turns.end_turn_of_session(session(1), 2);
+    assert!(turns.grant_next_turn(|_| true, at(2)).is_none(), "a held commit goes first");
+    assert_eq!(begin(&mut turns, 2), Some(2));
+}
+
+#[test]
+fn turns_that_protect_everything_take_a_fifth_of_the_time_and_are_not_passed() {
+    let mut turns = Queue::default();
+    for of in [1, 2] {
+        turns.enqueue_request(turn(of).lasting(TurnKind::Attempt, 100), at(0));
+    }
+    turns.enqueue_request(turn(3).starving_for(7).lasting(TurnKind::Attempt, 450), at(0));
+    assert_eq!([0, 99, 100].map(|ms| begin(&mut turns, ms)), [Some(1), None, Some(3)]);
+    turns.enqueue_request(turn(4).starving_for(8), at(500));
+    assert_eq!([500, 550].map(|ms| begin(&mut turns, ms)), [None, Some(2)]);
+    turns.enqueue_request(turn(5).lasting(TurnKind::Attempt, 100), at(600));
+    assert_eq!(begin(&mut turns, 650), Some(4));
+    turns.end_turn_of_session(session(4), 2);
+    assert_eq!([1049, 1050].map(|ms| begin(&mut turns, ms)), [None, Some(5)]);
+}
+
+#[test]
+fn waits_are_blamed_on_the_client_whose_turn_causes_them() {
+    let (mut turns, mut meter) = (Queue::default(), TurnWaitMeter::default());
+    let mut measure = |turns: &mut Queue, ms| {
+        let waits = meter.measure(turns.awaited_turns(at(ms)), at(ms)).into_iter();
+        Vec::from_iter(
+            waits.map(|it| format!("{} {} {}", it.client_name, it.added_us, it.longest_us)),
+        )
+    };
+    for (of, oid) in [(1, 7), (2, 7), (3, 8)] {
+        turns.enqueue_request(turn(of).starving_for(oid), at(0));
+        begin(&mut turns, 0);
+    }
+    assert!(measure(&mut turns, 0).is_empty());
+    assert!(held(&mut turns, 4, &[7], 1));
+    assert_eq!(measure(&mut turns, 1), ["client 1 1000 1000"]);
+    turns.end_turn_of_session(session(1), 2);
+    assert_eq!(measure(&mut turns, 3), ["client 1 4000 3000"]);
+    assert!(measure(&mut turns, 9).is_empty());
 }
 
 #[test]
@@ -171,7 +242,7 @@ fn many_stalled_clients_do_not_get_the_full_time_each() {
     }
     let mut now_ms = 0;
     let mut next_length = |turns: &mut Queue| {
-        let hold_ms = turns.grant_next_turn(at(now_ms)).unwrap().request.hold_ms;
+        let hold_ms = turns.grant_next_turn(|_| false, at(now_ms)).unwrap().request.hold_ms;
         now_ms += hold_ms;
         hold_ms
     };

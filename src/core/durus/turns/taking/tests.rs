@@ -11,7 +11,7 @@ fn asked_turn(node: &mut Node) -> (u64, TurnRequest) {
         SessionAction::Ask { id, ask: RequestToMaster::Turn(turn) }
             if turn.kind == TurnKind::Commit =>
         {
-            (id, turn)
+            (id, *turn)
         }
         other => panic!("{other:?}"),
     }
@@ -79,7 +79,7 @@ fn a_turn_tells_the_client_of_changes_that_are_not_here_yet() {
     node.sent(A);
     let (id, turn) = asked_turn(&mut node);
     assert_eq!(
-        (turn.protected_oids, turn.report_changes_after),
+        (turn.scope.protected_oids, turn.report_changes_after),
         (Some([1, 2].into()), Some(Seq(10)))
     );
     let tail = UncommittedTail { epoch: Epoch(7), seq: Seq(11), oids: [2].into() };
@@ -302,4 +302,18 @@ fn an_abort_for_another_reason_does_not_delay_the_next_sync() {
     node.send(A, b"S");
     node.sync_all();
     assert_eq!(node.sent(A), told(&[]));
+}
+
+#[test]
+fn the_latency_of_a_commit_has_the_wait_for_its_turn() {
+    let mut node = Node::with_two();
+    node.store.is_only_node = true;
+    node.send(A, b"C");
+    node.later(500);
+    node.give_turn();
+    node.later(40);
+    node.send(A, &commit_data(&[(4, record(4, b"mine"))]));
+    node.later(2);
+    serve(&mut node);
+    assert_eq!(node.sessions.mean_commit_latency(node.now).unwrap().0, 502_000);
 }

@@ -8,12 +8,12 @@ mod top;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use crate::durus::{CloseReason, Sessions};
+use crate::durus::{CloseReason, Sessions, TurnWait};
 use crate::node::handlers::clients::startup_queue::StartupQueue;
 use crate::node::state::{Context, Setup};
 use crate::replication::unanswered::PendingMasterRequests;
 use crate::shelf::{Shelf, TransactionKind};
-use crate::types::{Generation, Seq};
+use crate::types::{Generation, Now, Seq};
 
 /// The handler for this node's Durus clients: their sessions, and the sessions' requests to the master.
 #[derive(Serialize, Deserialize)]
@@ -29,6 +29,8 @@ pub struct DurusClientHandler {
     startup_queue: StartupQueue,
     master_requests: PendingMasterRequests,
     activity_sampling: Option<top::ActivitySamplingRun>,
+    /// The longest recent time for which a turn has kept others waiting at this master, and when that was.
+    longest_turn_stall: Option<(TurnWait, Now)>,
 }
 
 impl DurusClientHandler {
@@ -43,6 +45,7 @@ impl DurusClientHandler {
             startup_queue: StartupQueue::default(),
             master_requests: PendingMasterRequests::default(),
             activity_sampling: None,
+            longest_turn_stall: None,
         }
     }
 

@@ -242,6 +242,9 @@ impl DurusClientHandler {
 
     /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.
     pub fn on_client_input(&mut self, input: Input, cx: &mut Context) {
+        if let Input::ClientClosed { conn } = input {
+            self.sessions.set_client_name(conn, None);
+        }
         if !self.is_serving && (cx.voter.quarantine().is_some() || members::is_witness(cx)) {
             return reject_new_client(input, cx);
         }
@@ -299,6 +302,7 @@ impl DurusClientHandler {
             self.has_ever_served = true;
             let limits = cx.setup.limits.clone();
             self.sessions = durus::Sessions::new(limits, cx.setup.boot, visible, generation)
+                .with_client_names_of(&self.sessions)
                 .with_invalidations_per_share(cx.setup.invalidations_at_once)
                 .with_large_commit_threshold(cx.setup.large_commit_bytes);
             // The new sessions begin again with the first request number, which an open request could have.

@@ -3,24 +3,32 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use packmaster_proto::control::CommitLatency;
+use packmaster_proto::admin::NameClient;
+use packmaster_proto::control::{CommitLatency, TurnStall};
 use packmaster_proto::proxy::Ping;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::top::{
-    ActivityCounts, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX, TopClient, TopObject, class_of,
+    ActivityCounts, ActivityWithTurns, AwaitedClient, COUNT_MS_MAX, NodeActivityReport, ROWS_MAX,
+    TopClient, TopObject, class_of,
 };
 use crate::admin::{data_reply, refusal};
+use crate::durus::TurnWait;
 use crate::durus::activity::{ActivityCounters, ClientCounts};
 use crate::milestones::{self, Milestone};
 use crate::node::handlers::clients::DurusClientHandler;
 use crate::node::state::Context;
-use crate::types::{LinkId, Now};
+use crate::types::{ConnId, LinkId, Now};
 
 /// Greatest number of requests that wait for one count.
 const WAITING_REQUESTS_MAX: usize = 16;
 /// Greatest number of record bytes that are read to find the classes of the listed objects.
 const CLASS_LOOKUP_BYTES_MAX: usize = 4 << 20;
+/// Greatest number of clients whose turns one count lists. Clients come and go, so `clients_max` does not limit them.
+const AWAITED_CLIENTS_MAX: usize = 8192;
+/// The status names a client for some time if one of its turns has kept others waiting for this long.
+const STALL_US_MIN: u64 = 100_000;
+const STALL_REPORTED_MS: u64 = 10_000;
 
 /// A count of the clients' activity that is in progress (`ctl top`).
 #[derive(Serialize, Deserialize)]
@@ -31,6 +39,8 @@ pub(super) struct ActivitySamplingRun {
     waiting_requests: Vec<(u64, u64)>,
     /// The row of each proxy, which is listed like one client, and the number of the proxy's own clients.
     proxy_rows: BTreeMap<LinkId, (TopClient, u64)>,
+    /// By name: the sum of the waits for a client's turns, and the longest one, in microseconds.
+    waits_by_client: BTreeMap<String, (u64, u64)>,
 }
 
 impl DurusClientHandler {
@@ -43,6 +53,7 @@ impl DurusClientHandler {
                 duration_ms: for_ms.clamp(1, COUNT_MS_MAX),
                 waiting_requests: Vec::new(),
                 proxy_rows: BTreeMap::new(),
+                waits_by_client: BTreeMap::new(),
             }
         });
         if counting.waiting_requests.len() < WAITING_REQUESTS_MAX {
@@ -77,6 +88,40 @@ impl DurusClientHandler {
         self.sessions.add_proxy_hot_objects(&counted.objects);
     }
 
+    pub fn name_client(&mut self, client: &NameClient, cx: &Context) {
+        let node = cx.control.member(cx.setup.id).map_or(&cx.setup.me.name, |me| &me.name);
+        let name = format!("{} on {node}", client.from);
+        self.sessions.set_client_name(ConnId(client.connection), Some(name));
+    }
+
+    /// On the master: counts a wait for the metrics, the status and `ctl top`.
+    pub fn on_turn_awaited(&mut self, wait: TurnWait, cx: &Context) {
+        milestones::record_turn_wait(wait.kind, wait.added_us);
+        let client = name_of_awaited(&wait);
+        if let Some(run) = &mut self.activity_sampling
+            && (run.waits_by_client.len() < AWAITED_CLIENTS_MAX
+                || run.waits_by_client.contains_key(client))
+        {
+            let (total_us, longest_us) = run.waits_by_client.entry(client.to_owned()).or_default();
+            *total_us += wait.added_us;
+            *longest_us = wait.longest_us.max(*longest_us);
+        }
+        let longest_us = self.longest_recent_wait(cx).map_or(STALL_US_MIN, |it| it.longest_us);
+        if wait.longest_us >= longest_us {
+            self.longest_turn_stall = Some((wait, cx.now));
+        }
+    }
+
+    fn longest_recent_wait(&self, cx: &Context) -> Option<&TurnWait> {
+        let (wait, at) = self.longest_turn_stall.as_ref()?;
+        (cx.now.since_ms(*at) < STALL_REPORTED_MS).then_some(wait)
+    }
+
+    pub fn recent_turn_stall(&self, cx: &Context) -> Option<TurnStall> {
+        let wait = self.longest_recent_wait(cx)?;
+        Some(TurnStall { client: name_of_awaited(wait).to_owned(), ms: wait.longest_us / 1000 })
+    }
+
     pub(super) fn answer_top_when_sampled(&mut self, cx: &mut Context) {
         let is_over = |run: &mut ActivitySamplingRun| {
             cx.now.since_ms(run.started_at) >= run.duration_ms.into()
@@ -104,6 +149,15 @@ impl DurusClientHandler {
         }
         top.clients.sort_by_key(|client| Reverse(client.counts.sum()));
         top.clients.truncate(ROWS_MAX);
+        let awaited = |(client, (total_wait_us, longest_wait_us))| AwaitedClient {
+            client,
+            total_wait_us,
+            longest_wait_us,
+        };
+        let mut awaited_clients = Vec::from_iter(run.waits_by_client.into_iter().map(awaited));
+        awaited_clients.sort_by_key(|client| Reverse(client.total_wait_us));
+        awaited_clients.truncate(ROWS_MAX);
+        let top = ActivityWithTurns { activity: top, awaited_clients };
         for (request, id) in run.waiting_requests {
             cx.answer_request(request, data_reply(id, &top));
         }
@@ -118,6 +172,14 @@ impl DurusClientHandler {
         let (mean_us, at) = self.sessions.mean_commit_latency(cx.now)?;
         let latency = CommitLatency { mean_us, age_ms: cx.now.since_ms(at) };
         cx.setup.timing.reports_times.then_some(latency)
+    }
+}
+
+fn name_of_awaited(wait: &TurnWait) -> &str {
+    if wait.client_name.is_empty() {
+        "a client of an older node or proxy"
+    } else {
+        &wait.client_name
     }
 }
 

@@ -11,7 +11,7 @@ use crate::durus::{
 };
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestKey, send_answer, send_keepalive_to_proxy};
-use crate::node::state::Context;
+use crate::node::state::{Context, Event};
 use crate::types::{Oid, Seq};
 
 /// Lets a session continue, and names the changes after `changes_after` if it has asked for them.
@@ -69,10 +69,12 @@ impl Master {
         let session = asker.session_key(commit.session);
         let exists = |oid| cx.file.shelf().contains(oid);
         let is_free = self.handover_target(cx).is_none() && self.large_commit_in_progress.is_none();
-        if is_free && !self.turn_queue.must_delay_commit(session, &commit, &exists, cx.now) {
-            return Some(commit);
-        }
         if is_free {
+            let awaited =
+                self.turn_queue.delay_commit_if_protected(session, &commit, &exists, cx.now);
+            let Some(turn) = awaited else { return Some(commit) };
+            slog::debug!(cx.log, "commit: waits for a turn"; "trace" => %commit.commit_id,
+                "turn" => turn.kind.name(), "of" => &*turn.client_name);
             // The data has arrived, and other commits must not wait for an attempt turn because this one does.
             self.turn_queue.end_commit_turn(session, asker.request_id);
         } else {
@@ -114,9 +116,16 @@ impl Master {
         [self.handover_hold_end_us(), turn_us, root_us].into_iter().flatten().min()
     }
 
-    /// Checks the delayed commits. Then grants the next turn, whose client is told of all these commits.
+    /// Checks the delayed commits. Then grants the next turns, whose clients are told of all these commits.
     pub fn poll_held_commits_and_turns(&mut self, cx: &mut Context) {
         self.report_handover_catch_up(cx);
+        self.release_commits_and_grant_turns(cx);
+        for wait in self.turn_wait_meter.measure(self.turn_queue.awaited_turns(cx.now), cx.now) {
+            cx.emit(Event::TurnAwaited(wait));
+        }
+    }
+
+    fn release_commits_and_grant_turns(&mut self, cx: &mut Context) {
         if self.handover_target(cx).is_some() {
             return;
         }
@@ -128,14 +137,21 @@ impl Master {
                 self.recheck_held_commits(cx);
                 continue;
             }
-            if let Some(turn) = self.turn_queue.grant_next_turn(cx.now) {
-                send_turn_grant(turn.reply_to, turn.request.report_changes_after, cx);
-            }
-            break;
+            let exists = |oid| cx.file.shelf().contains(oid);
+            let delays_held_commit = |turn: &QueuedTurn<RequestKey>| {
+                self.held_commits.iter().any(|(asker, commit)| {
+                    turn.delays_commit(asker.session_key(commit.session), commit, &exists)
+                })
+            };
+            let Some(turn) = self.turn_queue.grant_next_turn(delays_held_commit, cx.now) else {
+                break;
+            };
+            send_turn_grant(turn.reply_to, turn.request.report_changes_after, cx);
         }
     }
 
     fn recheck_held_commits(&mut self, cx: &mut Context) {
+        self.turn_queue.forget_delayed_commits();
         let mut held = std::mem::take(&mut self.held_commits);
         // The next process of the node may have given the same oids to other sessions.
         held.retain(|(asker, _)| self.is_sender_registered(asker));

@@ -16,7 +16,7 @@ use crate::control::State;
 use crate::delays::RetryTimer;
 use crate::durus::{
     FileOidBounds, ForwardedCommit, MasterAnswer, OidPool, RootCreationArbiter, SessionHost,
-    TurnQueue,
+    TurnQueue, TurnWaitMeter,
 };
 use crate::node::handlers::role::full_disks::CommitsWithoutSpace;
 use crate::node::handlers::role::handover::HandoverCommitHold;
@@ -80,6 +80,7 @@ pub struct Master {
     pub(super) opened_at: Option<Now>,
     pub(super) handover_hold: HandoverCommitHold,
     pub(super) turn_queue: TurnQueue<RequestKey>,
+    pub(super) turn_wait_meter: TurnWaitMeter,
     pub(super) root_creation_arbiter: RootCreationArbiter<RequestKey>,
     pub(super) held_commits: Vec<(RequestKey, Arc<ForwardedCommit>)>,
     /// Some held commits were delayed for a reason other than a turn, and need not wait for its end.
@@ -124,6 +125,7 @@ impl Master {
             opened_at: None,
             handover_hold: HandoverCommitHold::default(),
             turn_queue: TurnQueue::default(),
+            turn_wait_meter: TurnWaitMeter::default(),
             root_creation_arbiter: RootCreationArbiter::default(),
             held_commits: Vec::new(),
             has_non_turn_holds: false,

@@ -423,7 +423,7 @@ impl Master {
                 let session = asker.session_key(session);
                 self.root_creation_arbiter.enqueue_request(asker, session, cx.now);
             }
-            Request::Turn(request) => self.on_turn_request(asker, request, cx),
+            Request::Turn(request) => self.on_turn_request(asker, *request, cx),
             Request::Release { session } => {
                 self.end_turn(&asker, session);
                 send_answer(asker, MasterAnswer::Done, cx);
