@@ -81,7 +81,11 @@ impl Proxy {
             Kind::RegisterReply(reply) => self.on_register_reply(reply),
             Kind::Reply(reply) => {
                 self.nodes.awaited_answers.on_answer();
-                self.on_master_reply(requests::decode_reply(reply)?);
+                let reply = requests::decode_reply(reply)?;
+                if reply.id == 0 || reply.answer == MasterAnswer::StillWaiting {
+                    self.nodes.awaited_answers.on_request_held_by_master();
+                }
+                self.on_master_reply(reply);
             }
             _ => return Err(LinkError::Unexpected),
         }
@@ -120,6 +124,11 @@ impl Proxy {
             ping.loaded_bytes = loads.acknowledge_received_bytes();
             (ping.recent_commits, ping.recent_conflicts) = sessions.recent_outcomes(self.now);
             ping.counted = sessions.take_activity_report(self.nodes.wants_activity_statistics());
+        }
+        if self.snapshot_age_limit_ms.is_some() && !mutant!(SnapshotOnlyAtFollowedNode) {
+            let ProxyRegistration { sessions, feed_position, .. } = &self.enrollment;
+            ping.snapshots_from_seq =
+                feed_position.map(|_| sessions.oldest_readable_seq(self.now).0);
         }
         if self.nodes.reaches_only_other_cluster(self.now) {
             ping.stray.clone_from(&self.setup.name);
@@ -164,9 +173,16 @@ impl Proxy {
         if !self.inherited_client_input.is_empty() {
             return;
         }
-        if let Some(ChosenNode { name, why }) = self.nodes.choose_node_to_follow(self.now) {
+        let oldest_seq = self.enrollment.sessions.oldest_snapshot_seq(self.now);
+        self.nodes.set_snapshots(oldest_seq.zip(self.snapshot_age_limit_ms));
+        if let Some(ChosenNode { name, why, lacks_snapshot }) =
+            self.nodes.choose_node_to_follow(self.now)
+        {
             slog::info!(self.setup.log, "following a node";
                 "node" => name, "why" => why, "clients" => self.enrollment.sessions.len());
+            if lacks_snapshot {
+                self.enrollment.sessions.on_node_lacks_snapshots(self.now);
+            }
             self.restart_following();
         }
     }

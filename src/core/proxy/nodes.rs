@@ -4,6 +4,10 @@
 //! prefers one on its own host, and then the nearest ones. Among those it prefers the master while its clients write:
 //! their commits save a round trip, and they learn of other commits sooner. Otherwise it prefers a slave, which spreads
 //! the loads. Any choice is safe; a bad one is only slow.
+//!
+//! A preference ends no snapshot. If the better node cannot read the oldest one, such as after its restart, the move
+//! waits until that snapshot has ended, and at most for the time of `snapshot_reads`. A proxy that must leave its node
+//! prefers one that can read the snapshot.
 
 mod members;
 mod watch;
@@ -57,6 +61,8 @@ pub struct NodeSelector {
     /// Since when another node is better, and for how many milliseconds that must last.
     pending_switch_timer: Option<(Now, u64)>,
     last_commit_time: Option<Now>,
+    /// The oldest snapshot of a session, and for how many milliseconds a snapshot can be read.
+    snapshots: Option<(Seq, u64)>,
     watchdog: FollowedNodeWatchdog,
     pub awaited_answers: AwaitedAnswerTimes,
     pub node_switch_count: u64,
@@ -146,6 +152,11 @@ impl AwaitedAnswerTimes {
         self.answer_awaited_since = None;
     }
 
+    /// The master has a request and lets it wait, usually for a turn. So the way to the master is open.
+    pub fn on_request_held_by_master(&mut self) {
+        self.no_progress_since[0] = None;
+    }
+
     pub fn on_loaded(&mut self) {
         self.record_awaited_since = None;
         self.no_progress_since[1] = None;
@@ -216,6 +227,7 @@ pub struct ConfirmCandidate {
 pub struct ChosenNode {
     pub name: String,
     pub why: String,
+    pub lacks_snapshot: bool,
 }
 
 impl KnownNode {
@@ -360,6 +372,17 @@ impl NodeSelector {
         candidates
     }
 
+    pub fn set_snapshots(&mut self, oldest_seq_and_age_ms_max: Option<(Seq, u64)>) {
+        self.snapshots = oldest_seq_and_age_ms_max;
+    }
+
+    /// If the node cannot read the oldest snapshot: for how many milliseconds that snapshot may still be needed.
+    fn lacks_snapshot_for_ms(&self, at: usize) -> Option<u64> {
+        let (seq, age_ms_max) = self.snapshots?;
+        let lacks = self.known_nodes[at].last_pong.oldest_seq.is_none_or(|oldest| oldest > seq.0);
+        (lacks && !mutant!(PreferenceEndsSnapshot)).then_some(age_ms_max)
+    }
+
     pub fn on_client_commit(&mut self, now: Now) {
         self.last_commit_time = Some(now);
     }
@@ -466,12 +489,16 @@ impl NodeSelector {
             fit.filter_map(KnownNode::round_trip_us).min().map(|least_us| 2 * least_us + NEAR_US);
         let is_writing =
             self.last_commit_time.is_some_and(|at| now.since_ms(at) < PROXY_PREFERS_MASTER_MS);
+        let may_stay = self
+            .followed_node()
+            .is_some_and(|node| self.suitability(node, now) == NodeSuitability::Fit);
         let rank = |at: usize| {
             let node = &self.known_nodes[at];
             let is_remote = node.link.as_ref().is_none_or(|link| !link.is_local);
             (
                 self.suitability(node, now),
                 !node.state().hears_master,
+                !may_stay && self.lacks_snapshot_for_ms(at).is_some(),
                 is_remote,
                 is_remote && node.round_trip_us() > near_us,
                 node.state().is_master != is_writing,
@@ -487,15 +514,18 @@ impl NodeSelector {
             let state = node.state();
             node.last_pong.sends_busy && state.is_master && state.epoch < self.newest_epoch.0
         });
+        let snapshot_ms = self.lacks_snapshot_for_ms(best);
         let wait_ms = match present {
             _ if wanted.0 >= NodeSuitability::OtherCluster => {
                 self.followed_index = None;
                 None
             }
             Some(present) if present == wanted => None,
-            Some(present) if present.0 == wanted.0 => Some(NODE_BETTER_MS),
+            Some(present) if present.0 == wanted.0 => {
+                Some(snapshot_ms.unwrap_or(0).max(NODE_BETTER_MS))
+            }
             Some(present) if present.0 < NodeSuitability::Silent && !is_replaced => {
-                Some(NODE_UNFIT_MS)
+                Some(if snapshot_ms.is_some() { NODE_BETTER_MS } else { NODE_UNFIT_MS })
             }
             _ => Some(0),
         };
@@ -521,7 +551,8 @@ impl NodeSelector {
         }
         self.awaited_answers.reset_timers();
         self.node_switch_count += 1;
-        ChosenNode { name: self.known_nodes[at].last_pong.name.clone(), why }
+        let lacks_snapshot = self.lacks_snapshot_for_ms(at).is_some();
+        ChosenNode { name: self.known_nodes[at].last_pong.name.clone(), why, lacks_snapshot }
     }
 
     pub fn node_statuses(&self, now: Now) -> Vec<NodeStatus> {

@@ -60,6 +60,10 @@ impl EarlierVersions {
         self.insertion_order.front().is_some_and(|(stored, _)| *stored <= seq)
     }
 
+    pub fn oldest_readable_seq(&self) -> Seq {
+        self.oldest_readable_seq
+    }
+
     pub fn can_read_state_at(&self, seq: Seq) -> bool {
         seq >= self.oldest_readable_seq
     }

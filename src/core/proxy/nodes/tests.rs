@@ -19,6 +19,8 @@ struct Setting {
     says: [Option<(NodeState, u64, &'static str)>; 3],
     /// A request stays unanswered.
     waits: bool,
+    /// The oldest state that each node can read.
+    oldest_seqs: [Option<u64>; 3],
 }
 
 impl Setting {
@@ -33,6 +35,7 @@ impl Setting {
             now,
             says: says.map(|(state, us)| Some((state, us, "ours"))),
             waits: false,
+            oldest_seqs: [None; 3],
         }
     }
 
@@ -46,6 +49,7 @@ impl Setting {
                     sent_us: self.now.mono_us - us,
                     state: Some(state),
                     origin: origin.into(),
+                    oldest_seq: self.oldest_seqs[at as usize],
                     ..Pong::default()
                 };
                 self.nodes.on_message_received(LinkId(at), self.now);
@@ -139,4 +143,28 @@ fn a_stored_commit_that_waits_for_every_voter_leaves_the_proxy_ready() {
         }
         assert_eq!(progress.is_data_overdue(), !is_oldest_commit_stored);
     }
+}
+
+#[test]
+fn a_move_that_would_end_a_snapshot_waits_for_at_most_its_time() {
+    // A node before 0.6.0 does not say what it can read.
+    for (oldest_seq, waits) in [(Some(5), false), (Some(6), true), (None, true)] {
+        let mut setting = Setting::new([(SLAVE, 100), (SLAVE, 100), (MASTER, 100)], None);
+        assert_eq!(setting.after(100), Some(0));
+        setting.oldest_seqs = [Some(5), Some(5), oldest_seq];
+        setting.nodes.set_snapshots(Some((Seq(5), 20_000)));
+        setting.nodes.on_client_commit(setting.now);
+        assert_eq!(setting.after(19_000), Some(if waits { 0 } else { 2 }));
+        assert_eq!(setting.after(2000), Some(2));
+    }
+}
+
+#[test]
+fn a_proxy_that_must_move_prefers_a_node_with_its_snapshots() {
+    let mut setting = Setting::new([(SLAVE, 100), (SLAVE, 100), (MASTER, 100)], None);
+    assert_eq!(setting.after(100), Some(0));
+    setting.oldest_seqs = [Some(5), Some(6), Some(5)];
+    setting.nodes.set_snapshots(Some((Seq(5), 20_000)));
+    setting.says[0] = Some((NodeState { drained: true, ..SLAVE }, 100, "ours"));
+    assert_eq!([setting.after(100), setting.after(5000)], [Some(2); 2]);
 }

@@ -76,6 +76,12 @@ impl Shelf {
             || (seq < self.last_visible_seq && self.versions_readable_at(seq).is_some())
     }
 
+    /// The oldest transaction after which `load_before` knows the state.
+    pub(crate) fn oldest_known_state(&self) -> Seq {
+        let versions = self.earlier_versions.as_ref();
+        versions.map_or(self.last_visible_seq, |before| before.oldest_readable_seq())
+    }
+
     fn versions_readable_at(&self, seq: Seq) -> Option<&EarlierVersions> {
         self.earlier_versions.as_ref().filter(|before| before.can_read_state_at(seq))
     }

@@ -50,6 +50,9 @@ pub struct ConnectedProxies {
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
     state_at_last_poll: (NodeState, Seq, u64),
     next_poll_us: u64,
+    /// By link: the oldest snapshot of the proxy, and when it has said so. An entry outlasts its link for a while,
+    /// since the proxy connects again, for example with a new certificate.
+    snapshots_from_seq: BTreeMap<LinkId, (Seq, Now)>,
     disk_read_count: u64,
     dead_proxy_detector: DeadProxyDetector,
     sightings: ProxySightings,
@@ -128,6 +131,9 @@ impl ConnectedProxies {
                     *follower = None;
                 } else if let Some(follower) = follower {
                     follower.on_ping(&ping);
+                }
+                if let Some(seq) = ping.snapshots_from_seq {
+                    self.snapshots_from_seq.insert(id, (Seq(seq), cx.now));
                 }
                 link.wants_pongs_while_busy = ping.takes_busy && cx.setup.timing.stall_ms.is_some();
                 link.foreign_proxy_name =
@@ -223,7 +229,8 @@ impl ConnectedProxies {
     }
 
     pub fn oldest_readable_seq(&self) -> Option<Seq> {
-        self.followers().filter_map(FollowingProxy::oldest_seq_proxy_reads).min()
+        let snapshots = self.snapshots_from_seq.values().map(|(seq, _)| *seq);
+        self.followers().filter_map(FollowingProxy::oldest_seq_proxy_reads).chain(snapshots).min()
     }
 
     /// Forgets silent proxies. `blocker`: the proxy that holds the oid of a missing root while another client waits for
@@ -241,6 +248,7 @@ impl ConnectedProxies {
 
     /// Called at the end of every step. `serving`: whether this node serves its own clients; `counts`: for `ctl top`.
     pub fn poll(&mut self, serving: bool, counts: bool, cx: &mut Context) {
+        self.snapshots_from_seq.retain(|_, (_, at)| cx.now.since_ms(*at) < LINK_SILENT_MS);
         if self.links.is_empty() {
             return;
         }
@@ -386,6 +394,7 @@ impl ProxyConnection {
             sends_busy: self.wants_pongs_while_busy,
             lacks_majority: master_lacks_majority(cx),
             commit_ms: speed::time_for_ms(Steps::COMMIT, cx),
+            oldest_seq: Some(cx.file.shelf().oldest_known_state().0),
         };
         cx.actions.push(Action::link_send(id, 0, Kind::Pong(pong)));
     }
