@@ -4,11 +4,13 @@ use super::*;
 use crate::node::state::VotingEligibilityChange;
 use crate::node::testing::{elect_second, first_of_three, own_generation};
 use crate::node::{Action, Core, Input};
+use crate::pack::BuildBaseJob;
 use crate::shelf::Shelf;
 use crate::shelf::testing::{commit, get};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{CURRENT, FIRST};
+use crate::types::Generation;
 
 fn at(ms: u64) -> Now {
     Now { mono_us: 1 + ms * 1000, wall_us: 1 + ms * 1000 }
@@ -76,6 +78,26 @@ fn only_a_stale_copy_reads_what_is_not_known_to_be_committed() {
     assert_eq!(read(&mut core, reply.files[0].id).data, file);
     let base_end = core.cx.file.shelf().base_end() as usize;
     assert_eq!(read(&mut core, 1).data, file[..base_end]);
+}
+
+#[test]
+fn the_file_before_a_flip_shows_only_what_is_committed() {
+    let disk = Arc::new(MemDisk::default());
+    let mut old = Shelf::create(&*disk, FIRST).unwrap();
+    let cut = commit(&mut old, &[(0, b"root", &[])]);
+    let committed_end = old.tip().offset as usize;
+    commit(&mut old, &[(0, b"not committed", &[])]);
+    let (file, name) = (get(&disk, FIRST), "g00000002-00000000.durus");
+    let build = BuildBaseJob::new(FIRST.into(), Generation(2), cut, cut, name.into());
+    Job::Build(build).run(&*disk).unwrap();
+    disk.set_link(CURRENT, name).unwrap();
+    let mut core = first_of_three(disk, at(0));
+    core.cx.file.add_old_shelf(Generation(1), old);
+    let generation = own_generation(&core);
+    elect_second(&mut core, 1, generation);
+    step(&mut core, at(0), Input::Tick);
+    assert_eq!(read(&mut core, 1 | STALE_FILE).data, file);
+    assert_eq!(read(&mut core, 1).data, file[..committed_end]);
 }
 
 #[test]

@@ -236,7 +236,11 @@ impl GenerationHandler {
         let mut files = vec![ServedFile { generation, name, visible_bytes: len }];
         let older = self.old_files.iter_files().filter(|(old, ..)| *old < generation);
         for (generation, name, len) in older {
-            files.push(ServedFile { generation, name: name.to_owned(), visible_bytes: len });
+            let visible_bytes = match extent {
+                VisibleExtent::Committed => cx.file.committed_end_of_old(generation).unwrap_or(len),
+                VisibleExtent::Held => len,
+            };
+            files.push(ServedFile { generation, name: name.to_owned(), visible_bytes });
         }
         files.sort_by_key(|file| std::cmp::Reverse(file.generation));
         Ok(files)

@@ -99,6 +99,12 @@ impl LocalFile {
         self.old_shelves.insert(generation, shelf);
     }
 
+    /// Where the committed part of an older file ends, if more may follow it. A node can flip to the next generation
+    /// before the last transactions of the file are committed.
+    pub fn committed_end_of_old(&self, generation: Generation) -> Option<u64> {
+        self.old_shelves.get(&generation)?.end_of(self.committed)
+    }
+
     pub fn take_old(&mut self, generation: Generation) -> Option<Shelf> {
         self.old_shelves.remove(&generation)
     }
