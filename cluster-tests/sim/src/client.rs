@@ -12,9 +12,11 @@ use super::rng::Rng;
 use crate::history::{Session, SessionEventKind, Time};
 
 mod computed;
+mod orders;
 mod plans;
 
 use computed::NO_STATE;
+pub use orders::{Order, Pace};
 use plans::{Plan, PlanPrerequisite};
 
 pub const COUNTERS: usize = 5;
@@ -45,6 +47,8 @@ enum Todo {
     Oids,
     /// Commit a new root.
     Root,
+    /// Sync, because a scenario says so.
+    Sync,
 }
 
 /// Size of an unreferenced object in the data of a commit, without its share of a large commit.
@@ -96,6 +100,11 @@ pub struct Client {
     /// How often the client has used the computed value without having the source.
     pub uses_without_source: u64,
     pub commits_here: u64,
+    /// How many transactions have ended in a conflict, and how many of these the master has refused.
+    pub conflicts: u64,
+    pub refusals: u64,
+    /// None: the client sometimes pauses for long, and its waits are not measured.
+    pub pace: Option<Pace>,
     /// Number of bytes by which each object of its next commit is longer.
     pub large: usize,
     /// Approximate total size of its next commit in bytes.
@@ -162,6 +171,9 @@ impl Client {
             computed: None,
             uses_without_source: 0,
             commits_here: 0,
+            conflicts: 0,
+            refusals: 0,
+            pace: None,
             large: 0,
             large_commit: 0,
             heap: 0,
@@ -430,6 +442,7 @@ impl Client {
 
     /// Aborts the transaction. The next one begins with a sync.
     fn give_up(&mut self) {
+        self.conflicts += 1;
         self.plan = None;
         self.reads.clear();
         self.writes.clear();
@@ -475,6 +488,7 @@ impl Client {
             b'I' => {
                 sent.outcome = Outcome::Refused;
                 book.refused += 1;
+                self.refusals += 1;
                 self.give_up();
             }
             other => return Err(format!("unexpected answer {other} to a commit")),
@@ -537,6 +551,10 @@ impl Client {
             Some(Todo::Decline) => return Next::Say(vec![0; 4]),
             Some(Todo::Oids) => return self.ask_for_oids(NEW_AT_ONCE),
             Some(Todo::Root) => return self.commit(0),
+            Some(Todo::Sync) => {
+                self.wait = Wait::Sync;
+                return Next::Say(b"S".to_vec());
+            }
             None => {}
         }
         if self.plan.is_none() {

@@ -23,7 +23,7 @@ use crate::world::script::{
     APPEND_AT_CUT, CUT_ID, LATE_ACK, LATE_CUT, LATE_SEAL, LOST_ELSEWHERE, SHOWN_ALONE, STOPPED,
     Script,
 };
-use crate::{Crowding, Options, StallScenario, crash, run};
+use crate::{Crowding, Options, SlowJob, StallScenario, crash, run};
 
 fn with_speed(physics: ThroughputLimits) -> Options {
     Options { faults_ms: 2000, physics: Some(physics), ..Options::default() }
@@ -45,6 +45,7 @@ impl MutantTestSetup {
         use Mutant as M;
         let usual = Options::default();
         let crowded = Options::with_crowded_disks;
+        let slow_job = Options::with_slow_job;
         let options = match mutant {
             M::OpenedNotAwaited | M::SettledAtElection | M::DroppedStillCounts => {
                 Options { every_us: Some(300_000), ..Options::with_witness() }
@@ -53,6 +54,12 @@ impl MutantTestSetup {
             M::ProxyOutlivesLoss => Options { proxies: 2, ..Options::with_accepted_loss() },
             M::PositionNotProved => Options::with_rollbacks(),
             M::SnapshotBeforeOwnCommit | M::EarlierVersionNotTold => Options::with_snapshot_reads(),
+            M::CommitTurnAwaitsAttempt => Options { nodes: 1, ..slow_job(SlowJob::Writes) },
+            M::AttemptTurnsExclusive => slow_job(SlowJob::Writes),
+            M::StreakOutlivesSuccess => slow_job(SlowJob::Reads),
+            M::TurnAtEverySync => slow_job(SlowJob::GivesUp),
+            M::RepeatedSyncEndsTurn | M::RetriesNotLearned => slow_job(SlowJob::AbortsRepeatedly),
+            M::SnapshotOnlyAtFollowedNode | M::PreferenceEndsSnapshot => slow_job(SlowJob::Reports),
             M::TurnsHoldNothing => Options::with_only_node(),
             M::TurnNamesOnlyUncommitted => Options::with_proxies(),
             M::LocalReadsForEver | M::LocalReadWhenStrict => Options::with_local_reads(),

@@ -125,6 +125,8 @@ pub struct Options {
     pub last_pack_permille: u64,
     /// At the end, a client of each node and proxy stores a large commit beside fast writers of the same object.
     pub starving: bool,
+    /// At the end, a slow job of one node or proxy competes with fast writers.
+    pub slow_job: Option<SlowJob>,
     /// Nodes watch their disk space, and garbage fills all disks at the end of the run.
     pub fills_disks: bool,
     /// The run ends on crowded disks, with this hardship.
@@ -137,6 +139,21 @@ pub struct Options {
     pub disk_bytes: Option<u64>,
     /// With `disk_bytes`: the nodes have reserves, and another program fills their disks.
     pub has_reserves: bool,
+}
+
+/// What a slow job does (`world::slow_jobs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SlowJob {
+    /// It writes, while other clients work on other objects.
+    Writes,
+    /// It writes, and syncs several times between two attempts.
+    AbortsRepeatedly,
+    /// It only reads, and idles once it has succeeded.
+    Reads,
+    /// It gives up, and syncs now and then.
+    GivesUp,
+    /// It reads a snapshot through a proxy, which changes its node meanwhile.
+    Reports,
 }
 
 /// What makes crowded disks harder (`world::crowded`).
@@ -217,6 +234,7 @@ impl Default for Options {
             common_rot: false,
             last_pack_permille: 250,
             starving: false,
+            slow_job: None,
             fills_disks: false,
             crowding: None,
             late_beats: false,
@@ -391,6 +409,19 @@ impl Options {
         let calm =
             Options { faults: false, faults_ms: 500, last_pack_permille: 0, ..Options::default() };
         Options { starving: true, proxies: 1, physics, ..calm }
+    }
+
+    /// A proxy, and no faults. At the end, a slow job competes with fast writers.
+    pub fn with_slow_job(job: SlowJob) -> Options {
+        Options {
+            slow_job: Some(job),
+            proxies: if job == SlowJob::Reports { 2 } else { 1 },
+            snapshot_reads_ms: (job == SlowJob::Reports).then_some(60_000),
+            faults: false,
+            faults_ms: 500,
+            last_pack_permille: 0,
+            ..Options::default()
+        }
     }
 
     /// No faults except restarts, while garbage fills all disks.

@@ -11,6 +11,8 @@ use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, Serializer, o};
 
 /// For [`Trace::said`]: a commit was refused because it stores or refers to an object that a pack has removed.
 pub(crate) const REFUSED_FOR_PACK: &str = "refused for a removed object";
+/// For [`Trace::said`]: a commit was refused after it had waited for another client's turn for a transaction.
+pub(crate) const REFUSED_AFTER_WAIT: &str = "refused after a turn for a transaction";
 
 /// Maximum number of lines that are kept.
 const KEPT: usize = 20_000;
@@ -27,6 +29,8 @@ struct Inner {
     headlines: Vec<String>,
     /// How often the nodes have logged each message.
     said: std::collections::BTreeMap<String, u64>,
+    /// The ids of the commits that have waited for a turn for a transaction.
+    held_commits: std::collections::BTreeSet<String>,
     echo: bool,
 }
 
@@ -112,6 +116,23 @@ impl Trace {
 }
 
 impl Inner {
+    /// Counts the refusals that even the only node of a cluster may give.
+    fn note_excused_refusal(&mut self, message: &str, pairs: &str) {
+        let Some(id) = pairs.split(' ').find_map(|pair| pair.strip_prefix("trace=")) else {
+            return;
+        };
+        let excuse = match message {
+            "commit: waits for a turn" if pairs.contains(" turn=transaction") => {
+                self.held_commits.insert(id.to_owned());
+                return;
+            }
+            "conflict" if pairs.contains("that a pack removed") => REFUSED_FOR_PACK,
+            "conflict" if self.held_commits.contains(id) => REFUSED_AFTER_WAIT,
+            _ => return,
+        };
+        *self.said.entry(excuse.to_owned()).or_default() += 1;
+    }
+
     /// FNV-1a with words instead of bytes.
     fn mix(&mut self, word: u64) {
         self.events += 1;
@@ -151,9 +172,7 @@ impl Drain for TraceLogDrain {
         let _ = values.serialize(record, &mut pairs);
         let level = record.level().as_short_str();
         self.0.line(format_args!("    {level} {message}{}", pairs.0));
-        if message == "conflict" && pairs.0.contains("that a pack removed") {
-            *self.0.lock().said.entry(REFUSED_FOR_PACK.to_owned()).or_default() += 1;
-        }
+        self.0.lock().note_excused_refusal(&message, &pairs.0);
         if record.level().is_at_least(Level::Info) {
             *self.0.lock().said.entry(message).or_default() += 1;
         }

@@ -40,6 +40,7 @@ mod rounds;
 pub mod script;
 mod siege;
 mod slow;
+mod slow_jobs;
 mod sound;
 mod stalls;
 mod starving;
@@ -413,14 +414,17 @@ impl World {
         self.check_recovers_as_said();
         self.rot_everywhere();
         self.last_late_beats();
-        // A dangling reference must be refused, although stock Durus would store it.
+        // A dangling reference must be refused, although stock Durus would store it. And the client of a commit that
+        // has waited cannot be told of the changes meanwhile.
+        let excuses = [crate::trace::REFUSED_FOR_PACK, crate::trace::REFUSED_AFTER_WAIT];
         let needless =
-            self.book.refused.saturating_sub(self.trace.said(crate::trace::REFUSED_FOR_PACK));
+            self.book.refused.saturating_sub(excuses.map(|it| self.trace.said(it)).iter().sum());
         assert!(
             !self.options.is_exact || needless == 0,
             "violated OnlyNodeIsExact: {needless} commits were refused"
         );
         self.last_starving();
+        self.last_slow_job();
         self.last_filling();
         self.last_crowding();
         self.last_hindrance();

@@ -20,6 +20,7 @@ pub(super) enum Plan {
     // A stock client can store a reference to an object without loading that.
     Link { entry: u64, to: usize },
     Look,
+    Read { counter: usize },
     // Changes a counter, depending on the computed value.
     UseComputed { counter: usize },
     ChangeSource { invalidates: bool },
@@ -152,6 +153,7 @@ impl Client {
                 self.put(root.refs[counter], value_of(&before) + 1, Vec::new());
             }
             Plan::ChangeSource { invalidates } => self.change_source(&root, invalidates)?,
+            Plan::Read { counter } => _ = self.get(root.refs[counter])?,
             Plan::Look => {
                 let unknown: Vec<u64> =
                     root.refs.iter().filter(|oid| !self.cache.contains_key(oid)).copied().collect();

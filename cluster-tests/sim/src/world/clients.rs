@@ -51,6 +51,9 @@ impl World {
                     self.clients[client].committed_before = top;
                     self.clients[client].sync_sent = Some(self.ledger.message_clock());
                 }
+                if let Some(pace) = &mut self.clients[client].pace {
+                    pace.asked_us = self.now;
+                }
                 self.say(client, bytes);
                 if self.clients[client].is_idle() {
                     // The client expects no answer to this message, so schedule its next turn now.
@@ -99,6 +102,9 @@ impl World {
             self.options.max_staleness_us.filter(|_| node >= self.hosts.len())
         {
             self.book.allow_local_reads(node, max_staleness_us);
+        }
+        if let Some(pace) = &mut self.clients[client].pace {
+            pace.asked_us = self.now;
         }
         self.say(client, hello);
     }
@@ -289,7 +295,11 @@ impl World {
                 let answered = answered
                     .unwrap_or_else(|why| panic!("client c{}: {why}", self.clients[client].id));
                 self.check_oids(client);
-                if answered {
+                if answered && let Some(pace) = &mut self.clients[client].pace {
+                    pace.waits_us.push(self.now - pace.asked_us);
+                    let after = self.rng.delay(20, 2000);
+                    self.turn(client, after + self.clients[client].rest_us);
+                } else if answered {
                     let after = if self.rng.chance(40) {
                         self.rng.between(10_000, 400_000)
                     } else {

@@ -189,6 +189,15 @@ impl World {
         }
     }
 
+    pub(super) fn node_changes_of_proxy(&mut self, proxy: usize) -> u64 {
+        self.running(proxy).core.status().node_changes
+    }
+
+    pub(super) fn reset_links_of_proxy(&mut self, proxy: usize) {
+        let links = Vec::from_iter(self.running(proxy).links.values().copied());
+        links.into_iter().for_each(|link| self.break_link(link, 3000));
+    }
+
     fn with_read_options(&self, mut core: Proxy) -> Proxy {
         self.options.max_staleness_us.into_iter().for_each(|us| core.allow_local_reads(us));
         self.options.snapshot_reads_ms.into_iter().for_each(|ms| core.allow_snapshot_reads(ms));

@@ -49,6 +49,7 @@ mod restores;
 mod rollbacks;
 mod scripts;
 mod seeds;
+mod slow_jobs;
 
 use packmaster_sim::faults::weight;
 use packmaster_sim::physics::{ThroughputLimits, mb};

@@ -1,0 +1,39 @@
+//! Slow jobs get through, and cost others no more than the rules of turns allow.
+
+use packmaster_sim::{Options, SlowJob};
+
+use crate::seeds::{Length, short_and_long};
+
+short_and_long!(
+    only_rivals_wait_for_a_turn,
+    repeated_aborts_do_not_starve_a_job,
+    a_turn_ends_when_a_reader_has_succeeded,
+    a_job_that_gives_up_costs_one_more_turn,
+    a_snapshot_outlives_the_moves_of_its_proxy,
+);
+
+/// Every second seed has a cluster of one node.
+fn options(job: SlowJob) -> impl Fn(u64) -> Options {
+    move |seed| Options { nodes: if seed % 2 == 0 { 1 } else { 3 }, ..Options::with_slow_job(job) }
+}
+
+fn only_rivals_wait_for_a_turn(length: Length) {
+    length.run(4, 24, options(SlowJob::Writes));
+}
+
+fn repeated_aborts_do_not_starve_a_job(length: Length) {
+    length.run(2, 16, options(SlowJob::AbortsRepeatedly));
+}
+
+fn a_turn_ends_when_a_reader_has_succeeded(length: Length) {
+    length.run(2, 16, options(SlowJob::Reads));
+}
+
+fn a_job_that_gives_up_costs_one_more_turn(length: Length) {
+    length.demand(&length.run(2, 16, options(SlowJob::GivesUp)), &["wait for a job's last turn"]);
+}
+
+fn a_snapshot_outlives_the_moves_of_its_proxy(length: Length) {
+    let options = Options::with_slow_job(SlowJob::Reports);
+    length.all_happen(&options, 12, &["snapshot read after a move"]);
+}
