@@ -1,5 +1,5 @@
 //! Stock Python clients that change the same objects, compared with stock Durus.
-//! Options: `--seconds`, `--rounds`, `--old` (for the part `caches`).
+//! Options: `--seconds`, `--rounds`, `--old` (for the parts `caches` and `bystanders`).
 //!
 //! Eight client processes (`contend.py`) read and write a few shared objects. A stock `durus -s` 4.3 and a cluster of
 //! three nodes on this machine take turns. Printed are the share of transactions that end in a conflict (lost), and the
@@ -7,13 +7,17 @@
 //! output is JSON.
 //!
 //! In the part `caches`, four web applications with small caches (`requests_bench.py`) share one node or proxy.
+//! In the part `bystanders`, two clients write objects of their own beside eight slow workers (`bystanders.py`).
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::process::Command;
 use std::time::Duration;
 
-use cluster_tests::cluster::Cluster;
+use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::journal::median;
 use cluster_tests::ports::Ports;
+use cluster_tests::proxy::Proxy;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
@@ -21,7 +25,7 @@ use crate::requests::{Servers, drive};
 use crate::support::Options;
 use crate::support::turns::in_turns;
 
-pub const PARTS: &[&str] = &["nodes", "caches"];
+pub const PARTS: &[&str] = &["nodes", "caches", "bystanders"];
 
 const SECONDS: f64 = 4.0;
 const RUNS: usize = 3;
@@ -39,7 +43,69 @@ pub fn run(options: &Options) {
     if options.wants("caches") {
         rows.extend(with_small_caches(options));
     }
+    if options.wants("bystanders") {
+        rows.extend(beside_slow_workers(options));
+    }
     println!("{}", json!({ "benchmark": "contention", "rows": rows }));
+}
+
+/// Each round measures a server without workers, with competing ones and with idle ones, so the shares are paired.
+fn beside_slow_workers(options: &Options) -> Vec<Value> {
+    println!(
+        "{:<22} {:>9} {:>20} {:>20} {:>16}",
+        "unrelated commits",
+        "alone, /s",
+        "competing: %, median",
+        "idle: %, median",
+        "counter, idle, /s"
+    );
+    let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
+    let ports = Ports::reserve();
+    let server = stock::Server::start(&dir.path().join("stock.durus"), ports.port(0));
+    let mut rows = vec![measure_bystanders("stock server", server.address, options)];
+    let builds = options.builds();
+    for (nth, build) in builds.iter().enumerate() {
+        let prefix = if nth + 1 == builds.len() { "" } else { "old: " };
+        let mut measure = |name: &str, address| {
+            rows.push(measure_bystanders(&format!("{prefix}{name}"), address, options))
+        };
+        let single = Builder::default().nodes(1).binary(build).start();
+        measure("one node", single.nodes[0].durus);
+        single.finish();
+        let cluster = Builder::default().binary(build).steady().start();
+        measure("slave", cluster.nodes[(cluster.master() + 1) % 3].durus);
+        let nodes = Vec::from_iter(cluster.nodes.iter().map(|node| node.peer));
+        let proxy = Proxy::launch_with_nodes(&cluster, Command::new(build), &nodes, &[]);
+        proxy.followed(&cluster);
+        measure("proxy", proxy.address);
+        drop(proxy);
+        cluster.finish();
+    }
+    rows
+}
+
+fn measure_bystanders(name: &str, address: SocketAddr, options: &Options) -> Value {
+    const WORKERS: [&str; 3] = ["none", "competing", "idle"];
+    let (address, seconds) = (address.to_string(), options.seconds(SECONDS).to_string());
+    let results = in_turns(options.rounds(RUNS), WORKERS.len(), |which| {
+        python::run("bystanders.py", &[WORKERS[which], &address, "--seconds", &seconds], 180)
+    });
+    let figures = |which: usize, key: &str| {
+        Vec::from_iter(results[which].iter().map(|round| round[key].as_f64().expect("a figure")))
+    };
+    let alone = figures(0, "per_s");
+    let [(competing, competing_ms), (idle, idle_ms)] = [1, 2].map(|which| {
+        let pairs = figures(which, "per_s").into_iter().zip(&alone);
+        let percent = median(pairs.map(|(beside, alone)| 100.0 * beside / alone).collect());
+        (percent, median(figures(which, "median_ms")))
+    });
+    let (alone, counter) = (median(alone), median(figures(2, "counter_per_s")));
+    println!(
+        "  {name:<20} {alone:>9.0} {competing:>8.0} % {competing_ms:>6.1} ms {idle:>8.0} % {idle_ms:>6.1} ms \
+         {counter:>16.0}"
+    );
+    json!({ "server": name, "alone_per_s": alone, "competing_percent": competing, "idle_percent": idle,
+        "competing_median_ms": competing_ms, "idle_median_ms": idle_ms, "counter_beside_idle_per_s": counter })
 }
 
 fn with_small_caches(options: &Options) -> Vec<Value> {
