@@ -23,8 +23,8 @@ const STALLED_PACK_ADVICE: &str = "The pack that removes the damage has made no 
     shows what each node is doing. Try again after the pack.\nnext: packmaster ctl status";
 
 pub(super) enum RepairWaitOutcome {
-    /// The status shows no damage, or there is no status.
-    NoDamage,
+    NoStatus,
+    /// The status shows no damage. A pack or a repair may also have removed it while the nodes were tried.
     Gone,
     /// The damage remains. The text tells the user what to do.
     Stays(&'static str),
@@ -40,9 +40,8 @@ struct Progress {
 }
 
 pub(super) fn wait_for_repair(client: &Client) -> RepairWaitOutcome {
-    let Some(first) = client.status().ok().as_ref().and_then(Progress::of) else {
-        return RepairWaitOutcome::NoDamage;
-    };
+    let Ok(status) = client.status() else { return RepairWaitOutcome::NoStatus };
+    let Some(first) = Progress::of(&status) else { return RepairWaitOutcome::Gone };
     if !matches!(first.content, Needed | Unknown) {
         errln!(
             "the file is damaged: waiting for its repair, or for a pack that removes the damage"

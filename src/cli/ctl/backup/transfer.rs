@@ -130,7 +130,7 @@ impl<'a> BackupTransfer<'a> {
             next = "`packmaster ctl generations` shows which files the nodes keep.";
         } else {
             match damage::wait_for_repair(self.client) {
-                RepairWaitOutcome::NoDamage => {}
+                RepairWaitOutcome::NoStatus => {}
                 RepairWaitOutcome::Stays(way_on) => next = way_on,
                 RepairWaitOutcome::Gone => {
                     if let Some(done) = self.try_each_node(&mut attempt, &mut causes)? {
