@@ -165,7 +165,7 @@ fn long_run_thousands_of_clients_share_one_link_one_load_and_one_block_of_oids()
     for name in metrics
         .lines()
         .filter(|it| it.starts_with("packmaster_proxy"))
-        .filter_map(|it| it.split(' ').next())
+        .filter_map(|it| it.split([' ', '{']).next())
     {
         assert!(
             include_str!("../../../deploy/guides/monitor.md").contains(name),
