@@ -76,7 +76,8 @@ fn only_a_rival_waits_for_a_turn_and_the_status_names_the_client() {
             let status = cluster.ctl(&["status"]).json();
             let mut problems = status["problems"].as_array()?.iter();
             problems.find(|it| it["code"] == "turn_awaited" && it["subject"] == name)?;
-            cluster.metric(0, "packmaster_turn_wait_seconds_total{turn=\"transaction\"}")
+            let metric = "packmaster_turn_wait_seconds_total{turn=\"transaction\"}";
+            cluster.metric(0, metric).filter(|seconds| *seconds >= 1)
         });
         let top = cluster.ctl(&["top", "--for", "200ms"]).json();
         assert_eq!(top["awaited_clients"][0]["client"], name, "{top}");
