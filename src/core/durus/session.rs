@@ -302,7 +302,7 @@ impl Session {
         self.is_snapshot_loss_counted = false;
     }
 
-    /// The start of the commit in progress, such that its duration has the client's waits for both answers.
+    /// When the data of the commit arrived, less the time for which `C` has waited for its answer.
     pub fn commit_timed_since(&self) -> Now {
         let Now { mono_us, wall_us } = self.waiting_since;
         let [mono_us, wall_us] =

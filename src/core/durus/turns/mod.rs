@@ -8,7 +8,7 @@
 //! The rules, with the properties of the simulator that check them:
 //!
 //! 1. **Only rivals wait** (`OnlyRivalsWait`). A commit waits for an attempt turn only if it changes an object that the
-//!    turn protects. Attempt turns wait for each other only if their clients compete for an object.
+//!    turn protects. Up to 16 attempt turns run at once, unless their clients compete for an object.
 //! 2. **The one exception is rare.** A turn protects all objects only after one that was long enough, but has missed
 //!    an object. Such turns take at most a fifth of the time.
 //! 3. **Commit turns are exact** (`OnlyNodeIsExact`). One session has a commit turn at a time, and it begins at once

@@ -128,7 +128,7 @@ pub enum TurnStatus {
     MayContinue,
 }
 
-/// Grants turns in the order of the requests. A request passes those that wait for an attempt turn of a stranger.
+/// Grants turns in the order of the requests. A request passes waiting attempt turns that are not its rivals.
 #[derive(Serialize, Deserialize)]
 pub struct TurnQueue<A> {
     /// The oldest first. An expired turn stays until the next one of its kind begins.
