@@ -147,3 +147,6 @@ fn run_subcommand(command: Command) -> ExitCode {
         Command::Man(args) => tools::manual::man(args, Cli::command()),
     }
 }
+
+#[cfg(test)]
+mod advice_tests;

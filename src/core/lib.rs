@@ -19,6 +19,7 @@ pub mod delays;
 pub mod durus;
 mod failover;
 pub mod milestones;
+pub mod next_step;
 pub mod node;
 pub mod pack;
 pub mod parse;

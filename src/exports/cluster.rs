@@ -49,7 +49,9 @@ pub mod admin {
         };
     }
     pub mod glance {
-        pub use packmaster_core::admin::glance::{COLUMNS, headline, recent_latency_ms, row};
+        pub use packmaster_core::admin::glance::{COLUMNS, recent_latency_ms, row};
+
+        pub use crate::exports::status_text::headline;
     }
     pub mod history {
         pub use packmaster_core::admin::history::{
@@ -95,9 +97,11 @@ pub mod admin {
         pub use packmaster_core::admin::render::{
             bytes, check_code, explain_decision as explain, format_ms_whole as seconds, history,
             members, milliseconds, one_line_status as line, pack_line, pack_nodes_line,
-            pack_progress_table as pack_nodes, plain_table, render_details as details,
-            render_full_status as status, render_generations as generations, short_status, shorten,
+            pack_progress_table as pack_nodes, plain_table, render_generations as generations,
+            shorten,
         };
+
+        pub use crate::exports::status_text::{details, short_status, status};
     }
     pub mod secrets {
         pub use packmaster_core::admin::secrets::{
@@ -129,8 +133,10 @@ pub mod admin {
     }
     pub mod wrap {
         pub use packmaster_core::admin::wrap::{
-            example, indented, labelled, paragraph, split_advice, wrap_advice as advice,
+            example, indented, labelled, paragraph, split_advice,
         };
+
+        pub use crate::exports::status_text::advice;
     }
 }
 

@@ -7,6 +7,7 @@ mod cluster;
 mod files;
 mod processes;
 mod server;
+mod status_text;
 
 pub use self::cli::*;
 pub use self::cluster::*;

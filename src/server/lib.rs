@@ -13,6 +13,7 @@ pub mod enrolment;
 pub mod false_times;
 pub mod net;
 pub mod node;
+pub mod own_command;
 pub mod pickle;
 pub mod proxy;
 pub mod runtime;

@@ -11,6 +11,7 @@ use std::sync::Mutex;
 use packmaster_core::admin::shell::quoted;
 use rustix::process::geteuid;
 
+use crate::own_command::partition_arguments;
 use crate::system::{Account, lock};
 
 const ROOT_UID: u32 = 0;
@@ -61,11 +62,6 @@ pub fn sudo_hint() -> Option<String> {
         Some(account) if permitted != ROOT_UID => format!("-u {} ", quoted(&account.name)),
         _ => String::new(),
     };
-    let arguments =
-        std::env::args_os().skip(1).map(|word| format!(" {}", quoted(&word.to_string_lossy())));
-    Some(format!(
-        "hint: this user lacks a permission. Run:\n  sudo {as_user}{}{}",
-        program_path_for_sudo(),
-        String::from_iter(arguments)
-    ))
+    let (program, arguments) = (program_path_for_sudo(), partition_arguments(&[]).1.join(" "));
+    Some(format!("hint: this user lacks a permission. Run:\n  sudo {as_user}{program} {arguments}"))
 }

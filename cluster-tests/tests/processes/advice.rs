@@ -2,7 +2,6 @@
 //! types it exactly as printed, and checks that it solves the problem.
 
 use std::fs;
-use std::process::Stdio;
 
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
@@ -108,6 +107,9 @@ fn advice_resumes_elections_and_commits() {
     let resume = line(&cluster, master, "automatic failover is off");
     let paused = cluster.status_of(master);
     assert_eq!((paused.verdict.as_str(), paused.survives_failures), ("degraded", 0), "{paused:#?}");
+    let option = format!("--node {}", cluster.nodes[master].peer);
+    let printed = cluster.type_line(&format!("packmaster status {option}")).done().stdout;
+    assert!(printed.contains(&format!("next    packmaster ctl resume {option}")), "{printed}");
     cluster.type_line(&resume).done();
     cluster.wait_healthy();
 
@@ -133,16 +135,15 @@ fn advice_shows_packs_and_kept_files() {
     has_commits(&cluster, master, &vec![7; LARGE]);
     cluster.ctl(&["config", "set", "pack.rate", SLOW_PACK]).done();
     cluster.ctl(&["pack"]).done();
-    // The command starts a pack itself if the node that it asks knows of none.
-    let [follow, ..] = [master, slave, other].map(|i| line(&cluster, i, "follow the pack"));
+    let follow = line(&cluster, other, "follow the pack");
     let shown = cluster.dir().join("shown");
     let said = || fs::read_to_string(&shown).unwrap();
     let mut following = cluster.shell(&format!("exec {follow}"));
-    following.stdout(Stdio::null()).stderr(fs::File::create(&shown).unwrap());
-    let mut following = Follower(following.spawn().unwrap());
-    cluster.wait_for("the command to follow the pack", SOON_S, |_| said().find("following it"));
+    following.stdout(fs::File::create(&shown).unwrap());
+    let _following = Follower(following.spawn().unwrap());
+    cluster.wait_for("the command to follow the pack", SOON_S, |_| said().find("\npack "));
     cluster.ctl(&["config", "set", "pack.rate", "default"]).done();
-    assert!(following.0.wait().unwrap().success(), "{}", said());
+    cluster.wait_for("the command to show its end", SOON_S, |_| said().find(" · generation 2 · "));
     assert_eq!(cluster.wait_healthy().generation.map(|it| it.number), Some(2));
 
     cluster.kill(slave);

@@ -221,3 +221,43 @@ fn a_follower_and_its_archive_go_on() {
     standby.run("packmaster archive verify archive").done();
     cluster.finish();
 }
+
+/// The command that confirms the restore of this state.
+fn advised_restore(cluster: &Cluster, state: &str) -> String {
+    let answer = cluster.type_line(&format!("packmaster ctl restore {state} </dev/null"));
+    let line = answer.stderr.lines().find_map(|line| line.strip_prefix("next: "));
+    line.unwrap_or_else(|| panic!("{answer:?}")).to_owned()
+}
+
+#[test]
+fn the_advised_command_restores_the_state_that_was_shown_and_only_in_its_cluster() {
+    let cluster = Builder::default().nodes(1).start();
+    let mut client = StockClient::connect(cluster.nodes[0].durus);
+    client.commit("root['a'] = Dict(n=1)");
+    let good = seq(&cluster);
+    let [copy, archive] = ["copy.durus", "archive"].map(|name| cluster.dir().join(name));
+    let [copy, archive] = [copy.display(), archive.display()];
+    let peer = cluster.nodes[0].peer;
+    let update = format!("packmaster replicate --node {peer} -d {copy} --archive {archive}");
+    cluster.type_line(&update).done();
+    let time = humantime::format_rfc3339_micros(std::time::SystemTime::now());
+    client.commit("root['a']['n'] = 2");
+    let states =
+        [format!("--at-time={time}"), format!("--from {copy}"), format!("--from {archive}")];
+    let lines = states.map(|state| advised_restore(&cluster, &state));
+    cluster.type_line(&update).done();
+
+    for line in &lines {
+        assert!(
+            line.contains(&format!(" --at-seq {good} ")) && !line.contains("--at-time"),
+            "{line}"
+        );
+        StockClient::connect(cluster.nodes[0].durus).commit("root['a']['n'] = 3");
+        let elsewhere = cluster.type_line(&line.replace("--cluster-id=", "--cluster-id=0123"));
+        assert!(elsewhere.code == Some(1) && elsewhere.stderr.contains("the right cluster"));
+        assert_eq!(state_on(&cluster, 0), "{'a': 3}");
+        cluster.type_line(line).done();
+        assert_eq!(state_on(&cluster, 0), "{'a': 1}", "{line}");
+    }
+    cluster.finish();
+}

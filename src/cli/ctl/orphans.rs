@@ -11,6 +11,7 @@ use std::time::Duration;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::orphans::{HEADER_BYTES_MAX, ORPHANS_DIRECTORY, OrphanFileHeader};
+use packmaster_core::next_step;
 use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceError};
 use packmaster_core::shelf::{TransactionKind, parse, split_transactions};
 use packmaster_core::types::Chain;
@@ -190,8 +191,8 @@ fn find(client: &Client, name: &str) -> Result<(OrphanFileOnNode, OrphanFileHead
     let (orphans, troubles) = fetch_all_orphans(client)?;
     let Some(orphan) = orphans.into_iter().find(|orphan| orphan.file_name() == wanted) else {
         let unreachable = String::from_iter(troubles.iter().map(|trouble| format!("\n{trouble}")));
-        let why = format!("no node has {wanted}; next: packmaster ctl orphans list{unreachable}");
-        return Err(refused(why));
+        let next = next_step::ctl("orphans list", "To see what they have");
+        return Err(refused(format!("no node has {wanted}{unreachable}\n{next}")));
     };
     let mut orphan = orphan.with_header(client)?;
     match orphan.header.take() {
@@ -254,10 +255,12 @@ fn export_state_before_cut(client: &Client, name: &str, dest: &Path) -> Result<C
             Ok(report) => {
                 let file = quoted(&dest.display().to_string());
                 let seq = cut.last_orphaned_seq;
+                let copy =
+                    next_step::ctl("backup today.durus", "To compare it with the present one");
+                let diff = format!("packmaster shelf diff {file} today.durus --objects");
+                let diff = next_step::run(diff, "Then");
                 let text = format!(
-                    "{file}: the database as {} had it at seq {seq}, {} bytes. To compare it with the present one:\n\
-                     next: packmaster ctl backup today.durus\n\
-                     next: packmaster shelf diff {file} today.durus --objects",
+                    "{file}: the database as {} had it at seq {seq}, {} bytes. {copy}\n{diff}",
                     orphan.node_name, report.len
                 );
                 let json = json!({"outcome": "done", "file": dest.display().to_string(), "seq": seq,

@@ -11,6 +11,7 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue;
 use packmaster_core::datadir::survivor::{Survivor, SurvivorRunState};
 use packmaster_core::datadir::survivors::{MissingData, RescueConsent, SKIPPED_OIDS, Survivors};
+use packmaster_core::next_step;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::node::datadir::identity;
@@ -107,10 +108,12 @@ fn show_survivors(found: &SearchResult) -> Result<CtlOutput, Failure> {
                     while it verifies its file at the start.";
             }
             let command = rescue_apply_command(remains, best, &lost);
-            if let SurvivorRunState::Running { .. } = best.run_state {
-                text += &format!("\nStop {} first, and run this command on its host.", best.name);
-            }
-            text += &format!("\nnext: {command}");
+            let step = match best.run_state {
+                SurvivorRunState::Stopped(_) => next_step::run(&command, "To accept that"),
+                _ => next_step::run(&command, format!("Stop {} first. Then", best.name))
+                    .on("its host"),
+            };
+            text += &format!("\n{step}");
             loss = lost.to_json();
             next = Some(command);
         }

@@ -11,8 +11,10 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render;
 use packmaster_core::control::DecisionKind;
+use packmaster_core::next_step;
 use packmaster_core::shelf::Moment;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
@@ -24,9 +26,9 @@ use self::plan::PreparedRestore;
 use super::{CtlOutput, POLL_INTERVAL, success_output};
 use crate::client::{Client, Failure, refused};
 use crate::tools::archive::{FolderUpToPiece, RestorePoint, SecretKeyFileArg};
-use crate::tools::from_archive::restore_archive_to_file;
+use crate::tools::from_archive::{STATE_OPTIONS, restore_archive_to_file};
 use crate::tools::shelf::past::PointInTime;
-use crate::tools::{command_line_with_flag, error_text};
+use crate::tools::{error_text, own_command_replacing};
 
 const PROGRESS_PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -64,12 +66,23 @@ pub struct Args {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Refuse unless the cluster's id (`cluster_id` in `status --json`) begins with these digits
+    #[arg(long, value_name = "ID")]
+    cluster_id: Option<String>,
     /// Restore nothing, but stop keeping the states from before earlier restores, to free their disk space
     #[arg(long, conflicts_with_all = ["at_seq", "at_time", "from", "dry_run"])]
     release: bool,
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
+    let Status { cluster, cluster_id, .. } = client.status()?;
+    let cluster_id = cluster_id.unwrap_or_default();
+    if let Some(meant) = args.cluster_id.as_ref().filter(|meant| !cluster_id.starts_with(*meant)) {
+        return Err(refused(format!(
+            "nothing was restored: this command is for the cluster with the id {meant}, and has reached {cluster} with \
+             the id {cluster_id:.8}. Run it on a host of the right cluster, in the directory of its node"
+        )));
+    }
     if args.release {
         // The request has no source, so an older node refuses it.
         let release = Restore { release: true, ..Restore::default() };
@@ -104,7 +117,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     }
     errln!("{}", planned.preview_text());
     if !args.yes {
-        prompt_for_confirmation()?;
+        prompt_for_confirmation(&planned, &cluster_id)?;
     }
     let last_decision = client.status()?.decisions;
     interrupt.lock_pending_cleanup().command_prints_outcome = true;
@@ -136,18 +149,25 @@ fn plan_from_file_or_archive(
     interrupt.lock_pending_cleanup().temp_directory = Some(scratch.path().to_owned());
     let file: PathBuf = scratch.path().join("state.durus");
     let restore_point = RestorePoint { moment, up_to: args.up_to.clone(), has_older: false };
-    let summary = restore_archive_to_file("ctl", place, restore_point, &args.identity, &file)
-        .map_err(|error| refused(error_text(&error)))?;
-    PreparedRestore::from_file(client, &file, None, place, Some(&summary), interrupt)
+    let (folder, summary) =
+        restore_archive_to_file("ctl", place, restore_point, &args.identity, &file)
+            .map_err(|error| refused(error_text(&error)))?;
+    let mut planned =
+        PreparedRestore::from_file(client, &file, None, place, Some(&summary), interrupt)?;
+    // Another timeline of the archive may have the same seq.
+    let up_to = args.up_to.clone().or(folder.map(|folder| FolderUpToPiece { folder, piece: None }));
+    planned.state_options.extend(up_to.map(|up_to| format!("--up-to {up_to}")));
+    Ok(planned)
 }
 
-fn prompt_for_confirmation() -> Result<(), Failure> {
+fn prompt_for_confirmation(planned: &PreparedRestore, cluster_id: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
-        return Err(refused(format!(
-            "nothing was restored, since there is no terminal to confirm on. To restore without confirmation:\nnext: \
-             {}",
-            command_line_with_flag("--yes")
-        )));
+        let state =
+            String::from_iter(planned.state_options.iter().flat_map(|option| [option, " "]));
+        let replaced = [&STATE_OPTIONS[..], &["--cluster-id"]].concat();
+        let options = format!("{state}--cluster-id={cluster_id:.8} --yes");
+        let why = "nothing was restored, since there is no terminal to confirm on. To restore without confirmation";
+        return Err(refused(next_step::run(own_command_replacing(&replaced, &options), why)));
     }
     errln!("Restore this state? Type yes:");
     let mut answer = String::new();

@@ -15,6 +15,7 @@ use packmaster_core::datadir::rescue;
 use packmaster_core::datadir::survivors::{
     SKIPPED_MEMBER_IDS, SKIPPED_OIDS, first_epoch_after_rescue,
 };
+use packmaster_core::next_step::{self, ctl};
 use packmaster_core::types::Epoch;
 use packmaster_proto::admin::SalvageDecision;
 use packmaster_proto::control::Rescue;
@@ -105,7 +106,8 @@ fn salvage_running_cluster(client: &Client, args: &Args) -> Result<CtlOutput, Fa
         chosen.name, listing.figure
     );
     for name in members.unreachable_names().into_iter().map(quoted) {
-        text += &format!("\nnext: packmaster ctl member replace {name}  # when it runs again");
+        text +=
+            &format!("\n{}", ctl(format!("member replace {name}"), "When this node runs again"));
     }
     Ok(listing.success_output(text))
 }
@@ -162,7 +164,7 @@ fn salvage_stopped_node(client: &Client, dir: &str, args: &Args) -> Result<CtlOu
         listing.text
     );
     for name in others.iter().map(|other| quoted(&other.name)) {
-        text += &format!("\nnext: packmaster ctl member replace {name}  # when both run");
+        text += &format!("\n{}", ctl(format!("member replace {name}"), "When both nodes run"));
     }
     Ok(listing.success_output(text))
 }
@@ -238,15 +240,13 @@ impl SalvageLossPreview {
         let command =
             own_command_replacing(&["--accept-loss"], &format!("--accept-loss {}", self.figure));
         let command = command.replace(" --dry-run", "");
+        let step = next_step::run(&command, "A salvage restarts all nodes. To accept that");
         match &args.accept_loss {
             Some(typed) if *typed == self.figure => Ok(None),
-            Some(_) => Err(refused(format!("{}\nTo accept that, run: {command}", self.text))),
+            Some(_) => Err(refused(format!("{}\n{step}", self.text))),
             None if self.is_lossless && !args.dry_run => Ok(None),
             None => {
-                let text = format!(
-                    "{}\nNothing is changed yet. A salvage restarts all nodes.\nnext: {command}",
-                    self.text
-                );
+                let text = format!("{}\nNothing is changed yet. {step}", self.text);
                 Ok(Some(self.output_with_outcome("listed", text, Some(command))))
             }
         }

@@ -3,10 +3,11 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::StatusReport;
 use packmaster_core::admin::render;
 use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
+use packmaster_server::own_command::partition_arguments;
 use packmaster_server::proxy::local_proxies;
 use packmaster_server::terminal::EscapingWriter;
 
@@ -73,7 +74,7 @@ pub(super) fn run(
     }
     let (status, json) = fetch_status(client)?;
     if args.check {
-        let (exit_code, text) = render::exit_code_and_line(&status);
+        let (exit_code, text) = render::exit_code_and_line(&status.status);
         return Ok(CtlOutput { text, json, exit_code });
     }
     if output == OutputFormat::Json {
@@ -85,17 +86,23 @@ pub(super) fn run(
     Ok(CtlOutput::empty())
 }
 
-fn status_text(status: &Status, all: bool) -> String {
+fn status_text(status: &StatusReport, all: bool) -> String {
     if all { render::render_full_status(status) } else { render::short_status(status) }
 }
 
-pub(super) fn fetch_status(client: &Client) -> Result<(Status, serde_json::Value), Failure> {
+pub(super) fn fetch_status(client: &Client) -> Result<(StatusReport, serde_json::Value), Failure> {
     let json = client.status_raw()?;
-    let mut status: Status = decode_status(&json)?;
+    let mut status = decode_status(&json)?;
     if json.get("problems").is_none() {
         status.derive_problems_for_old_node();
     }
-    Ok((status, json))
+    let mut report = StatusReport::new(status, &json);
+    // Without these options, the advice would reach the cluster of this host, or none.
+    let (options, _) = partition_arguments(&["--node", "--nodes", "--config", "--tls"]);
+    for step in report.steps.iter_mut().filter(|step| step.is_for_asked_cluster()) {
+        step.command.extend(options.iter().flat_map(|word| [" ", word]));
+    }
+    Ok((report, json))
 }
 
 /// Repeats the status forever. An unreachable cluster is shown and is no error, since that is when people watch.

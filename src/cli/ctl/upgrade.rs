@@ -62,7 +62,7 @@ pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<CtlOutput, Fail
 fn wait_for_settled_status(client: &Client) -> Result<Status, Failure> {
     let began = Instant::now();
     loop {
-        let (status, _) = super::status::fetch_status(client)?;
+        let status = super::status::fetch_status(client)?.0.status;
         let is_settling = status.verdict == Verdict::Unavailable
             || status.nodes.iter().any(|node| node.answering && !node.in_step);
         if !is_settling || began.elapsed() >= client.timeout() {

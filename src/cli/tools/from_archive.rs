@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow, bail};
-use packmaster_core::admin::shell::quoted;
+use packmaster_core::next_step::{NextStep, quoted, run};
 use packmaster_core::replica::{Options, Replica, note_name};
-use packmaster_server::archive::PieceSummary;
+use packmaster_server::archive::{FolderName, PieceSummary, VerifiedState};
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
@@ -15,14 +15,16 @@ use packmaster_server::system::lock;
 use super::archive::{self, Reader, RestoreError, RestorePoint, SecretKeyFileArg};
 use super::{own_command_replacing, progress_bar_callback, split_dir_and_name};
 
-/// Writes the state to `file`, and returns what the archive says about its cluster. `command` prefixes the messages.
+pub(crate) const STATE_OPTIONS: [&str; 3] = ["--at-seq", "--at-time", "--up-to"];
+
+/// Writes the state to `file`. Returns its folder, and what that says about its cluster. `command` prefixes messages.
 pub(crate) fn restore_archive_to_file(
     command: &str,
     archive: &str,
     restore_point: RestorePoint,
     identity: &SecretKeyFileArg,
     file: &Path,
-) -> Result<PieceSummary> {
+) -> Result<(Option<FolderName>, PieceSummary)> {
     let until = restore_point.moment;
     let (directory, name) = split_dir_and_name(file)?;
     let store = archive::open(archive, false, identity.keys()?)?;
@@ -35,18 +37,9 @@ pub(crate) fn restore_archive_to_file(
     {
         Ok(_) => drop(replica),
         Err(RestoreError::Other(error)) => return Err(anyhow!("{error}")),
-        Err(RestoreError::Lacks { fallback_state: None, .. }) => bail!(
-            "nothing was restored. To see what can be restored:\nnext: packmaster archive list {}",
-            quoted(archive)
-        ),
-        Err(RestoreError::Lacks { fallback_state: Some(whole), .. }) => {
-            let again = own_command_replacing(
-                &["--at-seq", "--at-time", "--up-to"],
-                &whole.restore_options_text(),
-            );
-            bail!(
-                "nothing was restored. The newest complete state before that is {whole}. To restore it:\nnext: {again}"
-            )
+        Err(RestoreError::Lacks { fallback_state, .. }) => {
+            let next = advise_other_state(archive, fallback_state.as_deref(), &[], "");
+            bail!("nothing was restored. {next}")
         }
     }
     // Nobody keeps this file up to date.
@@ -54,5 +47,22 @@ pub(crate) fn restore_archive_to_file(
     if let Some(remark) = lock(&reader).stale_state_warning() {
         errln!("packmaster {command}: {remark}");
     }
-    Ok(lock(&reader).chosen_folder_summary())
+    let reader = lock(&reader);
+    Ok((reader.chosen_folder_name(), reader.chosen_folder_summary()))
+}
+
+/// What to do if the archive lacks the requested state. The command gets `added` in place of the `dropped` options.
+pub(crate) fn advise_other_state(
+    archive: &str,
+    whole: Option<&VerifiedState>,
+    dropped: &[&str],
+    added: &str,
+) -> NextStep {
+    let Some(whole) = whole else {
+        let list = format!("packmaster archive list {}", quoted(archive));
+        return run(list, "To see what can be restored");
+    };
+    let options = whole.restore_options_text() + added;
+    let again = own_command_replacing(&[&STATE_OPTIONS, dropped].concat(), &options);
+    run(again, format!("The newest complete state before that is {whole}. To restore it"))
 }

@@ -21,10 +21,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use indicatif::{ProgressBar, ProgressStyle};
-use packmaster_core::admin::shell::quoted;
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 pub(crate) use packmaster_server::disk::{destination, last};
+pub(crate) use packmaster_server::own_command::{command_line_with_flag, own_command_replacing};
 use packmaster_server::system::{parent, print_error_and_fail};
 use packmaster_server::terminal::EscapingWriter;
 use time::OffsetDateTime;
@@ -71,27 +71,6 @@ pub(crate) fn error_text(error: &anyhow::Error) -> String {
 fn exit_code_of(command: &str, result: Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
     print_error_and_fail(&format!("packmaster {command}"), error_text(&error))
-}
-
-/// The command line of this process with `flag` added, so that a suggested command keeps the user's other flags.
-pub(crate) fn command_line_with_flag(flag: &str) -> String {
-    own_command_replacing(&[], flag)
-}
-
-/// The command line of this process with `flag` in place of these long options and their values.
-pub(crate) fn own_command_replacing(options: &[&str], flag: &str) -> String {
-    let mut given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
-    let mut words = Vec::new();
-    while let Some(word) = given.next() {
-        if options.contains(&word.as_str()) {
-            given.next();
-        } else if !word.split_once('=').is_some_and(|(option, _)| options.contains(&option)) {
-            words.push(quoted(&word));
-        }
-    }
-    let end_of_flags = words.iter().position(|word| word == "--").unwrap_or(words.len());
-    words.insert(end_of_flags, flag.to_owned());
-    format!("packmaster {}", words.join(" "))
 }
 
 /// The present time for file names, such as 20261219T140000Z. Sorting these sorts them by time.

@@ -5,6 +5,7 @@ use packmaster_core::admin::render::format_ms_whole;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::parse::{TimeDirection, point_in_time_us};
 use packmaster_server::errln;
+use packmaster_server::own_command::ABSOLUTE_AT_TIME;
 use packmaster_server::system::wall_us;
 
 use crate::client::Client;
@@ -65,7 +66,11 @@ pub(crate) fn parse_time_refusing_future(text: &str) -> Result<PastTime> {
         let [time, now] = [time, now].map(format_rfc3339);
         bail!("{time} is in the future: it is now {now}, and a time without a zone counts as UTC");
     }
-    parse_date_or_time_ago(text)
+    let time = parse_date_or_time_ago(text)?;
+    if time.is_relative {
+        ABSOLUTE_AT_TIME.get_or_init(|| format_rfc3339(time.time_us));
+    }
+    Ok(time)
 }
 
 /// Like `parse_time_us`, but a duration counts forward from now. Never returns 0.

@@ -13,6 +13,7 @@ use anyhow::{anyhow, bail, ensure};
 use archiving::Archiver;
 use local::LocalFileSource;
 use nodes::ClusterSource;
+use packmaster_core::next_step::{self, NextStep};
 use packmaster_core::replica::{Options, Replica, ReplicaError, SharedSource, SourceError};
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::{PEER_PORT, split_list, with_port};
@@ -149,7 +150,7 @@ pub(crate) enum ReplicateOutputFormat {
 enum Failure {
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// `advice` is for standard error only. If it has a command, that is on a line that begins with "next: ".
+    /// `advice` is for standard error only.
     #[error("{why}")]
     Advised { why: String, advice: String },
 }
@@ -172,11 +173,9 @@ pub fn run(mut args: Args) -> ExitCode {
         args.dest = target;
     }
     let output = args.output;
-    let unchanged = format!(
-        "{} was not changed. To copy the source anyway, and keep the current replica beside the new one:\nnext: {}",
-        args.dest.display(),
-        command_line_with_flag("--rebase")
-    );
+    let next =
+        advise_rebase("To copy the source anyway, and keep the current replica beside the new one");
+    let unchanged = format!("{} was not changed. {next}", args.dest.display());
     let ended = match build_replica_and_archiver(&args) {
         Ok((replica, archiver)) if args.follow => follow::run(args, replica, archiver),
         Ok((replica, archiver)) => once::replicate_once(&args, replica, archiver),
@@ -251,6 +250,10 @@ fn validate_arguments(args: &Args) -> anyhow::Result<()> {
         bail!("{} is the source itself", args.dest.display());
     }
     Ok(())
+}
+
+fn advise_rebase(why: &str) -> NextStep {
+    next_step::run(command_line_with_flag("--rebase"), why)
 }
 
 fn build_replica_and_archiver(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {

@@ -1,8 +1,6 @@
-//! Commands that an administrator can run now, with the reason: one variant for each kind of advice.
+//! Chooses the advice of the status: one variant for each kind, which `text` turns into a `NextStep`.
 //!
-//! `cluster-tests/tests/processes/advice.rs` runs the printed commands in the state in which they are given, and
-//! matches this enum exhaustively. The commands contain values that nodes report about themselves. These are quoted,
-//! and control characters are removed, since anyone who can send as a node could put anything into them.
+//! `cluster-tests/tests/processes/advice.rs` runs the printed commands in the state in which they are given.
 
 use packmaster_proto::control::{Member, Process};
 

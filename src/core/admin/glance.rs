@@ -1,13 +1,11 @@
 //! What `ctl status` and its live view show first: the verdict in one line, and a row for each node.
 
 use super::backups;
-use super::model::{NodeStatus, Status, Verdict};
+use super::model::{NodeStatus, Status, StatusReport, Verdict};
 use super::render::{format_ms_whole, milliseconds};
-use super::sentences::parse_host_from_advice;
 use super::shell::printable;
 use super::summary::{has_single_data_voter, is_majority_damaged, learners_apart};
 use super::words::NodeRole;
-use super::wrap::split_advice;
 use crate::replication::quorum::Durability;
 
 /// The headings for [`row`]. The column `age` shows how old the other figures in the row are.
@@ -17,7 +15,7 @@ pub const COLUMNS: [&str; 8] = ["node", "role", "seq", "lag", "clients", "commit
 const LATENCY_AGE_MS_MAX: u64 = 1500;
 
 /// The verdict, whether the data is safe, and what to run. A command that does not fit is left to the lines below.
-pub fn headline(status: &Status, width: usize) -> String {
+pub fn headline(StatusReport { status, steps, .. }: &StatusReport, width: usize) -> String {
     let (verdict, verb) = match status.verdict {
         Verdict::Healthy if status.needs_attention() => ("Healthy but NEEDS ATTENTION", "Run"),
         Verdict::Healthy => ("Healthy", "Next"),
@@ -32,17 +30,17 @@ pub fn headline(status: &Status, width: usize) -> String {
         (Some(_), Verdict::Degraded) => format!("{verdict}, {safety}, a learner is not in sync."),
         _ => format!("{verdict}, {safety}."),
     };
-    let Some((command, why)) = status.next.first().map(|line| split_advice(line)) else {
+    let Some(step) = steps.first() else {
         let is_well = status.verdict == Verdict::Healthy && !status.needs_attention();
         return verdict + if is_well { " Nothing to do." } else { " The reason is below." };
     };
-    let place = parse_host_from_advice(why).map_or(String::new(), |host| format!(" on {host}"));
-    let line = printable(&format!("{verdict} {verb}{place}: {command}"));
+    let place = step.host.as_ref().map_or(String::new(), |host| format!(" on {host}"));
+    let line = printable(&format!("{verdict} {verb}{place}: {}", step.command));
     if line.chars().count() <= width { line } else { verdict + " See `next` below." }
 }
 
 /// Data is called safe only if the nodes that answer must have every acknowledged commit.
-fn data_safety_text(status: &Status) -> &'static str {
+pub fn data_safety_text(status: &Status) -> &'static str {
     let is_voter = |node: &&NodeStatus| node.is_data_voter() || node.is(NodeRole::BecomingLearner);
     let voters = || status.nodes.iter().filter(is_voter);
     let sound = voters()

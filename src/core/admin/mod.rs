@@ -29,7 +29,6 @@ mod past;
 pub mod problems;
 pub mod proxies;
 pub mod readiness;
-pub(crate) mod remedies;
 pub mod render;
 mod safety;
 pub mod secrets;
@@ -51,9 +50,9 @@ use time::format_description::well_known::Rfc3339;
 
 /// The answer to `status`, with its JSON.
 pub fn status_reply(id: u64, view: &view::ClusterView) -> AdminReply {
-    let status = status::status(view);
-    let json = serde_json::to_vec(&status).expect("a status is always representable");
-    done_reply(id, status.summary, json)
+    let report = status::report(view);
+    let json = serde_json::to_vec(&report).expect("a status is always representable");
+    done_reply(id, report.status.summary, json)
 }
 
 /// The answer to `history`, with its JSON; a refusal if decision `number` is no longer kept.

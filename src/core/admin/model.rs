@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::durability::DurabilityStatus;
 use super::generations::RetainedFiles;
+use crate::next_step::NextStep;
 
 mod integrity;
 mod node;
@@ -103,6 +104,28 @@ pub struct Status {
     /// Everything that is wrong, the most severe first.
     #[serde(default)]
     pub problems: Vec<super::problems::Problem>,
+}
+
+/// The whole JSON of a status. Programs build a [`Status`] with a literal, so later fields are here.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct StatusReport {
+    /// The fields of 0.5.0.
+    #[serde(flatten)]
+    pub status: Status,
+    /// The reason for the verdict, for use below a headline that gives the verdict and says whether data is safe.
+    pub explanation: String,
+    /// The entries of `next`, in their parts.
+    pub steps: Vec<NextStep>,
+}
+
+impl StatusReport {
+    /// Completes a status from the JSON of which it was read.
+    pub fn new(status: Status, json: &serde_json::Value) -> StatusReport {
+        match (String::deserialize(&json["explanation"]), Vec::deserialize(&json["steps"])) {
+            (Ok(explanation), Ok(steps)) => StatusReport { status, explanation, steps },
+            _ => super::sentences::report_of_older_node(&status),
+        }
+    }
 }
 
 impl Status {

@@ -25,8 +25,8 @@ use self::Severity::{Critical, Info, Warning};
 use self::full::{DISK_FULL_CODE, LARGE_COMMIT_REFUSED_CODE};
 use super::advice::Advice;
 use super::model::{Status, Verdict};
-use super::shell::printable;
 use super::view::ClusterView;
+use crate::next_step::{NextStep, printable};
 
 /// All kinds of problems. Within a severity, the status lists them in this order. A code never changes.
 pub const PROBLEM_KINDS: &[ProblemKind] = &[
@@ -166,23 +166,22 @@ struct Facts<'a> {
 
 impl Facts<'_> {
     /// The first advice that `is_remedy` accepts, or else `otherwise`.
-    fn advice_or(&self, is_remedy: impl Fn(&Advice) -> bool, otherwise: impl ToString) -> String {
-        let remedy = self.advice.iter().find(|advice| is_remedy(advice));
-        remedy.map_or_else(|| otherwise.to_string(), Advice::to_string)
+    fn advice_or(&self, is_remedy: impl Fn(&Advice) -> bool, otherwise: NextStep) -> NextStep {
+        self.advice.iter().find(|advice| is_remedy(advice)).map_or(otherwise, Advice::step)
     }
 
     /// The most urgent advice about this member, or else the command that shows its log.
-    fn advice_about(&self, name: &str) -> String {
+    fn advice_about(&self, name: &str) -> NextStep {
         self.advice_about_or(name, advise_log(name, "shows the details"))
     }
 
-    fn advice_about_or(&self, name: &str, otherwise: impl ToString) -> String {
+    fn advice_about_or(&self, name: &str, otherwise: NextStep) -> NextStep {
         self.advice_or(|advice| advice.affected_member() == Some(name), otherwise)
     }
 }
 
-fn advise_log(name: &str, why: &str) -> Advice {
-    Advice::ReadLog { name: name.to_owned(), why: why.to_owned() }
+fn advise_log(name: &str, why: &str) -> NextStep {
+    Advice::ReadLog { name: name.to_owned(), why: why.to_owned() }.step()
 }
 
 /// One occurrence of a kind of problem.
@@ -190,14 +189,13 @@ struct Finding {
     /// The member or proxy that has the problem.
     subject: Option<String>,
     text: String,
-    advice: String,
+    advice: NextStep,
     is_added_to_summary: bool,
 }
 
 impl Finding {
-    /// `text` is one or more whole sentences. `advice` is an [`Advice`], or a line of the form `COMMAND  # REASON`.
-    fn new(text: impl Into<String>, advice: impl ToString) -> Finding {
-        let advice = advice.to_string();
+    /// `text` is one or more whole sentences.
+    fn new(text: impl Into<String>, advice: NextStep) -> Finding {
         Finding { subject: None, text: text.into(), advice, is_added_to_summary: true }
     }
 
@@ -211,8 +209,12 @@ impl Finding {
     }
 }
 
-/// Fills in `problems` and `next`, and completes `summary`.
-pub(super) fn add_problems_to_status(status: &mut Status, view: &ClusterView, advice: &[Advice]) {
+/// Fills in `problems` and `next`, and completes `summary`. Returns the steps of `next`.
+pub(super) fn add_problems_to_status(
+    status: &mut Status,
+    view: &ClusterView,
+    advice: &[Advice],
+) -> Vec<NextStep> {
     let facts = Facts { view, status, advice };
     let mut findings = Vec::new();
     for severity in [Critical, Warning, Info] {
@@ -220,33 +222,35 @@ pub(super) fn add_problems_to_status(status: &mut Status, view: &ClusterView, ad
             findings.extend((kind.detector)(&facts).into_iter().map(|finding| (kind, finding)));
         }
     }
-    status.next.extend(advice.iter().map(Advice::to_string));
-    for (kind, finding) in findings {
+    let mut steps = Vec::from_iter(advice.iter().map(Advice::step));
+    let mut remedies = Vec::new();
+    for (kind, Finding { subject, text, advice, is_added_to_summary }) in findings {
         let problem = Problem {
             code: kind.code.to_owned(),
             severity: kind.severity,
-            subject: finding.subject.as_deref().map(printable),
-            text: printable(&finding.text),
-            advice: printable(&finding.advice),
+            subject: subject.as_deref().map(printable),
+            text: printable(&text),
+            advice: advice.shell_line(),
         };
-        if finding.is_added_to_summary {
+        if is_added_to_summary {
             status.summary += &format!(" {}", problem.text);
-            if kind.severity.needs_operator() && !status.next.contains(&problem.advice) {
-                status.next.push(problem.advice.clone());
+            if kind.severity.needs_operator() && !steps.contains(&advice) {
+                steps.push(advice.clone());
             }
         }
         if kind.code == LARGE_COMMIT_REFUSED_CODE {
             // It makes the verdict degraded, and no advice about a single node covers it.
-            status.next.insert(0, problem.advice.clone());
+            steps.insert(0, advice.clone());
         }
+        remedies.extend(kind.severity.needs_operator().then_some(advice));
         status.problems.push(problem);
     }
     if status.verdict == Verdict::Healthy {
         // Remedies come before mere suggestions. In any other cluster, restoring its health comes first.
-        let remedies =
-            Vec::from_iter(status.urgent_problems().map(|problem| problem.advice.clone()));
-        status.next.sort_by_key(|line| !remedies.contains(line));
+        steps.sort_by_key(|step| !remedies.contains(step));
     }
+    status.next = steps.iter().map(NextStep::shell_line).collect();
+    steps
 }
 
 impl Status {
@@ -270,7 +274,10 @@ impl Status {
     /// For the status of a node before 0.5.0, which has no list: adds the problems that its other fields show.
     pub fn derive_problems_for_old_node(&mut self) {
         let summary = self.summary.clone();
+        let given = std::mem::take(&mut self.next);
         add_problems_to_status(self, &ClusterView::default(), &[]);
+        self.next.retain(|line| !given.contains(line));
+        self.next.splice(..0, given);
         self.summary = summary;
     }
 }

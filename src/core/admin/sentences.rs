@@ -8,9 +8,10 @@ use packmaster_proto::admin::{AdminReply, Outcome, RefusalCode};
 use packmaster_proto::control::{Disbelief, OddityKind};
 use packmaster_proto::entry;
 
-use super::model::STARTING_REFUSAL;
-use super::summary::{SAFE_ON_ALL, SAFE_ON_MAJORITY_TEXT};
+use super::model::{STARTING_REFUSAL, Status, StatusReport};
+use super::wrap::split_advice;
 use crate::control::ELECTION_REFUSALS;
+use crate::next_step::run;
 use crate::raft::BUSY;
 
 /// How a node's report begins if the other side has aborted the TLS handshake.
@@ -85,21 +86,14 @@ pub fn parse_pack_step_durations(why: &str) -> Option<&str> {
     Some(why.split_once(": ")?.1)
 }
 
-/// The host on which to run a command, from the reason in an entry of `next`.
-pub(super) fn parse_host_from_advice(why: &str) -> Option<&str> {
-    Some(why.strip_prefix("on ")?.split_once(": ")?.0)
-}
-
-/// The summary without the verdict and without "data is safe", for use below a headline that says both.
-pub(super) fn summary_without_verdict(summary: &str) -> String {
-    summary
-        .replacen("Healthy: ", "", 1)
-        .replacen("Degraded: ", "", 1)
-        .replacen("Unavailable, commits", "Commits", 1)
-        .replacen("Unavailable, new", "New", 1)
-        .replacen("Unavailable: the", "The", 1)
-        .replacen(&format!(" {SAFE_ON_ALL}"), "", 1)
-        .replacen(&format!(" {SAFE_ON_MAJORITY_TEXT}"), "", 1)
+/// The report of a node before 0.6.0, which sends its advice only as lines.
+pub fn report_of_older_node(status: &Status) -> StatusReport {
+    let steps = status.next.iter().map(|line| split_advice(line)).map(|(command, comment)| {
+        let placed = comment.strip_prefix("on ").and_then(|rest| rest.split_once(": "));
+        placed.map_or(run(command, comment), |(host, reason)| run(command, reason).on(host))
+    });
+    let explanation = status.summary_without_problems().to_owned();
+    StatusReport { status: status.clone(), explanation, steps: steps.collect() }
 }
 
 #[cfg(test)]

@@ -10,10 +10,11 @@ use super::model::{
     Addresses, CorruptionStatus, DamageExaminationStatus, DiskStatus, ElectionPhaseStatus,
     GenerationStatus, LastRebase, MissingFilesStatus, NEW_DISK_STATE, NodeAnomalyStatus,
     NodePackProgress, NodeStatus, PackStatus, PromoteStatus, RebaseMethodStatus, RebaseStatus,
-    RunningRebaseStatus, ScrubStatus, Status, SupportedVersions, UnrepairedBlocks,
+    RunningRebaseStatus, ScrubStatus, Status, StatusReport, SupportedVersions, UnrepairedBlocks,
     VerifiedPosition,
 };
 use super::safety::{self, check_eligible};
+use super::summary::Place;
 use super::view::ClusterView;
 use super::words::{NodeRole, anomaly_kind_name};
 use super::{
@@ -28,8 +29,13 @@ use crate::types::NodeId;
 /// Version of the JSON's layout.
 const STATUS_JSON_VERSION: u32 = 1;
 
-/// The whole status, computed from `view` alone.
+/// The status without the fields that [`report`] adds.
 pub fn status(view: &ClusterView) -> Status {
+    report(view).status
+}
+
+/// The whole status, computed from `view` alone.
+pub fn report(view: &ClusterView) -> StatusReport {
     let state = &view.state;
     let link_names = |ends: [NodeId; 2]| ends.map(|id| view.name(id));
     let restore = state.restores.as_ref().and_then(|restores| restores.running.as_ref());
@@ -67,10 +73,11 @@ pub fn status(view: &ClusterView) -> Status {
         restoring: restore.and_then(|restore| Some(restore.source.as_ref()?.what.clone())),
         problems: Vec::new(),
     };
-    status.summary = summary::summary_line(view, &status);
+    status.summary = summary::summary_line(view, &status, Place::Alone);
+    let explanation = summary::summary_line(view, &status, Place::BelowHeadline);
     let advice = advice::advice(view, &status);
-    problems::add_problems_to_status(&mut status, view, &advice);
-    status
+    let steps = problems::add_problems_to_status(&mut status, view, &advice);
+    StatusReport { status, explanation, steps }
 }
 
 fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {

@@ -14,19 +14,30 @@ use crate::policy::patience;
 use crate::replication::quorum::Durability;
 use crate::types::NodeId;
 
-pub(super) const SAFE_ON_ALL: &str = "Data is safe: every acknowledged commit is on every voter.";
-pub(super) const SAFE_ON_MAJORITY_TEXT: &str =
-    "Data is safe: every acknowledged commit is on a majority.";
 /// The summary names a node that has been missing a commit for this long. That is more than two of the slowest syncs.
 const CATCHING_UP_LAG_S_MIN: f64 = 5.0;
 
+/// Where a summary is shown. A headline already gives the verdict, and says if data is safe.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Place {
+    Alone,
+    BelowHeadline,
+}
+
 /// Whether the data is safe and how many more failures the cluster survives, in one line.
-pub(super) fn summary_line(view: &ClusterView, status: &Status) -> String {
-    let mut line = match status.verdict {
-        Verdict::Healthy => healthy_summary(status),
-        Verdict::Degraded => degraded_summary(view, status),
+pub(super) fn summary_line(view: &ClusterView, status: &Status, place: Place) -> String {
+    let safety = safety_and_redundancy_text(status, place);
+    let (verdict, mut line) = match status.verdict {
+        Verdict::Healthy => ("Healthy: ", healthy_summary(status, &safety)),
+        Verdict::Degraded => ("Degraded: ", degraded_summary(view, status, &safety)),
         Verdict::Unavailable => unavailable_summary(view, status),
     };
+    if place == Place::Alone {
+        line.insert_str(0, verdict);
+    } else if status.verdict == Verdict::Unavailable {
+        // The other summaries begin with a node's name.
+        line[..1].make_ascii_uppercase();
+    }
     if status.verdict == Verdict::Degraded {
         line.extend(learners_apart(status).map(|apart| format!(" Also, {apart} in sync.")));
     }
@@ -88,29 +99,24 @@ fn recent_import_sentence(view: &ClusterView) -> Option<String> {
         .then(|| format!(" {} serves an imported copy of {file}.", view.name(view.own)))
 }
 
-fn healthy_summary(status: &Status) -> String {
+fn healthy_summary(status: &Status, safety: &str) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     if status.nodes.len() == 1 && !status.has_durability(Durability::Local) {
         // Only a cluster with its own CA can invite.
         let can_invite = status.authority.is_some();
         let remedy = if can_invite { " yet: run `packmaster invite` to add a host" } else { "" };
-        return format!(
-            "Healthy: {master} is master, and the only node. There is no redundancy{remedy}."
-        );
+        return format!("{master} is master, and the only node. There is no redundancy{remedy}.");
     }
-    let safety = safety_and_redundancy_text(status);
     let is_late = |node: &&NodeStatus| node.in_step && node.lag.seconds >= CATCHING_UP_LAG_S_MIN;
     if let Some(late) = status.nodes.iter().find(is_late) {
         let apart = learners_apart(status).map(|apart| format!(", and {apart} in sync"));
         let name = &late.name;
         let apart = apart.unwrap_or_default();
-        return format!(
-            "Healthy: {master} is master, but {name} is still catching up{apart}. {safety}"
-        );
+        return format!("{master} is master, but {name} is still catching up{apart}. {safety}");
     }
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
     let but = learners_apart(status).map(|apart| format!(", but {apart}")).unwrap_or_default();
-    format!("Healthy: {master} is master, all {all} are in sync{but}. {safety}")
+    format!("{master} is master, all {all} are in sync{but}. {safety}")
 }
 
 /// A phrase such as "the learner n4 is not", for learners that are not in sync. They do not change the verdict, since
@@ -124,10 +130,10 @@ pub(super) fn learners_apart(status: &Status) -> Option<String> {
     }
 }
 
-fn degraded_summary(view: &ClusterView, status: &Status) -> String {
+fn degraded_summary(view: &ClusterView, status: &Status, safety: &str) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     let wrong = degraded_reasons_text(view, status);
-    format!("Degraded: {master} is master, but {wrong}. {}", safety_and_redundancy_text(status))
+    format!("{master} is master, but {wrong}. {safety}")
 }
 
 /// A clause such as "n2 is not in sync (down)".
@@ -219,7 +225,7 @@ pub(super) fn has_single_data_voter(status: &Status) -> bool {
 }
 
 /// What an acknowledgement means at present, and how many more failures the cluster survives.
-fn safety_and_redundancy_text(status: &Status) -> String {
+fn safety_and_redundancy_text(status: &Status, place: Place) -> String {
     let safety = match Durability::from_name(&status.durability) {
         Some(Durability::Local) => {
             let now = &status.durability_now;
@@ -240,8 +246,9 @@ fn safety_and_redundancy_text(status: &Status) -> String {
         _ if status.nodes.len() == 1 || has_single_data_voter(status) => {
             "There is no second copy: only the master has all data.".to_owned()
         }
-        Some(Durability::All) => SAFE_ON_ALL.to_owned(),
-        _ => SAFE_ON_MAJORITY_TEXT.to_owned(),
+        _ if place == Place::BelowHeadline => String::new(),
+        Some(Durability::All) => "Data is safe: every acknowledged commit is on every voter.".to_owned(),
+        _ => "Data is safe: every acknowledged commit is on a majority.".to_owned(),
     };
     let more = match status.survives_failures {
         _ if status.nodes.len() == 1 => "A single node survives no failure.".to_owned(),
@@ -252,7 +259,7 @@ fn safety_and_redundancy_text(status: &Status) -> String {
         1 => "The cluster survives one more failure.".to_owned(),
         n => format!("The cluster survives {n} more failures."),
     };
-    format!("{safety} {more}")
+    format!("{safety} {more}").trim_start().to_owned()
 }
 
 /// There are two voters, both work, and no other member has a vote or is on its way to one.
@@ -275,23 +282,25 @@ fn why_no_first_election(status: &Status) -> String {
     }
 }
 
-/// Why commits wait, and what that means for the data.
-fn unavailable_summary(view: &ClusterView, status: &Status) -> String {
+/// The words that give the verdict; and why commits wait, and what that means for the data.
+fn unavailable_summary(view: &ClusterView, status: &Status) -> (&'static str, String) {
     if is_replaced_by_rescue(view) {
-        return format!(
-            "Unavailable: the cluster of {} was abandoned, and `packmaster ctl rescue` has created a new cluster \
+        let why = format!(
+            "the cluster of {} was abandoned, and `packmaster ctl rescue` has created a new cluster \
              without this node. The node's data is kept.",
             status.answered_by
         );
+        return ("Unavailable: ", why);
     }
     if let Some(bytes) = view.smallest_refused_commit_bytes()
         && status.readiness.isolation.is_none()
     {
-        return format!(
-            "Unavailable: the master refuses {}. Reads continue, and no acknowledged commit is lost. Commits resume \
+        let why = format!(
+            "the master refuses {}. Reads continue, and no acknowledged commit is lost. Commits resume \
              by themselves when there is space.",
             refused_commits_text(view, bytes)
         );
+        return ("Unavailable: ", why);
     }
     let now = &status.durability_now;
     if !now.waits_for.is_empty() && view.in_sync_voters().len() >= view.majority() {
@@ -305,12 +314,13 @@ fn unavailable_summary(view: &ClusterView, status: &Status) -> String {
         } else {
             "Repair the network".to_owned()
         };
-        return format!(
+        let why = format!(
             "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. \
              {remedy}, or continue with a majority: packmaster ctl config set durability majority."
         );
+        return ("", why);
     }
-    no_quorum_summary(view, status)
+    ("Unavailable, ", no_quorum_summary(view, status))
 }
 
 /// The summary of a cluster that has no serving master, or whose master has no majority.
@@ -349,7 +359,7 @@ fn no_quorum_summary(view: &ClusterView, status: &Status) -> String {
         "commits wait"
     };
     let mut line = format!(
-        "Unavailable, {waits}: {why}. {} hears from {answering} of the {all} nodes, counting itself. {safe}.",
+        "{waits}: {why}. {} hears from {answering} of the {all} nodes, counting itself. {safe}.",
         status.answered_by
     );
     for node in &status.nodes {

@@ -2,7 +2,7 @@
 //!
 //! A word that is longer than a line stays whole, so that a path can be copied.
 
-use super::shell::printable;
+use crate::next_step::{NextStep, printable};
 
 /// Where the text begins after a label.
 const INDENT: &str = "        ";
@@ -22,7 +22,7 @@ pub fn paragraph(text: &str, width: usize) -> String {
     fill(printable(text).split(' '), "", "", width)
 }
 
-/// Splits an entry of `next` into its command and its reason.
+/// Splits an entry of `next` of a node before 0.6.0 into its command and its reason.
 pub fn split_advice(line: &str) -> (&str, &str) {
     let mut outside = unquoted_char_tracker();
     let comment =
@@ -30,13 +30,14 @@ pub fn split_advice(line: &str) -> (&str, &str) {
     comment.map_or((line, ""), |(at, _)| (&line[..at], &line[at + 4..]))
 }
 
-/// Labels and wraps an entry of `next`. What follows the label can still be pasted into a shell.
-pub fn wrap_advice(line: &str, width: usize) -> String {
-    let line = format!("next    {}", printable(line));
+/// Labels and wraps a step. What follows the label can still be pasted into a shell.
+pub fn wrap_step(step: &NextStep, width: usize) -> String {
+    let [command, why] =
+        [format!("next    {}", step.command), step.comment()].map(|text| printable(&text));
+    let line = if why.is_empty() { command.clone() } else { format!("{command}  # {why}") };
     if line.chars().count() <= width {
         return line + "\n";
     }
-    let (command, why) = split_advice(&line);
     let mut outside = unquoted_char_tracker();
     let comment = format!("{INDENT}# ");
     fill(command.split(|c| outside(c) && c == ' '), " \\", &format!("{INDENT}  "), width)
@@ -103,6 +104,7 @@ mod tests {
         # on h: n3's port refuses
         # connections
 ";
-        assert_eq!(wrap_advice(line, 40), broken);
+        let (command, why) = split_advice(line);
+        assert_eq!(wrap_step(&crate::next_step::run(command, why), 40), broken);
     }
 }

@@ -13,9 +13,10 @@ use packmaster_proto::control as pb;
 use super::DecisionKind;
 use super::apply::{CommandResult, refuse_if};
 use super::member_set::with_reason;
-use super::refusal::Remedy;
+use super::refusal::refuse;
 use super::rescue::disk_uuid_after_rescue;
 use super::state::{Role, State};
+use crate::next_step::ctl;
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
@@ -34,9 +35,10 @@ impl State {
         let remain = self.raft_voters.iter().filter(|id| **id == node || self.is_witness(**id));
         let may_lead = member.role == Role::Voter && member.may_be_master && !self.is_leaving(node);
         if !may_lead || remain.count() < majority(self.raft_voters.len()) {
-            return Remedy::Rescue.refuse(format!(
+            let reason = format!(
                 "{name} must be a voter that may be master, and must form a majority with the witnesses"
-            ));
+            );
+            return refuse(reason, ctl("rescue show --help", "Otherwise only a rescue helps"));
         }
         let why = with_reason(&format!("commits that {name} lacks are discarded"), &loss.reason);
         let fence = pb::FenceCommand {

@@ -9,12 +9,13 @@ use super::DecisionKind;
 use super::codec::{decode_fence, decode_mastership};
 use super::levels::required_command_level;
 use super::packs::finished_pack_summary;
-use super::refusal::{CommandRefusal, Refusal, Remedy};
+use super::refusal::{CommandRefusal, Refusal, refuse, refuse_as_outdated};
 use super::state::{
     ElectionPhase, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
     Mastership, Reason, Role, State,
 };
 use super::{legacy, settings};
+use crate::next_step::ctl;
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
 
@@ -452,13 +453,13 @@ impl State {
         let is_all = value.as_deref() == Some(Durability::All.name());
         if lacks_copies && name == settings::DURABILITY && is_all {
             let reason = "commits would not wait for a voter that was dropped";
-            return Remedy::WaitUntilHealthy.refuse(reason);
+            return refuse(reason, ctl("status", "Try again when this command reports healthy"));
         }
         let before = self.settings.get(name).cloned();
         refuse_if(value == before, || format!("{name} is {} already", setting_value_text(&value)))?;
         let changed = self.setting_changed(name);
         if *after != changed && !mutant!(LateSettingTaken) {
-            return Remedy::RecheckSettings.refuse(stale_change_reason(name, *after, changed));
+            return refuse_as_outdated("config show", stale_change_reason(name, *after, changed));
         }
         let why =
             format!("{name} = {}, was {}", setting_value_text(&value), setting_value_text(&before));

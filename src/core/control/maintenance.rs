@@ -13,8 +13,9 @@ use packmaster_proto::control::{self as pb, PromoteSchedule};
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, refuse_if, stale_change_reason, truncate_text};
 use super::member_set::with_reason;
-use super::refusal::Remedy;
+use super::refusal::{refuse, refuse_as_outdated};
 use super::state::{Member, Role, State};
+use crate::next_step::{ctl, quoted};
 use crate::types::NodeId;
 
 /// The nodes that are paused, drained, or the target of a scheduled promote.
@@ -98,7 +99,10 @@ impl State {
             let has_other = self.members.keys().any(|id| *id != node && self.is_promotable(*id));
             if !has_other {
                 let reason = format!("without {name} no node would be left to be master");
-                return Remedy::EndAnotherDrain.refuse(reason);
+                return refuse(
+                    reason,
+                    ctl("status", "Add a member, or end another drain as this shows"),
+                );
             }
             if self.maintenance.promote.as_ref().is_some_and(|promote| promote.target == node.0) {
                 return self.refuse_for_scheduled_promote(node);
@@ -130,7 +134,7 @@ impl State {
         if !self.is_promotable(node) {
             let name = self.member_name(node);
             let reason = format!("{name} is drained, or may not be master by its role or settings");
-            return Remedy::CheckStatus.refuse(reason);
+            return refuse(reason, ctl("status", "To see which nodes may be master"));
         }
         let when = match at_wall_us {
             0 => "when no client commits".into(),
@@ -167,14 +171,15 @@ impl State {
         let changed = self.last_maintenance_change_index;
         if after != changed && !mutant!(LateSettingTaken) {
             let reason = stale_change_reason("the planned work", after, changed);
-            return Remedy::RecheckPlannedWork.refuse(reason);
+            return refuse_as_outdated("status", reason);
         }
         Ok(())
     }
 
     fn refuse_for_scheduled_promote(&self, target: NodeId) -> CommandResult {
         let name = self.member_name(target);
-        Remedy::CancelPromoteOf(name.clone()).refuse(format!("a promote of {name} is scheduled"))
+        let cancel = ctl(format!("promote {} --cancel", quoted(&name)), "Cancel it first");
+        refuse(format!("a promote of {name} is scheduled"), cancel)
     }
 
     fn record_planned_work(

@@ -31,7 +31,7 @@ use super::DecisionKind;
 use super::apply::{AUTOMATIC, COUNTER_MAX, CommandResult, refuse_if, truncate_text};
 use super::codec::decode_member;
 use super::member_set::with_reason;
-use super::refusal::{Refusal, Remedy};
+use super::refusal::{Refusal, refuse_as_outdated};
 use super::state::{Member, Role, State};
 use crate::types::NodeId;
 
@@ -96,7 +96,7 @@ impl State {
         if self.members[&node].disk_uuid != Some(old_uuid) {
             let reason =
                 format!("the disk of {name} was replaced by another request in the meantime");
-            return Remedy::CheckHistory.refuse(reason);
+            return refuse_as_outdated("history", reason);
         }
         self.replace_disk(node, uuid);
         let why = format!("{name} has a new disk; its old disk no longer counts");
@@ -108,10 +108,11 @@ impl State {
     pub(super) fn check_members_unchanged(&self, after: u64) -> CommandResult {
         let changed = self.last_member_change_index;
         if after != changed {
-            return Remedy::RecheckMembers.refuse(format!(
+            let reason = format!(
                 "the members were changed by another request in the meantime (at Raft index {changed}, known was \
                  {after})"
-            ));
+            );
+            return refuse_as_outdated("member list", reason);
         }
         Ok(())
     }

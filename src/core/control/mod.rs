@@ -77,7 +77,7 @@ pub(crate) use members::parse_leaving_member_name;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use pack_obstacle::PackObstacle;
 pub(crate) use proxies::PROXIES_MAX;
-pub(crate) use refusal::{CommandRefusal, Remedy};
+pub(crate) use refusal::CommandRefusal;
 pub use refusal::{ELECTION_REFUSALS, Refusal};
 pub(crate) use refusal::{NO_MASTER, NO_SUCCESSOR, TOO_FEW_IN_SYNC};
 pub use rescue::{disk_uuid_after_rescue, is_successor};

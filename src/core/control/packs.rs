@@ -5,7 +5,7 @@ use packmaster_proto::control as pb;
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, COUNTER_MAX, CommandResult, refuse_if, truncate_text};
 use super::codec::{decode_built_base, decode_chain, decode_mark_result};
-use super::refusal::{NO_MASTER, Refusal, Remedy};
+use super::refusal::{NO_MASTER, Refusal, refuse_as_outdated};
 use super::state::{BuiltBase, LastPackEnd, OutvotedBuild, Pack, PackToRestart, State, VOTES_MIN};
 use crate::types::{Generation, NodeId, PackId, Seq, bytes_text};
 
@@ -45,10 +45,11 @@ impl State {
         let after = start.after;
         let changed = self.last_pack_change_index;
         if after != changed && !mutant!(LateStartTaken) {
-            return Remedy::RequestPackAgain.refuse(format!(
+            let reason = format!(
                 "another pack was started, ended or cancelled since this one was asked for (at Raft index {changed}, \
                  known was {after})"
-            ));
+            );
+            return refuse_as_outdated("history", reason);
         }
         let current = self.generation().expect("a master is open").number;
         let generation = Generation(start.generation);
@@ -216,9 +217,10 @@ impl State {
         let present = present
             .ok_or_else(|| format!("no pack to generation {} is in progress", cancel.generation))?;
         if present != id && !mutant!(LateCancelTaken) {
-            return Remedy::CancelPackAgain.refuse(format!(
+            let reason = format!(
                 "the request was to cancel pack {id}, but pack {present} is in progress now"
-            ));
+            );
+            return refuse_as_outdated("history", reason);
         }
         self.pack = None;
         self.pack_to_restart = None;

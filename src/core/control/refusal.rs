@@ -2,6 +2,7 @@
 
 use super::codec::InvalidField;
 use super::settings::SettingError;
+use crate::next_step::{NextStep, ctl};
 
 pub(crate) const NO_MASTER: &str = "no master is serving";
 pub(crate) const TOO_FEW_IN_SYNC: &str = "too few nodes are in sync";
@@ -21,35 +22,29 @@ pub struct Refusal(pub String);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommandRefusal {
     pub reason: Refusal,
-    pub remedy: Option<Remedy>,
+    pub next: Option<NextStep>,
 }
 
-/// What an administrator can do about a refused command. `admin::remedies` has the words.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Remedy {
-    CheckStatus,
-    CheckHistory,
-    RecheckSettings,
-    RecheckPlannedWork,
-    RecheckMembers,
-    RequestPackAgain,
-    CancelPackAgain,
-    WaitUntilHealthy,
-    EndAnotherDrain,
-    CancelPromoteOf(String),
-    Rescue,
-}
-
-impl Remedy {
-    /// Refuses a command for this reason, with this remedy.
-    pub(super) fn refuse(self, reason: impl Into<Refusal>) -> Result<(), CommandRefusal> {
-        Err(CommandRefusal { reason: reason.into(), remedy: Some(self) })
+impl CommandRefusal {
+    /// The reason, followed by what to do.
+    pub(crate) fn for_administrator(&self) -> Refusal {
+        let next = self.next.as_ref().map(|step| format!(". {step}"));
+        Refusal(format!("{}{}", self.reason, next.unwrap_or_default()))
     }
+}
+
+pub(super) fn refuse(reason: impl Into<Refusal>, next: NextStep) -> Result<(), CommandRefusal> {
+    Err(CommandRefusal { reason: reason.into(), next: Some(next) })
+}
+
+/// Refuses a request that another one has overtaken. `ctl` with these arguments shows the present state.
+pub(super) fn refuse_as_outdated(arguments: &str, reason: String) -> Result<(), CommandRefusal> {
+    refuse(reason, ctl(arguments, "Look again, and repeat the request if it is still wanted"))
 }
 
 impl<T: Into<Refusal>> From<T> for CommandRefusal {
     fn from(reason: T) -> CommandRefusal {
-        CommandRefusal { reason: reason.into(), remedy: None }
+        CommandRefusal { reason: reason.into(), next: None }
     }
 }
 

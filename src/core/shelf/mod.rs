@@ -90,6 +90,7 @@ pub(crate) use transaction::{
 pub use verify::FileChainVerifier;
 pub(crate) use verify::VerifySummary;
 
+use crate::next_step::{NextStep, quoted, run};
 use crate::storage::DiskError;
 use crate::types::Seq;
 
@@ -106,17 +107,13 @@ pub enum ShelfError {
         what: crate::replay_log::Literal,
     },
     /// The file has no seal, and must be adopted first.
-    #[error(
-        "{name} is a plain Durus file without a hash chain; next: packmaster shelf adopt {name}"
-    )]
+    #[error("{name} is a plain Durus file without a hash chain. {}", advise_adopt("", .name))]
     Plain {
         /// The file's name.
         name: String,
     },
     /// Transactions without a chain follow the chained ones.
-    #[error(
-        "stock Durus has appended to {name} from offset {offset} on; next: packmaster shelf adopt {name}"
-    )]
+    #[error("stock Durus has appended to {name} from offset {offset} on. {}", advise_adopt("", .name))]
     ForeignTail {
         /// The file's name.
         name: String,
@@ -125,8 +122,8 @@ pub enum ShelfError {
     },
     /// The last transaction is incomplete.
     #[error(
-        "{name} ends inside its last transaction: {len} bytes from offset {offset} on; \
-         next: packmaster shelf adopt --cut-torn {name}"
+        "{name} ends inside its last transaction: {len} bytes from offset {offset} on. {}",
+        advise_adopt("--cut-torn ", .name)
     )]
     Torn {
         /// The file's name.
@@ -186,6 +183,10 @@ impl ShelfError {
         }
         self
     }
+}
+
+fn advise_adopt(option: &str, name: &str) -> NextStep {
+    run(format!("packmaster shelf adopt {option}{}", quoted(name)), "To fix that")
 }
 
 #[cfg(test)]

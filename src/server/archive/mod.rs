@@ -50,6 +50,7 @@ pub use encoding::{ArchiveEncryptionKeys, SecretKeyFileArg};
 pub use folder::FolderRecipients;
 pub use health::{ArchiveHealthTracker, InspectedListing};
 pub use inspect::{RestorableInventory, RestorableRange, gap, inspect_archive, newest_settings};
+pub use names::FolderName;
 pub use object::{PieceSummary, TransactionRef};
 pub use prune::prune;
 pub use reader::{Reader, RestoreError, RestorePoint, restore};

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::sleep;
 use std::time::Duration;
 
+use super::names::FolderName;
 use crate::false_times;
 use crate::system::lock;
 use indicatif::HumanBytes;
@@ -157,6 +158,10 @@ impl Reader {
 
     pub fn chosen_folder_summary(&self) -> PieceSummary {
         self.chosen_folder().map(|folder| folder.summary().clone()).unwrap_or_default()
+    }
+
+    pub fn chosen_folder_name(&self) -> Option<FolderName> {
+        Some(self.chosen_folder()?.name.clone())
     }
 
     fn chosen_folder(&self) -> Option<&Folder> {

@@ -9,6 +9,7 @@ use packmaster_core::admin::proxies::clients;
 use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::wrap;
+use packmaster_core::next_step::{self, ctl};
 use packmaster_core::proxy::{CacheStatus, NodeStatus};
 
 use super::monitor::{ProxyStatusReport, RELOAD_REQUEST_BYTE};
@@ -139,18 +140,23 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
         && !status.draining
     {
         // The proxy's certificate does not allow it to read the cluster's status.
-        lines.push(match (&node.name, certificate_days_left) {
-            (Some(name), Some(_)) => format!("next    packmaster status  # on the host of {name}"),
-            _ => format!("next    packmaster ctl status --node {}", quoted(&node.address)),
-        });
+        let why = "shows the state of the cluster";
+        let step = match (&node.name, certificate_days_left) {
+            (Some(name), Some(_)) => {
+                next_step::run("packmaster status", why).on(format!("the host of {name}"))
+            }
+            _ => ctl(format!("status --node {}", quoted(&node.address)), why),
+        };
+        lines.push(format!("next    {}", step.shell_line()));
     }
     if status.other_cluster || status.nodes.iter().any(|node| node.state == "in another cluster") {
         let advice = "correct the list of nodes, or restart the proxy if the cluster was replaced";
         lines.push(format!("next    {advice}"));
     } else if followed.is_none() && certificate_days_left.is_some() && !status.draining {
-        let advice = "packmaster status  # on a node's host. If the cluster runs, check the network; if it has \
-                      replaced this proxy's cluster, the proxy needs a new certificate or invitation";
-        lines.push(format!("next    {advice}"));
+        let why = "if the cluster runs, check the network; if it has replaced this proxy's cluster, the proxy needs a \
+            new certificate or invitation";
+        let step = next_step::run("packmaster status", why).on("a node's host");
+        lines.push(format!("next    {}", step.shell_line()));
     }
     lines.push(format!("proxy   {}, process {pid}, version {version}", status.name));
     lines.push(format!("listens {}", listeners.join(", ")));

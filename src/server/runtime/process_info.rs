@@ -43,6 +43,7 @@ pub(crate) fn describe_this_process(
         formats: Some(packmaster_core::versions::formats()),
         playground_restarts: std::env::var_os(PLAYGROUND_RESTARTS).is_some(),
         imported: None,
+        host_name: crate::config::HostSystemFiles::name(),
     }
 }
 

@@ -13,7 +13,7 @@ use axum::extract::{Query, State};
 use axum::http::{StatusCode, header::CONTENT_TYPE};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::MethodRouter;
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{Status, StatusReport};
 use packmaster_core::admin::readiness::{
     Judgement, check_is_slave, check_own_health, is_master, is_ready,
 };
@@ -178,12 +178,12 @@ async fn front_page(
 ) -> Response {
     let history = request_json(&send, Verb::History(admin::History::default()));
     let settings = request_json(&send, Verb::ConfigShow(admin::ConfigShow {}));
-    match tokio::try_join!(request_status(&send), history, settings) {
-        Ok((status, history, settings)) => {
+    match tokio::try_join!(request_report(&send), history, settings) {
+        Ok((report, history, settings)) => {
             let samples = super::lock(&monitor.status_samples).samples();
             let wall_us = super::wall_us();
             let page =
-                StatusPageContent { status, history, settings, samples, wall_us, chart_minutes };
+                StatusPageContent { report, history, settings, samples, wall_us, chart_minutes };
             Html(page.html()).into_response()
         }
         Err(why) => {
@@ -195,6 +195,12 @@ async fn front_page(
 
 pub(super) async fn request_status(send: impl RequestFn) -> Result<Status> {
     request_json(send, Verb::Status(admin::Status {})).await
+}
+
+async fn request_report(send: impl RequestFn) -> Result<StatusReport> {
+    let json: serde_json::Value = request_json(send, Verb::Status(admin::Status {})).await?;
+    let status = super::parse_status(json.to_string().as_bytes()).map_err(NoStatus::Unreadable)?;
+    Ok(StatusReport::new(status, &json))
 }
 
 async fn request_json<T: DeserializeOwned>(send: impl RequestFn, verb: Verb) -> Result<T> {

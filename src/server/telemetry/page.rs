@@ -11,15 +11,17 @@ mod packs;
 
 use maud::{DOCTYPE, Markup, html};
 use packmaster_core::admin::config::ConfigListing;
+use packmaster_core::admin::glance::data_safety_text;
 use packmaster_core::admin::history::History;
-use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_core::admin::model::{Status, StatusReport, Verdict};
 use packmaster_core::admin::proxies::clients;
+use packmaster_core::next_step::NextStep;
 use packmaster_core::replication::quorum::Durability;
 
 use super::timeline::Sample;
 
 pub struct StatusPageContent {
-    pub status: Status,
+    pub report: StatusReport,
     pub history: History,
     pub settings: ConfigListing,
     pub samples: Vec<Sample>,
@@ -29,7 +31,7 @@ pub struct StatusPageContent {
 
 impl StatusPageContent {
     pub fn html(&self) -> String {
-        let status = &self.status;
+        let status = &self.report.status;
         let events = events::events_in_history(&self.history);
         let title =
             format!("{}: {} ({})", status.cluster, status.verdict.as_str(), status.answered_by);
@@ -40,7 +42,7 @@ impl StatusPageContent {
                     " sees it · last answer " time #answered { (clock(self.wall_us)) " UTC" } }
             }
             main {
-                div { (render_verdict(status)) (render_problems(status)) (render_advice(status)) }
+                div { (render_verdict(&self.report)) (render_problems(status)) (render_advice(&self.report.steps)) }
                 (nodes::render_node_cards(status))
                 div.columns {
                     (charts::render_charts(self, &events))
@@ -88,13 +90,12 @@ fn render_document(title: &str, content: Markup) -> String {
     document.into_string()
 }
 
-fn render_verdict(status: &Status) -> Markup {
+fn render_verdict(StatusReport { status, explanation, .. }: &StatusReport) -> Markup {
     let word = match status.verdict {
         Verdict::Healthy => "Healthy",
         Verdict::Degraded => "Degraded",
         Verdict::Unavailable => "Unavailable",
     };
-    let summary = status.summary_without_problems().replacen(&format!("{word}: "), "", 1);
     let fate = &status.if_master_died;
     let successor = if status.paused { None } else { fate.winner.as_deref() };
     let tone = if status.needs_attention() { Verdict::Degraded } else { status.verdict };
@@ -103,12 +104,13 @@ fn render_verdict(status: &Status) -> Markup {
             h2 aria-live="polite" { (word) @if status.needs_attention() { ", but needs attention" }
                 @if status.paused { ", failover paused" }
                 @if status.pack.is_some() { ", packing" } }
-            p { (summary) }
+            p { (explanation) }
             dl.facts {
                 (render_fact("Master", status.master.as_deref().unwrap_or("none")))
                 @if status.master.is_some() && status.nodes.len() > 1 {
                     (render_fact("If the master fails", successor.unwrap_or("nobody").to_owned() + " takes over"))
                 }
+                (render_fact("Safety", data_safety_text(status)))
                 (render_fact("Durability", &status.durability))
                 (render_fact("Epoch", status.epoch))
                 @if let Some(generation) = &status.generation { (render_fact("Generation", generation.number)) }
@@ -163,17 +165,12 @@ fn render_problems(status: &Status) -> Markup {
     }
 }
 
-fn render_advice(status: &Status) -> Markup {
+fn render_advice(steps: &[NextStep]) -> Markup {
     html! {
-        @if !status.next.is_empty() {
+        @if !steps.is_empty() {
             section.card.advice aria-labelledby="advice" {
                 h2 #advice { "What to run" }
-                ol {
-                    @for line in &status.next {
-                        @let (command, why) = line.split_once("  # ").unwrap_or((line, ""));
-                        li { p.note { (why) } code { (command) } }
-                    }
-                }
+                ol { @for step in steps { li { p.note { (step.comment()) } code { (step.command) } } } }
             }
         }
     }

@@ -8,6 +8,7 @@ use packmaster_core::admin::model::DamageExaminationStatus::{
     self, Examining, Garbage, Needed, Repairing, Unknown,
 };
 use packmaster_core::admin::model::{NodePackProgress, Status};
+use packmaster_core::next_step::{NextStep, ctl};
 use packmaster_server::errln;
 
 use crate::client::Client;
@@ -19,15 +20,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const PACK_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// The same during an examination, which reads the whole file and shows no progress at all.
 const EXAMINATION_TIMEOUT: Duration = Duration::from_secs(3600);
-const STALLED_PACK_ADVICE: &str = "The pack that removes the damage has made no progress for 5 minutes. The status \
-    shows what each node is doing. Try again after the pack.\nnext: packmaster ctl status";
+const STALLED_PACK: &str = "The pack that removes the damage has made no progress for 5 minutes. Try again after the \
+    pack. To see what each node is doing";
 
 pub(super) enum RepairWaitOutcome {
     NoStatus,
     /// The status shows no damage. A pack or a repair may also have removed it while the nodes were tried.
     Gone,
-    /// The damage remains. The text tells the user what to do.
-    Stays(&'static str),
+    /// The damage remains.
+    Stays(NextStep),
 }
 
 /// How far the repair or the pack has come. Rates and forecasts are left out, since they change while nothing happens.
@@ -85,11 +86,11 @@ impl ProgressWatch {
         }
     }
 
-    fn reason_to_give_up(&self, now: Instant) -> Option<&'static str> {
+    fn reason_to_give_up(&self, now: Instant) -> Option<NextStep> {
         let content = self.progress.content;
         let (patience, advice) = match content {
             Needed | Unknown => (Duration::ZERO, advice_for_damage(content)),
-            _ if self.progress.pack.is_some() => (PACK_STALL_TIMEOUT, STALLED_PACK_ADVICE),
+            _ if self.progress.pack.is_some() => (PACK_STALL_TIMEOUT, ctl("status", STALLED_PACK)),
             Examining => (EXAMINATION_TIMEOUT, advice_for_damage(content)),
             Repairing | Garbage => (IDLE_TIMEOUT, advice_for_damage(content)),
         };
@@ -98,7 +99,7 @@ impl ProgressWatch {
 }
 
 /// What the user should do, if the status shows damage now.
-pub(super) fn advice_if_damaged(client: &Client) -> Option<&'static str> {
+pub(super) fn advice_if_damaged(client: &Client) -> Option<NextStep> {
     master_damage_verdict(&client.status().ok()?).map(advice_for_damage)
 }
 
@@ -111,19 +112,20 @@ fn master_damage_verdict(status: &Status) -> Option<DamageExaminationStatus> {
     damage.find(|bad| bad.generation == generation).map(|bad| bad.content)
 }
 
-fn advice_for_damage(content: DamageExaminationStatus) -> &'static str {
+fn advice_for_damage(content: DamageExaminationStatus) -> NextStep {
     match content {
         Garbage => {
-            "The damaged blocks hold only garbage. Pack, and then try again.\nnext: packmaster ctl pack --wait"
+            ctl("pack --wait", "The damaged blocks hold only garbage. Pack, and then try again")
         }
-        Needed => {
+        Needed => ctl(
+            "salvage",
             "The damaged blocks may hold live objects. `packmaster ctl status` shows whether a node or a backup can \
-             repair them. If none can:\nnext: packmaster ctl salvage"
-        }
-        Repairing | Examining | Unknown => {
-            "The file is damaged. If the damage affects only garbage, a pack removes it: try again afterwards.\nnext: \
-             packmaster ctl status"
-        }
+             repair them. If none can",
+        ),
+        Repairing | Examining | Unknown => ctl(
+            "status",
+            "The file is damaged. If the damage affects only garbage, a pack removes it. Try again when it is gone",
+        ),
     }
 }
 
@@ -147,7 +149,7 @@ mod tests {
         }
         now += PACK_STALL_TIMEOUT;
         watch.observe(packing(600), now);
-        assert_eq!(watch.reason_to_give_up(now), Some(STALLED_PACK_ADVICE));
+        assert_eq!(watch.reason_to_give_up(now), Some(ctl("status", STALLED_PACK)));
     }
 
     #[test]

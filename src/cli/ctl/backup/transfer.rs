@@ -10,6 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
+use packmaster_core::next_step::{ctl, run};
 use packmaster_core::replica::{
     FileOffer, Provenance, ReplicaError, SharedSource, Source, SourceError, file_at,
 };
@@ -124,10 +125,10 @@ impl<'a> BackupTransfer<'a> {
         if let Some(done) = self.try_each_node(&mut attempt, &mut causes)? {
             return Ok(done);
         }
-        let mut next = "See `packmaster ctl status`, and try again.";
+        let mut next = ctl("status", "Look at the cluster, and try again");
         // The pack that removes damage also removes the earlier states.
         if self.point_in_time.is_some() {
-            next = "`packmaster ctl generations` shows which files the nodes keep.";
+            next = ctl("generations", "To see which files the nodes keep");
         } else {
             match damage::wait_for_repair(self.client) {
                 RepairWaitOutcome::NoStatus => {}
@@ -175,12 +176,11 @@ impl<'a> BackupTransfer<'a> {
     fn no_source_failure(&self, earlier: &[String], no_node: &NoSourceNodeError) -> Failure {
         let causes = [earlier, &[no_node.to_string()]].concat().join("; ");
         if no_node.was_any_node_reached && !self.allow_stale {
-            return refused(format!(
-                "no node has a file that a majority confirms as current ({causes})\nTry again when `packmaster ctl \
-                 status` shows a master. To take what a node holds now, which may lack acknowledged commits:\n\
-                 next: {}",
-                command_line_with_flag("--allow-stale")
-            ));
+            let why = "Try again when `packmaster ctl status` shows a master. To take what a node holds now, which may \
+                lack acknowledged commits";
+            let next = run(command_line_with_flag("--allow-stale"), why);
+            let what = "no node has a file that a majority confirms as current";
+            return refused(format!("{what} ({causes})\n{next}"));
         }
         let why = format!("no node provides its file ({causes})");
         if no_node.was_any_node_reached || no_node.was_access_refused {

@@ -36,6 +36,8 @@ const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct PreparedRestore {
     preview: RestorePreview,
     pub target_description: String,
+    /// The options that name this very state, also later.
+    pub state_options: Vec<String>,
     upload_id: Option<u64>,
     /// Whose database the source is, if it is known to be another one.
     foreign_cluster: Option<String>,
@@ -146,15 +148,15 @@ impl PreparedRestore {
             }
             preview => preview?,
         };
-        let what =
-            plan.target_state.as_ref().map(|state| words::point(state.last_tx)).unwrap_or_default();
-        Ok(PreparedRestore::new(plan, what))
+        let last = plan.target_state.as_ref().map(|state| state.last_tx);
+        Ok(PreparedRestore::new(plan, last, last.map(words::point).unwrap_or_default()))
     }
 
-    fn new(preview: RestorePreview, target_description: String) -> PreparedRestore {
+    fn new(preview: RestorePreview, last: Option<TransactionRef>, what: String) -> PreparedRestore {
         PreparedRestore {
             preview,
-            target_description,
+            target_description: what,
+            state_options: Vec::from_iter(last.map(|last| format!("--at-seq {}", last.seq))),
             upload_id: None,
             foreign_cluster: None,
             is_present_file_damaged: false,
@@ -195,7 +197,7 @@ impl PreparedRestore {
         let generation = reached.sealed.map(|(seal, _)| seal.generation.0);
         let has_other_chain = own_state.is_some_and(|state| Some(state.generation) == generation);
         if is_in_cluster && let Some(plan) = own {
-            return Ok(PreparedRestore::new(plan, what));
+            return Ok(PreparedRestore::new(plan, last, what));
         }
         let (_, node) = reachable_voters(client, true)?.swap_remove(0);
         let id = fastrand::u64(1..);
@@ -216,7 +218,7 @@ impl PreparedRestore {
             let commits = request_preview(&node, State::CommitsSinceWallUs(since_us));
             plan.discarded_commits = commits.ok().and_then(|plan| plan.discarded_commits);
         }
-        let restore = PreparedRestore::new(plan, what);
+        let restore = PreparedRestore::new(plan, last, what);
         Ok(PreparedRestore { upload_id: Some(id), foreign_cluster: owner, ..restore })
     }
 

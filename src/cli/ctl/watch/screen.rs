@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use packmaster_core::admin::history::Decision;
-use packmaster_core::admin::model::{Status, Verdict};
+use packmaster_core::admin::model::{Status, StatusReport, Verdict};
 use packmaster_core::admin::render::{format_ms_whole, milliseconds, shorten};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::{glance, render, wrap};
@@ -42,7 +42,7 @@ pub(super) fn draw_screen(state: &mut ScreenState, frame: &mut Frame<'_>) {
     let width = usize::from(body.width);
     frame.render_widget(verdict_line(state, width), verdict);
     frame.render_widget(Line::from(KEY_HINTS_LINE).reversed(), keys);
-    if let Some(status) = &state.status {
+    if let Some(StatusReport { status, .. }) = &state.status {
         let Status { cluster, epoch, answered_by, .. } = status;
         let generation = status.generation_number();
         let age = state.status_age_ms as f64 / 1000.0;
@@ -88,13 +88,13 @@ fn verdict_line(state: &ScreenState, width: usize) -> Line<'static> {
         Some(_) if has_failed || state.status_age_ms > STATUS_STALE_AFTER_MS => {
             (format!("NO ANSWER for {age}. What follows is out of date."), Color::Red)
         }
-        Some(status) => {
-            let colour = match status.verdict {
+        Some(report) => {
+            let colour = match report.status.verdict {
                 Verdict::Healthy => Color::Green,
                 Verdict::Degraded => Color::Yellow,
                 Verdict::Unavailable => Color::Red,
             };
-            (glance::headline(status, width), colour)
+            (glance::headline(report, width), colour)
         }
     };
     Line::from(text).fg(colour).bold().reversed()
@@ -159,11 +159,11 @@ fn latency_sparkline(state: &ScreenState, width: usize) -> Sparkline<'static> {
 fn details_text(state: &ScreenState, width: usize) -> String {
     let failure = state.last_request_error.iter().flat_map(|why| why.lines());
     let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
-    if let Some(status) = &state.status {
+    if let Some(report) = &state.status {
         // On a small screen, the suggested command matters most.
-        let summary = render::summary(status, width);
-        let details = render::render_details(status, width);
-        text += &if status.next.is_empty() { summary + &details } else { details + &summary };
+        let summary = render::summary(&report.status, width);
+        let details = render::render_details(report, width);
+        text += &if report.steps.is_empty() { summary + &details } else { details + &summary };
     }
     text
 }
@@ -196,7 +196,7 @@ mod tests {
         let member =
             |id| Member { id, name: format!("n{id}"), role: "voter".into(), ..Default::default() };
         view.state.members = (1..=7).map(member).collect();
-        let status = Some(packmaster_core::admin::status::status(&view));
+        let status = Some(packmaster_core::admin::status::report(&view));
         ScreenState {
             status,
             peak_us_per_second: [Some(900), None, Some(80_000)].into(),

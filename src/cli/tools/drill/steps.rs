@@ -11,7 +11,6 @@ use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::admin::wrap::split_advice;
 
 use self::AllowedClientImpact::{Commits, Connections, OnlyCommits, Pause};
 use super::archive::{self, ArchiveLocations};
@@ -126,13 +125,13 @@ impl Drill {
 
     /// Waits until the node on `adviser` suggests this `ctl member` verb for the node on `host`, and runs that command.
     fn admit_member_as_advised(&mut self, verb: &str, host: usize, adviser: usize) -> Result<()> {
-        let command = format!("member {verb} {}", self.site.node_name(host));
+        let command = format!("packmaster ctl member {verb} {}", self.site.node_name(host));
         let suggests = |status: &Status| {
-            status.next.iter().any(|line| split_advice(line).0.contains(&command)).then_some(())
+            status.next.iter().any(|line| line.starts_with(&command)).then_some(())
         };
         let what = format!("the status to suggest `{command}`");
         self.site.wait_for(&what, (adviser, ""), suggests)?;
-        self.run_line(format!("packmaster ctl {command} --wait")).map(drop)
+        self.run_line(format!("{command} --wait")).map(drop)
     }
 
     /// Restarts the nodes one by one, the master last. After each, waits for a healthy cluster and runs `check`.

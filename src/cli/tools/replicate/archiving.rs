@@ -17,7 +17,6 @@ use super::waiting::{ArchiveQueue, ArchiverWakeReason, NextUpload};
 use crate::tools::archive::{
     self, ArchiveEncryptionKeys, ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer,
 };
-use crate::tools::command_line_with_flag;
 
 /// While nobody commits, the archive records at this interval that it is still current.
 const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -208,11 +207,10 @@ impl Archiver {
         let why = format!("{}: {error}", self.archive_location);
         errln!("packmaster replicate: {why}");
         let advice = match error {
-            WriteError::NeedsRebase(_) => format!(
+            WriteError::NeedsRebase(_) => super::advise_rebase(
                 "The replica was not archived. If the source was rolled back on purpose, start a new timeline in the \
-                 archive; the old timeline is kept:\nnext: {}",
-                command_line_with_flag("--rebase")
-            ),
+                 archive; the old timeline is kept",
+            ).to_string(),
             WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),
             WriteError::Missing(_) | WriteError::Failed(_) => {
                 "The archive lacks the newest commits; the next update adds them.".to_owned()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::next_step;
 use packmaster_core::replica::{
     Replica, ReplicaError, Report, SharedSource, SourceError, UpdateMethod, file_at, locked,
 };
@@ -17,6 +18,7 @@ use super::{
     source_cluster_addresses,
 };
 use crate::tools::archive::{self, RestoreError, UpToDateAt, VerifiedState};
+use crate::tools::from_archive::advise_other_state;
 use crate::tools::own_command_replacing;
 use crate::tools::source_file::check_commit_times_trusted;
 
@@ -93,10 +95,10 @@ fn report_no_majority(args: &Args, causes: &str) -> Failure {
     errln!("packmaster replicate: {why}");
     let advice = format!(
         "Try again when a majority of the nodes is running. If that is not possible, copy the data of one running \
-         node, which may be out of date{unarchived}:\nnext: {}",
-        own_command_replacing(&["--archive"], "--allow-stale")
+         node, which may be out of date{unarchived}"
     );
-    Failure::Advised { why, advice }
+    let next = next_step::run(own_command_replacing(&["--archive"], "--allow-stale"), advice);
+    Failure::Advised { why, advice: next.to_string() }
 }
 
 fn restore_from_archive(
@@ -121,22 +123,13 @@ fn restore_from_archive(
 }
 
 fn refused_restore_advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
-    let Some(whole) = whole else {
-        let place = quoted(place);
-        return format!(
-            "Nothing was restored. To see what can be restored:\nnext: packmaster archive list {place}"
-        );
+    let next = if args.dest.exists() {
+        let dest = format!(" -d {}", quoted(&format!("{}.whole", args.dest.display())));
+        advise_other_state(place, whole, &["--archive", "-d", "--dest"], &dest)
+    } else {
+        advise_other_state(place, whole, &["--archive"], "")
     };
-    let mut flags = whole.restore_options_text();
-    let mut replaced = vec!["--at-seq", "--at-time", "--up-to", "--archive"];
-    if args.dest.exists() {
-        flags += &format!(" -d {}", quoted(&format!("{}.whole", args.dest.display())));
-        replaced.extend(["-d", "--dest"]);
-    }
-    let command = own_command_replacing(&replaced, &flags);
-    format!(
-        "Nothing was restored. The newest complete state before that is {whole}. To restore it:\nnext: {command}"
-    )
+    format!("Nothing was restored. {next}")
 }
 
 fn update_archive(

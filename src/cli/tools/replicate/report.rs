@@ -11,7 +11,7 @@ use packmaster_server::system::wall_us;
 use serde_json::json;
 
 use super::{Args, ReplicateOutputFormat};
-use crate::tools::{command_line_with_flag, print};
+use crate::tools::print;
 
 /// Prints the result of a round. `provenance` is what a node has sent with its files.
 pub(super) fn print_round(
@@ -72,11 +72,9 @@ pub(super) fn print_round(
 
 fn print_round_warnings(args: &Args, report: &Report) {
     if report.way == UpdateMethod::Ahead && !args.allow_stale {
-        errln!(
-            "if the source was rolled back on purpose, copy it again, and keep the current replica beside the new \
-             one:\nnext: {}",
-            command_line_with_flag("--rebase")
-        );
+        let why = "if the source was rolled back on purpose, copy it again, and keep the current replica beside the \
+            new one";
+        errln!("{}", super::advise_rebase(why));
     }
     if report.unfinished > 0 && !args.follow {
         errln!(

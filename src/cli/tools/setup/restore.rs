@@ -79,7 +79,7 @@ impl ServeRestoreArgs {
             has_older: false,
         };
         let summary =
-            restore_archive_to_file("serve", archive, restore_point, &self.identity, file)?;
+            restore_archive_to_file("serve", archive, restore_point, &self.identity, file)?.1;
         let mut settings = summary.settings;
         // An archive says when this setting was on. It is on by default in the new cluster.
         let was_off = settings.remove(PACK_ON_LOW_SPACE).is_none_or(|value| value != "on");

@@ -11,6 +11,7 @@ use std::{fs, io};
 
 use anyhow::{Context, Result, bail};
 use indicatif::HumanBytes;
+use packmaster_core::next_step;
 use packmaster_core::pack::BuildBaseJob;
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
@@ -24,10 +25,8 @@ pub(super) fn pack_file_offline(file: &Path) -> Result<()> {
     let (dir, name) = split_dir_and_name(file)?;
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
     if disk.read_link(CURRENT)?.is_some() {
-        bail!(
-            "{} is in the data directory of a node, where all nodes must pack together; next: packmaster ctl pack",
-            file.display()
-        );
+        let next = next_step::ctl("pack", "where all nodes must pack together");
+        bail!("{} is in the data directory of a node, {next}", file.display());
     }
     let began = Instant::now();
     // Kept open to the end, since it holds the lock of the file.

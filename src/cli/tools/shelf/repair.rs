@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::next_step;
 use packmaster_core::shelf::reconstruct::MergeOutcome;
 use packmaster_core::shelf::{self, Repaired, ShelfError, TornTail, reconstruct};
 use packmaster_core::storage::set_aside::SetAsideFile;
@@ -49,11 +50,7 @@ pub fn repair_damaged_file(args: &Args) -> Result<()> {
     let repair = if is_of_node { shelf::repair_keeping_torn_tail } else { shelf::repair };
     let repaired = repair(&disk, name, copy.as_ref());
     let Repaired { written, cut, kept } = repaired.map_err(|error| match (&error, &args.from) {
-        (ShelfError::Corrupt { .. }, None) => anyhow!(
-            "{error}\nnext: packmaster shelf repair {0} --from COPY  # another copy of this file, such as a backup\n\
-             next: packmaster shelf salvage {0}  # without a copy: lists what is lost",
-            quoted(&path.to_string())
-        ),
+        (ShelfError::Corrupt { .. }, None) => anyhow!("{error}\n{}", advice_without_copy(&path.to_string())),
         (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
             "{error}\n{} has no bytes that match the hashes at that offset: try another copy. Without a copy, \
              `packmaster shelf salvage` lists what is lost",
@@ -101,4 +98,14 @@ fn reconstruct_set_aside_file(
             copy.name()
         ),
     }
+}
+
+/// What to do about damage that the file's own hashes cannot repair.
+pub(super) fn advice_without_copy(file: &str) -> String {
+    let file = quoted(file);
+    let why = "If you have a copy from another node, a replica or a backup (a file without a hash chain cannot be \
+        repaired: use the copy itself)";
+    let repair = next_step::run(format!("packmaster shelf repair {file} --from COPY"), why);
+    let why = "Without a copy, this lists what is lost";
+    format!("{repair}\n{}", next_step::run(format!("packmaster shelf salvage {file}"), why))
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::next_step;
 use packmaster_core::replica::partial_file_name;
 use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
@@ -69,7 +70,7 @@ pub fn salvage_damaged_file(args: &Args) -> Result<()> {
         text += "\nThis is the file of a node. To bring its cluster back, use `packmaster ctl salvage` instead.";
     }
     if let Some(next) = next {
-        text += &format!("\nnext: {next}");
+        text += &format!("\n{}", next_step::run(next, "To write the salvaged file"));
     }
     let outcome = match (writes, is_accepted) {
         (true, true) => "done",

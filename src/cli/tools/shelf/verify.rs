@@ -8,6 +8,7 @@ use anyhow::Result;
 use indicatif::ProgressBar;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::next_step;
 use packmaster_core::shelf::{
     OffsetMap, Scan, ScanItem, ScanResult, Shelf, ShelfError, TornTail, announced_len,
     find_flipped_bit, parse,
@@ -156,17 +157,15 @@ pub fn verify_and_print_result(args: &Args) -> Result<u8> {
         None if *restore_check => check_references_from_root(path, &mut out),
         None => Ok(0),
         Some(SuggestedRemedy::Mend(verb)) => {
-            writeln!(out, "next: packmaster shelf {verb} {}", quoted(&name))?;
+            let adopt = format!("packmaster shelf {verb} {}", quoted(&name));
+            writeln!(out, "{}", next_step::run(adopt, "To fix that"))?;
             let has_appended = verb == ADOPT_SUBCOMMAND;
             Ok(if has_appended { EXIT_STATUS_STOCK_APPENDED } else { EXIT_STATUS_TORN_TAIL })
         }
         Some(SuggestedRemedy::Import) => {
-            writeln!(
-                out,
-                "next: packmaster serve --file {}  # starts a node that serves a copy of it. For a node that is \
-                 configured by hand, add to its configuration: import = {name:?}",
-                quoted(&name)
-            )?;
+            let serve = format!("packmaster serve --file {}", quoted(&name));
+            writeln!(out, "A node that is configured by hand takes it with: import = {name:?}")?;
+            writeln!(out, "{}", next_step::run(serve, "To start a node that serves a copy of it"))?;
             let restored =
                 if *restore_check { check_references_from_root(path, &mut out)? } else { 0 };
             Ok(if restored == 0 { EXIT_STATUS_NO_CHAIN } else { restored })
@@ -247,16 +246,12 @@ fn print_damage_report(
         // The file has no chain, or the damage is before it.
         _ => {}
     }
-    let name = quoted(&path.display().to_string());
+    let name = path.display().to_string();
     if repairs_itself {
-        writeln!(out, "next: packmaster shelf repair {name}")?
+        let repair = format!("packmaster shelf repair {}", quoted(&name));
+        writeln!(out, "{}", next_step::run(repair, "The repair needs no copy"))?
     } else {
-        writeln!(
-            out,
-            "next: packmaster shelf repair {name} --from COPY  # a copy from another node, a replica or a backup. (A \
-             file without a hash chain cannot be repaired: use the copy itself.) Without a copy: packmaster shelf \
-             salvage {name}"
-        )?
+        writeln!(out, "{}", super::repair::advice_without_copy(&name))?
     }
     Ok(())
 }

@@ -7,30 +7,51 @@ use packmaster_proto::control::{Member, Process};
 
 use super::NodeLocation;
 use crate::admin::authority::CONFIG_FILE_NAME;
-use crate::admin::secrets::redact_set_argument;
-use crate::admin::shell::quoted;
+use crate::admin::secrets::{LEFT_OUT, redact_set_argument};
 use crate::admin::view::ClusterView;
+use crate::next_step::{NextStep, quoted, run};
 use crate::storage::task::CURRENT;
 use crate::types::NodeId;
 
 /// "on host3: n3", or for the unit of a user "on host3, as ann: n3".
 impl fmt::Display for NodeLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.process.as_ref().filter(|process| !process.unit_user.is_empty()) {
-            Some(process) => write!(f, "on {}, as {}: {}", self.host, process.unit_user, self.name),
-            None => write!(f, "on {}: {}", self.host, self.name),
-        }
+        write!(f, "on {}: {}", self.host_and_user(), self.name)
     }
 }
 
 impl NodeLocation {
     pub(in crate::admin) fn new(view: &ClusterView, member: &Member) -> NodeLocation {
         let host = member.peer.rsplit_once(':').map_or("its host", |(host, _)| host);
-        let beat = view.beat(NodeId(member.id));
-        let process =
-            beat.and_then(|beat| beat.report().process.as_ref()).filter(|process| process.pid != 0);
+        let process_of = |member: &Member| view.beat(NodeId(member.id))?.report().process.as_ref();
+        let mut process = process_of(member).filter(|process| process.pid != 0).cloned();
+        let mut others = view.state.members.iter().filter(|other| other.id != member.id);
+        if let Some(own) = &mut process
+            && !others.any(|other| process_of(other).is_some_and(|other| are_alike(own, other)))
+        {
+            own.host_name.clear();
+        }
         let Member { name, peer, .. } = member.clone();
-        NodeLocation { name, host: host.to_owned(), peer, process: process.cloned() }
+        NodeLocation { name, host: host.to_owned(), peer, process }
+    }
+
+    fn host_and_user(&self) -> String {
+        let of_user = self.process.as_ref().filter(|process| !process.unit_user.is_empty());
+        of_user.map_or(self.host.clone(), |unit| format!("{}, as {}", self.host, unit.unit_user))
+    }
+
+    /// A step on the node's host. The node is the subject of `why`, as in "is starting".
+    pub(in crate::admin) fn run(
+        &self,
+        command: impl AsRef<str>,
+        why: impl fmt::Display,
+    ) -> NextStep {
+        let mut step = run(command, format!("{} {why}", self.name)).on(self.host_and_user());
+        if step.shell_line().contains(LEFT_OUT) {
+            let why = "which is hidden because it may be secret";
+            step.reason += &format!(". Replace {LEFT_OUT} with the real value, {why}");
+        }
+        step
     }
 
     pub(super) fn quoted_data_dir(&self) -> Option<String> {
@@ -42,13 +63,12 @@ impl NodeLocation {
         self.quoted_data_dir().unwrap_or_else(|| ".".to_owned())
     }
 
-    pub(in crate::admin) fn df_command(&self) -> String {
-        self.quoted_data_dir().map_or_else(|| "df -h".to_owned(), |dir| format!("df -h {dir}"))
+    pub(in crate::admin) fn check_space(&self, why: impl fmt::Display) -> NextStep {
+        self.run(format!("df -h {}", self.quoted_data_dir().unwrap_or_default()).trim_end(), why)
     }
 
-    pub(super) fn list_directory_command(&self) -> String {
-        let dir = self.data_dir_or_dot();
-        format!("ls -la {dir}; df -h {dir}")
+    pub(super) fn list_directory(&self, why: impl fmt::Display) -> NextStep {
+        self.run(format!("ls -la {0}; df -h {0}", self.data_dir_or_dot()), why)
     }
 
     pub(super) fn verify_file_command(&self) -> String {
@@ -70,12 +90,9 @@ impl NodeLocation {
     }
 
     /// Also checks the files that the configuration names.
-    pub(super) fn check_config_command(&self) -> String {
-        let Some(process) = &self.process else {
-            return "packmaster config check --help".to_owned();
-        };
-        let config = quoted(&process.config);
-        format!("packmaster config check {config}{}", redacted_set_options(process))
+    pub(super) fn check_config(&self, why: impl fmt::Display) -> NextStep {
+        let config = self.process.as_ref().map_or("--help".to_owned(), config_arguments);
+        self.run(format!("packmaster config check {config}"), format!("has a problem: {why}"))
     }
 
     /// The command that makes systemd or the container manager start, stop or restart the node.
@@ -153,10 +170,11 @@ impl NodeLocation {
     }
 
     pub(super) fn restart_command(&self) -> String {
-        self.supervisor_command("restart").unwrap_or_else(|| match self.process {
-            Some(_) => format!("{}; {}", self.stop_command(), self.start_command()),
-            None => self.start_command(),
-        })
+        match self.supervisor_command("restart") {
+            Some(restart) => self.only_on_own_host(restart),
+            None if self.process.is_none() => self.start_command(),
+            None => format!("{}; {}", self.stop_command(), self.start_command()),
+        }
     }
 
     /// The commands that let the node fetch its data again, and keep its present file in `/var/tmp`.
@@ -169,11 +187,25 @@ impl NodeLocation {
 
     /// The command that stops the node. It never uses the reported pid, which another program may have after a reboot.
     pub(super) fn stop_command(&self) -> String {
-        self.supervisor_command("stop").unwrap_or_else(|| match self.quoted_data_dir() {
-            Some(directory) => format!("packmaster serve --stop --data {directory}"),
-            None => self.status_command(),
-        })
+        let direct =
+            self.quoted_data_dir().map(|dir| format!("packmaster serve --stop --data {dir}"));
+        let stop = self.supervisor_command("stop").or(direct);
+        stop.map_or_else(|| self.status_command(), |stop| self.only_on_own_host(stop))
     }
+
+    /// Keeps a command from stopping another member. `new` keeps the host's name only where that could happen.
+    fn only_on_own_host(&self, command: String) -> String {
+        match self.process.as_ref().map_or("", |process| &process.host_name) {
+            "" => command,
+            host => format!("test \"$(uname -n)\" = {} && {command}", quoted(host)),
+        }
+    }
+}
+
+/// Whether the command that stops the process `own` would stop `other` on its host.
+fn are_alike(own: &Process, other: &Process) -> bool {
+    own.container.is_none()
+        && if own.unit.is_empty() { own.data_dir == other.data_dir } else { own.unit == other.unit }
 }
 
 fn has_generated_configuration(process: &Process) -> bool {
@@ -182,13 +214,13 @@ fn has_generated_configuration(process: &Process) -> bool {
 
 /// The command that starts the node in the foreground as it was started before.
 fn foreground_start_command(process: &Process) -> String {
-    format!("packmaster node --config {}{}", quoted(&process.config), redacted_set_options(process))
+    format!("packmaster node --config {}", config_arguments(process))
 }
 
-/// The node's `--set` options, with secrets left out: viewers read the advice, and nodes of 0.2.0 report all values.
-fn redacted_set_options(process: &Process) -> String {
+/// The node's configuration file and `--set` options, without secrets: viewers read the advice.
+fn config_arguments(process: &Process) -> String {
     let option = |given: &String| format!(" --set {}", quoted(&redact_set_argument(given)));
-    process.overrides.iter().map(option).collect()
+    quoted(&process.config) + &String::from_iter(process.overrides.iter().map(option))
 }
 
 /// The command that creates a new cluster from a stopped node's present file, and keeps the node's old directory.

@@ -53,7 +53,7 @@ pub(super) fn most_urgent_node_advice(
             QuarantineCause::Forgotten if others_suffice(view, member) => Advice::Watch { at },
             QuarantineCause::Forgotten => Advice::PutDirectoryBack { at },
             QuarantineCause::Contradicted | QuarantineCause::NoCause => {
-                Advice::VerifyFile { at, why: format!("is quarantined: {}", quarantine.why) }
+                Advice::VerifyFile { at, why: format!("it is quarantined: {}", quarantine.why) }
             }
         });
     }

@@ -2,8 +2,8 @@
 
 use super::{Facts, Finding, advise_log};
 use crate::admin::backups::{ArchiveStatus, age, newest_archive_report};
-use crate::admin::shell::quoted;
 use crate::control::ARCHIVE_URL;
+use crate::next_step::{NextStep, ctl, quoted, run};
 
 const HOUR_S: f64 = 3600.0;
 const DAY_S: f64 = 24.0 * HOUR_S;
@@ -27,8 +27,8 @@ fn findings_for_archive(
 }
 
 /// The advice to read the log of the node that writes the archive.
-fn advise_reading_archiver_log(facts: &Facts<'_>, archive: &ArchiveStatus, why: &str) -> String {
-    advise_log(archive.node.as_ref().unwrap_or(&facts.status.answered_by), why).to_string()
+fn advise_reading_archiver_log(facts: &Facts<'_>, archive: &ArchiveStatus, why: &str) -> NextStep {
+    advise_log(archive.node.as_ref().unwrap_or(&facts.status.answered_by), why)
 }
 
 /// Seconds since `archive.url` was set. If the history no longer has that decision, it was before the oldest one.
@@ -61,8 +61,8 @@ pub(super) fn find_archive_damage(facts: &Facts<'_>) -> Vec<Finding> {
     })
 }
 
-fn list_archive(archive: &ArchiveStatus, why: &str) -> String {
-    format!("packmaster archive list {}  # {why}", quoted(&archive.url))
+fn list_archive(archive: &ArchiveStatus, why: &str) -> NextStep {
+    run(format!("packmaster archive list {}", quoted(&archive.url)), why)
 }
 
 pub(super) fn find_archive_lag(facts: &Facts<'_>) -> Vec<Finding> {
@@ -103,9 +103,9 @@ pub(super) fn find_overdue_verification(facts: &Facts<'_>) -> Vec<Finding> {
             }
             _ => return None,
         };
-        let advice = "packmaster ctl config show  # check scrub.every and scrub.rate. If the archive is too large for \
-                      the daily budget of a verification, shorten archive.keep, or set scrub.every to 23h";
-        Some(Finding::new(text, advice))
+        let why = "check scrub.every and scrub.rate. If the archive is too large for the daily budget of a \
+            verification, shorten archive.keep, or set scrub.every to 23h";
+        Some(Finding::new(text, ctl("config show", why)))
     })
 }
 
@@ -114,7 +114,7 @@ pub(super) fn find_outdated_backup(facts: &Facts<'_>) -> Vec<Finding> {
     match backups.last_backup_seconds_ago {
         Some(ago_s) if backups.archive.is_none() && ago_s > BACKUP_AGE_S_MAX => vec![Finding::new(
             format!("The last backup is {:.0} days old, and there is no archive.", ago_s / DAY_S),
-            "packmaster ctl backup --help  # check the job that makes your backups, or set archive.url",
+            ctl("backup --help", "check the job that makes your backups, or set archive.url"),
         )],
         _ => Vec::new(),
     }

@@ -6,9 +6,9 @@ use packmaster_proto::control::{ArchiveDirectory, DirectoryAccess, NodeReport};
 
 use super::{Facts, Finding};
 use crate::admin::backups::newest_archive_report;
-use crate::admin::shell::quoted;
 use crate::admin::view::ClusterView;
 use crate::control::ARCHIVE_URL;
+use crate::next_step::{ctl, quoted, run};
 
 /// Why a node cannot use the directory. The remedy of an earlier obstacle may also remove the later ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,34 +64,28 @@ pub(super) fn find_unusable_directory(facts: &Facts<'_>) -> Vec<Finding> {
     let hindered = obstacles.iter().filter(|(obstacle, _)| *obstacle == first);
     let names = Vec::from_iter(hindered.map(|(_, name)| *name)).join(", ");
     let path = archive.url.trim_start_matches("file://");
-    let parent = Path::new(path).parent().and_then(Path::to_str).unwrap_or(path);
-    let finding = match first {
-        Obstacle::OutsideSandbox => Finding::new(
+    let parent = quoted(Path::new(path).parent().and_then(Path::to_str).unwrap_or(path));
+    let (text, command, why) = match first {
+        Obstacle::OutsideSandbox => (
             format!("The archive's directory is outside the sandbox of {names}."),
-            format!(
-                "packmaster service  # on the hosts of {names}, one at a time: adds the directory to the unit"
-            ),
+            "packmaster service".to_owned(),
+            "adds the directory to the unit. Do one host at a time",
         ),
-        Obstacle::NotMounted => Finding::new(
+        Obstacle::NotMounted => (
             format!("The archive's files are not visible to {names}."),
-            format!(
-                "ls -ld {}  # on the hosts of {names}: check that the same directory is mounted on every host",
-                quoted(parent)
-            ),
+            format!("ls -ld {parent}"),
+            "check that the same directory is mounted on every host",
         ),
-        Obstacle::ReadOnly => Finding::new(
+        Obstacle::ReadOnly => (
             format!("The archive's directory is read-only for {names}."),
-            format!(
-                "findmnt --target {}  # on the hosts of {names}: mount it for writing, or allow it with \
-                 ReadWritePaths= in the unit",
-                quoted(parent)
-            ),
+            format!("findmnt --target {parent}"),
+            "mount it for writing, or allow it with ReadWritePaths= in the unit",
         ),
         Obstacle::Denied | Obstacle::NotWritable | Obstacle::NotCreatable => {
-            permission_finding(view, first, &names, path)
+            return vec![permission_finding(view, first, &names, path)];
         }
     };
-    vec![finding]
+    vec![Finding::new(text, run(command, why).on(format!("the hosts of {names}")))]
 }
 
 /// Only its owner can use an archive, so the nodes need one user id before the directory can be given to that user.
@@ -105,29 +99,35 @@ fn permission_finding(view: &ClusterView, obstacle: Obstacle, names: &str, path:
         let users = checks.iter().map(|(name, check)| format!("{name} as {}", check.uid));
         let users = Vec::from_iter(users).join(", ");
         let advice = if checks.iter().all(|(_, check)| check.is_service) {
-            "packmaster service --common-user  # on each node's host, one at a time: gives the nodes the same user id"
+            run("packmaster service --common-user", "gives the nodes the same user id")
         } else {
-            "ps -o uid,user,args -C packmaster  # on each node's host: run all nodes under the same user id"
+            run("ps -o uid,user,args -C packmaster", "run all nodes under the same user id")
         };
         let text = format!("{text}, and the nodes run under different user ids ({users}).");
-        return Finding::new(text, advice);
+        return Finding::new(text, advice.on("each node's host, one at a time"));
     }
     let below = quoted(&format!("{}/{}", path.trim_end_matches('/'), view.cluster));
     let path = quoted(path);
     let has_archive = newest_archive_report(view).is_some_and(|report| !report.folder.is_empty());
     // A directory that this cluster has never written to may have other people's files, so it keeps its owner.
     let advice = match obstacle {
-        Obstacle::NotCreatable => format!(
-            "sudo install -d -m 700 -o {uid} {path}  # on one host, or on the file server if it refuses root"
+        Obstacle::NotCreatable => {
+            run(format!("sudo install -d -m 700 -o {uid} {path}"), "creates the directory")
+                .on("one host, or on the file server if it refuses root")
+        }
+        _ if has_archive => {
+            run(format!("sudo chown -R {uid} {path}"), "only if the directory has only the archive")
+                .on("one host, or on the file server")
+        }
+        Obstacle::NotWritable => ctl(
+            format!("config set archive.url {below}"),
+            "as root, it creates a directory for the nodes",
         ),
-        _ if has_archive => format!(
-            "sudo chown -R {uid} {path}  # on one host, or on the file server, if the directory has only the archive"
-        ),
-        Obstacle::NotWritable => format!(
-            "packmaster ctl config set archive.url {below}  # as root, it creates a directory for the nodes"
-        ),
-        _ => format!(
-            "namei -l {path}  # the user {uid} must own the directory, and be allowed to enter those above it"
+        _ => run(
+            format!("namei -l {path}"),
+            format!(
+                "the user {uid} must own the directory, and be allowed to enter those above it"
+            ),
         ),
     };
     Finding::new(format!("{text} (user id {uid})."), advice)

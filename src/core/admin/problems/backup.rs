@@ -2,6 +2,7 @@
 
 use super::{Facts, Finding};
 use crate::admin::backups::{age, last_backup_wall_us};
+use crate::next_step::ctl;
 
 pub(super) fn find_refused_backup(facts: &Facts<'_>) -> Vec<Finding> {
     let view = facts.view;
@@ -11,8 +12,7 @@ pub(super) fn find_refused_backup(facts: &Facts<'_>) -> Vec<Finding> {
         return Vec::new();
     };
     let ago = age(view.now_wall_us.saturating_sub(refused.wall_us) as f64 / 1e6);
-    vec![Finding::new(
-        format!("A backup was refused {ago} ago: {}.", refused.why),
-        "packmaster ctl backup --help  # free space for the backup, or choose another disk. Then make a backup",
-    )]
+    let text = format!("A backup was refused {ago} ago: {}.", refused.why);
+    let why = "free space for the backup, or choose another disk. Then make a backup";
+    vec![Finding::new(text, ctl("backup --help", why))]
 }

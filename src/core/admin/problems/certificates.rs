@@ -5,9 +5,13 @@ use crate::admin::advice::Advice;
 use crate::admin::authority::{running_holders, skewed_clock_readings};
 use crate::admin::certificate::expiry_text;
 use crate::admin::model::NodeStatus;
+use crate::next_step::{NextStep, ctl};
 
-const SHOW_HOLDERS: &str = "packmaster ctl authority  # shows which members have the CA key, which renews \
-                            certificates. One of them must run";
+fn show_holders() -> NextStep {
+    let why =
+        "shows which members have the CA key, which renews certificates. One of them must run";
+    ctl("authority", why)
+}
 
 fn is_advice_to_replace_ca(advice: &Advice) -> bool {
     matches!(advice, Advice::ReplaceAuthority { .. })
@@ -25,12 +29,12 @@ pub(super) fn find_missing_ca_key(facts: &Facts<'_>) -> Vec<Finding> {
     let (place, advice) = match authority.holders.first() {
         Some(holder) => (
             format!(" (it is on {})", authority.holders.join(" and ")),
-            facts.advice_about_or(holder, SHOW_HOLDERS),
+            facts.advice_about_or(holder, show_holders()),
         ),
         None if let Some(name) = authority.inaccessible.first() => {
             (String::new(), facts.advice_about(name))
         }
-        None => (String::new(), facts.advice_or(is_advice_to_replace_ca, SHOW_HOLDERS)),
+        None => (String::new(), facts.advice_or(is_advice_to_replace_ca, show_holders())),
     };
     let text = format!(
         "No running member has the CA key{place}, so no certificate is issued, renewed or revoked."
@@ -52,7 +56,7 @@ pub(super) fn find_unusable_ca_keys(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 /// The advice for the certificate of a member.
-fn renewal_advice(facts: &Facts<'_>, name: &str) -> String {
+fn renewal_advice(facts: &Facts<'_>, name: &str) -> NextStep {
     let otherwise = advise_log(name, "shows why its certificate is not renewed");
     facts.advice_about_or(name, facts.advice_or(is_advice_to_replace_ca, otherwise))
 }
@@ -84,15 +88,9 @@ pub(super) fn find_expiring_certificates(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn find_expiring_proxy_certs(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(name, days_left): (&String, i64)| {
         let text = format!("The certificate of the proxy {name} {}.", expiry_text(days_left, None));
-        let is_renewal = |advice: &Advice| match advice {
-            Advice::RenewProxyCertificate { name: renewed, .. } => renewed == name,
-            _ => false,
-        };
-        let otherwise = match facts.status.authority {
-            Some(_) => SHOW_HOLDERS.to_owned(),
-            None => Advice::RenewProxyCertificate { name: name.clone(), days_left }.to_string(),
-        };
-        Finding::new(text, facts.advice_or(is_renewal, otherwise)).about(name)
+        let renewal = Advice::RenewProxyCertificate { name: name.clone(), days_left };
+        let is_by_hand = facts.status.authority.is_none() || facts.advice.contains(&renewal);
+        Finding::new(text, if is_by_hand { renewal.step() } else { show_holders() }).about(name)
     };
     facts.status.proxies.expiring_certificates().into_iter().map(finding).collect()
 }

@@ -4,12 +4,13 @@ use super::{Facts, Finding};
 use crate::admin::advice::Advice;
 use crate::admin::maintenance::rfc3339_whole_seconds;
 use crate::clock::CLOCK_SKEW_US_MAX;
+use crate::next_step::run;
 
 pub(super) fn find_wrong_clocks(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |advice: &Advice| {
         let Advice::CheckClock { at, ahead_s } = advice else { return None };
         let text = format!("The clock of {} differs from the others by {ahead_s:+} s.", at.name);
-        Some(Finding::new(text, advice).about(&at.name))
+        Some(Finding::new(text, advice.step()).about(&at.name))
     };
     facts.advice.iter().filter_map(finding).collect()
 }
@@ -24,9 +25,9 @@ pub(super) fn find_clock_jump(facts: &Facts<'_>) -> Vec<Finding> {
         member.name,
         beat.report().clock_doubt
     );
-    let advice = "date -u  # on each host: correct the clock if it is wrong. Otherwise the nodes accept the new time \
-                  within a day";
-    vec![Finding::new(text, advice)]
+    let why =
+        "correct the clock if it is wrong. Otherwise the nodes accept the new time within a day";
+    vec![Finding::new(text, run("date -u", why).on("each host"))]
 }
 
 pub(super) fn find_future_dated_commits(facts: &Facts<'_>) -> Vec<Finding> {
@@ -40,5 +41,5 @@ pub(super) fn find_future_dated_commits(facts: &Facts<'_>) -> Vec<Finding> {
          restore with --at-seq, not --at-time.",
         rfc3339_whole_seconds(newest_us)
     );
-    vec![Finding::new(text, "date -u  # on each host: check that the clock is right now")]
+    vec![Finding::new(text, run("date -u", "check that the clock is right now").on("each host"))]
 }

@@ -7,7 +7,7 @@ use super::{Facts, Finding, advise_log};
 use crate::admin::advice::Advice;
 use crate::admin::model::NodeStatus;
 use crate::admin::past::pre_restore_files_to_keep;
-use crate::admin::shell::quoted;
+use crate::next_step::{ctl, quoted, run};
 
 /// Nobody can undo a loss, so it is a problem for this long. The alert `PackmasterTransactionsLost` lasts as long.
 const LOSS_REPORT_DURATION_US: u64 = 3_600_000_000;
@@ -42,7 +42,7 @@ pub(super) fn find_lost_transactions(facts: &Facts<'_>) -> Vec<Finding> {
     let count = view.state.lost_transactions;
     vec![Finding::new(
         format!("Up to {count} acknowledged transactions were LOST so far with durability local."),
-        "packmaster ctl orphans list  # shows the files that contain the lost transactions",
+        ctl("orphans list", "shows the files that contain the lost transactions"),
     )]
 }
 
@@ -75,11 +75,10 @@ pub(super) fn find_imported_file_still_used(facts: &Facts<'_>) -> Vec<Finding> {
             "Somebody still uses {file}, which {name} has imported: what is written to that file does NOT reach the \
              cluster."
         );
-        let advice = format!(
-            "fuser -v {}  # on the host of {name}: shows the program that has the file open. Connect that program to \
-             the cluster instead",
-            quoted(file)
-        );
+        let why =
+            "shows the program that has the file open. Connect that program to the cluster instead";
+        let advice =
+            run(format!("fuser -v {}", quoted(file)), why).on(format!("the host of {name}"));
         findings.push(Finding::new(text, advice).about(name));
     }
     findings
@@ -113,7 +112,7 @@ pub(super) fn find_lost_pre_restore_files(facts: &Facts<'_>) -> Vec<Finding> {
                  {evicted}).",
                 member.name
             );
-            findings.push(Finding::new(text, Advice::ListGenerations).about(&member.name));
+            findings.push(Finding::new(text, Advice::ListGenerations.step()).about(&member.name));
         }
     }
     findings

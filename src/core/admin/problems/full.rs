@@ -5,6 +5,7 @@ use crate::admin::advice::{Advice, NodeLocation};
 use crate::admin::model::Status;
 use crate::admin::render;
 use crate::admin::summary::refused_commits_text;
+use crate::next_step::ctl;
 use crate::policy::commit_space;
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::types::NodeId;
@@ -12,10 +13,9 @@ use crate::types::NodeId;
 pub(super) const DISK_FULL_CODE: &str = "disk_full";
 /// The code of the problem that a recent commit did not fit, while smaller ones do.
 pub(super) const LARGE_COMMIT_REFUSED_CODE: &str = "large_commit_refused";
-const HELD_COMMITS_ADVICE: &str = "packmaster ctl status --watch  # commits resume when the master has measured the \
-    garbage and the cluster has packed, or when the disks are enlarged. A low `pack.rate` delays both steps, and a \
-    pack needs a majority that is in sync and has room. `packmaster ctl pause` lets commits take that room, but then \
-    only larger disks may help";
+const HOW_HELD_COMMITS_RESUME: &str = "commits resume when the master has measured the garbage and the cluster has \
+    packed, or when the disks are enlarged. A low `pack.rate` delays both steps, and a pack needs a majority that is \
+    in sync and has room. `packmaster ctl pause` lets commits take that room, but then only larger disks may help";
 
 impl Status {
     /// Whether the disk of the member with this name is full.
@@ -44,17 +44,17 @@ fn refused_commits_finding(facts: &Facts<'_>, bytes: u64) -> Finding {
     let text = format!("The master refuses {}.", refused_commits_text(facts.view, bytes));
     let short = facts.view.voters_without_space(bytes);
     let advice = match short.first().and_then(|id| facts.view.member(*id)) {
-        _ if facts.view.are_commits_held_for_pack() => HELD_COMMITS_ADVICE.to_owned(),
-        Some(member) => {
-            let at = NodeLocation::new(facts.view, member);
-            let needed = if bytes == 0 { "commits".to_owned() } else { render::bytes(bytes) };
-            format!(
-                "{}  # {at} has no space for {needed}: free space on that file system, or enlarge it. Delete nothing \
-                 in the data directory. Commits then resume by themselves",
-                at.df_command()
-            )
+        _ if facts.view.are_commits_held_for_pack() => {
+            ctl("status --watch", HOW_HELD_COMMITS_RESUME)
         }
-        None => Advice::ReadHistory.to_string(),
+        Some(member) => {
+            let needed = if bytes == 0 { "commits".to_owned() } else { render::bytes(bytes) };
+            NodeLocation::new(facts.view, member).check_space(format!(
+                "has no space for {needed}: free space on that file system, or enlarge it. Delete nothing in the data \
+                 directory. Commits then resume by themselves"
+            ))
+        }
+        None => Advice::ReadHistory.step(),
     };
     Finding::new(text, advice).omit_from_summary()
 }

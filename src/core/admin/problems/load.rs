@@ -7,6 +7,7 @@ use crate::admin::advice::{Advice, advise_on_endless_pack};
 use crate::admin::glance::recent_latency_ms;
 use crate::admin::model::NodeStatus;
 use crate::admin::render::{format_ms_whole, milliseconds};
+use crate::next_step::ctl;
 
 /// The limit of the alert `PackmasterPackSlow`.
 const SLOW_PACK_THRESHOLD_MS: u64 = 6 * 3_600_000;
@@ -15,7 +16,7 @@ const SLOW_COMMIT_THRESHOLD_MS: f64 = 250.0;
 
 pub(super) fn find_interrupted_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let text = "A pack cannot finish, because elections keep interrupting it.";
-    let finding = |advice| Finding::new(text, advice).omit_from_summary();
+    let finding = |advice: Advice| Finding::new(text, advice.step()).omit_from_summary();
     Vec::from_iter(advise_on_endless_pack(facts.view).map(finding))
 }
 
@@ -27,18 +28,21 @@ pub(super) fn find_slow_pack(facts: &Facts<'_>) -> Vec<Finding> {
     }
     let is_cancel = |advice: &Advice| matches!(advice, Advice::CancelPack { .. });
     let text = format!("The pack has run for {}.", format_ms_whole(age_ms));
-    vec![Finding::new(text, facts.advice_or(is_cancel, Advice::FollowPack))]
+    vec![Finding::new(text, facts.advice_or(is_cancel, Advice::FollowPack.step()))]
 }
 
 pub(super) fn find_failed_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let remedies = facts.advice.iter().filter(|advice| matches!(advice, Advice::PackAgain { .. }));
-    remedies.map(|advice| Finding::new("The last pack has failed.", advice)).collect()
+    remedies.map(|advice| Finding::new("The last pack has failed.", advice.step())).collect()
 }
 
 pub(super) fn find_slow_disks(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |advice: &Advice| {
         let Advice::MeasureDisk { at, .. } = advice else { return None };
-        Some(Finding::new(format!("The disk of {} is slow.", at.name), advice).about(&at.name))
+        Some(
+            Finding::new(format!("The disk of {} is slow.", at.name), advice.step())
+                .about(&at.name),
+        )
     };
     facts.advice.iter().filter_map(finding).collect()
 }
@@ -48,8 +52,8 @@ pub(super) fn find_slow_commits(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |node: &NodeStatus| {
         let ms = recent_latency_ms(node).filter(|ms| *ms > SLOW_COMMIT_THRESHOLD_MS)?;
         let text = format!("Commits through {} take {ms:.0} ms.", node.name);
-        let advice = "packmaster ctl log --room commits --level debug --for 1m  # logs which part of each commit is \
-                      slow";
+        let why = "logs which part of each commit is slow";
+        let advice = ctl("log --room commits --level debug --for 1m", why);
         Some(Finding::new(text, advice).about(&node.name).omit_from_summary())
     };
     facts.status.nodes.iter().filter_map(finding).collect()
@@ -62,7 +66,7 @@ pub(super) fn find_awaited_turns(facts: &Facts<'_>) -> Vec<Finding> {
             "Other clients have waited {} for a turn of {client}.",
             milliseconds(*ms as f64)
         );
-        let advice = "packmaster ctl top  # shows the clients that others wait for";
+        let advice = ctl("top", "shows the clients that others wait for");
         Finding::new(text, advice).about(client).omit_from_summary()
     };
     let stalls = facts.view.fresh_beats().filter_map(|(_, beat)| beat.report().turn_stall.as_ref());
@@ -74,7 +78,7 @@ pub(super) fn find_many_conflicts(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |advice: &Advice| {
         let Advice::FindConflicts { percent } = advice else { return None };
         let text = format!("{percent} % of recent transactions ended in a conflict.");
-        Some(Finding::new(text, advice).omit_from_summary())
+        Some(Finding::new(text, advice.step()).omit_from_summary())
     };
     facts.advice.iter().filter_map(finding).collect()
 }

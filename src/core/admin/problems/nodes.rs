@@ -12,7 +12,7 @@ pub(super) fn find_cluster_unavailable(facts: &Facts<'_>) -> Vec<Finding> {
     if facts.status.verdict != Verdict::Unavailable {
         return Vec::new();
     }
-    let advice = facts.advice.first().unwrap_or(&Advice::ReadHistory);
+    let advice = facts.advice.first().unwrap_or(&Advice::ReadHistory).step();
     vec![Finding::new("The cluster is unavailable.", advice).omit_from_summary()]
 }
 
@@ -108,5 +108,5 @@ pub(super) fn find_paused_failover(facts: &Facts<'_>) -> Vec<Finding> {
         }
         _ => return Vec::new(),
     };
-    vec![Finding::new("Automatic failover is paused.", advice).omit_from_summary()]
+    vec![Finding::new("Automatic failover is paused.", advice.step()).omit_from_summary()]
 }

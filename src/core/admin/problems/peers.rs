@@ -8,6 +8,7 @@ use super::{Facts, Finding, advise_log};
 use crate::admin::advice::{Advice, TWIN_SEEN_S_MAX, advise_stop_twin};
 use crate::admin::authority;
 use crate::admin::model::{NodeAnomalyStatus, NodeStatus, Status};
+use crate::next_step::run;
 use crate::types::NodeId;
 
 /// For how long an implausible message is listed. The node's row keeps it longer.
@@ -49,13 +50,13 @@ pub(super) fn find_unknown_caller(facts: &Facts<'_>) -> Vec<Finding> {
          be a node or proxy of an earlier cluster at this address. If {name} should be a member of that cluster, it \
          now serves a second database."
     );
-    let advice = format!(
-        "packmaster status  # on {caller}: shows which cluster looks for {name}; for a proxy, run `packmaster proxy \
-         status`. If {name} belongs to that cluster, stop {name}, and mount its old disk or follow \"A lost disk\" in \
-         guides/trouble.md. If {name} has replaced that cluster on purpose, stop the old nodes and proxies on that \
-         host, and invite new ones. Otherwise check the clock of that host"
+    let why = format!(
+        "shows which cluster looks for {name}; for a proxy, run `packmaster proxy status`. If {name} belongs to that \
+         cluster, stop {name}, and mount its old disk or follow \"A lost disk\" in guides/trouble.md. If {name} has \
+         replaced that cluster on purpose, stop the old nodes and proxies on that host, and invite new ones. Otherwise \
+         check the clock of that host"
     );
-    vec![Finding::new(text, advice).about(name)]
+    vec![Finding::new(text, run("packmaster status", why).on(caller)).about(name)]
 }
 
 pub(super) fn find_broken_links(facts: &Facts<'_>) -> Vec<Finding> {
@@ -94,7 +95,7 @@ pub(super) fn find_duplicate_nodes(facts: &Facts<'_>) -> Vec<Finding> {
             );
             let is_about_node =
                 |advice: &Advice| !node.answering && advice.affected_member() == Some(&node.name);
-            let advice = facts.advice_or(is_about_node, advise_stop_twin(node, report));
+            let advice = facts.advice_or(is_about_node, advise_stop_twin(node, report).step());
             findings.push(Finding::new(text, advice).about(&node.name));
         }
     }
@@ -113,9 +114,10 @@ pub(super) fn find_config_mismatches(facts: &Facts<'_>) -> Vec<Finding> {
             if pairs.insert(pair.clone()) {
                 let text =
                     format!("{one} and {other} are configured differently: {}.", report.what);
-                let advice = "packmaster config example  # explains the keys. Make them equal in the configurations \
-                              of all nodes, and restart the nodes that you have changed";
-                findings.push(Finding::new(text, advice).about(&pair));
+                let why = "explains the keys. Make them equal in the configurations of all nodes, and restart the \
+                    nodes that you have changed";
+                findings
+                    .push(Finding::new(text, run("packmaster config example", why)).about(&pair));
             }
         }
     }
@@ -151,7 +153,6 @@ pub(super) fn find_unprotected_peer_ports(facts: &Facts<'_>) -> Vec<Finding> {
         "Anyone who can connect to the peer ports of {names} can destroy this cluster. Allow only members and \
          administrators."
     );
-    let advice =
-        "packmaster cert --help  # use certificates, or restrict the ports: see guides/security.md";
-    vec![Finding::new(text, advice).omit_from_summary()]
+    let why = "use certificates, or restrict the ports: see guides/security.md";
+    vec![Finding::new(text, run("packmaster cert --help", why)).omit_from_summary()]
 }

@@ -6,6 +6,7 @@ use packmaster_proto::control::proxy_trouble::Cause;
 
 use super::{Facts, Finding};
 use crate::admin::model::Verdict;
+use crate::next_step::run;
 
 /// The names of the proxies that cannot serve, each with its cause. A proxy reports to all nodes, and is listed once.
 fn trouble_cause_by_proxy<'a>(facts: &Facts<'a>) -> BTreeMap<&'a str, Cause> {
@@ -29,11 +30,9 @@ pub(super) fn find_proxies_not_ready(facts: &Facts<'_>) -> Vec<Finding> {
             Cause::OtherCause => "",
             Cause::Silent => return None,
         };
-        let advice = format!(
-            "packmaster proxy status  # on the host of {name}: shows how the proxy sees each node. If the cluster is \
-             available, check the firewalls and the MTU between that host and the nodes"
-        );
-        Some(Finding::new(format!("The proxy {name} cannot serve{why}."), advice).about(name))
+        let advice = "shows how the proxy sees each node. If the cluster is available, check the firewalls and the MTU \
+            between that host and the nodes";
+        Some(proxy_finding(name, format!("The proxy {name} cannot serve{why}."), advice))
     };
     trouble_cause_by_proxy(facts).into_iter().filter_map(finding).collect()
 }
@@ -45,10 +44,8 @@ pub(super) fn find_silent_proxies(facts: &Facts<'_>) -> Vec<Finding> {
         return Vec::new();
     }
     let finding = |(name, _): (&str, Cause)| {
-        let advice = format!(
-            "packmaster proxy status  # on the host of {name}: shows whether the proxy runs, and why it reaches no node"
-        );
-        Finding::new(format!("No node hears the proxy {name} any more."), advice).about(name)
+        let why = "shows whether the proxy runs, and why it reaches no node";
+        proxy_finding(name, format!("No node hears the proxy {name} any more."), why)
     };
     let causes = trouble_cause_by_proxy(facts).into_iter();
     causes.filter(|(_, cause)| *cause == Cause::Silent).map(finding).collect()
@@ -57,11 +54,13 @@ pub(super) fn find_silent_proxies(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn find_proxies_of_other_cluster(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |name: &String| {
         let text = format!("{name} belongs to another cluster, so this proxy serves no client.");
-        let advice = format!(
-            "packmaster proxy status  # on the host of {name}: correct the proxy's list of nodes, or restart it to use \
-             this cluster"
-        );
-        Finding::new(text, advice).about(name)
+        let why = "correct the proxy's list of nodes, or restart it to use this cluster";
+        proxy_finding(name, text, why)
     };
     facts.status.proxies.of_other_cluster.iter().map(finding).collect()
+}
+
+fn proxy_finding(name: &str, text: String, why: &str) -> Finding {
+    let advice = run("packmaster proxy status", why).on(format!("the host of {name}"));
+    Finding::new(text, advice).about(name)
 }

@@ -9,6 +9,7 @@ use crate::admin::maintenance::rfc3339_whole_seconds;
 use crate::admin::render::{bytes, format_ms_whole};
 use crate::admin::view::ClusterView;
 use crate::control::{ARCHIVE_URL, LOW_SPACE_LEVEL, PACK_ON_LOW_SPACE, State};
+use crate::next_step::{NextStep, ctl};
 use crate::policy::commit_space;
 use crate::policy::disk_space::{self, SpaceShortage};
 use crate::policy::keep::why_was_kept_text;
@@ -41,7 +42,7 @@ pub(super) fn find_no_space_for_pack(facts: &Facts<'_>) -> Vec<Finding> {
     let finding = |(member, beat): (&Member, &Beat)| {
         let why = shortage(facts.view, member)?.to_string();
         let text = format!("No pack fits: {} {why}.{}", member.name, sizes_text(beat));
-        let advice = Advice::FreeSpaceToPack { at: NodeLocation::new(facts.view, member), why };
+        let advice = NodeLocation::new(facts.view, member).check_space(why);
         Some(Finding::new(text, advice).about(&member.name))
     };
     facts.view.fresh_beats().filter_map(finding).collect()
@@ -65,8 +66,7 @@ pub(super) fn find_outgrown_disks(facts: &Facts<'_>) -> Vec<Finding> {
         );
         let why = "needs more disk space: enlarge its disk, or remove other files from it. Or delete objects from the \
             database while a pack still fits, and run `packmaster ctl pack --wait`";
-        let at = NodeLocation::new(facts.view, member);
-        let advice = Advice::FreeSpaceToPack { at, why: why.to_owned() };
+        let advice = NodeLocation::new(facts.view, member).check_space(why);
         Some(Finding::new(text, advice).about(&member.name))
     };
     facts.view.fresh_beats().filter_map(finding).collect()
@@ -123,11 +123,10 @@ fn why_not_automatic(
     view: &ClusterView,
     state: &State,
     has_cause: bool,
-) -> Option<(String, String)> {
-    const PACK: &str = "packmaster ctl pack --wait";
+) -> Option<(String, NextStep)> {
     if state.paused() {
-        let advice = "packmaster ctl resume  # a pack needs an election to finish";
-        return Some(("the cluster is paused".to_owned(), advice.to_owned()));
+        let advice = ctl("resume", "a pack needs an election to finish");
+        return Some(("the cluster is paused".to_owned(), advice));
     }
     if !state.packs_on_low_space() {
         let knows_setting = |member: &Member| {
@@ -135,20 +134,20 @@ fn why_not_automatic(
         };
         let are_upgraded = view.state.members.iter().all(knows_setting);
         let when = if are_upgraded { "" } else { " once all members are upgraded" };
-        let advice = format!(
-            "{PACK}  # removes the garbage, and with it the history. To let the cluster do that by itself, run \
+        let why = format!(
+            "removes the garbage, and with it the history. To let the cluster do that by itself, run \
              `packmaster ctl config set {PACK_ON_LOW_SPACE} on`{when}"
         );
-        return Some((format!("the setting {PACK_ON_LOW_SPACE} is off"), advice));
+        return Some((format!("the setting {PACK_ON_LOW_SPACE} is off"), ctl("pack --wait", why)));
     }
     if !has_cause {
-        let advice = format!("{PACK}  # frees space now; or enlarge the disk of that node");
+        let advice = ctl("pack --wait", "frees space now; or enlarge the disk of that node");
         return Some(("a learner starts a pack only when its disk is full".to_owned(), advice));
     }
     let failures = consecutive_failed_packs(state.history().map(|entry| entry.kind()));
     (failures >= PACK_FAILURES_BEFORE_WARNING).then(|| {
         let advice =
-            format!("packmaster ctl history  # shows why; fix that cause, and run `{PACK}`");
+            ctl("history", "shows why; fix that cause, and run `packmaster ctl pack --wait`");
         (format!("the last {failures} packs have failed"), advice)
     })
 }
@@ -162,11 +161,9 @@ pub(super) fn find_outdated_files_in_the_way(facts: &Facts<'_>) -> Vec<Finding> 
             member.name
         );
         let at = NodeLocation::new(facts.view, member);
-        let advice = format!(
-            "{}  # {at} then fetches the packed file. /var/tmp must be on another file system, with {} free",
-            at.move_data_file_command(beat.written_seq),
-            bytes(beat.file_bytes)
-        );
+        let why = "then fetches the packed file. /var/tmp must be on another file system";
+        let why = format!("{why}, with {} free", bytes(beat.file_bytes));
+        let advice = at.run(at.move_data_file_command(beat.written_seq), why);
         Some(Finding::new(text, advice).about(&member.name))
     };
     facts.view.fresh_beats().filter_map(finding).collect()
@@ -183,7 +180,7 @@ pub(super) fn find_short_history(facts: &Facts<'_>) -> Vec<Finding> {
         rfc3339_whole_seconds(oldest.since_wall_us),
         if has_archive { " The archive may have earlier states." } else { "" }
     );
-    vec![Finding::new(text, Advice::ListGenerations)]
+    vec![Finding::new(text, Advice::ListGenerations.step())]
 }
 
 /// Files that a member or the archive needed, for a day after their removal. `data` has those of restores.
@@ -200,7 +197,7 @@ pub(super) fn find_removed_needed_files(facts: &Facts<'_>) -> Vec<Finding> {
             file.generation,
             why_was_kept_text(file.class())
         );
-        let advice = "packmaster ctl generations  # lists the files that were removed";
+        let advice = ctl("generations", "lists the files that were removed");
         Some(Finding::new(text, advice).about(&member.name).omit_from_summary())
     };
     facts.view.fresh_beats().filter_map(finding).collect()

@@ -4,9 +4,10 @@ use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponen
 
 use super::{OUTPUT_COLUMNS, bytes, plain_table, shorten};
 use crate::admin::backups::age;
-use crate::admin::model::{NodePackProgress, NodeStatus, PackStatus, Status, Verdict};
+use crate::admin::model::{
+    NodePackProgress, NodeStatus, PackStatus, Status, StatusReport, Verdict,
+};
 use crate::admin::problems::Problem;
-use crate::admin::sentences::summary_without_verdict;
 use crate::admin::shell::printable;
 use crate::admin::words::NodeRole;
 use crate::admin::{glance, wrap};
@@ -16,16 +17,17 @@ use crate::replication::quorum::Durability;
 const PHASE_CHARS_MAX: usize = 60;
 
 /// The output of `ctl status --all`: several lines that end in a newline. Colours only on a terminal.
-pub fn render_full_status(status: &Status) -> String {
-    let table = node_table(status).trim_fmt();
-    format!("{}{table}\n\n{}", headline_and_summary(status), render_details(status, OUTPUT_COLUMNS))
+pub fn render_full_status(report: &StatusReport) -> String {
+    let table = node_table(&report.status).trim_fmt();
+    format!("{}{table}\n\n{}", headline_and_summary(report), render_details(report, OUTPUT_COLUMNS))
 }
 
 /// The output of `ctl status`. Of a healthy cluster it shows only what is unusual, and one line of facts.
-pub fn short_status(status: &Status) -> String {
+pub fn short_status(report: &StatusReport) -> String {
+    let status = &report.status;
     let master = match status.master_node() {
         Some(master) if status.verdict == Verdict::Healthy => master,
-        _ => return self::render_full_status(status),
+        _ => return self::render_full_status(report),
     };
     let Status { cluster, epoch, .. } = status;
     let facts = format!(
@@ -38,18 +40,18 @@ pub fn short_status(status: &Status) -> String {
     let mut table = node_table(status);
     table.remove_style(TableComponent::HeaderLines);
     table.remove_style(TableComponent::MiddleHeaderIntersections);
-    let below = text_below_node_table(status, Some(facts), OUTPUT_COLUMNS);
-    format!("{}{}\n{below}", headline_and_summary(status), table.trim_fmt())
+    let below = text_below_node_table(report, Some(facts), OUTPUT_COLUMNS);
+    format!("{}{}\n{below}", headline_and_summary(report), table.trim_fmt())
 }
 
 /// The headline, the summary and the problems. If all is well, the summary is short enough to be the headline.
-fn headline_and_summary(status: &Status) -> String {
+fn headline_and_summary(report: &StatusReport) -> String {
+    let status = &report.status;
     if status.verdict == Verdict::Healthy && !status.needs_attention() {
         return summary(status, OUTPUT_COLUMNS);
     }
-    let headline = glance::headline(status, OUTPUT_COLUMNS);
-    let summary = summary_without_verdict(status.summary_without_problems());
-    let summary = wrap::paragraph(&summary, OUTPUT_COLUMNS);
+    let headline = glance::headline(report, OUTPUT_COLUMNS);
+    let summary = wrap::paragraph(&report.explanation, OUTPUT_COLUMNS);
     format!("{headline}\n{summary}{}\n", problem_lines(status, OUTPUT_COLUMNS))
 }
 
@@ -67,12 +69,17 @@ fn problem_lines(status: &Status, width: usize) -> String {
 }
 
 /// What follows the table of nodes, the suggested commands first.
-pub fn render_details(status: &Status, width: usize) -> String {
-    text_below_node_table(status, None, width)
+pub fn render_details(report: &StatusReport, width: usize) -> String {
+    text_below_node_table(report, None, width)
 }
 
 /// The text below the table of nodes. If `short_facts` is given, it replaces the routine details.
-fn text_below_node_table(status: &Status, short_facts: Option<String>, width: usize) -> String {
+fn text_below_node_table(
+    report: &StatusReport,
+    short_facts: Option<String>,
+    width: usize,
+) -> String {
+    let status = &report.status;
     let is_full = short_facts.is_none();
     let mut out = status.maintenance.status_lines(status.paused, status.master.as_deref());
     out.extend(status.restoring.iter().map(|what| format!("restore of {what}, by this pack:\n")));
@@ -103,7 +110,7 @@ fn text_below_node_table(status: &Status, short_facts: Option<String>, width: us
     if is_full {
         out += &verification_lines(status);
     }
-    let next: String = status.next.iter().map(|line| wrap::wrap_advice(line, width)).collect();
+    let next: String = report.steps.iter().map(|step| wrap::wrap_step(step, width)).collect();
     next + &wrap::labelled(&out, width)
 }
 

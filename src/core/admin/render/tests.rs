@@ -5,10 +5,11 @@ use crate::admin::model::{
     ElectionPhaseStatus, GenerationStatus, IfMasterDied, NodeAnomalyStatus, NodePackProgress,
     NodeStatus, PackStatus, PassedOverCandidate, Status, Verdict,
 };
+use crate::admin::sentences::report_of_older_node;
 
 /// The status with its broken lines joined. Each of them must fit.
 fn status(told: &Status) -> String {
-    let text = super::render_full_status(told);
+    let text = super::render_full_status(&report_of_older_node(told));
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     text.replace("\n        ", " ")
 }
@@ -79,13 +80,16 @@ fn a_healthy_status_has_ten_lines_at_most() {
         Status { next: Vec::new(), summary: "Healthy: all is well. ".repeat(6), ..three() };
     told.nodes.extend([node("n4"), node("n5")]);
     told.proxies.silent = 1;
-    let text = short_status(&told);
+    let text = short_status(&report_of_older_node(&told));
     assert!(
         text.lines().count() <= 10 && text.contains("epoch 7") && text.contains("n5"),
         "{text}"
     );
     told.verdict = Verdict::Degraded;
-    assert_eq!(short_status(&told), super::render_full_status(&told));
+    assert_eq!(
+        short_status(&report_of_older_node(&told)),
+        super::render_full_status(&report_of_older_node(&told))
+    );
 }
 
 #[test]
@@ -143,17 +147,10 @@ fn the_first_line_says_whether_data_is_safe_and_what_to_run() {
     assert_eq!(first(&told), "UNAVAILABLE, data depends on missing nodes. See `next` below.");
     assert!(status(&told).contains("12345678901"));
     (told.verdict, told.durability, told.next) = (Verdict::Healthy, "local".into(), vec![]);
-    assert_eq!(glance::headline(&told, 80), "Healthy, newest commits AT RISK. Nothing to do.");
-}
-
-#[test]
-fn the_summary_does_not_repeat_the_headline() {
-    let summary = "Degraded: n1 is master, but n3 is behind. Data is safe: every acknowledged commit is on a \
-                   majority. The cluster survives one more failure.";
-    let text = status(&Status { verdict: Verdict::Degraded, summary: summary.into(), ..three() });
-    let expected = "DEGRADED, data is safe. Run: packmaster ctl pack\n\
-                    n1 is master, but n3 is behind. The cluster survives one more failure.\n";
-    assert!(text.starts_with(expected), "{text}");
+    assert_eq!(
+        glance::headline(&report_of_older_node(&told), 80),
+        "Healthy, newest commits AT RISK. Nothing to do."
+    );
 }
 
 #[test]

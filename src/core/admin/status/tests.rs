@@ -369,7 +369,7 @@ fn local_durability_shows_the_possible_loss() {
     assert!(told.summary.contains("4 acknowledged commits"), "{}", told.summary);
     let now = &told.durability_now;
     assert_eq!((now.only_on_master, now.only_on_master_ms), (4, 35));
-    let text = render::render_details(&told, 200);
+    let text = render::render_details(&report(&view), 200);
     assert!(text.contains("LOST if mastership moves"), "{text}");
     assert!(
         text.contains("4 transactions are only on the master now, the oldest for 35 ms"),
@@ -406,7 +406,7 @@ fn losses_are_shown_with_the_file_that_has_the_data() {
         "{}",
         told.summary
     );
-    let text = render::render_details(&told, 200);
+    let text = render::render_details(&report(&view), 200);
     assert!(text.contains("saved on n3 in orphans/g00000002-seq81-84-abababab.orphan"), "{text}");
 }
 
@@ -755,7 +755,8 @@ fn certificates_that_expire_are_named_with_the_remedy() {
     assert!(line(&told).starts_with(wanted) && line(&told).contains("expires in 29 days"));
     assert!(line(&told).contains("certs/node-n3 to /etc/packmaster/tls on "), "{}", line(&told));
     assert!(
-        render::render_full_status(&told).contains("The certificate of n3 expires in 29 days.\n")
+        render::render_full_status(&report(&view))
+            .contains("The certificate of n3 expires in 29 days.\n")
     );
 
     for (certificate, wrong, starts) in [
@@ -796,6 +797,7 @@ mod events;
 mod problems;
 
 mod signs;
+mod steps;
 
 /// In the first seconds of a new cluster, the status must not advise to restore every data directory.
 #[test]

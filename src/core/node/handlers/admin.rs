@@ -12,7 +12,6 @@ use packmaster_proto::control::{AdminForward, AdminForwardReply, Asked, Beat, Co
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::remedies::refusal_with_remedy;
 use crate::admin::{done_reply, refusal};
 use crate::control::{ApplyOutcome, Refusal};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};
@@ -294,7 +293,7 @@ impl AdminRequestHandler {
             }
             ApplyOutcome::Refused(refusal) => {
                 let Some(open) = self.pending_requests.get(&request_id.number) else { return };
-                let why = refusal_with_remedy(refusal);
+                let why = refusal.for_administrator();
                 let declined = Rejection::from_state_machine(why, &open.state_at_arrival, cx);
                 self.answer(request_id.number, Err(declined), cx);
             }

@@ -3,7 +3,6 @@
 use packmaster_proto::control::command::Kind as CommandKind;
 
 use super::Core;
-use crate::admin::remedies::refusal_with_remedy;
 use crate::control::{ApplyOutcome, ElectionPhase, Mastership, State};
 use crate::node::state::{consensus, members, voter};
 use crate::types::Epoch;
@@ -58,7 +57,7 @@ impl Core {
                 }
             }
             ApplyOutcome::Refused(refusal) => {
-                let why = refusal_with_remedy(&refusal);
+                let why = refusal.reason;
                 slog::debug!(self.cx.log, "command refused"; "index" => index, "why" => %why);
                 self.controller_runner.on_state_changed();
             }

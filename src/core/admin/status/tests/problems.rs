@@ -126,7 +126,7 @@ fn the_check_fails_and_says_why_although_the_verdict_is_healthy() {
         );
         assert!(problem.advice.contains("  # "), "{problem:?}");
         assert_eq!(status.next.first(), Some(&problem.advice), "{code}");
-        let text = render::short_status(&status);
+        let text = render::short_status(&super::report(&view));
         assert!(text.starts_with("Healthy but NEEDS ATTENTION"), "{text}");
         assert!(text.contains(&format!(" {code}: ")), "{text}");
     }

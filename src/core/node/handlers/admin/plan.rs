@@ -2,7 +2,6 @@
 
 use packmaster_proto::control::command::Kind as CommandKind;
 
-use crate::admin::remedies::refusal_with_remedy;
 use crate::control::{self, ApplyOutcome, Member, Refusal};
 use crate::node::state::Context;
 
@@ -29,6 +28,6 @@ pub(super) fn dry_run_command(
     let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
     match state.apply(state.applied() + 1, &command) {
         ApplyOutcome::Changed => Ok(AdminRequestPlan::Already(what)),
-        ApplyOutcome::Refused(refusal) => Err(refusal_with_remedy(&refusal)),
+        ApplyOutcome::Refused(refusal) => Err(refusal.for_administrator()),
     }
 }

@@ -1,0 +1,51 @@
+//! The advice of a status, as values.
+
+use super::*;
+use crate::admin::glance;
+
+/// n3 hangs. Each node runs as the unit with this name.
+fn hanging(units: [&str; 3]) -> ClusterView {
+    let mut view = cluster(3);
+    for (id, unit) in (1..).zip(units) {
+        edit(&mut view, id).report_mut().process = Some(Process {
+            pid: 7,
+            unit: unit.into(),
+            config: "/etc/a  # b.toml".into(),
+            data_dir: "/srv/data".into(),
+            host_name: format!("db{id}"),
+            ..Default::default()
+        });
+    }
+    silence(&mut view, 3);
+    view
+}
+
+#[test]
+fn a_restart_cannot_hit_another_member() {
+    let command = |units| report(&hanging(units)).steps[0].command.clone();
+    assert_eq!(command(["shop-n1", "shop-n2", "shop-n3"]), "systemctl restart shop-n3");
+    let only_there = r#"test "$(uname -n)" = db3 &&"#;
+    assert_eq!(command(["shop", "n2", "shop"]), format!("{only_there} systemctl restart shop"));
+    assert!(command([""; 3]).starts_with(&format!("{only_there} packmaster serve --stop")));
+}
+
+#[test]
+fn the_json_and_the_lines_of_an_older_node_give_the_same_steps() {
+    let sent = report(&hanging([""; 3]));
+    assert_eq!(sent.steps[0].host.as_deref(), Some("host3"));
+    let json = serde_json::to_value(&sent).unwrap();
+    let status: Status = serde_json::from_value(json.clone()).unwrap();
+    assert_eq!(StatusReport::new(status.clone(), &json), sent);
+    let older_json = serde_json::to_value(&status).unwrap();
+    assert_eq!(StatusReport::new(status, &older_json).steps, sent.steps);
+}
+
+#[test]
+fn the_headline_names_the_host_and_is_not_repeated() {
+    let report = report(&hanging(["a", "b", "c"]));
+    let headline = "DEGRADED, data is safe. Run on host3: systemctl restart c";
+    assert_eq!(glance::headline(&report, 80), headline);
+    let text = render::short_status(&report);
+    assert!(text.starts_with(&format!("{headline}\nn1 is master, but n3")), "{text}");
+    assert!(report.status.summary.contains("Data is safe") && !text.contains("Data is safe"));
+}
