@@ -401,6 +401,7 @@ mutants! {
     RetriesNotLearned: "a turn begins at the sync with which the client begins its attempts", "design";
     SnapshotOnlyAtFollowedNode: "all nodes keep the versions of a proxy's snapshots", "packmaster 0.5.0";
     PreferenceEndsSnapshot: "a proxy postpones a move to a better node that cannot read a snapshot", "packmaster 0.5.0";
+    RebaseRaisesAlarm: "an election that waits for a rebase raises no alarm", "packmaster 0.5.0";
 }
 
 #[cfg(debug_assertions)]

@@ -21,7 +21,7 @@
 //! | ExactlyOnce | in each file; every commit; the end | `file::read_on`, `claim`, `history` |
 //! | QuorumsOverlap | every commit and every election | `claim`, `voters` |
 //! | NothingBeforeOpened | the first commit of every epoch | `voters` |
-//! | SoundNotAccused | every heartbeat | `messages::on_heartbeat` |
+//! | SoundNotAccused, NoFalseAlarm | every heartbeat | `messages::on_heartbeat` |
 //! | OthersHoldAll | a node replaces its file by a blank one | `given_up` |
 //! | AmnesiacSilent | every message; every commit | `messages::on_send`, `claim` |
 //! | RefusedStays | every answer to a commit | `fresh` |
@@ -99,6 +99,8 @@ struct DiskView {
     fate: DiskCondition,
     /// This disk has replaced another one, and nothing has happened to it since.
     is_sound_replacement: bool,
+    /// A node on a sound disk is quarantined too after it has given up an outdated file.
+    was_quarantined: bool,
     /// What the disk had before it was damaged, as pairs of seq and data hash. Up to `had_below` it had everything.
     had: BTreeSet<(u64, Hash)>,
     had_below: u64,

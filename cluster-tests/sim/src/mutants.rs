@@ -117,6 +117,11 @@ impl MutantTestSetup {
                 Options::with_member_away(3, 1)
             }
             M::HalfNeverEnough => Options::with_disk_lost_beside_witness("all"),
+            M::RebaseRaisesAlarm => Options {
+                every_us: Some(150_000),
+                favour: vec![(weight::PACK, 150), (weight::CUT, 60)],
+                ..usual
+            },
             // Slaves that learn of a pack's seal before they learn that its cut is committed.
             M::UncommittedPacked | M::BuiltBeforeCut => Options {
                 clients: 8,

@@ -336,8 +336,16 @@ fn no_quorum_summary(view: &ClusterView, status: &Status) -> String {
     let leader = view.raft_leader.and_then(|id| view.fresh_beat(id));
     let blocked = leader.map(|beat| beat.no_election.as_str());
     let blocked = blocked.filter(|why| !why.is_empty() && state.fencing.is_some());
+    let is_rebasing = |node: &&NodeStatus| {
+        node.answering && node.is_data_voter() && node.generation < status.generation_number()
+    };
+    let rebasing = Vec::from_iter(status.nodes.iter().filter(is_rebasing).map(|node| &*node.name));
     let why = match blocked {
         Some(blocked) => format!("{why}, since {blocked}"),
+        None if state.fencing.is_some() && !rebasing.is_empty() => format!(
+            "{why}. It continues by itself when {} has rebased onto the current generation",
+            rebasing.join(" or ")
+        ),
         None => why,
     };
     let answering = status.nodes.iter().filter(|node| node.answering).count();

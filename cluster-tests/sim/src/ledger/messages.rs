@@ -123,6 +123,18 @@ impl Ledger {
         );
     }
 
+    /// Checks that an election calls for a person only if some node has had reason to distrust its disk.
+    fn raises_no_false_alarm(&self, from: usize, beat: &Beat) {
+        let is_suspect =
+            |disk: &super::DiskView| disk.was_quarantined || disk.fate != DiskCondition::Sound;
+        assert!(
+            beat.no_election.is_empty() || self.disks.iter().any(is_suspect),
+            "violated NoFalseAlarm: all disks are sound, but node {} says: {}",
+            from + 1,
+            beat.no_election
+        );
+    }
+
     /// Checks that no node is asked to cut off what it knows to be committed.
     fn is_not_asked_to_cut(&self, from: usize, beat: &Beat) {
         let view = &self.disks[from];
@@ -141,6 +153,8 @@ impl Ledger {
     /// disk.
     fn on_heartbeat(&mut self, from: usize, beat: &Beat) {
         self.is_not_accused(from, beat);
+        self.disks[from].was_quarantined |= beat.quarantined.is_some();
+        self.raises_no_false_alarm(from, beat);
         self.is_not_asked_to_cut(from, beat);
         let phase = beat.pack.as_ref().and_then(|pack| pack.phase.split(':').next());
         self.disks[from].says = ReportedState {

@@ -84,7 +84,12 @@ pub(super) fn why_election_is_blocked(
     reports: &BTreeMap<NodeId, VoterPositionReport>,
     counted: &CountedReports<'_>,
 ) -> Option<String> {
-    if counted.len() == reports.len() || reports.len() < majority(state.voters().len()) {
+    let quarantined = reports.values().filter(|report| report.quarantined.is_some()).count();
+    // The other reports that do not count are from older generations. Their nodes rebase, and report again.
+    let has_older = counted.len() + quarantined < reports.len();
+    let ends_by_itself = quarantined == 0 || (has_older && !counted.is_empty());
+    let only_waits = ends_by_itself && !(has_older && mutant!(RebaseRaisesAlarm));
+    if only_waits || reports.len() < majority(state.voters().len()) {
         return None;
     }
     let held = greatest_reported_tip(counted);

@@ -49,3 +49,14 @@ fn the_headline_names_the_host_and_is_not_repeated() {
     assert!(text.starts_with(&format!("{headline}\nn1 is master, but n3")), "{text}");
     assert!(report.status.summary.contains("Data is safe") && !text.contains("Data is safe"));
 }
+
+#[test]
+fn an_election_that_waits_for_a_rebase_says_so() {
+    let mut view = cluster(3);
+    silence(&mut view, 1);
+    view.state.fencing = Some(FenceCommand::default());
+    edit(&mut view, 3).position.as_mut().unwrap().generation = 1;
+    let Status { summary, next, .. } = status(&view);
+    assert!(summary.contains("It continues by itself when n3 has rebased"), "{summary}");
+    assert!(!next.concat().contains("rescue") && !next.concat().contains("salvage"), "{next:?}");
+}

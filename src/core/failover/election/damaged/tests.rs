@@ -206,3 +206,13 @@ fn an_epoch_ends_for_a_node_that_counts_from_the_next_on() {
         assert_eq!(fence(fixture.decide()), None);
     }
 }
+
+#[test]
+fn an_election_only_waits_for_a_node_that_can_rebase() {
+    let position = Position { generation: Generation(0), ..at(1, 5) };
+    let older = || VoterPositionReport { position, ..clean(5) };
+    assert_eq!(verdict(&[(1, clean(9)), (2, older())]), ElectionOutcome::Wait);
+    assert_eq!(verdict(&[(1, clean(9)), (2, older()), (3, damaged(None))]), ElectionOutcome::Wait);
+    let why = blocked(&[(2, older()), (3, damaged(None))]);
+    assert!(why.contains("n2 does not have the current generation yet"), "{why}");
+}
