@@ -131,7 +131,7 @@ fn run_subcommand(command: Command) -> ExitCode {
         Command::Playground(args) => tools::playground::run(args),
         Command::Drill(args) => tools::drill::run(args),
         Command::Node(args) => node::run(args),
-        Command::Proxy(args) => proxy::run(args),
+        Command::Proxy(args) => packmaster_cli::tools::proxy::run(args),
         Command::Cluster(verb) => node::init::run(verb),
         Command::Ctl(args) => ctl::run(args),
         Command::Status(args) => ctl::run(args.into()),

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use packmaster_core::admin::shell;
 use packmaster_core::versions;
 use packmaster_proto::control::{Hello, Lane};
+use packmaster_server::enrolment::findable;
 use packmaster_server::security::{Credentials, Stream};
 use packmaster_server::sudo;
 use packmaster_server::system::lock;
@@ -24,6 +25,8 @@ use super::{Client, is_unix_socket, other_port, time_until};
 
 /// A node that does not accept and greet within this time is skipped: it may be suspended or cut off.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+/// A frozen node delays the inventory of its host by this much.
+pub(super) const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time before the next node is greeted as well.
 const NEXT_GREETING_DELAY: Duration = Duration::from_millis(250);
 
@@ -191,8 +194,8 @@ pub(super) fn connect_through_relay(socket: &str, node: &str, deadline: Instant)
 }
 
 /// The hello of the local node at this socket, even if the node refuses this user.
-pub(super) fn fetch_local_hello(socket: &str, deadline: Instant) -> Option<Hello> {
-    exchange_hellos(&mut connect_local_socket(socket, time_until(deadline)).ok()?).ok()
+pub(super) fn fetch_local_hello(socket: &str) -> Option<Hello> {
+    exchange_hellos(&mut connect_local_socket(socket, LOCAL_TIMEOUT).ok()?).ok()
 }
 
 fn connect_tcp(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpStream> {
@@ -204,7 +207,7 @@ fn connect_tcp(address: &SocketAddr, patience: Duration) -> std::io::Result<TcpS
 }
 
 fn connect_local_socket(path: &str, patience: Duration) -> Result<Stream, ConnectionError> {
-    let stream = super::here::connect(path).map_err(|error| match error.kind() {
+    let stream = findable::connect(path).map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => {
             sudo::note_needs_root();
             ConnectionError::NotPermitted

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use packmaster_server::enrolment::findable::connect;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,6 +15,24 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Time that a process gets to exit, as in the systemd units.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(super) fn pid_listening_at(address: &str) -> Option<Pid> {
+    Some(rustix::net::sockopt::socket_peercred(connect(address).ok()?).ok()?.pid)
+}
+
+/// The directory from `serve` or `join` that has the `--config` of this node or proxy.
+pub(super) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
+    let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let mut words = line.split(|byte| *byte == 0);
+    words.nth(1).filter(|command| matches!(*command, b"node" | b"proxy"))?;
+    let mut words = words.skip_while(|word| !word.starts_with(b"--config"));
+    let config = words.next()?.strip_prefix(b"--config=").or_else(|| words.next())?;
+    let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
+    let config = Some(cwd.join(OsStr::from_bytes(config))).filter(|path| path.is_absolute())?;
+    let home = EnrolmentDirectory::new(config.parent()?).ok()?;
+    let is_enrolled = home.has_metadata() || config.try_exists().is_err();
+    (is_enrolled && config.file_name() == home.configuration().file_name()).then_some(home)
+}
 
 fn is_same_file(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
@@ -23,24 +42,15 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
 /// Whether `pid` is a node that has locked the directory, or a node or proxy that uses its configuration. A node that
 /// waits for its cluster has no lock yet.
 fn is_using_directory(pid: Pid, home: &EnrolmentDirectory) -> bool {
-    let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
-    let line = std::fs::read(process.join("cmdline")).unwrap_or_default();
-    let words = Vec::from_iter(line.split(|byte| *byte == 0));
+    let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let is_node = line.split(|byte| *byte == 0).nth(1) == Some(b"node");
     let is_lock = |entry: std::fs::DirEntry| {
         entry.path().read_link().is_ok_and(|target| target.ends_with("lock"))
             && is_same_file(&entry.path(), &home.path().join("lock"))
     };
-    let is_own_config = |path: &[u8]| {
-        path.starts_with(b"/")
-            && is_same_file(Path::new(OsStr::from_bytes(path)), &home.configuration())
-    };
-    match words[..] {
-        [_, b"node" | b"proxy", b"--config", config, ..] if is_own_config(config) => true,
-        [_, b"node", ..] => {
-            std::fs::read_dir(process.join("fd")).into_iter().flatten().flatten().any(is_lock)
-        }
-        _ => false,
-    }
+    let files = || std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    directory_of(pid).is_some_and(|own| is_same_file(own.path(), home.path()))
+        || is_node && files().any(is_lock)
 }
 
 /// The process that uses `home`. `None` if there is none, or this user may not inspect it.

@@ -110,6 +110,10 @@ impl SystemdUnit {
         format!("{program} service --remove {}", quoted(&self.node_dir.path().to_string_lossy()))
     }
 
+    pub fn runs_proxy(&self) -> bool {
+        std::fs::read_to_string(&self.file).is_ok_and(|text| text.contains(" proxy --config "))
+    }
+
     pub fn is_packaged(&self) -> bool {
         self.file.ends_with(DROP_IN)
     }

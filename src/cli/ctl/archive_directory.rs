@@ -12,7 +12,7 @@ use packmaster_server::disk::private::create_dir;
 use packmaster_server::errln;
 use packmaster_server::system::user_name;
 
-use crate::client::{Client, here};
+use crate::client::{Client, host};
 
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time that the nodes get to check the directory, and to see the first upload there.
@@ -27,11 +27,12 @@ pub(super) fn create_owned_by_node_user(client: &Client, directory: &Path) {
         return;
     }
     let Ok(status) = client.status() else { return };
-    let is_member = |node: &here::RunningNode| {
+    let is_member = |node: &host::RunningNode| {
         let disk = node.status.own_node().and_then(|own| own.disk_id.as_ref());
         disk.is_some() && status.nodes.iter().any(|member| member.disk_id.as_ref() == disk)
     };
-    let Some(node) = here::running().into_iter().find(is_member) else { return };
+    let all = host::processes_and_services();
+    let Some(node) = all.iter().filter_map(host::running).find(is_member) else { return };
     let Ok(uid) = node.directory.path().metadata().map(|data| data.uid()) else { return };
     if uid == 0 || create_dir(directory).is_err() {
         return;

@@ -311,7 +311,7 @@ mod tests {
             "the node to promote is not one to ask"
         );
         assert_eq!(nodes("verify n2 --node a:1"), ["a:1"], "nor is the one to verify");
-        assert!(!nodes("pause").is_empty());
+        assert!(parse("pause").unwrap().options.has_no_node_address());
         assert_eq!(nodes("pause --node /run/x.sock"), ["/run/x.sock"]);
     }
 

@@ -1,6 +1,6 @@
 //! The options that all commands of `ctl` have: which nodes to ask, and how.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use packmaster_core::parse;
@@ -10,11 +10,7 @@ use packmaster_server::config::{
 use packmaster_server::enrolment::renewal::renew_if_due;
 use packmaster_server::security::{PemFilePaths, TlsOption};
 
-use crate::client::{Client, is_unix_socket, nearest};
-
-const PLAYGROUND: &str = "127.0.0.1:3972,127.0.0.1:3973,127.0.0.1:3974";
-/// The socket of a node that systemd has started on this host (see `peers::host_socket`).
-pub(super) const SYSTEM_NODE_SOCKET: &str = "/run/packmaster/ctl.sock";
+use crate::client::{Client, host, is_unix_socket};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
@@ -61,18 +57,7 @@ impl Options {
             Some(file) => addresses_in(file)?,
             None => peer_addresses(&self.node),
         };
-        if !given.is_empty() {
-            return Ok(given);
-        }
-        let near = nearest::sockets_of_nearby_nodes()?;
-        if !near.is_empty() {
-            return Ok(near);
-        }
-        if Path::new(SYSTEM_NODE_SOCKET).exists() {
-            return Ok(vec![SYSTEM_NODE_SOCKET.to_owned()]);
-        }
-        let on_host = nearest::sockets_of_host()?;
-        Ok(if on_host.is_empty() { peer_addresses(&[PLAYGROUND.to_owned()]) } else { on_host })
+        if given.is_empty() { host::cluster_addresses() } else { Ok(given) }
     }
 }
 

@@ -12,7 +12,8 @@ use packmaster_server::proxy::local_proxies;
 use packmaster_server::terminal::EscapingWriter;
 
 use super::CtlOutput;
-use crate::client::{Client, Failure, decode_status, nearest};
+use crate::client::host::{self, Choice, Purpose};
+use crate::client::{Client, Failure, decode_status};
 use crate::tools::try_print_line;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,15 +46,23 @@ pub(super) fn report_local_services(
     why: String,
     shows_proxies: bool,
 ) -> Result<CtlOutput, Failure> {
-    let stopped = nearest::describe_stopped_services();
-    // A ready proxy is no answer about a node, and may even belong to another cluster.
-    let proxies = if nearest::has_local_node() { Vec::new() } else { local_proxies() };
+    let meant = match host::choose(&host::inventory(&[]), Purpose::Cluster) {
+        Choice::Nothing(meant) | Choice::DefaultPorts(meant) => meant,
+        Choice::Found(nodes) | Choice::Several(nodes) => {
+            return Err(Failure::Unreachable(why + &host::list(&nodes, |_| None)));
+        }
+    };
+    let stopped = meant.iter().filter(|entry| entry.pid.is_none());
+    let stopped = Vec::from_iter(stopped.map(host::describe));
+    let mut proxies = local_proxies();
+    let pids = Vec::from_iter(meant.iter().filter_map(|entry| Some(entry.pid?.as_raw_pid())));
+    proxies.retain(|proxy| pids.contains(&proxy.pid.cast_signed()));
     if proxies.is_empty() {
         let why = if stopped.is_empty() { why } else { stopped.join("\n") };
         return Err(Failure::Unreachable(why));
     }
     stopped.iter().for_each(|sentence| errln!("{sentence}"));
-    let note = "This host runs a proxy, and no node answers here. To manage the cluster from here, run `packmaster \
+    let note = "This host runs a proxy, and no node of its cluster. To manage the cluster from here, run `packmaster \
                 invite --operator` on a node's host.";
     if !shows_proxies {
         return Err(Failure::Unreachable(note.to_owned()));

@@ -8,6 +8,7 @@ mod help_groups;
 pub mod manual;
 pub(crate) mod moments;
 pub mod playground;
+pub mod proxy;
 pub mod replay;
 pub mod replicate;
 pub mod setup;

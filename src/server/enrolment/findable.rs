@@ -2,6 +2,9 @@
 //! also listens for `ctl` on an abstract Unix socket, which commands look up in /proc.
 
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
+
+use rustix::net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
 const PREFIX: &str = "packmaster-node/";
 /// Longest cluster or node name within a socket's name, so that the whole name fits into a socket address.
@@ -22,11 +25,28 @@ pub(crate) fn abstract_socket_name(cluster: &str, node: &str) -> String {
 }
 
 pub fn list_nodes() -> BTreeSet<LocalNode> {
-    let table = std::fs::read("/proc/self/net/unix").unwrap_or_default();
-    let found = |line: &str| {
-        let address = line.rsplit(' ').next()?;
-        let (cluster, _) = address.strip_prefix('@')?.strip_prefix(PREFIX)?.split_once('/')?;
-        Some(LocalNode { cluster: cluster.to_owned(), address: address.to_owned() })
+    let found =
+        |address: String| Some(LocalNode { cluster: address.split('/').nth(1)?.into(), address });
+    list_sockets(PREFIX).into_iter().filter_map(found).collect()
+}
+
+/// The addresses of this host's abstract sockets whose names begin with `prefix`.
+pub fn list_sockets(prefix: &str) -> BTreeSet<String> {
+    let all = std::fs::read("/proc/self/net/unix").unwrap_or_default();
+    let all = String::from_utf8_lossy(&all);
+    let names = all.lines().filter_map(|line| Some(line.rsplit_once(" @")?.1));
+    names.filter(|name| name.starts_with(prefix)).map(|name| format!("@{name}")).collect()
+}
+
+/// Connects to a path, or to an abstract name after an `@`. The full queue of a frozen process is an error, not a wait.
+pub fn connect(address: &str) -> std::io::Result<UnixStream> {
+    let address = match address.strip_prefix('@') {
+        Some(name) => SocketAddrUnix::new_abstract_name(name.as_bytes())?,
+        None => SocketAddrUnix::new(address)?,
     };
-    String::from_utf8_lossy(&table).lines().filter_map(found).collect()
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let stream = net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    net::connect(&stream, &address)?;
+    rustix::io::ioctl_fionbio(&stream, false)?;
+    Ok(stream.into())
 }

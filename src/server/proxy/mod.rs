@@ -20,6 +20,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 pub use self::join::{join, set_up};
+pub use self::monitor::STATUS_SOCKET_PREFIX;
 pub use self::status::{LocalProxyStatus, local_proxies};
 use crate::config::{
     ConfigError, OneOrMore, OutputFormat, ProxyConfig, RawProxy, RawTls, split_list,
@@ -91,6 +92,11 @@ enum Verb {
         /// Only the proxy that listens here
         address: Option<String>,
     },
+}
+
+/// Whether the command is `proxy status` without an address.
+pub fn is_status_of_all(args: &Args) -> bool {
+    matches!(args.verb, Some(Verb::Status { address: None, .. }))
 }
 
 pub fn run(args: Args) -> ExitCode {

@@ -2,14 +2,13 @@
 //!
 //! Only a proxy's answer says where it listens. So all proxies are asked at once, and a frozen one delays no other.
 
-use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Read};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixStream};
+use std::io::{BufRead, BufReader, ErrorKind, Read};
+use std::os::unix::net::UnixStream;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use super::monitor::{ProxyStatusReport, STATUS_SOCKET_PREFIX};
+use crate::enrolment::findable;
 
 pub(super) const ANSWER_BYTES_MAX: u64 = 1 << 20;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,55 +20,20 @@ const NO_ANSWER_MESSAGE: &str =
 /// A proxy's report, and the connection on which a reload can be requested.
 type FoundProxy = (ProxyStatusReport, UnixStream);
 
-/// The answers of the proxies, in the order of their arrival. A proxy that is silent until `deadline` yields an error.
-struct Answers {
-    /// `None` comes from a proxy that has ended since the sockets were listed.
-    receiver: mpsc::Receiver<Option<Result<FoundProxy, String>>>,
-    pending_count: usize,
-    deadline: Instant,
-}
-
-impl Answers {
-    fn query_all(sockets: BTreeSet<String>) -> Answers {
-        let (sender, receiver) = mpsc::channel();
-        let pending_count = sockets.len();
-        for name in sockets {
-            let sender = sender.clone();
-            // Without its thread, a proxy counts as silent. The send fails if nobody waits any longer.
-            let _ = std::thread::Builder::new()
-                .spawn(move || _ = sender.send(query_proxy_status(&name)));
-        }
-        Answers { receiver, pending_count, deadline: Instant::now() + ANSWER_TIMEOUT }
+/// Asks all proxies. Each answers within `ANSWER_TIMEOUT`, or yields an error.
+fn query_all() -> mpsc::Receiver<Result<FoundProxy, String>> {
+    let (sender, receiver) = mpsc::channel();
+    for socket in findable::list_sockets(STATUS_SOCKET_PREFIX) {
+        let sender = sender.clone();
+        // The send fails if nobody waits any longer.
+        std::thread::spawn(move || match findable::connect(&socket) {
+            Ok(stream) => _ = sender.send(read_report(&stream).map(|report| (report, stream))),
+            // The proxy has ended since the sockets were listed.
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
+            Err(_) => _ = sender.send(Err(NO_ANSWER_MESSAGE.to_owned())),
+        });
     }
-}
-
-impl Iterator for Answers {
-    type Item = Result<FoundProxy, String>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        while self.pending_count > 0 {
-            self.pending_count -= 1;
-            let patience = self.deadline.saturating_duration_since(Instant::now());
-            match self.receiver.recv_timeout(patience) {
-                Ok(None) => {}
-                Ok(answer) => return answer,
-                Err(_) => return Some(Err(NO_ANSWER_MESSAGE.to_owned())),
-            }
-        }
-        None
-    }
-}
-
-fn status_socket_names() -> BTreeSet<String> {
-    let all = std::fs::read("/proc/self/net/unix").unwrap_or_default();
-    let all = String::from_utf8_lossy(&all);
-    let names = all.lines().filter_map(|line| Some(line.rsplit_once(" @")?.1));
-    names.filter(|name| name.starts_with(STATUS_SOCKET_PREFIX)).map(str::to_owned).collect()
-}
-
-fn query_proxy_status(socket: &str) -> Option<Result<FoundProxy, String>> {
-    let stream = UnixStream::connect_addr(&SocketAddr::from_abstract_name(socket).ok()?).ok()?;
-    Some(read_report(&stream).map(|report| (report, stream)))
+    receiver
 }
 
 fn read_report(stream: &UnixStream) -> Result<ProxyStatusReport, String> {
@@ -91,21 +55,21 @@ fn listens_on(report: &ProxyStatusReport, address: &str) -> bool {
 }
 
 pub(super) fn report_of_pid(pid: u32) -> Option<ProxyStatusReport> {
-    let mut reports = Answers::query_all(status_socket_names()).flatten().map(|(report, _)| report);
-    reports.find(|report| report.pid == pid)
+    query_all().into_iter().flatten().map(|(report, _)| report).find(|report| report.pid == pid)
 }
 
 /// The proxies that listen on this address or on any, and why others may be missing.
 pub(super) fn find_local_proxies(address: Option<&str>) -> (Vec<FoundProxy>, Vec<String>) {
     let mut found = Vec::new();
     let mut errors = Vec::new();
-    let mut answers = Answers::query_all(status_socket_names());
-    while let Some(answer) = answers.next() {
+    let answers = query_all();
+    let mut deadline = Instant::now() + 2 * ANSWER_TIMEOUT;
+    while let Ok(answer) = answers.recv_timeout(deadline.duration_since(Instant::now())) {
         match (answer, address) {
             (Ok(proxy), None) => found.push(proxy),
             (Ok((report, stream)), Some(address)) if listens_on(&report, address) => {
                 if !report.status.draining {
-                    answers.deadline = answers.deadline.min(Instant::now() + PREDECESSOR_WITHIN);
+                    deadline = deadline.min(Instant::now() + PREDECESSOR_WITHIN);
                 }
                 found.push((report, stream));
             }

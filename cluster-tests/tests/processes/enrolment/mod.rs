@@ -14,6 +14,7 @@ mod serve;
 mod slow_disks;
 mod tokens;
 mod upgrade;
+mod used_host;
 mod years;
 
 use std::fs;

@@ -217,11 +217,11 @@ fn commands_after_leave_do_not_reach_another_cluster_on_the_host() {
     let proxy = hosts.start(0, &format!("env -C app {join}"));
     proxy.wait_for_text("Ready: ");
     hosts.type_in(0, "cd blog; packmaster leave");
-    for command in ["status", "ctl pause", "invite", "leave"] {
-        hosts.refuses(0, &format!("env -C app packmaster {command}"), "belongs to another cluster");
+    for command in ["status --check", "ctl pause", "invite"] {
+        hosts.refuses(0, &format!("env -C app packmaster {command}"), "no node of its cluster");
     }
+    hosts.refuses(0, "env -C app packmaster leave", "found no node");
     proxy.stop();
-    hosts.type_in(0, "cd app; packmaster status");
     for command in ["status", "ctl pause", "invite", "leave"] {
         hosts.refuses(0, &format!("env -C blog packmaster {command}"), "`packmaster leave` has");
     }

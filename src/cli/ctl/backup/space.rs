@@ -20,12 +20,11 @@ use packmaster_core::disk_space::{needed_for_base, reserve_bytes_for_commits};
 use packmaster_core::types::bytes_text;
 use packmaster_proto::admin::Generations;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_server::enrolment::findable;
 use packmaster_server::system::parent;
 use rustix::fs::{FallocateFlags, FileType, StatVfs, fallocate, fstat, fstatvfs, statvfs};
 
 use crate::client::Client;
-use crate::ctl::options::SYSTEM_NODE_SOCKET;
+use crate::client::host::processes_and_services;
 
 /// How often the nodes are asked again what they need, and how long one that hangs may hold up the copy.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
@@ -159,8 +158,7 @@ fn find_neighbours(client: &Client, file: BorrowedFd<'_>) -> Vec<Neighbour> {
             found.push(node);
         }
     };
-    let sockets = findable::list_nodes().into_iter().map(|node| node.address);
-    for socket in sockets.chain([SYSTEM_NODE_SOCKET.to_owned()]) {
+    for socket in processes_and_services().into_iter().filter_map(|entry| entry.socket) {
         let local = Client::new(vec![socket.clone()], ASK_TIMEOUT);
         if let Some(node) = local.status_of_node(&socket).as_ref().ok().and_then(Status::own_node) {
             add(&local, node, true);

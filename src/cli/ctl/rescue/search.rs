@@ -4,7 +4,7 @@
 //! accepts none counts as a lost node.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use packmaster_core::admin::model::Status;
 use packmaster_core::datadir::survivor;
@@ -15,7 +15,8 @@ use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 
 use crate::client::StatusRequestError::{Absent, Running};
-use crate::client::{Client, Failure, nearest};
+use crate::client::host::{self, Choice, Purpose};
+use crate::client::{Client, Failure};
 
 /// A node at whose address something accepts connections, but returns no status.
 pub(super) struct SilentNode {
@@ -52,15 +53,12 @@ impl SearchResult {
             directory_locks: Vec::new(),
         };
         // Nodes on this host pass on requests without a certificate, so they must be of the right cluster.
-        let directories = places.iter().map(Path::new).filter(|place| place.is_dir());
-        let homes = Vec::from_iter(directories.flat_map(EnrolmentDirectory::new));
-        let fellows = nearest::sockets_of_nodes_with_ca_of(&homes);
-        let relays = if homes.is_empty() {
-            nearest::sockets_of_nearest_running_nodes()
-        } else {
-            fellows.clone()
+        let named = Vec::from_iter(places.iter().map(PathBuf::from).filter(|place| place.is_dir()));
+        let relays = match host::choose(&host::inventory(&named), Purpose::Cluster) {
+            Choice::Found(nodes) => nodes.iter().filter_map(|node| node.socket.clone()).collect(),
+            _ => Vec::new(),
         };
-        let client = &client.with_more_nodes(relays.into_iter());
+        let client = &client.with_more_nodes(relays.iter().cloned());
         let mut absent = Vec::new();
         for place in places {
             if Path::new(place).is_dir() {
@@ -80,7 +78,7 @@ impl SearchResult {
         let mut tried_addresses: BTreeSet<String> = places.iter().cloned().collect();
         search.ask_untried_members(client, &mut tried_addresses);
         // These may have moved to addresses that no survivor knows.
-        for socket in &fellows {
+        for socket in relays.iter().filter(|_| !named.is_empty()) {
             search.add_member_if_running(client, socket, socket);
             search.ask_untried_members(client, &mut tried_addresses);
         }

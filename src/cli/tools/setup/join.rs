@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -19,13 +19,12 @@ use packmaster_server::security::Role as Certified;
 use packmaster_server::{errln, outln, proxy};
 
 use super::addresses::AddressOptions;
-use super::empty::LOST_DISK_ADVICE;
 use super::{
     check_addresses, claim_to_start, directories_to_be_created, exit_code_advising_root,
-    exit_code_of, has_database, imported, quoted_path, refuse_after_leave,
-    refuse_if_node_was_removed, remove_unused_new_dirs, service, write_node_config,
+    exit_code_of, has_database, imported, quoted_path, refuse_if_node_was_removed,
+    remove_unused_new_dirs, service, write_node_config,
 };
-use crate::client::here;
+use crate::client::host::{self, Purpose};
 use crate::client::units::{self, SystemdUnit};
 
 #[derive(Debug, clap::Args)]
@@ -104,7 +103,11 @@ fn join_cluster(args: &Args) -> Result<()> {
     }
     let home = match &token {
         Some(token) => directory_for_token(token, args)?,
-        None => find_directory_without_token(args.data.as_deref())?,
+        None => host::find_directory(args.data.as_deref(), Purpose::Start).map_err(|why| {
+            anyhow!(
+                "a new node needs a token, which `packmaster invite` prints. Without one, {why}"
+            )
+        })?,
     };
     let role = token.as_ref().map(|token| certified_role(token.role())).or(home.role());
     let created = directories_to_be_created(&home);
@@ -114,38 +117,6 @@ fn join_cluster(args: &Args) -> Result<()> {
         _ => set_up_and_start_node(&home, token.as_ref(), args),
     };
     started.inspect_err(|_| remove_unused_new_dirs(&created))
-}
-
-/// Finds the directory to start without a token. Unless one is given, a node's is preferred to a proxy's.
-fn find_directory_without_token(data: Option<&Path>) -> Result<EnrolmentDirectory> {
-    data.into_iter().try_for_each(refuse_empty_or_after_leave)?;
-    let runs =
-        |home: &EnrolmentDirectory| matches!(home.role(), Some(Certified::Node | Certified::Proxy));
-    let has_node = data.is_none() && here::node_dirs(runs).iter().any(EnrolmentDirectory::is_node);
-    let found = here::choose_node_dir(
-        data,
-        |home| if has_node { home.is_node() } else { runs(home) },
-        "--data ",
-    );
-    found.map_err(|why| {
-        anyhow!("a new node needs a token, which `packmaster invite` prints. Without one, {why}")
-    })
-}
-
-/// Refuses a directory in which nothing can be started without a token.
-fn refuse_empty_or_after_leave(data: &Path) -> Result<()> {
-    refuse_after_leave(&EnrolmentDirectory::new(data)?)?;
-    let is_empty = match std::fs::read_dir(data) {
-        Ok(entries) => entries.flatten().all(|entry| entry.file_name() == "lost+found"),
-        Err(error) => error.kind() == ErrorKind::NotFound,
-    };
-    ensure!(
-        !is_empty,
-        "{} is missing or empty, and a new node needs a token, which `packmaster invite` prints. If a node has been \
-         here, mount its disk, or put the directory back.\n{LOST_DISK_ADVICE}",
-        data.display()
-    );
-    Ok(())
 }
 
 /// Chooses the directory: the given one, or one that this member or proxy already has on this host, or a new one.
@@ -161,8 +132,8 @@ fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory>
         return Ok(EnrolmentDirectory::new(args.data.as_ref().unwrap_or(&usual))?);
     }
     let is_of_token = |home: &EnrolmentDirectory| is_invitees_directory(home, token);
-    let earlier =
-        here::node_dirs(|home| is_of_token(home) && home.removal_notice().is_none()).pop();
+    let mut known = host::inventory(&[]).into_iter().filter_map(|entry| entry.home);
+    let earlier = known.find(|home| is_of_token(home) && home.removal_notice().is_none());
     // The disk of an installed service may not be mounted.
     let name = format!("packmaster-{}-{}.service", token.cluster, token.name);
     let unmounted = units::installed()

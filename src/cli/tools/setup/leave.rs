@@ -28,9 +28,9 @@ use packmaster_server::{errln, outln};
 
 use super::leftovers::Leftovers;
 use super::{create_and_lock_directory, exit_code_advising_root, quoted_path, refuse_after_leave};
-use crate::client::here::{self, RunningNode};
+use crate::client::host::{self, Purpose, RunningNode};
 use crate::client::process;
-use crate::client::units::{self, SystemdUnit};
+use crate::client::units::SystemdUnit;
 use crate::tools::destination::check_new_file_path;
 use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::{export, verify};
@@ -47,7 +47,7 @@ Example: packmaster leave site-stock.durus")]
 pub struct Args {
     /// The new file [default: CLUSTER-stock.durus, beside the directory of the node]
     file: Option<PathBuf>,
-    /// The directory of the node [default: the node in the current directory, or running on this host]
+    /// The directory of the node [default: the node of the current directory, or else the only one of this host]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Remove all other members; they stop
@@ -60,14 +60,8 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
-    match &args.data {
-        Some(data) => refuse_after_leave(&EnrolmentDirectory::new(data)?)?,
-        None => refuse_if_node_here_has_left()?,
-    }
-    let home = here::choose_node_dir(args.data.as_deref(), EnrolmentDirectory::is_node, "--data ")?;
-    if args.data.is_none() {
-        here::refuse_if_foreign_proxy_runs_here(&home)?;
-    }
+    let home = host::find_directory(args.data.as_deref(), Purpose::Node)?;
+    refuse_after_leave(&home)?;
     if let Some(notice) = home.removal_notice() {
         bail!(
             "{notice}\nTo end the cluster, run `packmaster leave` on the host of a remaining member"
@@ -81,7 +75,7 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     tempfile::tempfile_in(split_dir_and_name(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
     let mut leftovers = Leftovers::load_saved(&home);
-    if let Some(node) = here::running_in(&home) {
+    if let Some(node) = host::running_in(&home) {
         check_may_remove_members(&node, args.yes)?;
         run_trial_export(&home, &file)?;
         leftovers.update_from_node_status(&node);
@@ -136,21 +130,11 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Without this check, a repeated command would search the host, and could end another cluster.
-fn refuse_if_node_here_has_left() -> Result<()> {
-    let homes = Vec::from_iter(here::working_directory_and_entries());
-    if homes.iter().any(|home| home.configuration().exists() && home.is_node()) {
-        return Ok(());
-    }
-    homes.iter().filter(|home| home.left().exists()).try_for_each(refuse_after_leave)
-}
-
 fn refuse_copied_node_directory(home: &EnrolmentDirectory) -> Result<()> {
     let is_original = |other: &EnrolmentDirectory| !other.is_same(home) && other.is_copy_of(home);
-    let services = units::installed().into_iter().map(|unit| unit.node_dir);
-    if here::running_in(home).is_none()
-        && let Some(original) =
-            here::running().into_iter().map(|node| node.directory).chain(services).find(is_original)
+    let mut used = host::processes_and_services().into_iter().filter_map(|entry| entry.home);
+    if let Some(original) = used.find(is_original)
+        && host::running_in(home).is_none()
     {
         bail!(
             "{} is a copy of the directory of {}, and may lack commits. To leave: packmaster leave --data {}",

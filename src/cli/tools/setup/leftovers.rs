@@ -9,7 +9,7 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use serde::{Deserialize, Serialize};
 
-use crate::client::here::RunningNode;
+use crate::client::host::RunningNode;
 
 /// The commands that remove the services of other hosts, each with a comment.
 #[derive(Default, Serialize, Deserialize)]

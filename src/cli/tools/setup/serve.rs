@@ -31,7 +31,8 @@ use super::{
     exit_code_advising_root, exit_code_of, has_database, imported, quoted_path,
     refuse_if_node_was_removed, remove_unused_new_dirs, service, write_node_config,
 };
-use crate::client::{here, process, units};
+use crate::client::host::{self, Choice, Distance, Entry, Purpose};
+use crate::client::{process, units};
 use crate::tools::shelf::{past, serve, verify};
 use crate::tools::split_dir_and_name;
 
@@ -414,39 +415,43 @@ fn merge_with_saved_config(
 }
 
 fn stop_running_node(single: &SingleNodeArgs) -> Result<()> {
-    let directory = match &single.file {
-        Some(_) => Some(single::build_raw_config(single)?.data),
-        None => single.data.clone(),
+    let usual = single.file.as_ref().map(|file| file.with_extension("packmaster"));
+    let home = match single.data.as_ref().or(usual.as_ref().filter(|usual| usual.exists())) {
+        Some(directory) => EnrolmentDirectory::new(directory)?,
+        None => directory_to_stop(single)?,
     };
-    let listens = |node: &here::RunningNode| {
+    if !process::stop_process_using(&home)? {
+        home.check_access()?;
+        bail!("{} does not run, or belongs to another user", home.title());
+    }
+    outln!("{} has stopped. Its directory is {}", home.title(), home.path().display());
+    Ok(())
+}
+
+/// A file or an address names a node anywhere on the host. The default port only decides among those that are meant.
+fn directory_to_stop(single: &SingleNodeArgs) -> Result<EnrolmentDirectory> {
+    let listens = |entry: &Entry| {
+        let Some(node) = host::running(entry) else { return false };
         let address = node.status.own_node().map_or("", |own| &own.addresses.durus);
         match single.address.first() {
             Some(given) => single::socket_address(given).is_ok_and(|given| given == address),
             None => host_and_port(address).is_some_and(|(_, port)| port == single.port),
         }
     };
-    let home = match directory {
-        Some(directory) => Some(EnrolmentDirectory::new(&directory)?),
-        None => here::running().into_iter().find(listens).map(|node| node.directory),
-    };
-    match home {
-        Some(home) if process::stop_process_using(&home)? => {
-            outln!("{} has stopped. Its directory is {}", home.title(), home.path().display())
-        }
-        Some(home) => {
-            home.check_access()?;
-            here::check_service_dirs_readable()?;
-            bail!("no such node runs on this host, or it belongs to another user")
-        }
-        None => {
-            here::check_service_dirs_readable()?;
-            bail!(
-                "no node of this user answers at that address: name the node's directory with --data, or its file \
-                 with --file"
-            )
+    let mut all = host::inventory(&[]);
+    let has_port = std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--po"));
+    if !has_port && single.file.is_none() && single.address.is_empty() {
+        match host::choose(&all, Purpose::Node) {
+            Choice::Found(nodes) if nodes[0].distance != Distance::Here => all = nodes,
+            Choice::Several(nodes) if nodes.iter().any(listens) => all = nodes,
+            _ => return host::choose_directory(&all, Purpose::Node),
         }
     }
-    Ok(())
+    let file = single.file.as_deref().map(normalise_path).transpose()?;
+    // If nothing fits, the error advises sudo for a directory that this user cannot read.
+    all.iter().flat_map(|entry| &entry.home).for_each(|home| _ = home.check_access());
+    all.retain(|entry| if file.is_some() { entry.imported_file() == file } else { listens(entry) });
+    host::choose_directory(&all, Purpose::Node)
 }
 
 fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {

@@ -16,7 +16,6 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::node::datadir::creation_mark;
-use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 use packmaster_server::{errln, outln, sudo};
 use rustix::process::{Pid, geteuid};
@@ -26,8 +25,9 @@ pub(super) use self::host::check_systemd_is_usable;
 pub(super) use self::place::available_packaged_dir;
 use self::text::SystemdUnitSpec;
 use super::{exit_code_advising_root, quoted_path};
+use crate::client::host::{Purpose, find_directory};
+use crate::client::process;
 use crate::client::units::{self, SystemdUnit};
-use crate::client::{here, process};
 
 /// The file in the directory `tls` that has the hash of everything with which the service was last started.
 const START_INPUTS_HASH_FILE: &str = "service.sha1";
@@ -64,9 +64,8 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 fn install_service(args: &Args) -> Result<()> {
-    let is_server =
-        |home: &EnrolmentDirectory| matches!(home.role(), Some(Role::Node | Role::Proxy));
-    let home = here::choose_node_dir(args.data.as_deref(), is_server, "")?;
+    let home = find_directory(args.data.as_deref(), Purpose::InstallService)?;
+    super::refuse_after_leave(&home)?;
     if args.print {
         let unit = place::existing_or_new_unit(&home)?;
         let plan = SystemdUnitSpec::new(unit, user::owner_of(home.path())?)?;
@@ -345,16 +344,7 @@ fn stop_unit(unit: &SystemdUnit) -> Result<()> {
 fn uninstall_service(given: Option<&Path>) -> Result<()> {
     let home = match given {
         Some(directory) => EnrolmentDirectory::new(directory)?,
-        None => {
-            let found = here::node_dirs(|home| SystemdUnit::find_for_directory(home).is_some());
-            if found.is_empty() {
-                here::check_service_dirs_readable()?;
-                bail!(
-                    "no service of `packmaster serve` or `join` is installed here, for this user"
-                );
-            }
-            here::require_single_directory(&found, "")?
-        }
+        None => find_directory(None, Purpose::RemoveService)?,
     };
     let Some(unit) = SystemdUnit::find_for_directory(&home) else {
         ensure!(

@@ -46,12 +46,11 @@ pub fn find_markers(file: &Path, data: &Path) -> Vec<CreationMarker> {
     let marker =
         |path: &PathBuf| CreationMarker { path: path.clone(), data_directory: data.into() };
     let mut found = Vec::from_iter(existing.map(marker));
-    let beside_file = file.parent().and_then(|directory| fs::read_dir(directory).ok());
-    for path in beside_file.into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if is_marker_of(file, &path) && !own_paths.contains(&path) {
-            found.extend(read_marker(path));
-        }
-    }
+    let beside_file = file.parent().into_iter().flat_map(markers_in);
+    found
+        .extend(beside_file.filter(|marker| {
+            is_marker_of(file, &marker.path) && !own_paths.contains(&marker.path)
+        }));
     found
 }
 
@@ -141,9 +140,8 @@ fn read_marker(path: PathBuf) -> Option<CreationMarker> {
     Some(CreationMarker { data_directory: OsStr::from_bytes(data).into(), path })
 }
 
-/// The data directories that the markers in this directory name.
-pub(super) fn directories_marked_in(directory: &Path) -> impl Iterator<Item = PathBuf> {
+pub(super) fn markers_in(directory: &Path) -> impl Iterator<Item = CreationMarker> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let markers = entries.filter(|entry| entry.file_name().to_string_lossy().contains(SUFFIX));
-    markers.filter_map(|entry| Some(read_marker(entry.path())?.data_directory))
+    markers.filter_map(|entry| read_marker(entry.path()))
 }

@@ -20,6 +20,7 @@ use packmaster_core::storage::{Disk, DiskError, whole};
 use packmaster_proto::control::Imported;
 use slog::{Logger, warn};
 
+use super::creation_mark::markers_in;
 use super::identity;
 use super::prepare::{FIRST, PrepareError};
 use crate::config::Config;
@@ -148,30 +149,34 @@ pub struct EarlierImport {
     pub is_unchanged: bool,
 }
 
-struct ParsedImportMarker {
-    path: PathBuf,
-    imported_file: PathBuf,
-    text: String,
-}
-
-fn marks_in(directory: &Path) -> impl Iterator<Item = ParsedImportMarker> {
+/// The markers in a directory, each with its text. None is compared with a file yet.
+fn marks_in(directory: &Path) -> impl Iterator<Item = (EarlierImport, String)> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
-        let path = entry.path();
+        let marker_path = entry.path();
         let name = entry.file_name().into_string().ok()?;
         let (file, _) = name.rsplit_once(MARKER_NAME_SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
-        let text = fs::read_to_string(&path).ok()?;
-        Some(ParsedImportMarker { imported_file: path.with_file_name(file), path, text })
+        let text = fs::read_to_string(&marker_path).ok()?;
+        let data_directory = field(&text, "data: ")?;
+        let imported_file = marker_path.with_file_name(file);
+        let is_unchanged = false;
+        Some((EarlierImport { marker_path, imported_file, data_directory, is_unchanged }, text))
     })
 }
 
-fn parse_data_directory(text: &str) -> Option<PathBuf> {
-    text.lines().find_map(|line| line.strip_prefix("data: ")).map(PathBuf::from)
+fn field(text: &str, key: &str) -> Option<PathBuf> {
+    text.lines().find_map(|line| line.strip_prefix(key)).map(PathBuf::from)
 }
 
 /// The data directories that files of this directory were imported into, or that `serve` has created in their place.
 pub fn directories_marked_in(directory: &Path) -> Vec<PathBuf> {
-    let imports = marks_in(directory).filter_map(|marker| parse_data_directory(&marker.text));
-    imports.chain(super::creation_mark::directories_marked_in(directory)).collect()
+    let imports = marks_in(directory).map(|(marker, text)| {
+        // A directory beside the file may have been moved or copied together with the marker.
+        let data = marker.data_directory;
+        let moved =
+            || Some(directory.join(data.strip_prefix(field(&text, "import: ")?.parent()?).ok()?));
+        moved().filter(|moved| moved.exists()).unwrap_or(data)
+    });
+    imports.chain(markers_in(directory).map(|marker| marker.data_directory)).collect()
 }
 
 /// The imports of this file into any directory, also through a link, or before the file was renamed.
@@ -184,16 +189,11 @@ pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
     names.dedup();
     let mut found = Vec::new();
     for name in names {
-        for marker in name.parent().into_iter().flat_map(marks_in) {
-            let ParsedImportMarker { path: marker_path, imported_file, text } = marker;
+        for (import, text) in name.parent().into_iter().flat_map(marks_in) {
             let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
-            if (imported_file == name || is_same_version)
-                && let Some(data_directory) = parse_data_directory(&text)
-            {
+            if import.imported_file == name || is_same_version {
                 let is_unchanged = is_same_version || version.is_none();
-                let import =
-                    EarlierImport { marker_path, imported_file, data_directory, is_unchanged };
-                found.push(import);
+                found.push(EarlierImport { is_unchanged, ..import });
             }
         }
     }

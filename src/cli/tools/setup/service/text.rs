@@ -22,7 +22,7 @@ use packmaster_server::system::user_name;
 use super::environment;
 use super::place::{default_unit_name, packaged_service_name};
 use super::user::ServiceUser;
-use crate::client::here;
+use crate::client::host::running_in;
 use crate::client::units::{CONDITION, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 
 /// The settings of deploy/systemd/packmaster.service that a user's instance of systemd can apply too.
@@ -318,7 +318,7 @@ pub(super) fn socket_drop_in_path(unit: &SystemdUnit) -> Option<PathBuf> {
 /// The directory that must be writable for `archive.url`, if any: the archive's own, or its nearest existing ancestor.
 fn archive_dir_to_allow(home: &EnrolmentDirectory) -> Option<PathBuf> {
     let request = Verb::ConfigShow(ConfigShow {});
-    let url = match here::running_in(home).map(|node| node.client.read::<ConfigListing>(request)) {
+    let url = match running_in(home).map(|node| node.client.read::<ConfigListing>(request)) {
         Some(Ok(listing)) => {
             listing.settings.into_iter().find(|row| row.name == ARCHIVE_URL)?.value
         }

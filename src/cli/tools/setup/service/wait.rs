@@ -8,7 +8,7 @@ use packmaster_core::admin::shell::printable;
 use packmaster_server::proxy::local_proxies;
 use packmaster_server::runtime::systemd::StatusKind;
 
-use crate::client::here;
+use crate::client::host::running_in;
 use crate::client::units::{SystemdUnit, UnitState};
 
 const STATE_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ fn progress_unless_ready(unit: &SystemdUnit, state: &UnitState) -> Option<String
         let is_ready = proxy.is_some_and(|proxy| proxy.is_ready);
         return (!is_ready).then(|| "the proxy cannot reach a master".to_owned());
     }
-    let Some(node) = here::running_in(&unit.node_dir) else {
+    let Some(node) = running_in(&unit.node_dir) else {
         return Some(state.status_text.clone());
     };
     match node.status.own_node() {

@@ -1,0 +1,119 @@
+//! Finds the node or proxy that a command means. `inventory` lists what the host has, and `choice` has the rules. This
+//! file turns a choice into addresses, a directory, or an error.
+
+mod choice;
+mod inventory;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::shell::{printable, quoted};
+use packmaster_server::enrolment::home::EnrolmentDirectory;
+use packmaster_server::runtime::systemd::StatusKind::{self, CannotStart, Running};
+
+use self::choice::Choice::{DefaultPorts, Found, Nothing, Several};
+pub(crate) use self::choice::{Choice, Purpose, choose};
+pub(crate) use self::inventory::{Distance, Entry, State, inventory, processes_and_services};
+use super::units::SystemdUnit;
+use super::{Client, process};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_PORTS: [&str; 3] = ["127.0.0.1:3972", "127.0.0.1:3973", "127.0.0.1:3974"];
+
+/// A node that runs, and answers this user.
+pub(crate) struct RunningNode {
+    pub client: Client,
+    pub status: Status,
+    pub directory: EnrolmentDirectory,
+}
+
+fn ask(socket: &str, timeout: Duration) -> Option<RunningNode> {
+    let client = Client::new(vec![socket.to_owned()], timeout);
+    let status = client.status_of_node(socket).ok()?;
+    let directory = EnrolmentDirectory::new(status.own_node()?.data_dir.as_ref()?.as_ref()).ok()?;
+    Some(RunningNode { client, status, directory })
+}
+
+pub(crate) fn running(entry: &Entry) -> Option<RunningNode> {
+    ask(entry.socket.as_ref()?, STATUS_TIMEOUT)
+}
+
+pub(crate) fn running_in(home: &EnrolmentDirectory) -> Option<RunningNode> {
+    processes_and_services().iter().filter(|entry| entry.is_in(home)).find_map(running)
+}
+
+/// The addresses for `ctl`. A stopped node has one too, at which `status --watch` sees it return.
+pub(crate) fn cluster_addresses() -> Result<Vec<String>> {
+    match choose(&inventory(&[]), Purpose::Cluster) {
+        Found(nodes) | Nothing(nodes) => Ok(nodes.iter().filter_map(Entry::address).collect()),
+        DefaultPorts(_) => Ok(DEFAULT_PORTS.map(String::from).into()),
+        Several(nodes) => bail!(
+            "this host has nodes of several clusters. Run the command in the directory of one node, or add:{}",
+            list(&nodes, |node| Some(format!("--node {}", quoted(&node.address()?))))
+        ),
+    }
+}
+
+/// The directory that was `given`, or else the one that is meant here. Its node may have left, or been removed.
+pub(crate) fn find_directory(given: Option<&Path>, purpose: Purpose) -> Result<EnrolmentDirectory> {
+    let given = given.map(EnrolmentDirectory::new).transpose()?;
+    choose_directory(&given.map_or_else(|| inventory(&[]), |home| vec![Entry::read(home)]), purpose)
+}
+
+pub(crate) fn choose_directory(all: &[Entry], purpose: Purpose) -> Result<EnrolmentDirectory> {
+    let option = if matches!(purpose, Purpose::Node | Purpose::Start) { "--data " } else { "" };
+    let name =
+        |entry: &Entry| Some(option.to_owned() + &quoted(entry.home.as_ref()?.path().to_str()?));
+    let entry = match choose(all, purpose) {
+        Found(mut found) => found.remove(0),
+        Several(all) => bail!("several directories match; name one of these:{}", list(&all, name)),
+        Nothing(all) | DefaultPorts(all) => bail!(
+            "found no node or service for this command: name its directory, as in {option}site.packmaster{}",
+            list(&all, |_| None)
+        ),
+    };
+    let home = entry.home.clone().with_context(|| describe(&entry))?;
+    home.check_access()?;
+    let is_set_up = home.has_metadata() && (home.configuration().exists() || home.left().exists());
+    ensure!(is_set_up || purpose == Purpose::RemoveService, describe(&entry));
+    Ok(home)
+}
+
+/// A line for each entry, which begins with the arguments that `name` it.
+pub(crate) fn list(entries: &[Entry], name: impl Fn(&Entry) -> Option<String>) -> String {
+    let line = |entry| name(entry).map_or(String::new(), |name| name + "  # ") + &describe(entry);
+    entries.iter().map(|entry| format!("\n  {}", printable(&line(entry)))).collect()
+}
+
+/// A sentence about the state of an entry, with the command that helps.
+pub(crate) fn describe(entry: &Entry) -> String {
+    let Some(home) = &entry.home else { return "a process runs in an unknown directory".into() };
+    let (title, path) = (printable(&home.title()), quoted(&home.path().to_string_lossy()));
+    let unit = SystemdUnit::find_for_directory(home);
+    let missing = unit.as_ref().and_then(SystemdUnit::missing_directory_message);
+    let denied = home.check_access().err().filter(|_| unit.is_none()).map(|why| why.to_string());
+    let reason = unit.as_ref().and_then(|unit| Some(printable(&unit.state().ok()?.status_text)));
+    let reason = reason.filter(|text| StatusKind::of(text) != Running).unwrap_or_default();
+    let start = unit.map(|unit| unit.systemctl_command_line("start"));
+    let start = start.unwrap_or_else(|| format!("packmaster join --data {path}"));
+    let is_running = entry.socket.is_some() || process::find_pid_using(home).is_some();
+    home.removal_notice().or(missing).or(denied).unwrap_or_else(|| match entry.state {
+        State::Missing => format!(
+            "{path} is missing, or has no node: mount its disk, or put it back. If it is lost, see \"A missing data \
+             directory\" in guides/install.md"
+        ),
+        State::ByHand => format!("{path} is configured by hand: use `packmaster ctl --config`"),
+        State::Ended if home.left().exists() => format!(
+            "`packmaster leave` has ended {title}, in {path}. For another cluster, run this command in the directory \
+             of one of its nodes"
+        ),
+        State::Ended => format!("{path} has only the certificate of {title}: repeat its `join`"),
+        _ if is_running => format!("{title} runs in {path}. {reason}"),
+        _ if StatusKind::of(&reason) == CannotStart => format!("The service of {title} {reason}"),
+        _ => format!("{title} does not run. To start it: {start}"),
+    })
+}
