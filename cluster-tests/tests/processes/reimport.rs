@@ -121,6 +121,8 @@ fn log_and_status_warn_of_an_import_that_may_be_a_mistake() {
     let mark = &marks(&file)[0];
     fs::remove_file(mark).unwrap();
     fs::create_dir(format!("{}.new", mark.display())).unwrap();
+    let suffix = mark.extension().unwrap().display();
+    fs::create_dir(format!("{}.{suffix}.new", cluster.nodes[0].data.display())).unwrap();
     imports_with_a_warning(&mut cluster, "no marker file can be created");
     cluster.finish();
 }

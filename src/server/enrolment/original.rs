@@ -3,8 +3,12 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use packmaster_core::admin::shell::quoted;
 use serde::{Deserialize, Serialize};
 
+use super::home::EnrolmentDirectory;
+use crate::config::Config;
+use crate::net::bind::BindError;
 use crate::system::wall_us;
 
 /// For how long a change of the file shows that somebody uses it.
@@ -46,6 +50,25 @@ impl ImportedFileStamp {
         let is_recent = now_s.abs_diff(present.modified.0) < RECENT_CHANGE_WINDOW_S;
         (present != *self && is_recent) || is_write_locked(&self.path)
     }
+}
+
+/// The message for an address that cannot be opened. If it is taken while the imported file is in use, the stock server
+/// has probably come back, and the usual advice to choose another port would leave two databases.
+pub(crate) fn explain_bind_error(config: &Config, error: &BindError) -> String {
+    let saved = EnrolmentDirectory::from_node_config(config)
+        .and_then(|home| home.metadata().ok()?.original);
+    let original = saved.or_else(|| ImportedFileStamp::of(config.import.as_ref()?));
+    let Some((address, used)) =
+        error.taken_address().zip(original.filter(ImportedFileStamp::is_used))
+    else {
+        return error.to_string();
+    };
+    let file = quoted(&used.path.to_string_lossy());
+    format!(
+        "cannot listen on {address}: the address is taken, and another program uses the old file {file}. If that is \
+         the stock server, its clients read stale data, and their commits do NOT reach this node. Stop and disable \
+         that server (`fuser -v {file}` shows it), and start this node again"
+    )
 }
 
 /// Whether a program holds a write lock on the file. Reads /proc/locks, since trying the lock could make that program

@@ -42,6 +42,7 @@ use crate::config::{Config, ConfigError, HostConfigProblem, HostSystemFiles, Tls
 use crate::enrolment::EnrolmentError;
 use crate::enrolment::home::EnrolmentDirectory;
 use crate::enrolment::issuer::Issuer;
+use crate::enrolment::original::explain_bind_error;
 use crate::errln;
 use crate::net::activation::{ActivationError, SystemdListener};
 use crate::net::admission::IpAllowlistFilter;
@@ -144,7 +145,13 @@ pub fn run(args: Args) -> ExitCode {
     if is_removed() {
         return ExitCode::SUCCESS;
     }
-    match run_node(config, process, passed, &args, &logging) {
+    let explain = |error| match error {
+        NodeError::Serve(ServeError::Bind(error)) => {
+            NodeError::Host(explain_bind_error(&config, &error))
+        }
+        other => other,
+    };
+    match run_node(config.clone(), process, passed, &args, &logging).map_err(explain) {
         Ok(exit) if exit.again => {
             drop(logging);
             re_exec_process(&program, has_passed)

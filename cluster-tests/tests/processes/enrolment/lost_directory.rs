@@ -1,9 +1,9 @@
-//! `serve` creates no empty database where a node has been.
+//! `serve` creates no second database where a node has been.
 
 use std::fs;
 
 use super::hosts::{APP, Hosts, SERVE, Terminal, wait_for};
-use super::right_database::{after, get, set, start};
+use super::right_database::{after, as_nobody, get, set, start};
 
 const START_OVER: &str = "To start over with an empty database: ";
 const MEMBER_WAS_HERE: &str = "a member of an existing cluster seems to have run here";
@@ -68,21 +68,55 @@ fn a_file_inside_the_data_directory_has_its_marker_outside() {
     assert_eq!(hosts.type_in(0, &get("2972")), "backup");
 }
 
+#[test]
+fn a_file_in_a_read_only_place_has_its_marker_beside_the_data_directory() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let Some(nobody) = as_nobody(&hosts) else { return };
+    hosts.type_in(0, &format!("{}; chmod 644 site.durus", set("site.durus", "'stale'")));
+    let line = format!("{nobody} serve --file site.durus --data open/n1");
+    let node = start(&mut hosts, 0, &line);
+    assert!(!node.text().contains("OLD data"), "{}", node.text());
+    node.stop();
+    hosts.type_in(0, "rm -r open/n1; mv site.durus unmounted");
+    hosts.refuses(0, &line, START_OVER);
+    hosts.type_in(0, "mv unmounted site.durus");
+    let printed = hosts.refuses(0, &line, "lacks all commits since");
+    hosts.type_in(0, after(&printed, "on purpose: "));
+    start(&mut hosts, 0, &line);
+}
+
+#[test]
+fn a_node_whose_port_is_taken_names_the_old_file_only_if_that_is_in_use() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, &set("site.durus", "'stale'"));
+    hosts.serve().stop();
+    for (file, advice) in [
+        ("other.durus", "choose another port"),
+        ("site.durus", "site.durus'. If that is the stock"),
+    ] {
+        let _stock = hosts.start(0, &format!("durus -s --file {file} --port 2972"));
+        wait_for("the stock server", || hosts.attempt(0, &get("2972")));
+        for line in [SERVE, &format!("{SERVE} --host 0.0.0.0"), "packmaster join"] {
+            hosts.refuses(0, line, advice);
+        }
+    }
+}
+
 /// Repeats `serve` until a member reaches it in time, which a busy machine can prevent.
-fn wait_until_held_back(hosts: &mut Hosts) {
+fn wait_until_held_back(hosts: &mut Hosts, line: &str) {
     wait_for("a refusal", || {
-        let serve = hosts.start(0, SERVE);
+        let serve = hosts.start(0, line);
         let has_refused = wait_for("the end of listening", || {
             let text = serve.text();
             let has_refused = text.contains(MEMBER_WAS_HERE);
-            if has_refused || text.contains("is created in") { Ok(has_refused) } else { Err(text) }
+            if has_refused || text.contains("Ready: ") { Ok(has_refused) } else { Err(text) }
         });
         drop(serve);
         if has_refused {
             return Ok(());
         }
-        hosts.type_in(0, "rm -r site.*");
-        Err("an empty database was created".to_owned())
+        hosts.type_in(0, "rm -rf site.* *.imported-*");
+        Err("a database was created".to_owned())
     });
 }
 
@@ -92,8 +126,11 @@ fn without_a_marker_members_hold_back_only_a_node_without_commits() {
     let (first, second) = (hosts.serve(), hosts.join(0, 1));
     first.stop();
     hosts.type_in(0, "rm -r site.*");
-    wait_until_held_back(&mut hosts);
+    wait_until_held_back(&mut hosts, SERVE);
     assert_eq!(names_on(&hosts, 0), "");
+    hosts.type_in(0, &set("old.durus", "'stale'"));
+    wait_until_held_back(&mut hosts, "packmaster serve --file old.durus --data site.packmaster");
+    assert_eq!(names_on(&hosts, 0), "old.durus");
 
     // With no member in reach, nobody can know.
     second.stop();

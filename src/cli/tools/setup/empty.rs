@@ -1,4 +1,4 @@
-//! Keeps `serve` from creating an empty database where a node has been.
+//! Keeps `serve` from creating a second database where a node has been.
 
 use std::path::Path;
 
@@ -42,7 +42,7 @@ pub(super) fn check_earlier_database_markers(
 }
 
 /// Whether a node that starts from this file has no commits.
-pub(super) fn is_missing_or_empty(file: &Path) -> bool {
+fn is_missing_or_empty(file: &Path) -> bool {
     !file.metadata().is_ok_and(|file| file.len() > 0)
 }
 
@@ -63,9 +63,9 @@ pub(super) fn listen_for_old_members(port: u16, home: &EnrolmentDirectory) -> Re
     let caller = former_members::listen(port).context("cannot listen for former members")?;
     let Some(caller) = caller else { return Ok(()) };
     bail!(
-        "no empty database is created, because a member of an existing cluster seems to have run here: a node, proxy \
+        "no new database is created, because a member of an existing cluster seems to have run here: a node, proxy \
          or `ctl` at {caller} connects to port {port}. If {} was its data directory, mount its disk, or put it \
-         back.\n{LOST_DISK_ADVICE}\nTo start over with an empty database, stop the nodes and proxies of the old \
+         back.\n{LOST_DISK_ADVICE}\nTo create a new cluster on purpose, stop the nodes and proxies of the old \
          cluster, or choose another port with --port or --peer.",
         home.path().display()
     )

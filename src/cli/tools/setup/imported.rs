@@ -33,7 +33,7 @@ pub(super) fn check_earlier_imports(
     home: Option<&EnrolmentDirectory>,
     is_deliberate: bool,
 ) -> Result<()> {
-    for earlier in earlier_imports(file) {
+    for earlier in earlier_imports(file, home.map_or(file, EnrolmentDirectory::path)) {
         let other = EnrolmentDirectory::new(&earlier.data_directory)?;
         if !earlier.is_unchanged && other.left().exists() {
             continue;

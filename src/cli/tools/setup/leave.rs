@@ -101,9 +101,8 @@ fn dissolve_cluster_and_export(args: &Args) -> Result<()> {
         std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid()))?;
     }
     // If the new file has the name of the imported file, remove the marker file of that import.
-    for earlier in
-        earlier_imports(&file).iter().filter(|earlier| earlier.data_directory == home.path())
-    {
+    let imports = earlier_imports(&file, home.path());
+    for earlier in imports.iter().filter(|earlier| earlier.data_directory == home.path()) {
         let _ = std::fs::remove_file(&earlier.marker_path);
     }
     let original = home.metadata()?.original;

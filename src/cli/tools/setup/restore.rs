@@ -36,7 +36,7 @@ pub(super) struct ServeRestoreArgs {
 }
 
 impl ServeRestoreArgs {
-    fn archive_location(&self) -> Option<&str> {
+    pub fn archive_location(&self) -> Option<&str> {
         self.restore.as_deref().map(|place| place.strip_prefix("archive:").unwrap_or(place))
     }
 

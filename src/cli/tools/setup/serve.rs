@@ -51,8 +51,8 @@ const FALLBACK_PORT_COUNT: u16 = 20;
 The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` \
 writes a current one. The same command starts the node again, and Ctrl-C stops it. Give --host, --port and the other \
 addresses at each start; the remaining options are saved in packmaster.toml in that directory.
-If the file does not exist, the database starts empty, unless a marker file or a member of a cluster shows that a node \
-has been here.
+If the file does not exist, the database starts empty. No database is created if a marker file or a member of a \
+cluster shows that a node has been here.
 In a terminal, only warnings and errors of the log are shown; `packmaster ctl log` has the rest. Elsewhere the whole \
 log goes to standard error.
 Examples: packmaster serve --file site.durus --port 2972
@@ -146,6 +146,10 @@ fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
     if home.configuration().exists() || has_database(home.path()) {
         args.restore.refuse_for_existing_node(home.path(), file)?;
     }
+    // A restore listens first, since it cannot be repeated once it has written the file.
+    if args.restore.archive_location().is_some() {
+        listen_for_former_members(args, &home)?;
+    }
     let settings = args.restore.restore_into_file(file)?;
     let file = normalise_path(file)?;
     let mut given = single::build_raw_config(&args.single)?;
@@ -199,7 +203,7 @@ fn check_file_and_log_paths(config: &Config, file: &Path, home: &EnrolmentDirect
         .with_context(|| format!("cannot write the --logfile {}", log.display()))
 }
 
-/// Refuses to create a database from a stale or unfit file, or an empty one where a node has been. Creates nothing.
+/// Refuses to create a database from a stale or unfit file, or where a node has been. Creates nothing.
 fn check_may_create_database(
     args: &Args,
     given: &RawConfig,
@@ -218,10 +222,14 @@ fn check_may_create_database(
     empty::check_earlier_database_markers(file, home, args.has_data_option)?;
     // A node that still has the certificate of a member can check the others itself.
     let can_check_members = home.configuration().exists() && !home.metadata()?.is_private;
-    if !empty::is_missing_or_empty(file) || can_check_members {
+    if can_check_members || args.restore.archive_location().is_some() {
         return Ok(());
     }
-    let mut chosen = given.clone();
+    listen_for_former_members(args, home)
+}
+
+fn listen_for_former_members(args: &Args, home: &EnrolmentDirectory) -> Result<()> {
+    let mut chosen = single::build_raw_config(&args.single)?;
     choose_peer_and_http_ports(&args.single, &mut chosen, home, false);
     let peer = chosen.member.first().and_then(|member| host_and_port(&member.peer));
     peer.map_or(Ok(()), |(_, port)| empty::listen_for_old_members(port, home))

@@ -5,8 +5,9 @@
 //! its directory. So it leaves a marker file beside that file: "this version of the file was imported into that
 //! directory". Each directory has its own marker, so several nodes can start from one file. A file that was written
 //! since, such as the next backup to restore, is imported again, with a warning. The imported file itself is never
-//! changed.
+//! changed. If its directory cannot be written, the marker goes beside the data directory.
 
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -34,17 +35,18 @@ const MARKER_NAME_SUFFIX: &str = ".imported-";
 pub(in crate::node) struct ImportMarkerFile {
     file: PathBuf,
     data_directory: PathBuf,
-    marker_path: PathBuf,
+    /// Beside the file, and beside the data directory.
+    marker_paths: [PathBuf; 2],
 }
 
 /// Whether an import's marker file exists, and whether it matches the imported file.
-#[derive(PartialEq)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum MarkMatch {
-    Nothing,
     /// The imported file has not changed since the marker was written, or is gone.
     Same,
     /// The marker is for another version of the file, or cannot be read.
     Other,
+    Nothing,
 }
 
 impl ImportMarkerFile {
@@ -59,29 +61,31 @@ impl ImportMarkerFile {
         let file = absolute(config.import.as_ref()?);
         let data_directory = absolute(&config.data);
         let hash = crc32c::crc32c(data_directory.as_os_str().as_bytes());
-        let marker_path = with_suffix(&file, &format!("{MARKER_NAME_SUFFIX}{hash:08x}"));
-        Some(ImportMarkerFile { file, data_directory, marker_path })
+        let suffix = format!("{MARKER_NAME_SUFFIX}{hash:08x}");
+        let marker_paths = [&file, &data_directory].map(|path| with_suffix(path, &suffix));
+        Some(ImportMarkerFile { file, data_directory, marker_paths })
     }
 
     /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be
     /// mounted there.
     pub fn refuse_repeated_import(&self) -> Result<(), PrepareError> {
-        if self.compare_with_file() != MarkMatch::Same
-            || has_data(&PosixDisk::read_only(&self.data_directory))?
-        {
+        let (found, marker_path) = self.best_match();
+        if found != MarkMatch::Same || has_data(&PosixDisk::read_only(&self.data_directory))? {
             return Ok(());
         }
         Err(PrepareError::ImportedBefore {
             path: self.file.clone(),
             data: self.data_directory.clone(),
-            mark: quoted(&self.marker_path.to_string_lossy()),
+            mark: quoted(&marker_path.to_string_lossy()),
         })
     }
 
     /// Writes the marker. Call at every start, once the directory has data. Returns this start's import, if any.
     pub fn write_and_report_import(&self, has_imported: bool, log: &Logger) -> Option<Imported> {
-        let found = self.compare_with_file();
-        let written = if found == MarkMatch::Same { Ok(()) } else { self.write() };
+        let (found, _) = self.best_match();
+        let [usual, spare] = &self.marker_paths;
+        let write = || self.write(usual).or_else(|error| self.write(spare).or(Err(error)));
+        let written = if found == MarkMatch::Same { Ok(()) } else { write() };
         let unmarked =
             written.err().map(|error| format!("no marker file can be created beside it ({error})"));
         if !has_imported {
@@ -106,8 +110,14 @@ impl ImportMarkerFile {
         })
     }
 
-    fn compare_with_file(&self) -> MarkMatch {
-        match (fs::read_to_string(&self.marker_path), file_size_and_mtime_line(&self.file)) {
+    fn best_match(&self) -> (MarkMatch, &PathBuf) {
+        let [usual, spare] =
+            self.marker_paths.each_ref().map(|path| (self.compare_with_file(path), path));
+        usual.min(spare)
+    }
+
+    fn compare_with_file(&self, marker_path: &Path) -> MarkMatch {
+        match (fs::read_to_string(marker_path), file_size_and_mtime_line(&self.file)) {
             (Err(error), _) if error.kind() == io::ErrorKind::NotFound => MarkMatch::Nothing,
             (Ok(_), None) => MarkMatch::Same,
             (Ok(text), Some(version)) if text.lines().any(|line| line == version) => {
@@ -117,11 +127,11 @@ impl ImportMarkerFile {
         }
     }
 
-    fn write(&self) -> Result<(), DiskError> {
+    fn write(&self, marker_path: &Path) -> Result<(), DiskError> {
         // Without the file, no start can import it.
         let Some(version) = file_size_and_mtime_line(&self.file) else { return Ok(()) };
-        let Some(directory) = self.marker_path.parent() else { return Ok(()) };
-        let Some(name) = self.marker_path.file_name() else { return Ok(()) };
+        let Some(directory) = marker_path.parent() else { return Ok(()) };
+        let Some(name) = marker_path.file_name() else { return Ok(()) };
         let text = format!(
             "packmaster has imported a file into a data directory, and does not do so again while this mark exists.\n\
              import: {}\ndata: {}\n{version}\n",
@@ -157,7 +167,9 @@ fn marks_in(directory: &Path) -> impl Iterator<Item = (EarlierImport, String)> {
         let (file, _) = name.rsplit_once(MARKER_NAME_SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
         let text = fs::read_to_string(&marker_path).ok()?;
         let data_directory = field(&text, "data: ")?;
-        let imported_file = marker_path.with_file_name(file);
+        let is_spare = data_directory.ends_with(file);
+        let recorded = field(&text, "import: ").filter(|_| is_spare);
+        let imported_file = recorded.unwrap_or_else(|| marker_path.with_file_name(file));
         let is_unchanged = false;
         Some((EarlierImport { marker_path, imported_file, data_directory, is_unchanged }, text))
     })
@@ -179,22 +191,21 @@ pub fn directories_marked_in(directory: &Path) -> Vec<PathBuf> {
     imports.chain(markers_in(directory).map(|marker| marker.data_directory)).collect()
 }
 
-/// The imports of this file into any directory, also through a link, or before the file was renamed.
-pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
+/// The imports of this file into any directory, also through a link, or before the file was renamed. Their markers
+/// are beside the file, or beside the directory `data`.
+pub fn earlier_imports(file: &Path, data: &Path) -> Vec<EarlierImport> {
     let version = file_size_and_mtime_line(file);
     let mut names = vec![absolute(file)];
     // The target of a link may be gone.
     let target = fs::read_link(file).map(|target| names[0].with_file_name("").join(target));
     names.extend(file.canonicalize().or(target));
-    names.dedup();
+    let places = names.iter().map(PathBuf::as_path).chain([data]).filter_map(Path::parent);
     let mut found = Vec::new();
-    for name in names {
-        for (import, text) in name.parent().into_iter().flat_map(marks_in) {
-            let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
-            if import.imported_file == name || is_same_version {
-                let is_unchanged = is_same_version || version.is_none();
-                found.push(EarlierImport { is_unchanged, ..import });
-            }
+    for (import, text) in BTreeSet::from_iter(places).into_iter().flat_map(marks_in) {
+        let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
+        if names.contains(&import.imported_file) || is_same_version {
+            let is_unchanged = is_same_version || version.is_none();
+            found.push(EarlierImport { is_unchanged, ..import });
         }
     }
     found

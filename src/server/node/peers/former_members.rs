@@ -1,4 +1,4 @@
-//! Listens for the members of an earlier cluster, before `serve` creates an empty database at a member's address.
+//! Listens for the members of an earlier cluster, before `serve` creates a new database at a member's address.
 //!
 //! Members never stop connecting to a member that is down. A node without a directory has no CA, so it can neither
 //! check them nor show a certificate that they accept, and the handshake ends before they say who they are. But their
