@@ -110,6 +110,13 @@ impl SystemdUnit {
         format!("{program} service --remove {}", quoted(&self.node_dir.path().to_string_lossy()))
     }
 
+    /// Whether this is the unit's name or its alias, without the suffix.
+    pub fn answers_to(&self, name: &str) -> bool {
+        let has_alias = |text: String| text.contains(&format!("\nAlias={name}.service\n"));
+        self.name == format!("{name}.service")
+            || std::fs::read_to_string(&self.file).is_ok_and(has_alias)
+    }
+
     pub fn runs_proxy(&self) -> bool {
         std::fs::read_to_string(&self.file).is_ok_and(|text| text.contains(" proxy --config "))
     }

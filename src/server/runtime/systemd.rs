@@ -90,6 +90,11 @@ impl StatusKind {
     }
 }
 
+/// The name, without its suffix, that the unit of this node or proxy has on no other host of its cluster.
+pub fn own_unit_name(cluster: &str, name: &str) -> String {
+    format!("packmaster-{cluster}-{name}").replace('@', "_")
+}
+
 pub(crate) fn report_start_failure(why: &dyn std::fmt::Display) {
     set_status_text(&format!("{CANNOT_START_PREFIX}: {why}"));
 }

@@ -15,6 +15,7 @@ use packmaster_server::enrolment::address::{
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::enrolment::redeem::{has_redeemed, is_invitees_directory, redeem};
 use packmaster_server::enrolment::token::{self, certified_role, role_name};
+use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role as Certified;
 use packmaster_server::{errln, outln, proxy};
 
@@ -25,7 +26,7 @@ use super::{
     remove_unused_new_dirs, service, write_node_config,
 };
 use crate::client::host::{self, Purpose};
-use crate::client::units::{self, SystemdUnit};
+use crate::client::units::SystemdUnit;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -109,6 +110,9 @@ fn join_cluster(args: &Args) -> Result<()> {
             )
         })?,
     };
+    if args.service && args.data.is_none() {
+        service::refuse_temporary_place(&home)?;
+    }
     let role = token.as_ref().map(|token| certified_role(token.role())).or(home.role());
     let created = directories_to_be_created(&home);
     let started = match &token {
@@ -134,16 +138,11 @@ fn directory_for_token(token: &Token, args: &Args) -> Result<EnrolmentDirectory>
     let is_of_token = |home: &EnrolmentDirectory| is_invitees_directory(home, token);
     let mut known = host::inventory(&[]).into_iter().filter_map(|entry| entry.home);
     let earlier = known.find(|home| is_of_token(home) && home.removal_notice().is_none());
-    // The disk of an installed service may not be mounted.
-    let name = format!("packmaster-{}-{}.service", token.cluster, token.name);
-    let unmounted = units::installed()
-        .into_iter()
-        .find(|unit| unit.name == name && unit.missing_directory_message().is_some());
-    if let Some(earlier) = earlier.or(unmounted.map(|unit| unit.node_dir)) {
+    let name = own_unit_name(&token.cluster, &token.name);
+    if let Some(earlier) = earlier.or_else(|| service::unmounted_directory(&name)) {
         return Ok(earlier);
     }
-    let packaged =
-        if args.service { service::available_packaged_dir(role, is_of_token) } else { None };
+    let packaged = service::packaged_directory(role, &name, is_of_token).filter(|_| args.service);
     Ok(EnrolmentDirectory::new(&packaged.unwrap_or(usual))?)
 }
 

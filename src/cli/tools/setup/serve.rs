@@ -21,6 +21,7 @@ use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::node::datadir::prepare::{FIRST, check_import};
 use packmaster_server::node::init::import_database_file;
 use packmaster_server::outln;
+use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role;
 use packmaster_server::system::normalise_path;
 
@@ -97,7 +98,7 @@ pub fn run(mut args: Args) -> ExitCode {
         && !args.has_data_option
         && let Some(file) = &args.single.file
     {
-        args.single.data = packaged_data_dir_if_free(file);
+        args.single.data = service_directory(&args.single, file);
     }
     let exit = if args.service || args.stop { exit_code_advising_root } else { exit_code_of };
     let result = match args.single.file.as_deref() {
@@ -108,14 +109,17 @@ pub fn run(mut args: Args) -> ExitCode {
     exit("serve", result)
 }
 
-/// The data directory of the packages, unless this file has its own directory already or another node uses it.
-fn packaged_data_dir_if_free(file: &Path) -> Option<PathBuf> {
+/// The data directory for a service of the packaged program, unless this file has a directory beside it.
+fn service_directory(single: &SingleNodeArgs, file: &Path) -> Option<PathBuf> {
     let is_of_file = |home: &EnrolmentDirectory| {
         let original = home.metadata().ok().and_then(|note| note.original);
         original.is_some_and(|original| Some(original.path) == normalise_path(file).ok())
     };
-    let packaged = service::available_packaged_dir(Role::Node, is_of_file)?;
-    (!file.with_extension("packmaster").exists()).then_some(packaged)
+    let raw = single::build_raw_config(single).ok().filter(|raw| !raw.data.exists())?;
+    let name = own_unit_name(&raw.cluster, &raw.node);
+    let packaged = service::packaged_directory(Role::Node, &name, is_of_file)?;
+    let unmounted = service::unmounted_directory(&name).filter(|_| !has_database(&packaged));
+    Some(unmounted.map_or(packaged, |home| home.path().to_owned()))
 }
 
 impl Args {
@@ -141,6 +145,9 @@ fn set_up_and_start_node(args: &Args, file: &Path) -> Result<()> {
         );
     }
     let home = EnrolmentDirectory::new(&single::build_raw_config(&args.single)?.data)?;
+    if args.service && !args.has_data_option {
+        service::refuse_temporary_place(&home)?;
+    }
     imported::refuse_node_data_file(file, &home, args.has_data_option)?;
     ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
     if home.configuration().exists() || has_database(home.path()) {

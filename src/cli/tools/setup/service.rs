@@ -22,7 +22,7 @@ use rustix::process::{Pid, geteuid};
 use sha1::{Digest, Sha1};
 
 pub(super) use self::host::check_systemd_is_usable;
-pub(super) use self::place::available_packaged_dir;
+pub(super) use self::place::{packaged_directory, refuse_temporary_place, unmounted_directory};
 use self::text::SystemdUnitSpec;
 use super::{exit_code_advising_root, quoted_path};
 use crate::client::host::{Purpose, find_directory};
@@ -78,6 +78,9 @@ fn install_service(args: &Args) -> Result<()> {
     }
     SystemdUnit::find_for_directory(&home).iter().try_for_each(check_user_may_change_unit)?;
     check_systemd_is_usable()?;
+    if args.data.is_none() {
+        refuse_temporary_place(&home)?;
+    }
     if home.is_node() {
         // The directory may have been moved.
         super::write_node_config(&home, home.read_node()?)?;
@@ -249,7 +252,7 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
     refuse_mixed_or_copied_dir(home)?;
     let unit = place::existing_or_new_unit(home)?;
     check_user_may_change_unit(&unit)?;
-    if unit.is_packaged() {
+    if unit.is_packaged() || place::is_packaged_program(home.identity()?.role) {
         user::create_packaged_users()?;
         place::warn_if_installed_twice();
     }

@@ -1,19 +1,25 @@
-//! Chooses the unit of a node or a proxy.
+//! Chooses the unit of a node or a proxy, and the directory of a new service.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::errln;
+use packmaster_server::runtime::systemd::own_unit_name;
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
+use rustix::fs::{FsWord, statfs};
 use rustix::process::geteuid;
 use sha1::{Digest, Sha1};
 
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 use crate::tools::setup::has_database;
 
+/// How many nodes with the same name, in clusters of the same name, get a directory without `--data`.
+const SAME_NAME_MAX: u32 = 100;
+/// From statfs(2).
+const TMPFS_MAGIC: FsWord = 0x0102_1994;
 const PACKAGE_BINARY_PATH: &str = "/usr/bin/packmaster";
 const TARBALL_BINARY_PATH: &str = "/usr/local/bin/packmaster";
 /// Where the Debian package, the RPM and the tarball have the program, and where they have their units.
@@ -32,12 +38,14 @@ pub(super) fn is_packaged_unit_installed(unit: &str) -> bool {
     BINARY_AND_UNIT_LOCATIONS.iter().any(|(_, units)| Path::new(units).join(unit).exists())
 }
 
-/// Whether this program was installed together with that unit.
-fn is_binary_packaged_with(unit: &str) -> bool {
+/// Whether root runs a program that was installed together with the unit for this role.
+pub(super) fn is_packaged_program(role: Role) -> bool {
     let own = std::env::current_exe().unwrap_or_default();
-    BINARY_AND_UNIT_LOCATIONS
-        .iter()
-        .any(|(program, units)| own == Path::new(program) && Path::new(units).join(unit).exists())
+    let unit = format!("{}.service", packaged_service_name(role));
+    let has_both = |(program, units): &(&str, &str)| {
+        own == Path::new(program) && Path::new(units).join(&unit).exists()
+    };
+    geteuid().is_root() && BINARY_AND_UNIT_LOCATIONS.iter().any(has_both)
 }
 
 /// Warns if this is the tarball's program, and a package is installed too.
@@ -59,27 +67,66 @@ fn packaged_unit_and_drop_in(role: Role) -> Option<(String, PathBuf)> {
     } else {
         "/etc/packmaster/packmaster.toml"
     };
-    let is_usable =
-        geteuid().is_root() && is_binary_packaged_with(&name) && !Path::new(by_hand).exists();
+    let is_usable = is_packaged_program(role) && !Path::new(by_hand).exists();
     is_usable.then(|| (name.clone(), Path::new(SYSTEM_UNITS).join(name + ".d").join(DROP_IN)))
 }
 
-/// The package's directory, if it is unused, or if `is_own` says that it belongs to the node or proxy being started.
-pub(in crate::tools::setup) fn available_packaged_dir(
+/// The directory below /var/lib for a service of the packaged program: the one that `is_own` accepts, or else an unused
+/// one. `name` is that of [`own_unit_name`].
+pub(in crate::tools::setup) fn packaged_directory(
     role: Role,
+    name: &str,
     is_own: impl Fn(&EnrolmentDirectory) -> bool,
 ) -> Option<PathBuf> {
-    let (_, drop_in) = packaged_unit_and_drop_in(role)?;
-    let home =
-        EnrolmentDirectory::new(&Path::new("/var/lib").join(packaged_service_name(role))).ok()?;
-    let is_unused = !drop_in.exists() && !home.has_metadata() && !has_database(home.path());
-    (is_unused || is_own(&home)).then(|| home.path().to_owned())
+    if !is_packaged_program(role) {
+        return None;
+    }
+    let home = |name: &str| EnrolmentDirectory::new(&Path::new("/var/lib").join(name)).ok();
+    let is_unused = |home: &EnrolmentDirectory| {
+        !home.has_metadata()
+            && !has_database(home.path())
+            && SystemdUnit::find_for_directory(home).is_none()
+    };
+    // The packaged unit changes the owner of its directory, so no other unit may use that.
+    let usual = home(packaged_service_name(role)).filter(|usual| {
+        packaged_unit_and_drop_in(role).is_some_and(|(_, file)| !file.exists() || is_own(usual))
+    });
+    let numbered = (2..=SAME_NAME_MAX).filter_map(|number| home(&format!("{name}-{number}")));
+    let all = Vec::from_iter(usual.into_iter().chain(home(name)).chain(numbered));
+    let chosen =
+        all.iter().find(|home| is_own(home)).or_else(|| all.iter().find(|home| is_unused(home)));
+    chosen.or(all.last()).map(|home| home.path().to_owned())
+}
+
+/// The directory of the service with this name, if it is missing. Its disk may just not be mounted.
+pub(in crate::tools::setup) fn unmounted_directory(name: &str) -> Option<EnrolmentDirectory> {
+    let is_meant =
+        |unit: &SystemdUnit| unit.answers_to(name) && unit.missing_directory_message().is_some();
+    Some(units::installed().into_iter().find(is_meant)?.node_dir)
+}
+
+/// Refuses a new service in a place that a boot or the system's clean-up empties. For a directory that the user has not
+/// named.
+pub(in crate::tools::setup) fn refuse_temporary_place(home: &EnrolmentDirectory) -> Result<()> {
+    let existing =
+        home.path().ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or_default();
+    let is_in_memory = statfs(&existing).is_ok_and(|found| found.f_type == TMPFS_MAGIC);
+    let is_temporary =
+        is_in_memory || ["/tmp", "/var/tmp", "/run"].iter().any(|top| existing.starts_with(top));
+    ensure!(
+        !is_temporary || SystemdUnit::find_for_directory(home).is_some(),
+        "the service would keep its data in {}, which the system empties. Name a lasting directory: with --data for \
+         `serve` and `join`, or as the argument of `service`. If that directory exists already, stop its process and \
+         move it first. For a trial, you may name this directory",
+        home.path().display()
+    );
+    Ok(())
 }
 
 /// The name of a unit that is not packaged, without its suffix.
 pub(super) fn default_unit_name(home: &EnrolmentDirectory) -> Result<String> {
     let identity = home.identity()?;
-    Ok(format!("packmaster-{}-{}", identity.cluster, identity.name).replace('@', "_"))
+    Ok(own_unit_name(&identity.cluster, &identity.name))
 }
 
 /// The unit that this directory has, or else a new one.

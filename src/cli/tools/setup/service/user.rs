@@ -12,7 +12,7 @@ use packmaster_server::system::Account;
 use packmaster_server::{errln, sudo};
 use rustix::process::geteuid;
 
-use super::place::packaged_service_name;
+use super::place::{is_packaged_program, packaged_service_name};
 use super::text::SystemdUnitSpec;
 use crate::client::units::SystemdUnit;
 use crate::tools::setup::quoted_path;
@@ -87,11 +87,9 @@ pub(super) fn choose_non_root_user(plan: &SystemdUnitSpec) -> Result<ServiceUser
     if plan.user.uid != 0 || !geteuid().is_root() {
         return Ok(plan.user);
     }
-    let packaged = if plan.unit.is_packaged() {
-        Account::lookup_by_name(packaged_service_name(home.identity()?.role))
-    } else {
-        None
-    };
+    let role = home.identity()?.role;
+    let packaged =
+        Account::lookup_by_name(packaged_service_name(role)).filter(|_| is_packaged_program(role));
     let original = home.metadata()?.original;
     let of_file = original.and_then(|file| Account::lookup_by_uid(owner_of(&file.path).ok()?.uid));
     let of_sudo =
