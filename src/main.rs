@@ -111,6 +111,7 @@ fn main() -> ExitCode {
     let command = parse_command_line(words).unwrap_or_else(|error| error.exit());
     // As root, a node would leave files that its own user cannot read.
     let may_run_as_root = !matches!(command, Command::Node(_) | Command::Cluster(_));
+    packmaster_cli::tools::setup::service::record_own_start();
     let code = run_subcommand(command);
     if code != ExitCode::SUCCESS
         && may_run_as_root

@@ -21,7 +21,7 @@ pub(super) fn pid_listening_at(address: &str) -> Option<Pid> {
 }
 
 /// The directory from `serve` or `join` that has the `--config` of this node or proxy.
-pub(super) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
+pub(crate) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
     let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut words = line.split(|byte| *byte == 0);
     words.nth(1).filter(|command| matches!(*command, b"node" | b"proxy"))?;
@@ -34,7 +34,7 @@ pub(super) fn directory_of(pid: Pid) -> Option<EnrolmentDirectory> {
     (is_enrolled && config.file_name() == home.configuration().file_name()).then_some(home)
 }
 
-fn is_same_file(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same_file(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
     id(one).is_some() && id(one) == id(other)
 }

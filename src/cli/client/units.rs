@@ -167,7 +167,7 @@ impl SystemdUnit {
     }
 
     pub fn state(&self) -> Result<UnitState> {
-        let properties = "--property=SubState,MainPID,StatusText,NRestarts";
+        let properties = "--property=SubState,MainPID,StatusText,NRestarts,InvocationID";
         let printed = self.run_systemctl(&["show", properties, &self.name])?;
         let values = BTreeMap::from_iter(printed.lines().filter_map(|line| line.split_once('=')));
         let value = |name| values.get(name).copied().unwrap_or_default();
@@ -176,6 +176,7 @@ impl SystemdUnit {
             has_reported_ready: value("SubState") == "running",
             pid: value("MainPID").parse().unwrap_or(0),
             restart_count: value("NRestarts").parse().unwrap_or(0),
+            invocation_id: value("InvocationID").to_owned(),
             status_text: value("StatusText").to_owned(),
         })
     }
@@ -188,6 +189,8 @@ pub(crate) struct UnitState {
     pub has_reported_ready: bool,
     pub pid: u32,
     pub restart_count: u32,
+    /// New at each start by systemd.
+    pub invocation_id: String,
     /// The status text that the process has sent to systemd.
     pub status_text: String,
 }

@@ -16,6 +16,7 @@ use std::process::Command;
 
 use packmaster_core::admin::authority::{CA_DIRECTORY_NAME, CONFIG_FILE_NAME};
 use packmaster_core::admin::shell::quoted;
+use packmaster_core::next_step;
 use packmaster_core::storage::{reserve, whole};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,10 +25,11 @@ use super::original::ImportedFileStamp;
 use super::{EnrolmentError, Result, refuse};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
 use crate::disk::posix::PosixDisk;
+use crate::own_command::partition_arguments;
 use crate::security::issuing::{self, CertificateFields, TrustBundle};
 use crate::security::{Identity, PemFilePaths, Role, SecurityError};
 use crate::sudo;
-use crate::system::{normalise_path, with_suffix};
+use crate::system::{normalise_path, user_name, with_suffix};
 
 const TLS_DIRECTORY_NAME: &str = "tls";
 const METADATA_FILE_NAME: &str = "enrolment.json";
@@ -114,6 +116,12 @@ impl EnrolmentDirectory {
     /// The path of the configuration file. It is written last, so a home that has it is complete.
     pub fn configuration(&self) -> PathBuf {
         self.0.join(CONFIG_FILE_NAME)
+    }
+
+    /// The file in which a service records what it has started with. It goes with the unit.
+    #[doc(hidden)]
+    pub fn service_record(&self) -> PathBuf {
+        self.tls().join("service.sha1")
     }
 
     /// The path to which `packmaster leave` renames the configuration file.
@@ -256,6 +264,37 @@ impl EnrolmentDirectory {
     pub(crate) fn write_configuration(&self, text: &str) -> Result<()> {
         replace_file(&self.configuration(), &format!("{CONFIG_HEADER_COMMENT}{text}"), 0o600)
     }
+}
+
+/// Refuses to run as root in the directory of a service, whose user could not read the files that root leaves there.
+pub(crate) fn refuse_root_in_service_directory(directory: &Path) -> Result<()> {
+    let home = EnrolmentDirectory::new(directory)?;
+    let owner = directory.metadata().map_or(0, |directory| directory.uid());
+    if owner == 0
+        || !rustix::process::geteuid().is_root()
+        || std::env::var_os("NOTIFY_SOCKET").is_some()
+    {
+        return Ok(());
+    }
+    let owner = user_name(owner);
+    let is_of_package =
+        owner.starts_with("packmaster") && Path::new("/run/systemd/system").exists();
+    let is_service =
+        if home.has_metadata() { home.service_record().exists() } else { is_of_package };
+    if !is_service {
+        return Ok(());
+    }
+    let arguments = partition_arguments(&[]).1.join(" ");
+    let command =
+        format!("runuser -u {} -- {} {arguments}", quoted(&owner), sudo::program_path_for_sudo());
+    refuse(format!(
+        "{} belongs to a service of the user {owner}, who could not read the files that root writes there. {}",
+        directory.display(),
+        next_step::run(
+            command,
+            "Start the service with systemctl, or run this command as that user"
+        )
+    ))
 }
 
 /// Whether this user lacks the permission to read the file or directory, or to look for it.

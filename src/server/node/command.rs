@@ -40,7 +40,7 @@ use super::server::{
 use super::starting::StartupServer;
 use crate::config::{Config, ConfigError, HostConfigProblem, HostSystemFiles, Tls};
 use crate::enrolment::EnrolmentError;
-use crate::enrolment::home::EnrolmentDirectory;
+use crate::enrolment::home::{EnrolmentDirectory, refuse_root_in_service_directory};
 use crate::enrolment::issuer::Issuer;
 use crate::enrolment::original::explain_bind_error;
 use crate::errln;
@@ -129,7 +129,9 @@ pub fn run(args: Args) -> ExitCode {
     let log = logging.log.clone();
     install_abort_on_panic_hook(log.clone());
     // The logging is dropped last, since dropping it writes all queued records.
-    let process = process_info::describe_this_process(&args.config, &args.overrides, &config.data);
+    let mut process =
+        process_info::describe_this_process(&args.config, &args.overrides, &config.data);
+    process_info::prefer_own_unit_name(&mut process, &config.cluster, &config.me().name);
     let has_log_file = config.log.file.is_some();
     let has_passed = !passed.is_empty();
     let home = EnrolmentDirectory::from_node_config(&config);
@@ -182,6 +184,7 @@ fn load_config_and_start_log(
     args: &Args,
 ) -> Result<(Vec<SystemdListener>, Logging, Config), NodeError> {
     let config = Config::load(&args.config, &args.overrides)?;
+    refuse_root_in_service_directory(&config.data)?;
     let passed = activation::take_systemd_listeners()?;
     let has_console = EnrolmentDirectory::from_node_config(&config).is_some();
     let logging = telemetry::log::start_with_console(&config.log, &config.me().name, has_console)?;

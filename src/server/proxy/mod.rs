@@ -25,6 +25,7 @@ pub use self::status::{LocalProxyStatus, local_proxies};
 use crate::config::{
     ConfigError, OneOrMore, OutputFormat, ProxyConfig, RawProxy, RawTls, split_list,
 };
+use crate::enrolment::home::refuse_root_in_service_directory;
 use crate::enrolment::token;
 use crate::security::PemFilePaths;
 use crate::system::print_error_and_fail;
@@ -110,6 +111,10 @@ pub fn run(args: Args) -> ExitCode {
         more.extend(args.exit_with_stdin.then(|| "--exit-with-stdin".to_owned()));
         let Err(error) = token::read(given)
             .and_then(|token| join(&token, args.data.as_deref(), &args.listen, &more));
+        return print_error_and_fail("packmaster proxy", error);
+    }
+    let directory = args.config.as_ref().map(|file| file.with_file_name("."));
+    if let Some(Err(error)) = directory.as_deref().map(refuse_root_in_service_directory) {
         return print_error_and_fail("packmaster proxy", error);
     }
     let exit_with_stdin = args.exit_with_stdin;

@@ -47,6 +47,15 @@ pub(crate) fn describe_this_process(
     }
 }
 
+/// Names the packaged unit by its alias, if it has one. Advice with that name cannot stop the node of another host.
+pub(crate) fn prefer_own_unit_name(process: &mut Process, cluster: &str, node: &str) {
+    let alias = super::systemd::own_unit_name(cluster, node) + ".service";
+    let target = Path::new("/etc/systemd/system").join(&alias).read_link();
+    if target.is_ok_and(|target| target.file_name() == Some(process.unit.as_ref())) {
+        process.unit = alias;
+    }
+}
+
 /// The systemd unit whose main process is `own`, from the text of /proc/self/cgroup and the value of SYSTEMD_EXEC_PID
 /// (systemd.exec(5), since systemd 248). A child of a unit's process, such as a playground in a user's session, has
 /// that variable as well, but with another number.

@@ -1,11 +1,12 @@
 //! `packmaster service`, and `--service` of `serve` and `join`: installs, starts and removes a systemd unit.
 //!
 //! `host` checks systemd, `place` chooses the unit and `user` its user, `text` writes it, `environment` keeps its
-//! variables, and `wait` follows its start.
+//! variables, `start_record` says whether it needs a restart, and `wait` follows its start.
 
 mod environment;
 mod host;
 mod place;
+mod start_record;
 mod text;
 mod user;
 mod wait;
@@ -19,18 +20,15 @@ use packmaster_server::node::datadir::creation_mark;
 use packmaster_server::system::user_name;
 use packmaster_server::{errln, outln, sudo};
 use rustix::process::{Pid, geteuid};
-use sha1::{Digest, Sha1};
 
 pub(super) use self::host::check_systemd_is_usable;
 pub(super) use self::place::{packaged_directory, refuse_temporary_place, unmounted_directory};
+pub use self::start_record::record_own_start;
 use self::text::SystemdUnitSpec;
 use super::{exit_code_advising_root, quoted_path};
 use crate::client::host::{Purpose, find_directory};
 use crate::client::process;
 use crate::client::units::{self, SystemdUnit};
-
-/// The file in the directory `tls` that has the hash of everything with which the service was last started.
-const START_INPUTS_HASH_FILE: &str = "service.sha1";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -96,7 +94,7 @@ fn install_service(args: &Args) -> Result<()> {
     let unit = &plan.unit;
     let title = home.title();
     if is_running_outside_systemd(unit) {
-        start_unit(&plan)?;
+        start_unit(unit)?;
         let file = unit.file.display();
         outln!("{file} is enabled. Press Ctrl-C in the terminal that runs {title}.");
     } else if start_unless_up_to_date(&plan)? {
@@ -291,50 +289,20 @@ fn write_and_enable_unit(home: &EnrolmentDirectory, chooses_user: bool) -> Resul
     Ok(plan)
 }
 
-/// A hash of the files and settings that the service reads at its start, and that a repeated command may change.
-fn hash_service_inputs(plan: &SystemdUnitSpec) -> Result<String> {
-    let unit = &plan.unit;
-    let program = plan.binary_path.metadata()?;
-    let text = plan.render_unit_file()?;
-    let mut hash = Sha1::new();
-    hash.update(format!(
-        "{text} {} {} {:?}",
-        plan.stable_config_text,
-        program.len(),
-        program.modified()?
-    ));
-    for file in [environment::environment_file_path(unit), unit.node_dir.files().key] {
-        hash.update(std::fs::read(file)?);
-    }
-    Ok(String::from_iter(hash.finalize().iter().map(|byte| format!("{byte:02x}"))))
-}
-
-fn start_unit(plan: &SystemdUnitSpec) -> Result<()> {
-    let unit = &plan.unit;
+fn start_unit(unit: &SystemdUnit) -> Result<()> {
     // This fails if systemd has not loaded the unit. It also resets the count of restarts.
     let _ = unit.run_systemctl(&["reset-failed", &unit.name]);
-    unit.run_systemctl(&["start", "--no-block", &unit.name])?;
-    let file = unit.node_dir.tls().join(START_INPUTS_HASH_FILE);
-    let hash = hash_service_inputs(plan)?;
-    if let Err(error) = environment::write_file_atomically(&file, &hash, 0o644) {
-        // The service starts even on a full disk. Without the hash, the next command restarts it.
-        errln!("warning: {error:#}");
-        let _ = std::fs::remove_file(&file);
-        return Ok(());
-    }
-    Ok(user::give_root_files_to_user(&file, plan.user)?)
+    unit.run_systemctl(&["start", "--no-block", &unit.name]).map(drop)
 }
 
 /// Starts or restarts the unit, unless it runs with unchanged inputs. Returns whether it was started.
 fn start_unless_up_to_date(plan: &SystemdUnitSpec) -> Result<bool> {
     let unit = &plan.unit;
-    let started_with = std::fs::read_to_string(unit.node_dir.tls().join(START_INPUTS_HASH_FILE))
-        .unwrap_or_default();
-    if unit.state()?.is_running && started_with == hash_service_inputs(plan)? {
+    if start_record::is_up_to_date(unit, &plan.binary_path)? {
         return Ok(false);
     }
     stop_unit(unit)?;
-    start_unit(plan).map(|()| true)
+    start_unit(unit).map(|()| true)
 }
 
 fn stop_unit(unit: &SystemdUnit) -> Result<()> {
@@ -384,6 +352,7 @@ fn remove_unit(unit: &SystemdUnit) -> Result<()> {
         let enabled = text::proxy_socket_unit_name(unit).unwrap_or_else(|| unit.name.clone());
         unit.run_systemctl(&["disable", "--quiet", &enabled])?;
     }
+    let _ = std::fs::remove_file(unit.node_dir.service_record());
     let files = [
         Some(environment::environment_file_path(unit)),
         text::socket_drop_in_path(unit),

@@ -76,7 +76,11 @@ pub(super) fn write_file_atomically(file: &Path, text: &str, mode: u32) -> Resul
     }
     let write = || {
         let directory = file.parent().unwrap_or(Path::new("/"));
-        std::fs::create_dir_all(directory)?;
+        if !directory.exists() {
+            std::fs::create_dir_all(directory)?;
+            // Whatever the umask, the service's user must be able to find the unit.
+            std::fs::set_permissions(directory, PermissionsExt::from_mode(0o755))?;
+        }
         let mut new = tempfile::NamedTempFile::new_in(directory)?;
         new.as_file().set_permissions(PermissionsExt::from_mode(mode))?;
         new.write_all(text.as_bytes())?;

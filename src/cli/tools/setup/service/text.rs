@@ -69,8 +69,6 @@ pub(super) struct SystemdUnitSpec {
     pub unit: SystemdUnit,
     pub user: ServiceUser,
     pub binary_path: PathBuf,
-    /// The configuration, without what the process changes by itself.
-    pub stable_config_text: String,
     /// The directories of the service's sockets and log.
     pub socket_and_log_dirs: BTreeSet<PathBuf>,
     role: Role,
@@ -93,7 +91,6 @@ impl SystemdUnitSpec {
             )),
             writable_paths: BTreeSet::from([home.path().to_owned()]),
             role: home.identity()?.role,
-            stable_config_text: String::new(),
             socket_and_log_dirs: BTreeSet::new(),
             client_addresses: Vec::new(),
             tcp_listen_addresses: Vec::new(),
@@ -119,14 +116,11 @@ impl SystemdUnitSpec {
         self.add_client_listeners(&config.durus, &config.listeners, &config.unix);
         self.tcp_listen_addresses.extend(config.http.iter().map(|(address, _)| address.clone()));
         self.allow_writing_beside(config.log.file.as_deref());
-        let text = std::fs::read_to_string(home.configuration())?;
-        self.stable_config_text =
-            String::from_iter(text.lines().filter(|line| !line.starts_with("nodes = ")));
         Ok(())
     }
 
     fn add_node_requirements(&mut self, home: &EnrolmentDirectory) -> Result<()> {
-        let mut config = home.read_node()?.check()?;
+        let config = home.read_node()?.check()?;
         self.add_client_listeners(&config.listen.durus, &config.listeners, &config.listen.unix);
         self.tcp_listen_addresses.extend([config.listen.peer.clone(), config.listen.http.clone()]);
         self.allow_writing_beside(config.log.file.as_deref());
@@ -137,11 +131,6 @@ impl SystemdUnitSpec {
         self.writable_paths.extend(
             SERVICE_MOUNTS.map(PathBuf::from).into_iter().chain(archive_dir_to_allow(home)),
         );
-        let peer = config.me().peer.clone();
-        config.members = Vec::new();
-        config.join = None;
-        config.import = None;
-        self.stable_config_text = format!("{config:?} {peer} {:?}", home.metadata()?.pack_bytes);
         Ok(())
     }
 
