@@ -49,21 +49,26 @@ if [ -e /usr/local/bin/packmaster ]; then
 fi
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload || :
-if [ "$(systemctl show --value --property=MainPID packmaster.service)" -gt 0 ]; then
-    echo "packmaster: the node still runs the previous program. On one host at a time, and only while"
-    echo "  'packmaster ctl status' is healthy: systemctl restart packmaster"
-    echo "  See /usr/share/doc/packmaster/guides/operate.md"
-fi
-if [ "$(systemctl show --value --property=MainPID packmaster-proxy.service)" -gt 0 ]; then
-    echo "packmaster: the proxy still runs the previous program. After the nodes: systemctl reload packmaster-proxy"
-fi
+for unit in $(systemctl list-units --state=running --plain --no-legend 'packmaster*.service' | cut -d ' ' -f 1); do
+    case $(systemctl show --value --property=ExecStart "$unit") in
+    *"=/usr/bin/packmaster node "*)
+        echo "packmaster: the node still runs the previous program. On one host at a time, and only when"
+        echo "  'sudo packmaster ctl upgrade check' names this node: sudo systemctl restart $(basename "$unit" .service)"
+        echo "  See /usr/share/doc/packmaster/guides/operate.md"
+        ;;
+    *"=/usr/bin/packmaster proxy "*)
+        echo "packmaster: the proxy still runs the previous program. After the nodes: sudo packmaster proxy reload"
+        ;;
+    esac
+done
 
 %preun
 # The sockets too, or the next client would start the service again. The data, the keys and the users stay.
-if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-    systemctl stop packmaster-backup.timer packmaster-backup.service \
-        packmaster-proxy.socket packmaster-proxy.service packmaster.socket packmaster.service || :
-fi
+[ "$1" = 0 ] || exit 0
+set -- packmaster-backup.timer packmaster-backup.service \
+    packmaster-proxy.socket packmaster-proxy.service packmaster.socket packmaster.service
+[ ! -d /run/systemd/system ] || systemctl stop "$@" || :
+systemctl --quiet --no-reload disable "$@" || :
 
 %postun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then

@@ -34,7 +34,7 @@ use crate::client::units::SystemdUnit;
 use crate::tools::destination::check_new_file_path;
 use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::{export, verify};
-use crate::tools::{command_line_with_flag, open_read_only, split_dir_and_name};
+use crate::tools::{open_read_only, own_command_replacing, split_dir_and_name};
 
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MEMBER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -205,7 +205,10 @@ fn check_may_remove_members(node: &RunningNode, is_confirmed: bool) -> Result<()
         is_confirmed,
         "this shuts down the whole cluster {}, and removes {names}. To do that: {}",
         status.cluster,
-        command_line_with_flag("--yes")
+        own_command_replacing(
+            &["--data"],
+            &format!("--data {} --yes", quoted_path(node.directory.path()))
+        )
     );
     Ok(())
 }

@@ -93,6 +93,7 @@ fn install_service(args: &Args) -> Result<()> {
     let plan = write_and_enable_unit(&home, false)?;
     let unit = &plan.unit;
     let title = home.title();
+    user::warn_if_backup_cannot_reach(&plan);
     if is_running_outside_systemd(unit) {
         start_unit(unit)?;
         let file = unit.file.display();
@@ -133,12 +134,20 @@ fn check_common_user_allowed(home: &EnrolmentDirectory) -> Result<()> {
     Ok(())
 }
 
-/// Stops the node, and gives its directory to the user `packmaster`, unless that user has it already.
+/// Stops the node, and gives its directory and the archive to the user `packmaster`, unless that user has them already.
 fn stop_and_chown_to_common(home: &EnrolmentDirectory) -> Result<()> {
     refuse_mixed_or_copied_dir(home)?;
     let former = user::owner_of(home.path())?;
     let plan = SystemdUnitSpec::new(place::existing_or_new_unit(home)?, former)?;
     let common = user::ensure_packmaster_user(&plan)?;
+    if let Some(archive) = text::archive_directory(home).filter(|archive| archive.exists())
+        && let Err(error) = user::give_archive_to_user(&archive, common)
+    {
+        let (archive, uid) = (archive.display(), common.uid);
+        errln!(
+            "warning: cannot give {archive} to the user id {uid} ({error}): do that on the file server"
+        );
+    }
     if former.uid == common.uid {
         return Ok(());
     }
@@ -177,6 +186,7 @@ fn handle_failed_start(unit: &SystemdUnit, is_first: bool, error: &anyhow::Error
 pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
     let is_first = SystemdUnit::find_for_directory(home).is_none();
     let plan = write_and_enable_unit(home, is_first)?;
+    user::warn_if_backup_cannot_reach(&plan);
     let unit = &plan.unit;
     if is_running_outside_systemd(unit) {
         process::stop_process_using(home)?;

@@ -304,8 +304,8 @@ pub(super) fn socket_drop_in_path(unit: &SystemdUnit) -> Option<PathBuf> {
     Some(Path::new(SYSTEM_UNITS).join(proxy_socket_unit_name(unit)? + ".d").join(DROP_IN))
 }
 
-/// The directory that must be writable for `archive.url`, if any: the archive's own, or its nearest existing ancestor.
-fn archive_dir_to_allow(home: &EnrolmentDirectory) -> Option<PathBuf> {
+/// The directory in `archive.url`; `None` without an archive, and for one in S3.
+pub(super) fn archive_directory(home: &EnrolmentDirectory) -> Option<PathBuf> {
     let request = Verb::ConfigShow(ConfigShow {});
     let url = match running_in(home).map(|node| node.client.read::<ConfigListing>(request)) {
         Some(Ok(listing)) => {
@@ -315,8 +315,12 @@ fn archive_dir_to_allow(home: &EnrolmentDirectory) -> Option<PathBuf> {
             known_state(&PosixDisk::read_only(home.path())).ok()??.setting(ARCHIVE_URL)?.to_owned()
         }
     };
-    let path =
-        Some(Path::new(url.trim_start_matches("file://"))).filter(|path| path.is_absolute())?;
+    Some(PathBuf::from(url.trim_start_matches("file://"))).filter(|path| path.is_absolute())
+}
+
+/// The directory that must be writable for `archive.url`, if any: the archive's own, or its nearest existing ancestor.
+fn archive_dir_to_allow(home: &EnrolmentDirectory) -> Option<PathBuf> {
+    let path = &archive_directory(home)?;
     let is_open = SERVICE_MOUNTS.iter().any(|top| path.starts_with(top));
     let existing =
         path.ancestors().find(|directory| directory.exists() && directory.parent().is_some());

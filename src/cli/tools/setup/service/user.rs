@@ -1,18 +1,21 @@
 //! Chooses the user as whom a service runs, creates that user if needed, and gives it the service's files.
 
+use std::fs::DirEntry;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use packmaster_core::next_step;
+use packmaster_server::archive::FolderName;
 use packmaster_server::enrolment::home::EnrolmentDirectory;
 use packmaster_server::security::Role;
-use packmaster_server::system::Account;
+use packmaster_server::system::{Account, user_name};
 use packmaster_server::{errln, sudo};
 use rustix::process::geteuid;
 
-use super::place::{is_packaged_program, packaged_service_name};
+use super::place::{is_packaged_program, is_packaged_unit_installed, packaged_service_name};
 use super::text::SystemdUnitSpec;
 use crate::client::units::SystemdUnit;
 use crate::tools::setup::quoted_path;
@@ -188,6 +191,47 @@ fn move_directory_advice(home: &EnrolmentDirectory) -> String {
         sudo::program_path_for_sudo(),
         common_user_advice(&new)
     )
+}
+
+/// Gives `user` the folders of an archive, whichever nodes have written them, and its directory unless that has other
+/// files too.
+pub(super) fn give_archive_to_user(directory: &Path, user: ServiceUser) -> std::io::Result<()> {
+    let is_folder = |entry: &DirEntry| {
+        entry.file_type().is_ok_and(|kind| kind.is_dir())
+            && entry.file_name().to_str().and_then(FolderName::parse).is_some()
+    };
+    let entries =
+        std::fs::read_dir(directory)?.flatten().filter(|entry| entry.file_name() != "lost+found");
+    let (folders, others): (Vec<_>, Vec<_>) = entries.partition(is_folder);
+    for folder in &folders {
+        let former_uid = folder.metadata()?.uid();
+        // With the folder, another node loses the right to add files.
+        lchown(folder.path(), Some(user.uid), Some(user.gid))?;
+        chown_tree_from_uid(&folder.path(), former_uid, user)?;
+    }
+    if others.is_empty() && !folders.is_empty() {
+        std::os::unix::fs::chown(directory, Some(user.uid), Some(user.gid))?;
+    }
+    Ok(())
+}
+
+/// Says so if the nightly backup of the packages is installed, and cannot copy this node.
+pub(super) fn warn_if_backup_cannot_reach(plan: &SystemdUnitSpec) {
+    let home = &plan.unit.node_dir;
+    if !home.is_node() || !is_packaged_unit_installed("packmaster-backup.timer") {
+        return;
+    }
+    if !plan.unit.is_packaged() {
+        errln!(
+            "note: packmaster-backup.timer is for the node of packmaster.service. For this node, schedule \
+             `packmaster ctl backup DIR` in {}",
+            home.path().display()
+        );
+    } else if user_name(plan.user.uid) != packaged_service_name(Role::Node) {
+        let why = "packmaster-backup.timer runs as the user packmaster, which has no access to a node of another user. \
+                   If you want that nightly backup";
+        errln!("note: {}", next_step::run(common_user_advice(home.path()), why));
+    }
 }
 
 /// Gives the service's user what root has written below `path`.
