@@ -24,9 +24,9 @@ use serde::{Deserialize, Serialize};
 use self::Severity::{Critical, Info, Warning};
 use self::full::{DISK_FULL_CODE, LARGE_COMMIT_REFUSED_CODE};
 use super::advice::Advice;
-use super::model::{Status, Verdict};
+use super::model::{NEW_DISK_STATE, Status, Verdict};
 use super::view::ClusterView;
-use crate::next_step::{NextStep, printable};
+use crate::next_step::{NextStep, ctl, printable, quoted};
 
 /// All kinds of problems. Within a severity, the status lists them in this order. A code never changes.
 pub const PROBLEM_KINDS: &[ProblemKind] = &[
@@ -222,9 +222,16 @@ pub(super) fn add_problems_to_status(
             findings.extend((kind.detector)(&facts).into_iter().map(|finding| (kind, finding)));
         }
     }
-    let mut steps = Vec::from_iter(advice.iter().map(Advice::step));
+    // A node that is not admitted cannot pass a request on.
+    let other_host = status.host_of_other_member().filter(|_| view.awaits_admission());
+    let placed = |step: NextStep| match &other_host {
+        Some(host) if step.is_for_asked_cluster() => step.on(host),
+        _ => step,
+    };
+    let mut steps = Vec::from_iter(advice.iter().map(Advice::step).map(placed));
     let mut remedies = Vec::new();
     for (kind, Finding { subject, text, advice, is_added_to_summary }) in findings {
+        let advice = placed(advice);
         let problem = Problem {
             code: kind.code.to_owned(),
             severity: kind.severity,
@@ -254,6 +261,24 @@ pub(super) fn add_problems_to_status(
 }
 
 impl Status {
+    fn host_of_other_member(&self) -> Option<String> {
+        let other = self.nodes.iter().find(|node| node.answering && !node.has_no_votes)?;
+        Some(format!("the host of {} ({})", other.name, other.addresses.host()))
+    }
+
+    /// What to do if the answering node has a new disk, which waits to be admitted.
+    #[doc(hidden)]
+    pub fn admission_step(&self) -> Option<NextStep> {
+        let name = &self.own_node().filter(|own| own.state == NEW_DISK_STATE)?.name;
+        let why = format!(
+            "{name} has a new disk, and waits to be admitted. If its old disk is gone for good"
+        );
+        Some(
+            ctl(format!("member replace {} --wait", quoted(name)), why)
+                .on(self.host_of_other_member()?),
+        )
+    }
+
     /// The problems for which an operator is needed, the most severe first.
     pub fn urgent_problems(&self) -> impl Iterator<Item = &Problem> {
         self.problems.iter().filter(|problem| problem.severity.needs_operator())

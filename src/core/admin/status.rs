@@ -342,7 +342,7 @@ fn node_state_text(view: &ClusterView, id: NodeId) -> String {
     if !stopped.is_empty() && id != view.own {
         return format!("stopped: {stopped}");
     }
-    if view.other_disks.contains_key(&id) {
+    if view.other_disks.contains_key(&id) || (id == view.own && view.awaits_admission()) {
         return NEW_DISK_STATE.to_owned();
     }
     if view.is_member_starting(id) {

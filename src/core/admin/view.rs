@@ -139,7 +139,7 @@ impl ClusterView {
     /// lower id is first.
     pub(super) fn broken_links(&self) -> Vec<[NodeId; 2]> {
         let mut voters = self.raft_voters();
-        voters.retain(|id| self.fresh_beat(*id).is_some());
+        voters.retain(|id| self.fresh_beat(*id).is_some() && !self.other_disks.contains_key(id));
         let misses = |by, of| self.silent_ms(by, of).is_some_and(|ms| ms > 2 * self.silence_ms);
         let is_broken = |one, other| {
             misses(one, other) || misses(other, one) || self.connectivity().is_stalled(one, other)
@@ -168,6 +168,11 @@ impl ClusterView {
     pub(super) fn has_unrepairable_file(&self, id: NodeId) -> bool {
         let report = self.fresh_beat(id).and_then(|beat| beat.report.as_ref());
         report.is_some_and(|report| report.unrestored_from > 0)
+    }
+
+    /// Whether the answering node has a new disk, which the cluster has not admitted.
+    pub(super) fn awaits_admission(&self) -> bool {
+        self.own_disk_is_strange && self.beat(self.own).is_some_and(|own| own.rejoins)
     }
 
     /// Whether a new process of the member answers that it is starting.

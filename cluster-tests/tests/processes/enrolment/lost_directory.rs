@@ -228,3 +228,21 @@ fn a_serve_that_fails_leaves_nothing_behind() {
         assert_eq!(saved(), before);
     }
 }
+
+#[test]
+fn a_new_disk_says_what_to_run_and_where_and_raises_no_false_alarm() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [_first, _second, third] = hosts.three_nodes();
+    drop(third);
+    hosts.type_in(2, "rm -r site-n3.packmaster");
+    let join = hosts.type_in(0, "packmaster invite --name n3");
+    let third = hosts.start(2, &join);
+    let command = "packmaster ctl member replace n3 --wait";
+    third.wait_for_text(&format!("next: {command}"));
+    let status =
+        hosts.wait_until(2, "the real verdict", |status| status.verdict.as_str() == "degraded");
+    assert!(status.master.is_some() && status.broken_links.is_empty(), "{status:?}");
+    assert!(status.next[0].contains("member replace n3  # on the host of n"), "{:?}", status.next);
+    hosts.type_in(0, command);
+    third.wait_for_text("Ready: ");
+}

@@ -103,7 +103,11 @@ fn install_service(args: &Args) -> Result<()> {
         wait::until_ready(unit, false)
             .map_err(|error| handle_failed_start(unit, is_first, &error))?;
         if was_running {
-            wait::until_ready(unit, true).unwrap_or_else(|error| errln!("warning: {error}"));
+            match wait::until_ready(unit, true) {
+                Ok(None) => {}
+                Ok(Some(step)) => errln!("warning: {step}"),
+                Err(error) => errln!("warning: {error}"),
+            }
         }
         outln!("{title} was {} as a service.", if was_running { "restarted" } else { "started" });
     } else {
@@ -192,7 +196,11 @@ pub(super) fn install_start_and_wait(home: &EnrolmentDirectory) -> Result<()> {
         process::stop_process_using(home)?;
     }
     start_unless_up_to_date(&plan)?;
-    wait::until_ready(unit, true).map_err(|error| handle_failed_start(unit, is_first, &error))?;
+    let waited = wait::until_ready(unit, true);
+    if let Some(step) = waited.map_err(|error| handle_failed_start(unit, is_first, &error))? {
+        outln!("{} runs as a service, but has no data yet.\n{step}", home.title());
+        return Ok(());
+    }
     write_creation_marker(home);
     // A new member learns the archive's directory from the cluster.
     if SystemdUnitSpec::new(unit.clone(), plan.user)?.render_unit_file()?

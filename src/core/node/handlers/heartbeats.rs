@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport, OddityKind};
+use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use self::lag::OldestMissingByMember;
@@ -68,7 +69,8 @@ impl HeartbeatSender {
         let timer = self.unknown_disk_log_timers.entry(from).or_default();
         if timer.take_if_due(COMPLAIN_EVERY_MS, cx.now) {
             slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If \
-                the old disk is gone for good, admit the new disk: packmaster ctl member replace"; "node" => from.0);
+                the old disk is gone for good, admit the new disk: packmaster ctl member replace {}",
+                cx.control.member_name(from); "node" => from.0);
         }
     }
 }
@@ -207,6 +209,12 @@ impl HeartbeatSender {
                 && let Some(report) = &mut beat.report
             {
                 report.wall_us = cx.clock.own_wall_us();
+            }
+            if let Some(report) = &mut beat.report
+                && cx.raft.driver().is_leader()
+                && members::unexpected_disk_of(peer, cx).is_some()
+            {
+                report.state_for_new_disk = cx.control.to_protobuf().encode_to_vec().into();
             }
             cx.send(peer, Kind::Beat(Box::new(beat)));
         }

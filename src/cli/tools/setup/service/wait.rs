@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
+use packmaster_core::admin::model::Status;
 use packmaster_core::admin::shell::printable;
+use packmaster_core::next_step::NextStep;
 use packmaster_server::proxy::local_proxies;
 use packmaster_server::runtime::systemd::StatusKind;
 
@@ -20,17 +22,21 @@ const REFUSED_JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 const QUEUED_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Describes the progress of the start. `None` when the service is ready.
-fn progress_unless_ready(unit: &SystemdUnit, state: &UnitState) -> Option<String> {
+fn progress_unless_ready(
+    unit: &SystemdUnit,
+    state: &UnitState,
+    status: Option<Status>,
+) -> Option<String> {
     if !unit.node_dir.is_node() {
         let proxy = local_proxies().into_iter().find(|proxy| proxy.pid == state.pid);
         let is_ready = proxy.is_some_and(|proxy| proxy.is_ready);
         return (!is_ready).then(|| "the proxy cannot reach a master".to_owned());
     }
-    let Some(node) = running_in(&unit.node_dir) else {
+    let Some(status) = status else {
         return Some(state.status_text.clone());
     };
-    match node.status.own_node() {
-        Some(own) if own.has_its_role() && node.status.master.is_some() => None,
+    match status.own_node() {
+        Some(own) if own.has_its_role() && status.master.is_some() => None,
         Some(own) => {
             let bytes = own.rebases.now.as_ref().map_or(own.offset, |now| now.bytes);
             Some(format!("{}, with {}", own.state_in_words(), HumanBytes(bytes)))
@@ -39,8 +45,9 @@ fn progress_unless_ready(unit: &SystemdUnit, state: &UnitState) -> Option<String
     }
 }
 
-/// Waits until the service is ready. Without `needs_cluster`, it is enough that the process has started.
-pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()> {
+/// Waits until the service is ready. Without `needs_cluster`, it is enough that the process has started. Returns
+/// early with a step if only the operator can make it ready.
+pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<Option<NextStep>> {
     let spinner = ProgressBar::new_spinner();
     let began = Instant::now();
     let mut last = String::new();
@@ -55,11 +62,15 @@ pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()>
         {
             break format!("has stopped: {}", service_stop_reason(unit, &state));
         }
-        let stage = match progress_unless_ready(unit, &state) {
-            Some(stage) if needs_cluster || !state.has_reported_ready => stage,
+        let status = running_in(&unit.node_dir).map(|node| node.status);
+        let admission = status.as_ref().and_then(Status::admission_step);
+        let stage = match progress_unless_ready(unit, &state, status) {
+            Some(stage) if admission.is_none() && (needs_cluster || !state.has_reported_ready) => {
+                stage
+            }
             _ => {
                 spinner.finish_and_clear();
-                return Ok(());
+                return Ok(admission);
             }
         };
         if stage != last {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
-use packmaster_proto::control::{Beat, OddityKind, PeerView};
+use packmaster_proto::control::{Beat, ControlState, OddityKind, PeerView};
 use prost::Message;
 
 use crate::admin::view::{ClusterView, LastBeat};
@@ -15,6 +15,7 @@ use crate::node::state::members::{
     considers_itself_sole_member, members_at_new_addresses, unexpected_disk_of,
 };
 use crate::node::state::{Context, time};
+use crate::types::NodeId;
 
 pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
     match request.verb.as_ref() {
@@ -97,5 +98,20 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
     view.duplicate_addresses.clone_from(cx.members.duplicate_process_addresses());
     view.heard = heard;
+    if view.own_disk_is_strange && cx.voter.has_new_disk() {
+        adopt_state_of_leader(&mut view);
+    }
     view
+}
+
+/// A disk that is not admitted yet gets no Raft log, so by its own state the cluster would have no master.
+fn adopt_state_of_leader(view: &mut ClusterView) {
+    let sent_by = |id: &NodeId| {
+        let state = ControlState::decode(view.fresh_beat(*id)?.report().state_for_new_disk.clone());
+        Some((*id, state.ok().filter(|state| state.epoch > 0)?))
+    };
+    let Some((leader, state)) = view.heard.keys().find_map(sent_by) else { return };
+    view.state = state;
+    view.raft_leader = Some(leader);
+    view.other_disks.insert(view.own, true);
 }

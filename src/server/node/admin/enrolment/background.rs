@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::model::{NEW_DISK_STATE, NodeStatus, Status};
 use packmaster_core::node::io::Input;
 use packmaster_proto::admin::ConfigSet;
 use packmaster_proto::admin::admin_request::Verb;
@@ -24,6 +24,7 @@ use crate::enrolment::ledger::EnrolmentLedger;
 use crate::enrolment::renewal::{self, CERT_REFRESH_INTERVAL, FailureChangeLogger};
 use crate::enrolment::{EnrolmentError, Result};
 use crate::node::admin::admin_gateway::AdminGateway;
+use crate::outln;
 use crate::runtime::reactor::InputSender;
 use crate::security::issuing::{CertificateFields, TrustBundle};
 use crate::system::lock;
@@ -47,6 +48,7 @@ pub(in crate::node) async fn run_background(
     let mut console = Some(ReadinessPrinter::new(this.configured_client_address.clone()));
     let mut reported = EnrolmentReport::default();
     let mut failures = FailureChangeLogger::default();
+    let mut has_advised_admission = false;
     let began = Instant::now();
     let mut refreshed = None::<(Instant, _)>;
     let resumed = this.blocking(|this| lock(&this.issuer).resume_storing_ca_key()).await;
@@ -59,8 +61,16 @@ pub(in crate::node) async fn run_background(
             to_core.put(Input::Enrolment(report.clone()));
             reported = report;
         }
-        let has_epoch = |status: &Status| status.own_node().is_some() && status.epoch > 0;
-        let Some(status) = fetch_status(&gateway).await.ok().filter(has_epoch) else {
+        let status = fetch_status(&gateway).await.ok();
+        let admission = status.as_ref().and_then(Status::admission_step);
+        if let Some(step) = admission.filter(|_| !has_advised_admission) {
+            has_advised_admission = true;
+            outln!("{step}");
+        }
+        let has_epoch = |status: &Status| {
+            status.own_node().is_some_and(|own| own.state != NEW_DISK_STATE) && status.epoch > 0
+        };
+        let Some(status) = status.filter(has_epoch) else {
             if joining.is_none() {
                 print_readiness(&mut console, None);
             }
