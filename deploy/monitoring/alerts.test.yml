@@ -239,6 +239,23 @@ tests:
   - interval: 1m
     external_labels: {runbooks: deploy}
     input_series:
+      - series: packmaster_fsync_duration_seconds_count{job="packmaster",instance="witness",file="raft"}
+        values: 10x19 18x180
+      - series: packmaster_fsync_duration_seconds_bucket{job="packmaster",instance="witness",file="raft",le="0.1"}
+        values: 10x200
+    alert_rule_test:
+      - {alertname: PackmasterSlowDisk, eval_time: 29m}
+      - alertname: PackmasterSlowDisk
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: packmaster, instance: witness}
+            exp_annotations:
+              summary: "More than a tenth of the syncs on witness take over 100 ms."
+              runbook_url: deploy/guides/trouble.md#packmasterslowdisk
+      - {alertname: PackmasterSlowDisk, eval_time: 100m}
+  - interval: 1m
+    external_labels: {runbooks: deploy}
+    input_series:
       - series: packmaster_commit_duration_seconds_count{job="packmaster",instance="db1"}
         values: 0+100x200
       - series: packmaster_commit_duration_seconds_bucket{job="packmaster",instance="db1",le="0.25"}

@@ -184,6 +184,9 @@ groups:
         expr: |
           sum by (job, instance) (rate(packmaster_fsync_duration_seconds_bucket{file="data",le="0.1"}[5m]))
             / sum by (job, instance) (rate(packmaster_fsync_duration_seconds_count{file="data"}[5m])) < 0.9
+          # A witness has only a Raft log, and seldom writes to it.
+          or sum by (job, instance) (increase(packmaster_fsync_duration_seconds_bucket{file="raft",le="0.1"}[1h]))
+            / (sum by (job, instance) (increase(packmaster_fsync_duration_seconds_count{file="raft"}[1h])) > 3) < 0.5
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -209,8 +209,10 @@ pub fn run(args: Args) -> ExitCode {
     } else {
         options.build_client()
     };
+    let is_check = matches!(&verb, Verb::Status(args) if args.check);
     let client = match client {
         Ok(client) => client,
+        Err(error) if is_check => return fail_check(&error, output),
         Err(error) => return print_error_and_fail("packmaster ctl", error),
     };
     let is_for_people = matches!(&verb, Verb::Status(args) if args.is_without_watch_or_check())
@@ -259,15 +261,27 @@ pub fn run(args: Args) -> ExitCode {
             }
             ExitCode::from(answer.exit_code)
         }
-        Err(failure) => {
-            errln!("packmaster ctl: {failure}");
-            if output == OutputFormat::Json {
-                let message = failure.to_string();
-                print(&json!({"outcome": failure.outcome_name(), "message": message}).to_string());
-            }
-            ExitCode::from(failure.code())
-        }
+        Err(failure) if is_check => fail_check(&failure, output),
+        Err(failure) => fail(&failure, output),
     }
+}
+
+fn fail(failure: &Failure, output: OutputFormat) -> ExitCode {
+    errln!("packmaster ctl: {failure}");
+    if output == OutputFormat::Json {
+        let message = failure.to_string();
+        print(&json!({"outcome": failure.outcome_name(), "message": message}).to_string());
+    }
+    ExitCode::from(failure.code())
+}
+
+/// Whatever has kept `status --check` from asking, it knows nothing of the cluster. Plugins read only standard output.
+fn fail_check(why: &dyn std::fmt::Display, output: OutputFormat) -> ExitCode {
+    let why = why.to_string();
+    if output == OutputFormat::Table {
+        print(&format!("Unknown: {}", Vec::from_iter(why.lines().map(str::trim)).join(" ")));
+    }
+    fail(&Failure::Unreachable(why), output)
 }
 
 /// The answer of a command that only reports success.

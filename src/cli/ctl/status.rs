@@ -1,9 +1,9 @@
 //! `ctl status`: the cluster at a glance.
 
 use std::io::{IsTerminal, Write};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::StatusReport;
+use packmaster_core::admin::model::{Status, StatusReport, Verdict};
 use packmaster_core::admin::render;
 use packmaster_server::config::OutputFormat;
 use packmaster_server::errln;
@@ -11,12 +11,14 @@ use packmaster_server::own_command::partition_arguments;
 use packmaster_server::proxy::local_proxies;
 use packmaster_server::terminal::EscapingWriter;
 
-use super::CtlOutput;
+use super::{CtlOutput, POLL_INTERVAL};
 use crate::client::host::{self, Choice, Purpose};
 use crate::client::{Client, Failure, decode_status};
 use crate::tools::try_print_line;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long `--check` waits for the end of an election. Monitoring plugins usually get 10 s.
+const CHECK_PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -27,9 +29,9 @@ pub struct Args {
     /// Show a live view, with ? for help; into a pipe or as JSON, repeat every second
     #[arg(long, conflicts_with = "check")]
     watch: bool,
-    /// Print one line; exit status 0 all is well, 1 an operator is needed, 2 unavailable, 3 no node reached
+    /// Print one line; exit status 0 all is well, 1 an operator is needed, 2 unavailable, 3 no node could be asked
     #[arg(long)]
-    check: bool,
+    pub(super) check: bool,
     /// Show the details of a healthy cluster too: addresses, disks, verifications, and who would take over
     #[arg(long, conflicts_with = "check")]
     all: bool,
@@ -81,11 +83,13 @@ pub(super) fn run(
     if args.watch {
         return watch_status(client, args.all, output);
     }
-    let (status, json) = fetch_status(client)?;
     if args.check {
+        let limit = client.timeout().min(CHECK_PATIENCE);
+        let (status, json) = fetch_settled_status(client, limit, may_be_handing_over)?;
         let (exit_code, text) = render::exit_code_and_line(&status.status);
         return Ok(CtlOutput { text, json, exit_code });
     }
+    let (status, json) = fetch_status(client)?;
     if output == OutputFormat::Json {
         return Ok(CtlOutput { json, ..CtlOutput::empty() });
     }
@@ -93,6 +97,30 @@ pub(super) fn run(
     // may be closed, so errors are ignored.
     let _ = std::io::stdout().write_all(status_text(&status, args.all).as_bytes());
     Ok(CtlOutput::empty())
+}
+
+/// The switch of a pack and a promote pass through states without a master, and with slaves that are not in sync.
+fn may_be_handing_over(status: &Status) -> bool {
+    let voters = || status.nodes.iter().filter(|node| node.raft_voter);
+    status.verdict != Verdict::Healthy
+        && voters().filter(|node| node.answering).count() > voters().count() / 2
+        && voters().any(|node| node.answering && !node.in_step)
+}
+
+/// Asks again while the status `is_settling`, for at most `limit`.
+pub(super) fn fetch_settled_status(
+    client: &Client,
+    limit: Duration,
+    is_settling: fn(&Status) -> bool,
+) -> Result<(StatusReport, serde_json::Value), Failure> {
+    let began = Instant::now();
+    loop {
+        let (report, json) = fetch_status(client)?;
+        if !is_settling(&report.status) || began.elapsed() >= limit {
+            return Ok((report, json));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 fn status_text(status: &StatusReport, all: bool) -> String {

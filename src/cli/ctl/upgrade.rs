@@ -1,7 +1,5 @@
 //! `ctl upgrade check`: whether the nodes may be upgraded, one at a time, to the version of the running binary.
 
-use std::time::Instant;
-
 use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::words::NodeRole;
@@ -11,7 +9,8 @@ use packmaster_core::versions::{
 };
 use serde::Serialize;
 
-use super::{CtlOutput, POLL_INTERVAL};
+use super::CtlOutput;
+use super::status::fetch_settled_status;
 use crate::client::{Client, Failure};
 
 const PACK_IN_PROGRESS_MESSAGE: &str = "A pack is in progress, and an election would cancel it. \
@@ -52,24 +51,17 @@ struct NodeVersionRow {
 }
 
 pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<CtlOutput, Failure> {
-    let status = wait_for_settled_status(client)?;
+    let (report, _) = fetch_settled_status(client, client.timeout(), is_settling)?;
+    let status = report.status;
     let check = check_upgrade(&status, PROGRAM_VERSION);
     let json = serde_json::to_value(&check).expect("texts are always representable");
     Ok(CtlOutput { text: render(&check, &status), json, exit_code: u8::from(!check.may_proceed) })
 }
 
-/// Waits for a settled status. The check often asks a just restarted node that has not heard the others or caught up.
-fn wait_for_settled_status(client: &Client) -> Result<Status, Failure> {
-    let began = Instant::now();
-    loop {
-        let status = super::status::fetch_status(client)?.0.status;
-        let is_settling = status.verdict == Verdict::Unavailable
-            || status.nodes.iter().any(|node| node.answering && !node.in_step);
-        if !is_settling || began.elapsed() >= client.timeout() {
-            return Ok(status);
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+/// The check often asks a just restarted node that has not heard the others or caught up.
+fn is_settling(status: &Status) -> bool {
+    status.verdict == Verdict::Unavailable
+        || status.nodes.iter().any(|node| node.answering && !node.in_step)
 }
 
 fn check_upgrade(status: &Status, program: &str) -> UpgradeCheckReport {

@@ -7,6 +7,7 @@ mod expiry;
 mod hosts;
 mod lost_directory;
 mod outgrown;
+mod oversight;
 mod permissions;
 mod removal;
 mod right_database;

@@ -9,6 +9,7 @@ mod losses;
 mod marked;
 mod rechain;
 mod served;
+mod slow_syncs;
 mod space;
 mod tasks;
 mod transfer;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
+use super::slow_syncs::SlowSyncs;
 use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
 use crate::failover::speed::RecentDuration;
 use crate::milestones::{self, Milestone};
@@ -14,10 +15,6 @@ use crate::shelf::ParsedTx;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, Generation, Now, Tip};
 
-/// A disk is slow if most sampled syncs take this long. The alert `PackmasterSlowDisk` has the same limit.
-const SLOW_SYNC_MS: u64 = 100;
-/// Older samples say nothing about the disk.
-const SAMPLE_AGE_MS_MAX: u64 = 60_000;
 /// On a slow disk, `write_sync_marker_if_due` takes at most one of this many syncs.
 const SYNCS_PER_SYNC_MARKER: u64 = 20;
 /// During an election, `write_sync_marker_if_due` waits this long after the last note.
@@ -90,9 +87,7 @@ pub struct PendingDiskTasks {
     pending_write_bytes: u64,
     /// When the last task ended. The next task has waited for the disk until then.
     last_task_end_time: Now,
-    /// How long some of the last syncs took, in milliseconds. They do not overlap, so one slow sync is in only one of
-    /// them.
-    sync_samples_ms: [u64; 5],
+    slow_syncs: SlowSyncs,
     last_sample_time: Now,
     recent_sync_duration: RecentDuration,
 }
@@ -141,23 +136,13 @@ impl PendingDiskTasks {
 
     /// Records how long a sync has taken that ends now. The Raft log's syncs count too.
     pub fn record_sync_duration(&mut self, ms: u64, now: Now) {
-        self.sync_samples_ms.rotate_right(1);
-        self.sync_samples_ms[0] = ms;
+        self.slow_syncs.record(ms, now);
         self.last_sample_time = now;
         self.recent_sync_duration.record_measurement(ms, now);
     }
 
     pub fn recent_fsync_ms(&self, now: Now) -> u64 {
         self.recent_sync_duration.current_ms(now)
-    }
-
-    /// The median time of recent syncs, if the disk is slow. Only the status uses it.
-    pub fn median_sync_ms_if_slow(&self, now: Now) -> Option<u64> {
-        let mut samples = self.sync_samples_ms;
-        samples.sort_unstable();
-        let median = samples[samples.len() / 2];
-        (median >= SLOW_SYNC_MS && now.since_ms(self.last_sample_time) < SAMPLE_AGE_MS_MAX)
-            .then_some(median)
     }
 }
 
@@ -273,7 +258,7 @@ pub fn finish_disk_task(task: u64, cx: &mut Context) -> Option<DiskTaskPurpose> 
 }
 
 pub fn slow_sync_ms_to_report(cx: &Context) -> Option<u64> {
-    if cx.setup.timing.reports_times { cx.tasks.median_sync_ms_if_slow(cx.now) } else { None }
+    if cx.setup.timing.reports_times { cx.tasks.slow_syncs.slow_median_ms(cx.now) } else { None }
 }
 
 #[cfg(test)]
@@ -311,11 +296,11 @@ mod tests {
             for task in [(); 8]
                 .map(|()| tasks.register_task(DiskTaskPurpose::Housekeeping, &append, at(ms)))
             {
-                tasks.finish_task(task, at(ms + 300), 1 << 20);
+                tasks.finish_task(task, at(ms + 600), 1 << 20);
             }
-            tasks.median_sync_ms_if_slow(at(ms + 300))
+            tasks.slow_syncs.slow_median_ms(at(ms + 600))
         });
-        assert_eq!(slow, [None, None, Some(300)]);
-        assert_eq!(tasks.median_sync_ms_if_slow(at(2300 + SAMPLE_AGE_MS_MAX)), None);
+        assert_eq!(slow, [None, None, Some(600)]);
+        assert_eq!(tasks.slow_syncs.slow_median_ms(at(62_600)), None);
     }
 }
