@@ -16,6 +16,7 @@ const DEFAULT_RETRIES: u8 = 3;
 /// A table `[hook.NAME]` as it is written.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table [hook.NAME] with on, and command or url")]
 pub struct RawHook {
     pub on: Vec<EventKind>,
     pub command: Option<Vec<String>>,

@@ -47,6 +47,7 @@ macro_rules! declare {
               $own_range:expr $(, or $off:literal)?;)* }) => {
         #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
         #[serde(deny_unknown_fields)]
+        #[serde(expecting = "a table, such as [limits] with clients_max = 100")]
         pub struct RawLimits {
             $(pub $key: Option<written!($unit)>,)*
             $(pub $flag: Option<bool>,)*

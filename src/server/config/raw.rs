@@ -56,6 +56,7 @@ pub struct RawConfig {
 /// The table `[listen]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table, such as [listen] with durus = \"127.0.0.1:2972\"")]
 pub struct RawListen {
     pub durus: Option<OneOrMore>,
     pub peer: Option<String>,
@@ -67,6 +68,7 @@ pub struct RawListen {
 /// An address for Durus clients with rules of its own.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table [[listener]] with address = \"127.0.0.1:2973\"")]
 pub struct RawListener {
     pub address: String,
     pub allow: Option<OneOrMore>,
@@ -80,6 +82,7 @@ pub struct RawListener {
 /// The limits of one `[[listener]]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table, such as limits = { clients_max = 100 }")]
 pub struct RawListenerLimits {
     pub clients_max: Option<usize>,
     pub transaction_bytes_max: Option<ByteSize>,
@@ -89,6 +92,7 @@ pub struct RawListenerLimits {
 /// Who may read which pages.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table [http]; the address is listen.http")]
 pub struct RawHttp {
     pub open: Option<Vec<String>>,
     pub administrators: Option<OneOrMore>,
@@ -98,6 +102,7 @@ pub struct RawHttp {
 /// The networks and addresses that may connect to each port.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table, such as [listen.allow] with durus = \"10.0.0.0/8\"")]
 pub struct RawAllow {
     pub durus: Option<OneOrMore>,
     pub peer: Option<OneOrMore>,
@@ -107,6 +112,7 @@ pub struct RawAllow {
 /// Who may connect to Unix sockets that have a path.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table, such as [listen.unix] with group = \"www-data\"")]
 pub struct RawUnix {
     pub owner: Option<String>,
     pub group: Option<String>,
@@ -117,6 +123,7 @@ pub struct RawUnix {
 /// The Unix socket for ctl, and groups of users by the role that they have there.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table, such as [ctl] with viewers = [\"adm\"]")]
 pub struct RawCtl {
     pub socket: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -130,6 +137,7 @@ pub struct RawCtl {
 /// Paths of PEM files.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table [tls] with the paths ca, cert and key")]
 pub struct RawTls {
     pub mode: Option<String>,
     pub ca: Option<PathBuf>,
@@ -140,6 +148,7 @@ pub struct RawTls {
 /// One table `[[member]]`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table [[member]] with id, name, durus, peer and http")]
 pub struct RawMember {
     pub id: u64,
     pub name: String,
@@ -155,6 +164,7 @@ pub struct RawMember {
 /// In milliseconds, or in ticks of `raft_tick_ms`. Missing values have the defaults of the core.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table, such as [timing] with beat_ms = 50")]
 pub struct RawTiming {
     pub beat_ms: Option<u64>,
     pub silence_ms: Option<u64>,
@@ -168,6 +178,7 @@ pub struct RawTiming {
 /// The table `[log]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table, such as [log] with level = \"info\"")]
 pub struct RawLog {
     pub level: Option<String>,
     pub format: Option<String>,
@@ -215,7 +226,7 @@ pub(super) fn parse<T: DeserializeOwned>(
 ) -> Result<T, ConfigError> {
     let syntax = |error: toml::de::Error| ConfigError::Syntax {
         origin: origin.to_string(),
-        message: error.to_string(),
+        message: in_words_of_toml(&error),
     };
     if overrides.is_empty() {
         // Without overrides the text is parsed directly, so that errors show the line.
@@ -232,8 +243,28 @@ pub(super) fn parse<T: DeserializeOwned>(
     read.map_err(|error| {
         let overrides = Vec::from_iter(overrides.iter().map(|given| redact_set_argument(given)));
         let origin = format!("{origin}, with {}", overrides.join(", "));
-        ConfigError::Syntax { origin, message: error.to_string() }
+        ConfigError::Syntax { origin, message: in_words_of_toml(&error) }
     })
+}
+
+/// The error's message, without serde's names for Rust's types.
+fn in_words_of_toml(error: &toml::de::Error) -> String {
+    let Some((_, expected)) = error.message().rsplit_once(", expected ") else {
+        return error.to_string();
+    };
+    let form = match expected {
+        "u8" => "a whole number from 0 to 255",
+        "u32" | "u64" | "usize" => "a whole number from 0 up, without quotes",
+        "i64" => "a whole number, without quotes",
+        "a boolean" => "true or false, without quotes",
+        "a sequence" => {
+            "a list in brackets, or for members and listeners [[member]] and [[listener]]"
+        }
+        "a map" => "tables such as [hook.NAME]",
+        "a string" | "path string" => "a string in quotes",
+        other => other,
+    };
+    error.to_string().replace(&format!("expected {expected}"), &format!("expected {form}"))
 }
 
 /// Applies an override such as `timing.beat_ms=20`. The value is TOML other than a date, or else a plain string.
@@ -259,4 +290,28 @@ fn apply_override(table: &mut Table, given: &str) -> Result<(), &'static str> {
     let parsed = parsed.filter(|value| !value.is_datetime());
     at.insert(last.to_string(), parsed.unwrap_or_else(|| Value::String(value.to_string())));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::RawProxy;
+
+    #[test]
+    fn a_key_of_the_wrong_shape_gets_the_right_form() {
+        let tables = "listen listen.unix listen.allow listener http http.tls ctl tls member hook hook.x timing limits log";
+        let numbers = "keep_generations timing.beat_ms limits.clients_max hook.x.retries";
+        for key in tables.split(' ').chain(numbers.split(' ')) {
+            for value in ["'text'", "-1", "true", "[1]"] {
+                let why = RawConfig::parse(&format!("{key} = {value}"), "file", &[])
+                    .unwrap_err()
+                    .to_string();
+                let is_rust = ["struct", "Raw", "expected u", "a sequence", "a map"]
+                    .map(|word| why.contains(word));
+                assert!(why.contains("expected") && !is_rust.contains(&true), "{why}");
+            }
+        }
+        let why = parse::<RawProxy>("listen = '127.0.0.1:2990'", "file", &[]).err().unwrap();
+        assert!(why.to_string().contains("[listen] with durus = "), "{why}");
+    }
 }

@@ -30,6 +30,7 @@ use AcceptedCallerKind::{Administrators, Clients};
 /// The PEM files of a port, as the configuration names them.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(deny_unknown_fields)]
+#[serde(expecting = "a table, such as tls = { cert = \"cert.pem\", key = \"key.pem\" }")]
 pub struct PortFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
