@@ -225,7 +225,8 @@ def removed_service_returns(site):
 
 
 def second_installation_is_named(site):
-    succeeds(site.db2, install_command('.tgz'))
+    succeeds(site.db2, 'umask 077; ' + install_command('.tgz'))
+    assert root(site.db2, 'find /usr/local ! -perm -o=r') == ''
     assert 'upgrades of the package' in succeeds(site.db2, 'sudo packmaster service')
     assert 'takes precedence' in succeeds(site.db2, 'sudo dpkg --install packmaster_*.deb')
 
@@ -254,14 +255,16 @@ def upgrade_from_the_wheel(site):
     operate = DEPLOY / 'guides/operate.md'
     succeeds(site.db1, block(operate, '**2. Check the cluster with the new'))
     for host in site.nodes:
-        succeeds(host, block(operate, '**3. Upgrade the node'))
+        succeeds(host, f'{APT} && sudo packmaster service')
         root(host, f'rm {VENV}/packmaster')
         site.wait_healthy()
         writers.wait_for_progress()
     assert 'All nodes run' in succeeds(site.db1, 'sudo packmaster ctl upgrade check')
 
+    root(site.db1, f'install -d -m 700 -o durus {ARCHIVE}')
     printed = succeeds(site.db2, thirteen_commands()[-1][0])
     assert 'different user ids' in printed, printed
+    wait_for('an upload by n1', lambda: site.status(site.db1)['nodes'][0].get('can_use_archive'))
     # A home directory that others cannot enter, and a user that the package of the previous release has created.
     root(site.db2, 'chmod 700 /home/ann')
     root(site.db3, 'usermod --uid 777 packmaster')
@@ -269,8 +272,6 @@ def upgrade_from_the_wheel(site):
         follow(host, advice_in(printed))
         site.wait_healthy()
         writers.wait_for_progress()
-    advice = wait_for('the advice', lambda: [line for line in site.status(site.db1)['next'] if 'chown' in line])
-    follow(site.db1, advice[0])
     wait_for('the archive', lambda: all(node.get('can_use_archive') for node in site.status(site.db1)['nodes']))
     archive_is_shared_and_private(site)
 
@@ -292,6 +293,7 @@ def rpm_installs_upgrades_and_removes(site):
     assert root(host, 'pgrep -x packmaster') == pid
     succeeds(host, 'sudo rpm --erase packmaster')
     root(host, '! pgrep -x packmaster && test ! -e /usr/bin/packmaster && test -e /var/lib/packmaster/current.durus')
+    assert root(host, "find /etc/systemd/system -type l -name 'packmaster*'") == ''
 
 
 def packages(scene):
