@@ -91,7 +91,7 @@ def check_wrong_clock(browser, play):
     play.kill('n3')
     with patch.dict(play.env, LD_PRELOAD=library, FAKETIME='+1h', FAKETIME_DONT_FAKE_MONOTONIC='1'):
         play.launch('n3')
-    says = "n3's clock differs from the others by +3"
+    says = "n3 has a clock that differs from the others by +3"
     browser.wait_text('.advice', says)
     wait_for('n3 to blame its own clock', lambda: says in ''.join(play.status('n3')['next']))
     play.wait_healthy()

@@ -83,10 +83,31 @@ pub fn negotiate(hello: &Hello) -> Result<u32, NoSharedProtocol> {
     PROTOCOLS.shared_with(theirs).ok_or_else(|| {
         let program = match hello.program_version.as_str() {
             "" => "of an unknown version".to_owned(),
-            reported => printable(&reported.chars().take(32).collect::<String>()),
+            _ => release_of(hello),
         };
         NoSharedProtocol { program, theirs }
     })
+}
+
+/// The version of the program that has sent this hello, fit for a message.
+pub fn release_of(hello: &Hello) -> String {
+    match hello.program_version.as_str() {
+        "" => "0.1.0".to_owned(),
+        reported => printable(&reported.chars().take(32).collect::<String>()),
+    }
+}
+
+/// Whether two versions are more than one release apart. Only neighbouring releases are tested together. The third
+/// number marks fixes, which change no format. Between major versions this is false, and the formats decide.
+pub fn skips_a_release(one: &str, other: &str) -> bool {
+    let release = |version: &str| {
+        let mut numbers = version.split('.').map(str::parse::<u64>);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    };
+    match (release(one), release(other)) {
+        (Some(one), Some(other)) if one.0 == other.0 => one.1.abs_diff(other.1) > 1,
+        _ => false,
+    }
 }
 
 /// The protocol versions and the directory format of this program, for the reports to other nodes.

@@ -36,7 +36,7 @@ fn a_slow_disk_is_named() {
         cluster.nodes[2].slow_disk().set_ms(ms);
         cluster.wait_for("the advice to follow the disk", 60, |cluster| {
             store(&mut client, b"a write");
-            (advice_now(cluster, "n3's disk is slow").is_some() == is_named).then_some(())
+            (advice_now(cluster, "n3 has a slow disk").is_some() == is_named).then_some(())
         });
         cluster.wait_healthy();
         screen(&cluster);

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
 use packmaster_core::admin::shell::quoted;
+use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::entry::order::Kind;
 use packmaster_proto::entry::{List, Order, Replace};
-use packmaster_server::enrolment::ledger::InvitationRow;
+use packmaster_server::enrolment::ledger::{InvitationRow, RenewableProxies};
 use packmaster_server::errln;
 
 use super::invite::{send, send_order_of_kind};
@@ -167,12 +168,35 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     } else {
         String::new()
     };
-    let text = format!("authority {}\n{holders}{change}{next}", authority.fingerprint);
+    let mut text = format!("authority {}\n{holders}{change}{next}", authority.fingerprint);
     let mut json = serde_json::to_value(authority).map_err(refused)?;
+    if !args.replace && args.copy_to.is_none() {
+        add_renewable_proxies(client, &mut text, &mut json);
+    }
     if let Some(names) = withdrawn {
         json["withdrawn_invitations"] = names.into();
     }
     Ok(CtlOutput { text, json, exit_code: 0 })
+}
+
+fn add_renewable_proxies(client: &Client, text: &mut String, json: &mut serde_json::Value) {
+    let listed = client.read(Verb::Enrol(Order { list_proxies: true, ..Order::default() }));
+    let RenewableProxies { proxies, possible_proxies } = match listed {
+        Ok(listed) => listed,
+        Err(why) => return errln!("note: cannot list the proxies: {why}"),
+    };
+    for (key, names, title) in [
+        ("proxies", proxies, "proxies that can renew their certificates until you revoke them"),
+        (
+            "possible_proxies",
+            possible_proxies,
+            "proxies or people that an earlier release has invited",
+        ),
+    ] {
+        let names = Vec::from_iter(names);
+        text.extend((!names.is_empty()).then(|| format!("\n{title}: {}", names.join(", "))));
+        json[key] = names.into();
+    }
 }
 
 fn fetch_authority_status(client: &Client) -> Result<AuthorityStatus, Failure> {

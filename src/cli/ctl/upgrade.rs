@@ -1,11 +1,12 @@
 //! `ctl upgrade check`: whether the nodes may be upgraded, one at a time, to the version of the running binary.
 
 use packmaster_core::admin::model::{NodeStatus, Status, Verdict};
+use packmaster_core::admin::proxies::ProxyVersion;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::control::COMMAND_LEVEL;
 use packmaster_core::versions::{
-    DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, ProtocolVersionRange,
+    DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, ProtocolVersionRange, skips_a_release,
 };
 use serde::Serialize;
 
@@ -40,6 +41,7 @@ struct UpgradeCheckReport {
     #[serde(rename = "order")]
     nodes_to_upgrade: Vec<String>,
     nodes: Vec<NodeVersionRow>,
+    proxies: Vec<ProxyVersion>,
 }
 
 #[derive(Debug, Serialize)]
@@ -53,7 +55,7 @@ struct NodeVersionRow {
 pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<CtlOutput, Failure> {
     let (report, _) = fetch_settled_status(client, client.timeout(), is_settling)?;
     let status = report.status;
-    let check = check_upgrade(&status, PROGRAM_VERSION);
+    let check = check_upgrade(&status, &report.proxy_versions, PROGRAM_VERSION);
     let json = serde_json::to_value(&check).expect("texts are always representable");
     Ok(CtlOutput { text: render(&check, &status), json, exit_code: u8::from(!check.may_proceed) })
 }
@@ -64,7 +66,7 @@ fn is_settling(status: &Status) -> bool {
         || status.nodes.iter().any(|node| node.answering && !node.in_step)
 }
 
-fn check_upgrade(status: &Status, program: &str) -> UpgradeCheckReport {
+fn check_upgrade(status: &Status, proxies: &[ProxyVersion], program: &str) -> UpgradeCheckReport {
     let mut others: Vec<&NodeStatus> =
         status.nodes.iter().filter(|node| node.version != program).collect();
     // Nodes without a vote first, since a fault of the new version does least harm there. The master last, so that it
@@ -78,6 +80,15 @@ fn check_upgrade(status: &Status, program: &str) -> UpgradeCheckReport {
              {program}, create a new cluster from `packmaster ctl backup`.",
             status.command_level
         ));
+    }
+    for ProxyVersion { name, version } in proxies.iter().filter(|_| !others.is_empty()) {
+        if let Some(version) = version.as_ref().filter(|version| skips_a_release(version, program))
+        {
+            obstacles.push(format!(
+                "The proxy {name} runs {version}, which is more than one release away from {program}. Give it the \
+                 version of the nodes first."
+            ));
+        }
     }
     // This applies after the last node too: the upgrade is over only when that node works.
     obstacles.extend(health_obstacle(status));
@@ -95,6 +106,7 @@ fn check_upgrade(status: &Status, program: &str) -> UpgradeCheckReport {
         obstacles,
         nodes_to_upgrade: others.iter().map(|node| node.name.clone()).collect(),
         nodes: status.nodes.iter().map(node).collect(),
+        proxies: proxies.to_vec(),
     }
 }
 
@@ -133,19 +145,6 @@ fn incompatibility_reason(node: &NodeStatus, program: &str) -> Option<String> {
     ))
 }
 
-/// Whether two versions are more than one release apart. Only neighbouring releases are tested together. The third
-/// number marks fixes, which change no format. Between major versions this is false, and the formats decide.
-fn skips_a_release(one: &str, other: &str) -> bool {
-    let release = |version: &str| {
-        let mut numbers = version.split('.').map(str::parse::<u64>);
-        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-    };
-    match (release(one), release(other)) {
-        (Some(one), Some(other)) if one.0 == other.0 => one.1.abs_diff(other.1) > 1,
-        _ => false,
-    }
-}
-
 fn health_obstacle(status: &Status) -> Option<String> {
     if status.verdict != Verdict::Healthy {
         return Some(format!("{} Wait, or see `packmaster ctl status`.", status.summary));
@@ -169,6 +168,13 @@ fn render(check: &UpgradeCheckReport, status: &Status) -> String {
     let width = check.nodes.iter().map(|node| node.name.len()).max().unwrap_or(0);
     for NodeVersionRow { name, role, version } in &check.nodes {
         text += &format!("\n{name:width$}  {role:8} {}", version.as_deref().unwrap_or("unknown"));
+    }
+    for ProxyVersion { name, version } in &check.proxies {
+        text += &format!(
+            "\n{:width$}  proxy    {}  {name}",
+            "",
+            version.as_deref().unwrap_or("unknown")
+        );
     }
     if check.may_proceed
         && let Some(first) = check.nodes_to_upgrade.first()
@@ -218,19 +224,25 @@ mod tests {
 
     #[test]
     fn learners_come_first_and_the_master_last() {
-        let first = check_upgrade(&running(["0.1.0"; 3]), "0.2.0");
+        let first = check_upgrade(&running(["0.1.0"; 3]), &[], "0.2.0");
         assert!(
             !first.may_proceed && first.obstacles[0].contains("Stop all nodes first"),
             "{first:?}"
         );
-        let all = check_upgrade(&running(["0.2.0"; 3]), "0.3.0");
+        let all = check_upgrade(&running(["0.2.0"; 3]), &[], "0.3.0");
         assert!(all.may_proceed && all.nodes_to_upgrade == ["n3", "n2", "n1"], "{all:?}");
-        let back = check_upgrade(&running(["0.3.1", "0.2.0", "0.2.0"]), "0.2.0");
+        let back = check_upgrade(&running(["0.3.1", "0.2.0", "0.2.0"]), &[], "0.2.0");
         assert!(back.may_proceed && back.nodes_to_upgrade == ["n1"], "{back:?}");
-        let none = check_upgrade(&running(["0.2.0"; 3]), "0.2.0");
+        let none = check_upgrade(&running(["0.2.0"; 3]), &[], "0.2.0");
         assert!(none.may_proceed && none.nodes_to_upgrade.is_empty(), "{none:?}");
+        let proxy = ProxyVersion { name: "web".into(), version: Some("0.2.0".into()) };
+        let left_behind = check_upgrade(&running(["0.3.0"; 3]), &[proxy], "0.4.0");
+        assert!(left_behind.obstacles[0].contains("proxy web runs 0.2.0"), "{left_behind:?}");
         let crashed = Status { verdict: Verdict::Degraded, ..running(["0.2.0"; 3]) };
-        assert!(!check_upgrade(&crashed, "0.2.0").may_proceed, "the last node has not come back");
+        assert!(
+            !check_upgrade(&crashed, &[], "0.2.0").may_proceed,
+            "the last node has not come back"
+        );
     }
 
     #[test]
@@ -275,7 +287,7 @@ mod tests {
         for (change, wanted) in cases {
             let mut status = running(["0.3.0"; 3]);
             change(&mut status);
-            let check = check_upgrade(&status, "0.2.0");
+            let check = check_upgrade(&status, &[], "0.2.0");
             assert!(!check.may_proceed && check.obstacles.len() == 1, "{check:?}");
             let text = render(&check, &status);
             assert!(text.starts_with("Do not install") && text.contains(wanted), "{text}");

@@ -116,13 +116,18 @@ pub struct StatusReport {
     pub explanation: String,
     /// The entries of `next`, in their parts.
     pub steps: Vec<NextStep>,
+    /// The versions of the connected proxies, sorted by name.
+    pub proxy_versions: Vec<super::proxies::ProxyVersion>,
 }
 
 impl StatusReport {
     /// Completes a status from the JSON of which it was read.
     pub fn new(status: Status, json: &serde_json::Value) -> StatusReport {
+        let proxy_versions = Vec::deserialize(&json["proxy_versions"]).unwrap_or_default();
         match (String::deserialize(&json["explanation"]), Vec::deserialize(&json["steps"])) {
-            (Ok(explanation), Ok(steps)) => StatusReport { status, explanation, steps },
+            (Ok(explanation), Ok(steps)) => {
+                StatusReport { status, explanation, steps, proxy_versions }
+            }
             _ => super::sentences::report_of_older_node(&status),
         }
     }

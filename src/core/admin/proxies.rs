@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use packmaster_proto::control::ProxyReport;
 use serde::{Deserialize, Serialize};
 
 use super::certificate::{EXPIRES_SOON_DAYS, days_left};
 use super::view::ClusterView;
+use crate::next_step::printable;
 
 /// `ctl status` lists this many, and counts the others.
 const LISTED_MAX: usize = 5;
@@ -48,7 +50,17 @@ pub struct ProxyCertificate {
     pub days_left: i64,
 }
 
-pub(super) fn proxies_status(view: &ClusterView) -> ProxiesStatus {
+/// The version of a connected proxy.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProxyVersion {
+    /// As in [`ProxyStatus`].
+    pub name: String,
+    /// `null` if the proxy follows a node before 0.6.0.
+    pub version: Option<String>,
+}
+
+/// The newest report of each enrolled proxy, with the node that has made it.
+fn newest_reports(view: &ClusterView) -> impl Iterator<Item = (&ProxyReport, &String)> {
     let mut reports = Vec::new();
     for (member, beat) in view.fresh_beats() {
         let reported = beat.report().proxies.iter();
@@ -57,7 +69,20 @@ pub(super) fn proxies_status(view: &ClusterView) -> ProxiesStatus {
     }
     // The node that a proxy has left may still report it.
     reports.sort_by_key(|(proxy, _)| proxy.incarnation);
-    let newest = reports.into_iter().map(|(proxy, node)| {
+    BTreeMap::from_iter(reports.into_iter().map(|report| (report.0.id, report))).into_values()
+}
+
+pub(super) fn proxy_versions(view: &ClusterView) -> Vec<ProxyVersion> {
+    let mut all = Vec::from_iter(newest_reports(view).map(|(proxy, _)| ProxyVersion {
+        name: proxy.name.clone(),
+        version: super::non_empty(&printable(&proxy.version)),
+    }));
+    all.sort();
+    all
+}
+
+pub(super) fn proxies_status(view: &ClusterView) -> ProxiesStatus {
+    let newest = newest_reports(view).map(|(proxy, node)| {
         let expires = i64::try_from(proxy.certificate_expires_s).unwrap_or(0);
         let certificate = (expires > 0).then(|| ProxyCertificate {
             name: proxy.certificate_name.clone(),
@@ -65,9 +90,9 @@ pub(super) fn proxies_status(view: &ClusterView) -> ProxiesStatus {
             days_left: days_left(expires, (view.now_wall_us / 1_000_000) as i64),
         });
         let name = proxy.name.clone();
-        (proxy.id, ProxyStatus { name, node: node.clone(), clients: proxy.clients, certificate })
+        ProxyStatus { name, node: node.clone(), clients: proxy.clients, certificate }
     });
-    let mut connected: Vec<_> = BTreeMap::from_iter(newest).into_values().collect();
+    let mut connected = Vec::from_iter(newest);
     connected.sort();
     let strays: BTreeSet<_> =
         view.fresh_beats().flat_map(|(_, beat)| &beat.report().stray_proxies).collect();
@@ -104,11 +129,16 @@ impl ProxiesStatus {
         expiring.map(|certificate| (&certificate.name, certificate.days_left)).collect()
     }
 
-    pub(super) fn status_lines(&self, lists_each: bool) -> String {
+    pub(super) fn status_lines(&self, versions: &[ProxyVersion], lists_each: bool) -> String {
         let Some(summary) = self.summary() else { return String::new() };
-        let mut out = format!("proxies {summary}\n");
+        let describe = |name: Option<&String>| {
+            let named = versions.iter().filter(|proxy| name.is_none_or(|name| *name == proxy.name));
+            let known = BTreeSet::from_iter(named.filter_map(|proxy| proxy.version.as_ref()));
+            String::from_iter(known.iter().map(|version| format!(" · {version}")))
+        };
+        let mut out = format!("proxies {summary}{}\n", describe(None));
         for proxy in self.connected.iter().take(if lists_each { LISTED_MAX } else { 0 }) {
-            let clients = clients(proxy.clients);
+            let clients = clients(proxy.clients) + &describe(Some(&proxy.name));
             out += &format!("proxy   {} follows {}, {clients}\n", proxy.name, proxy.node);
         }
         if lists_each && self.connected.len() > LISTED_MAX {

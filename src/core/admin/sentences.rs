@@ -9,6 +9,7 @@ use packmaster_proto::control::{Disbelief, OddityKind};
 use packmaster_proto::entry;
 
 use super::model::{STARTING_REFUSAL, Status, StatusReport};
+use super::proxies::ProxyVersion;
 use super::wrap::split_advice;
 use crate::control::ELECTION_REFUSALS;
 use crate::next_step::run;
@@ -93,7 +94,10 @@ pub fn report_of_older_node(status: &Status) -> StatusReport {
         placed.map_or(run(command, comment), |(host, reason)| run(command, reason).on(host))
     });
     let explanation = status.summary_without_problems().to_owned();
-    StatusReport { status: status.clone(), explanation, steps: steps.collect() }
+    let proxies = status.proxies.connected.iter();
+    let proxy_versions =
+        proxies.map(|proxy| ProxyVersion { name: proxy.name.clone(), version: None }).collect();
+    StatusReport { status: status.clone(), explanation, steps: steps.collect(), proxy_versions }
 }
 
 #[cfg(test)]

@@ -77,7 +77,12 @@ pub fn report(view: &ClusterView) -> StatusReport {
     let explanation = summary::summary_line(view, &status, Place::BelowHeadline);
     let advice = advice::advice(view, &status);
     let steps = problems::add_problems_to_status(&mut status, view, &advice);
-    StatusReport { status, explanation, steps }
+    StatusReport {
+        status,
+        explanation,
+        steps,
+        proxy_versions: super::proxies::proxy_versions(view),
+    }
 }
 
 fn promote_status(view: &ClusterView) -> Option<PromoteStatus> {

@@ -321,6 +321,7 @@ fn encode_node_id(node: Option<NodeId>) -> u64 {
 
 fn encode_member(member: &Member) -> pb::Member {
     pb::Member {
+        release: String::new(),
         id: member.id.0,
         name: member.name.clone(),
         disk_uuid: member.disk_uuid.map_or(Bytes::new(), |uuid| Bytes::copy_from_slice(&uuid)),

@@ -218,6 +218,7 @@ impl Proxy {
             commit_id: commit_id.map(|id| id.0.to_vec().into()).unwrap_or_default(),
             proved_from: proved_from.0,
             knows_restores: true,
+            version: String::new(),
             piece_bytes: self.setup.piece_bytes,
         };
         self.send(link, Kind::Follow(follow));

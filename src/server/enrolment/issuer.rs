@@ -316,7 +316,7 @@ impl Issuer {
             }
             let used = ledger.invitations.iter_mut().filter(|used| used.secret_hash == secret_hash);
             used.for_each(|used| used.cert_serial = Some(issued.serial_hex.clone()));
-            ledger.issued.insert(issued.serial_hex, name);
+            ledger.record_issued(issued);
             Ok(certificate)
         })?;
         Ok(Reply { certificate, ..trust_bundle_reply(&bundle) })
@@ -412,8 +412,7 @@ impl Issuer {
             opened.iter().map(|(authority, _)| authority.read_issued_certs()).next().transpose()?;
         let ledger = self.with_ledger(|ledger| {
             ledger.update_from_status(status, unix_time_s());
-            let issued = issued.into_iter().flatten();
-            ledger.issued.extend(issued.map(|issued| (issued.serial_hex, issued.identity.name)));
+            issued.into_iter().flatten().for_each(|issued| ledger.record_issued(issued));
             Ok(ledger.clone())
         })?;
         let Some((authority, bundle)) = opened else { return Ok(()) };

@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::home::{EnrolmentDirectory, read_json, write_json};
 use super::{Result, refuse};
+use crate::security::Role;
 use crate::security::entry::sha256;
+use crate::security::issuing::CertificateFields;
 use crate::system::{lock, wall_us};
 
 const LEDGER_FILE_NAME: &str = "ledger.json";
@@ -33,6 +35,8 @@ pub(crate) struct EnrolmentLedger {
     pub used_names: BTreeSet<String>,
     /// Maps the serial number of each certificate, in hexadecimal, to the name of its owner.
     pub issued: BTreeMap<String, String>,
+    /// For serial numbers in `issued`: whether they belong to an invited proxy. 0.5.0 has not recorded that.
+    pub is_of_proxy: BTreeMap<String, bool>,
     /// Serial numbers that a member with the CA key must put on the revocation list.
     #[serde(rename = "revoked")]
     pub revoked_serials: BTreeSet<String>,
@@ -104,6 +108,14 @@ impl MemberCertSerials {
         self.disk_and_decision = Some((present.clone(), status.decisions));
         Some(self.serials.iter().filter(|serial| *serial != in_use).cloned().collect())
     }
+}
+
+/// The names of those who can renew a proxy's certificate, however long ago it has expired.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct RenewableProxies {
+    pub proxies: BTreeSet<String>,
+    /// A node before 0.6.0 has issued their certificates, and nobody knows their role.
+    pub possible_proxies: BTreeSet<String>,
 }
 
 /// A line of `packmaster invite --list`.
@@ -211,12 +223,33 @@ impl EnrolmentLedger {
         }
         self.used_names.extend(other.used_names);
         self.issued.extend(other.issued);
+        self.is_of_proxy.extend(other.is_of_proxy);
         self.revoked_serials.extend(other.revoked_serials);
         self.removed_member_serials.extend(other.removed_member_serials);
         // One member may have withdrawn an invitation while another, which did not know that yet, accepted it.
         let withdrawn = self.invitations.iter().filter(|invitation| invitation.is_withdrawn);
         self.revoked_serials
             .extend(withdrawn.filter_map(|invitation| invitation.cert_serial.clone()));
+    }
+
+    pub fn record_issued(&mut self, issued: CertificateFields) {
+        let is_proxy = issued.identity.role == Role::Proxy && issued.is_auto_renewed;
+        self.is_of_proxy.insert(issued.serial_hex.clone(), is_proxy);
+        self.issued.insert(issued.serial_hex, issued.identity.name);
+    }
+
+    pub fn renewable_proxies(&self, status: &Status) -> RenewableProxies {
+        let mut found = RenewableProxies::default();
+        for (serial, name) in
+            self.issued.iter().filter(|(serial, _)| !self.revoked_serials.contains(*serial))
+        {
+            match self.is_of_proxy.get(serial) {
+                Some(true) => found.proxies.insert(name.clone()),
+                None if status.node(name).is_none() => found.possible_proxies.insert(name.clone()),
+                _ => continue,
+            };
+        }
+        found
     }
 
     /// Withdraws the open invitations with this name. Returns whether there was one.

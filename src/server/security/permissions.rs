@@ -7,6 +7,7 @@ use packmaster_core::control::ARCHIVE;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
 use packmaster_proto::admin::{AdminRequest, PlanRestore};
+use packmaster_proto::entry::Order;
 
 use super::{Identity, Role};
 
@@ -44,6 +45,9 @@ fn required_role(verb: &Verb) -> (Role, &'static str) {
         Verb::Salvage(_) => (Role::Operator, "the list of salvage"),
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
             (Role::Operator, "copying the database")
+        }
+        Verb::Enrol(order) if *order == Order { list_proxies: true, ..Order::default() } => {
+            (Role::Viewer, "authority")
         }
         Verb::Enrol(_) => (Role::Admin, "invite and authority"),
         Verb::OpenSession(_) => (Role::Admin, "undo"),

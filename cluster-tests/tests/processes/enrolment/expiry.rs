@@ -87,7 +87,7 @@ fn long_run_a_clock_that_is_far_ahead_is_named_and_nothing_is_replaced() {
     let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
     let [first, _second, third] = hosts.three_nodes();
     let check = |hosts: &Hosts, host, wrong: &str| {
-        hosts.advice(host, &format!("{wrong}'s clock differs from the others by +3"));
+        hosts.advice(host, &format!("{wrong} has a clock that differs from the others by +3"));
         let all = hosts.wait_until(host, "a status", |_| true).next.concat();
         assert!(["--replace", "invite --name"].iter().all(|words| !all.contains(words)), "{all}");
     };

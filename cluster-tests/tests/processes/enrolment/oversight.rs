@@ -1,6 +1,9 @@
 //! What monitoring and administrators must be able to see, and what must not alarm them.
 
-use super::hosts::Hosts;
+use cluster_tests::binary::{RELEASE_0_4, release};
+use cluster_tests::fixture::print;
+
+use super::hosts::{APP, Hosts};
 
 #[test]
 fn a_check_that_cannot_ask_prints_one_line_and_exits_with_3() {
@@ -26,4 +29,38 @@ fn the_switch_of_a_pack_is_not_called_unavailable() {
         for pack in 1 2 3 4; do packmaster ctl pack --wait >&2; done",
     );
     assert!(printed.contains("Healthy") && !printed.contains("Unavailable"), "{printed}");
+}
+
+#[test]
+fn a_proxy_shows_its_version_and_is_listed_until_it_is_revoked() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let (_first, _second, proxy) = (hosts.serve(), hosts.join(0, 1), hosts.proxy(0));
+    hosts.type_in(APP, &hosts.type_in(0, "packmaster invite --operator --name ann"));
+    let version = env!("CARGO_PKG_VERSION");
+    for command in ["status", "ctl upgrade check"] {
+        let line = format!("packmaster {command} | grep 'prox.*{version}'");
+        super::hosts::wait_for("the proxy's version", || hosts.attempt(1, &line));
+    }
+    proxy.stop();
+    hosts.type_in(1, "packmaster ctl member remove n1 --force --reason retired --wait");
+    let listed = hosts.type_in(1, "packmaster ctl authority");
+    assert!(listed.ends_with("revoke them: proxy1"), "{listed}");
+    hosts.type_in(1, "packmaster ctl authority --revoke proxy1");
+    assert!(!hosts.type_in(1, "packmaster ctl authority").contains("proxy1"));
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_host_with_too_old_a_release_is_not_admitted() {
+    let Some(old) = release(RELEASE_0_4) else {
+        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
+    };
+    let Some(mut hosts) = Hosts::new() else { return };
+    let _first = hosts.serve();
+    let join = hosts.type_in(0, "packmaster invite");
+    let new = std::mem::replace(&mut hosts.bin, old.parent().unwrap().to_owned());
+    hosts.start(1, &join).wait_for_text("n2 runs packmaster 0.4.0");
+    hosts.bin = new;
+    hosts.wait_healthy(0, 1);
+    hosts.start(1, &join).wait_for_text("as a voter, and is in sync");
 }

@@ -105,7 +105,7 @@ fn text_below_node_table(
         }
     }
     out += &mixed_versions_line(status);
-    out += &status.proxies.status_lines(is_full);
+    out += &status.proxies.status_lines(&report.proxy_versions, is_full);
     out += &kept_generations_line(status);
     if is_full {
         out += &verification_lines(status);

@@ -527,7 +527,7 @@ fn unrepaired_damage_is_shown_and_excludes_the_node_from_elections() {
     assert!(found.next[0].ends_with(text));
     assert!(!node.eligible && node.why_not.as_deref().unwrap().starts_with("its file is damaged"));
     assert_eq!((node.rot.found_blocks, node.rot.repaired_blocks), (3, 2));
-    assert!(found.next.iter().any(|it| it.starts_with("dmesg  # on host2: n2's file is damaged")));
+    assert!(found.next.iter().any(|it| it.starts_with("dmesg  # on host2: n2 has a damaged file")));
     // Nothing depends on the file of an older generation.
     edit(&mut view, 2).rot.as_mut().unwrap().bad[0].generation = 1;
     assert!(status(&view).node("n2").unwrap().eligible);

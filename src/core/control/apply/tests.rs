@@ -7,7 +7,6 @@ use packmaster_proto::replication;
 use super::super::legacy::complete_legacy_command;
 use super::super::state::Member;
 use super::*;
-use crate::admin::remedies::refusal_with_remedy;
 use crate::types::{BlockRoot, BootId, Chain, Generation};
 
 struct Trace {
@@ -73,7 +72,7 @@ impl Trace {
         let mut before = self.state.clone();
         match self.apply_on(epoch, kind) {
             ApplyOutcome::Refused(refusal) => {
-                assert!(refusal_with_remedy(&refusal).0.contains(why), "{refusal:?}")
+                assert!(refusal.for_administrator().0.contains(why), "{refusal:?}")
             }
             ApplyOutcome::Changed => panic!("taken, should be refused: {why}"),
         }
@@ -87,7 +86,7 @@ impl Trace {
         let mut before = self.state.clone();
         match self.apply_late(self.state.epoch(), kind.clone()) {
             ApplyOutcome::Refused(refusal) => {
-                assert!(refusal_with_remedy(&refusal).0.contains(why), "{refusal:?}")
+                assert!(refusal.for_administrator().0.contains(why), "{refusal:?}")
             }
             ApplyOutcome::Changed => panic!("taken, should be refused: {why}"),
         }

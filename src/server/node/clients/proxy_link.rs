@@ -88,13 +88,17 @@ impl ProxyLinks {
 
     /// Carries messages between the connection and the core. Returns why the link ended.
     pub async fn converse(&self, frames: FrameReader<MaybeTlsStream>, peer: &str) -> String {
-        self.relay_messages(frames, peer).await.unwrap_or_else(|error| error.to_string())
+        self.relay_messages(frames, peer, String::new())
+            .await
+            .unwrap_or_else(|error| error.to_string())
     }
 
-    async fn relay_messages(
+    /// Like `converse`, for a proxy of this `version`.
+    pub(crate) async fn relay_messages(
         &self,
         frames: FrameReader<MaybeTlsStream>,
         peer: &str,
+        version: String,
     ) -> io::Result<String> {
         let (socket, mut partial_frame) = frames.into_parts();
         let (stream, codec) = socket.into_reader(&mut partial_frame)?;
@@ -114,7 +118,7 @@ impl ProxyLinks {
         lock(&self.open_links).insert(id, link.clone());
         let _entered = CloseGuard(self, id);
         self.to_core.put(Input::LinkOpened { link: id, peer: peer.to_owned(), is_local });
-        let read_half = ReadHalf { link_id: id, link: link.clone(), partial_frame };
+        let read_half = ReadHalf { link_id: id, link: link.clone(), partial_frame, version };
         let _attached = self.to_core.attach(Box::new(read_half));
         tokio::select! {
             Some(why) = ended.recv() => Ok(why),
@@ -231,6 +235,8 @@ impl Outbox {
 
 /// The part of a link that the core's thread reads.
 struct ReadHalf {
+    /// Of the proxy at the other end, if there is one.
+    version: String,
     link_id: LinkId,
     link: Arc<Link>,
     partial_frame: BytesMut,
@@ -256,7 +262,11 @@ impl ReadHalf {
             if frame.len() > 16 * WRITE_CHUNK_BYTES {
                 self.partial_frame = BytesMut::from(&self.partial_frame[..]);
             }
-            out.push(Input::Link { link, message: frame::decode("message of a link", frame)? });
+            let mut message: Box<LinkMessage> = frame::decode("message of a link", frame)?;
+            if let Some(Kind::Follow(follow)) = &mut message.kind {
+                follow.version.clone_from(&self.version);
+            }
+            out.push(Input::Link { link, message });
         }
         if out.len() == before && !bytes.is_empty() {
             out.push(Input::Link { link, message: Box::default() });

@@ -155,7 +155,8 @@ impl OwnIdentity {
             return match hello.member.clone() {
                 Some(member) if member.id == node.0 && host_and_port(&member.peer).is_some() => {
                     let disk_uuid = hello.disk_uuid.clone();
-                    Ok(PeerKind::Newcomer(control::Member { disk_uuid, ..member }))
+                    let release = versions::release_of(hello);
+                    Ok(PeerKind::Newcomer(control::Member { disk_uuid, release, ..member }))
                 }
                 _ => Err(HelloError::NotMember(node)),
             };

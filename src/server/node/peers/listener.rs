@@ -265,7 +265,7 @@ async fn authenticate_and_dispatch(
         PeerKind::Peer { .. } | PeerKind::Proxy if refused.is_some() => Ok(()),
         PeerKind::Proxy => {
             drop(place);
-            serve_proxy(port, frames, &principal).await
+            serve_proxy(port, frames, &principal, versions::release_of(&hello)).await
         }
         PeerKind::Admin => tokio::select! {
             ended = serve_admin_requests(port, frames, principal) => ended,
@@ -373,6 +373,7 @@ async fn serve_proxy(
     port: &PeerPortContext,
     mut frames: FrameReader<MaybeTlsStream>,
     principal: &Principal,
+    version: String,
 ) -> Result<(), ProtocolError> {
     let certificate = frames.stream().peer_certificate();
     let peer = match principal {
@@ -380,7 +381,8 @@ async fn serve_proxy(
         certified => certified.asked_by(""),
     };
     tokio::select! {
-        why = port.proxies.converse(frames, &peer) => {
+        ended = port.proxies.relay_messages(frames, &peer, version) => {
+            let why = ended.unwrap_or_else(|error| error.to_string());
             info!(port.log, "a proxy's connection has closed"; "from" => &peer, "why" => why);
             Ok(())
         }

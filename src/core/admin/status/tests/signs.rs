@@ -5,8 +5,8 @@ use super::*;
 #[test]
 fn the_clock_that_differs_from_most_is_named() {
     for (ahead_s, named) in [
-        ([0, 3600], "n3's clock differs from the others by +3600 s"),
-        ([90, 90], "n2's clock differs from the others by -90 s"),
+        ([0, 3600], "n3 has a clock that differs from the others by +3600 s"),
+        ([90, 90], "n2 has a clock that differs from the others by -90 s"),
     ] {
         let mut view = cluster(3);
         for (id, ahead_s) in [1, 3].into_iter().zip(ahead_s) {

@@ -16,6 +16,7 @@ use crate::failover::health::PeerLiveness;
 use crate::node::state::{Context, consensus, members, peers};
 use crate::policy::quorums::{self, VoterCounts};
 use crate::types::{NodeId, Now};
+use crate::versions::skips_a_release;
 
 /// Plans `ctl member replace`. The old disk may have transactions that only one other voter has. So all other members
 /// must be in sync, unless the old disk is known to be gone for good.
@@ -192,13 +193,31 @@ pub(super) fn plan_add_member(
         let peer = &member.peer;
         return Err(format!("{name} reports the peer address {peer}, and not {}", add.peer).into());
     }
+    check_release_fits(member, cx)?;
     let role = if add.role.is_empty() { &member.role } else { &add.role };
     let id = if member.id < PROVISIONAL_ID_MIN { member.id } else { cx.control.last_node().0 + 1 };
     let effect = format!("{name} at {} would join as a {role}", member.peer);
-    let member = Some(MemberMessage { id, role: role.into(), ..member.clone() });
+    let member =
+        Some(MemberMessage { id, role: role.into(), release: String::new(), ..member.clone() });
     let added =
         MemberAdded { member, asked_by, after: seen.members_changed, reason: add.reason.clone() };
     plan_or_dry_run(CommandKind::MemberAdded(added), add.dry_run, effect, seen, cx)
+}
+
+/// A member that cannot apply the cluster's commands would stop, and then count against the majority.
+fn check_release_fits(newcomer: &MemberMessage, cx: &Context) -> Result<(), Rejection> {
+    // The previous release knows every level. With a new level, also compare the level that the cluster has used.
+    const _: () = assert!(crate::control::COMMAND_LEVEL == 3);
+    let MemberMessage { name, release, .. } = newcomer;
+    let beats = cx.control.members().filter_map(|member| cx.peers.health().heartbeat(member.id));
+    let mut versions = beats.map(|beat| &beat.report().version).chain([&cx.setup.version]);
+    let Some(other) = versions.find(|version| skips_a_release(version, release)) else {
+        return Ok(());
+    };
+    Err(format!(
+        "{name} runs packmaster {release}, and a member runs {other}. Versions may differ by one release: install \
+         {other} on the host of {name}, and start that node again"
+    ).into())
 }
 
 pub(super) fn plan_remove_member(

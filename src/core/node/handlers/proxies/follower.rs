@@ -35,6 +35,7 @@ pub struct FollowingProxy {
     /// Commits based on a transaction before this one may have read data that is lost.
     oldest_valid_commit_base: Seq,
     supports_restores: bool,
+    version: String,
 }
 
 impl FollowingProxy {
@@ -56,6 +57,7 @@ impl FollowingProxy {
             is_admitted: claim.is_none(),
             oldest_valid_commit_base: Seq(follow.proved_from),
             supports_restores: follow.knows_restores,
+            version: follow.version.clone(),
         }
     }
 
@@ -93,6 +95,7 @@ impl FollowingProxy {
             id: self.proxy_id.0,
             incarnation: self.incarnation,
             name: self.name.clone(),
+            version: self.version.clone(),
             clients: self.client_count,
             unproved: !self.is_position_verified(),
             knows_restores: self.supports_restores

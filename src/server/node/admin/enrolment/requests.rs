@@ -181,6 +181,9 @@ pub(super) fn execute_order_here(
             info!(log, "created a new CA"; "asked_by" => asked_by);
             serde_json::to_value(left_behind)
         }
+        None if order.list_proxies => {
+            serde_json::to_value(EnrolmentLedger::read(&this.directory)?.renewable_proxies(status))
+        }
         None if !order.copy_key_to.is_empty() => {
             send_ca_key_to_member(this, &order.copy_key_to, status)?;
             info!(log, "copied the CA key"; "to" => printable(&order.copy_key_to), "asked_by" => asked_by);
