@@ -493,7 +493,7 @@ mod tests {
             ("member.priority=5", "edit the file"),
             ("member=5", "edit the file"),
             ("timing.beat=5", "unknown field `beat`"),
-            ("timing.beat_ms=soon", "expected u64\nin `timing.beat_ms`"),
+            ("timing.beat_ms=soon", "from 0 up, without quotes\nin `timing.beat_ms`"),
             ("timing.silence_ms=5", "timing.silence_ms: 5 is out of range"),
             ("timing.busy_poll_us=5000", "timing.busy_poll_us: 5000 is out of range"),
         ] {
