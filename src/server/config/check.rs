@@ -412,7 +412,7 @@ mod tests {
                 "durability: \"all\" is not possible",
             ),
             ("# level = \"info\"", "level = \"loud\"", "log.level: \"loud\" is not one of"),
-            ("# clients_max = 4096", "clients_max = \"many\"", "expected u64"),
+            ("# clients_max = 4096", "clients_max = \"many\"", "expected a whole number"),
             (
                 "# clients_max = 4096",
                 "clients_max = 0",

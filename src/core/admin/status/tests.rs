@@ -482,7 +482,7 @@ fn a_pack_is_shown_by_node() {
     assert_eq!((pack.generation, pack.phase.as_str(), pack.dead_objects), (3, "build", Some(40)));
     let told: Vec<_> = pack.nodes.iter().map(|node| (node.phase.as_str(), node.percent)).collect();
     assert_eq!(told, [("waiting", 0.0), ("build", 41.3), ("ready", 100.0)]);
-    assert!(status.next.iter().any(|command| command.contains("pack --wait")));
+    assert!(status.next.iter().any(|command| command.contains("status --watch")));
 }
 
 /// The pack continues without the node. Afterwards only this text shows that its disk is faulty.
@@ -496,7 +496,10 @@ fn a_node_whose_base_was_outvoted_is_named() {
     assert!(told.starts_with("for generation 2 it built base cdcd"), "{told}");
     assert_eq!(status.node("n2").unwrap().odd_build, None);
     let next = &status.next[0];
-    assert!(next.starts_with("packmaster ctl verify n3 --wait  # on host3: n3: "), "{next}");
+    assert!(
+        next.starts_with("packmaster ctl verify n3 --wait  # on host3: n3 is suspect"),
+        "{next}"
+    );
     assert!(next.ends_with("check or replace its disk and memory"), "{next}");
 }
 
@@ -788,7 +791,8 @@ fn certificates_that_expire_are_named_with_the_remedy() {
     report.certificate = None;
     report.process = Some(Process { pid: 7, config: "/n3.toml".into(), ..Process::default() });
     let told = line(&status(&view));
-    let wanted = "packmaster config check /n3.toml  # on host3: n3: n1 cannot connect to it";
+    let wanted =
+        "packmaster config check /n3.toml  # on host3: n3 has a problem: n1 cannot connect to it";
     assert!(told.starts_with(wanted), "{told}");
 }
 

@@ -67,7 +67,7 @@ fn texts_of_others_are_escaped_and_nothing_is_inline() {
     const HOSTILE: &str = "\"><script>alert(1)</script>";
     let mut page = page(&[("fence", HOSTILE)]);
     page.report.status.nodes[0].addresses.http = HOSTILE.into();
-    page.report.status.next.push(HOSTILE.into());
+    page.report.steps.push(NextStep { command: HOSTILE.into(), host: None, reason: String::new() });
     let html = page.html();
     assert_eq!(html.matches("&quot;&gt;&lt;script&gt;").count(), 4, "{html}");
     assert!(!html.contains("<script>") && !html.contains("<style") && !html.contains("style="));

@@ -285,7 +285,7 @@ fn the_advice_about_an_archive_directory_depends_on_what_all_nodes_find() {
             [Denied, OutsideSandbox, Denied],
             [7, 7, 7],
             [no; 3],
-            "packmaster service  # on the hosts of n2,",
+            "packmaster service  # on the hosts of n2:",
         ),
     ] {
         let mut view = cluster(3);
