@@ -53,7 +53,8 @@ for unit in $(systemctl list-units --state=running --plain --no-legend 'packmast
     case $(systemctl show --value --property=ExecStart "$unit") in
     *"=/usr/bin/packmaster node "*)
         echo "packmaster: the node still runs the previous program. On one host at a time, and only when"
-        echo "  'sudo packmaster ctl upgrade check' names this node: sudo systemctl restart $(basename "$unit" .service)"
+        echo "  'sudo packmaster ctl upgrade check' names this node:"
+        echo "    sudo systemctl restart $(basename "$unit" .service)"
         echo "  See /usr/share/doc/packmaster/guides/operate.md"
         ;;
     *"=/usr/bin/packmaster proxy "*)
