@@ -116,6 +116,8 @@ pub(crate) const SPACE_ELECTION_WAIT_MS: u64 = 5000;
 pub(crate) const NO_SPACE_REPORTED_MS: u64 = 300_000;
 /// A node's status report is sent this often, with every heartbeat that carries news, and on each new connection.
 pub const REPORT_EVERY_MS: u64 = 250;
+/// The same for an idle node. With the wait for its next heartbeat, the status is less than a second old.
+pub(crate) const IDLE_REPORT_EVERY_MS: u64 = 750;
 /// Paths and the command line of a process never change and are long: a report carries them this often, and at the
 /// beginning of each connection.
 pub const PROCESS_REPORT_EVERY_MS: u64 = 2000;

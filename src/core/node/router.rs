@@ -12,6 +12,7 @@ use std::mem;
 
 use packmaster_proto::admin::AdminRequest;
 use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::control::Beat;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{PeerMessage, Seen};
 use packmaster_proto::proxy::{LinkMessage, link_message};
@@ -166,9 +167,11 @@ impl Core {
         mem::swap(&mut self.cx.actions, out);
         time::set_step_time(now, &mut self.cx);
         self.cx.file.shelf().keep_reads(true);
+        let needs_no_poll = input.is_only_sign_of_life() && peers::is_idle(&self.cx);
         self.on_input(input);
         self.deliver_events();
         match poll {
+            PollTiming::Now if needs_no_poll => peers::probe_silent_master(&mut self.cx),
             PollTiming::Now => self.poll_all_handlers(),
             PollTiming::Later => self.has_more_work = true,
         }
@@ -177,7 +180,7 @@ impl Core {
             if self.cx.shutdown.disk_failure_text().is_some() {
                 // The other nodes show the reason until the next process of this node reports, and replace a master at
                 // once.
-                self.send_heartbeats();
+                self.send_heartbeats(basic_heartbeat(self));
             }
             self.cx.actions.push(end);
         }
@@ -321,7 +324,11 @@ impl Core {
         self.role.resume_appends_if_space(&mut self.cx);
         self.file_checker.poll_file_check(&mut self.cx);
         if self.heartbeat_sender.prepare_if_due(&mut self.cx) {
-            self.send_heartbeats();
+            let beat = basic_heartbeat(self);
+            peers::observe_own_heartbeat(&beat, &mut self.cx);
+            if self.heartbeat_sender.is_due(&self.cx) {
+                self.send_heartbeats(beat);
+            }
         }
         stop::hand_over_and_exit_if_stopping(&mut self.cx);
         // No event is left for the next step.
@@ -605,9 +612,10 @@ impl Core {
         }
     }
 
-    fn send_heartbeats(&mut self) {
-        let is_report_due = self.heartbeat_sender.is_report_due(&self.cx);
-        let beat = if is_report_due { heartbeat_with_report(self) } else { basic_heartbeat(self) };
+    fn send_heartbeats(&mut self, mut beat: Beat) {
+        if self.heartbeat_sender.prepare_report_if_due(&mut self.cx) {
+            beat.report = Some(heartbeat::node_report(self));
+        }
         self.heartbeat_sender.send_to_all_peers(&beat, &mut self.cx);
     }
 }

@@ -247,6 +247,15 @@ impl Driver {
         }
     }
 
+    /// Like `tick`, but a leader sends heartbeats only once in `every_ticks`.
+    pub(crate) fn tick_with_fewer_heartbeats(&mut self, every_ticks: usize) {
+        self.tick();
+        let raft = &mut self.raw_node.raft;
+        if !raft.election_elapsed.is_multiple_of(every_ticks) {
+            raft.msgs.retain(|message| message.get_msg_type() != MessageType::MsgHeartbeat);
+        }
+    }
+
     /// A node must apply everything that it knows to be committed before it campaigns: it may be a change of the
     /// voters. See also `installing`.
     fn may_campaign(&self) -> bool {

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use self::lag::OldestMissingByMember;
 use crate::delays::{
-    COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, HEARTBEAT_GAP_US_MIN, PROCESS_REPORT_EVERY_MS,
-    REPORT_EVERY_MS, RetryTimer,
+    COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, HEARTBEAT_GAP_US_MIN, IDLE_REPORT_EVERY_MS,
+    PROCESS_REPORT_EVERY_MS, REPORT_EVERY_MS, RetryTimer,
 };
 use crate::node::state::{
     Context, HandlerResult, consensus, local_file, members, peers, speed, voter,
@@ -26,6 +26,8 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 #[derive(Default, Serialize, Deserialize)]
 pub struct HeartbeatSender {
     last_sent_at: Option<Now>,
+    /// An idle node looks for news at the full rate of heartbeats, in steps that it takes anyway.
+    news_timer: RetryTimer,
     unknown_disk_log_timers: BTreeMap<NodeId, RetryTimer>,
     free_space_timer: RetryTimer,
     /// For each connected peer: when it last got a report on the present connection.
@@ -46,6 +48,9 @@ impl HeartbeatSender {
     pub fn next_heartbeat_us(&self, cx: &Context) -> u64 {
         match self.last_sent_at {
             Some(sent) if cx.is_heartbeat_requested() => sent.mono_us + HEARTBEAT_GAP_US_MIN,
+            Some(sent) if peers::is_idle(cx) => {
+                sent.mono_us + peers::idle_heartbeat_ms(&cx.setup.timing) * 1000
+            }
             Some(sent) => sent.mono_us + cx.setup.timing.beat_ms * 1000,
             None => 0,
         }
@@ -159,18 +164,31 @@ pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerRe
 }
 
 impl HeartbeatSender {
-    /// Whether a heartbeat is due. If so, also reads the free space of the disk from time to time.
+    pub fn is_due(&self, cx: &Context) -> bool {
+        cx.now.mono_us >= self.next_heartbeat_us(cx)
+    }
+
+    /// Whether to collect a heartbeat, because one is due or may have news. If so, also reads the free space of the
+    /// disk from time to time.
     pub fn prepare_if_due(&mut self, cx: &mut Context) -> bool {
-        let due = cx.now.mono_us >= self.next_heartbeat_us(cx) && !cx.has_exited();
-        if due {
-            if self.free_space_timer.take_if_due(FREE_SPACE_EVERY_MS, cx.now) {
-                cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
-            }
-            if cx.setup.timing.reports_times && self.is_report_due(cx) {
-                self.oldest_missing.update(cx);
-            }
+        let is_wanted = self.is_due(cx) || self.news_timer.is_due(cx.setup.timing.beat_ms, cx.now);
+        if !is_wanted || cx.has_exited() {
+            return false;
         }
-        due
+        self.news_timer = RetryTimer::since(cx.now);
+        if self.free_space_timer.take_if_due(FREE_SPACE_EVERY_MS, cx.now) {
+            cx.file.set_free_disk_bytes(cx.setup.disk.free_bytes().ok());
+        }
+        true
+    }
+
+    /// Whether the next heartbeat has a report. If so, brings this handler's part of it up to date.
+    pub fn prepare_report_if_due(&mut self, cx: &mut Context) -> bool {
+        let is_due = self.is_report_due(cx);
+        if is_due && cx.setup.timing.reports_times {
+            self.oldest_missing.update(cx);
+        }
+        is_due
     }
 
     /// The oldest transactions that other nodes are missing, for this node's report.
@@ -179,15 +197,15 @@ impl HeartbeatSender {
     }
 
     /// Whether the next heartbeat has a report for any peer: at once if there is news, and otherwise at intervals.
-    pub fn is_report_due(&self, cx: &Context) -> bool {
+    fn is_report_due(&self, cx: &Context) -> bool {
         let due = |peer: &NodeId| {
             let times = self.report_times_by_peer.get(peer);
-            times.is_none_or(|times| times.report_timer.is_due(REPORT_EVERY_MS, cx.now))
+            times.is_none_or(|times| times.report_timer.is_due(report_interval_ms(cx), cx.now))
         };
         cx.is_heartbeat_requested() || other_members(cx).iter().any(due)
     }
 
-    /// `beat` must have a report if [`HeartbeatSender::is_report_due`] returns true.
+    /// `beat` must have a report if [`HeartbeatSender::prepare_report_if_due`] returns true.
     pub fn send_to_all_peers(&mut self, beat: &Beat, cx: &mut Context) {
         self.last_sent_at = Some(cx.now);
         let soon = cx.is_heartbeat_requested();
@@ -196,7 +214,7 @@ impl HeartbeatSender {
             let mut beat = beat.clone();
             // A connection may be open before the core learns of it. So the first heartbeat on it has a full report.
             if let Some(timers) = self.report_times_by_peer.get_mut(&peer) {
-                if !timers.report_timer.take_if_due(REPORT_EVERY_MS, cx.now) && !soon {
+                if !timers.report_timer.take_if_due(report_interval_ms(cx), cx.now) && !soon {
                     beat.report = None;
                 }
                 if let Some(report) = &mut beat.report
@@ -219,6 +237,10 @@ impl HeartbeatSender {
             cx.send(peer, Kind::Beat(Box::new(beat)));
         }
     }
+}
+
+fn report_interval_ms(cx: &Context) -> u64 {
+    if peers::is_idle(cx) { IDLE_REPORT_EVERY_MS } else { REPORT_EVERY_MS }
 }
 
 fn other_members(cx: &Context) -> Vec<NodeId> {

@@ -1,6 +1,6 @@
 //! Collects this node's heartbeat and report from the handlers. `handlers::heartbeats` decides when to send them.
 
-use packmaster_proto::control::Beat;
+use packmaster_proto::control::{Beat, NodeReport};
 
 use super::Core;
 use crate::node::handlers::heartbeats;
@@ -25,6 +25,10 @@ pub(super) fn heartbeat_for_own_status(core: &Core) -> Beat {
 }
 
 pub fn heartbeat_with_report(core: &Core) -> Beat {
+    Beat { report: Some(node_report(core)), ..basic_heartbeat(core) }
+}
+
+pub(super) fn node_report(core: &Core) -> Box<NodeReport> {
     let cx = &core.cx;
     let mut report = heartbeats::base_node_report(cx);
     core.role.fill_report(&mut report, cx);
@@ -52,5 +56,5 @@ pub fn heartbeat_with_report(core: &Core) -> Beat {
         .or_else(|| core.generations.rebase_status_text(cx))
         .or_else(|| heartbeats::node_activity_text(cx))
         .unwrap_or_else(|| core.role.status_text(core.generations.is_fetching_tail(), cx));
-    Beat { report: Some(Box::new(report)), ..basic_heartbeat(core) }
+    Box::new(report)
 }

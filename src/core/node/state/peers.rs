@@ -20,14 +20,17 @@ use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now, Seq};
 
 mod flow;
+mod idle;
 
 pub use flow::{check_links_for_stalls, flow_report};
+pub use idle::idle_heartbeat_ms;
 
 /// What this node has observed of the other nodes, and what it reports to them about its certificates.
 #[derive(Serialize, Deserialize)]
 pub struct Peers {
     health: PeerHealthTable,
     stall_detector: StallDetector,
+    idle_detector: idle::IdleDetector,
     last_stall_check: flow::StallCheckResult,
     /// What peers claim, if a single message does not prove it.
     unproved_claims: PeerClaimCounter,
@@ -51,6 +54,7 @@ impl Peers {
         Peers {
             health: PeerHealthTable::new(ids, now),
             stall_detector: StallDetector::default(),
+            idle_detector: idle::IdleDetector::default(),
             last_stall_check: flow::StallCheckResult::default(),
             unproved_claims: PeerClaimCounter::default(),
             oddities: PeerOddityLog::default(),
@@ -100,6 +104,20 @@ impl Peers {
     pub fn raise_awaited_seq(&mut self, node: NodeId, seq: Seq) {
         let awaited = self.awaited_seq_by_node.entry(node).or_default();
         *awaited = seq.max(*awaited);
+    }
+}
+
+/// Whether this node has had no news for its peers for a while (`idle`).
+pub fn is_idle(cx: &Context) -> bool {
+    cx.peers.idle_detector.is_idle(cx.now) && !cx.is_heartbeat_requested()
+}
+
+/// Notes what this node's heartbeat says now. No node is idle during an election or a pack.
+pub fn observe_own_heartbeat(beat: &Beat, cx: &mut Context) {
+    if cx.is_heartbeat_requested() || !cx.control.is_open() || cx.control.pack().is_some() {
+        cx.peers.idle_detector.reset();
+    } else {
+        cx.peers.idle_detector.observe(beat.clone(), &cx.setup.timing, cx.now);
     }
 }
 

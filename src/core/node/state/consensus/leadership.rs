@@ -11,6 +11,9 @@ use crate::raft::asks_for_vote;
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
+/// How many heartbeats an idle Raft leader sends within the shortest timeout of its followers.
+const IDLE_HEARTBEATS_PER_TIMEOUT: u64 = 4;
+
 /// Counts Raft's ticks, replaces a leader whose process is gone, and resigns if this node's disk hangs.
 pub fn poll_raft_clock(cx: &mut Context) {
     let waits_until_us = apply_campaign_backoff(cx);
@@ -19,7 +22,13 @@ pub fn poll_raft_clock(cx: &mut Context) {
         peers::check_links_for_stalls(cx);
         // Without ticks this node never campaigns.
         if !voter::must_stay_silent(cx) && cx.now.mono_us >= waits_until_us {
-            cx.raft.driver.tick();
+            if peers::is_idle(cx) {
+                let every_ticks =
+                    cx.setup.timing.raft_election_ticks.div_ceil(IDLE_HEARTBEATS_PER_TIMEOUT);
+                cx.raft.driver.tick_with_fewer_heartbeats(every_ticks as usize);
+            } else {
+                cx.raft.driver.tick();
+            }
         }
         // A late tick counts as one tick, so that the time for which the process was suspended does not count towards
         // Raft's timeouts.

@@ -13,7 +13,7 @@ use crate::replication::quorum::Durability;
 use crate::types::{NodeId, Now};
 
 /// A peer counts as heard if its last message is at most this many heartbeat intervals old.
-const HEARD_WITHIN_HEARTBEATS: u64 = 4;
+pub(super) const HEARD_WITHIN_HEARTBEATS: u64 = 4;
 /// The interval of keepalives. It is independent of the configuration, which may differ between the ends of a link.
 const KEEPALIVE_EVERY_MS: u64 = 300;
 
