@@ -37,6 +37,11 @@ pub struct BaseBlockHashes {
 }
 
 impl BaseBlockHashes {
+    /// The places of the blocks, without their hashes. It proves no block.
+    pub(crate) fn unlisted(base_len: u64, block_bytes: u64) -> BaseBlockHashes {
+        BaseBlockHashes { base_len, block_bytes, hashes: Vec::new() }
+    }
+
     /// SHA-1 of the length of the base, the size of a block (both 8 bytes, big-endian) and all hashes.
     pub fn root(&self) -> BlockRoot {
         let mut sha = Sha1::new();
@@ -56,7 +61,7 @@ impl BaseBlockHashes {
 
     /// The number of blocks. The last one may be short.
     pub fn count(&self) -> u64 {
-        self.hashes.len() as u64
+        self.base_len.div_ceil(self.block_bytes)
     }
 
     /// Where a block begins in the base, in bytes. Blocks count from 0.
@@ -69,7 +74,7 @@ impl BaseBlockHashes {
         self.block_bytes.min(self.base_len - self.offset(block))
     }
 
-    /// Always false, because a base has at least a seal.
+    /// Whether the hashes are missing. A base has at least one block.
     pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
     }
@@ -78,7 +83,7 @@ impl BaseBlockHashes {
     pub fn proves(&self, block: u64, bytes: &[u8]) -> bool {
         work::count_hashed_bytes(bytes.len());
         bytes.len() as u64 == self.len(block)
-            && self.hashes[block as usize] == <Hash>::from(Sha1::digest(bytes))
+            && self.hashes.get(block as usize) == Some(&Sha1::digest(bytes).into())
     }
 
     /// The ranges of the blocks whose hashes differ in `other`.

@@ -24,6 +24,8 @@ use crate::shelf::{
     self, DamageMap, OffsetMapLayout, OidMap, PREFIX, Reader, SlotValueGenerator, TxMeta,
 };
 use crate::storage::Disk;
+use crate::storage::table_file::DataFileIdentity;
+use crate::storage::task::CURRENT;
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
 
 /// Greatest number of slots in an offset map: 16 to 32 GiB.
@@ -33,7 +35,8 @@ const FIRST_RECORD_OFFSET: u64 = 16;
 
 /// The job that writes the base of `generation` at (P, F) into the file `output_name`.
 pub struct BuildBaseJob {
-    generation: Generation,
+    /// None outside of a node, until the source is read: the generation after that of the source.
+    generation: Option<Generation>,
     output_name: String,
     /// Size of the blocks to hash, in bytes; None: they are not hashed.
     hash_block_bytes: Option<u64>,
@@ -57,7 +60,7 @@ pub struct RestoreBuildParams {
 
 /// The stage that a [`BuildBaseJob`] is in, with the working state of that stage.
 enum BuildStage {
-    /// For a file to which nothing is written: opens it, and then reads all of it.
+    /// Opens and reads a file of which only what the root reaches is kept.
     Start(String),
     Read(Box<IndexBuildingScan>),
     Mark(MarkJob),
@@ -103,7 +106,7 @@ impl BuildBaseJob {
     /// Builds the base from `file`, which must contain all transactions up to `f`.
     pub fn new(file: String, generation: Generation, p: Seq, f: Seq, to: String) -> BuildBaseJob {
         let stage = BuildStage::Mark(MarkJob::between(file, p, f));
-        BuildBaseJob { generation, ..BuildBaseJob::starting_with(stage, to) }
+        BuildBaseJob { generation: Some(generation), ..BuildBaseJob::starting_with(stage, to) }
     }
 
     /// Builds the base of a restore: the objects that the root reaches in an earlier state of `file`.
@@ -113,7 +116,11 @@ impl BuildBaseJob {
         past: RestoreBuildParams,
         to: String,
     ) -> BuildBaseJob {
-        BuildBaseJob { generation, restore_params: Some(past), ..BuildBaseJob::whole(file, to) }
+        BuildBaseJob {
+            generation: Some(generation),
+            restore_params: Some(past),
+            ..BuildBaseJob::whole(file, to)
+        }
     }
 
     /// Makes the build skip damaged blocks. The damage map must be valid at P.
@@ -139,7 +146,7 @@ impl BuildBaseJob {
 
     fn starting_with(stage: BuildStage, output_name: String) -> BuildBaseJob {
         BuildBaseJob {
-            generation: Generation(0),
+            generation: None,
             output_name,
             hash_block_bytes: None,
             bytes_read_before_writing: 0,
@@ -236,10 +243,10 @@ impl BuildBaseJob {
         self.bytes_read_before_writing = history.read_and_total_bytes().0;
         let mut base =
             BaseWriter::create(history, None, RoaringTreemap::new(), disk, &self.output_name)?;
-        if self.restore_params.is_none() {
-            self.generation = base.history.generation().next();
+        if self.generation.is_none() {
+            self.generation = Some(base.history.generation().next());
             // No commits wait for this disk, so the operating system can decide when to write.
-            base.output.sync_interval_bytes = u64::MAX;
+            base.output.sync_only_at_end();
         }
         self.begin_walk_from_root(base);
         Ok(500)
@@ -252,6 +259,10 @@ impl BuildBaseJob {
     }
 
     fn step_marking(&mut self, mut mark: MarkJob, disk: &dyn Disk) -> Result<u32, JobError> {
+        if let Some(history) = mark.scan_for_single_walk(disk)? {
+            self.stage = BuildStage::Read(Box::new(history));
+            return Ok(0);
+        }
         match mark.step(disk)? {
             JobStepResult::Done(JobOutcome::Marked(marked)) => {
                 let MarkResult { kept, dead, source_scan: history, .. } = marked;
@@ -398,7 +409,7 @@ impl BuildBaseJob {
         if hash.expected_hash.is_some_and(|wanted| wanted != before) {
             return Err(JobError::BuildsDiffer);
         }
-        let generation = self.writes_seal.then_some(self.generation);
+        let generation = self.generation.filter(|_| self.writes_seal);
         writer
             .seal_and_sync(before, hash.block_hasher, generation, self.restore_params, disk)
             .map(Ok)
@@ -414,6 +425,10 @@ impl BaseWriter {
         to: &str,
     ) -> Result<BaseWriter, JobError> {
         let mut output = PackOutputWriter::new(disk.create(to)?);
+        // The source of a restore may be another file than the one that commits go to.
+        if history.file.is_named(CURRENT).unwrap_or(false) {
+            output.sync_rarely_until_commit(history.file.clone(), history.read_and_total_bytes().0);
+        }
         output.push(PREFIX)?;
         output.push(&[0; 8])?;
         let record_reader = history.record_reader();
@@ -472,7 +487,17 @@ impl BaseWriter {
             let commit_id = restored_seq.map_or(CommitId::NONE, TxMeta::restore_mark);
             let meta = TxMeta { commit_id, ..shelf::seal_meta(generation, cut, time_us) };
             let seal = shelf::build(&before, &meta, &[]);
+            let seal_offset = self.output.end();
             self.output.push(&seal.bytes)?;
+            self.output.flush()?;
+            let mut read_back = vec![0; seal.bytes.len()];
+            self.output.file.read_at(seal_offset, &mut read_back)?;
+            if read_back == seal.bytes {
+                self.output.file.identify(
+                    DataFileIdentity { generation, base_hash: seal.chain },
+                    self.output.end(),
+                );
+            }
             if let Some(blocks) = &mut blocks {
                 blocks.push(&seal.bytes);
             }

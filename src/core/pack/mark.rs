@@ -110,6 +110,19 @@ impl MarkJob {
         MarkJob { root_reachable_bytes, earlier_mark_read_bytes, ..job }
     }
 
+    /// The scan with which this mark begins, if one walk from the root finds all kept objects.
+    pub(super) fn scan_for_single_walk(
+        &self,
+        disk: &dyn Disk,
+    ) -> Result<Option<IndexBuildingScan>, JobError> {
+        let is_single = matches!(self.stage, MarkStage::Start)
+            && self.root_walk_seq == self.cut_seq
+            && self.damage_map.is_none();
+        is_single
+            .then(|| IndexBuildingScan::new(disk, &self.file_name, Some(self.cut_seq)))
+            .transpose()
+    }
+
     pub(super) fn bytes_read(&self) -> u64 {
         self.total_read_bytes
     }

@@ -14,6 +14,19 @@
 //! past damage (`skip_damage`). The file may grow in the meantime. A job works in bounded steps, so that it can be
 //! slowed down and cancelled.
 //!
+//! A node passes over the bytes as follows. Each read is checked against the CRC of its blocks.
+//!
+//! | pass | reads | computes SHA-1 of | why |
+//! | --- | --- | --- | --- |
+//! | scan, in the master's mark and in each build | the file | the transactions after its base | finds the offsets |
+//! | walk, in the mark; in a build only if F is after P | kept records | | finds the dead objects |
+//! | walk and write | kept records | | the order depends on the references |
+//! | read back | the new base | all of it, and each block | the nodes compare both |
+//! | open | the new base | | finds its objects |
+//!
+//! A walk looks each reference up once, and each kept object once more. The scan hashes the base too, if no checksums
+//! vouch for it.
+//!
 //! This module does not decide when a pack starts, or what happens to its result.
 
 pub mod blocks;
@@ -243,7 +256,8 @@ impl Job {
             Job::Mark(mark) => mark.step(disk),
             Job::Build(build) => build.step(disk),
             Job::Open(name) => {
-                *self = Job::Opening(Box::new(ShelfLoader::new(disk, name)?));
+                *self =
+                    Job::Opening(Box::new(ShelfLoader::new(disk, name)?.relying_on_checksums()));
                 Ok(JobStepResult::More { permille: 0 })
             }
             Job::Opening(loader) => Ok(match loader.step(STEP_BYTES)? {

@@ -10,6 +10,8 @@ use crate::types::Chain;
 const WRITE_BUFFER_BYTES: u64 = 1 << 20;
 /// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for this much I/O.
 const SYNC_INTERVAL_BYTES: u64 = 256 << 10;
+/// The same while nothing is committed. Only the first commit may wait for this much.
+const IDLE_SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
 /// A file that is written from its beginning to its end.
 pub(super) struct PackOutputWriter {
@@ -17,7 +19,9 @@ pub(super) struct PackOutputWriter {
     buffer_start_offset: u64,
     buf: Vec<u8>,
     unsynced_bytes: u64,
-    pub sync_interval_bytes: u64,
+    sync_interval_bytes: u64,
+    /// While nothing is committed: the current file of the node, and its length.
+    idle_file: Option<(Arc<dyn DiskFile>, u64)>,
     /// During the second pass of a restore: the hash of its bytes, and the end of the file.
     second_pass_hash_and_end: Option<(Sha1, u64)>,
 }
@@ -30,7 +34,21 @@ impl PackOutputWriter {
             buf: Vec::new(),
             unsynced_bytes: 0,
             sync_interval_bytes: SYNC_INTERVAL_BYTES,
+            idle_file: None,
             second_pass_hash_and_end: None,
+        }
+    }
+
+    pub fn sync_only_at_end(&mut self) {
+        self.sync_interval_bytes = u64::MAX;
+        self.idle_file = None;
+    }
+
+    /// Syncs in larger pieces for as long as `current` has the length `len`.
+    pub fn sync_rarely_until_commit(&mut self, current: Arc<dyn DiskFile>, len: u64) {
+        if current.len().is_ok_and(|present| present == len) {
+            self.sync_interval_bytes = IDLE_SYNC_INTERVAL_BYTES;
+            self.idle_file = Some((current, len));
         }
     }
 
@@ -67,6 +85,10 @@ impl PackOutputWriter {
         }
         self.buffer_start_offset = self.end();
         self.buf.clear();
+        if let Some((current, len)) = self.idle_file.take() {
+            self.sync_interval_bytes = SYNC_INTERVAL_BYTES;
+            self.sync_rarely_until_commit(current, len);
+        }
         // A single sync at the end would occupy the disk for seconds, and delay the syncs of commits.
         if self.unsynced_bytes >= self.sync_interval_bytes {
             self.file.sync()?;

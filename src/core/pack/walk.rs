@@ -49,7 +49,7 @@ impl IndexBuildingScan {
             Some(_) => Scan::new(file.clone(), until)?,
             None => Scan::of_unchanging_file(file.clone())?,
         };
-        Ok(IndexBuildingScan::from_scan(scan, until, None))
+        Ok(IndexBuildingScan::from_scan(scan.relying_on_checksums(), until, None))
     }
 
     /// Like `new`, for a file with damage before `until`.

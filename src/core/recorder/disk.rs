@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::replay_log;
 use crate::storage::table_file::{BadBlocks, DataFileIdentity};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
+use crate::types::Chain;
 
 /// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the
 /// core.
@@ -79,6 +80,7 @@ impl DiskFile for RecordedHandle<dyn DiskFile> {
         identify(of: DataFileIdentity, base_end: u64);
         believe_saved(of: DataFileIdentity, end: u64, needed: &[Range<u64>]) -> Result<Option<Vec<u64>>, DiskError>;
         is_checked() -> bool;
+        checked_base() -> Option<(Chain, u64)>;
         mend(offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
         write_at(offset: u64, data: &[u8]) -> Result<(), DiskError>;
         allocate(offset: u64, len: u64) -> Result<(), DiskError>;

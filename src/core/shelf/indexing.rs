@@ -1,7 +1,7 @@
 //! Opens a file by its saved index (`index_file`), and updates that index. Both scan only what follows the
 //! prefix that the index covers.
 //!
-//! An index holds nothing but the results of scans that have verified every chain. It is never made from the index
+//! An index holds nothing but the results of scans of verified bytes. It is never made from the index
 //! of a file that is in use, so a running node shares no memory with the job, and waits for nothing.
 
 use super::ShelfError;
@@ -78,7 +78,8 @@ impl IndexWriter {
 fn create_loader(disk: &dyn Disk, name: &str, end: u64) -> Result<ShelfLoader, ShelfError> {
     let file = disk.open(name)?;
     let Some(prefix) = index_file::read(disk, &file, end) else {
-        let scan = Scan::up_to(file, end).keeping_checksums(BlockSums::new(0));
+        let scan =
+            Scan::up_to(file, end).relying_on_checksums().keeping_checksums(BlockSums::new(0));
         return Ok(ShelfLoader::from_scan(name, scan));
     };
     let scan = Scan::resume_from(file, end, &prefix.resume_point);

@@ -159,6 +159,11 @@ impl ShelfLoader {
         Ok(ShelfLoader::from_scan(name, Scan::new(disk.open(name)?, None)?.vouching()))
     }
 
+    /// See [`Scan::relying_on_checksums`].
+    pub(crate) fn relying_on_checksums(self) -> ShelfLoader {
+        ShelfLoader { scan: self.scan.relying_on_checksums(), ..self }
+    }
+
     /// Creates a loader from a scan that is at the beginning of the file.
     pub(super) fn from_scan(name: &str, scan: Scan) -> ShelfLoader {
         ShelfLoader {

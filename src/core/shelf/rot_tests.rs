@@ -137,3 +137,30 @@ fn the_verified_part_of_a_damaged_file_has_checksums() {
     file.read_at(0, &mut vec![0; 10_000]).unwrap();
     assert_eq!(file.bad_blocks().unwrap().unwrap().offsets.first(), Some(&0));
 }
+
+#[test]
+fn a_scan_that_relies_on_checksums_finds_every_flipped_bit() {
+    let bytes = twice_sealed();
+    let load =
+        |disk: &CheckedDisk| ShelfLoader::new(disk, NAME)?.relying_on_checksums().load_to_end();
+    let (disk, mem) = checked(&bytes);
+    let file = disk.open(NAME).unwrap();
+    assert_eq!(file.checked_base(), None);
+    let shelf = load(&disk).unwrap().shelf;
+    assert_eq!(file.checked_base(), Some((shelf.base_hash(), shelf.base_end())));
+    assert_eq!(load(&disk).unwrap().shelf.tip(), shelf.tip());
+    for has_checksums in [true, false] {
+        for at in (0..shelf.base_end()).step_by(1999) {
+            if !has_checksums {
+                file.forget_sums();
+            }
+            flip(&mem, at);
+            assert!(!load(&disk).is_ok_and(|opened| opened.torn.is_none()), "offset {at}");
+            flip(&mem, at);
+        }
+    }
+    // The identity alone vouches for nothing.
+    load(&disk).unwrap();
+    file.truncate(shelf.base_end() - 1).unwrap();
+    assert_eq!(file.checked_base(), None);
+}

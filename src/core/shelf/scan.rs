@@ -160,6 +160,8 @@ pub struct Scan {
     checksum_mode: ChecksumMode,
     /// The base is not read, and the chain of its seal is not checked: the caller verifies them.
     skips_base: bool,
+    /// The hash and the end of a base that is read, but not hashed: the checksums of the file vouch for its bytes.
+    checked_base: Option<(Chain, u64)>,
     /// No chain is checked: the caller computes all hashes.
     trusts_all_chains: bool,
     /// Checksums of hashed blocks that the file was not given yet. After a seal, all of them are verified.
@@ -195,6 +197,7 @@ impl Scan {
             prefix_hasher: Some(Box::new(Sha1::new())),
             checksum_mode: ChecksumMode::Off,
             skips_base: false,
+            checked_base: None,
             trusts_all_chains: false,
             block_checksums: BlockSums::new(0),
             last_seal_and_tip: None,
@@ -269,6 +272,14 @@ impl Scan {
     /// Does not read the base, and trusts the chain of the first seal. Reads the offset map.
     pub fn skipping_base(self) -> Scan {
         Scan { skips_base: true, prefix_hasher: None, ..self }
+    }
+
+    /// Does not hash a base that was verified before, and whose reads are checked since. Later transactions are still
+    /// hashed: their checksums may come from bytes that were written, and never read back.
+    pub(crate) fn relying_on_checksums(mut self) -> Scan {
+        self.checked_base = self.file.checked_base();
+        self.prefix_hasher.take_if(|_| self.checked_base.is_some());
+        self
     }
 
     /// Trusts all chains in the file, for a caller that computes the hashes itself.
@@ -404,14 +415,18 @@ impl Scan {
         }
     }
 
+    fn is_in_checked_base(&self, end: u64) -> bool {
+        self.checked_base.is_some_and(|(_, base_end)| end <= base_end)
+    }
+
     fn hash_and_advance_to(&mut self, to: u64) -> Result<(), ShelfError> {
         milestones::report_pass_progress(WholeFilePassKind::Verify, self.offset, self.reader.end());
-        if let Some(whole) = &mut self.prefix_hasher {
+        if self.prefix_hasher.is_some() || self.is_in_checked_base(to) {
             let mut at = self.offset;
             while at < to {
                 let piece = (to - at).min(READ_CHUNK_BYTES as u64) as usize;
                 let bytes = self.reader.bytes(at, piece)?;
-                whole.update(bytes);
+                self.prefix_hasher.iter_mut().for_each(|whole| whole.update(bytes));
                 if self.checksum_mode != ChecksumMode::Off {
                     self.block_checksums.push(bytes);
                 }
@@ -508,6 +523,9 @@ impl Scan {
         self.pass_checksums_to_file();
         if self.skips_base && self.last_seal_and_tip.is_none() {
             self.block_checksums = BlockSums::new(tip.offset);
+        } else if self.checked_base == Some((tip.chain, tip.offset)) {
+            self.block_checksums
+                .push(self.reader.bytes(self.offset, (tip.offset - self.offset) as usize)?);
         } else if !self.trusts_all_chains {
             self.verify_seal_chain(&tip)?;
         }

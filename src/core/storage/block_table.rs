@@ -172,6 +172,19 @@ impl BlockChecksumTable {
         &self.block_checksums[from..known.map_or(to, |gap| from + gap)]
     }
 
+    /// Whether each byte before `end` has a checksum.
+    pub fn knows_all_before(&self, end: u64) -> bool {
+        let full_words =
+            self.whole_block_bitmap.iter().take_while(|word| **word == u64::MAX).count();
+        let start = full_words as u64 * 64 * CHECK_BLOCK;
+        let mut rest = Vec::new();
+        self.collect_checksums_in_range(start..end.min(start + 64 * CHECK_BLOCK), &mut rest);
+        let follows = |at, piece: &PartialBlockChecksum| {
+            (piece.start == at && piece.sum.is_some()).then_some(piece.end)
+        };
+        rest.iter().try_fold(start, follows).is_some_and(|known_end| known_end >= end)
+    }
+
     fn offset_upper_bound(&self) -> u64 {
         let pieces = self.partial_sums.last_key_value().map_or(0, |(_, piece)| piece.end);
         pieces.max(self.block_checksums.len() as u64 * CHECK_BLOCK)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::table_file::{BadBlocks, DataFileIdentity};
 use super::{BlockSums, Disk, DiskError, DiskFile};
+use crate::types::Chain;
 
 /// An operation on the directory of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,6 +166,9 @@ impl<L: FileLayer> DiskFile for L {
     }
     fn identify(&self, of: DataFileIdentity, base_end: u64) {
         self.file().identify(of, base_end);
+    }
+    fn checked_base(&self) -> Option<(Chain, u64)> {
+        self.file().checked_base()
     }
     fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {
         self.file().bad_blocks()

@@ -14,6 +14,7 @@
 //!
 //! All calls block. The shell makes them from dedicated threads.
 
+use crate::types::Chain;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -205,6 +206,11 @@ pub trait DiskFile: Send + Sync {
     fn forget_sums(&self) {}
     /// Records the generation and base that verification has shown this file to have. The base ends at `base_end`.
     fn identify(&self, _of: DataFileIdentity, _base_end: u64) {}
+    /// The hash and the end of the base that was given to `identify`, if every read of that base is checked. Hashing
+    /// these bytes again would prove nothing new.
+    fn checked_base(&self) -> Option<(Chain, u64)> {
+        None
+    }
     /// Finds damage in a file whose chain is wrong: the blocks that have other bytes than when the file's table was
     /// last saved (`table_file`). None if there is no table. Reads the whole file.
     fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {

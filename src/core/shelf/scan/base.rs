@@ -110,11 +110,10 @@ impl Scan {
             let piece = (to - self.offset).min(READ_CHUNK_BYTES as u64) as usize;
             let bytes = self.reader.bytes(self.offset, piece)?;
             sums.update(bytes);
-            if let Some(whole) = &mut self.prefix_hasher {
-                whole.update(bytes);
-                if self.checksum_mode != ChecksumMode::Off {
-                    self.block_checksums.push(bytes);
-                }
+            self.prefix_hasher.iter_mut().for_each(|whole| whole.update(bytes));
+            let is_verified = self.prefix_hasher.is_some() || self.checked_base.is_some();
+            if is_verified && self.checksum_mode != ChecksumMode::Off {
+                self.block_checksums.push(bytes);
             }
             self.offset += piece as u64;
         }

@@ -11,6 +11,7 @@ use crate::storage::block_repair::apply_patch;
 use crate::storage::block_table::{BlockSums, PartialBlockChecksum, parts_outside_range};
 use crate::storage::table_file::{self, BadBlocks, DataFileIdentity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc};
+use crate::types::Chain;
 use crate::work;
 
 /// If a read begins or ends inside a block, the rest of the block is read too: in the same call if the total is at most
@@ -304,6 +305,10 @@ impl DiskFile for CheckedFile {
 
     fn identify(&self, of: DataFileIdentity, base_end: u64) {
         self.checksum_state.set_file_identity(of, base_end);
+    }
+
+    fn checked_base(&self) -> Option<(Chain, u64)> {
+        self.checksum_state.checked_base()
     }
 
     fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {

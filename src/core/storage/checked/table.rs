@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockW
 use crate::storage::block_table::BlockChecksumTable;
 use crate::storage::table_file::{self, DataFileIdentity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError};
+use crate::types::Chain;
 
 /// A table is saved again if this many more blocks are known, or an eighth of the saved number, or if the base is
 /// complete.
@@ -30,8 +31,8 @@ pub(super) struct FileChecksumState {
 struct SavedTableExtent {
     /// The identity of the file; None if it is not verified yet.
     file_identity: Option<DataFileIdentity>,
-    /// Number of blocks that contain the base and its seal. The table should be saved when all of them are known.
-    base_block_count: u64,
+    /// The end of the base and its seal. The table should be saved when all blocks before it are known.
+    base_end: u64,
     saved_block_count: u64,
     overwrite_count_at_save: u64,
 }
@@ -79,7 +80,8 @@ impl FileChecksumState {
         let blocks = self.synced_offset.load(Ordering::Acquire) / CHECK_BLOCK;
         let is_new = (blocks, changes) != (saved, as_of);
         let grown = blocks.saturating_sub(saved);
-        let has_base = (saved..blocks).contains(&extent.base_block_count.saturating_sub(1));
+        let has_base =
+            (saved..blocks).contains(&extent.base_end.div_ceil(CHECK_BLOCK).saturating_sub(1));
         let is_much = has_base || grown >= SAVE_BLOCKS.max(saved / 8) || changes != as_of;
         if !is_new || !(is_much || all) {
             return Ok(false);
@@ -102,7 +104,14 @@ impl FileChecksumState {
     pub fn set_file_identity(&self, of: DataFileIdentity, base_end: u64) {
         let mut saving = self.lock_saved_extent();
         saving.file_identity = Some(of);
-        saving.base_block_count = base_end.div_ceil(CHECK_BLOCK);
+        saving.base_end = base_end;
+    }
+
+    /// See `DiskFile::checked_base`.
+    pub fn checked_base(&self) -> Option<(Chain, u64)> {
+        let SavedTableExtent { file_identity, base_end, .. } = *self.lock_saved_extent();
+        let base_hash = file_identity?.base_hash;
+        self.read_lock_table().knows_all_before(base_end).then_some((base_hash, base_end))
     }
 
     /// No code panics while it holds these locks, so the content of a poisoned lock is valid.

@@ -3,11 +3,12 @@
 //! First the node gets the list of the block hashes from any peer. Raft has agreed on the root that the list must have.
 //! Then the node fetches the blocks, in any order. It checks each one against the list, and writes it to a separate
 //! file. After a crash, or if no peer could be reached for a while, this file is compared with the list, and only
-//! blocks that are missing or damaged are fetched. The complete file is opened and verified like any other, and only
-//! then gets its final name.
+//! blocks that are missing or damaged are fetched. The complete file is read back and opened, and only then gets its
+//! final name.
 //!
-//! For the first generation no root was agreed. Then the list of one peer is used as it is, and the base hash decides
-//! at the end. If it is wrong, the peer that sent the list is not asked again for a while.
+//! For the first generation no root was agreed, so only the base hash at the end proves anything. The first attempt
+//! therefore needs no list. Later ones use the list of one peer to keep the good blocks. If the base hash is still
+//! wrong, that peer is not asked again for a while.
 //!
 //! `replication::sources` decides which peer is asked for which block.
 
@@ -32,10 +33,13 @@ use crate::policy::disk_space;
 use crate::replication::sources::{BaseFetchSources, BlockFetchScheduler};
 use crate::replication::wire;
 use crate::storage::DiskFile;
+use crate::storage::table_file::DataFileIdentity;
 use crate::storage::task::{DiskTask, DiskTaskResult};
 use crate::types::{Chain, Generation, NodeId, Now};
 
 const PARTIAL: &str = "fetching";
+/// A longer base is fetched with a list, so that a wrong length in one message cannot take much memory.
+const UNLISTED_BLOCKS_MAX: u64 = 1 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub struct BaseFetch {
@@ -72,7 +76,7 @@ struct BlockListDownload {
     peers_to_retry_later: BTreeMap<NodeId, Now>,
 }
 
-/// The complete list of a base's block hashes, and the peer that sent it.
+/// The blocks of a base, and the peer that has described them. A first attempt may be without their hashes.
 #[derive(Serialize, Deserialize)]
 struct FetchedBlockList {
     block_hashes: Arc<BaseBlockHashes>,
@@ -445,10 +449,22 @@ impl GenerationHandler {
 
     /// Handles a peer's reply about whether it has the base.
     pub fn on_base_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply, cx: &mut Context) {
-        if let Some(fetch) = &mut self.base_fetch {
-            fetch.sources.on_probe_reply(from, reply.has_file, cx.now);
-            self.poll_base_fetch(cx);
+        let Some(fetch) = &mut self.base_fetch else { return };
+        fetch.sources.on_probe_reply(from, reply.has_file, cx.now);
+        let blocks = BaseBlockHashes::unlisted(reply.base_len, cx.setup.block_bytes);
+        let name = partial_name(fetch.generation.number, fetch.generation.base_hash);
+        let needs_no_list = matches!(fetch.stage, BaseFetchStage::Listing(_))
+            && fetch.generation.block_root.is_none()
+            && fetch.sources.usable_sources(cx.now).contains(&from)
+            && (1..=UNLISTED_BLOCKS_MAX).contains(&blocks.count())
+            && cx.setup.disk.exists(&name).is_ok_and(|is_begun| !is_begun);
+        if needs_no_list {
+            self.on_block_list_complete(
+                FetchedBlockList { block_hashes: Arc::new(blocks), sender: from },
+                cx,
+            );
         }
+        self.poll_base_fetch(cx);
     }
 
     /// Handles a block from a peer. `data` is empty if the peer does not have the block.
@@ -467,10 +483,14 @@ impl GenerationHandler {
         if !is_block_start || !plan.note_reply_is_needed(sources, from, block, now) {
             return;
         }
-        if data.is_empty() {
+        if blocks.is_empty() && len != blocks.len(block) {
+            // The announced length may be wrong. The next attempt asks for a list.
+            self.stop_base_fetch();
+            self.rebase = None;
+        } else if data.is_empty() {
             slog::info!(cx.log, "fetch: a source does not have a block"; "peer" => from.0, "block" => block);
             plan.on_block_absent(sources, from, block);
-        } else if !blocks.proves(block, &data) {
+        } else if !blocks.is_empty() && !blocks.proves(block, &data) {
             let ms = sources.ban_for_wrong_data(from, now);
             plan.on_corrupt_block(from, block);
             self.rebase_stats.count_bad_block_bytes(len);
@@ -479,8 +499,8 @@ impl GenerationHandler {
                 "peer" => from.0, "block" => block, "ms" => ms);
         } else {
             plan.on_block_verified(sources, from, block);
-            // Exactly these bytes are verified, and later reads are checked against them (`storage::checked`). If the
-            // list is a peer's own, the file is also opened and verified by its seal before anything else reads it.
+            // Later reads are checked against exactly these bytes (`storage::checked`). Without an agreed root, the
+            // file is verified by its seal before anything else reads it.
             let work = DiskTask::Append { file: fetching.file.clone(), offset, bytes: data };
             cx.queue_task(DiskTaskPurpose::BaseBlock { fetch_id: fetch.id, block }, work);
         }
@@ -495,12 +515,16 @@ impl GenerationHandler {
         self.poll_base_fetch(cx);
     }
 
-    /// Ends the fetch once the complete base is durable. Before it counts, it is read back and verified like any file.
+    /// Ends the fetch once the complete base is durable. Before it counts, it is read back and opened.
     fn on_all_blocks_written(&mut self, cx: &mut Context) {
         let Some(fetch) = &self.base_fetch else { return };
         let BaseFetchStage::Fetching(fetching) = &fetch.stage else { return };
         let blocks = fetching.block_list.block_hashes.clone();
         let lister = fetching.block_list.sender;
+        let GenerationRecord { number: generation, base_hash, block_root, .. } = fetch.generation;
+        if block_root.is_some() {
+            fetching.file.identify(DataFileIdentity { generation, base_hash }, blocks.base_len());
+        }
         let Some(record) = self.stop_base_fetch() else { return };
         self.rebase_stats.set_progress("verify", 0, blocks.base_len(), cx.now);
         let base_stage = NewBaseStage::start_verifying_fetched(&record, blocks, lister, cx);

@@ -150,17 +150,20 @@ impl NewBaseStage {
                 }
             }
             (NewBaseStage::Verifying { block_hashes, block_list_sender, .. }, result) => {
+                let block_hashes = Some(block_hashes).filter(|blocks| !blocks.is_empty());
                 match check_opened_base(result, elected) {
                     Ok(mut shelf) => {
                         let &GenerationRecord { number, base_hash, .. } =
                             elected.expect("only elected generations are fetched");
                         let from = partial_name(number, base_hash);
-                        let (task, name) =
-                            give_name(from, number, base_hash, Some(block_hashes), cx);
+                        let (task, name) = give_name(from, number, base_hash, block_hashes, cx);
                         shelf.set_name(&name);
                         BaseStepOutcome::Pending(NewBaseStage::NamingFetched { task, shelf })
                     }
-                    Err(why) => BaseStepOutcome::Failed { why, lister: Some(block_list_sender) },
+                    Err(why) => BaseStepOutcome::Failed {
+                        why,
+                        lister: block_hashes.and(Some(block_list_sender)),
+                    },
                 }
             }
             (_, Err(error)) => BaseStepOutcome::Failed { why: error.into(), lister: None },

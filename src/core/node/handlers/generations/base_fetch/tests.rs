@@ -157,10 +157,14 @@ impl Node {
 
     /// Nodes 2 and 3 answer whether they have the base; node 3 answers first.
     fn is_told_who_has_it(&mut self, have: &[u64]) {
+        self.is_told_who_has(0, have);
+    }
+
+    fn is_told_who_has(&mut self, base_len: u64, have: &[u64]) {
         for (to, question) in std::mem::take(&mut self.asked).into_iter().rev() {
             let Kind::Probe(probe) = question else { panic!("{question:?}") };
             let has_file = have.contains(&to);
-            let reply = pb::ProbeReply { id: probe.id, has_file, ..Default::default() };
+            let reply = pb::ProbeReply { id: probe.id, has_file, base_len, ..Default::default() };
             self.hears(to, Kind::ProbeReply(reply));
         }
     }
@@ -297,6 +301,25 @@ fn without_an_agreed_root_the_base_hash_exposes_a_wrong_list() {
     assert_eq!(node.wants(), [(2, 3)]);
     node.is_given_all(&base.bytes);
     assert!(local_file::has_elected_file(&node.core.cx));
+}
+
+#[test]
+fn without_an_agreed_root_only_a_second_attempt_needs_a_list() {
+    for is_damaged in [false, true] {
+        let (disk, base) = (MemDisk::new(), base(false));
+        let mut node = Node::start(&disk, &base);
+        let mut sent = base.bytes.clone();
+        sent[3 * BLOCK as usize] ^= u8::from(is_damaged);
+        node.is_told_who_has(base.blocks.base_len(), &[2, 3]);
+        node.is_given_all(&sent);
+        assert_eq!(local_file::has_elected_file(&node.core.cx), !is_damaged);
+        if is_damaged {
+            node.after(1100);
+            node.is_told_who_has(base.blocks.base_len(), &[2, 3]);
+            node.is_listed(3, &base.blocks);
+            assert_eq!(node.wants(), [(3, 3)]);
+        }
+    }
 }
 
 #[test]
