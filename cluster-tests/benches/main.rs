@@ -24,6 +24,7 @@ mod requests;
 mod sizes;
 mod support;
 mod tls;
+mod upkeep;
 mod versions;
 
 use clap::error::ErrorKind;
@@ -33,7 +34,7 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 23] = [
+const BENCHES: [Bench; 24] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
@@ -56,6 +57,12 @@ const BENCHES: [Bench; 23] = [
     ("requests", "the requests of a web application", requests::PARTS, requests::run),
     ("sizes", "the life of a cluster with a very large file", &[], sizes::run),
     ("tls", "what TLS costs", &["failover", "clients", "storm"], tls::run),
+    (
+        "upkeep",
+        "packs, joins and idle cost, beside shelf pack and etcd",
+        upkeep::PARTS,
+        upkeep::run,
+    ),
     ("versions", "this build beside the one in --old", &[], versions::run),
 ];
 

@@ -71,6 +71,13 @@ pub fn pause_ms(flags: &[&str], signal: Signal) -> f64 {
     })
 }
 
+/// Calls `measure` with the process ids of an idle cluster.
+pub fn while_idle<T>(measure: impl FnOnce(&[u32]) -> T) -> T {
+    let cluster = Etcd::start(&[]);
+    cluster.wait_for_leader();
+    measure(&Vec::from_iter(cluster.members.iter().map(Child::id)))
+}
+
 /// Member `n` has port `n` for clients, and port `MEMBERS + n` for peers. Dropping this kills the members.
 struct Etcd {
     members: Vec<Child>,

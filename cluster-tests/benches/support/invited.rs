@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use cluster_tests::binary::packmaster;
@@ -13,37 +13,73 @@ use tempfile::TempDir;
 pub struct InvitedCluster {
     /// Where the proxy listens for Durus clients.
     pub proxy: SocketAddr,
+    program: PathBuf,
+    /// The first node, the proxy, and the other nodes.
     processes: Vec<Child>,
-    _resources: (Ports, TempDir),
+    ports: Ports,
+    dir: TempDir,
 }
 
 impl InvitedCluster {
     pub fn start() -> InvitedCluster {
-        let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
-        let (root, ports) = (dir.path().to_owned(), Ports::reserve());
-        let port = Vec::from_iter((0..10).map(|index| ports.port(index)));
-        let proxy = SocketAddr::from(([127, 0, 0, 1], port[9]));
-        let mut cluster = InvitedCluster { proxy, processes: Vec::new(), _resources: (ports, dir) };
-        for node in 0..3 {
-            let [durus, peer, http] = [0, 1, 2].map(|index| port[3 * node + index]);
-            let command =
-                if node == 0 { "serve --file bench.durus".to_owned() } else { invite(&root, &[]) };
-            let addresses =
-                format!("--port {durus} --peer 127.0.0.1:{peer} --http 127.0.0.1:{http}");
-            cluster.run(
-                &root.join(node.to_string()),
-                &format!("{command} {addresses} --advertise 127.0.0.1"),
-            );
-        }
-        cluster
-            .run(&root.join("proxy"), &format!("{} --listen {proxy}", invite(&root, &["--proxy"])));
+        let mut cluster = InvitedCluster::single(&packmaster(), None);
+        (1..3).for_each(|node| cluster.join(node));
         cluster
     }
 
-    /// Starts `packmaster` with these words in the new directory `dir`, and waits until it is ready.
-    fn run(&mut self, dir: &Path, words: &str) {
-        std::fs::create_dir(dir).expect("create a directory");
-        let mut command = Command::new(packmaster());
+    /// The first node, which imports `file`, and the proxy.
+    pub fn single(program: &Path, file: Option<&Path>) -> InvitedCluster {
+        let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
+        if let Some(file) = file {
+            std::fs::hard_link(file, dir.path().join("bench.durus")).expect("link the file");
+        }
+        let ports = Ports::reserve();
+        let proxy = SocketAddr::from(([127, 0, 0, 1], ports.port(9)));
+        let mut cluster = InvitedCluster {
+            proxy,
+            program: program.to_owned(),
+            processes: Vec::new(),
+            ports,
+            dir,
+        };
+        cluster.start_node(0, "serve --file ../bench.durus --data data");
+        cluster.run("proxy", &format!("{} --listen {proxy}", cluster.ctl("invite --proxy")));
+        cluster
+    }
+
+    pub fn join(&mut self, node: u16) {
+        self.start_node(node, &self.ctl("invite"));
+    }
+
+    pub fn node_pids(&self) -> Vec<u32> {
+        self.processes[..1].iter().chain(&self.processes[2..]).map(Child::id).collect()
+    }
+
+    pub fn stop_last_node(&mut self) {
+        let mut node = self.processes.pop().expect("a node");
+        node.kill().and_then(|()| node.wait()).expect("stop the node");
+    }
+
+    pub fn start_node(&mut self, node: u16, command: &str) {
+        let [durus, peer, http] = [0, 1, 2].map(|index| self.ports.port(3 * node + index));
+        let addresses = format!("--port {durus} --peer 127.0.0.1:{peer} --http 127.0.0.1:{http}");
+        self.run(&node.to_string(), &format!("{command} {addresses} --advertise 127.0.0.1"));
+    }
+
+    /// Runs `packmaster ctl` beside the first node. Returns its output; of an invitation, the command's arguments.
+    pub fn ctl(&self, words: &str) -> String {
+        let mut command = Command::new(&self.program);
+        command.arg("ctl").args(words.split(' ')).current_dir(self.dir.path().join("0"));
+        let output = command.output().expect("run ctl");
+        assert!(output.status.success(), "{words}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim().trim_start_matches("packmaster ").to_owned()
+    }
+
+    /// Starts `packmaster` with these words in the directory `name`, and waits until it is ready.
+    fn run(&mut self, name: &str, words: &str) {
+        let dir = self.dir.path().join(name);
+        std::fs::create_dir_all(&dir).expect("create a directory");
+        let mut command = Command::new(&self.program);
         command
             .args(words.split(' '))
             .current_dir(dir)
@@ -55,14 +91,6 @@ impl InvitedCluster {
         self.processes.push(child);
         assert!(is_ready, "`packmaster {words}` has exited");
     }
-}
-
-/// Runs `packmaster invite` beside the first node. Returns the arguments of the command that it prints.
-fn invite(root: &Path, options: &[&str]) -> String {
-    let output =
-        Command::new(packmaster()).arg("invite").args(options).current_dir(root.join("0")).output();
-    let printed = String::from_utf8(output.expect("run invite").stdout).expect("UTF-8");
-    printed.trim().strip_prefix("packmaster ").expect("a command").to_owned()
 }
 
 impl Drop for InvitedCluster {

@@ -1,0 +1,149 @@
+//! What packs, joins and doing nothing cost a cluster of `serve` and `join` with a proxy.
+//! Options: `--objects`, `--rounds`, `--seconds` (of idleness), `--old`.
+//!
+//! Packs run on idle nodes, beside `shelf pack` of the first build. During joins and a rebase, one client commits every
+//! 10 ms. The traffic is all that passes loopback, so nothing else may run.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+use std::{array, fs};
+
+use cluster_tests::client::{Client, Committed, Loaded};
+use cluster_tests::stock;
+
+use crate::support::invited::InvitedCluster;
+use crate::support::{Options, etcd, large};
+
+pub const PARTS: &[&str] = &["packs", "idle"];
+const PACK_ROWS: [&str; 9] = [
+    "shelf pack, s",
+    "the pack of one node, s",
+    "  times shelf pack (target 2.5)",
+    "the pack of three nodes, s",
+    "  times shelf pack (target 6)",
+    "a join, s",
+    "a rebase, s",
+    "longest commit during two joins, ms (target 50)",
+    "longest commit during the rebase, ms (target 50)",
+];
+const IDLE_ROWS: [&str; 5] = [
+    "an idle node, % of a processor",
+    "an idle member of etcd",
+    "  their ratio (target 1)",
+    "traffic with one proxy, KiB/s (target 20)",
+    "traffic of etcd",
+];
+/// After this time, a node has saved its index.
+const SETTLE: Duration = Duration::from_secs(2);
+/// After this time, the quick detection of failures is at work.
+const CALM: Duration = Duration::from_secs(11);
+const PACK: &str = "pack --wait --timeout 20m";
+
+pub fn run(options: &Options) {
+    let rounds = options.rounds(3);
+    if options.wants("packs") {
+        let (file, _) = large::file(options.objects.unwrap_or(1_000_000));
+        large::compare(options, PACK_ROWS, rounds, |program, _| {
+            packs(program, &options.builds()[0], &file)
+        });
+    }
+    if options.wants("idle") {
+        assert!(etcd::version().is_some(), "etcd is not installed");
+        let cost = |pids: &[u32]| idle_cost(pids, options.seconds(10.0));
+        let [etcd_percent, etcd_traffic] = etcd::while_idle(cost);
+        large::compare(options, IDLE_ROWS, rounds, |program, _| {
+            let mut cluster = InvitedCluster::single(program, None);
+            (1..3).for_each(|node| cluster.join(node));
+            let [percent, traffic] = cost(&cluster.node_pids());
+            [percent, etcd_percent, percent / etcd_percent, traffic, etcd_traffic]
+        });
+    }
+}
+
+fn packs(program: &Path, first_build: &Path, file: &Path) -> [f64; 9] {
+    let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
+    settle();
+    let (offline, _) = large::pack(first_build, file, &dir.path().join("packed"));
+    let pack = |cluster: &InvitedCluster| {
+        settle();
+        seconds(|| drop(cluster.ctl(PACK)))
+    };
+    let one = pack(&InvitedCluster::single(program, Some(file)));
+    let mut cluster = InvitedCluster::single(program, Some(file));
+    let [(join, first_ms), (_, second_ms)] =
+        [1, 2].map(|node| beside_commits(cluster.proxy, || cluster.join(node)));
+    let three = pack(&cluster);
+    cluster.stop_last_node();
+    pack(&cluster);
+    let (rebase, rebase_ms) = beside_commits(cluster.proxy, || cluster.start_node(2, "join"));
+    [
+        offline,
+        one,
+        one / offline,
+        three,
+        three / offline,
+        join,
+        rebase,
+        first_ms.max(second_ms),
+        rebase_ms,
+    ]
+}
+
+fn settle() {
+    rustix::fs::sync();
+    sleep(SETTLE);
+}
+
+fn seconds(work: impl FnOnce()) -> f64 {
+    let began = Instant::now();
+    work();
+    began.elapsed().as_secs_f64()
+}
+
+/// Returns the seconds of the work, and the milliseconds of the longest commit meanwhile.
+fn beside_commits(proxy: SocketAddr, work: impl FnOnce()) -> (f64, f64) {
+    let mut client = Client::connect(proxy).expect("connect");
+    let Ok(Loaded::Record(root)) = client.load(0) else { panic!("there is no root") };
+    let mut commit =
+        move || assert!(matches!(client.commit(&[(0, root.clone())]), Ok(Committed::Yes)));
+    commit();
+    settle();
+    static IS_WORKING: AtomicBool = AtomicBool::new(false);
+    IS_WORKING.store(true, Ordering::Relaxed);
+    let writer = thread::spawn(move || {
+        let mut longest: f64 = 0.0;
+        while IS_WORKING.load(Ordering::Relaxed) {
+            longest = longest.max(seconds(&mut commit));
+            sleep(Duration::from_millis(10));
+        }
+        longest * 1e3
+    });
+    let took = seconds(work);
+    IS_WORKING.store(false, Ordering::Relaxed);
+    (took, writer.join().expect("the client sees no error"))
+}
+
+/// The mean percentage of a processor that these processes take, and the KiB a second on loopback.
+fn idle_cost(pids: &[u32], seconds: f64) -> [f64; 2] {
+    let first_number = |text: &str| text.split_whitespace().next()?.parse::<f64>().ok();
+    let read = || {
+        let threads = pids
+            .iter()
+            .flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).expect("it runs"))
+            .flatten();
+        let schedules =
+            threads.flat_map(|thread| fs::read_to_string(thread.path().join("schedstat")));
+        let ns: f64 = schedules.filter_map(|text| first_number(&text)).sum();
+        let devices = fs::read_to_string("/proc/net/dev").expect("read the counters");
+        let bytes = devices.split_once("lo:").and_then(|(_, counters)| first_number(counters));
+        [ns / 1e7 / pids.len() as f64, bytes.expect("loopback is listed") / 1024.0]
+    };
+    sleep(CALM);
+    let before = read();
+    sleep(Duration::from_secs_f64(seconds));
+    let after = read();
+    array::from_fn(|figure| (after[figure] - before[figure]) / seconds)
+}
