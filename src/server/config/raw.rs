@@ -299,7 +299,8 @@ mod tests {
 
     #[test]
     fn a_key_of_the_wrong_shape_gets_the_right_form() {
-        let tables = "listen listen.unix listen.allow listener http http.tls ctl tls member hook hook.x timing limits log";
+        let tables = "listen listen.unix listen.allow listener http http.tls ctl tls member hook hook.x \
+            timing limits log";
         let numbers = "keep_generations timing.beat_ms limits.clients_max hook.x.retries";
         for key in tables.split(' ').chain(numbers.split(' ')) {
             for value in ["'text'", "-1", "true", "[1]"] {
