@@ -1,13 +1,10 @@
-//! What a master and a slave do when disks are full.
+//! What the master does when disks are full.
 //!
-//! **The master** checks the space last, when it knows that a commit is not in its chain and has no conflict. A commit
+//! The master checks the space last, when it knows that a commit is not in its chain and has no conflict. A commit
 //! that does not fit (`policy::commit_space`) waits, and is then checked again from the start. So a repeated commit
 //! that any master has appended is recognised, and never refused. A refusal is final, like a conflict.
 //!
 //! A commit that would take the room for a pack (`policy::pack_room`) waits in the same way.
-//!
-//! **A slave** that has no space for a transaction, or for all that it has missed, takes no more appends until it has.
-//! It still votes, confirms syncs, and learns what is committed.
 
 use std::sync::Arc;
 
@@ -275,15 +272,6 @@ impl Master {
 }
 
 impl Role {
-    pub fn resume_appends_if_space(&mut self, cx: &mut Context) {
-        if cx.file.is_awaited_space_free() {
-            slog::info!(cx.log, "there is disk space again: this node catches up");
-            cx.file.end_wait_for_space();
-            cx.request_heartbeat();
-            self.send_hello_to_master(cx);
-        }
-    }
-
     pub(super) fn own_disk_shortage_reason(&self, cx: &Context) -> Option<String> {
         if cx.file.is_waiting_for_space() && cx.file.space_for_commits_bytes() >= FREE_BYTES_MIN {
             return Some("the commits that it has missed do not fit on its disk".to_owned());
@@ -300,19 +288,4 @@ impl Role {
             room_bytes.or(cx.file.free_disk_bytes()).filter(|bytes| *bytes < FREE_BYTES_MIN)?;
         Some(format!("its disk is nearly full: {} KiB are left", free_bytes >> 10))
     }
-}
-
-/// Whether this slave has the space to write `bytes`, and to catch up. If not, it takes no more appends until it has.
-pub(super) fn check_space_or_pause_appends(bytes: u64, cx: &mut Context) -> bool {
-    let needed_bytes = bytes.max(cx.file.missed_bytes());
-    if local_file::has_space_to_replicate(needed_bytes, cx) {
-        return true;
-    }
-    if !cx.file.is_waiting_for_space() {
-        slog::warn!(cx.log, "the disk is full: this node takes no more transactions until space is freed";
-            "needed_bytes" => needed_bytes);
-        cx.request_heartbeat();
-    }
-    cx.file.begin_wait_for_space(bytes);
-    false
 }

@@ -5,19 +5,24 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
+use self::full_disk::check_space_or_pause_appends;
+use self::messages::{Append, parse_append, refuse_append, unmatched_append_reply};
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::full_disks::check_space_or_pause_appends;
 use crate::node::state::{
-    BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, TransactionPiece, consensus,
-    local_file, peers, refuse, voter,
+    BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, consensus, local_file, peers,
+    refuse, voter,
 };
 use crate::plausible::{SEQ_AHEAD_MAX, not_far_ahead};
 use crate::replication::wire;
-use crate::storage::task::{DiskTask, RECOVERING, SHORT_APPEND_BYTES};
-use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
+use crate::storage::task::{DiskTask, RECOVERING};
+use crate::types::{BootId, Chain, Epoch, NodeId, Seq, Tip};
 use crate::{shelf, work};
 
 mod cut_back;
+mod full_disk;
+mod messages;
+mod pieces;
+mod recovery;
 
 /// This node's state as a slave: the master that it follows, and how far its file matches the master's.
 #[derive(Serialize, Deserialize)]
@@ -26,7 +31,7 @@ pub struct Slave {
     pub(super) master: NodeId,
     master_boot: BootId,
     /// An append of this epoch has matched this node's file.
-    pub(super) has_matched_append: bool,
+    has_matched_append: bool,
     /// Appends of this epoch have verified that this node's file equals the master's up to this transaction.
     verified_seq: Seq,
     /// The committed position that the master has announced last. The status shows how far this node is behind it.
@@ -40,36 +45,6 @@ pub struct Slave {
 
 /// If wrong data arrives this often, the network is not the cause, and this node reports it to the master.
 const CORRUPT_APPENDS_TO_REPORT: u32 = 2;
-
-struct Append {
-    epoch: Epoch,
-    master_boot: BootId,
-    generation: Generation,
-    base_hash: Chain,
-    prev: Tip,
-    commit: Tip,
-    acknowledged_seq: Seq,
-    transactions: Bytes,
-    want_reply: bool,
-    append_number: u64,
-    piece: Option<TransactionPiece>,
-}
-
-fn parse_append(append: pb::Append) -> Result<Append, wire::WireError> {
-    Ok(Append {
-        epoch: Epoch(append.epoch),
-        master_boot: BootId(append.boot),
-        generation: Generation(append.generation),
-        base_hash: wire::decode_chain("base hash", &append.base_hash)?,
-        prev: wire::decode_tip("prev", append.prev.as_ref())?,
-        commit: wire::decode_tip("commit", append.commit.as_ref())?,
-        acknowledged_seq: Seq(append.acknowledged_seq),
-        transactions: append.transactions,
-        want_reply: append.want_reply,
-        append_number: append.number,
-        piece: append.piece.map(|piece| TransactionPiece::decode(*piece)).transpose()?,
-    })
-}
 
 /// How a received transaction relates to this node's file: it extends the file, is in it already, or differs from it.
 enum Received {
@@ -167,21 +142,6 @@ impl Role {
         });
         cx.request_heartbeat();
     }
-
-    /// Ends the recovery: all that this node may have acknowledged is back and durable, so the node counts again.
-    pub fn on_recovered(&mut self, cx: &mut Context) {
-        if cx.voter.unrecovered_loss().is_some() {
-            slog::info!(cx.log, "recovered: this node votes and acknowledges again"; "seq" => cx.file.durable().seq.0);
-        }
-        cx.voter.end_recovery();
-        // The marker is written at once, since only it shows at the next start whether data is missing from the file.
-        local_file::write_sync_marker_now(cx);
-        cx.request_heartbeat();
-        if let Some(slave) = self.as_slave_mut() {
-            slave.acknowledge_durable_tip(cx);
-        }
-        self.report_position_if_fenced(cx);
-    }
 }
 
 impl Slave {
@@ -257,70 +217,6 @@ impl Slave {
         }
         cx.emit(Event::Committed);
         outcome
-    }
-
-    fn receive_transaction_piece(
-        &mut self,
-        append: &Append,
-        piece: &TransactionPiece,
-        cx: &mut Context,
-    ) -> HandlerResult {
-        let tip = cx.file.tip();
-        let key = piece.key(append.generation, append.base_hash, append.prev);
-        let mut outcome = Ok(());
-        if append.prev == tip {
-            // The probe of a new master also names its epoch start as a piece.
-            let long_bytes = key.total_bytes().filter(|bytes| *bytes > SHORT_APPEND_BYTES as u64);
-            if let Some(bytes) = long_bytes
-                && !check_space_or_pause_appends(bytes, cx)
-            {
-                return self.learn_commit_while_full(append, cx);
-            }
-            let incoming = cx.file.incoming_pieces_mut();
-            outcome = incoming.add_piece(&key, piece.offset, &piece.data).map_err(BadMessage::from);
-        } else if !cx.file.shelf().has_tip(&key.end)? {
-            refuse_append(self.master, append, cx);
-            let fork = Comparison { last_equal_seq: append.prev.seq, is_forked: true };
-            self.learn_positions(append, fork, tip.seq, cx);
-            cx.emit(Event::Committed);
-            return Ok(());
-        }
-        let assembled = cx.file.incoming_pieces_mut().take_if_complete(&key);
-        if let Some((bytes, chain)) = assembled
-            && append.prev == tip
-        {
-            let appended = append_assembled(append, &key.end, bytes, chain, cx);
-            self.track_corrupt_streak(appended.is_ok(), append, cx);
-            outcome = appended.and(outcome);
-        }
-        let has_whole = append.prev.seq < tip.seq || cx.file.tip().seq > tip.seq;
-        let equal_seq = if has_whole || mutant!(PieceProvesWhole) { key.end.seq } else { tip.seq };
-        self.learn_positions(append, Comparison::equal_up_to(equal_seq), tip.seq, cx);
-        // Acknowledge even if the transaction was wrong: the master must learn that this node has kept none of it.
-        self.acknowledge_durable_tip(cx);
-        cx.emit(Event::Committed);
-        outcome
-    }
-
-    /// Takes only the committed position from an append, while there is no space for transactions. The answer repeats
-    /// the number of an earlier append, so the master does not resume its stream.
-    fn learn_commit_while_full(&mut self, append: &Append, cx: &mut Context) -> HandlerResult {
-        let tip = cx.file.tip().seq;
-        if append.prev.seq <= tip && file_has_readable_tip(&append.prev, cx)? {
-            self.learn_positions(append, Comparison::equal_up_to(append.prev.seq), tip, cx);
-            cx.emit(Event::Committed);
-        }
-        if append.commit.seq > cx.file.committed() && !cx.file.is_behind_for_lack_of_space() {
-            let has_commit = append.commit.seq <= tip && file_has_readable_tip(&append.commit, cx)?;
-            if !has_commit {
-                cx.file.mark_behind_for_lack_of_space();
-                cx.request_heartbeat();
-            }
-        }
-        if append.want_reply {
-            self.acknowledge_durable_tip(cx);
-        }
-        Ok(())
     }
 
     /// If the same transaction is wrong twice, this node reports it to the master, whose disk may return other bytes
@@ -416,33 +312,6 @@ impl Slave {
         }
     }
 
-    /// Returns whether this node has regained everything that it may have acknowledged before it lost data, and notes
-    /// if only a later epoch can prove that.
-    ///
-    /// The committed position that an open master announces covers everything that was committed before its epoch.
-    /// What this file has received since the loss came from masters of the same or later epochs, and each of them had
-    /// everything that this node had acknowledged. So a file that is long enough has all of that, even if its end must
-    /// still be cut off (model: damaged tail).
-    fn check_recovery(&self, cx: &mut Context) -> bool {
-        let durable = cx.file.durable();
-        let has_announced = self.announced.epoch == self.epoch && durable.seq >= self.announced.seq;
-        let mut is_recovered = false;
-        let mut awaits_epoch = false;
-        if let Some(loss) = cx.voter.unrecovered_loss()
-            && !voter::peer_recalls_later_ack(self.epoch, durable.seq, cx)
-        {
-            let has =
-                |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().has_tip(tip).unwrap_or(false);
-            is_recovered =
-                loss.is_recovered(self.epoch, cx.file.generation(), durable, has_announced, has);
-            awaits_epoch = has_announced && !is_recovered;
-        }
-        if cx.voter.set_caught_up_in_epoch(awaits_epoch.then_some(self.epoch)) {
-            cx.request_heartbeat();
-        }
-        is_recovered
-    }
-
     /// Notifies the epoch's master, unasked, that this node can take appends now.
     pub fn send_hello_to_master(&mut self, cx: &mut Context) {
         let reply = unmatched_append_reply(self.master_boot, &cx.file.coarse_sample_tips(), cx);
@@ -502,48 +371,6 @@ fn verify_and_append(
     }
     cx.file.append_in_memory(&tx, bytes.clone());
     Ok(Received::New(bytes, seq))
-}
-
-/// Verifies and writes a transaction that has arrived in pieces. After an error the master sends all of it again.
-fn append_assembled(
-    append: &Append,
-    end: &Tip,
-    bytes: Bytes,
-    chain: Chain,
-    cx: &mut Context,
-) -> HandlerResult {
-    let offset = cx.file.tip().offset;
-    // A valid chain is not enough: the assembled transaction must end with the chain that the master announced.
-    let received = if bytes.ends_with(&end.chain.0) {
-        verify_and_append(append, bytes, Some(chain), cx)?
-    } else {
-        Received::Fork
-    };
-    match received {
-        Received::New(bytes, _) => local_file::write_appended(offset, bytes, cx),
-        Received::NoSpace => {}
-        _ => return refuse(format!("the received pieces are not {end}")),
-    }
-    Ok(())
-}
-
-fn refuse_append(to: NodeId, append: &Append, cx: &mut Context) {
-    let reply = unmatched_append_reply(append.master_boot, &cx.file.coarse_sample_tips(), cx);
-    cx.send(to, Kind::AppendReply(pb::AppendReply { number: append.append_number, ..reply }));
-}
-
-/// An answer that acknowledges nothing. The master looks for the common point among `points`.
-fn unmatched_append_reply(boot: BootId, points: &[Tip], cx: &Context) -> pb::AppendReply {
-    pb::AppendReply {
-        epoch: cx.voter.promised().0,
-        boot: boot.0,
-        generation: cx.file.generation().0,
-        base_hash: wire::put_chain(cx.file.base_hash()),
-        durable: Some(wire::encode_tip(&cx.file.durable())),
-        recovering: cx.voter.unrecovered_loss().is_some(),
-        points: wire::encode_tips(points),
-        ..Default::default()
-    }
 }
 
 fn concatenate_bytes(mut parts: Vec<Bytes>) -> Bytes {

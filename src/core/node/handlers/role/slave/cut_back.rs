@@ -3,9 +3,10 @@
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
+use super::Slave;
+use super::full_disk::check_space_or_pause_appends;
+use super::messages::unmatched_append_reply;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::full_disks::check_space_or_pause_appends;
-use crate::node::handlers::role::slave::{Slave, unmatched_append_reply};
 use crate::node::state::{Context, HandlerResult, local_file};
 use crate::replication::{points, wire};
 use crate::types::NodeId;
