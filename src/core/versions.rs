@@ -97,14 +97,22 @@ pub fn release_of(hello: &Hello) -> String {
     }
 }
 
-/// Whether two versions are more than one release apart. Only neighbouring releases are tested together. The third
-/// number marks fixes, which change no format. Between major versions this is false, and the formats decide.
+/// The major and minor number of a version. The third number marks fixes, which change no format.
+#[derive(Clone, Copy, Debug)]
+pub struct Release(pub u64, pub u64);
+
+impl Release {
+    /// None if the version is unknown or malformed.
+    pub fn of(version: &str) -> Option<Release> {
+        let mut numbers = version.split('.').map(str::parse);
+        Some(Release(numbers.next()?.ok()?, numbers.next()?.ok()?))
+    }
+}
+
+/// Whether two versions are more than one release apart. Only neighbouring releases are tested together. Between major
+/// versions this is false, and the formats decide.
 pub fn skips_a_release(one: &str, other: &str) -> bool {
-    let release = |version: &str| {
-        let mut numbers = version.split('.').map(str::parse::<u64>);
-        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
-    };
-    match (release(one), release(other)) {
+    match (Release::of(one), Release::of(other)) {
         (Some(one), Some(other)) if one.0 == other.0 => one.1.abs_diff(other.1) > 1,
         _ => false,
     }

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 mod request;
 mod revocation;
 
-use packmaster_core::admin::authority::{
-    KeyHandover, plan_ca_key_handover, predates_ca_key_sharing,
-};
+use packmaster_core::admin::authority::{KeyHandover, plan_ca_key_handover};
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::admin::words::NodeRole;
+use packmaster_core::versions::Release;
 use packmaster_proto::admin;
 use packmaster_proto::admin::AdminReply;
 use packmaster_proto::admin::admin_request::Verb as Request;
@@ -276,7 +275,7 @@ fn copy_ca_key_for_old_release(
     status: &Status,
     remove: &admin::RemoveMember,
 ) -> Result<(), Failure> {
-    let is_old = |own: &NodeStatus| predates_ca_key_sharing(own) || own.version.starts_with("0.4.");
+    let is_old = |own: &NodeStatus| matches!(Release::of(&own.version), Some(Release(0, 2..=4)));
     if !status.own_node().is_some_and(is_old) {
         return Ok(());
     }

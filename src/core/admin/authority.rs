@@ -10,6 +10,7 @@ use super::model::{NodeStatus, Status};
 use super::shell::printable;
 use super::view::ClusterView;
 use crate::types::NodeId;
+use crate::versions::Release;
 
 /// The name of the CA's directory, in a data directory.
 pub const CA_DIRECTORY_NAME: &str = "authority";
@@ -93,5 +94,5 @@ pub fn running_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
 
 /// Whether the member runs a release that shares no invitations with other members, and takes no CA key from them.
 pub fn predates_ca_key_sharing(node: &NodeStatus) -> bool {
-    ["0.2.", "0.3."].iter().any(|release| node.version.starts_with(release))
+    matches!(Release::of(&node.version), Some(Release(0, 2..=3)))
 }
