@@ -32,11 +32,6 @@ pub(super) const COUNTER_MAX: u64 = 1 << 62;
 /// `asked_by` of decisions that no person asked for. For a pack, the cause follows it.
 pub const AUTOMATIC: &str = "automatic";
 
-/// Whether the cluster itself has requested a decision, and not a person.
-pub fn is_automatic(asked_by: &str) -> bool {
-    asked_by.split(", ").next() == Some(AUTOMATIC)
-}
-
 /// What a committed command has done to the state. The same on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ApplyOutcome {

@@ -61,12 +61,13 @@ mod packs;
 mod proxies;
 mod refusal;
 mod replacements;
+mod requester;
 mod rescue;
 mod restores;
 pub(crate) mod settings;
 mod state;
 
-pub use apply::{AUTOMATIC, command, is_automatic};
+pub use apply::{AUTOMATIC, command};
 pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
 pub use decision_kind::DecisionKind;
@@ -80,6 +81,7 @@ pub(crate) use proxies::PROXIES_MAX;
 pub(crate) use refusal::CommandRefusal;
 pub use refusal::{ELECTION_REFUSALS, Refusal};
 pub(crate) use refusal::{NO_MASTER, NO_SUCCESSOR, TOO_FEW_IN_SYNC};
+pub use requester::Requester;
 pub use rescue::{disk_uuid_after_rescue, is_successor};
 pub use settings::{
     ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, PACK_ON_LOW_SPACE, Settings, check as check_setting,

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, ControllerView, member_name};
 use crate::control::{
-    AUTOMATIC, LastPackEnd, Pack, PackObstacle, PendingElection, Settings, is_automatic,
+    AUTOMATIC, LastPackEnd, Pack, PackObstacle, PendingElection, Requester, Settings,
 };
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::disk_space;
@@ -335,7 +335,8 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) {
         let hours = Settings::of(view.state).hours;
-        let out_of_hours = is_automatic(asked_by) && !hours.contains_time(view.now.wall_us);
+        let is_automatic = matches!(Requester::of(asked_by), Requester::Cluster(_));
+        let out_of_hours = is_automatic && !hours.contains_time(view.now.wall_us);
         let out_of_hours = out_of_hours && !self.needs_pack_to_remove_damage(view);
         if self.is_master_open_long_enough(view)
             && !out_of_hours
@@ -361,7 +362,9 @@ impl Controller {
             return;
         }
         match view.pack_facts().check_start(Purpose::Pack).map_err(|why| why.to_string()) {
-            Ok(start) => self.start_pack(view, start, format!("{AUTOMATIC}, {cause}"), out),
+            Ok(start) => {
+                self.start_pack(view, start, Requester::Cluster(Some(&cause)).to_string(), out)
+            }
             Err(why) if self.pack_scheduler.last_reported_obstacle != why => {
                 self.pack_scheduler.last_reported_obstacle.clone_from(&why);
                 out.push(ControllerAction::PackWaits { why_due: cause, why_blocked: why });

@@ -939,6 +939,14 @@ mod member_set;
 
 #[test]
 fn a_user_whose_name_begins_like_automatic_is_a_person() {
-    assert!(is_automatic("automatic") && is_automatic("automatic, the file has doubled"));
-    assert!(!is_automatic("automatic-deploy@web1"));
+    use crate::control::Requester;
+    for (text, requester) in [
+        ("automatic", Requester::Cluster(None)),
+        ("automatic, the file has doubled", Requester::Cluster(Some("the file has doubled"))),
+        ("automatic-deploy@web1", Requester::Named("automatic-deploy@web1")),
+        ("ann, automatic", Requester::Named("ann, automatic")),
+    ] {
+        assert_eq!(Requester::of(text), requester);
+        assert_eq!(requester.to_string(), text);
+    }
 }

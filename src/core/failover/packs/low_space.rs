@@ -5,7 +5,7 @@
 
 use packmaster_proto::control::{Beat, Reason};
 
-use crate::control::{AUTOMATIC, Pack};
+use crate::control::{AUTOMATIC, Pack, Requester};
 use crate::failover::controller::{Controller, ControllerAction, ControllerView, member_name};
 use crate::policy::disk_space;
 use crate::policy::pack_room::consecutive_failed_packs;
@@ -42,7 +42,8 @@ impl Controller {
         let may_begin = (is_at_once || self.is_master_open_long_enough(view))
             && self.ms_since_last_pack(view).is_some_and(|rested_ms| rested_ms >= wait_ms(view));
         if may_begin {
-            self.start_pack(view, start, format!("{AUTOMATIC}, {}", cause_text(view, cause)), out);
+            let asked_by = Requester::Cluster(Some(&cause_text(view, cause))).to_string();
+            self.start_pack(view, start, asked_by, out);
         }
         may_begin
     }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::render::milliseconds;
-use packmaster_core::control::{AUTOMATIC, DecisionKind, is_automatic};
+use packmaster_core::control::{AUTOMATIC, DecisionKind, Requester};
 
 use super::{clock, format_duration, parse_rfc3339_us};
 
@@ -57,10 +57,9 @@ fn event_started_by(first: &Decision, later: &[Decision]) -> Option<Event> {
         }
         DecisionKind::PackStart => {
             // An automatic pack has its cause in `asked_by`.
-            cause = if is_automatic(&first.asked_by) {
-                first.asked_by.clone()
-            } else {
-                format!("asked for by {}", first.asked_by)
+            cause = match Requester::of(&first.asked_by) {
+                Requester::Cluster(_) => first.asked_by.clone(),
+                Requester::Named(name) => format!("asked for by {name}"),
             };
             use DecisionKind::{Generation, PackCancel, PackInterrupted};
             let end = next(&[Generation, PackCancel, PackInterrupted]);
