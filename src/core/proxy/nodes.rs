@@ -16,7 +16,7 @@ use bytes::Bytes;
 use packmaster_proto::proxy::{Member, NodeState, Pong};
 
 use self::watch::FollowedNodeWatchdog;
-use super::status::READY_STATE;
+use super::status::{OTHER_CLUSTER_STATE, READY_STATE};
 use super::{NO_MAJORITY, NodeStatus};
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
@@ -113,7 +113,7 @@ impl NodeSuitability {
             NodeSuitability::NoMaster => "has no master",
             NodeSuitability::NotServing => "does not serve",
             NodeSuitability::Silent => "silent",
-            NodeSuitability::OtherCluster => "in another cluster",
+            NodeSuitability::OtherCluster => OTHER_CLUSTER_STATE,
             NodeSuitability::NotConnected => "not connected",
         }
     }

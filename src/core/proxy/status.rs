@@ -11,6 +11,8 @@ use crate::durus::LostSnapshots;
 pub const NO_MAJORITY: &str = "has no majority";
 /// The `state` of a node that the proxy can follow.
 pub(super) const READY_STATE: &str = "ready";
+/// The `state` of a node that belongs to another cluster than the proxy.
+pub(super) const OTHER_CLUSTER_STATE: &str = "in another cluster";
 
 /// What a proxy knows about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -122,6 +124,11 @@ impl NodeStatus {
     /// Whether the node has a master, which has no majority of the voters.
     pub fn lacks_majority(&self) -> bool {
         self.state == NO_MAJORITY
+    }
+
+    /// Whether the node belongs to another cluster than the proxy.
+    pub fn is_in_other_cluster(&self) -> bool {
+        self.state == OTHER_CLUSTER_STATE
     }
 }
 

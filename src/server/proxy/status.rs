@@ -149,7 +149,7 @@ fn format_status_report(report: &ProxyStatusReport) -> String {
         };
         lines.push(format!("next    {}", step.shell_line()));
     }
-    if status.other_cluster || status.nodes.iter().any(|node| node.state == "in another cluster") {
+    if status.other_cluster || status.nodes.iter().any(|node| node.is_in_other_cluster()) {
         let advice = "correct the list of nodes, or restart the proxy if the cluster was replaced";
         lines.push(format!("next    {advice}"));
     } else if followed.is_none() && certificate_days_left.is_some() && !status.draining {
