@@ -107,7 +107,7 @@ fn replace_ca(client: &Client, force: bool) -> Result<Replacement, Failure> {
 fn fetch_open_invitations(client: &Client) -> Result<Vec<InvitationRow>, Failure> {
     let json = send_order_of_kind(client, Kind::List(List {}))?;
     let mut all: Vec<InvitationRow> = serde_json::from_value(json).map_err(not_understood)?;
-    all.retain(|invitation| invitation.state == "open");
+    all.retain(|invitation| invitation.is_open());
     Ok(all)
 }
 

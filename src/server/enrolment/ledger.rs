@@ -131,6 +131,11 @@ pub struct InvitationRow {
 }
 
 impl InvitationRow {
+    /// Whether the invitation can still be used.
+    pub fn is_open(&self) -> bool {
+        self.state == "open"
+    }
+
     /// Whether the invitation is open or was used, so that its name must not be given out again.
     pub(crate) fn reserves_name(&self) -> bool {
         matches!(&self.state[..], "open" | "used")
