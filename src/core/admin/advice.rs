@@ -201,7 +201,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
 fn was_removed(view: &ClusterView, name: &str) -> bool {
     view.state.history.iter().any(|decision| {
         DecisionKind::of(&decision.what) == DecisionKind::MemberLeaves
-            && crate::control::parse_leaving_member_name(&decision.why) == name
+            && super::sentences::parse_leaving_member_name(&decision.why) == name
     })
 }
 

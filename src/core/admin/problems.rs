@@ -289,13 +289,6 @@ impl Status {
         self.verdict == Verdict::Healthy && self.urgent_problems().next().is_some()
     }
 
-    /// The summary without the sentences of the problems, for a place that lists those.
-    pub fn summary_without_problems(&self) -> &str {
-        self.problems.iter().rev().fold(&self.summary, |summary, problem| {
-            summary.strip_suffix(&problem.text).map_or(summary, str::trim_end)
-        })
-    }
-
     /// For the status of a node before 0.5.0, which has no list: adds the problems that its other fields show.
     pub fn derive_problems_for_old_node(&mut self) {
         let summary = self.summary.clone();

@@ -21,6 +21,9 @@ pub const CERTIFICATE_REFUSED: &str = "it refuses this side's certificate";
 pub const REFUSED_AS_EXPIRED: &str = ", which has expired";
 /// How the refusal of a restore begins if the state is older than the node's files.
 pub const STATE_TOO_OLD_PREFIX: &str = "the files go back only to";
+/// Why the process of a removed node exits.
+pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was used before. Its data \
+    directory still has its data. To join, it needs an empty directory, and an id that no node has ever had";
 
 /// Why the request was refused. `RefusalCode::NoCode` if it was not refused.
 pub fn refusal_code(reply: &AdminReply) -> RefusalCode {
@@ -85,6 +88,37 @@ pub fn without_pack_id(why: &str) -> &str {
 /// The durations in the reason of a decision `generation`, such as "mark 1.2 s, build 8.0 s".
 pub fn parse_pack_step_durations(why: &str) -> Option<&str> {
     Some(why.split_once(": ")?.1)
+}
+
+/// Whether the reason of an exit, or the end of a log, says that the node was removed. Neither `Action::Exit` nor the
+/// exit status tells that from a requested stop, and both are released.
+pub fn reports_removal(text: &str) -> bool {
+    text.contains(REMOVED)
+}
+
+/// Whether an archiver's report calls this folder lost. Version 0.4.0 names the folder only in the sentence.
+pub fn reports_lost_folder(lost: &str, folder: &str) -> bool {
+    lost.starts_with(&lost_folder_sentence(folder))
+}
+
+/// How an archiver's report of a lost folder begins.
+pub fn lost_folder_sentence(folder: &str) -> String {
+    format!("its oldest folder, {folder}, is gone")
+}
+
+/// The member's name in the reason of a `MemberLeaves` decision. The state forgets the names of removed members, so
+/// this text is the only place that still has it, and must begin with the name.
+pub(super) fn parse_leaving_member_name(why: &str) -> &str {
+    why.split_once(' ').map_or(why, |(name, _)| name)
+}
+
+impl Status {
+    /// The summary without the sentences of the problems, for a place that lists those.
+    pub fn summary_without_problems(&self) -> &str {
+        self.problems.iter().rev().fold(&self.summary, |summary, problem| {
+            summary.strip_suffix(&problem.text).map_or(summary, str::trim_end)
+        })
+    }
 }
 
 /// The report of a node before 0.6.0, which sends its advice only as lines.

@@ -163,6 +163,7 @@ impl State {
         refuse_if(!can_lead, || format!("without {name} there would be no master"))?;
         self.leaving_members.insert(node);
         self.last_member_change_index = self.applied_index;
+        // `admin::sentences` reads the name back.
         let why = with_reason(&format!("{name} leaves the cluster"), &leaves.reason);
         self.add_history(at, DecisionKind::MemberLeaves, Some(node), &leaves.asked_by, &why);
         Ok(())
@@ -211,10 +212,4 @@ fn decode_clipped_member(member: Option<&pb::Member>) -> Result<Member, Refusal>
         *text = truncate_text(text);
     }
     Ok(member)
-}
-
-/// The member's name in the reason of a `MemberLeaves` decision. The state forgets the names of removed members, so
-/// this text is the only place that still has it, and must begin with the name.
-pub(crate) fn parse_leaving_member_name(why: &str) -> &str {
-    why.split_once(' ').map_or(why, |(name, _)| name)
 }

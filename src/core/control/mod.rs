@@ -74,7 +74,6 @@ pub use decision_kind::DecisionKind;
 pub use levels::{COMMAND_LEVEL, INSTALL_NEWER};
 pub(crate) use levels::{LOW_SPACE_LEVEL, RECOVER_FENCE_COMMAND_LEVEL};
 pub use member_set::check_name;
-pub(crate) use members::parse_leaving_member_name;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use pack_obstacle::PackObstacle;
 pub(crate) use proxies::PROXIES_MAX;

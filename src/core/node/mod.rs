@@ -22,8 +22,8 @@ pub use router::Core;
 pub use start::{StartError, start, start_with, take_file_if_untouched};
 pub use state::local_file::FETCH_BYTES_MAX;
 pub use state::local_file::FOLLOW_BYTES;
-pub use state::members::REMOVED;
 pub use state::setup::Setup;
 
+pub use crate::admin::sentences::REMOVED;
 pub use crate::failover::controller::Timing;
 pub use crate::storage::task::FIRST;

@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use packmaster_core::admin::sentences::{lost_folder_sentence, reports_lost_folder};
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_proto::control::ArchiveReport;
@@ -206,11 +207,9 @@ impl ArchiveHealthTracker {
             let was_pruned = range.first_tx.is_some_and(|first| first.time_us <= kept_since_us);
             let gone = FolderName::parse(&report.oldest_folder)
                 .filter(|known| *known < oldest.name && !was_pruned);
-            let why = |folder: &FolderName| format!("its oldest folder, {folder}, is gone");
             let is_back = match FolderName::parse(&report.lost_folder) {
                 Some(lost) => oldest.name <= lost,
-                // Version 0.4.0 names the folder only in the text.
-                None => report.lost.starts_with(&why(&oldest.name)),
+                None => reports_lost_folder(&report.lost, oldest.name.as_str()),
             };
             let has_expired = !report.lost_folder.is_empty()
                 && range.first_tx.is_some_and(|first| (1..=kept_since_us).contains(&first.time_us));
@@ -221,7 +220,7 @@ impl ArchiveHealthTracker {
             if let Some(gone) = gone
                 && report.lost.is_empty()
             {
-                report.lost = self.data_loss_message(&why(&gone));
+                report.lost = self.data_loss_message(&lost_folder_sentence(gone.as_str()));
                 report.lost_folder = gone.to_string();
             }
             report.oldest_folder = oldest.name.to_string();

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::Arc;
 
+use packmaster_core::admin::sentences::reports_removal;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::node::io::Input;
-use packmaster_core::node::{REMOVED, StartError, take_file_if_untouched};
+use packmaster_core::node::{StartError, take_file_if_untouched};
 use packmaster_core::raft::{RaftLog, RaftLogError};
 use packmaster_core::recorder::recorded;
 use packmaster_core::shelf::Shelf;
@@ -159,7 +160,7 @@ pub fn run(args: Args) -> ExitCode {
             re_exec_process(&program, has_passed)
         }
         Ok(exit) if !exit.failed => {
-            if exit.reason == REMOVED
+            if reports_removal(&exit.reason)
                 && let Some(Err(error)) = home.as_ref().map(EnrolmentDirectory::mark_removed)
             {
                 warn!(log, "cannot record that this node was removed"; "why" => %error);

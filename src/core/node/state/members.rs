@@ -10,16 +10,13 @@ use packmaster_proto::control::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::admin::sentences::REMOVED;
 use crate::control::{AUTOMATIC, Member, PROVISIONAL_ID_MIN};
 use crate::delays::NEWCOMER_MS;
 use crate::node::state::{Action, Context, consensus, peers, voter};
 use crate::policy::quorums;
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
-
-/// Why the process of a removed node exits.
-pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was used before. Its data \
-    directory still has its data. To join, it needs an empty directory, and an id that no node has ever had";
 
 /// Why a peer's message is ignored instead of being given to a handler.
 pub enum IgnoreReason {
