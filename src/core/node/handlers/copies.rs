@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
+use crate::datadir::orphans::ORPHANS_DIRECTORY;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::failover::speed::Steps;
 use crate::node::state::{
@@ -36,8 +37,7 @@ pub use confirm::is_confirmation_id;
 /// Greatest number of concurrent reads for all tools, and of lists that wait for their confirmation.
 const CONCURRENT_READS_MAX: usize = 64;
 const PENDING_LISTS_MAX: usize = 64;
-/// Prefix of the names of files that were kept aside, and how many of them are listed.
-const ORPHANS_PREFIX: &str = "orphans/";
+/// How many of the files that were kept aside are listed.
 const LISTED_ORPHANS_MAX: usize = 1000;
 
 /// Returns the files that tools may copy, newest generation first, or why there are none.
@@ -65,7 +65,7 @@ struct PendingFileListRequest {
 fn list_orphan_files(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
     let disk = &cx.setup.disk;
     let mut names = disk.list()?;
-    names.retain(|name| name.starts_with(ORPHANS_PREFIX));
+    names.retain(|name| name.starts_with(ORPHANS_DIRECTORY));
     let last = names.split_off(names.len().saturating_sub(LISTED_ORPHANS_MAX));
     let offered = |name: String| {
         let len = disk.open(&name)?.len()?;
@@ -182,7 +182,7 @@ impl FileCopyServer {
                 let file = file.ok_or("that generation is gone: list the files again")?;
                 (file.name, file.visible_bytes)
             }
-            orphan if orphan.starts_with(ORPHANS_PREFIX) => {
+            orphan if orphan.starts_with(ORPHANS_DIRECTORY) => {
                 let len = cx.setup.disk.open(orphan).and_then(|file| file.len());
                 (orphan.to_owned(), len.map_err(|error| error.to_string())?)
             }
