@@ -1,7 +1,7 @@
 //! The part of packmaster that only computes: inputs and the time go in, results come out.
 //!
-//! This crate cannot use tokio, mio or rustix. The tests of `purity.rs` look for clocks, files and threads of the
-//! standard library. `ARCHITECTURE.md` in the directory above describes the modules.
+//! This crate cannot use tokio, mio or rustix. Its `.clippy.toml` forbids clocks, random numbers, files, sockets and
+//! threads. `ARCHITECTURE.md` in the directory above describes the modules.
 //!
 //! This crate is a part of the program `packmaster`, and promises no stable interface.
 

@@ -459,6 +459,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(clippy::disallowed_methods, reason = "a switch must not reach other threads")]
     fn a_rule_is_broken_on_one_thread_and_only_inside() {
         assert!(!broken(Mutant::AckBeforeSync));
         let (elsewhere, reached) = with(Mutant::AckBeforeSync, || {

@@ -1,24 +1,7 @@
-//! Reads the sources and checks that the core uses no threads, sockets, files, clocks or randomness
-//! (ARCHITECTURE.md, "Invariants").
+//! Reads the sources and checks the rules for handlers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-
-const IMPURE: [&str; 13] = [
-    "tokio",
-    "mio::",
-    "rustix",
-    "getrandom",
-    "rand::",
-    "std::fs",
-    "std::net",
-    "std::thread",
-    "std::process",
-    "std::env",
-    "Instant",
-    "SystemTime",
-    "thread::",
-];
 
 fn src() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_owned()
@@ -44,29 +27,6 @@ fn sources(path: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(path).expect("a directory") {
         sources(&entry.expect("a file").path(), found);
     }
-}
-
-#[test]
-fn the_core_is_pure() {
-    let src = src();
-    let mut files = Vec::new();
-    sources(&src, &mut files);
-    assert!(files.len() > 100, "{} files", files.len());
-    let mut wrong = Vec::new();
-    for file in files {
-        let name = file.strip_prefix(&src).expect("below src").display().to_string();
-        let text = fs::read_to_string(&file).expect("read a source");
-        let code = text.lines().take_while(|line| *line != "mod tests {");
-        for (nth, line) in code.enumerate() {
-            let line = line.split("//").next().unwrap_or_default();
-            // The shell draws the numbers; only the type of its error is named here.
-            let line = line.replace("getrandom::Error", "");
-            if let Some(what) = IMPURE.iter().find(|what| line.contains(**what)) {
-                wrong.push(format!("{name}:{}: {what}", nth + 1));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "not allowed in the core: {wrong:#?}");
 }
 
 /// A source file of the node.

@@ -320,6 +320,7 @@ fn a_wrong_read_is_repeated_and_a_failed_write_spoils_its_bytes() {
 
 /// A read during an append returns the bytes from before or after it.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the threads of the shell share a file")]
 fn reads_during_appends_are_correct() {
     let (disk, _) = disk();
     let file = disk.create(NAME).unwrap();
