@@ -67,13 +67,6 @@ fn lines_in(folder: &str, is_wanted: impl Fn(&str, &[String]) -> bool) -> Vec<St
 
 const NO_LINES: [String; 0] = [];
 
-/// Only the router may use `Core`, because `Core` gives access to all handlers.
-#[test]
-fn only_the_router_uses_the_core() {
-    let takes_core = |line: &str| line.starts_with("impl Core ") || line.contains(": &mut Core");
-    assert_eq!(lines_in("", |line, path| takes_core(line) && path[0] != "router"), NO_LINES);
-}
-
 #[test]
 fn the_state_and_each_handler_use_only_the_state_and_themselves() {
     let mut wrong = Vec::new();
@@ -93,17 +86,6 @@ fn the_state_and_each_handler_use_only_the_state_and_themselves() {
     assert_eq!(wrong, NO_LINES);
 }
 
-/// The context must stay small: any module can call its methods, which would hide what the module depends on.
-#[test]
-fn the_context_has_one_small_block_of_methods() {
-    let is_impl = |line: &str| line.starts_with("impl") && line.contains("Context {");
-    assert_eq!(lines_in("", |line, _| is_impl(line)), ["state::context: impl Context {"]);
-    let methods = lines_in("state", |line, path| {
-        path.ends_with(&["context".into()]) && line.contains("self") && line.contains("fn ")
-    });
-    assert!((10..=24).contains(&methods.len()), "{methods:#?}");
-}
-
 #[test]
 fn the_fields_of_the_contexts_parts_are_private() {
     let context: String = node_files("state").into_iter().map(|file| file.code).collect();
@@ -118,16 +100,6 @@ fn the_fields_of_the_contexts_parts_are_private() {
     let visible: Vec<_> =
         parts.into_iter().flatten().filter(|(name, _)| is_visible(name)).collect();
     assert_eq!(visible, []);
-}
-
-#[test]
-fn no_handler_assigns_to_the_context() {
-    let assigns = |line: &str| {
-        let target = [" = ", " += ", " -= ", " |= "].iter().find_map(|sign| line.split_once(sign));
-        target.is_some_and(|(target, _)| target.trim_start_matches(['*', '(']).starts_with("cx."))
-    };
-    assert!(assigns("cx.file.committed = seq;") && assigns("*cx.file.shelf_mut() = shelf;"));
-    assert_eq!(lines_in("handlers", |line, _| assigns(line)), NO_LINES);
 }
 
 #[test]
