@@ -8,8 +8,6 @@
 
 #[doc(hidden)]
 mod exports;
-#[cfg(test)]
-mod layout;
 
 #[doc(hidden)]
 pub use packmaster_proto as proto;

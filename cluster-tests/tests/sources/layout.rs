@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
 /// The Rust files below a directory, as paths from the root, with their texts.
@@ -137,4 +137,37 @@ fn tests_of_the_long_run_have_its_name_and_are_ignored() {
         }
     }
     assert!(count > 10, "only {count} tests were found");
+}
+
+/// The walks in ARCHITECTURE.md name functions as "`file.rs` `function`, `function`": all of them exist.
+#[test]
+fn the_walks_name_what_is_there() {
+    let text = fs::read_to_string(root().join("src/ARCHITECTURE.md")).expect("the architecture");
+    let files = sources(Path::new("src"));
+    // Every other piece stands between backticks.
+    let pieces: Vec<&str> = text.split('`').collect();
+    let mut named = 0;
+    let mut missing = Vec::new();
+    for (nth, path) in pieces.iter().enumerate().skip(1).step_by(2) {
+        if !path.ends_with(".rs") {
+            continue;
+        }
+        let found = files.iter().filter(|(file, _)| file.ends_with(path));
+        let code: String = found.map(|(_, text)| text.as_str()).collect();
+        let follows = |at: &usize| matches!(pieces[at - 1].trim(), "" | ",");
+        let functions = (nth + 2..pieces.len()).step_by(2).take_while(follows);
+        for name in
+            functions.map(|at| pieces[at]).take_while(|name| !name.contains(['.', '/', ' ']))
+        {
+            named += 1;
+            if !code.contains(&format!("fn {name}(")) && !code.contains(&format!("fn {name}<")) {
+                missing.push(format!("{path} {name}"));
+            }
+        }
+        if code.is_empty() {
+            missing.push((*path).to_owned());
+        }
+    }
+    assert!(named > 30, "{named} functions");
+    assert!(missing.is_empty(), "only in ARCHITECTURE.md: {missing:#?}");
 }

@@ -1,0 +1,3 @@
+//! Checks the sources against the rules of `src/ARCHITECTURE.md` and `CONTRIBUTING.md`.
+
+mod layout;
