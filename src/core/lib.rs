@@ -26,8 +26,6 @@ pub mod parse;
 mod plausible;
 mod policy;
 pub mod proxy;
-#[cfg(test)]
-mod purity;
 pub mod raft;
 pub mod recorder;
 mod replay_log;

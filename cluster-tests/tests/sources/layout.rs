@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-fn root() -> &'static Path {
+pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
@@ -22,7 +22,7 @@ fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
 }
 
 /// The folders in the picture at the head of `ARCHITECTURE.md`, from top to bottom.
-fn picture() -> Vec<PathBuf> {
+pub fn picture() -> Vec<PathBuf> {
     let text = fs::read_to_string(root().join("src/ARCHITECTURE.md")).unwrap();
     let mut folders = Vec::new();
     let mut above = Vec::new();
@@ -38,45 +38,6 @@ fn picture() -> Vec<PathBuf> {
     folders
 }
 
-/// The modules that a file of a crate in `src/` names outside of its tests, as paths from the root.
-fn imports(file: &Path, text: &str) -> Vec<PathBuf> {
-    let mut module = file.with_extension("");
-    if module.ends_with("mod") {
-        module.pop();
-    }
-    let code = text.lines().take_while(|line| *line != "mod tests {");
-    let code = String::from_iter(code.flat_map(|line| [line.split("//").next().unwrap(), " "]));
-    // `pub(in crate::...)` is a visibility, and must not count as an import.
-    let code = code.replace("pub(in crate", "");
-    let mut found = Vec::new();
-    let mut group: Option<&str> = None;
-    for word in code.split(|c: char| !c.is_alphanumeric() && !"_:{;".contains(c)) {
-        for word in word.split_inclusive(['{', ';']) {
-            let path = format!("{}{}", group.unwrap_or(""), word.trim_end_matches(['{', ';']));
-            if word.ends_with("::{") && group.is_none() {
-                group = word.strip_suffix('{');
-                continue;
-            } else if word.ends_with(';') {
-                group = None;
-            }
-            if !path.starts_with("crate::") && !path.starts_with("super::") || path.ends_with("::")
-            {
-                continue;
-            }
-            let mut target = module.clone();
-            for name in path.split("::") {
-                match name {
-                    "crate" => target = file.iter().take(2).collect(),
-                    "super" => drop(target.pop()),
-                    name => target.push(name),
-                }
-            }
-            found.push(target);
-        }
-    }
-    found
-}
-
 #[test]
 fn the_picture_is_the_tree() {
     let folders = picture();
@@ -89,38 +50,6 @@ fn the_picture_is_the_tree() {
             assert!(!root().join(&path).is_dir() || folders.contains(&path), "add {path:?}");
         }
     }
-}
-
-/// A folder may import the folders below it in the picture, and the files at the top of its crate. It may not import
-/// other files in its parent folder, because those files connect the folders.
-#[test]
-fn imports_run_downward() {
-    let folders = picture();
-    let mut seen = 0;
-    let mut wrong = Vec::new();
-    for (place, folder) in folders.iter().enumerate() {
-        let depth = folder.iter().count();
-        let parent = folder.parent().unwrap();
-        if !folder.starts_with("src") || depth < 3 {
-            continue;
-        }
-        for (file, text) in sources(folder) {
-            let name = file.to_str().unwrap();
-            if ["tests", "testing.rs", "fixture.rs"].iter().any(|test| name.contains(test)) {
-                continue;
-            }
-            for target in imports(&file, &text).iter().filter(|path| path.starts_with(parent)) {
-                seen += 1;
-                let beside: PathBuf = target.iter().take(depth).collect();
-                let other = folders.iter().position(|folder| *folder == beside);
-                if other.map_or(depth > 3, |other| other < place) {
-                    wrong.push(format!("{name} uses {}", target.display()));
-                }
-            }
-        }
-    }
-    assert!(seen > 1000, "only {seen} imports were found");
-    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 /// A long-run test needs both the name prefix and the `ignore` attribute, or it runs in the wrong suite, or never.

@@ -1,3 +1,5 @@
 //! Checks the sources against the rules of `src/ARCHITECTURE.md` and `CONTRIBUTING.md`.
 
+mod layers;
 mod layout;
+mod modules;
