@@ -1,6 +1,6 @@
 //! Exactly the paths that releases have exported. An item that has been renamed since is listed under both names.
 //!
-//! Add nothing here. `cluster-tests/released.txt` checks that nothing is lost.
+//! Add nothing here. A check fails if these paths differ from those in `cluster-tests/released.txt`.
 
 mod cli;
 mod cluster;

@@ -1,5 +1,6 @@
 //! Checks the sources against the rules of `src/ARCHITECTURE.md` and `CONTRIBUTING.md`.
 
+mod exports;
 mod layers;
 mod layout;
 mod modules;

@@ -59,7 +59,7 @@ impl Module {
         written.0.iter().map(|path| self.resolve(path)).collect()
     }
 
-    /// Replaces `crate`, `super` and `self` in a path. The module's crate must be directly below `src`.
+    /// Replaces `crate`, `super` and `self` in a path. `crate` is taken for a folder directly below `src`.
     pub fn resolve(&self, written: &Path) -> PathBuf {
         let mut target = self.path.clone();
         for name in written {
