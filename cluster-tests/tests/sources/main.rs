@@ -4,3 +4,4 @@ mod exports;
 mod layers;
 mod layout;
 mod modules;
+mod released_types;
