@@ -76,6 +76,7 @@ pub use scan::{
     trailing_zeros,
 };
 use serde::{Deserialize, Serialize};
+pub(crate) use store::TxOrderViolation;
 pub use store::{OpenedShelf, Shelf};
 pub(crate) use suspect_blocks::blocks_covering;
 pub use suspect_blocks::{DamageReportingError, TransactionSpan};
@@ -85,7 +86,7 @@ pub use transaction::{
     check_record, parse, parse_chain_record, rechain, refs, split_transactions, verify,
 };
 pub(crate) use transaction::{
-    RecordError, read_be_u64_at, record_pickles, verify_with_computed_chain,
+    RecordError, TxError, read_be_u64_at, record_pickles, verify_with_computed_chain,
 };
 pub use verify::FileChainVerifier;
 pub(crate) use verify::VerifySummary;

@@ -51,8 +51,8 @@ impl Role {
             Role::Master(master) => master.is_open,
             Role::Slave(slave) => {
                 slave.is_verified_prefix(cx.file.tip().seq)
-                    && slave.epoch == cx.control.epoch()
-                    && !cx.peers.is_link_stalled(slave.master)
+                    && slave.epoch() == cx.control.epoch()
+                    && !cx.peers.is_link_stalled(slave.master())
             }
             Role::None => false,
         }
@@ -76,7 +76,8 @@ impl Role {
         match self {
             Role::Master(master) => master.report_durability_waits(report, cx),
             Role::Slave(slave) => {
-                report.lag_bytes = slave.announced.offset.saturating_sub(cx.file.durable().offset);
+                report.lag_bytes =
+                    slave.announced().offset.saturating_sub(cx.file.durable().offset);
             }
             Role::None => {}
         }
@@ -89,7 +90,7 @@ impl Role {
             Role::Master(_) if is_fetching => "elected, fetching what it lacks",
             Role::Master(_) => "elected, opening",
             Role::Slave(slave) if !slave.is_verified_prefix(tip) => "connecting to the master",
-            Role::Slave(slave) if slave.announced.seq > cx.file.durable().seq => "catching up",
+            Role::Slave(slave) if slave.announced().seq > cx.file.durable().seq => "catching up",
             Role::Slave(_) => "in step",
             Role::None if members::is_witness(cx) => "votes, keeps no data",
             Role::None => "waiting for an election",

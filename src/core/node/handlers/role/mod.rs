@@ -96,7 +96,7 @@ impl Role {
                 *self = Role::Master(Box::new(master));
             }
         } else if elected.master != me && !members::is_witness(cx) {
-            if !matches!(self, Role::Slave(slave) if slave.epoch == epoch) {
+            if !matches!(self, Role::Slave(slave) if slave.epoch() == epoch) {
                 self.become_slave_of(epoch, elected.master, elected.boot, cx);
             }
             if mutant!(CutToCommitted)

@@ -1,4 +1,13 @@
-//! The slave's part of replication: verifies, writes and acknowledges transactions.
+//! The rule for appends: which ones a slave takes, what it concludes from them, and when it acknowledges.
+//!
+//! 1. An append must come from the master of the promised epoch, and continue a position in this node's file
+//!    (`admit_append`). Otherwise it is a `Refusal`.
+//! 2. Each transaction is verified before it is appended (`verify_and_append`).
+//! 3. The master's committed position counts only as far as both files are known to be equal (`learn_committed`).
+//! 4. Only durable data is acknowledged, and only while the epoch is still the promised one
+//!    (`acknowledge_durable_tip`).
+//!
+//! An append never shortens the file. If the histories differ, the master finds the common point (`cut_back`).
 
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
@@ -6,11 +15,12 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use self::full_disk::check_space_or_pause_appends;
-use self::messages::{Append, parse_append, refuse_append, unmatched_append_reply};
+use self::messages::{
+    Append, AppendError, CorruptAppends, parse_append, refuse_append, unmatched_append_reply,
+};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, consensus, local_file, peers,
-    refuse, voter,
+    Context, DiskTaskPurpose, Event, HandlerResult, consensus, local_file, peers, refuse, voter,
 };
 use crate::plausible::{SEQ_AHEAD_MAX, not_far_ahead};
 use crate::replication::wire;
@@ -27,24 +37,38 @@ mod recovery;
 /// This node's state as a slave: the master that it follows, and how far its file matches the master's.
 #[derive(Serialize, Deserialize)]
 pub struct Slave {
-    pub(super) epoch: Epoch,
-    pub(super) master: NodeId,
+    epoch: Epoch,
+    master: NodeId,
     master_boot: BootId,
     /// An append of this epoch has matched this node's file.
     has_matched_append: bool,
     /// Appends of this epoch have verified that this node's file equals the master's up to this transaction.
     verified_seq: Seq,
     /// The committed position that the master has announced last. The status shows how far this node is behind it.
-    pub(super) announced: Tip,
+    announced: Tip,
     /// The number of the append that was processed last. The greatest number is not used, since a wrong number far
     /// ahead would then be echoed in every answer.
     last_append_number: u64,
-    /// The transaction after which wrong data arrived, and how often that has happened in a row.
-    corrupt_append_streak: Option<(Tip, u32)>,
+    corrupt_appends: CorruptAppends,
 }
 
-/// If wrong data arrives this often, the network is not the cause, and this node reports it to the master.
-const CORRUPT_APPENDS_TO_REPORT: u32 = 2;
+/// Why this node takes no transactions from an append.
+enum Refusal {
+    /// The epoch is far ahead of all that this node knows.
+    ImplausibleEpoch,
+    /// This node cannot trust its promise, or is cutting its file back.
+    NotReady,
+    /// This node has promised a later epoch.
+    EndedEpoch,
+    /// The sender is not the process that this node follows.
+    OtherMaster,
+    /// The master has another generation or base.
+    OtherFile,
+    DiskFull,
+    /// The position that the append continues is not in this node's file.
+    PrevMissing,
+    Failed(AppendError),
+}
 
 /// How a received transaction relates to this node's file: it extends the file, is in it already, or differs from it.
 enum Received {
@@ -71,62 +95,87 @@ impl Comparison {
 }
 
 impl Role {
-    /// A master sends transactions. If its epoch is newer than the promised one, this node promises it first.
+    /// A master sends transactions, or a piece of one.
     pub fn on_append(
         &mut self,
         from: NodeId,
         append: pb::Append,
         cx: &mut Context,
     ) -> HandlerResult {
-        let append = parse_append(append).map_err(|error| format!("append: {error}"))?;
-        let is_plausible =
-            voter::check_epoch_plausible(from, "epoch of an append", append.epoch, cx);
-        if !is_plausible || !may_accept_appends(cx) {
-            return Ok(());
+        let append = parse_append(append)?;
+        let slave = match self.admit_append(from, &append, cx) {
+            Ok(slave) => slave,
+            Err(refusal) => return self.on_refusal(refusal, from, &append, cx),
+        };
+        slave.last_append_number = append.append_number;
+        match &append.piece {
+            Some(piece) => slave.receive_transaction_piece(&append, piece, cx)?,
+            None => slave.append_transactions(&append, cx)?,
         }
-        if append.epoch < cx.voter.promised() && !mutant!(AppendBelowPromise) {
-            return self.on_stale_append(from, append, cx);
-        }
-        if append.epoch > cx.voter.promised() {
-            self.promise_epoch(append.epoch, cx);
-        }
-        self.follow_sender_of_append(from, &append, cx)?
-            .map_or(Ok(()), |slave| slave.on_append(&append, cx))
-    }
-
-    /// Handles an append of an epoch that has ended. A piece of a long transaction is still useful.
-    fn on_stale_append(&mut self, from: NodeId, append: Append, cx: &mut Context) -> HandlerResult {
-        if let Some(piece) = &append.piece {
-            let key = piece.key(append.generation, append.base_hash, append.prev);
-            cx.file.keep_piece_of_ended_epoch(&key, piece)?;
-            // If the sender is master again in the present epoch, it asks what this node has anyway, and needs no
-            // answer to this append.
-            if matches!(self, Role::Slave(slave) if slave.is_slave_of(from, append.master_boot)) {
-                return Ok(());
-            }
-        }
-        // The answer tells the former master the present epoch. It acknowledges nothing.
-        refuse_append(from, &append, cx);
         Ok(())
     }
 
-    /// This node as a slave, if the append comes from its master. The first append of an epoch determines that master.
-    fn follow_sender_of_append(
+    /// Returns this node as the sender's slave, if it may take the append. A newer epoch is promised first, and the
+    /// first append of an epoch determines its master.
+    fn admit_append(
         &mut self,
         from: NodeId,
         append: &Append,
         cx: &mut Context,
-    ) -> HandlerResult<Option<&mut Slave>> {
+    ) -> Result<&mut Slave, Refusal> {
+        if !voter::check_epoch_plausible(from, "epoch of an append", append.epoch, cx) {
+            return Err(Refusal::ImplausibleEpoch);
+        }
+        if !may_accept_appends(cx) {
+            return Err(Refusal::NotReady);
+        }
+        // The election of the promised epoch relies on the position that this node has reported.
+        if append.epoch < cx.voter.promised() && !mutant!(AppendBelowPromise) {
+            return Err(Refusal::EndedEpoch);
+        }
+        if append.epoch > cx.voter.promised() {
+            self.promise_epoch(append.epoch, cx);
+        }
         match &*self {
             // Raft has elected this node in this epoch. So no other node can be its master.
             Role::Master(master) if master.epoch == append.epoch => {
-                return refuse(format!("EpochUnique: two masters in {}", append.epoch));
+                return Err(Refusal::Failed(AppendError::TwoMasters(append.epoch)));
             }
             Role::Master(_) => {}
             Role::Slave(slave) if slave.epoch == append.epoch => {}
             _ => self.become_slave_of(append.epoch, from, append.master_boot, cx),
         }
-        Ok(self.as_slave_mut().filter(|slave| slave.is_slave_of(from, append.master_boot)))
+        let slave = self.as_slave_of(from, append.master_boot).ok_or(Refusal::OtherMaster)?;
+        check_continues_file(append, cx)?;
+        Ok(slave)
+    }
+
+    fn on_refusal(
+        &mut self,
+        refusal: Refusal,
+        from: NodeId,
+        append: &Append,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        match refusal {
+            Refusal::ImplausibleEpoch | Refusal::NotReady | Refusal::OtherMaster => {}
+            Refusal::EndedEpoch => match &append.piece {
+                Some(piece) => self.on_piece_of_ended_epoch(from, append, piece, cx)?,
+                None => refuse_append(from, append, cx),
+            },
+            Refusal::OtherFile | Refusal::PrevMissing => refuse_append(from, append, cx),
+            Refusal::DiskFull => {
+                if let Role::Slave(slave) = self {
+                    slave.learn_commit_while_full(append, cx)?;
+                }
+            }
+            Refusal::Failed(error) => return refuse(error),
+        }
+        Ok(())
+    }
+
+    fn as_slave_of(&mut self, master: NodeId, boot: BootId) -> Option<&mut Slave> {
+        self.as_slave_mut().filter(|slave| slave.master == master && slave.master_boot == boot)
     }
 
     pub fn become_slave_of(&mut self, epoch: Epoch, node: NodeId, boot: BootId, cx: &mut Context) {
@@ -138,57 +187,41 @@ impl Role {
             verified_seq: Seq(0),
             announced: Tip::default(),
             last_append_number: 0,
-            corrupt_append_streak: None,
+            corrupt_appends: CorruptAppends::default(),
         });
         cx.request_heartbeat();
     }
 }
 
 impl Slave {
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub fn master(&self) -> NodeId {
+        self.master
+    }
+
+    pub fn announced(&self) -> Tip {
+        self.announced
+    }
+
     /// Whether this node's file, which ends at `tip`, is verified to be a prefix of the master's file.
     pub fn is_verified_prefix(&self, tip: Seq) -> bool {
         self.has_matched_append && (self.verified_seq >= tip || mutant!(ForkMatches))
     }
 
-    fn is_slave_of(&self, master: NodeId, boot: BootId) -> bool {
-        self.master == master && self.master_boot == boot
-    }
-
-    fn on_append(&mut self, append: &Append, cx: &mut Context) -> HandlerResult {
-        if (append.generation, append.base_hash) != (cx.file.generation(), cx.file.base_hash()) {
-            refuse_append(self.master, append, cx);
-            return Ok(());
-        }
-        cx.file.set_committed_file_bytes(append.commit.offset);
-        if cx.file.is_waiting_for_space() {
-            return self.learn_commit_while_full(append, cx);
-        }
-        let tip = cx.file.tip();
-        if mutant!(CommitBeforeMatch) {
-            cx.file.raise_committed_seq(append.commit.seq.min(tip.seq));
-        }
-        let has_prev = append.prev == tip
-            || (append.prev.seq < tip.seq && file_has_readable_tip(&append.prev, cx)?)
-            || (append.prev.seq <= tip.seq && mutant!(ChainNotCompared));
-        if !has_prev {
-            refuse_append(self.master, append, cx);
-            return Ok(());
-        }
-        self.last_append_number = append.append_number;
-        match &append.piece {
-            Some(piece) => self.receive_transaction_piece(append, piece, cx),
-            None => self.append_transactions(append, cx),
-        }
-    }
-
-    fn append_transactions(&mut self, append: &Append, cx: &mut Context) -> HandlerResult {
+    fn append_transactions(
+        &mut self,
+        append: &Append,
+        cx: &mut Context,
+    ) -> Result<(), AppendError> {
         let old_tip = cx.file.tip();
         let mut appended = Vec::new();
         let mut comparison = Comparison::equal_up_to(append.prev.seq);
         let mut outcome = Ok(());
         for tx in shelf::split_transactions(&append.transactions) {
-            let tx = tx.map_err(|error| BadMessage::from(format!("append: {error}")));
-            let bytes = tx.map(|tx| append.transactions.slice_ref(tx));
+            let bytes = tx.map(|tx| append.transactions.slice_ref(tx)).map_err(AppendError::from);
             match bytes.and_then(|bytes| verify_and_append(append, bytes, None, cx)) {
                 Ok(Received::New(bytes, seq)) => {
                     appended.push(bytes);
@@ -207,7 +240,7 @@ impl Slave {
                 }
             }
         }
-        self.track_corrupt_streak(outcome.is_ok(), append, cx);
+        self.corrupt_appends.count_and_report(&outcome, self.master, append, cx);
         // Appended transactions are in the file, even if something after them in the message was wrong.
         self.learn_positions(append, comparison, old_tip.seq, cx);
         if !appended.is_empty() {
@@ -217,26 +250,6 @@ impl Slave {
         }
         cx.emit(Event::Committed);
         outcome
-    }
-
-    /// If the same transaction is wrong twice, this node reports it to the master, whose disk may return other bytes
-    /// than were written.
-    fn track_corrupt_streak(&mut self, is_intact: bool, append: &Append, cx: &mut Context) {
-        if is_intact {
-            self.corrupt_append_streak = None;
-            return;
-        }
-        let tip = cx.file.tip();
-        let streak = self.corrupt_append_streak.filter(|(at, _)| *at == tip);
-        let times = streak.map_or(0, |(_, times)| times) + 1;
-        self.corrupt_append_streak = Some((tip, times));
-        if times >= CORRUPT_APPENDS_TO_REPORT {
-            let mut reply =
-                unmatched_append_reply(self.master_boot, &cx.file.coarse_sample_tips(), cx);
-            reply.number = append.append_number;
-            reply.bad_after = Some(Box::new(wire::encode_tip(&tip)));
-            cx.send(self.master, Kind::AppendReply(reply));
-        }
     }
 
     /// Takes the verified, the committed and the acknowledged position from an append. `old_tip`: the end of this
@@ -326,13 +339,34 @@ fn may_accept_appends(cx: &Context) -> bool {
         && !voter::is_accused(cx)
 }
 
+/// Checks that this node's file can be continued where the append begins. An equal chain at that position shows that
+/// both files are equal up to it.
+fn check_continues_file(append: &Append, cx: &mut Context) -> Result<(), Refusal> {
+    if (append.generation, append.base_hash) != (cx.file.generation(), cx.file.base_hash()) {
+        return Err(Refusal::OtherFile);
+    }
+    cx.file.set_committed_file_bytes(append.commit.offset);
+    if cx.file.is_waiting_for_space() {
+        return Err(Refusal::DiskFull);
+    }
+    let tip = cx.file.tip();
+    if mutant!(CommitBeforeMatch) {
+        cx.file.raise_committed_seq(append.commit.seq.min(tip.seq));
+    }
+    let prev = &append.prev;
+    let has_prev = *prev == tip
+        || (prev.seq < tip.seq && file_has_readable_tip(prev, cx).map_err(Refusal::Failed)?)
+        || (prev.seq <= tip.seq && mutant!(ChainNotCompared));
+    if has_prev { Ok(()) } else { Err(Refusal::PrevMissing) }
+}
+
 /// Whether this node's file has `tip`. Also false if the file is damaged at that position: then this node sends the
 /// master other positions.
-fn file_has_readable_tip(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
+fn file_has_readable_tip(tip: &Tip, cx: &mut Context) -> Result<bool, AppendError> {
     match cx.file.shelf().has_tip(tip) {
         Ok(found) => Ok(found),
         Err(error) if local_file::record_damage_from_error(&error, cx) => Ok(false),
-        Err(error) => refuse(error),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -342,9 +376,9 @@ fn verify_and_append(
     bytes: Bytes,
     known_chain: Option<Chain>,
     cx: &mut Context,
-) -> HandlerResult<Received> {
+) -> Result<Received, AppendError> {
     let tip = cx.file.tip();
-    let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
+    let seq = shelf::parse(&bytes)?.meta.seq;
     if seq <= tip.seq {
         // The transaction was sent twice, or belongs to another history. The chain shows which.
         let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
@@ -356,13 +390,11 @@ fn verify_and_append(
         Some(chain) => shelf::verify_with_computed_chain(chain, &bytes),
         None => shelf::verify(&tip.chain, &bytes),
     };
-    let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
-    cx.file.shelf().check_next(&tx).map_err(|why| format!("append: {why}"))?;
+    let tx = tx.map_err(|error| AppendError::Unverified { seq, error })?;
+    cx.file.shelf().check_next(&tx)?;
     let epoch = tx.meta.epoch;
     if epoch > append.epoch {
-        let why =
-            format!("append: seq {seq} is of epoch {epoch}, which is later than the append's");
-        return refuse(why);
+        return Err(AppendError::LaterEpoch { seq, epoch });
     }
     // An epoch start is tiny, and without it no master could serve reads.
     let is_epoch_start = matches!(tx.meta.kind, shelf::TransactionKind::EpochStart);

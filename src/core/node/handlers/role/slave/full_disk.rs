@@ -1,10 +1,10 @@
 //! A slave that has no space for a transaction, or for all that it has missed, takes no more appends until it has.
 //! It still votes, confirms syncs, and learns what is committed.
 
-use super::messages::Append;
+use super::messages::{Append, AppendError};
 use super::{Comparison, Slave, file_has_readable_tip};
 use crate::node::handlers::role::Role;
-use crate::node::state::{Context, Event, HandlerResult, local_file};
+use crate::node::state::{Context, Event, local_file};
 
 /// Whether this slave has the space to write `bytes`, and to catch up. If not, it takes no more appends until it has.
 pub(super) fn check_space_or_pause_appends(bytes: u64, cx: &mut Context) -> bool {
@@ -28,7 +28,7 @@ impl Slave {
         &mut self,
         append: &Append,
         cx: &mut Context,
-    ) -> HandlerResult {
+    ) -> Result<(), AppendError> {
         let tip = cx.file.tip().seq;
         if append.prev.seq <= tip && file_has_readable_tip(&append.prev, cx)? {
             self.learn_positions(append, Comparison::equal_up_to(append.prev.seq), tip, cx);

@@ -1,11 +1,14 @@
-//! The append as a slave receives it, and the answers that acknowledge nothing.
+//! The append as a slave receives it, what can be wrong with it, and the answers that acknowledge nothing.
 
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
 
 use crate::node::state::{Context, TransactionPiece};
-use crate::replication::wire;
+use crate::replication::transfer::PieceError;
+use crate::replication::wire::{self, WireError};
+use crate::shelf::{ShelfError, TxError, TxOrderViolation};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
 
 pub(super) struct Append {
@@ -22,7 +25,30 @@ pub(super) struct Append {
     pub(super) piece: Option<TransactionPiece>,
 }
 
-pub(super) fn parse_append(append: pb::Append) -> Result<Append, wire::WireError> {
+/// What never happens between correct nodes with sound disks, and is therefore logged.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AppendError {
+    #[error("append: {0}")]
+    MalformedMessage(#[from] WireError),
+    #[error("EpochUnique: two masters in {0}")]
+    TwoMasters(Epoch),
+    #[error("append: {0}")]
+    MalformedTransaction(#[from] TxError),
+    #[error("append at seq {seq}: {error}")]
+    Unverified { seq: Seq, error: TxError },
+    #[error("append: {0}")]
+    OutOfOrder(#[from] TxOrderViolation),
+    #[error("append: seq {seq} is of epoch {epoch}, which is later than the append's")]
+    LaterEpoch { seq: Seq, epoch: Epoch },
+    #[error(transparent)]
+    BadPiece(#[from] PieceError),
+    #[error("the received pieces are not {0}")]
+    WrongPieces(Tip),
+    #[error(transparent)]
+    OwnFileUnreadable(#[from] ShelfError),
+}
+
+pub(super) fn parse_append(append: pb::Append) -> Result<Append, AppendError> {
     Ok(Append {
         epoch: Epoch(append.epoch),
         master_boot: BootId(append.boot),
@@ -38,6 +64,7 @@ pub(super) fn parse_append(append: pb::Append) -> Result<Append, wire::WireError
     })
 }
 
+/// Tells the sender the promised epoch, and positions of this node's file.
 pub(super) fn refuse_append(to: NodeId, append: &Append, cx: &mut Context) {
     let reply = unmatched_append_reply(append.master_boot, &cx.file.coarse_sample_tips(), cx);
     cx.send(to, Kind::AppendReply(pb::AppendReply { number: append.append_number, ..reply }));
@@ -58,5 +85,42 @@ pub(super) fn unmatched_append_reply(
         recovering: cx.voter.unrecovered_loss().is_some(),
         points: wire::encode_tips(points),
         ..Default::default()
+    }
+}
+
+/// If wrong data arrives this often, the network is not the cause, and this node reports it to the master.
+const CORRUPT_APPENDS_TO_REPORT: u32 = 2;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct CorruptAppends {
+    /// The transaction after which wrong data arrived, and how often that has happened in a row.
+    streak: Option<(Tip, u32)>,
+}
+
+impl CorruptAppends {
+    /// If the same transaction is wrong twice, this node reports it to the master, whose disk may return other bytes
+    /// than were written.
+    pub(super) fn count_and_report(
+        &mut self,
+        outcome: &Result<(), AppendError>,
+        master: NodeId,
+        append: &Append,
+        cx: &mut Context,
+    ) {
+        if outcome.is_ok() {
+            self.streak = None;
+            return;
+        }
+        let tip = cx.file.tip();
+        let streak = self.streak.filter(|(at, _)| *at == tip);
+        let times = streak.map_or(0, |(_, times)| times) + 1;
+        self.streak = Some((tip, times));
+        if times >= CORRUPT_APPENDS_TO_REPORT {
+            let mut reply =
+                unmatched_append_reply(append.master_boot, &cx.file.coarse_sample_tips(), cx);
+            reply.number = append.append_number;
+            reply.bad_after = Some(Box::new(wire::encode_tip(&tip)));
+            cx.send(master, Kind::AppendReply(reply));
+        }
     }
 }

@@ -4,13 +4,12 @@
 use bytes::Bytes;
 
 use super::full_disk::check_space_or_pause_appends;
-use super::messages::{Append, refuse_append};
+use super::messages::{Append, AppendError, refuse_append};
 use super::{Comparison, Received, Slave, verify_and_append};
-use crate::node::state::{
-    BadMessage, Context, Event, HandlerResult, TransactionPiece, local_file, refuse,
-};
+use crate::node::handlers::role::Role;
+use crate::node::state::{Context, Event, HandlerResult, TransactionPiece, local_file};
 use crate::storage::task::SHORT_APPEND_BYTES;
-use crate::types::{Chain, Tip};
+use crate::types::{Chain, NodeId, Tip};
 
 impl Slave {
     pub(super) fn receive_transaction_piece(
@@ -18,7 +17,7 @@ impl Slave {
         append: &Append,
         piece: &TransactionPiece,
         cx: &mut Context,
-    ) -> HandlerResult {
+    ) -> Result<(), AppendError> {
         let tip = cx.file.tip();
         let key = piece.key(append.generation, append.base_hash, append.prev);
         let mut outcome = Ok(());
@@ -31,7 +30,8 @@ impl Slave {
                 return self.learn_commit_while_full(append, cx);
             }
             let incoming = cx.file.incoming_pieces_mut();
-            outcome = incoming.add_piece(&key, piece.offset, &piece.data).map_err(BadMessage::from);
+            outcome =
+                incoming.add_piece(&key, piece.offset, &piece.data).map_err(AppendError::from);
         } else if !cx.file.shelf().has_tip(&key.end)? {
             refuse_append(self.master, append, cx);
             let fork = Comparison { last_equal_seq: append.prev.seq, is_forked: true };
@@ -44,7 +44,7 @@ impl Slave {
             && append.prev == tip
         {
             let appended = append_assembled(append, &key.end, bytes, chain, cx);
-            self.track_corrupt_streak(appended.is_ok(), append, cx);
+            self.corrupt_appends.count_and_report(&appended, self.master, append, cx);
             outcome = appended.and(outcome);
         }
         let has_whole = append.prev.seq < tip.seq || cx.file.tip().seq > tip.seq;
@@ -57,6 +57,25 @@ impl Slave {
     }
 }
 
+impl Role {
+    /// Keeps the piece, since the next master may send the same transaction.
+    pub(super) fn on_piece_of_ended_epoch(
+        &mut self,
+        from: NodeId,
+        append: &Append,
+        piece: &TransactionPiece,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        let key = piece.key(append.generation, append.base_hash, append.prev);
+        cx.file.keep_piece_of_ended_epoch(&key, piece)?;
+        // If the sender is master again in the present epoch, it asks what this node has anyway, and needs no answer.
+        if self.as_slave_of(from, append.master_boot).is_none() {
+            refuse_append(from, append, cx);
+        }
+        Ok(())
+    }
+}
+
 /// Verifies and writes a transaction that has arrived in pieces. After an error the master sends all of it again.
 fn append_assembled(
     append: &Append,
@@ -64,7 +83,7 @@ fn append_assembled(
     bytes: Bytes,
     chain: Chain,
     cx: &mut Context,
-) -> HandlerResult {
+) -> Result<(), AppendError> {
     let offset = cx.file.tip().offset;
     // A valid chain is not enough: the assembled transaction must end with the chain that the master announced.
     let received = if bytes.ends_with(&end.chain.0) {
@@ -75,7 +94,7 @@ fn append_assembled(
     match received {
         Received::New(bytes, _) => local_file::write_appended(offset, bytes, cx),
         Received::NoSpace => {}
-        _ => return refuse(format!("the received pieces are not {end}")),
+        Received::Known(_) | Received::Fork => return Err(AppendError::WrongPieces(*end)),
     }
     Ok(())
 }
