@@ -19,7 +19,7 @@ use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::durus::MasterAnswer;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::{RequestKey, send_answer};
+use crate::node::handlers::role::open::{RequestKey, send_answer};
 use crate::node::state::{Context, HandlerResult, voter};
 use crate::types::{BootId, Epoch, NodeId};
 

@@ -3,6 +3,9 @@
 
 pub mod missed;
 mod stream;
+#[cfg(test)]
+mod testing;
+mod voters;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,11 +21,11 @@ use crate::durus::{
     FileOidBounds, ForwardedCommit, MasterAnswer, OidPool, RootCreationArbiter, SessionHost,
     TurnQueue, TurnWaitMeter,
 };
-use crate::node::handlers::role::full_disks::CommitsWithoutSpace;
-use crate::node::handlers::role::handover::HandoverCommitHold;
-use crate::node::handlers::role::large_commits::LargeCommit;
-use crate::node::handlers::role::register::OidHolderRegistration;
-use crate::node::handlers::role::serve::{OidRequest, RequestKey};
+use crate::node::handlers::role::open::full_disks::CommitsWithoutSpace;
+use crate::node::handlers::role::open::handover::HandoverCommitHold;
+use crate::node::handlers::role::open::large_commits::LargeCommit;
+use crate::node::handlers::role::open::register::OidHolderRegistration;
+use crate::node::handlers::role::open::{OidRequest, RequestKey};
 use crate::node::state::{Context, Event, HandlerResult, consensus, local_file, members, refuse};
 use crate::replication::confirm::ReadConfirmRounds;
 use crate::replication::follower::{AppendAck, FollowerProgress};

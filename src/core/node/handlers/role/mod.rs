@@ -1,21 +1,12 @@
 //! The role of this node for the data: master, slave or neither.
 
-pub mod acknowledged;
 pub mod confirm;
-pub mod damaged;
-mod full_disks;
-pub mod handover;
-pub mod heartbeat;
-pub mod held;
-pub mod large_commits;
+mod damaged;
+mod heartbeat;
 pub mod master;
-pub mod promise;
-mod register;
-pub mod serve;
+pub mod open;
+mod promise;
 pub mod slave;
-#[cfg(test)]
-mod testing;
-mod voters;
 
 use serde::{Deserialize, Serialize};
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::ForwardedCommit;
-use crate::node::handlers::role::full_disks::WithoutSpace;
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::RequestKey;
+use crate::node::handlers::role::open::RequestKey;
+use crate::node::handlers::role::open::full_disks::WithoutSpace;
 use crate::node::state::Context;
 use crate::shelf::TxBuilder;
 
@@ -25,7 +25,7 @@ pub struct LargeCommit {
 }
 
 /// Whether the commit is too long to be built in the step in which it is appended.
-pub(super) fn needs_several_steps(commit: &ForwardedCommit, cx: &Context) -> bool {
+pub fn needs_several_steps(commit: &ForwardedCommit, cx: &Context) -> bool {
     commit.bytes() > cx.setup.pacing.piece_max
 }
 

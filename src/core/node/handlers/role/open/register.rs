@@ -24,7 +24,7 @@ use crate::durus::{
 };
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::{RequestKey, send_answer};
+use crate::node::handlers::role::open::{RequestKey, send_answer};
 use crate::node::state::{Context, HandlerResult, consensus, refuse};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
@@ -45,7 +45,7 @@ pub struct OidHolderRegistration {
 impl OidHolderRegistration {
     /// Whether the commit would store a new object in place of a restored one. The transaction may have begun before
     /// its session learned of the restore.
-    pub(super) fn overwrites_revived_object(&self, commit: &ForwardedCommit) -> bool {
+    pub fn overwrites_revived_object(&self, commit: &ForwardedCommit) -> bool {
         let of = |session| self.revived_oids_by_session.get(&session).into_iter().flatten();
         of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
             || of(BLOCK_SESSION_ID).any(|oid| commit.claimed.contains(oid))
@@ -95,7 +95,7 @@ impl Master {
     }
 
     /// The node that this incarnation of a proxy follows. None if the incarnation has not registered.
-    pub(super) fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
+    pub fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
         let known = self.registered.get(&SessionHost::Proxy(proxy))?;
         (known.incarnation == incarnation).then_some(known.via_node)
     }
@@ -143,7 +143,7 @@ impl Master {
         self.root_creation_arbiter.blocking_proxy()
     }
 
-    pub(super) fn process_early_registrations(&mut self, cx: &mut Context) {
+    pub fn process_early_registrations(&mut self, cx: &mut Context) {
         let epoch = self.epoch;
         let kept = std::mem::take(cx.peers.early_registrations_mut()).into_values();
         for (from, register) in kept.filter(|(_, register)| register.epoch == epoch.0) {
@@ -152,7 +152,7 @@ impl Master {
         }
     }
 
-    pub(super) fn on_proxy_enrollment_changed(&mut self, proxy: BootId, cx: &mut Context) {
+    pub fn on_proxy_enrollment_changed(&mut self, proxy: BootId, cx: &mut Context) {
         if !self.is_open {
             return;
         }
@@ -225,7 +225,7 @@ impl Master {
     }
 
     /// Accepts a registration. The answer says which of its oids now belong to other sessions.
-    pub(super) fn accept_registration(
+    pub fn accept_registration(
         &mut self,
         from: NodeId,
         register: pb::Register,
@@ -277,7 +277,7 @@ impl Master {
         self.update_reusable_oids(cx);
     }
 
-    pub(super) fn on_clients_notified_of_pack(
+    pub fn on_clients_notified_of_pack(
         &mut self,
         asker: RequestKey,
         generation: Generation,
@@ -290,7 +290,7 @@ impl Master {
         send_answer(asker, MasterAnswer::Done, cx);
     }
 
-    pub(super) fn on_still_cached_report(
+    pub fn on_still_cached_report(
         &mut self,
         asker: RequestKey,
         cached: RemovedOidsStillCached,

@@ -3,6 +3,13 @@
 //! A node or proxy must register first (`register`), and then the master knows which oids its sessions hold. Requests
 //! may arrive twice: repeated commits are recognised by their commit ids, repeated requests for oids by their numbers.
 
+mod acknowledged;
+pub(super) mod full_disks;
+pub(super) mod handover;
+mod held;
+pub(super) mod large_commits;
+pub(super) mod register;
+
 use std::sync::Arc;
 
 use packmaster_proto::control::command::Kind as CommandKind;
@@ -15,10 +22,10 @@ use crate::durus::{
     OidAllocationOutcome, RequestToMaster as Request, SessionHost, SessionKey,
 };
 use crate::milestones::{self, Milestone};
-use crate::node::handlers::role::acknowledged::ack_limit_for_requester;
-use crate::node::handlers::role::full_disks::WithoutSpace;
-use crate::node::handlers::role::large_commits::needs_several_steps;
 use crate::node::handlers::role::master::Master;
+use crate::node::handlers::role::open::acknowledged::ack_limit_for_requester;
+use crate::node::handlers::role::open::full_disks::WithoutSpace;
+use crate::node::handlers::role::open::large_commits::needs_several_steps;
 use crate::node::state::consensus::NumberCheck;
 use crate::node::state::{Context, HandlerResult, consensus, members, peers};
 use crate::plausible::{SESSION_NUMBER_MAX, not_far_ahead};

@@ -15,7 +15,7 @@ use crate::delays::{NO_SPACE_REFUSAL_DELAY_MS, NO_SPACE_REPORTED_MS, SPACE_ELECT
 use crate::durus::ForwardedCommit;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::RequestKey;
+use crate::node::handlers::role::open::RequestKey;
 use crate::node::state::{Context, WaitingCommits, local_file, peers};
 use crate::policy::commit_space::{self, Admission, VoterSpace};
 use crate::policy::disk_space::{self, FREE_BYTES_MIN};
@@ -175,7 +175,7 @@ impl Master {
         refused.filter(|bytes| self.decide_space_admission(*bytes, cx) != Admission::Append)
     }
 
-    pub(super) fn report_space_needs(&self, space: &mut DiskSpace, cx: &Context) {
+    pub fn report_space_needs(&self, space: &mut DiskSpace, cx: &Context) {
         space.wanted_bytes = self.bytes_for_other_master(cx).unwrap_or(0);
         if self.is_open
             && let Some(bytes) = self.refused_commit_len(cx)
@@ -187,14 +187,14 @@ impl Master {
 
     /// Whether this master, beside a witness, should continue without the slave. It does not if its own disk is nearly
     /// full: that would gain few commits, and no other node could serve reads after a failure.
-    pub(super) fn is_blocked_by_full_slave(&self, slave: NodeId, cx: &Context) -> bool {
+    pub fn is_blocked_by_full_slave(&self, slave: NodeId, cx: &Context) -> bool {
         let bytes = self.commits_without_space.transaction_lengths().max().unwrap_or(0);
         cx.file.has_disk_reserve()
             && voter_space_for(slave, bytes, cx) == VoterSpace::Short
             && fits_on_own_disk(bytes + FREE_BYTES_MIN, cx)
     }
 
-    pub(super) fn voters_have_space_for(&self, commit: &ForwardedCommit, cx: &mut Context) -> bool {
+    pub fn voters_have_space_for(&self, commit: &ForwardedCommit, cx: &mut Context) -> bool {
         if !cx.file.has_disk_reserve() {
             return true;
         }
@@ -204,7 +204,7 @@ impl Master {
     }
 
     /// Keeps a commit that does not fit. The delay also keeps clients that retry at once from spinning.
-    pub(super) fn hold_commit_for_space(
+    pub fn hold_commit_for_space(
         &mut self,
         request_key: RequestKey,
         commit: Arc<ForwardedCommit>,
@@ -217,7 +217,7 @@ impl Master {
     }
 
     /// Makes the refusal of a commit final, and reports it.
-    pub(super) fn refuse_commit_for_space(&mut self, commit: &ForwardedCommit, cx: &mut Context) {
+    pub fn refuse_commit_for_space(&mut self, commit: &ForwardedCommit, cx: &mut Context) {
         cx.file.remember_refused_commit(commit.commit_id);
         let bytes = estimated_tx_bytes(commit);
         let is_news = self.commits_without_space.recently_refused_bytes(cx.now).is_none();
@@ -235,7 +235,7 @@ impl Master {
     }
 
     /// Appends or refuses the commits that have waited for space.
-    pub(super) fn poll_commits_without_space(&mut self, cx: &mut Context) {
+    pub fn poll_commits_without_space(&mut self, cx: &mut Context) {
         while let Some(due) = self.take_commit_to_recheck(cx) {
             let WaitingCommit { request_key: asker, commit, .. } = due;
             if let Err(why) = self.check_and_append(asker, commit, None, WithoutSpace::Refuse, cx) {
@@ -272,7 +272,7 @@ impl Master {
 }
 
 impl Role {
-    pub(super) fn own_disk_shortage_reason(&self, cx: &Context) -> Option<String> {
+    pub fn own_disk_shortage_reason(&self, cx: &Context) -> Option<String> {
         if cx.file.is_waiting_for_space() && cx.file.space_for_commits_bytes() >= FREE_BYTES_MIN {
             return Some("the commits that it has missed do not fit on its disk".to_owned());
         }

@@ -7,7 +7,7 @@ use crate::durus::MasterAnswer;
 use crate::milestones::{self, Milestone};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::{RequestKey, send_answer};
+use crate::node::handlers::role::open::{RequestKey, send_answer};
 use crate::node::state::{Context, Event, local_file};
 use crate::replication::quorum::Durability;
 use crate::types::Seq;
@@ -24,7 +24,7 @@ impl Role {
 
 impl Master {
     /// With durability `local`, the master shows its own clients more than is committed.
-    pub(super) fn visible_seq(&self, cx: &Context) -> Seq {
+    pub fn visible_seq(&self, cx: &Context) -> Seq {
         cx.file.committed().max(cx.acknowledged_position.seq())
     }
 
@@ -74,7 +74,7 @@ impl Master {
 }
 
 /// The newest transaction that may be acknowledged to the client behind this request.
-pub(super) fn ack_limit_for_requester(asker: &RequestKey, cx: &Context) -> Seq {
+pub fn ack_limit_for_requester(asker: &RequestKey, cx: &Context) -> Seq {
     let acknowledged = cx.acknowledged_position.seq();
     let is_remote = !asker.is_from_client_of(cx.setup.id) && !mutant!(LocalToldElsewhere);
     if is_remote { acknowledged.min(cx.file.committed()) } else { acknowledged }

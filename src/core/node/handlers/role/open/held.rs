@@ -10,7 +10,7 @@ use crate::durus::{
     UncommittedTail, allowed_turn_ms,
 };
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::{RequestKey, send_answer, send_keepalive_to_proxy};
+use crate::node::handlers::role::open::{RequestKey, send_answer, send_keepalive_to_proxy};
 use crate::node::state::{Context, Event};
 use crate::types::{Oid, Seq};
 
@@ -55,7 +55,7 @@ impl Master {
         self.turn_queue.end_turn_of_session(asker.session_key(session), asker.request_id);
     }
 
-    pub(super) fn answer_still_held(&mut self, asker: RequestKey, cx: &mut Context) {
+    pub fn answer_still_held(&mut self, asker: RequestKey, cx: &mut Context) {
         let held = self.held_commits.iter().find(|(held, _)| *held == asker);
         send_still_waiting(asker, held.and_then(|(_, commit)| commit.client_thread), cx);
     }

@@ -11,7 +11,7 @@ use crate::types::NodeId;
 
 impl Master {
     /// Lets a master with new voters commit, once Raft has recorded its `Opened`.
-    pub(super) fn commit_if_voters_settled(&mut self, cx: &mut Context) {
+    pub fn commit_if_voters_settled(&mut self, cx: &mut Context) {
         if self.has_unsettled_voters && cx.control.is_open() && cx.control.epoch() == self.epoch {
             self.has_unsettled_voters = false;
             self.advance_committed_seq(cx);
@@ -19,7 +19,7 @@ impl Master {
     }
 
     /// Notes since when each slave has made no progress. Only clusters with a witness act on that.
-    pub(super) fn update_lagging_slaves(&mut self, cx: &Context) {
+    pub fn update_lagging_slaves(&mut self, cx: &Context) {
         if !cx.control.may_shrink() {
             return self.lagging_slaves.clear();
         }
@@ -34,7 +34,7 @@ impl Master {
     }
 
     /// Fills in the master's fields of a heartbeat that are about its voters.
-    pub(super) fn fill_voter_change_fields(&self, beat: &mut Beat, cx: &Context) {
+    pub fn fill_voter_change_fields(&self, beat: &mut Beat, cx: &Context) {
         let ready = if self.has_unsettled_voters { self.ack_tracker.committed_seq() } else { None };
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
         let me = cx.setup.id;
